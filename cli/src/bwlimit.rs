@@ -1,7 +1,7 @@
 //! Rates without a unit in `--bwlimit` and `dwcp limit`. They are bit/s here and KiB/s in rsync, 8192 times as much.
 use crate::context::Context;
 
-/// Warns about the first rate without a unit in a rate or timetable.
+/// Warns about the first rate without a unit in a rate or schedule.
 pub(crate) fn warn_if_unitless(context: &Context, limit: &str) {
     if let Some(number) = entries(limit).into_iter().find_map(unitless) {
         context.note(&format!(
@@ -11,7 +11,7 @@ pub(crate) fn warn_if_unitless(context: &Context, limit: &str) {
     }
 }
 
-/// The rate or timetable with every unit shown.
+/// The rate or schedule with every unit shown.
 pub(crate) fn with_units(limit: &str) -> String {
     let shown = |entry: &str| format!("{entry}{}", if unitless(entry).is_some() { " bit/s" } else { "" });
     entries(limit).into_iter().map(shown).collect::<Vec<_>>().join(" ")

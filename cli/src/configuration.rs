@@ -1,5 +1,5 @@
-//! Where this command finds a node's configuration, the same way as the daemons do. Used by whatever judges or needs
-//! it; the reading itself is the config crate's.
+//! Locates a node's configuration in the same way as the daemons, for the commands that validate or need it. The config
+//! crate does the parsing.
 use std::path::{Path, PathBuf};
 
 use dwcp_api::ConfigDocument;
@@ -7,21 +7,21 @@ use dwcp_config::{Changes, Config, Findings, Layer, Loaded, OVERRIDES_NAME, Over
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 
-/// `file`, else `$DWCP_CONFIG`, else the first of the usual places that exists.
+/// `file`, else `$DWCP_CONFIG`, else the first default location that exists.
 pub(crate) fn locate(file: Option<&Path>) -> Option<PathBuf> {
     dwcp_config::locate(file, std::env::var_os("DWCP_CONFIG").map(Into::into))
 }
 
-/// The values that a node uses, as far as this version knows them.
-pub(crate) fn values_of(said: &ConfigDocument) -> Option<Config> {
-    // JSON is YAML, and a file may have keys with their whole names, too.
-    dwcp_config::parse_known(&said.config.to_string(), "the running node").ok().map(|(config, _)| config)
+/// The effective configuration of a node, limited to the keys that this version knows.
+pub(crate) fn values_of(document: &ConfigDocument) -> Option<Config> {
+    // JSON is valid YAML, and files may use full dotted key names.
+    dwcp_config::parse_known(&document.config.to_string(), "the running node").ok().map(|(config, _)| config)
 }
 
-/// A node's file, and what was set beside it by command: the file may speak of a peer that was added so. Any other file
-/// is judged alone.
+/// A node's configuration file and the overrides set by command. The file may refer to a peer that was added by
+/// command. Any other file is validated without overrides.
 #[derive(Debug, Default)]
 pub(crate) struct Node {
     file: Option<PathBuf>,
@@ -29,32 +29,32 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// That of this host. It says itself what it uses while it runs, else `state` is looked into.
+    /// Finds the local node's configuration: from the daemon if it is running, otherwise from `state`.
     pub(crate) async fn find(context: &Context, state: &Path) -> Self {
-        // One that was named by its address may be another host's.
+        // A daemon given by --addr may be on another host.
         let client = if context.has_address() { None } else { context.client().ok() };
-        let said = match client {
+        let document = match client {
             Some(client) => client.config_with_origins().await.ok(),
             None => None,
         };
-        Self::new(said.as_ref(), state)
+        Self::new(document.as_ref(), state)
     }
 
-    /// The same, where it was asked already.
-    pub(crate) fn new(said: Option<&ConfigDocument>, state: &Path) -> Self {
-        let source = said.and_then(|said| said.source.as_ref());
+    /// Like [`Node::find`], with the daemon's response already fetched.
+    pub(crate) fn new(document: Option<&ConfigDocument>, state: &Path) -> Self {
+        let source = document.and_then(|document| document.source.as_ref());
         let file = source.map(|source| source.as_path().to_owned()).or_else(|| locate(None));
-        Self { file, set: said.and_then(added).unwrap_or_else(|| kept(state)) }
+        Self { file, set: document.and_then(added).unwrap_or_else(|| stored_overrides(state)) }
     }
 
-    /// One that is to be started with this file and state directory.
+    /// The configuration of a node that is about to start with this file and state directory.
     pub(crate) fn starting(file: Option<&Path>, state: &Path) -> Self {
-        Self { file: locate(file), set: kept(state) }
+        Self { file: locate(file), set: stored_overrides(state) }
     }
 
-    /// Loads `file`, else the node's own, and this process's environment.
+    /// Loads `file`, or else the node's own, together with this process's environment.
     pub(crate) fn load(&self, file: Option<&Path>) -> Result<Loaded, Findings> {
-        // Variables that are not UTF-8 cannot mean a key.
+        // Variables that are not UTF-8 cannot name a key.
         let environment = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         let (own, file) = (self.file.as_deref(), file.or(self.file.as_deref()));
@@ -64,29 +64,29 @@ impl Node {
         dwcp_config::load_with(file, &[Layer { values, name: OVERRIDES_NAME }], environment)
     }
 
-    /// Whether this user may not read what [`Node::load`] would.
+    /// Whether this user lacks permission to read the files that [`Node::load`] needs.
     pub(crate) fn is_closed(&self, file: Option<&Path>) -> bool {
         file.or(self.file.as_deref()).is_some_and(dwcp_config::is_closed)
     }
 
-    /// As [`Node::load`], for commands that need a valid one.
-    pub(crate) fn require(&self, file: Option<&Path>) -> Result<Loaded, Failure> {
+    /// Like [`Node::load`], for commands that need a valid configuration.
+    pub(crate) fn require(&self, file: Option<&Path>) -> Result<Loaded, CliError> {
         self.load(file).map_err(|findings| {
             let count = findings.0.len();
-            let what = if count == 1 { "a mistake".to_owned() } else { format!("{count} mistakes") };
-            Failure::new(Code::Configuration, format!("the configuration has {what}\n{findings}"))
+            let what = if count == 1 { "an error".to_owned() } else { format!("{count} errors") };
+            CliError::new(Code::Configuration, format!("the configuration has {what}\n{findings}"))
         })
     }
 }
 
 /// The keys, peers and exports that were set by command on a running node. `None` if the node does not report the
 /// origin of each entry, which happens while it uses its last good configuration.
-fn added(said: &ConfigDocument) -> Option<Overrides> {
-    let origins = said.origins.as_ref()?;
+fn added(document: &ConfigDocument) -> Option<Overrides> {
+    let origins = document.origins.as_ref()?;
     let mut added = Changes::new();
     for key in dwcp_config::KEYS {
         if origins.get(key.name).is_some_and(|origin| Path::new(origin).ends_with(OVERRIDES_NAME))
-            && let Some(value) = said.config.get(key.name)
+            && let Some(value) = document.config.get(key.name)
         {
             let text = match value.as_array() {
                 Some(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
@@ -96,7 +96,7 @@ fn added(said: &ConfigDocument) -> Option<Overrides> {
         }
     }
     for list in ["peers", "exports"] {
-        for entry in said.config[list].as_array().into_iter().flatten() {
+        for entry in document.config[list].as_array().into_iter().flatten() {
             let mut entry = entry.as_object()?.clone();
             let key = format!("{list}.{}", entry.remove("name")?.as_str()?);
             if Path::new(origins.get(&key)?).ends_with(OVERRIDES_NAME) {
@@ -107,7 +107,7 @@ fn added(said: &ConfigDocument) -> Option<Overrides> {
     Some(Overrides::default().with(&added))
 }
 
-/// What a state directory has kept. Who may not look there does without.
-fn kept(state: &Path) -> Overrides {
+/// The overrides stored in a state directory, or none if they are unreadable.
+fn stored_overrides(state: &Path) -> Overrides {
     dwcp_config::read_overrides(&state.join(OVERRIDES_NAME)).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! What every subcommand needs: how to reach the daemon and how to speak to the person.
+//! State that every subcommand needs: how to reach the daemon and how to print output.
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,40 +6,40 @@ use std::time::Duration;
 use dwcp_api::client::{Client, Endpoint};
 
 use crate::arguments::Global;
-use crate::endpoint::{self, Wanted};
-use crate::exit::Failure;
+use crate::endpoint::{self, EndpointOptions};
+use crate::exit::CliError;
 use crate::output::{self, Colour};
 
-/// The global arguments, understood.
+/// The global options, resolved against the environment.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
-    wanted: Wanted,
+    wanted: EndpointOptions,
     timeout: Option<Duration>,
-    /// Results as JSON.
+    /// Print results as JSON.
     pub(crate) json: bool,
-    /// No notes, no progress.
+    /// Suppress notes and progress.
     pub(crate) quiet: bool,
-    /// Says whom it asks.
+    /// Print more detail, such as which daemon is contacted.
     pub(crate) verbose: bool,
-    /// For stdout.
+    /// Colour mode for stdout.
     pub(crate) colour: Colour,
-    /// Data goes there: what would be a result is a note.
+    /// Stdout carries data, so results are printed as notes.
     is_stdout_taken: bool,
 }
 
 impl Context {
     pub(crate) fn new(global: Global) -> Self {
-        // An empty one is none.
+        // An empty variable is treated as unset.
         let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let text = |value: OsString| value.to_string_lossy().into_owned();
-        let wanted = Wanted {
+        let wanted = EndpointOptions {
             socket: global.socket.or_else(|| variable("DWCP_SOCKET").map(Into::into)),
             address: global.addr,
             trust: global.trust.or_else(|| variable("DWCP_TRUST").map(text)),
             credentials: global.credentials.or_else(|| variable("DWCP_CREDENTIALS").map(Into::into)),
             runtime_directory: RUNTIME_VARIABLES.iter().find_map(|name| variable(name)).map(Into::into),
         };
-        // https://no-color.org: any value but the empty one counts.
+        // https://no-color.org: any non-empty value disables colour.
         let refused = global.no_color || std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let colour = if refused || !output::stdout_is_terminal() { Colour::Never } else { Colour::Always };
         Self {
@@ -53,52 +53,53 @@ impl Context {
         }
     }
 
-    /// A client of the daemon that the arguments mean.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
-        self.patient_client(REQUEST_TIMEOUT)
+    /// A client for the daemon that the options select.
+    pub(crate) fn client(&self) -> Result<Client, CliError> {
+        self.client_with_timeout(REQUEST_TIMEOUT)
     }
 
-    /// The same, for requests that usually take up to `usual`.
-    pub(crate) fn patient_client(&self, usual: Duration) -> Result<Client, Failure> {
+    /// Like [`Context::client`], with `usual` as the default timeout.
+    pub(crate) fn client_with_timeout(&self, usual: Duration) -> Result<Client, CliError> {
         let endpoint = endpoint::find(&self.wanted)?;
         if self.verbose {
-            self.note(&format!("asking {endpoint}"));
+            self.note(&format!("connecting to {endpoint}"));
         }
         Ok(Client::new(endpoint, self.timeout_or(usual)))
     }
 
-    /// Whether this host's control does not run. One that was named by its address is another host's matter.
+    /// Whether the local control daemon is not running. False with --addr, which may name another host.
     pub(crate) fn is_stopped(&self) -> bool {
         matches!(endpoint::find(&self.wanted), Ok(Endpoint::Unix(socket)) if !endpoint::is_served(&socket))
     }
 
-    /// Whether this host's control answers at its socket. Only the node's users can listen there; at a port, anybody.
+    /// Whether the local control daemon answers at its socket. Only the node's users can listen there, unlike at a TCP
+    /// port.
     pub(crate) fn has_socket(&self) -> bool {
         matches!(endpoint::find(&self.wanted), Ok(Endpoint::Unix(socket)) if endpoint::is_served(&socket))
     }
 
-    /// The directory of control's socket; none if the daemon was named by its address.
+    /// The directory of control's socket; `None` with --addr.
     pub(crate) fn runtime_directory(&self) -> Option<PathBuf> {
         let Ok(Endpoint::Unix(socket)) = endpoint::find(&self.wanted) else { return None };
         socket.parent().map(Into::into)
     }
 
-    /// Whether the daemon was named by its address, and may be another host's.
+    /// Whether the daemon was given by --addr, and so may be on another host.
     pub(crate) fn has_address(&self) -> bool {
         self.wanted.address.is_some()
     }
 
-    /// How long a daemon that went away may take to come back.
+    /// How long to wait for an unreachable daemon to come back.
     pub(crate) fn return_timeout(&self) -> Duration {
         self.timeout.unwrap_or(Client::RETURN_TIMEOUT)
     }
 
-    /// How long to wait for something that takes `usual`.
+    /// The value of --timeout, or else `usual`.
     pub(crate) fn timeout_or(&self, usual: Duration) -> Duration {
         self.timeout.unwrap_or(usual)
     }
 
-    /// The sockets that the halves of this node may listen at.
+    /// The sockets at which this node's two daemons may listen.
     pub(crate) fn sockets(&self) -> Vec<PathBuf> {
         let control = match &self.wanted.socket {
             Some(socket) => vec![socket.clone()],
@@ -108,13 +109,13 @@ impl Context {
         dataplane.chain(control.iter().cloned()).collect()
     }
 
-    /// The same, for a command whose standard output is data.
+    /// A copy for a command whose standard output carries data.
     pub(crate) fn with_stdout_taken(&self) -> Self {
         Self { is_stdout_taken: true, ..self.clone() }
     }
 
-    /// Says how something ended.
-    pub(crate) fn result(&self, text: &str) -> Result<(), Failure> {
+    /// Prints a result.
+    pub(crate) fn result(&self, text: &str) -> Result<(), CliError> {
         if self.is_stdout_taken {
             self.note(text.trim_end());
             return Ok(());
@@ -122,7 +123,7 @@ impl Context {
         output::result(text)
     }
 
-    /// Says something to a person, beside the result. With JSON a program reads along, which takes stderr for errors.
+    /// Prints a note on stderr. With --json, notes need -v, because scripts treat stderr as errors.
     pub(crate) fn note(&self, line: &str) {
         if !self.quiet && (!self.json || self.verbose) {
             output::error(line);
@@ -130,8 +131,8 @@ impl Context {
     }
 }
 
-/// What says where the daemon's sockets are: for people, and by systemd.exec(5).
+/// Variables that name the daemon's socket directory: one for users, and one set by systemd (systemd.exec(5)).
 const RUNTIME_VARIABLES: [&str; 2] = ["DWCP_RUNTIME_DIR", "RUNTIME_DIRECTORY"];
-/// Beside control's.
+/// In the same directory as control's socket.
 const DATAPLANE_SOCKET: &str = "dataplane.sock";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

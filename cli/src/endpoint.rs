@@ -1,5 +1,5 @@
-//! Where the daemon listens: what the arguments say, else the first place where somebody answers. And by what another
-//! host is known, and this user there.
+//! Finds the daemon's endpoint: the one in the options, or else the first default socket that answers. Also loads the
+//! trust anchor and credentials for HTTPS.
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use dwcp_api::client::{Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
-/// What the arguments and the environment say.
+/// Endpoint options from the arguments and the environment.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct EndpointOptions {
     /// `--socket` or `$DWCP_SOCKET`.
     pub(crate) socket: Option<PathBuf>,
     /// `--addr`.
@@ -24,9 +24,9 @@ pub(crate) struct Wanted {
     pub(crate) runtime_directory: Option<PathBuf>,
 }
 
-/// The endpoint to use. Sockets that nobody serves are passed over; where none is served, the first one says that the
-/// node does not run. No port is tried: whoever holds it while the node is down would be taken for the node.
-pub(crate) fn find(wanted: &Wanted) -> Result<Endpoint, Failure> {
+/// The endpoint to use: the first socket that is served, or else the first socket, whose error shows that the node is
+/// not running. TCP ports are never probed, because another process could impersonate a stopped node.
+pub(crate) fn find(wanted: &EndpointOptions) -> Result<Endpoint, CliError> {
     if let Some(address) = &wanted.address {
         let (authority, is_secure) = parse_address(address)?;
         return if is_secure { https(authority, wanted) } else { Ok(Endpoint::Tcp(authority)) };
@@ -39,7 +39,7 @@ pub(crate) fn find(wanted: &Wanted) -> Result<Endpoint, Failure> {
     Ok(Endpoint::Unix(sockets.swap_remove(served)))
 }
 
-/// Every socket that is tried without `--socket` and `--addr`, in order; never none.
+/// The sockets to try without `--socket` and `--addr`, in order. Never empty.
 pub(crate) fn usual_sockets(runtime_directory: Option<&Path>) -> Vec<PathBuf> {
     let mut sockets = Vec::new();
     if let Some(directories) = runtime_directory {
@@ -51,7 +51,8 @@ pub(crate) fn usual_sockets(runtime_directory: Option<&Path>) -> Vec<PathBuf> {
     sockets
 }
 
-/// A socket that only lacks the permission is the right one: its error says what to do.
+/// Whether a daemon listens at a socket. A permission error counts as yes, so that the user sees that error and its
+/// hint.
 pub(crate) fn is_served(socket: &Path) -> bool {
     match UnixStream::connect(socket) {
         Ok(_) => true,
@@ -59,21 +60,21 @@ pub(crate) fn is_served(socket: &Path) -> bool {
     }
 }
 
-fn https(authority: String, wanted: &Wanted) -> Result<Endpoint, Failure> {
+fn https(authority: String, wanted: &EndpointOptions) -> Result<Endpoint, CliError> {
     let trust = wanted.trust.as_deref().map(trust).transpose()?;
     let login = wanted.credentials.as_deref().map(login).transpose()?;
     Ok(Endpoint::Https(Box::new(Https { authority, trust, login })))
 }
 
-fn trust(text: &str) -> Result<Trust, Failure> {
+fn trust(text: &str) -> Result<Trust, CliError> {
     match text.parse::<Fingerprint>() {
         Ok(Fingerprint(bytes)) => Ok(Trust::Fingerprint(bytes)),
-        Err(error) if text.starts_with("sha256:") => Err(Failure::usage(format!("--trust: {error}"))),
+        Err(error) if text.starts_with("sha256:") => Err(CliError::usage(format!("--trust: {error}"))),
         Err(_) => read("--trust", Path::new(text)).map(Trust::Signers),
     }
 }
 
-fn login(file: &Path) -> Result<Login, Failure> {
+fn login(file: &Path) -> Result<Login, CliError> {
     let bytes = read("--credentials", file)?;
     if bytes.windows(PEM_HEAD.len()).any(|window| window == PEM_HEAD) {
         return Ok(Login::Certificate(bytes));
@@ -81,17 +82,17 @@ fn login(file: &Path) -> Result<Login, Failure> {
     let word = String::from_utf8_lossy(bytes.trim_ascii());
     if word.is_empty() || !word.chars().all(|c| c.is_ascii_graphic()) {
         let file = file.display();
-        return Err(Failure::usage(format!("--credentials: {file} holds no key, token or certificate")));
+        return Err(CliError::usage(format!("--credentials: {file} holds no key, token or certificate")));
     }
     Ok(Login::Bearer(word.into_owned()))
 }
 
-fn read(option: &str, file: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(file).map_err(|error| Failure::usage(format!("{option}: {}: {error}", file.display())))
+fn read(option: &str, file: &Path) -> Result<Vec<u8>, CliError> {
+    std::fs::read(file).map_err(|error| CliError::usage(format!("{option}: {}: {error}", file.display())))
 }
 
-/// `host:port`, with or without `http://` or `https://` before and `/` behind; true = HTTPS.
-fn parse_address(text: &str) -> Result<(String, bool), Failure> {
+/// Parses `host:port`, with an optional `http://` or `https://` prefix and trailing `/`. The flag is true for HTTPS.
+fn parse_address(text: &str) -> Result<(String, bool), CliError> {
     let (rest, is_secure) = match text.strip_prefix("https://") {
         Some(rest) => (rest, true),
         None => (text.strip_prefix("http://").unwrap_or(text), false),
@@ -104,12 +105,14 @@ fn parse_address(text: &str) -> Result<(String, bool), Failure> {
         || (host.contains(':') && !bracketed)
         || host.contains('/')
     {
-        return Err(Failure::usage(format!("--addr: '{text}' is not http://HOST:PORT or https://HOST:PORT")));
+        return Err(CliError::usage(format!(
+            "--addr: '{text}' is not http://HOST:PORT or https://HOST:PORT"
+        )));
     }
     Ok((authority.to_owned(), is_secure))
 }
 
-/// Directories that control makes its socket in, in the order of its own search.
+/// Directories in which control creates its socket, in its own search order.
 pub(crate) const RUNTIME_DIRECTORIES: [&str; 2] = ["/run/dwcp", "/var/lib/dwcp/run"];
 const SOCKET_NAME: &str = "control.sock";
 const PEM_HEAD: &[u8] = b"-----BEGIN ";
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn another_host_is_known_by_a_fingerprint_or_a_file_and_this_user_by_what_a_file_holds() {
+    fn trust_and_credentials_are_parsed() {
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let path = directory.path().join(name);
@@ -157,7 +160,7 @@ mod tests {
 
     #[test]
     fn arguments_win_and_the_rest_is_searched() {
-        let wanted = Wanted { socket: Some("/x".into()), ..Wanted::default() };
+        let wanted = EndpointOptions { socket: Some("/x".into()), ..EndpointOptions::default() };
         assert_eq!(find(&wanted).unwrap(), Endpoint::Unix("/x".into()));
         let sockets = usual_sockets(Some(Path::new("/run/a:/run/b")));
         let expected = [
@@ -169,12 +172,13 @@ mod tests {
         assert_eq!(sockets, expected.map(PathBuf::from));
     }
 
-    /// Anybody can listen at a port while the node is down.
+    /// Any process can listen on a port while the node is down.
     #[test]
-    fn no_port_is_asked_that_was_not_named() {
-        let nobody = Wanted { runtime_directory: Some("/nonexistent".into()), ..Wanted::default() };
-        let found = find(&nobody).unwrap();
-        // An installed node may run here.
+    fn ports_are_never_probed() {
+        let options =
+            EndpointOptions { runtime_directory: Some("/nonexistent".into()), ..EndpointOptions::default() };
+        let found = find(&options).unwrap();
+        // An installed node may be running on this host.
         assert!(matches!(found, Endpoint::Unix(_)), "{found}");
     }
 }

@@ -6,19 +6,19 @@ use dwcp_api::{Problem, TransferState};
 
 use crate::output;
 
-/// What the command leaves with.
+/// Exit code of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Code {
-    /// Done as asked; for `status`: healthy.
+    /// Success; for `status`: healthy.
     Ok = 0,
-    /// Failed for a reason that has no code of its own; for `status`: degraded.
+    /// A failure without a more specific code; for `status`: degraded.
     General = 1,
-    /// Wrong arguments; for `status`: unhealthy.
+    /// Usage error; for `status`: unhealthy.
     Usage = 2,
     /// Cannot reach the daemon.
     Unreachable = 3,
-    /// No answer in time.
+    /// Timed out.
     Timeout = 4,
     /// The daemon refuses in its present state.
     Refused = 5,
@@ -26,11 +26,11 @@ pub(crate) enum Code {
     Partial = 6,
     /// Not permitted.
     Permission = 7,
-    /// Wrong configuration, as in sysexits.h.
+    /// Invalid configuration, as in sysexits.h.
     Configuration = 78,
-    /// Ended by Ctrl-C.
+    /// Interrupted by Ctrl-C.
     Interrupted = 130,
-    /// Ended by SIGTERM.
+    /// Terminated by SIGTERM.
     Terminated = 143,
 }
 
@@ -41,7 +41,7 @@ impl From<Code> for ExitCode {
 }
 
 impl Code {
-    /// How following a transfer ends.
+    /// The exit code after following a transfer to this state.
     pub(crate) fn of_transfer(state: TransferState) -> Self {
         match state {
             TransferState::Partial => Self::Partial,
@@ -57,20 +57,20 @@ impl Code {
     }
 }
 
-/// Why the command did not do what was asked.
+/// An error that ends the command.
 #[derive(Debug)]
-pub(crate) struct Failure {
-    /// What to leave with.
+pub(crate) struct CliError {
+    /// The exit code.
     pub(crate) code: Code,
-    /// What is wrong; empty = say nothing.
+    /// The error message. If it is empty, nothing is printed.
     pub(crate) message: String,
-    /// The way out, on a line of its own.
+    /// A suggested fix, printed on a separate line.
     pub(crate) hint: Option<String>,
-    /// Which problem it is, for programs: the `type` of the daemon's answer.
+    /// The problem `type` of the daemon's response, for scripts.
     pub(crate) kind: Option<String>,
 }
 
-impl Failure {
+impl CliError {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None, kind: None }
     }
@@ -93,7 +93,7 @@ impl Failure {
         self
     }
 
-    /// On stderr also as JSON, so that stdout has results and nothing else.
+    /// Prints the error on stderr, even as JSON, so that stdout carries only results.
     pub(crate) fn print(&self, is_json: bool) {
         if self.message.is_empty() {
             return;
@@ -116,28 +116,27 @@ impl Failure {
     }
 }
 
-/// What is wrong with the arguments stands in front of the first empty line. Where a subcommand is missing, clap says
-/// only which there are.
-impl From<clap::Error> for Failure {
+/// clap's message ends at the first blank line. If a subcommand is missing, clap prints only the list of subcommands.
+impl From<clap::Error> for CliError {
     fn from(error: clap::Error) -> Self {
         let text = error.to_string();
-        let told = text.strip_prefix("error: ").and_then(|told| told.split_once("\n\n"));
-        let (message, hint) = told.unwrap_or(("a subcommand is missing", text.as_str()));
+        let parts = text.strip_prefix("error: ").and_then(|parts| parts.split_once("\n\n"));
+        let (message, hint) = parts.unwrap_or(("a subcommand is missing", text.as_str()));
         Self::usage(message).with_hint(hint.trim())
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
         let message = error.to_string();
         match &error {
             ClientError::Unreachable { endpoint: Endpoint::Https(_), .. } => {
                 Self::new(Code::Unreachable, message)
-                    .with_hint("`dwcp cert check` at that node says whether it serves HTTPS")
+                    .with_hint("run `dwcp cert check` on that node to see whether it serves HTTPS")
             }
             ClientError::Unreachable { .. } => Self::new(Code::Unreachable, message).with_hint(IS_IT_RUNNING),
             ClientError::Permission { .. } => Self::new(Code::Permission, message)
-                .with_hint("use sudo; to look only, `--addr http://127.0.0.1:8080` is open to every user"),
+                .with_hint("use sudo; for read-only access, `--addr http://127.0.0.1:8080` is open to every user"),
             ClientError::Certificate { fingerprint, .. } => {
                 Self::new(Code::Unreachable, message).with_hint(format!(
                     "if `dwcp cert show` at that node prints the same fingerprint, accept it: --trust {fingerprint}"
@@ -150,7 +149,7 @@ impl From<ClientError> for Failure {
             ClientError::NotLocal => Self::usage(message),
             ClientError::Refused(problem) if problem.kind == Problem::UNAUTHENTICATED => {
                 let failure = Self::new(Code::Permission, message).with_kind(problem);
-                failure.with_hint("--credentials names a file with one of these")
+                failure.with_hint("pass a file with one of these to --credentials")
             }
             ClientError::Refused(problem) => {
                 Self::new(code_of_problem(problem), message).with_kind(problem)
@@ -187,5 +186,5 @@ fn code_of_status(status: u16) -> Code {
     }
 }
 
-const IS_IT_RUNNING: &str = "is it running? `systemctl start dwcp` or `dwcp server` starts it, `dwcp doctor` says \
-    what is wrong; one that is elsewhere is named by --socket or --addr";
+const IS_IT_RUNNING: &str = "is it running? start it with `systemctl start dwcp` or `dwcp server`, diagnose it with `dwcp doctor`, or select \
+ another daemon with --socket or --addr";

@@ -1,5 +1,5 @@
-//! `--exclude` and `--include`: two options that make one list, in the order of the command line. The derived arguments
-//! would lose that order.
+//! `--exclude` and `--include`: two options that form one list, in command-line order. clap's derive would lose that
+//! order.
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -8,7 +8,7 @@ use clap::error::Error;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use dwcp_api::{Filter, PathText};
 
-/// Rules in their order.
+/// Filter rules in command-line order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Filters(pub(crate) Vec<Filter>);
 
@@ -34,12 +34,14 @@ impl Args for Filters {
     fn augment_args(command: Command) -> Command {
         command
             .arg(option("exclude").help(
-                "Leave out what matches, as rsync does: *, **, ?, [a-z]; / at the start for the root of what is sent, / at \
-                 the end for directories only. May be given more than once",
+                "Exclude names that match an rsync pattern: *, **, ?, [a-z]; a leading / anchors it at the \
+                 transfer root, and a trailing / matches only directories. Repeatable",
             ))
-            .arg(option("include").help(
-                "Do not leave out what matches, whatever a later --exclude says: the first pattern that matches decides",
-            ))
+            .arg(
+                option("include").help(
+                    "Include matching names despite a later --exclude: the first matching pattern decides",
+                ),
+            )
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -51,8 +53,10 @@ fn option(name: &'static str) -> Arg {
     let pattern = OsStringValueParser::new().try_map(|text: OsString| {
         let bytes = text.into_vec();
         if bytes.starts_with(b"+ ") || bytes.starts_with(b"- ") {
-            // To rsync it is no part of the name but says which of the two options is meant.
-            return Err("give what follows `+ ` to --include, and what follows `- ` to --exclude".to_owned());
+            // In rsync this prefix is not part of the pattern: it selects include or exclude.
+            return Err(
+                "remove the prefix: use --include for `+ ` rules and --exclude for `- ` rules".to_owned()
+            );
         }
         let pattern = PathText::new(bytes).map_err(|error| error.to_string())?;
         let refused = Filter::Exclude(pattern.clone()).check();

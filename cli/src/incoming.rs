@@ -3,7 +3,7 @@ use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{IncomingTransfer, TransferQuery};
 
 use crate::output::plain;
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
 /// The first page of incoming transfers; none if the daemon predates the route.
@@ -21,16 +21,16 @@ pub(crate) async fn first_page(
 
 pub(crate) fn table(transfers: &[IncomingTransfer]) -> String {
     let mut table = Table::new(&[
-        ("INCOMING", Side::Left),
-        ("STATE", Side::Left),
-        ("DIRECTION", Side::Left),
-        ("PEER", Side::Left),
-        ("EXPORT", Side::Left),
-        ("DONE", Side::Right),
-        ("ENTRIES", Side::Right),
-        ("DELETED", Side::Right),
-        ("STARTED", Side::Left),
-        ("WHAT", Side::Left),
+        ("INCOMING", Align::Left),
+        ("STATE", Align::Left),
+        ("DIRECTION", Align::Left),
+        ("PEER", Align::Left),
+        ("EXPORT", Align::Left),
+        ("DONE", Align::Right),
+        ("ENTRIES", Align::Right),
+        ("DELETED", Align::Right),
+        ("STARTED", Align::Left),
+        ("WHAT", Align::Left),
     ]);
     for transfer in transfers {
         table.row([

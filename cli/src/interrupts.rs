@@ -1,10 +1,10 @@
-//! Being asked to end: by Ctrl-C, or by SIGTERM, which service managers, CI and timeout(1) send. For commands that have
-//! something to say or to do before they leave; the others just end.
+//! Handles Ctrl-C, and SIGTERM from service managers, CI and timeout(1). Only commands that must print or clean up
+//! before exiting use this; the others keep the default action.
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 
-/// Both, from the moment that this is made.
+/// Receives both signals from the moment it is created.
 pub(crate) struct Interrupts {
     interrupt: Signal,
     terminate: Signal,
@@ -12,16 +12,16 @@ pub(crate) struct Interrupts {
 }
 
 impl Interrupts {
-    pub(crate) fn new() -> Result<Self, Failure> {
+    pub(crate) fn new() -> Result<Self, CliError> {
         let listen = |kind| {
-            signal(kind).map_err(|error| Failure::general(format!("cannot wait for signals: {error}")))
+            signal(kind).map_err(|error| CliError::general(format!("cannot wait for signals: {error}")))
         };
         let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
         Ok(Self { interrupt, terminate, is_terminated: false })
     }
 
-    /// What to leave with. SIGTERM counts once: timeout(1) sends it twice, and means no more by that. A second Ctrl-C
-    /// comes from somebody who does not want to wait.
+    /// Waits for a signal and returns its exit code. Only the first SIGTERM is reported, because timeout(1) sends it
+    /// twice. A second Ctrl-C is reported, because it means that the user does not want to wait.
     pub(crate) async fn next(&mut self) -> Code {
         tokio::select! {
             _ = self.interrupt.recv() => Code::Interrupted,

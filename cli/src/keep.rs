@@ -1,41 +1,41 @@
-//! What `send` and `fetch` take over of a tree beside contents, modes and times.
+//! Options of `send` and `fetch` that preserve metadata beyond contents, modes and times.
 use clap::Args;
 use dwcp_api::TransferOptions;
 
 /// The options, named as in rsync.
 #[derive(Debug, Args)]
-pub(crate) struct Keep {
-    /// Keep owner, group, devices and special files, as rsync's -a does: --owner --group --devices --specials
+pub(crate) struct PreserveFlags {
+    /// Preserve owner, group, devices and special files, like rsync -a: --owner --group --devices --specials
     #[arg(long, short = 'a')]
     archive: bool,
-    /// Keep hard links between regular files that are sent together
+    /// Preserve hard links between regular files in the same transfer
     #[arg(long, short = 'H')]
     hard_links: bool,
-    /// Keep extended attributes: user.*; with privilege also security.capability and trusted.*
+    /// Preserve extended attributes: user.*, and with privilege also security.capability and trusted.*
     #[arg(long, short = 'X')]
     xattrs: bool,
-    /// Keep access control lists
+    /// Preserve access control lists
     #[arg(long, short = 'A')]
     acls: bool,
-    /// Keep owners and set-user-ID bits, where the receiver has the right to; the export of a peer must be `privileged`
+    /// Preserve owners and set-user-ID bits if the receiver is permitted to; a peer's export must be `privileged`
     #[arg(long, short = 'o')]
     owner: bool,
-    /// Keep groups, likewise
+    /// Preserve groups, under the same conditions as --owner
     #[arg(long, short = 'g')]
     group: bool,
-    /// Owners and groups by number, not by name
+    /// Map owners and groups by number, not by name
     #[arg(long)]
     numeric_ids: bool,
-    /// Make devices, likewise
+    /// Recreate device files, under the same conditions as --owner
     #[arg(long)]
     devices: bool,
-    /// Make named pipes and sockets
+    /// Recreate named pipes and sockets
     #[arg(long)]
     specials: bool,
 }
 
-impl Keep {
-    /// Sets what was asked for.
+impl PreserveFlags {
+    /// Copies these flags into `options`.
     pub(crate) fn apply(&self, options: TransferOptions) -> TransferOptions {
         TransferOptions {
             hard_links: self.hard_links,

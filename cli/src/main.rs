@@ -1,5 +1,5 @@
-//! `dwcp`, the operator's command. Everything but `server`, `config`, `doctor` and `tune` is a conversation with control's
-//! HTTP interface; nothing here moves data or decides how it moves.
+//! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor` and `tune` are clients of
+//! control's HTTP API. Nothing here transfers data or decides how to.
 mod arguments;
 mod bwlimit;
 mod commands;
@@ -30,12 +30,12 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::help::Intent;
 
 fn main() -> ExitCode {
     let arguments = multicall::rewrite(std::env::args_os().collect());
-    // Looked for by hand: it counts for arguments, too, that are not understood.
+    // Detected before parsing, so that usage errors are printed as JSON too.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");
     let is_json = options.any(|argument| argument == "--json");
     let ended = parse(&arguments, is_json).and_then(run);
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 }
 
 /// Exits the process after it has printed help (0) or a usage error that is not wanted as JSON (2).
-fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, Failure> {
+fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, CliError> {
     let error = match arguments::Cli::try_parse_from(arguments) {
         Ok(cli) => return Ok(cli),
         Err(error) if is_json && error.use_stderr() => return Err(error.into()),
@@ -61,21 +61,21 @@ fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, Failur
         Intent::Transfer(arguments) => parse(&arguments, is_json),
         Intent::Unclear => {
             if !is_json {
-                // The failure below says what matters if stdout is closed.
+                // If stdout is closed, the error below is enough.
                 drop(error.print());
             }
-            Err(Failure::usage("nothing was done: -h and --help print the help, and -V the version")
+            Err(CliError::usage("nothing was done: -h and --help print the help, and -V the version")
                 .with_hint("remove that flag to run the command"))
         }
     }
 }
 
-fn run(cli: arguments::Cli) -> Result<Code, Failure> {
-    // One thread: parent-death signals belong to the thread that started a child.
+fn run(cli: arguments::Cli) -> Result<Code, CliError> {
+    // Single-threaded, because the parent-death signal is tied to the thread that spawned the child.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::general(format!("cannot start: {error}")))?;
+    let runtime = runtime.map_err(|error| CliError::general(format!("cannot start: {error}")))?;
     let result = runtime.block_on(commands::run(cli));
-    // A name that is still being looked up must not keep the command from leaving.
+    // A pending DNS lookup must not delay the exit.
     runtime.shutdown_background();
     result
 }

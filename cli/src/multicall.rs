@@ -1,8 +1,8 @@
-//! The other names that the command goes by: scripts and units of earlier versions call them.
+//! Alternative names of the binary, which scripts and units of earlier versions call.
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// Puts the subcommand behind the name that stands for it; other names change nothing.
+/// Inserts the subcommand that an alternative name stands for. Other names are left unchanged.
 pub(crate) fn rewrite(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(name) = arguments.first().and_then(|first| Path::new(first).file_name()) else {
         return arguments;

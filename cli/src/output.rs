@@ -1,57 +1,57 @@
-//! Results to stdout, notes to stderr. Every line that leaves the command goes through here.
+//! All output of the command: results go to stdout, notes to stderr.
 use std::io::{ErrorKind, IsTerminal, Write, stderr, stdout};
 
 use serde::Serialize;
 
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 
-/// Prints a result. A reader that went away (`| head`) ends the command quietly.
-pub(crate) fn result(text: &str) -> Result<(), Failure> {
+/// Prints a result. A closed pipe (`| head`) ends the command quietly.
+pub(crate) fn result(text: &str) -> Result<(), CliError> {
     let mut stdout = stdout().lock();
     let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     match written {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new(Code::Ok, "")),
-        Err(error) => Err(Failure::general(format!("cannot write the result: {error}"))),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(CliError::new(Code::Ok, "")),
+        Err(error) => Err(CliError::general(format!("cannot write the result: {error}"))),
     }
 }
 
 /// Prints a result as JSON, indented.
-pub(crate) fn json(value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn json(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(value);
-    result(&(text.map_err(|error| Failure::general(error.to_string()))? + "\n"))
+    result(&(text.map_err(|error| CliError::general(error.to_string()))? + "\n"))
 }
 
 /// Prints a result as one line of JSON.
-pub(crate) fn json_line(value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn json_line(value: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string(value);
-    result(&(text.map_err(|error| Failure::general(error.to_string()))? + "\n"))
+    result(&(text.map_err(|error| CliError::general(error.to_string()))? + "\n"))
 }
 
 /// Prints a line to stderr.
 pub(crate) fn error(line: &str) {
-    // Nobody is left to tell when stderr itself fails.
+    // A failure to write to stderr cannot be reported anywhere.
     drop(writeln!(stderr().lock(), "{line}"));
 }
 
-/// Whether a person watches stdout.
+/// Whether stdout is a terminal.
 pub(crate) fn stdout_is_terminal() -> bool {
     stdout().is_terminal()
 }
 
-/// Whether a person watches stderr.
+/// Whether stderr is a terminal.
 pub(crate) fn stderr_is_terminal() -> bool {
     stderr().is_terminal()
 }
 
-/// Whether words may be coloured on stdout.
+/// Whether to use colour on stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Colour {
     Always,
     Never,
 }
 
-/// How good the news is.
+/// Severity of a text, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Good,
@@ -74,7 +74,7 @@ impl Colour {
     }
 }
 
-/// Text that came from elsewhere, fit for a terminal: control characters are shown, not sent.
+/// Escapes control characters, so that untrusted text is safe to print on a terminal.
 pub(crate) fn plain(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
@@ -87,7 +87,7 @@ pub(crate) fn plain(text: &str) -> String {
     safe
 }
 
-/// A word for a shell, which people copy from the terminal: control characters are shown as bash and zsh read them.
+/// Quotes a word for copying into a shell. Control characters use the `$'…'` syntax of bash and zsh.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-=:/,@%+".contains(character);
     if word.chars().all(is_plain) {
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_is_one_for_a_shell_and_cannot_drive_a_terminal() {
+    fn words_are_shell_quoted_and_control_characters_escaped() {
         let words = ["/srv/in", "/srv/a b", "it's", "a\n'\u{1b}\\7"].map(quoted);
         assert_eq!(words, ["/srv/in", "'/srv/a b'", r"'it'\''s'", r"$'a\012\'\033\\7'"]);
     }

@@ -1,71 +1,71 @@
-//! `PEER:PATH` arguments. Paths are bytes; the peer is a name of the configuration, never an address.
+//! `PEER:PATH` arguments. Paths are bytes. The peer is a name from the configuration, never an address.
 use std::ffi::{OsStr, OsString};
 use std::net::Ipv6Addr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use dwcp_api::PathText;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
-/// A place at a peer.
+/// A path on a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Remote {
     /// Name in the configuration.
     pub(crate) peer: String,
-    /// `/absolute/below/an/export` or `export/below`.
+    /// An absolute path inside an export, or `EXPORT/subdir`.
     pub(crate) path: PathText,
 }
 
 impl Remote {
     /// Splits at the first colon.
-    pub(crate) fn parse(argument: &OsStr) -> Result<Self, Failure> {
+    pub(crate) fn parse(argument: &OsStr) -> Result<Self, CliError> {
         let shown = argument.to_string_lossy();
         let bytes = argument.as_bytes();
         let Some(colon) = bytes.iter().position(|&byte| byte == b':') else {
-            return Err(Failure::usage(format!("'{shown}' names no peer"))
+            return Err(CliError::usage(format!("'{shown}' names no peer"))
                 .with_hint("write PEER:PATH, such as berlin:/srv/data; `dwcp peers` lists the peers"));
         };
         if looks_like_ipv6(bytes) {
-            return Err(Failure::usage(format!("'{shown}' looks like an IPv6 address"))
-                .with_hint("peers go by their names in the configuration; `dwcp peers` lists them"));
+            return Err(CliError::usage(format!("'{shown}' looks like an IPv6 address"))
+                .with_hint("use the peer's configured name; `dwcp peers` lists them"));
         }
         let (name, path) = (&bytes[..colon], &bytes[colon + 1..]);
         if name.is_empty() {
-            return Err(Failure::usage(format!("'{shown}' has no peer's name before the colon")));
+            return Err(CliError::usage(format!("'{shown}' has no peer name before the colon")));
         }
         if name.contains(&b'/') {
-            return Err(Failure::usage(format!(
+            return Err(CliError::usage(format!(
                 "'{shown}' is a local path: its first '/' is before its first ':'"
             ))
             .with_hint("write PEER:PATH, such as berlin:/srv/data; `dwcp peers` lists the peers"));
         }
         let Ok(peer) = String::from_utf8(name.to_vec()) else {
-            return Err(Failure::usage(format!("the peer's name in '{shown}' is not UTF-8")));
+            return Err(CliError::usage(format!("the peer name in '{shown}' is not UTF-8")));
         };
         if path.is_empty() {
-            return Err(Failure::usage(format!("'{shown}' names no path at the peer"))
-                .with_hint(format!("write {peer}:EXPORT, {peer}:EXPORT/below or {peer}:/absolute/path")));
+            return Err(CliError::usage(format!("'{shown}' names no path at the peer"))
+                .with_hint(format!("write {peer}:EXPORT, {peer}:EXPORT/subdir or {peer}:/absolute/path")));
         }
-        let path = PathText::new(path).map_err(|error| Failure::usage(format!("'{shown}': {error}")))?;
+        let path = PathText::new(path).map_err(|error| CliError::usage(format!("'{shown}': {error}")))?;
         Ok(Self { peer, path })
     }
 }
 
-/// A local path, made absolute as the daemon runs elsewhere; links are left for the daemon to follow.
-pub(crate) fn local(argument: &OsStr) -> Result<PathText, Failure> {
+/// Makes a local path absolute, because the daemon has a different working directory. Symlinks are not resolved.
+pub(crate) fn local(argument: &OsStr) -> Result<PathText, CliError> {
     let shown = argument.to_string_lossy();
     let absolute = std::path::absolute(argument)
-        .map_err(|error| Failure::usage(format!("'{shown}' cannot be made absolute: {error}")))?;
+        .map_err(|error| CliError::usage(format!("'{shown}' cannot be made absolute: {error}")))?;
     let mut bytes = OsString::from(absolute).into_vec();
-    let asked = argument.as_encoded_bytes();
-    if (asked == b"." || asked.ends_with(b"/.")) && !bytes.ends_with(b"/") {
-        // What is in it, as with a slash at the end.
+    let given = argument.as_encoded_bytes();
+    if (given == b"." || given.ends_with(b"/.")) && !bytes.ends_with(b"/") {
+        // `dir/.` means the directory's contents, like a trailing slash.
         bytes.push(b'/');
     }
-    PathText::new(bytes).map_err(|error| Failure::usage(format!("'{shown}': {error}")))
+    PathText::new(bytes).map_err(|error| CliError::usage(format!("'{shown}': {error}")))
 }
 
-/// `[…]` or colons as in `fe80::1:/path`.
+/// Whether an argument starts with `[` or has colons as in `fe80::1:/path`.
 fn looks_like_ipv6(bytes: &[u8]) -> bool {
     if bytes.starts_with(b"[") || bytes.starts_with(b"::") {
         return true;
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_colon_parts_peer_and_path() {
+    fn the_first_colon_separates_peer_and_path() {
         for (argument, peer, path) in [
             (&b"berlin:/srv/data"[..], "berlin", &b"/srv/data"[..]),
             (b"berlin:export/below", "berlin", b"export/below"),
@@ -106,13 +106,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_peer_and_path_says_why() {
+    fn invalid_arguments_are_explained() {
         for (argument, part) in [
             (&b"/srv/data"[..], "names no peer"),
             (b"", "names no peer"),
             (b"./a:b", "is a local path"),
             (b"/srv:x", "is a local path"),
-            (b":/srv", "no peer's name"),
+            (b":/srv", "no peer name"),
             (b"berlin:", "names no path"),
             (b"[::1]:/srv", "IPv6"),
             (b"::1", "IPv6"),

@@ -1,21 +1,21 @@
-//! Columns of text. Used by everything that lists; knows nothing about what it lists.
+//! Text tables, used by all commands that print lists.
 
-/// Which side of its column a cell keeps to.
+/// Alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum Align {
     Left,
     Right,
 }
 
-/// A head and rows of equally many cells.
+/// A header and rows, each with one cell per column.
 #[derive(Debug)]
 pub(crate) struct Table {
-    columns: Vec<(&'static str, Side)>,
+    columns: Vec<(&'static str, Align)>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(crate) fn new(columns: &[(&'static str, Side)]) -> Self {
+    pub(crate) fn new(columns: &[(&'static str, Align)]) -> Self {
         Self { columns: columns.to_vec(), rows: Vec::new() }
     }
 
@@ -25,7 +25,7 @@ impl Table {
         self.rows.push(row);
     }
 
-    /// The table as lines, each with its line end. Widths are counted in characters.
+    /// Renders the table as newline-terminated lines. Widths are counted in characters.
     pub(crate) fn render(&self) -> String {
         let head: Vec<String> = self.columns.iter().map(|(name, _)| (*name).to_owned()).collect();
         let lines: Vec<&Vec<String>> = std::iter::once(&head).chain(&self.rows).collect();
@@ -37,8 +37,8 @@ impl Table {
             for (column, cell) in line.iter().enumerate() {
                 let width = widths[column];
                 match self.columns[column].1 {
-                    Side::Left => rendered.push_str(&format!("{cell:<width$}  ")),
-                    Side::Right => rendered.push_str(&format!("{cell:>width$}  ")),
+                    Align::Left => rendered.push_str(&format!("{cell:<width$}  ")),
+                    Align::Right => rendered.push_str(&format!("{cell:>width$}  ")),
                 }
             }
             text.push_str(rendered.trim_end());
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
-        let mut table = Table::new(&[("NAME", Side::Left), ("LANES", Side::Right), ("NOTE", Side::Left)]);
+        let mut table = Table::new(&[("NAME", Align::Left), ("LANES", Align::Right), ("NOTE", Align::Left)]);
         table.row(["berlin".to_owned(), "7".to_owned(), String::new()]);
         table.row(["осло".to_owned(), "1024".to_owned(), "x".to_owned()]);
         assert_eq!(table.render(), "NAME    LANES  NOTE\nberlin      7\nосло     1024  x\n");

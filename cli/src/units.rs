@@ -1,4 +1,4 @@
-//! Numbers as people read them: binary multiples for bytes, two units for time.
+//! Human-readable numbers: binary multiples for bytes, and two units for durations.
 use std::time::Duration;
 
 /// `1023 B`, `1.5 KiB`, `12 MiB`, `117 GiB`.
@@ -11,7 +11,7 @@ pub(crate) fn bytes(count: u64) -> String {
     for name in ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"] {
         value /= 1024.0;
         unit = name;
-        // What would be shown as 1024 belongs to the next unit.
+        // A value that would round to 1024 moves to the next unit.
         if value < 1023.5 {
             break;
         }
@@ -48,7 +48,7 @@ pub(crate) fn elapsed(count: f64) -> String {
     if (0.0..60.0).contains(&count) {
         return format!("{count:.1} s");
     }
-    // The cast saturates, and what is not a number becomes 0.
+    // The cast saturates, and NaN becomes 0.
     seconds(count as u64)
 }
 
@@ -57,10 +57,10 @@ pub(crate) fn ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
-/// Reads a duration of a command line argument, such as `2s` or `500ms`; zero is none.
+/// Parses a duration argument such as `2s` or `500ms`. Zero is rejected.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     match dwcp_config::parse_duration(text) {
-        Ok(Duration::ZERO) => Err("must be more than nothing".to_owned()),
+        Ok(Duration::ZERO) => Err("must be greater than zero".to_owned()),
         result => result,
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_is_more_than_nothing() {
+    fn a_duration_must_be_positive() {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         assert!(parse_duration("0s").is_err());
         assert!(parse_duration("soon").is_err());

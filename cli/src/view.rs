@@ -9,7 +9,7 @@ use dwcp_sys::roots::PathClient;
 use nix::errno::Errno;
 
 use crate::context::Context;
-use crate::exit::Failure;
+use crate::exit::CliError;
 use crate::output::plain;
 
 /// The file system as the dataplane of this host sees it.
@@ -26,7 +26,7 @@ impl DataplaneView {
         &mut self,
         request: &TransferRequest,
         backup_dir: Option<&Path>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let differing = match request.direction {
             Direction::Send => {
                 let mut sources = request.sources.iter().map(|source| source.as_path());
@@ -38,7 +38,7 @@ impl DataplaneView {
                 self.compare_directory(destination).or_else(|| self.compare_directory(&backups?))
             }
         };
-        differing.map_or(Ok(()), |why| Err(Failure::general(why).with_hint(FIX)))
+        differing.map_or(Ok(()), |why| Err(CliError::general(why).with_hint(FIX)))
     }
 
     /// Explains the difference if the nearest existing directory of `path` is another one for the dataplane. The root
@@ -48,7 +48,7 @@ impl DataplaneView {
         (directory.parent().is_some() && self.differs(directory)).then(|| explain(directory))
     }
 
-    /// A file may have been replaced between the two looks, so it differs only if its directory does, too.
+    /// A file may be replaced between the two stat calls, so it differs only if its directory does too.
     fn source_differs(&mut self, source: &Path) -> bool {
         let is_directory = source.symlink_metadata().is_ok_and(|found| found.is_dir());
         let parent = source.parent().filter(|_| !is_directory);

@@ -1,4 +1,4 @@
-//! `dwcp compress analyze`: reads what is there, asks no daemon.
+//! Tests `dwcp compress analyze`, which needs no daemon.
 mod support;
 
 use std::fs;
@@ -6,21 +6,21 @@ use std::fs;
 use serde_json::Value;
 use support::run;
 
-/// Lines of a log, and what became of them later.
+/// Two versions of a log file.
 fn versions() -> [Vec<u8>; 2] {
     let line = |number: u32| format!("{number:08} GET /things/{:x} took {} ms\n", number * 7919, number % 97);
-    let former: String = (0..40_000).map(line).collect();
+    let previous: String = (0..40_000).map(line).collect();
     let next =
-        format!("a new head\n{}{}", &former[..900_000], (90_000..91_000).map(line).collect::<String>());
-    [former, next].map(String::into_bytes)
+        format!("a new head\n{}{}", &previous[..900_000], (90_000..91_000).map(line).collect::<String>());
+    [previous, next].map(String::into_bytes)
 }
 
 #[test]
-fn each_codec_is_tried_and_differences_where_there_is_a_baseline() {
+fn each_codec_is_measured_and_deltas_with_a_baseline() {
     let directory = tempfile::tempdir().unwrap();
-    let [former, next] = versions();
+    let [previous, next] = versions();
     let [before, after] = ["before", "after"].map(|name| directory.path().join(name).display().to_string());
-    fs::write(&before, &former).unwrap();
+    fs::write(&before, &previous).unwrap();
     fs::write(&after, &next).unwrap();
     let answer = run(&["compress", "analyze", &after, "--baseline", &before, "--json"]);
     assert_eq!(answer.code, 0, "{}", answer.stderr);
@@ -33,7 +33,7 @@ fn each_codec_is_tried_and_differences_where_there_is_a_baseline() {
         assert_eq!(row["plain_bytes"], next.len(), "{codec}");
         row["coded_bytes"].as_u64().unwrap()
     };
-    assert!(coded("raw") > next.len() as u64, "each block has a head");
+    assert!(coded("raw") > next.len() as u64, "each block has a header");
     let ordered = ["raw", "lz4", "zstd 3", "delta"].map(coded);
     assert!(ordered.is_sorted_by(|more, less| more > less), "{ordered:?}");
     assert!(["zstd 12", "zstd 15"].map(coded).iter().all(|bytes| *bytes < coded("lz4")), "{rows:?}");
@@ -44,9 +44,9 @@ fn each_codec_is_tried_and_differences_where_there_is_a_baseline() {
 fn one_changed_line_takes_less_than_500_bytes() {
     let directory = tempfile::tempdir().unwrap();
     let [before, after] = ["before", "after"].map(|name| directory.path().join(name).display().to_string());
-    let [former, _] = versions();
-    let next = String::from_utf8(former.clone()).unwrap().replace("00000777 GET", "00000777 PUT it");
-    fs::write(&before, &former).unwrap();
+    let [previous, _] = versions();
+    let next = String::from_utf8(previous.clone()).unwrap().replace("00000777 GET", "00000777 PUT it");
+    fs::write(&before, &previous).unwrap();
     fs::write(&after, &next).unwrap();
     let answer = run(&["compress", "analyze", &after, "--baseline", &before, "--json"]);
     let answer: Value = serde_json::from_str(&answer.stdout).unwrap();
@@ -56,12 +56,12 @@ fn one_changed_line_takes_less_than_500_bytes() {
 }
 
 #[test]
-fn directories_are_added_up_and_nothing_to_read_is_said() {
+fn directories_are_summed_and_empty_input_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().display().to_string();
     let empty = run(&["compress", "analyze", &path]);
     assert_eq!(empty.code, 2, "{}", empty.stderr);
-    assert!(empty.stderr.contains("there are no bytes to look at"), "{}", empty.stderr);
+    assert!(empty.stderr.contains("no data to analyze"), "{}", empty.stderr);
     for name in ["one", "two"] {
         fs::write(directory.path().join(name), vec![b'a'; 70_000]).unwrap();
     }

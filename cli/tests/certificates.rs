@@ -1,5 +1,4 @@
-//! `dwcp cert renew` and `dwcp config migrate`: what they make, what they keep, and what they refuse; and whose
-//! certificates are accepted.
+//! Tests `dwcp cert renew`, `dwcp config migrate`, and the verification of server certificates.
 mod support;
 
 use std::fs;
@@ -40,7 +39,7 @@ impl Site {
         dwcp(&[&["cert", "renew", "--config", config.to_str().unwrap()], more].concat())
     }
 
-    /// An authority's certificate and key.
+    /// Creates a CA and returns the paths of its certificate and key.
     fn authority(&self) -> (String, String) {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -57,7 +56,7 @@ fn dwcp(arguments: &[&str]) -> Output {
     command.env_remove("DWCP_CONFIG").args(arguments).output().unwrap()
 }
 
-fn said(output: &Output) -> String {
+fn all_output(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
@@ -71,13 +70,21 @@ fn certificate(file: &Path) -> (String, String) {
 }
 
 #[test]
-fn renewing_keeps_names_and_former_files_and_lets_nobody_else_read_the_key() {
+fn renewal_keeps_names_and_old_files_and_protects_the_key() {
     let site = Site::new();
     let planned = site.renew(&["--dry-run", "--name", "a.example"]);
-    assert!(planned.status.success() && said(&planned).contains("would be made"), "{}", said(&planned));
+    assert!(
+        planned.status.success() && all_output(&planned).contains("would be created"),
+        "{}",
+        all_output(&planned)
+    );
     assert!(!site.path("certs").exists());
     let first = site.renew(&["--name", "a.example", "--name", "10.0.0.1"]);
-    assert!(first.status.success() && said(&first).contains("none before"), "{}", said(&first));
+    assert!(
+        first.status.success() && all_output(&first).contains("the first certificate"),
+        "{}",
+        all_output(&first)
+    );
     let mode = |name: &str| fs::metadata(site.path(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("certs/server.key"), mode("certs/server.crt")), (0o640, 0o644));
     let (_, names) = certificate(&site.path("certs/server.crt"));
@@ -98,14 +105,14 @@ fn the_first_key_is_for_the_group_that_may_read_the_configuration() {
         return;
     }
     let renewed = site.renew(&["--name", "a.example"]);
-    assert!(renewed.status.success(), "{}", said(&renewed));
+    assert!(renewed.status.success(), "{}", all_output(&renewed));
     for name in ["certs", "certs/server.key", "certs/server.crt"] {
         assert_eq!(fs::metadata(site.path(name)).unwrap().gid(), 65_534, "{name}");
     }
 }
 
 #[test]
-fn a_running_node_says_where_its_certificate_lies() {
+fn a_running_node_supplies_the_certificate_paths() {
     let site = Site::new();
     let config = serde_json::json!({
         "schema": "dwcp.config/1", "source": null, "loaded_at": "2026-01-01T00:00:00.000Z", "hash": "", "warnings": [],
@@ -121,48 +128,56 @@ fn a_running_node_says_where_its_certificate_lies() {
     assert_eq!(renewed.code, 0, "{}", renewed.stderr);
     assert!(certificate(&site.path("own/node.crt")).1.contains("a.example"));
     assert!(site.text("own/node.key").contains("PRIVATE KEY"));
-    assert!(renewed.stderr.contains("from its next start"), "{}", renewed.stderr);
+    assert!(renewed.stderr.contains("after its next restart"), "{}", renewed.stderr);
 }
 
-/// Anybody can listen at a port, and would have root write where he likes.
+/// Any process can listen on a port, and could make root write to arbitrary paths.
 #[test]
-fn who_answers_at_an_address_does_not_say_what_is_written() {
+fn paths_are_never_taken_from_a_tcp_address() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let refused = dwcp(&["--addr", &address, "cert", "renew"]);
-    assert!(refused.status.code() == Some(2) && said(&refused).contains("--config"), "{}", said(&refused));
+    assert!(
+        refused.status.code() == Some(2) && all_output(&refused).contains("--config"),
+        "{}",
+        all_output(&refused)
+    );
     let site = Site::new();
     let renewed = site.renew(&["--addr", &address, "--name", "a.example"]);
-    assert!(renewed.status.success(), "{}", said(&renewed));
+    assert!(renewed.status.success(), "{}", all_output(&renewed));
     assert!(site.path("certs/server.key").exists() && listener.accept().is_err());
 }
 
 #[test]
-fn what_an_authority_has_signed_is_not_replaced_by_what_signs_itself() {
+fn replacing_a_ca_signed_certificate_needs_a_ca_or_self_signed() {
     let site = Site::new();
     let (ca, ca_key) = site.authority();
     let signed = site.renew(&["--name", "a.example", "--ca", &ca, "--ca-key", &ca_key]);
-    assert!(signed.status.success(), "{}", said(&signed));
+    assert!(signed.status.success(), "{}", all_output(&signed));
     assert_eq!(certificate(&site.path("certs/server.crt")).0, "CN=an authority");
     let before = site.text("certs/server.crt");
     let refused = site.renew(&[]);
     assert!(
-        refused.status.code() == Some(2) && said(&refused).contains("--self-signed"),
+        refused.status.code() == Some(2) && all_output(&refused).contains("--self-signed"),
         "{}",
-        said(&refused)
+        all_output(&refused)
     );
     assert_eq!(site.text("certs/server.crt"), before);
     assert!(site.renew(&["--self-signed"]).status.success());
 }
 
 #[test]
-fn what_is_no_certificate_is_left_alone() {
+fn a_file_without_a_certificate_is_not_replaced() {
     let site = Site::new();
     fs::create_dir(site.path("certs")).unwrap();
     fs::write(site.path("certs/server.crt"), "something else").unwrap();
     let output = site.renew(&[]);
-    assert!(output.status.code() == Some(1) && said(&output).contains("no certificate"), "{}", said(&output));
+    assert!(
+        output.status.code() == Some(1) && all_output(&output).contains("no certificate"),
+        "{}",
+        all_output(&output)
+    );
     assert_eq!(site.text("certs/server.crt"), "something else");
     fs::remove_file(site.path("certs/server.crt")).unwrap();
     for name in ["", "a b", "a/b", &"x".repeat(300)] {
@@ -170,42 +185,50 @@ fn what_is_no_certificate_is_left_alone() {
     }
     let (ca, _) = site.authority();
     let output = site.renew(&["--ca", &ca, "--ca-key", &ca]);
-    assert!(output.status.code() == Some(1) && said(&output).contains("private key"), "{}", said(&output));
+    assert!(
+        output.status.code() == Some(1) && all_output(&output).contains("private key"),
+        "{}",
+        all_output(&output)
+    );
     assert!(!site.path("certs/server.crt").exists() && !site.path("certs/server.key").exists());
 }
 
 #[test]
-fn what_is_no_key_is_left_alone() {
+fn a_file_without_a_key_is_not_replaced() {
     let site = Site::new();
     fs::create_dir(site.path("certs")).unwrap();
     fs::write(site.path("certs/server.key"), "root:*:20000::::::\n").unwrap();
     let output = site.renew(&["--name", "a.example"]);
-    assert!(output.status.code() == Some(1) && said(&output).contains("no private key"), "{}", said(&output));
+    assert!(
+        output.status.code() == Some(1) && all_output(&output).contains("no private key"),
+        "{}",
+        all_output(&output)
+    );
     assert_eq!(site.text("certs/server.key"), "root:*:20000::::::\n");
     assert!(!site.path("certs/server.crt").exists());
 }
 
 #[test]
-fn an_old_configuration_is_rewritten_and_what_is_left_out_is_said() {
+fn migration_rewrites_the_file_and_reports_dropped_keys() {
     let site = Site::new();
     let old = site.path("old.yaml").display().to_string();
     fs::write(&old, "dwcp:\n  transport: {streams: 512}\n  teleport: {enabled: true}\n").unwrap();
     let printed = dwcp(&["config", "migrate", &old]);
     assert_eq!(String::from_utf8_lossy(&printed.stdout), "transport:\n  max_streams: 512\n");
-    assert!(String::from_utf8_lossy(&printed.stderr).contains("left out: "), "{}", said(&printed));
+    assert!(String::from_utf8_lossy(&printed.stderr).contains("left out: "), "{}", all_output(&printed));
     assert!(dwcp(&["config", "migrate", &old, "--output", &old]).status.success());
     assert_eq!(site.text("old.yaml"), "transport:\n  max_streams: 512\n");
     assert!(site.text("old.yaml.old").starts_with("dwcp:"));
     assert!(dwcp(&["config", "validate", &old]).status.success());
     let absent = dwcp(&["config", "migrate", "/nonexistent.yaml"]);
     assert!(
-        absent.status.code() == Some(78) && said(&absent).contains("cannot be opened"),
+        absent.status.code() == Some(78) && all_output(&absent).contains("cannot be opened"),
         "{}",
-        said(&absent)
+        all_output(&absent)
     );
 }
 
-/// A node without peers that serves HTTPS; its address, and the requests that it gets.
+/// Starts a fake HTTPS node without peers. Returns its address and the requests that it receives.
 fn node() -> (String, Receiver<String>) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
@@ -223,7 +246,7 @@ fn node() -> (String, Receiver<String>) {
             let connection = ServerConnection::new(Arc::clone(&config)).unwrap();
             let mut stream = StreamOwned::new(connection, stream.unwrap());
             let mut request = [0; 4096];
-            // Who does not accept the certificate asks nothing.
+            // A client that rejects the certificate sends no request.
             let Ok(length @ 1..) = stream.read(&mut request) else { continue };
             sender.send(String::from_utf8_lossy(&request[..length]).to_ascii_lowercase()).unwrap();
             let body = r#"{"schema":"dwcp.peers/1","peers":[]}"#;
@@ -241,11 +264,11 @@ fn another_host_is_asked_once_its_certificate_is_accepted() {
     let ask =
         |trust: &[&str]| dwcp(&[&["--addr", &address, "--credentials", &key, "peers"][..], trust].concat());
     let refused = ask(&[]);
-    let text = said(&refused);
+    let text = all_output(&refused);
     assert_eq!(refused.status.code(), Some(3), "{text}");
     let (_, accepting) = text.split_once("accept it: ").expect("the way to accept it");
     let answered = ask(&accepting.split_whitespace().collect::<Vec<_>>());
-    assert!(answered.status.success(), "{}", said(&answered));
+    assert!(answered.status.success(), "{}", all_output(&answered));
     assert!(requests.recv().unwrap().contains("authorization: bearer dwcp_1_2\r\n"));
-    assert!(requests.try_recv().is_err(), "a node that was not known was asked");
+    assert!(requests.try_recv().is_err(), "a request was sent to an unverified node");
 }

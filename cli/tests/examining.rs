@@ -1,4 +1,4 @@
-//! `dwcp doctor` beside a node that runs: what it makes of peers, tunnels and exports; and `dwcp report`.
+//! Tests the `dwcp doctor` checks of peers, tunnels and exports against a running node, and `dwcp report`.
 mod support;
 
 use std::net::TcpListener;
@@ -21,7 +21,7 @@ fn node(file: &str, config: &Value, origins: &Value) -> Daemon {
     })
 }
 
-/// One check of `dwcp doctor --json`; null where there is none of that name.
+/// One check of `dwcp doctor --json`, or null if none has that ID.
 fn check(ran: &Ran, id: &str) -> Value {
     let report: Value = serde_json::from_str(&ran.stdout).unwrap();
     let checks = report["checks"].as_array().unwrap();
@@ -30,7 +30,7 @@ fn check(ran: &Ran, id: &str) -> Value {
 
 #[test]
 fn a_peer_is_known_by_its_answer_and_an_export_by_its_directory() {
-    // Whoever connects there is accepted, and hears nothing.
+    // Accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -69,7 +69,7 @@ fn a_peer_is_known_by_its_answer_and_an_export_by_its_directory() {
     assert_eq!(ran.code, 1, "{}", ran.stderr);
     for (id, verdict, evidence) in [
         ("transfers", "warn", "draining"),
-        ("room", "skipped", "does not say where"),
+        ("room", "skipped", "is unknown"),
         ("tunnel.127.0.0.1:16379", "warn", "does not listen: 127.0.0.1:16379 is taken"),
         ("peer.oslo", "ok", "answers in 2.0 ms"),
         ("peer.rome", "fail", "rome does not answer: no greeting"),
@@ -82,25 +82,25 @@ fn a_peer_is_known_by_its_answer_and_an_export_by_its_directory() {
     }
 }
 
-/// A mistake in the file changes nothing for the node, which goes on with what it has.
+/// An error in the file does not affect the node, which keeps its current configuration.
 #[test]
-fn a_node_is_judged_by_what_it_uses_and_not_by_a_file_with_mistakes() {
+fn checks_use_the_running_configuration_if_the_file_is_invalid() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("config.yaml");
     std::fs::write(&file, "mode: fastest\n").unwrap();
     let name = file.to_str().unwrap();
-    // Nobody listens at port 1.
+    // Nothing listens on port 1.
     let identity = format!("sha256:{}", "1".repeat(64));
     let oslo = json!({"name": "oslo", "address": "127.0.0.1:1", "identity": identity});
     let daemon = node(name, &json!({"api.listen": "127.0.0.1:1", "peers": [oslo]}), &Value::Null);
     let ran = daemon.run(&["doctor", "--json"]);
     assert_eq!(check(&ran, "config")["verdict"], "fail", "{}", ran.stdout);
-    for (id, part) in [("port.api", "\"1: nobody listens"), ("peer.oslo", "127.0.0.1:1")] {
+    for (id, part) in [("port.api", "\"1: not listening"), ("peer.oslo", "127.0.0.1:1")] {
         let evidence = check(&ran, id)["evidence"].to_string();
         assert!(evidence.contains(part), "{id}: {}", ran.stdout);
     }
     assert_eq!(check(&ran, "peers"), Value::Null, "{}", ran.stdout);
-    // Without a node nobody knows its peers and ports.
+    // Without a running node, the peers and ports are unknown.
     let mut alone = dwcp(&["doctor", "--json", "--config", name]);
     let ran = Ran::of(alone.env("DWCP_SOCKET", directory.path().join("nobody")));
     let peers = check(&ran, "peers");
@@ -109,7 +109,7 @@ fn a_node_is_judged_by_what_it_uses_and_not_by_a_file_with_mistakes() {
     assert_eq!(check(&ran, "port.api"), Value::Null, "{}", ran.stdout);
 }
 
-/// Its node knows the peer. For another file nobody does, and the command is named.
+/// The peer is known only for the node's own file. For another file, the error suggests the command.
 #[test]
 fn a_file_may_speak_of_a_peer_that_was_added_by_command() {
     let directory = tempfile::tempdir().unwrap();
@@ -130,7 +130,7 @@ fn a_file_may_speak_of_a_peer_that_was_added_by_command() {
     let alone = daemon.run(&["config", "validate", other]);
     assert!(alone.code == 78 && alone.stdout.contains("`dwcp peers add`"), "{alone:?}");
 
-    // While it does not run, its state directory knows.
+    // While the node is stopped, the overrides come from its state directory.
     let validate = ["server", "--validate", "--config", own, "--state-dir", state];
     assert_eq!(run(&validate).code, 78);
     std::fs::create_dir(state).unwrap();
@@ -141,7 +141,7 @@ fn a_file_may_speak_of_a_peer_that_was_added_by_command() {
 }
 
 #[test]
-fn a_report_holds_what_there_is_and_says_what_there_is_not() {
+fn a_report_contains_responses_and_errors() {
     let daemon = Daemon::start(|request: &Request, stream| match request.line.as_str() {
         "GET /api/v1/dwcp/peers" => answer(
             stream,

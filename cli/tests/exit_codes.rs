@@ -1,4 +1,4 @@
-//! The exit codes that scripts rely on, each brought about by what a daemon really answers.
+//! Tests the exit codes that scripts rely on, using realistic daemon responses.
 mod support;
 
 use std::os::unix::net::UnixListener;
@@ -25,11 +25,11 @@ fn usage_is_2() {
 }
 
 #[test]
-fn nobody_there_is_3() {
+fn an_unreachable_daemon_is_3() {
     for arguments in
         [&["stats"][..], &["status"], &["peers"], &["send", "a", "b:c"], &["transfers", "follow", "7"]]
     {
-        // Empty variables are none.
+        // Empty variables are treated as unset.
         let empty = [("DWCP_TRUST", ""), ("DWCP_CREDENTIALS", "")];
         let ran = Ran::of(dwcp(arguments).env("DWCP_SOCKET", "/nonexistent/control.sock").envs(empty));
         assert_eq!(ran.code, 3, "{arguments:?} {}", ran.stderr);
@@ -37,9 +37,9 @@ fn nobody_there_is_3() {
     }
 }
 
-/// Whoever reads results as JSON meets nothing else on stdout.
+/// With --json, stdout carries only results.
 #[test]
-fn errors_are_json_where_results_would_be() {
+fn errors_are_json_with_the_json_flag() {
     let nobody = Ran::of(dwcp(&["--json", "stats"]).env("DWCP_SOCKET", "/nonexistent/control.sock"));
     for (ran, code, message, hint) in [
         (nobody, 3, "/nonexistent/control.sock", "dwcp doctor"),
@@ -59,7 +59,7 @@ fn errors_are_json_where_results_would_be() {
 fn silence_is_4_and_for_status_3() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("control.sock");
-    // Bound and never accepted: the connection stands, no answer comes.
+    // Bound but never accepted: the connection succeeds, and no response comes.
     let _listener = UnixListener::bind(&socket).unwrap();
     for (command, code) in [("stats", 4), ("status", 3)] {
         let ran = Ran::of(dwcp(&["--timeout", "50ms", command]).env("DWCP_SOCKET", &socket));
@@ -105,9 +105,9 @@ fn refusals_have_the_code_of_their_reason() {
     }
 }
 
-/// Its version is not all there is to know: somebody answers there, and says why not.
+/// The daemon is reachable, so its error is more useful than a missing version.
 #[test]
-fn a_daemon_that_does_not_say_its_version_says_why() {
+fn version_shows_the_daemons_error() {
     let ran = refusing("403 Forbidden", r#"{"status":403,"detail":"read only"}"#).run(&["version"]);
     assert!(ran.code == 0 && ran.stdout.ends_with("\ndaemon: read only\n"), "{ran:?}");
 }
@@ -118,14 +118,14 @@ fn an_unknown_transfer_is_1() {
     for action in ["show", "cancel", "follow"] {
         let ran = refusing("404 Not Found", problem).run(&["transfers", action, "9", "--json"]);
         assert_eq!(ran.code, 1, "{}", ran.stderr);
-        // For programs, which cannot know all that has this code.
+        // Scripts need the type, because many errors share this exit code.
         let error: serde_json::Value = serde_json::from_str(&ran.stderr).unwrap();
         assert_eq!(error["type"], "urn:dwcp:problem:unknown-transfer");
     }
 }
 
 #[test]
-fn status_says_the_health() {
+fn status_exits_with_the_health() {
     for (health, http, code) in
         [("healthy", "200 OK", 0), ("degraded", "200 OK", 1), ("unhealthy", "503 Service Unavailable", 2)]
     {
@@ -164,9 +164,9 @@ fn a_wrong_configuration_is_78() {
     ] {
         let ran = run(arguments);
         assert_eq!(ran.code, 78, "{}", ran.stderr);
-        let told = ran.stdout + &ran.stderr;
-        assert!(told.contains("config.yaml:2:3"), "{told}");
-        assert!(told.contains("min_streams"), "{told}");
+        let output = ran.stdout + &ran.stderr;
+        assert!(output.contains("config.yaml:2:3"), "{output}");
+        assert!(output.contains("min_streams"), "{output}");
     }
     let ran = run(&["config", "validate", "--json", file]);
     let document: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
@@ -182,7 +182,7 @@ fn a_wrong_configuration_is_78() {
 }
 
 #[test]
-fn the_file_of_the_node_is_judged_where_none_is_named() {
+fn validate_defaults_to_the_nodes_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("own.yaml");
     std::fs::write(&file, "mod: internet\n").unwrap();
@@ -194,7 +194,7 @@ fn the_file_of_the_node_is_judged_where_none_is_named() {
     assert!(ran.code == 78 && ran.stdout.contains("own.yaml:1:1 mod: "), "{ran:?}");
 }
 
-/// Whoever sets up a node runs the same commands again.
+/// Provisioning scripts run the same commands repeatedly.
 #[test]
 fn a_tunnel_that_is_there_already_is_no_error() {
     let answer = r#"{"schema":"dwcp.tunnel/1","listen":"127.0.0.1:15432","peer":"berlin","target":"db:5432",

@@ -1,4 +1,4 @@
-//! `send`, `fetch` and `transfers follow` against a daemon that reports, fails, goes away and comes back.
+//! Tests `send`, `fetch` and `transfers follow` against a daemon that reports, fails and restarts.
 mod support;
 
 use std::io::{BufRead, BufReader};
@@ -22,7 +22,7 @@ fn ended(state: &str) -> String {
     text.replace("\"error\":null", "\"error\":\"disk full: free some and run it again\"")
 }
 
-/// Takes one transfer and reports it running, then ended in `state`.
+/// A daemon that accepts one transfer and reports it as running, then as `state`.
 fn taking(state: &'static str) -> Daemon {
     Daemon::start(move |request: &Request, stream| match request.line.as_str() {
         CREATE => answer(stream, "201 Created", &running()),
@@ -32,7 +32,7 @@ fn taking(state: &'static str) -> Daemon {
             event(stream, "later-version", "{}");
             event(stream, "finished", &ended(state));
         }
-        other => panic!("nobody should ask for {other}"),
+        other => panic!("unexpected request: {other}"),
     })
 }
 
@@ -85,13 +85,13 @@ fn the_request_carries_what_was_asked() {
 }
 
 #[test]
-fn an_order_that_is_given_again_is_known_by_its_key() {
+fn the_idempotency_key_is_sent() {
     let daemon = taking("done");
     let ran = daemon.run(&["send", "/srv/a", "berlin:data/in", "--idempotency-key", "nightly-7"]);
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     let request = daemon.requests.try_iter().find(|request| request.line == CREATE).unwrap();
     assert!(request.head.contains("\r\nidempotency-key: nightly-7\r\n"), "{}", request.head);
-    // What a stream has read cannot be read again.
+    // A stream cannot be replayed.
     assert_eq!(daemon.run(&["send", "-", "berlin:x", "--idempotency-key", "nightly-7"]).code, 2);
 }
 
@@ -111,7 +111,7 @@ fn json_is_the_final_transfer_alone() {
 }
 
 #[test]
-fn as_json_an_end_that_is_no_success_is_one_error() {
+fn with_json_an_unsuccessful_transfer_is_one_error() {
     for (state, code, message) in [
         ("failed", 1, "transfer 7 failed: disk full: free some and run it again"),
         ("partial", 6, "transfer 7 is partial: 0 entries failed"),
@@ -150,9 +150,9 @@ fn detached_prints_the_id_and_leaves() {
     assert!(daemon.requests.try_iter().all(|request| request.line == CREATE));
 }
 
-/// Whoever reads stderr takes it for errors.
+/// Scripts treat stderr as errors.
 #[test]
-fn as_json_nothing_is_said_beside_the_result() {
+fn with_json_notes_are_suppressed() {
     let daemon = taking("done");
     let detached = ["send", "/srv/a", "berlin:data/in", "--detach", "--json"];
     let ran = daemon.run(&detached);
@@ -165,7 +165,7 @@ fn as_json_nothing_is_said_beside_the_result() {
 fn a_daemon_that_comes_back_is_found_again() {
     let asked = AtomicUsize::new(0);
     let daemon = Daemon::start(move |_: &Request, stream| match asked.fetch_add(1, Ordering::SeqCst) {
-        // Dies in the middle of a report, then hangs up, then is starting, then ends the stream in good order.
+        // The daemon dies during a report, then hangs up, then is starting, then closes the stream cleanly.
         0 => {
             answer_events(stream);
             event(stream, "progress", &running());
@@ -199,11 +199,11 @@ fn a_daemon_that_stays_away_is_3_and_the_transfer_goes_on() {
         }
         _ => {}
     });
-    // Its first answers have to come within that, too.
+    // The first responses must also arrive within this timeout.
     let ran = daemon.run(&["send", "/srv/a", "berlin:data/in", "--timeout", "700ms"]);
     assert_eq!((ran.code, ran.stdout.as_str()), (3, ""), "{}", ran.stderr);
     assert!(ran.stderr.contains("did not come back within 0.7 s"), "{}", ran.stderr);
-    assert!(ran.stderr.contains("transfer 7 is kept by the daemon and goes on"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("transfer 7 is stored and resumes"), "{}", ran.stderr);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn events_are_followed_through_a_daemon_that_comes_back() {
             0 => answer(stream, "200 OK", &list(5)),
             2 => answer(stream, "503 Service Unavailable", "{\"status\":503,\"title\":\"starting\"}"),
             3 => answer(stream, "200 OK", &list(900)),
-            // Hangs up: once while it is followed, and when the test has heard enough.
+            // Hangs up once while it is followed, and again after the last event.
             _ => {}
         }
     });
@@ -263,7 +263,7 @@ fn ctrl_c_leaves_the_transfer_to_the_daemon() {
     });
     let ran = interrupted(&daemon, &["transfers", "follow", "7", "--progress=json"], &[Signal::SIGINT]);
     assert_eq!(ran.code, 130, "{}", ran.stderr);
-    assert!(ran.stderr.contains("transfer 7 goes on in the daemon"));
+    assert!(ran.stderr.contains("transfer 7 continues in the daemon"));
     assert!(ran.stderr.contains("dwcp transfers follow 7"));
     assert!(ran.stderr.contains("dwcp transfers cancel 7"));
     drop(release);
@@ -271,7 +271,7 @@ fn ctrl_c_leaves_the_transfer_to_the_daemon() {
 
 /// Service managers and CI send SIGTERM; timeout(1) does so twice, to the command and to its group.
 #[test]
-fn an_interrupt_cancels_where_that_was_asked_for() {
+fn an_interrupt_cancels_if_requested() {
     let (cancelled, wait_for_cancel) = std::sync::mpsc::channel::<()>();
     let (cancelled, wait_for_cancel) =
         (std::sync::Mutex::new(cancelled), std::sync::Mutex::new(wait_for_cancel));

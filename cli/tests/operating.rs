@@ -1,4 +1,4 @@
-//! The commands that operators act with, against a daemon that answers by the book.
+//! Tests the operator's commands against a well-behaved fake daemon.
 mod support;
 
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ fn breakers_are_shown_and_reset() {
             "200 OK",
             r#"{"schema":"dwcp.circuit-breaker-reset/1","previous":"open","state":"closed"}"#,
         ),
-        other => panic!("nobody should ask for {other}"),
+        other => panic!("unexpected request: {other}"),
     });
     let state = daemon.run(&["circuit-breaker", "state"]);
     let expected = "BREAKER  STATE      FAILURES  NEXT\n\
@@ -36,7 +36,7 @@ fn breakers_are_shown_and_reset() {
     assert!(reset.stderr.contains("paris: closed, was open"), "{}", reset.stderr);
 }
 
-/// As `send` names them, wherever it is run.
+/// Relative paths are resolved as `send` resolves them.
 #[test]
 fn kept_versions_are_deleted_by_the_names_that_they_were_sent_by() {
     let daemon = Daemon::start(|_, stream| answer(stream, "200 OK", &fixture("baselines.json")));
@@ -47,21 +47,21 @@ fn kept_versions_are_deleted_by_the_names_that_they_were_sent_by() {
     let asked = daemon.requests.try_iter().next().unwrap().line;
     let path = here.join("prog").display().to_string();
     assert_eq!(asked, format!("DELETE /api/v1/dwcp/hde/baselines?path={}", path.replace('/', "%2F")));
-    assert!(ran.stderr.contains(&format!("nothing is kept of {path}: ")), "{}", ran.stderr);
+    assert!(ran.stderr.contains(&format!("no baselines of {path}: ")), "{}", ran.stderr);
     let ran = daemon.run(&["baseline", "prune", "/srv/images", "--unused", "720h"]);
-    assert!(!ran.stderr.contains("nothing is kept"), "{}", ran.stderr);
+    assert!(!ran.stderr.contains("no baselines"), "{}", ran.stderr);
 }
 
 #[test]
-fn where_no_version_is_kept_the_list_says_what_may_be_why() {
+fn an_empty_baseline_list_explains_the_conditions() {
     const NONE: &str = r#"{"schema":"dwcp.baselines/1","objects":[],"versions":0,"bytes":0,"deleted_versions":0,"deleted_bytes":0}"#;
     let ran = Daemon::start(|_, stream| answer(stream, "200 OK", NONE)).run(&["baseline", "list"]);
     assert_eq!((ran.code, ran.stdout.as_str()), (0, ""), "{}", ran.stderr);
-    assert!(ran.stderr.contains("slow path") && ran.stderr.contains("1 GiB free"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("slow path") && ran.stderr.contains("1 GiB remains free"), "{}", ran.stderr);
 }
 
 #[test]
-fn keys_are_set_with_their_undoing_and_mistakes_are_78() {
+fn set_prints_an_undo_command_and_errors_are_78() {
     let daemon = Daemon::start(|request: &Request, stream| match request.body.as_str() {
         r#"{"api.listen":":1","mode":"internet"}"# => answer(stream, "200 OK", CHANGE),
         r#"{"mode":null}"# => answer(stream, "200 OK", CHANGE),
@@ -100,15 +100,15 @@ fn values_are_shown_to_people_as_they_write_them() {
                 "restart_required":[],"config":{"transport.pacing_rate":200000000}}"#,
         );
     });
-    let said = |arguments: &[&str]| daemon.run(arguments).stdout;
-    assert_eq!(said(&["config", "get", "transport.pacing_rate"]), "200Mbps\n");
-    assert_eq!(said(&["config", "get", "transport.pacing_rate", "--json"]), "200000000\n");
-    assert_eq!(said(&["config", "show"]), "transport.pacing_rate: 200Mbps\n");
+    let output = |arguments: &[&str]| daemon.run(arguments).stdout;
+    assert_eq!(output(&["config", "get", "transport.pacing_rate"]), "200Mbps\n");
+    assert_eq!(output(&["config", "get", "transport.pacing_rate", "--json"]), "200000000\n");
+    assert_eq!(output(&["config", "show"]), "transport.pacing_rate: 200Mbps\n");
 }
 
-/// What `unset` gives back is the file's value, or the default.
+/// `unset` would restore the file's value or the default, not the previous override.
 #[test]
-fn an_operators_former_value_is_set_again() {
+fn undo_restores_the_previous_override() {
     let daemon = Daemon::start(|request: &Request, stream| match request.line.as_str() {
         "GET /api/v1/dwcp/config?origin=true" => answer(
             stream,
@@ -140,7 +140,7 @@ fn keys_are_explained_without_a_daemon() {
     assert!(unknown.stderr.contains("did you mean 'transport.max_streams'?"), "{}", unknown.stderr);
     let idle = run(&["config", "explain", "compression.enable_pruning"]);
     assert!(
-        idle.stderr.contains("it has no effect: `compression.baseline_store_size` limits"),
+        idle.stderr.contains("has no effect: `compression.baseline_store_size` limits"),
         "{}",
         idle.stderr
     );
@@ -148,11 +148,11 @@ fn keys_are_explained_without_a_daemon() {
 
 #[test]
 fn waiting_ends_when_the_node_is_ready_and_says_why_it_is_not() {
-    let looks = Mutex::new(0);
+    let polls = Mutex::new(0);
     let daemon = Daemon::start(move |_: &Request, stream| {
-        let mut looks = looks.lock().unwrap();
-        *looks += 1;
-        match *looks {
+        let mut polls = polls.lock().unwrap();
+        *polls += 1;
+        match *polls {
             1 => answer(
                 stream,
                 "503 Service Unavailable",
@@ -163,8 +163,8 @@ fn waiting_ends_when_the_node_is_ready_and_says_why_it_is_not() {
     });
     let waited = daemon.run(&["wait", "ready", "--json"]);
     assert_eq!(waited.code, 0);
-    let said: serde_json::Value = serde_json::from_str(&waited.stdout).unwrap();
-    assert_eq!((&said["schema"], &said["state"]), (&"dwcp.wait/1".into(), &"ready".into()));
+    let output: serde_json::Value = serde_json::from_str(&waited.stdout).unwrap();
+    assert_eq!((&output["schema"], &output["state"]), (&"dwcp.wait/1".into(), &"ready".into()));
     let never = Daemon::start(|_: &Request, stream| {
         answer(stream, "503 Service Unavailable", r#"{"ready":false,"reasons":["the disk is full"]}"#);
     });
@@ -180,7 +180,7 @@ fn waiting_for_the_end_needs_no_daemon() {
     let socket = directory.path().join("control.sock");
     let mut command = support::dwcp(&["wait", "stopped"]);
     assert_eq!(support::Ran::of(command.env("DWCP_SOCKET", &socket)).code, 0);
-    // The other half is still there.
+    // The dataplane is still running.
     let _dataplane = std::os::unix::net::UnixListener::bind(directory.path().join("dataplane.sock")).unwrap();
     let mut command = support::dwcp(&["wait", "stopped", "--timeout", "100ms"]);
     let ran = support::Ran::of(command.env("DWCP_SOCKET", &socket));
@@ -188,17 +188,17 @@ fn waiting_for_the_end_needs_no_daemon() {
 }
 
 #[test]
-fn draining_waits_for_what_is_under_way() {
-    let looks = Mutex::new(0);
+fn draining_waits_for_active_transfers() {
+    let polls = Mutex::new(0);
     let daemon = Daemon::start(move |request: &Request, stream| {
         let status = |drained: bool, under_way: u32| {
             format!(
                 r#"{{"schema":"dwcp.drain/1","draining":true,"drained":{drained},"under_way":{under_way},"waiting":0}}"#
             )
         };
-        let mut looks = looks.lock().unwrap();
-        *looks += 1;
-        match (request.line.as_str(), *looks) {
+        let mut polls = polls.lock().unwrap();
+        *polls += 1;
+        match (request.line.as_str(), *polls) {
             ("POST /api/v1/dwcp/drain", _) => answer(stream, "202 Accepted", &status(false, 2)),
             (_, 2) => answer(stream, "200 OK", &status(false, 1)),
             _ => answer(stream, "200 OK", &status(true, 0)),
@@ -219,14 +219,14 @@ fn draining_waits_for_what_is_under_way() {
         let code = if request.line.starts_with("POST") { "202 Accepted" } else { "200 OK" };
         answer(stream, code, status);
     });
-    let left = "still under way: 1 transfer (7 with paris), 1 transfer of peers, 3 tunnelled connections \
+    let left = "still in progress: 1 transfer (7 with paris), 1 transfer of peers, 3 tunnelled connections \
         (with berlin or paris)";
     for ran in others.run_both([&["drain", "--timeout=1s"], &["wait", "drained", "--timeout=1s"]]) {
         assert!(ran.code == 4 && ran.stderr.contains(left), "{} {}", ran.code, ran.stderr);
     }
 }
 
-/// As the daemon does: the newest of all, whatever their level.
+/// Like the real daemon, the fake returns the newest events regardless of level.
 #[test]
 fn the_newest_of_a_level_are_found_behind_many_others() {
     let daemon = Daemon::start(|request: &Request, stream| {
@@ -294,16 +294,16 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
     let ran = refusing.run(&["backup", "state", "--output", other.to_str().unwrap()]);
     assert!(ran.code == 5 && ran.stderr.contains("no room"), "{} {}", ran.code, ran.stderr);
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
-    // Whole, and without a name to get.
+    // The backup is complete, but the rename fails.
     let taken = directory.path().join("taken");
     std::fs::create_dir(&taken).unwrap();
     assert_eq!(daemon.run(&["backup", "state", "--output", taken.to_str().unwrap()]).code, 1);
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
 }
 
-/// Control's program stands in for the daemon: here one that says what it was asked.
+/// The `dwcp-control` binary does the daemon's work. A script that logs its arguments replaces it here.
 #[test]
-fn copies_are_judged_and_restored_while_the_node_is_stopped() {
+fn backups_are_verified_and_restored_while_the_node_is_stopped() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     let verdict = |waits: bool| {
@@ -335,13 +335,13 @@ fn copies_are_judged_and_restored_while_the_node_is_stopped() {
     let damaged = ran(&["backup", "verify", "half"]);
     assert_eq!((damaged.code, damaged.stderr.as_str()), (1, "dwcp: half: it is damaged\n"));
     let restored = ran(&["restore", "state", "--input", "copy", "--state-dir", "there"]);
-    assert!(restored.code == 0 && restored.stderr.contains("used at its next start"), "{restored:?}");
+    assert!(restored.code == 0 && restored.stderr.contains("takes effect at its next start"), "{restored:?}");
     let asked = std::fs::read_to_string(path("asked")).unwrap();
     assert_eq!(asked, "--copy judge\n--copy judge\n--copy restore --state-dir there\n");
 }
 
 #[test]
-fn a_sealed_copy_opens_with_its_passphrase_alone() {
+fn an_encrypted_backup_needs_its_passphrase() {
     let daemon = Daemon::start(|request: &Request, stream| match request.line.as_str() {
         "POST /api/v1/dwcp/backup" => answer(stream, "200 OK", "SQLite format 3\0 and all of it"),
         _ => {
@@ -396,7 +396,7 @@ fn keys_are_printed_once_and_listed_without_themselves() {
             ("DELETE /api/v1/auth/keys/0a0b", _) => {
                 answer(stream, "200 OK", r#"{"schema":"dwcp.api-keys/1","keys":[]}"#);
             }
-            other => panic!("nobody should ask for {other:?}"),
+            other => panic!("unexpected request: {other:?}"),
         }
     });
     let made = daemon.run(&["auth", "key", "create", "--name", "grafana", "--role", "read", "--ttl", "1h"]);
@@ -409,18 +409,18 @@ fn keys_are_printed_once_and_listed_without_themselves() {
 }
 
 #[test]
-fn a_restore_that_is_given_up_is_said() {
+fn undrain_reports_a_cancelled_restore() {
     let daemon = Daemon::start(|request: &Request, stream| {
         assert_eq!(request.line, "DELETE /api/v1/dwcp/drain");
         let status = r#"{"schema":"dwcp.drain/1","draining":false,"drained":false,"under_way":0,"waiting":0,"restore_given_up":true}"#;
         answer(stream, "200 OK", status);
     });
     let ran = daemon.run(&["undrain"]);
-    assert!(ran.code == 0 && ran.stderr.contains("is deleted: to restore it, drain first"), "{}", ran.stderr);
+    assert!(ran.code == 0 && ran.stderr.contains("the pending restore was cancelled"), "{}", ran.stderr);
 }
 
 #[test]
-fn a_node_that_is_no_member_any_more_hears_so() {
+fn removing_this_node_reports_that_it_left() {
     let daemon = Daemon::start(|_: &Request, stream| {
         let members = r#"{"schema":"dwcp.cluster-members/1","cluster":"aa","replica":1,"let_go":true,"epoch":2,"algorithm":"raft",
             "members":[{"replica":1,"name":"paris","address":"paris:6000","region":"","identity":"","votes":true,"trust":null,"suspect":false}]}"#;
@@ -428,12 +428,12 @@ fn a_node_that_is_no_member_any_more_hears_so() {
     });
     let removed = daemon.run(&["cluster", "remove", "paris"]);
     assert_eq!((removed.code, removed.stdout.as_str()), (0, ""));
-    assert!(removed.stderr.contains("in no cluster any more"), "{}", removed.stderr);
+    assert!(removed.stderr.contains("has left the cluster"), "{}", removed.stderr);
 }
 
-/// Its own line is gone from the list by then.
+/// By then the list no longer includes this node.
 #[test]
-fn a_list_says_who_is_not_reached_and_that_this_node_was_let_go() {
+fn the_list_shows_unreachable_members_and_this_nodes_removal() {
     let daemon = Daemon::start(|_: &Request, stream| {
         let members = r#"{"schema":"dwcp.cluster-members/1","cluster":"aa","replica":1,"let_go":true,"epoch":3,"algorithm":"raft",
             "members":[{"replica":2,"name":"rome","address":"rome:6000","region":"","identity":"","votes":true,"trust":null,"suspect":false,"reached":false}]}"#;
@@ -441,11 +441,15 @@ fn a_list_says_who_is_not_reached_and_that_this_node_was_let_go() {
     });
     let list = daemon.run(&["cluster", "list"]);
     assert!(list.stdout.contains("not reached"), "{}", list.stdout);
-    assert!(list.stderr.contains("the others let this node go: `dwcp cluster leave`"), "{}", list.stderr);
+    assert!(
+        list.stderr.contains("was removed from the cluster: run `dwcp cluster leave`"),
+        "{}",
+        list.stderr
+    );
 }
 
 #[test]
-fn every_setting_that_is_refused_is_said() {
+fn every_rejected_setting_is_reported() {
     let refusing = Daemon::start(|request: &Request, stream| {
         let detail = &request.line;
         let problem = r#"{"type":"urn:dwcp:problem:refused","title":"t","status":409,"detail":"DETAIL"}"#;
@@ -459,7 +463,7 @@ fn every_setting_that_is_refused_is_said() {
 }
 
 #[test]
-fn what_was_measured_until_ctrl_c_is_said() {
+fn ping_prints_its_summary_after_ctrl_c() {
     let (release, held) = channel::<()>();
     let (held, asked) = (Mutex::new(held), AtomicUsize::new(0));
     let daemon = Daemon::start(move |_: &Request, stream| {
@@ -482,7 +486,7 @@ fn what_was_measured_until_ctrl_c_is_said() {
 }
 
 #[test]
-fn ctrl_c_before_anything_was_measured_is_just_that() {
+fn ctrl_c_before_the_first_ping_is_130() {
     let (release, held) = channel::<()>();
     let held = Mutex::new(held);
     let daemon = Daemon::start(move |_: &Request, _| assert!(held.lock().unwrap().recv().is_err()));

@@ -1,11 +1,11 @@
-//! What people and programs read: help pages and documents, compared with golden files.
+//! Compares help pages and command output with golden files.
 mod support;
 
 use std::process::Command;
 
 use support::{Daemon, Ran, Request, answer, assert_golden, fixture, run};
 
-/// Answers every document from its fixture.
+/// A daemon that serves every response from its fixture.
 fn node() -> Daemon {
     Daemon::start(|request: &Request, stream| {
         let document = match request.line.as_str() {
@@ -35,7 +35,7 @@ fn node() -> Daemon {
                 let schema = "\"schema\":\"dwcp.transfers/1\"";
                 format!("{{{schema},\"transfers\":[{transfer}],\"next_cursor\":\"6\"}}")
             }
-            other => panic!("nobody should ask for {other}"),
+            other => panic!("unexpected request: {other}"),
         };
         answer(stream, "200 OK", &document);
     })
@@ -94,15 +94,15 @@ fn documents_for_people() {
     }
 }
 
-/// Each end has to list the other: what is said can be entered there as it is.
+/// Each side must list the other, and the printed command can be run on the peer unchanged.
 #[test]
-fn who_adds_a_peer_hears_what_remains_there() {
+fn peers_add_prints_the_command_for_the_peer() {
     let node = Daemon::start(|request: &Request, stream| {
         let document = match request.line.as_str() {
             "GET /api/v1/dwcp/status" => fixture("status.json"),
             "GET /api/v1/dwcp/config" => CONFIG.to_owned(),
             "PUT /api/v1/dwcp/peers/rome" | "DELETE /api/v1/dwcp/exports/in" => LISTED.to_owned(),
-            other => panic!("nobody should ask for {other}"),
+            other => panic!("unexpected request: {other}"),
         };
         answer(stream, "200 OK", &document);
     });
@@ -136,7 +136,7 @@ fn a_path_that_its_ends_slow_down_names_the_slowest_part() {
     for (now, read_ns, slowest) in [
         (r#""limit":"short","rtt_us":300,"rtt_min_us":100"#, "359000", "the peer: its cores, or writing"),
         (r#""limit":"short","rtt_us":300,"rtt_min_us":100"#, "359000000", "reading from this node's disk (8"),
-        // The way there and back is not the peer's time.
+        // The RTT is not attributed to the peer.
         (r#""limit":"demand","rtt_us":108400,"rtt_min_us":100200"#, "359000", "the network"),
     ] {
         let node = Daemon::start(move |request: &Request, stream| {
@@ -145,7 +145,7 @@ fn a_path_that_its_ends_slow_down_names_the_slowest_part() {
                 "GET /api/v1/dwcp/debug/latency?peer=berlin" => fixture("latency.json")
                     .replace("\"sum_ns\": 359000\n", &format!("\"sum_ns\": {read_ns}\n")),
                 "GET /api/v1/dwcp/status" => fixture("status.json"),
-                other => panic!("nobody should ask for {other}"),
+                other => panic!("unexpected request: {other}"),
             };
             answer(stream, "200 OK", &document);
         });
@@ -208,14 +208,14 @@ fn documents_for_programs_name_their_type() {
 }
 
 #[test]
-fn a_tunnel_of_the_configuration_stays_when_one_that_was_added_at_its_address_goes() {
+fn removing_a_tunnel_keeps_a_configured_one_at_the_same_address() {
     let daemon = Daemon::start(|_: &Request, stream| answer(stream, "200 OK", &fixture("tunnels.json")));
-    for (listen, said) in [
-        ("16379", "16379: forgotten; the tunnel to berlin:cache:6379 stays"),
-        ("15433", "15433: no tunnel any more"),
+    for (listen, expected) in [
+        ("16379", "16379: removed; the tunnel to berlin:cache:6379 remains"),
+        ("15433", "15433: tunnel removed"),
     ] {
         let ran = daemon.run(&["tunnel", "remove", listen]);
-        assert!(ran.code == 0 && ran.stderr.contains(said), "{}", ran.stderr);
+        assert!(ran.code == 0 && ran.stderr.contains(expected), "{}", ran.stderr);
     }
 }
 
@@ -242,9 +242,9 @@ fn completions_and_manual_pages() {
     assert_eq!(run(&["man", "/nonexistent"]).code, 1);
 }
 
-/// As bash asks: with the words until now, of which the last one is being written.
+/// Calls the function as Bash does: with the words so far, the last of which is being completed.
 #[test]
-fn bash_offers_options_to_who_begins_one_and_the_names_of_keys() {
+fn bash_completes_options_after_a_dash_and_key_names() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("completion");
     let ask = r#"COMP_WORDS=(dwcp "$@"); COMP_CWORD=$#

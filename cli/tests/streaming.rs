@@ -1,4 +1,4 @@
-//! `send` and `fetch` where they read or write the data themselves, against a dataplane that takes or gives it.
+//! Tests streaming `send` and `fetch` against a fake dataplane.
 mod support;
 
 use std::fs::File;
@@ -15,13 +15,13 @@ use support::{Daemon, Ran, Request, answer, answer_events, event, fixture};
 const CREATE: &str = "POST /api/v1/dwcp/transfers";
 const EVENTS: &str = "GET /api/v1/dwcp/transfers/7/events";
 const CANCEL: &str = "DELETE /api/v1/dwcp/transfers/7";
-/// What a program says first.
+/// Size of a stream's handshake.
 const HELLO_BYTES: usize = 13;
-/// A program that says its number and has nothing more to write.
+/// A program that prints its PID and then writes nothing more.
 const QUIET: &str = "echo $$; exec sleep 60 2> /dev/null";
 
-/// A node that takes one transfer and gives its program `bytes`. When that hangs up, the transfer ends in `state`, and what
-/// the program brought comes out of the receiver.
+/// A node that accepts one transfer and sends `bytes` to the client. When the client hangs up, the transfer ends in
+/// `state`, and the returned channel yields the client's data.
 fn node(bytes: &'static [u8], state: &'static str) -> (Daemon, Receiver<Vec<u8>>) {
     let (brought, came) = channel();
     let (hung_up, end) = channel::<()>();
@@ -33,7 +33,7 @@ fn node(bytes: &'static [u8], state: &'static str) -> (Daemon, Receiver<Vec<u8>>
             assert!(end.lock().unwrap().recv().is_err());
             event(stream, "finished", &ended(state));
         }
-        other => panic!("nobody should ask for {other}"),
+        other => panic!("unexpected request: {other}"),
     });
     let programs = UnixListener::bind(daemon.socket().with_file_name("streams.sock")).unwrap();
     std::thread::spawn(move || {
@@ -48,8 +48,8 @@ fn node(bytes: &'static [u8], state: &'static str) -> (Daemon, Receiver<Vec<u8>>
     (daemon, came)
 }
 
-/// What the program of a stream says first, and its connection.
-fn first_words(programs: &UnixListener) -> (String, UnixStream) {
+/// Accepts a stream and returns its first frame and its connection.
+fn first_frame(programs: &UnixListener) -> (String, UnixStream) {
     let (mut program, _) = programs.accept().unwrap();
     program.read_exact(&mut [0; HELLO_BYTES]).unwrap();
     let mut length = [0; 4];
@@ -63,9 +63,9 @@ fn ended(state: &str) -> String {
     fixture("transfer.json").trim().replace("\"running\"", &format!("\"{state}\""))
 }
 
-/// The daemon has a standard input of its own.
+/// `/dev/stdin` means something else in the daemon.
 #[test]
-fn what_is_open_here_is_read_here() {
+fn the_command_reads_its_own_descriptors() {
     let directory = tempfile::tempdir().unwrap();
     let dump = directory.path().join("dump.sql");
     std::fs::write(&dump, "all").unwrap();
@@ -80,32 +80,32 @@ fn what_is_open_here_is_read_here() {
     assert_eq!(body["destination"], "in/dump");
 }
 
-/// Its last word says that this was all: without that nothing gets its name at the peer.
+/// Without the final empty frame, the file does not get its name at the peer.
 #[test]
-fn what_a_program_writes_is_all_where_it_succeeds() {
+fn program_output_is_complete_only_if_it_succeeds() {
     let part = b"\x03\0\0\0all";
-    for (script, state, all, told) in [
+    for (script, state, all, error) in [
         ("printf all", "done", &b"\x03\0\0\0all\0\0\0\0"[..], None),
-        ("printf all; exit 3", "failed", part, Some("dwcp: /bin/sh: it ended with exit code 3")),
-        ("printf all; kill -KILL $$", "failed", part, Some("dwcp: /bin/sh: it was ended by SIGKILL")),
+        ("printf all; exit 3", "failed", part, Some("dwcp: /bin/sh: it exited with code 3")),
+        ("printf all; kill -KILL $$", "failed", part, Some("dwcp: /bin/sh: it was killed by SIGKILL")),
     ] {
         let (daemon, came) = node(b"", state);
         let ran = daemon.run(&["send", "-", "berlin:in/dump", "--", "/bin/sh", "-c", script]);
-        assert_eq!(ran.code, i32::from(told.is_some()), "{}", ran.stderr);
+        assert_eq!(ran.code, i32::from(error.is_some()), "{}", ran.stderr);
         assert_eq!(came.try_recv().unwrap(), all, "{script}");
-        assert!(ran.stderr.contains(told.unwrap_or_default()), "{}", ran.stderr);
+        assert!(ran.stderr.contains(error.unwrap_or_default()), "{}", ran.stderr);
     }
 }
 
 #[test]
-fn a_program_that_is_not_there_orders_nothing() {
-    let daemon = Daemon::start(|request: &Request, _| panic!("nobody should ask for {}", request.line));
+fn a_missing_program_creates_no_transfer() {
+    let daemon = Daemon::start(|request: &Request, _| panic!("unexpected request: {}", request.line));
     let ran = daemon.run(&["send", "-", "berlin:in/dump", "--", "/no/such/program"]);
     assert_eq!(ran.code, 2, "{}", ran.stderr);
     assert!(ran.stderr.contains("/no/such/program cannot be started: No such file"), "{}", ran.stderr);
 }
 
-/// It has nothing more to write, so no broken pipe ends it.
+/// The program writes nothing more, so SIGPIPE does not kill it.
 #[test]
 fn a_program_ends_with_its_transfer() {
     let (fail, failed) = channel::<()>();
@@ -117,13 +117,13 @@ fn a_program_ends_with_its_transfer() {
             failed.lock().unwrap().recv().unwrap();
             event(stream, "finished", &ended("failed"));
         }
-        other => panic!("nobody should ask for {other}"),
+        other => panic!("unexpected request: {other}"),
     });
     let programs = UnixListener::bind(daemon.socket().with_file_name("streams.sock")).unwrap();
     let dataplane = std::thread::spawn(move || {
-        let said = first_words(&programs);
+        let frame = first_frame(&programs);
         fail.send(()).unwrap();
-        said
+        frame
     });
     let ran = daemon.run(&["send", "-", "berlin:in/dump", "--", "/bin/sh", "-c", QUIET]);
     assert_eq!(ran.code, 1, "{}", ran.stderr);
@@ -131,7 +131,7 @@ fn a_program_ends_with_its_transfer() {
     assert!(!Path::new("/proc").join(number.trim()).exists(), "{number} still runs");
 }
 
-/// Kubernetes and `kill` tell the command alone.
+/// Kubernetes and `kill` signal only the command, not its process group.
 #[test]
 fn a_program_ends_with_a_command_that_is_terminated() {
     let (cancel, cancelled) = channel::<()>();
@@ -147,12 +147,12 @@ fn a_program_ends_with_a_command_that_is_terminated() {
             answer(stream, "202 Accepted", &fixture("transfer.json"));
             cancel.lock().unwrap().send(()).unwrap();
         }
-        other => panic!("nobody should ask for {other}"),
+        other => panic!("unexpected request: {other}"),
     });
     let programs = UnixListener::bind(daemon.socket().with_file_name("streams.sock")).unwrap();
     let mut command = daemon.command(&["send", "-", "berlin:in/dump", "--", "/bin/sh", "-c", QUIET]);
     let command = command.spawn().unwrap();
-    let (number, _program) = first_words(&programs);
+    let (number, _program) = first_frame(&programs);
     kill(Pid::from_raw(i32::try_from(command.id()).unwrap()), Signal::SIGTERM).unwrap();
     let ran = Ran::from(command.wait_with_output().unwrap());
     assert_eq!(ran.code, 143, "{}", ran.stderr);
@@ -169,8 +169,8 @@ fn a_full_disk_here_is_the_reason() {
 }
 
 #[test]
-fn a_directory_is_no_stream_and_nothing_is_ordered() {
-    let daemon = Daemon::start(|request: &Request, _| panic!("nobody should ask for {}", request.line));
+fn a_directory_as_stdin_creates_no_transfer() {
+    let daemon = Daemon::start(|request: &Request, _| panic!("unexpected request: {}", request.line));
     let mut command = daemon.command(&["send", "-", "berlin:in/dump"]);
     let ran = Ran::of(command.stdin(File::open("/").unwrap()));
     assert_eq!(ran.code, 2, "{}", ran.stderr);

@@ -1,4 +1,4 @@
-//! `dwcp server` with halves that are tiny programs of the test: starting, restarting, stopping, and not outliving.
+//! Tests `dwcp server` with shell scripts as daemons: start, restart, stop, and cleanup after the supervisor dies.
 mod support;
 
 use std::io::{BufRead, BufReader, Lines, Read};
@@ -9,7 +9,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// A copy of the command with halves of our own beside it, as an installation has.
+/// A copy of the command with fake daemons next to it, as in an installation.
 struct Installation {
     directory: tempfile::TempDir,
 }
@@ -34,7 +34,7 @@ impl Installation {
         self.start_with("", &[])
     }
 
-    /// With this configuration; an empty name stands for none.
+    /// Starts with this configuration file; an empty name means none.
     fn start_with(&self, config: &str, options: &[&str]) -> Server {
         let mut command = Command::new(self.path().join("dwcp"));
         command.arg("server").arg("--state-dir").arg(self.path().join("state"));
@@ -53,29 +53,29 @@ struct Server {
 }
 
 impl Server {
-    /// Reads what it says up to a line with `part`.
+    /// Reads the log up to a line that contains `part`.
     fn until(&mut self, part: &str) -> String {
-        let mut said = Vec::new();
+        let mut log = Vec::new();
         for line in self.stderr.by_ref() {
             let line = line.unwrap();
             if line.contains(part) {
                 return line;
             }
-            said.push(line);
+            log.push(line);
         }
-        panic!("it never said '{part}': {said:?}");
+        panic!("it never logged '{part}': {log:?}");
     }
 
     fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(i32::try_from(self.child.id()).unwrap()), signal).unwrap();
     }
 
-    /// The exit code and all that it still said. The pipes end when the last process that holds them is gone.
+    /// The exit code and the rest of the log. The pipes close when the last process that holds them exits.
     fn end(mut self) -> (Option<i32>, Vec<String>) {
-        let said = self.stderr.by_ref().map(Result::unwrap).collect();
+        let log = self.stderr.by_ref().map(Result::unwrap).collect();
         let mut nothing = String::new();
         self.child.stdout.take().unwrap().read_to_string(&mut nothing).unwrap();
-        (self.child.wait().unwrap().code(), said)
+        (self.child.wait().unwrap().code(), log)
     }
 }
 
@@ -97,25 +97,25 @@ fn both_start_and_stop_in_order() {
         server.until("started dwcp-dataplane");
         server.until("started dwcp-control");
         server.signal(stop);
-        let (code, said) = server.end();
+        let (code, log) = server.end();
         assert_eq!(code, Some(0));
-        let ends: Vec<&String> = said.iter().filter(|line| line.contains("ended")).collect();
-        assert!(ends[0].contains("dwcp-control") && ends[1].contains("dwcp-dataplane"), "{said:?}");
+        let ends: Vec<&String> = log.iter().filter(|line| line.contains("ended")).collect();
+        assert!(ends[0].contains("dwcp-control") && ends[1].contains("dwcp-dataplane"), "{log:?}");
         assert!(installation.path().join("state").is_dir() && installation.path().join("run").is_dir());
     }
 }
 
 #[test]
-fn a_half_that_dies_is_started_again() {
+fn a_daemon_that_dies_is_restarted() {
     let installation = Installation::new(LIVES, LIVES);
-    // Its log is there whatever results look like.
+    // The log is written even with --json.
     let mut server = installation.start_with("", &["--json"]);
     server.until("started dwcp-dataplane");
     let control = pid_of(&server.until("started dwcp-control"));
-    // Before it became the half it would only end the helper that becomes it, with the same result.
+    // If the signal arrives before the exec, it kills the helper process, with the same result.
     kill(control, Signal::SIGKILL).unwrap();
     let line = server.until("dwcp-control was ended by signal 9");
-    assert!(line.contains("if nobody sent it, memory ran out"), "{line}");
+    assert!(line.contains("unless it was sent deliberately, memory ran out"), "{line}");
     assert_eq!(parse(&line)["level"], "error");
     server.until("starting dwcp-control again in 1 s");
     assert_ne!(pid_of(&server.until("started dwcp-control")), control);
@@ -124,9 +124,9 @@ fn a_half_that_dies_is_started_again() {
 }
 
 #[test]
-fn the_halves_get_their_arguments() {
-    let tell = "echo \"$0 $*\" >&2; exec sleep 1000";
-    let installation = Installation::new(tell, tell);
+fn the_daemons_get_their_arguments() {
+    let script = "echo \"$0 $*\" >&2; exec sleep 1000";
+    let installation = Installation::new(script, script);
     let mut server = installation.start();
     let path = installation.path().display();
     let line = server.until("export DWCP_RUNTIME_DIR=");
@@ -138,49 +138,49 @@ fn the_halves_get_their_arguments() {
 }
 
 #[test]
-fn halves_do_not_outlive_a_killed_supervisor() {
-    let tell = "echo lives >&2; exec sleep 1000";
-    let installation = Installation::new(tell, tell);
+fn daemons_die_with_a_killed_supervisor() {
+    let script = "echo lives >&2; exec sleep 1000";
+    let installation = Installation::new(script, script);
     let mut server = installation.start();
     server.until("lives");
     server.until("lives");
     server.signal(Signal::SIGKILL);
-    // Returns only when nobody holds the pipes any more.
+    // Returns only once no process holds the pipes.
     assert_eq!(server.end().0, None);
 }
 
 #[test]
-fn a_half_that_refuses_the_configuration_stops_the_node() {
+fn a_daemon_that_rejects_the_configuration_stops_the_node() {
     let installation = Installation::new(LIVES, "exit 78");
-    let (code, said) = installation.start().end();
-    assert_eq!(code, Some(78), "{said:?}");
-    assert!(said.iter().any(|line| line.contains("dwcp-control refuses the configuration")), "{said:?}");
+    let (code, log) = installation.start().end();
+    assert_eq!(code, Some(78), "{log:?}");
+    assert!(log.iter().any(|line| line.contains("dwcp-control refuses the configuration")), "{log:?}");
 }
 
-/// Control may have kept what it used last: it decides, not the supervisor.
+/// Control may have a last good configuration, so it decides, not the supervisor.
 #[test]
 fn a_wrong_file_stops_only_a_node_that_never_ran() {
     let installation = Installation::new(LIVES, "exit 78");
     let file = installation.path().join("wrong.yaml");
     std::fs::write(&file, "mod: internet\n").unwrap();
     let start = || installation.start_with(file.to_str().unwrap(), &[]).end();
-    let (code, said) = start();
-    assert!(code == Some(78) && said.iter().any(|line| line.contains("did you mean")), "{said:?}");
-    assert!(!said.iter().any(|line| line.contains("started")), "{said:?}");
+    let (code, log) = start();
+    assert!(code == Some(78) && log.iter().any(|line| line.contains("did you mean")), "{log:?}");
+    assert!(!log.iter().any(|line| line.contains("started")), "{log:?}");
     std::fs::create_dir_all(installation.path().join("state")).unwrap();
     std::fs::write(installation.path().join("state/last-good.yaml"), "").unwrap();
-    let (code, said) = start();
-    assert!(code == Some(78) && said.iter().any(|line| line.contains("started dwcp-control")), "{said:?}");
+    let (code, log) = start();
+    assert!(code == Some(78) && log.iter().any(|line| line.contains("started dwcp-control")), "{log:?}");
 }
 
 #[test]
-fn a_missing_half_is_named() {
+fn a_missing_binary_is_reported() {
     let installation = Installation::new(LIVES, LIVES);
     std::fs::remove_file(installation.path().join("dwcp-control")).unwrap();
-    let (code, said) = installation.start().end();
+    let (code, log) = installation.start().end();
     assert_eq!(code, Some(1));
-    let last = parse(said.last().unwrap());
-    assert!(last["message"].as_str().unwrap().contains("cannot find dwcp-control"), "{said:?}");
+    let last = parse(log.last().unwrap());
+    assert!(last["message"].as_str().unwrap().contains("cannot find dwcp-control"), "{log:?}");
     assert!(last["level"] == "error" && last["component"] == "supervisor", "{last}");
 }
 
@@ -200,9 +200,9 @@ fn a_second_server_leaves_the_first_one_alone() {
     let installation = Installation::new(LIVES, LIVES);
     let mut first = installation.start();
     first.until("started dwcp-control");
-    let (code, said) = installation.start().end();
-    assert_eq!(code, Some(5), "{said:?}");
-    assert!(said.iter().any(|line| line.contains("already") && line.contains("run")), "{said:?}");
+    let (code, log) = installation.start().end();
+    assert_eq!(code, Some(5), "{log:?}");
+    assert!(log.iter().any(|line| line.contains("already") && line.contains("run")), "{log:?}");
     first.signal(Signal::SIGTERM);
     assert_eq!(first.end().0, Some(0));
 }

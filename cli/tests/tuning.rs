@@ -1,4 +1,4 @@
-//! `dwcp tune` on real kernel parameters: those of a network namespace of its own, which the host does not see.
+//! Tests `dwcp tune` on real kernel parameters, in a separate network namespace so that the host is unaffected.
 mod support;
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -49,7 +49,7 @@ fn real_parameters_are_set_and_put_back() {
         Ok(namespace) => namespace,
         Err(reason) => return println!("skipped: no namespace: {reason}"),
     };
-    // Parameters of the whole host are hidden below a file system of this process alone.
+    // Host-wide parameters are hidden under a private tmpfs.
     let state = tempfile::tempdir().unwrap();
     let state = state.path().to_str().unwrap();
     let script = format!(
@@ -57,7 +57,7 @@ fn real_parameters_are_set_and_put_back() {
         env!("CARGO_BIN_EXE_dwcp")
     );
     let tune = |what: &str| namespace.run("unshare", &["-m", "sh", "-c", &script, "sh", what]);
-    // A namespace begins with what its maker has, which may be tuned already.
+    // A new namespace inherits its creator's values, which may already be tuned.
     let small = "echo '4096 131072 6291456' > /proc/sys/net/ipv4/tcp_rmem";
     assert!(namespace.run("sh", &["-c", small]).status.success());
     let before = namespace.parameters();
@@ -75,8 +75,8 @@ fn real_parameters_are_set_and_put_back() {
     assert!(!std::path::Path::new(state).join("tune.json").exists());
 }
 
-/// Stands in for tc, systemctl and zcat, and does what the kernel and systemd do: a discipline that is deleted makes
-/// room for the default of that moment, and sets of cores are told in ranges.
+/// A fake tc, systemctl and zcat that behave like the real ones: a deleted qdisc is replaced by the current default,
+/// and CPU sets are printed as ranges.
 const TOOLS: &str = r#"#!/bin/sh
 cd "$TOOLS_STATE" || exit 1
 case "${0##*/} $*" in
@@ -91,7 +91,7 @@ case "${0##*/} $*" in
 esac
 "#;
 
-/// A machine of four cores with systemd and an interface, in a mount namespace of its own.
+/// A fake machine with four cores, systemd and one interface, in a separate mount namespace.
 const MACHINE: &str = r#"
 set -e
 mount -t tmpfs none /proc/sys/net
@@ -116,8 +116,8 @@ fn queueing_and_cores_come_back_as_they_were() {
     if !nix::unistd::geteuid().is_root() {
         return println!("skipped: needs root");
     }
-    let folder = tempfile::tempdir().unwrap();
-    let state = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let state = directory.path();
     for tool in ["tc", "systemctl", "zcat"] {
         let place = state.join(tool);
         std::fs::write(&place, TOOLS).unwrap();
@@ -133,18 +133,18 @@ fn queueing_and_cores_come_back_as_they_were() {
         .env("TOOLS_STATE", state)
         .output()
         .unwrap();
-    let said = String::from_utf8(ran.stdout).unwrap();
+    let output = String::from_utf8(ran.stdout).unwrap();
     let complained = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{said}{complained}");
-    let [first, applied, planned, reverted] = said.split("==\n").collect::<Vec<_>>()[..] else {
-        panic!("{said}")
+    assert!(ran.status.success(), "{output}{complained}");
+    let [first, applied, planned, reverted] = output.split("==\n").collect::<Vec<_>>()[..] else {
+        panic!("{output}")
     };
     assert!(applied.contains("\"fq\"") && applied.ends_with("fq\n0 1 2\n0 1 2\n0 1 2\n"), "{applied}");
     assert!(planned.ends_with("nothing to do\n"), "{planned}");
     assert!(reverted.contains("5 steps reverted\n") && !reverted.contains("REFUSED"), "{reverted}");
     let [_, after] = reverted.split("steps reverted\n").collect::<Vec<_>>()[..] else { panic!("{reverted}") };
-    // No slice is held to any cores, as before.
-    assert_eq!(after.trim_end(), first.trim_end(), "{said}");
+    // As before, no slice is restricted to particular cores.
+    assert_eq!(after.trim_end(), first.trim_end(), "{output}");
 }
 
 #[test]
@@ -155,29 +155,29 @@ fn a_plan_needs_no_daemon_and_says_what_it_is() {
     assert_eq!((&document["schema"], &document["done"]), (&"dwcp.tune/1".into(), &"planned".into()));
 }
 
-/// Somebody who may run the command on an installed host, and not read its configuration.
-struct Somebody(tempfile::TempDir);
+/// An unprivileged user who can run the command but cannot read the configuration.
+struct OtherUser(tempfile::TempDir);
 
-impl Somebody {
+impl OtherUser {
     fn new() -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root to become somebody else");
+            println!("skipped: needs root to switch to another user");
             return None;
         }
-        // Where others may not look, the command is copied.
-        let folder = tempfile::tempdir_in("/tmp").unwrap();
-        let copy = folder.path().join("dwcp");
-        // By another program: a child that another thread starts meanwhile would inherit our way of writing it, and
-        // what somebody writes cannot be run (ETXTBSY).
+        // Copy the command, because other users may not be able to access the build directory.
+        let directory = tempfile::tempdir_in("/tmp").unwrap();
+        let copy = directory.path().join("dwcp");
+        // `cp` does the copy: if this process did, a child forked by another thread could inherit the open file, and
+        // executing it would fail with ETXTBSY.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_dwcp")).arg(&copy).status().unwrap();
         assert!(copied.success());
-        let etc = folder.path().join("etc");
+        let etc = directory.path().join("etc");
         std::fs::create_dir(&etc).unwrap();
         std::fs::write(etc.join("config.yaml"), "").unwrap();
-        for (path, mode) in [(folder.path(), 0o755), (etc.as_path(), 0o700)] {
+        for (path, mode) in [(directory.path(), 0o755), (etc.as_path(), 0o700)] {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
         }
-        Some(Self(folder))
+        Some(Self(directory))
     }
 
     fn run(&self, arguments: &[&str]) -> Ran {
@@ -190,25 +190,25 @@ impl Somebody {
 }
 
 #[test]
-fn without_root_there_is_one_line_and_a_way_out() {
-    let Some(somebody) = Somebody::new() else { return };
-    let ran = somebody.run(&["tune", "--apply"]);
+fn apply_without_root_suggests_sudo() {
+    let Some(user) = OtherUser::new() else { return };
+    let ran = user.run(&["tune", "--apply"]);
     assert_eq!(ran.code, 7);
-    let said = ran.stderr;
-    assert!(said.starts_with("dwcp: only root may tune the host\n") && said.contains("sudo"), "{said}");
+    let output = ran.stderr;
+    assert!(output.starts_with("dwcp: only root may tune the host\n") && output.contains("sudo"), "{output}");
 }
 
 #[test]
-fn who_may_not_read_the_configuration_can_look_all_the_same() {
-    let Some(somebody) = Somebody::new() else { return };
-    let planned = somebody.run(&["tune", "--plan", "--only", "xps"]);
+fn planning_works_with_an_unreadable_configuration() {
+    let Some(user) = OtherUser::new() else { return };
+    let planned = user.run(&["tune", "--plan", "--only", "xps"]);
     assert_eq!(planned.code, 0, "{}", planned.stderr);
     assert!(planned.stdout.contains("note: you may not read the configuration"), "{}", planned.stdout);
-    let looked = somebody.run(&["--json", "doctor"]).stdout;
+    let looked = user.run(&["--json", "doctor"]).stdout;
     let report: serde_json::Value = serde_json::from_str(&looked).unwrap();
     let config = report["checks"].as_array().unwrap().iter().find(|check| check["id"] == "config");
     assert_eq!(config.unwrap()["verdict"], "warn", "{looked}");
-    // A node of one's own needs a file of one's own.
-    let server = somebody.run(&["server"]);
+    // A user's own node needs its own configuration file.
+    let server = user.run(&["server"]);
     assert!(server.code == 78 && server.stderr.contains("--config"), "{}", server.stderr);
 }

@@ -7,38 +7,38 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::units::parse_duration;
 
-/// What to do with access.
+/// Subcommands of `auth`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Auth {
-    /// API keys, for `Authorization: Bearer` at api.tls_listen
+    /// Manage API keys, used as `Authorization: Bearer` at api.tls_listen
     #[command(subcommand)]
     Key(AuthKey),
-    /// Make a token, which is used like a key and expires by itself, after security.jwt_ttl at the latest
+    /// Issue a token: it works like an API key and expires within security.jwt_ttl
     Token(TokenArguments),
-    /// Replace the key that signs tokens: none counts any more that was made before
+    /// Replace the token signing key, which invalidates all existing tokens
     Rotate,
 }
 
-/// What to do with API keys.
+/// Subcommands of `auth key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthKey {
-    /// Make a key and print it; it is shown only this once
+    /// Create a key and print it; it is shown only once
     Create {
-        /// What is to use it
+        /// Name of the client that will use the key
         #[arg(long)]
         name: String,
-        /// What it may do
+        /// Role of the key
         #[arg(long, value_enum)]
         role: RoleName,
-        /// Until it expires, such as 720h [default: never]
+        /// Lifetime of the key, such as 720h [default: never expires]
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         ttl: Option<Duration>,
     },
-    /// List the keys, without the keys themselves
+    /// List the keys, without their secrets
     List,
-    /// Make a key count no longer
+    /// Revoke a key
     Revoke {
-        /// Its id
+        /// Key ID
         id: String,
     },
 }
@@ -46,67 +46,68 @@ pub(crate) enum AuthKey {
 /// Roles of API keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleName {
-    /// Look
+    /// Read-only access
     Read,
-    /// Order and cancel transfers, close circuit breakers, drain
+    /// Also start and cancel transfers, reset circuit breakers, and drain
     Operate,
-    /// Everything
+    /// Full access
     Admin,
 }
 
 /// Arguments of `auth token`.
 #[derive(Debug, Args)]
 pub(crate) struct TokenArguments {
-    /// Who is to use it
+    /// Name of the client that will use the token
     #[arg(long)]
     pub(crate) name: String,
-    /// What it may do
+    /// Role of the token
     #[arg(long, value_enum)]
     pub(crate) role: RoleName,
-    /// Until it expires [default: security.jwt_ttl, which is also the most]
+    /// Lifetime of the token [default and maximum: security.jwt_ttl]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
-/// What to do about the certificates of the HTTPS interface.
+/// Subcommands of `cert`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cert {
-    /// List them, with their expiry
+    /// List the certificates and their expiry dates
     List,
-    /// Show everything that they say
+    /// Show the certificates in detail
     Show {
-        /// Only this one: server or ca
+        /// Show only this certificate
         #[arg(value_parser = PossibleValuesParser::new(["server", "ca"]))]
         name: Option<String>,
     },
-    /// Look for what is wrong with them; exits 1 where something keeps clients out, or lets others in
+    /// Check the certificates; exits 1 if a problem locks out clients or admits unauthorized ones
     Check,
-    /// Make a new key and certificate, for the names that the former one has
+    /// Generate a new key and certificate for the same names as the current one
     Renew(Renew),
 }
 
 /// Arguments of `cert renew`.
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
-    /// A host name or address that it is for; may be repeated [default: those of the former one, else this host's]
+    /// Host name or address to certify; repeatable [default: those of the current certificate, else this host's]
     #[arg(long, value_name = "HOST")]
     pub(crate) name: Vec<String>,
-    /// Days until it expires
+    /// Validity in days
     #[arg(long, value_name = "N", default_value_t = 90, value_parser = clap::value_parser!(u16).range(1..=825))]
     pub(crate) days: u16,
-    /// Certificate of an authority that signs it
+    /// Certificate of the CA to sign with
     #[arg(long, value_name = "FILE", requires = "ca_key")]
     pub(crate) ca: Option<PathBuf>,
-    /// Its private key
+    /// Private key of the CA
     #[arg(long, value_name = "FILE", requires = "ca")]
     pub(crate) ca_key: Option<PathBuf>,
-    /// Sign it with its own key though the former one is signed by an authority
+    /// Self-sign even if the current certificate is signed by a CA
     #[arg(long, conflicts_with = "ca")]
     pub(crate) self_signed: bool,
-    /// The configuration that says where the files lie [default: the running node, else $DWCP_CONFIG, /etc/dwcp]
+    /// Configuration file that specifies the certificate paths [default: the running node's, then $DWCP_CONFIG, then
+    /// /etc/dwcp]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Only say what would be done
+    /// Show what would be done without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -3,48 +3,48 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-/// What to do with copies of the state.
+/// Subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Write a consistent copy while the node works; an SQLite file
+    /// Write a consistent backup (an SQLite file) while the node runs
     State {
-        /// Where to; `-` = standard output
+        /// Output file, or `-` for standard output
         #[arg(long, value_name = "FILE")]
         output: PathBuf,
-        /// Seal it: only who has the passphrase in this file can read the copy
+        /// Encrypt the backup with the passphrase in this file
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
     },
-    /// Check that a copy is whole and fits the node's version, whether the node runs or not
+    /// Check that a backup is intact and compatible with this version; the node need not be running
     Verify {
-        /// The copy
+        /// Backup file
         file: PathBuf,
-        /// The passphrase of a sealed copy
+        /// File with the passphrase of an encrypted backup
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
     },
-    /// List the copies in a directory, newest first
+    /// List the backups in a directory, newest first
     List {
-        /// The directory
+        /// Directory to search
         directory: PathBuf,
     },
 }
 
-/// What to restore.
+/// Subcommands of `restore`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Restore {
-    /// Transfers and their history; the node must be drained, or stopped
+    /// Restore transfers and their history; the node must be drained or stopped
     State {
-        /// The copy
+        /// Backup file
         #[arg(long, value_name = "FILE")]
         input: PathBuf,
-        /// The passphrase of a sealed copy
+        /// File with the passphrase of an encrypted backup
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
-        /// Only check it
+        /// Verify the backup without restoring it
         #[arg(long)]
         dry_run: bool,
-        /// Where a stopped node keeps its state [default: /var/lib/dwcp/state, where there is some]
+        /// State directory of a stopped node [default: /var/lib/dwcp/state, if it holds state]
         #[arg(long, value_name = "DIR", env = "DWCP_STATE_DIR", hide_env_values = true)]
         state_dir: Option<PathBuf>,
     },

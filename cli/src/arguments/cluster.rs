@@ -1,60 +1,60 @@
 //! Arguments of `cluster`.
 use clap::{Args, Subcommand, ValueEnum};
 
-/// What to do about clusters.
+/// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Begin a cluster with this node as its only member
+    /// Create a cluster with this node as its only member
     Init(ClusterSelf),
-    /// Have this node admitted by a member that made a token
+    /// Join a cluster through the member that issued a join token
     Join {
-        /// Where that member listens for others, as `dwcp cluster token` says
+        /// Cluster address of that member, as printed by `dwcp cluster token`
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
-        /// The token
+        /// Join token
         #[arg(long)]
         token: String,
         #[command(flatten)]
         node: ClusterSelf,
     },
-    /// Have the others let this node go
+    /// Leave the cluster
     Leave {
-        /// Go without asking them: they cannot decide any more, or this node's records are damaged
+        /// Leave without consensus; use this if the cluster has no quorum or this node's cluster state is damaged
         #[arg(long)]
         force: bool,
     },
-    /// Let another member go, one that is gone for good or was shown to lie
+    /// Remove another member that is permanently down or proven Byzantine
     Remove {
-        /// Its name
+        /// Member name
         node: String,
     },
     /// List the members
     List,
-    /// Show how the members do, as they have told each other; needs no majority
+    /// Show the state of each member as learned by gossip; needs no quorum
     State,
-    /// Make a token that admits one node, at this member, within an hour
+    /// Issue a join token, valid for one node, at this member, for one hour
     Token,
-    /// Have the members agree in another way
+    /// Switch the consensus algorithm
     Algorithm {
-        /// How
+        /// New algorithm
         #[arg(value_enum)]
         algorithm: AlgorithmName,
     },
-    /// Print a value as it is after everything that any member was told is done
+    /// Print a value; the read reflects every write that any member has acknowledged
     Get {
-        /// Its key
+        /// Key to read
         key: String,
     },
-    /// Set a value at all members
+    /// Set a value on all members
     Set {
-        /// Its key
+        /// Key to set
         key: String,
-        /// To what
+        /// New value
         value: String,
     },
-    /// Remove a value at all members
+    /// Remove a value on all members
     Unset {
-        /// Its key
+        /// Key to remove
         key: String,
     },
 }
@@ -62,30 +62,30 @@ pub(crate) enum Cluster {
 /// How this node presents itself to a cluster.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterSelf {
-    /// Its name [default: node.name, else the host's name]
+    /// Member name [default: node.name, else the host name]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_id: Option<String>,
-    /// Where the others reach it, such as paris.example.net:6000 [default: consensus.address, else consensus.listen or
-    /// the only address of this host, if they reach it]
+    /// Address advertised to other members, such as paris.example.net:6000 [default: consensus.address, else
+    /// consensus.listen or this host's only address, if reachable]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: Option<String>,
-    /// Where it stands; for people
+    /// Region of this node; informational only
     #[arg(long)]
     pub(crate) region: Option<String>,
 }
 
-/// Ways to agree.
+/// Consensus algorithms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AlgorithmName {
-    /// Few nodes, short delays
+    /// For few nodes and low latency
     Pbft,
-    /// Much to order
+    /// For high command throughput
     Bullshark,
-    /// Many nodes, of whom the most trusted decide
+    /// For many nodes; a committee of the most trusted ones votes
     Tpbft,
-    /// Very many nodes, all of whom vote before samples of the others
+    /// For very many nodes; each sends its votes to a random sample
     Probft,
-    /// Nodes that stop and never lie
+    /// For crash faults only; does not tolerate Byzantine nodes
     Raft,
 }
 

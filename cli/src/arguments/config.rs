@@ -4,80 +4,81 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 
-/// What to do with the configuration.
+/// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
-    /// Check a configuration and name every mistake by file, line and column; exits 0 or 78
+    /// Check a configuration and report each error with file, line and column; exits 0 or 78
     Validate {
-        /// The file [default: the running node's, then $DWCP_CONFIG, then /etc/dwcp]
+        /// Configuration file [default: the running node's, then $DWCP_CONFIG, then /etc/dwcp]
         file: Option<PathBuf>,
     },
-    /// Show the values in use: the daemon's, or what a file would give
+    /// Show the effective configuration of the daemon or of a file
     Show {
-        /// A file to show instead of the daemon's values
+        /// Show this file instead of the daemon's values
         file: Option<PathBuf>,
-        /// Say where each value comes from
+        /// Show the source of each value
         #[arg(long)]
         origin: bool,
     },
     /// Print the value of one key
     Get {
-        /// Such as transport.max_streams
+        /// Key, such as transport.max_streams
         key: String,
     },
-    /// Set keys, for good: at once where that is possible, else with the next restart
+    /// Set keys persistently; they apply immediately if possible, otherwise at the next restart
     Set {
-        /// Such as transport.max_streams=512
+        /// Assignments, such as transport.max_streams=512
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = parse_assignment)]
         assignments: Vec<(String, String)>,
-        /// Set them at all nodes of the cluster; where one of its members may lie, say the same at another one, too
+        /// Set the keys on all cluster nodes; if the cluster tolerates Byzantine members, repeat the command on another
+        /// member to approve it
         #[arg(long)]
         cluster: bool,
-        /// Only say what would change
+        /// Show what would change without changing it
         #[arg(long, conflicts_with = "cluster")]
         dry_run: bool,
     },
-    /// Take back what was set
+    /// Unset keys that `config set` has set
     Unset {
-        /// Keys
+        /// Keys to unset
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
-        /// Take back what was set at all nodes of the cluster
+        /// Unset the keys on all cluster nodes
         #[arg(long)]
         cluster: bool,
-        /// Only say what would change
+        /// Show what would change without changing it
         #[arg(long, conflicts_with = "cluster")]
         dry_run: bool,
     },
-    /// Say what the files hold that the daemon does not use yet
+    /// Show changes in the files that the daemon has not applied yet
     Diff,
-    /// Read the files again; a wrong configuration changes nothing
+    /// Reload the files; an invalid configuration changes nothing
     Reload,
-    /// Rewrite a file of another dialect or version with the names of this one
+    /// Convert a file from another dialect or version to the current key names
     Migrate {
-        /// The file, together with those that belong to it
+        /// File to convert, along with the files that belong to it
         file: PathBuf,
-        /// Where to; an existing file is kept with .old at its end [default: standard output]
+        /// Output file; an existing file is kept with the suffix .old [default: standard output]
         #[arg(short, long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
-    /// Set several keys for a purpose; without a name, list the purposes
+    /// Apply a preset of several keys, or list the presets if no name is given
     Preset {
-        /// high-throughput, low-latency, constrained
+        /// Preset to apply
         #[arg(value_parser = PossibleValuesParser::new(dwcp_config::PRESETS.iter().map(|preset| preset.name)))]
         name: Option<String>,
-        /// Only say what would change
+        /// Show what would change without changing it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Say what a key does
+    /// Describe a key
     Explain {
-        /// Such as transport.max_streams
+        /// Key, such as transport.max_streams
         key: String,
     },
 }
 
 fn parse_assignment(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, such as transport.max_streams=512")?;
-    if key.is_empty() { Err("there is no key before the `=`".into()) } else { Ok((key.into(), value.into())) }
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as transport.max_streams=512")?;
+    if key.is_empty() { Err("missing key before `=`".into()) } else { Ok((key.into(), value.into())) }
 }

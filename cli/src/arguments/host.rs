@@ -1,21 +1,21 @@
-//! Arguments of what needs no daemon: `tune`, `compress`, `bench`.
+//! Arguments of the commands that need no daemon: `tune`, `compress`, `bench`.
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 use super::StateDirectory;
 
-/// Parts of `compress`.
+/// Subcommands of `compress`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Compress {
-    /// Say what each codec would make of a file or directory here, at which speed
+    /// Measure the ratio and speed of each codec on a local file or directory
     Analyze(Analyze),
 }
 
-/// Parts of `bench`.
+/// Subcommands of `bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
-    /// Measure the ways in which bytes can go through this host's kernel, and say which are taken
+    /// Benchmark the kernel's I/O methods and show which ones the dataplane uses
     Io {
         #[command(flatten)]
         state: StateDirectory,
@@ -25,10 +25,10 @@ pub(crate) enum Bench {
 /// Arguments of `compress analyze`.
 #[derive(Debug, Args)]
 pub(crate) struct Analyze {
-    /// File or directory; the first 64 MiB of it are looked at
+    /// File or directory; only the first 64 MiB are analyzed
     #[arg(value_hint = clap::ValueHint::AnyPath)]
     pub(crate) path: PathBuf,
-    /// A file that the other end has, to try differences to it as well; PATH must then be a file, too
+    /// Also measure a delta against this file, as if the receiver had it; PATH must be a file
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub(crate) baseline: Option<PathBuf>,
 }
@@ -36,19 +36,19 @@ pub(crate) struct Analyze {
 /// Arguments of `tune`.
 #[derive(Debug, Args)]
 pub(crate) struct Tune {
-    /// Only say what would be done, and why (the default)
+    /// Show the proposed changes and their reasons (the default)
     #[arg(long, conflicts_with_all = ["apply", "revert"])]
     pub(crate) plan: bool,
-    /// Do it, and keep what is replaced
+    /// Apply the changes and save the previous values
     #[arg(long, conflicts_with = "revert")]
     pub(crate) apply: bool,
-    /// Put back what was replaced
+    /// Restore the previous values
     #[arg(long)]
     pub(crate) revert: bool,
     /// Only steps of these kinds
     #[arg(long, value_enum, value_name = "KIND", value_delimiter = ',')]
     pub(crate) only: Vec<crate::tune::Kind>,
-    /// The interfaces to look at [default: all that have a device and are up]
+    /// Network interfaces to tune [default: all that have a device and are up]
     #[arg(long, value_name = "NAME")]
     pub(crate) interface: Vec<String>,
     /// The configuration to tune for [default: the running node's, then $DWCP_CONFIG, then /etc/dwcp]

@@ -1,5 +1,5 @@
-//! The command line as types, a file for each group of commands. Help texts are what man pages and completions are
-//! made of.
+//! Command-line definition, one file per group of commands. The doc comments are the help text, from which man pages
+//! and completions are also generated.
 mod access;
 mod backup;
 mod baseline;
@@ -36,7 +36,7 @@ pub(crate) use transfers::{
     AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
 };
 
-/// Moves data between sites, and looks after the node that does it.
+/// Transfer data between sites and manage the local DWCP node.
 #[derive(Debug, Parser)]
 #[command(name = "dwcp", version, about, after_help = AFTER_HELP, max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Cli {
@@ -46,46 +46,44 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Arguments of every subcommand.
+/// Options common to all subcommands.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// Print the result as JSON, with its type in "schema"; notes only with -v
+    /// Print the result as JSON, with its type in "schema"; notes are shown only with -v
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// Socket of the daemon [default: $DWCP_SOCKET; else control.sock in $DWCP_RUNTIME_DIR (or $RUNTIME_DIRECTORY),
     /// /run/dwcp or /var/lib/dwcp/run]
     #[arg(long, global = true, value_name = "PATH", conflicts_with = "addr")]
     pub(crate) socket: Option<PathBuf>,
-    /// Address of the daemon instead of its socket, such as http://127.0.0.1:8080 or https://berlin.example:8443
+    /// Connect to this URL instead of the socket, such as http://127.0.0.1:8080 or https://berlin.example:8443
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) addr: Option<String>,
-    /// What its certificate is known by, for https: its fingerprint, or a file with the certificate of who signed it
-    /// [default: $DWCP_TRUST]
+    /// Verify the HTTPS server against this certificate fingerprint or CA file [default: $DWCP_TRUST]
     #[arg(long, global = true, value_name = "FINGERPRINT|FILE")]
     pub(crate) trust: Option<String>,
-    /// What you are known by there: a file with an API key, with a token, or with a certificate and its key
-    /// [default: $DWCP_CREDENTIALS]
+    /// Authenticate with this file: an API key, a token, or a certificate and its key [default: $DWCP_CREDENTIALS]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) credentials: Option<PathBuf>,
-    /// How long to wait for the daemon [default: 10s for an answer, 30s for its return while following]
+    /// How long to wait for the daemon [default: 10s for a response, 30s to reconnect while following]
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
-    /// No colours; as NO_COLOR=1 does
+    /// Disable colours, like NO_COLOR=1
     #[arg(long, global = true)]
     pub(crate) no_color: bool,
-    /// No notes and no progress, only results and errors
+    /// Print only results and errors, without notes or progress
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
-    /// Say which daemon is asked
+    /// Print more detail, such as which daemon is contacted
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 }
 
-/// What to do.
+/// Top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run the node in the foreground: start both halves, restart the one that dies
+    /// Run the node in the foreground: start both daemons and restart either if it dies
     Server(Server),
     /// Send files and directories to a peer
     Send(Send),
@@ -93,144 +91,144 @@ pub(crate) enum Command {
     Fetch(Fetch),
     /// List, show, follow and cancel transfers
     Transfers(Transfers),
-    /// Let a transfer rest until it is resumed; what has arrived is kept
+    /// Pause a transfer; data already received is kept
     Pause {
-        /// Its number
+        /// Transfer ID
         id: TransferId,
     },
-    /// Let a paused transfer go on
+    /// Resume a paused transfer
     Resume {
-        /// Its number
+        /// Transfer ID
         id: TransferId,
     },
-    /// Give a transfer another priority, also while it runs
+    /// Change the priority of a transfer, even while it runs
     Priority {
-        /// Its number
+        /// Transfer ID
         id: TransferId,
-        /// Against other transfers with the same peer
+        /// Priority relative to other transfers with the same peer
         #[arg(value_parser = priority_parser())]
         priority: dwcp_api::Priority,
     },
-    /// Limit the bandwidth of a transfer, also while it runs
+    /// Limit the bandwidth of a transfer, even while it runs
     Limit {
-        /// Its number
+        /// Transfer ID
         id: TransferId,
-        /// Such as 10Mbps, 'mon-fri@08:00,10Mbps mon-fri@18:00,off', or off
-        #[arg(value_name = "RATE|TIMETABLE")]
+        /// Rate or schedule, such as 10Mbps, 'mon-fri@08:00,10Mbps mon-fri@18:00,off', or off
+        #[arg(value_name = "RATE|SCHEDULE")]
         limit: String,
     },
-    /// See what is kept of what was sent, so that the next version goes as its differences; delete it
+    /// List or delete baselines: stored versions of sent files, used for delta transfer
     #[command(subcommand)]
     Baseline(Baseline),
-    /// Carry programs' connections: what connects to an address here is connected to a target by a peer
+    /// Forward connections from a local address to a target through a peer
     #[command(subcommand)]
     Tunnel(Tunnel),
-    /// Show the node at a glance; exits 0 healthy, 1 degraded, 2 unhealthy, 3 unreachable
+    /// Show the node's status; exits 0 healthy, 1 degraded, 2 unhealthy, 3 unreachable
     Status(StatusArguments),
-    /// Watch the node as an instrument: rates, cores, peers, transfers; q quits
+    /// Monitor rates, cores, peers and transfers live; q quits
     Top(Top),
-    /// Print the counters: per core, of the node, of the kernel programs; or what compression did
+    /// Print per-core, node and eBPF counters, or compression statistics
     Stats(Stats),
-    /// Show how the node performed until now, or which rates and lanes it was given
+    /// Show past performance, or past allocations of rates and lanes
     History(History),
-    /// List the connections that the kernel programs follow: bytes, rates, round trips, what was sent again
+    /// List the connections tracked by eBPF: bytes, rates, RTTs and retransmissions
     Flows(Flows),
-    /// Look for what keeps the node from working well, and say what to do
+    /// Diagnose problems with this host and node, and suggest fixes
     Doctor(Doctor),
-    /// Look into the node's parts
+    /// Inspect the node's internals
     #[command(subcommand)]
     Debug(Debug),
-    /// Say what of this host could serve the node better, do it until the next boot, take it back
+    /// Propose, apply or revert host tuning; changes last until the next boot
     Tune(Tune),
-    /// Measure this host
+    /// Benchmark this host
     #[command(subcommand)]
     Bench(Bench),
-    /// Look at what compression would do
+    /// Estimate the effect of compression
     #[command(subcommand)]
     Compress(Compress),
     /// Show, explain, check and change the configuration
     #[command(subcommand)]
     Config(Config),
-    /// Show the circuit breakers, or close them
+    /// Show or reset the circuit breakers
     #[command(subcommand, name = "circuit-breaker")]
     CircuitBreaker(CircuitBreaker),
-    /// Agree with other nodes: members, and values that are the same at all of them
+    /// Manage cluster membership and replicated values
     #[command(subcommand)]
     Cluster(Cluster),
-    /// List what happened to the node
+    /// List the node's events
     Events(Events),
-    /// Print what control logs
+    /// Print the log of the control daemon
     Logs(Events),
-    /// Wait until the node is ready, drained or stopped, 30s or --timeout at most
+    /// Wait until the node is ready, drained or stopped, for up to 30s or --timeout
     Wait {
-        /// For what
+        /// State to wait for
         what: WaitFor,
     },
-    /// Take no new transfers and wait until none is under way, 5m or --timeout at most
+    /// Stop accepting transfers and wait for active ones, for up to 5m or --timeout
     Shutdown {
-        /// Required: the processes themselves are stopped by their service manager
+        /// Required: this command only drains, and the service manager stops the processes
         #[arg(long, required = true)]
         drain: bool,
     },
-    /// The same as `shutdown --drain`
+    /// Same as `shutdown --drain`
     Drain,
-    /// Take transfers again
+    /// Accept transfers again
     Undrain,
-    /// Write an archive for whoever is asked for help: documents, figures, events, findings; no secrets
+    /// Write a support archive with status, statistics, events and findings, but no secrets
     Report(Report),
-    /// Say who may use the node from other hosts
+    /// Manage API keys and tokens for remote access
     #[command(subcommand)]
     Auth(Auth),
-    /// Look after the certificates of the HTTPS interface
+    /// Manage the certificates of the HTTPS interface
     #[command(subcommand)]
     Cert(Cert),
-    /// List who changed what, newest first
+    /// Show the audit log, newest first
     Audit {
-        /// At most so many [default: 100]
+        /// Maximum number of entries [default: 100]
         #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
         lines: Option<u16>,
-        /// Go on where the page before ended: its "next_cursor"
+        /// Continue from the "next_cursor" of the previous page
         #[arg(long, value_name = "CURSOR")]
         cursor: Option<String>,
     },
-    /// Copy what the node knows of transfers, or check a copy
+    /// Back up the state database, or verify a backup
     #[command(subcommand)]
     Backup(Backup),
-    /// Give a drained or stopped node such a copy for its next start
+    /// Restore a backup at the next start (drain or stop first)
     #[command(subcommand)]
     Restore(Restore),
     /// Print the fingerprint that peers list as this node's identity
     Identity,
-    /// Say what was measured of the path to a peer, and what keeps it from being faster
+    /// Show measurements of the network path to a peer, and its bottleneck
     Path {
-        /// Its name
+        /// Peer name
         peer: String,
     },
-    /// Measure round trips to a peer over an authenticated connection
+    /// Measure the RTT to a peer over an authenticated connection
     Ping(Ping),
-    /// List the peers, add one or remove one
+    /// List, add or remove peers
     Peers {
         #[command(subcommand)]
         command: Option<Peers>,
     },
-    /// List the directories that peers may use, add one or remove one
+    /// List, add or remove the directories that peers may access
     Exports {
         #[command(subcommand)]
         command: Option<Exports>,
     },
-    /// Print the version of the command and of the daemon
+    /// Print the versions of the command and the daemon
     Version,
     /// Print a completion script for a shell
     Completion {
-        /// The shell
+        /// Shell to generate the script for
         shell: Shell,
     },
     /// Write the manual pages
     Man {
-        /// Directory to write them to; it must exist
+        /// Existing directory to write them to
         directory: PathBuf,
     },
-    /// Become one half of the node, and die with the process that asked for it
+    /// Execute a daemon so that it terminates when its parent process does
     #[command(hide = true)]
     Half(Half),
 }
@@ -238,23 +236,23 @@ pub(crate) enum Command {
 /// Arguments of `server`.
 #[derive(Debug, Args)]
 pub(crate) struct Server {
-    /// The configuration [default: $DWCP_CONFIG, then /etc/dwcp]
+    /// Configuration file [default: $DWCP_CONFIG, then /etc/dwcp]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) state: StateDirectory,
-    /// Where the sockets are made [default: $RUNTIME_DIRECTORY, else /run/dwcp, else /var/lib/dwcp/run]
+    /// Directory for the sockets [default: $RUNTIME_DIRECTORY, else /run/dwcp, else /var/lib/dwcp/run]
     #[arg(long, value_name = "DIR", env = "DWCP_RUNTIME_DIR", hide_env_values = true)]
     pub(crate) runtime_dir: Option<PathBuf>,
-    /// Only check the configuration
+    /// Validate the configuration and exit
     #[arg(long)]
     pub(crate) validate: bool,
 }
 
-/// The state directory, for whatever looks into it.
+/// The `--state-dir` option, shared by the commands that read the state directory.
 #[derive(Debug, Args)]
 pub(crate) struct StateDirectory {
-    /// Where the node keeps its state
+    /// State directory of the node
     #[arg(
         long = "state-dir",
         value_name = "DIR",
@@ -265,10 +263,10 @@ pub(crate) struct StateDirectory {
     pub(crate) path: PathBuf,
 }
 
-/// Arguments of the hidden `half`.
+/// Arguments of the hidden `half` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct Half {
-    /// Process id of the one who asked
+    /// Process ID of the supervisor
     #[arg(long)]
     pub(crate) parent: i32,
     /// Program and arguments
@@ -286,16 +284,16 @@ pub(crate) enum Shell {
 
 const AFTER_HELP: &str = "\
 First steps:
-  dwcp doctor                       what this host and its node lack, and what to do
-  dwcp identity                     what another node has to know of this one
-  dwcp peers add NAME ...           makes another one known here, and says what to enter there
-  dwcp peers                        who is known, and whether it is reached
-  dwcp send FILE berlin:EXPORT/     to a directory of berlin's `dwcp exports`
-  dwcp fetch berlin:EXPORT/FILE .   the way back
+  dwcp doctor                       check this host and node, and suggest fixes
+  dwcp identity                     print the fingerprint that other nodes need
+  dwcp peers add NAME ...           add a peer and print the command to run on it
+  dwcp peers                        list the peers and whether they are reachable
+  dwcp send FILE berlin:EXPORT/     send to a directory in berlin's `dwcp exports`
+  dwcp fetch berlin:EXPORT/FILE .   fetch a file from that directory
 
 Exit codes:
-  0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
-  6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
+  0 done   1 failed   2 usage error   3 cannot reach the daemon   4 timed out   5 refused now
+  6 some entries failed   7 not permitted   78 invalid configuration   130 Ctrl-C   143 SIGTERM
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 #[cfg(test)]
@@ -310,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn options_may_stand_between_places() {
+    fn options_may_appear_between_operands() {
         let cli = Cli::try_parse_from(["dwcp", "send", "a", "b", "--streams", "4", "berlin:/c"]).unwrap();
         let Command::Send(send) = cli.command else { panic!("not a send") };
         assert_eq!(send.places(), ["a", "b", "berlin:/c"]);
@@ -379,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_command_is_named() {
+    fn typos_get_a_suggestion() {
         let error = Cli::try_parse_from(["dwcp", "statsu"]).unwrap_err().to_string();
         assert!(error.contains("'status'") || error.contains("'stats'"), "{error}");
         let error =

@@ -1,4 +1,4 @@
-//! Arguments of what looks at the node, or waits for it.
+//! Arguments of the commands that inspect the node or wait for it.
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::units::parse_duration;
 /// Arguments of `top`.
 #[derive(Debug, Args)]
 pub(crate) struct Top {
-    /// Time between two pictures
+    /// Refresh interval
     #[arg(short, long, value_name = "DURATION", value_parser = parse_duration, default_value = "1s")]
     pub(crate) interval: Duration,
-    /// Leave after so many pictures
+    /// Exit after N refreshes
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) count: Option<u32>,
 }
@@ -23,30 +23,30 @@ pub(crate) struct Top {
 /// Arguments of `stats`.
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
-    /// What to show; without it, every counter
+    /// Statistics to show [default: all counters]
     pub(crate) subject: Option<StatsSubject>,
-    /// Everything that is known of it
+    /// Show all details of the subject
     #[arg(long, requires = "subject")]
     pub(crate) detailed: bool,
 }
 
-/// What `stats` can be asked for alone.
+/// Subjects of `stats`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum StatsSubject {
-    /// Lanes, chunks and bytes: every counter, as without a name
+    /// All counters of lanes, chunks and bytes (the default)
     Transport,
-    /// Codecs and differences
+    /// Codecs and deltas
     Compression,
-    /// What members of the cluster tell each other
+    /// Gossip between cluster members
     Sync,
-    /// How the members of the cluster agree
+    /// Cluster consensus
     Consensus,
 }
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
-    /// Show it again and again, every 2s or as given
+    /// Refresh every 2s, or at the given interval
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = parse_duration)]
     pub(crate) watch: Option<Duration>,
 }
@@ -57,57 +57,57 @@ pub(crate) struct History {
     /// What to show
     #[arg(value_enum, default_value_t = HistorySubject::Performance)]
     pub(crate) subject: HistorySubject,
-    /// How far to look back, such as 2h or 720h; without it a day of performance, 30 of allocations
+    /// How far back to go, such as 2h or 720h [default: 1 day of performance, 30 days of allocations]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) since: Option<Duration>,
-    /// In how many lines at most performance is told
+    /// Maximum number of rows of performance history
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1440))]
     pub(crate) points: Option<u16>,
 }
 
-/// What is remembered.
+/// Subjects of `history`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum HistorySubject {
     /// Throughput, latency, errors, ratio and lanes
     Performance,
-    /// Rates and lanes of the node, its peers and classes, when they changed
+    /// Changes to the rates and lanes of the node, its peers and its classes
     Allocations,
 }
 
 /// Arguments of `flows`.
 #[derive(Debug, Args)]
 pub(crate) struct Flows {
-    /// Show them again and again, busiest first, every 2s or as given
+    /// Show the busiest first and refresh every 2s, or at the given interval
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = parse_duration)]
     pub(crate) top: Option<Duration>,
-    /// Connections that have ended too
+    /// Include closed connections
     #[arg(long)]
     pub(crate) all: bool,
-    /// Only those of a class: bulk, tunnel, control, consensus
+    /// Only connections of this traffic class
     #[arg(long, value_name = "CLASS", value_parser = PossibleValuesParser::new(["bulk", "tunnel", "control", "consensus"]))]
     pub(crate) class: Option<String>,
 }
 
-/// Parts of the node to look into.
+/// Subcommands of `debug`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Debug {
-    /// Programs in the kernel: maps, attachments, pins, and what the verifier said where one was refused
+    /// Show eBPF programs, maps, attachments and pins, and the verifier log of a rejected program
     Ebpf,
-    /// What lanes can go over, and why not: devices, addresses, modules, limits; exits 1 where it is not usable
+    /// Check a transport's devices, addresses, modules and limits; exits 1 if it is unusable
     Transport(DebugTransport),
-    /// Where the time of chunks goes: one of 16 in each direction is timed from stage to stage, always
+    /// Show chunk latency by stage; 1 in 16 chunks in each direction is always timed
     Latency(DebugLatency),
-    /// How the members of the cluster agree; exits 1 while they do not
+    /// Show the consensus state; exits 1 if the cluster cannot reach consensus
     Consensus,
 }
 
 /// Arguments of `debug latency`.
 #[derive(Debug, Args)]
 pub(crate) struct DebugLatency {
-    /// Also show the last chunks one by one, stage by stage
+    /// Also show the stages of each recent chunk
     #[arg(long)]
     pub(crate) trace: bool,
-    /// Only chunks of this transfer, or to and from this peer
+    /// Only chunks of this transfer or peer
     #[arg(value_name = "JOB|PEER")]
     pub(crate) subject: Option<String>,
 }
@@ -115,12 +115,12 @@ pub(crate) struct DebugLatency {
 /// Arguments of `debug transport`.
 #[derive(Debug, Args)]
 pub(crate) struct DebugTransport {
-    /// The transport
+    /// Transport to check
     #[arg(long, value_enum)]
     pub(crate) mode: TransportMode,
 }
 
-/// What `debug transport` looks into.
+/// Transports that `debug transport` can check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TransportMode {
     /// RDMA queue pairs
@@ -130,20 +130,20 @@ pub(crate) enum TransportMode {
 /// Arguments of `doctor`.
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
-    /// The configuration to judge [default: $DWCP_CONFIG, then /etc/dwcp]
+    /// Configuration file to check [default: $DWCP_CONFIG, then /etc/dwcp]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) state: StateDirectory,
-    /// Also judge whether this host is large enough for a role
+    /// Also check that this host meets the requirements of a role
     #[arg(long, value_enum)]
     pub(crate) role: Option<HostRole>,
-    /// A host that is too small for its role fails
+    /// Fail if the host is too small for its role
     #[arg(long, requires = "role")]
     pub(crate) strict: bool,
 }
 
-/// What a host is to be.
+/// Host roles and their minimum sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum HostRole {
     /// 4 cores, 8 GiB, 100 GiB of disk, 1 Gbit/s
@@ -167,14 +167,14 @@ impl HostRole {
     }
 }
 
-/// What to do with the circuit breakers.
+/// Subcommands of `circuit-breaker`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CircuitBreaker {
-    /// Show them: that of the node, and one for each peer
+    /// Show the breakers of the node and of each peer
     State,
-    /// Close all of them, and let what waited go on
+    /// Close all breakers so that waiting transfers resume
     Reset {
-        /// Only that of this peer
+        /// Close only the breaker of this peer
         #[arg(long, value_name = "PEER")]
         peer: Option<String>,
     },
@@ -183,10 +183,10 @@ pub(crate) enum CircuitBreaker {
 /// Arguments of `report`.
 #[derive(Debug, Args)]
 pub(crate) struct Report {
-    /// Take out names of nodes, peers and exports, addresses and paths
+    /// Redact addresses, paths, and the names of nodes, peers and exports
     #[arg(long)]
     pub(crate) redact: bool,
-    /// Where to [default: dwcp-report.tar]
+    /// Output file [default: dwcp-report.tar]
     #[arg(short, long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
 }
@@ -194,21 +194,21 @@ pub(crate) struct Report {
 /// Arguments of `events` and `logs`.
 #[derive(Debug, Args)]
 pub(crate) struct Events {
-    /// Go on with what comes, until Ctrl-C
+    /// Keep printing new entries until Ctrl-C
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// The newest so many [default: 100]
+    /// Show the newest N entries [default: 100]
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(EventQuery::LIMIT_MAX)))]
     pub(crate) lines: Option<u16>,
-    /// Only of this component, such as health, jobs, link, breaker
+    /// Only entries of this component, such as health, jobs, link, breaker
     #[arg(long, value_name = "NAME")]
     pub(crate) component: Option<String>,
-    /// Only so bad or worse
+    /// Only entries of this severity or higher
     #[arg(long, value_enum)]
     pub(crate) level: Option<Level>,
 }
 
-/// How bad a line is.
+/// Severity of an event or log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Level {
     Trace,
@@ -219,20 +219,20 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    /// Whether a line of that level is shown; unknown ones are.
+    /// Whether a line with the level `name` is shown. Unknown levels are always shown.
     pub(crate) fn takes(self, name: &str) -> bool {
         Self::from_str(name, true).map_or(true, |level| level >= self)
     }
 }
 
-/// What `wait` waits for.
+/// States that `wait` can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WaitFor {
-    /// Transfers are taken
+    /// The node accepts transfers
     Ready,
-    /// No transfer is under way, and none will be
+    /// No transfer is active, and none will start
     Drained,
-    /// Neither half runs
+    /// Neither daemon is running
     Stopped,
 }
 

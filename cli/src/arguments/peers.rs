@@ -1,4 +1,4 @@
-//! Arguments of what concerns other nodes: `peers`, `exports`, `ping`, `tunnel`.
+//! Arguments of the commands that involve other nodes: `peers`, `exports`, `ping`, `tunnel`.
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
@@ -7,14 +7,14 @@ use dwcp_config::Identity;
 
 use crate::units::parse_duration;
 
-/// What to do with peers.
+/// Subcommands of `peers`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Peers {
-    /// List a node as a peer, for good, and say what remains to be done there
+    /// Add a peer persistently and print the command to run on it
     Add(NewPeer),
-    /// Forget a peer; transfers with it wait, up to a day
+    /// Remove a peer; its transfers wait for up to a day
     Remove {
-        /// Its name
+        /// Peer name
         name: String,
     },
 }
@@ -23,25 +23,25 @@ pub(crate) enum Peers {
 #[derive(Debug, Args)]
 #[command(allow_missing_positional = true)]
 pub(crate) struct NewPeer {
-    /// What it is called here, as in NAME:PATH
+    /// Local name of the peer, as used in NAME:PATH
     pub(crate) name: String,
-    /// Where it is reached, such as paris.example.net:9000; without it, the peer has to dial this node
+    /// Address of the peer, such as paris.example.net:9000; if omitted, the peer must dial this node
     pub(crate) address: Option<String>,
-    /// What `dwcp identity` prints there
+    /// Fingerprint that `dwcp identity` prints on the peer
     pub(crate) identity: Identity,
-    /// Always keep lanes to it, because it cannot dial this node, which may be behind NAT
+    /// Keep lanes open to a peer that cannot dial this node, for example because of NAT
     #[arg(long, requires = "address")]
     pub(crate) stay_connected: bool,
 }
 
-/// What to do with exports.
+/// Subcommands of `exports`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Exports {
-    /// Let peers use a directory, for good
+    /// Export a directory to peers, persistently
     Add(NewExport),
-    /// Take it back; transfers that need it end
+    /// Remove an export; transfers that use it are stopped
     Remove {
-        /// The export's name
+        /// Export name
         name: String,
     },
 }
@@ -49,15 +49,15 @@ pub(crate) enum Exports {
 /// Arguments of `exports add`.
 #[derive(Debug, Args)]
 pub(crate) struct NewExport {
-    /// What peers call it, as in berlin:NAME/below
+    /// Export name, as used in berlin:NAME/subdir
     pub(crate) name: String,
-    /// The directory, from / on
+    /// Absolute path of the directory
     #[arg(value_hint = ValueHint::DirPath)]
     pub(crate) path: String,
-    /// What peers may do: fetch, send, both
+    /// Whether peers may fetch (read), send (write), or both
     #[arg(long, default_value = "read", value_parser = PossibleValuesParser::new(["read", "write", "read-write"]))]
     pub(crate) access: String,
-    /// Only this peer; may be said several times [default: every peer]
+    /// Allow only this peer; repeatable [default: every peer]
     #[arg(long = "peer", value_name = "NAME")]
     pub(crate) peers: Vec<String>,
 }
@@ -65,32 +65,32 @@ pub(crate) struct NewExport {
 /// Arguments of `ping`.
 #[derive(Debug, Args)]
 pub(crate) struct Ping {
-    /// Its name
+    /// Peer name
     pub(crate) peer: String,
-    /// How many
+    /// Number of pings
     #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) count: u32,
-    /// How long to wait between two
+    /// Interval between pings
     #[arg(short, long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub(crate) interval: Duration,
 }
 
-/// What to do with tunnels.
+/// Subcommands of `tunnel`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tunnel {
-    /// Listen here, and let a peer connect what comes to a target that its `tunnels.allow` has; kept until `remove`
+    /// Listen locally and forward to a target in the peer's `tunnels.allow`; persists until `remove`
     Add {
-        /// A port, listened at on loopback only, or an address such as 127.0.0.1:15432
+        /// Port (on loopback only), or an address such as 127.0.0.1:15432
         listen: String,
-        /// The peer, and host and port as seen from it, such as paris:127.0.0.1:5432
+        /// Peer, and the target host and port as seen from it, such as paris:127.0.0.1:5432
         #[arg(value_name = "PEER:HOST:PORT")]
         destination: String,
     },
-    /// List the tunnels, and what peers have connected here
+    /// List local tunnels and the connections that peers have opened through this node
     List,
-    /// Stop listening; connections that stand run to their ends
+    /// Stop listening; established connections stay open
     Remove {
-        /// The port or address, as when it was added
+        /// Port or address, as given to `add`
         listen: String,
     },
 }

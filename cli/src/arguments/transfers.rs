@@ -1,4 +1,4 @@
-//! Arguments of what moves files: `send`, `fetch`, `transfers`.
+//! Arguments of `send`, `fetch` and `transfers`.
 use std::ffi::OsString;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -6,24 +6,24 @@ use clap::{Args, Subcommand, ValueEnum};
 use dwcp_api::{IncomingId, Priority, STREAM_PATH, TransferId, TransferQuery, TransferState};
 
 use crate::filters::Filters;
-use crate::keep::Keep;
+use crate::keep::PreserveFlags;
 
 /// Arguments of `send`.
 #[derive(Debug, Args)]
 #[command(override_usage = "dwcp send [OPTIONS] <SRC>... <PEER:DEST>
        dwcp send [OPTIONS] - <PEER:DEST> -- <PROGRAM>...")]
 pub(crate) struct Send {
-    /// SRC: files and directories of this node, or - alone for standard input. PEER:DEST, as the last: peer and path
-    /// there, such as berlin:/srv/data or berlin:EXPORT/below
+    /// SRC: local files and directories, or - alone for standard input. PEER:DEST (last): peer and remote path, such as
+    /// berlin:/srv/data or berlin:EXPORT/subdir
     #[arg(
         required_unless_present = "rest",
         value_name = "SRC|PEER:DEST",
         value_hint = clap::ValueHint::AnyPath
     )]
     places: Vec<OsString>,
-    /// With - as the source: a program and its arguments, such as `-- pg_dump shop`, whose standard output is sent.
-    /// Where it fails, nothing is stored. A pipe cannot tell that: what came before the failure is stored as if it were
-    /// all
+    /// With - as the source: run this program and send its standard output, as in `-- pg_dump shop`. If the program
+    /// fails, nothing is stored. A shell pipe cannot detect such a failure, so it stores the truncated output as if it
+    /// were complete
     #[arg(last = true, value_name = "PROGRAM", value_hint = clap::ValueHint::CommandWithArguments)]
     rest: Vec<OsString>,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub(crate) struct Send {
 }
 
 impl Send {
-    /// The program that is to be sent from, and its arguments.
+    /// The program whose output is sent, and its arguments.
     pub(crate) fn program(&self) -> &[OsString] {
         match &self.places[..] {
             [source, _] if source == STREAM_PATH => &self.rest,
@@ -39,7 +39,8 @@ impl Send {
         }
     }
 
-    /// Sources and destination. What follows `--` belongs to them where it is no program: names that look like options.
+    /// The sources and the destination. Arguments after `--` are included unless they are a program, which allows file
+    /// names that look like options.
     pub(crate) fn places(&self) -> Vec<OsString> {
         let rest: &[OsString] = if self.program().is_empty() { &self.rest } else { &[] };
         [&self.places[..], rest].concat()
@@ -55,77 +56,77 @@ impl Send {
 #[derive(Debug, Args)]
 #[command(override_usage = "dwcp fetch [OPTIONS] <PEER:SRC>... <DEST>")]
 pub(crate) struct Fetch {
-    /// PEER:SRC: peer and path there, such as berlin:/srv/data or berlin:EXPORT/below; all of one peer. DEST, as the
-    /// last: directory of this node that receives, or the new name of a single source (end it with / for a directory),
-    /// or - for one file to standard output
+    /// PEER:SRC: peer and remote path, such as berlin:/srv/data or berlin:EXPORT/subdir; all sources must be on the
+    /// same peer. DEST (last): a local directory, a new name for a single source (append / for a directory), or - to
+    /// write one file to standard output
     #[arg(required = true, value_name = "PEER:SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
     pub(crate) places: Vec<OsString>,
     #[command(flatten)]
     pub(crate) job: Job,
 }
 
-/// What `send` and `fetch` have in common.
+/// Options common to `send` and `fetch`.
 #[derive(Debug, Args)]
 pub(crate) struct Job {
-    /// Lanes to use, 1 to 1024 [default: as configured]
+    /// Number of lanes, 1 to 1024 [default: as configured]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) streams: Option<u16>,
-    /// Do not send files of equal size and time at the receiver; they get the source's mode
+    /// Skip files whose size and modification time match at the receiver; their mode is still updated
     #[arg(long)]
     pub(crate) skip_unchanged: bool,
-    /// Leave files alone whose content is equal at the receiver, whatever their time is. Both ends read all of them
+    /// Skip files whose content matches at the receiver, regardless of modification time. Both sides read every file
     #[arg(long, short = 'c')]
     pub(crate) checksum: bool,
-    /// Delete what the source does not have from the directories that are sent, after everything else has arrived.
-    /// Nothing is deleted if anything failed (skipped pipes and sockets do not count), and names that match --exclude
-    /// stay. A file may then also replace a directory that is not empty
+    /// After everything has arrived, delete entries of the transferred directories that the source does not have.
+    /// Nothing is deleted if any entry failed (skipped pipes and sockets are not failures), and names that match
+    /// --exclude are kept. Also lets a file replace a non-empty directory
     #[arg(long)]
     pub(crate) delete: bool,
     /// Delete nothing, and fail, if --delete would delete more than N entries
     #[arg(long, value_name = "N", requires = "delete")]
     pub(crate) max_delete: Option<u64>,
-    /// Keep replaced and deleted entries in DIR at the receiver, under their relative paths. A relative DIR starts at the
-    /// destination directory; at a peer it must lie in the same export
+    /// Keep replaced and deleted entries in DIR at the receiver, under their relative paths. A relative DIR starts at
+    /// the destination directory; on a peer it must be in the same export
     #[arg(long, value_name = "DIR")]
     pub(crate) backup_dir: Option<OsString>,
     /// Make backups, as in rsync; needs --backup-dir, which implies it
     #[arg(long, short = 'b')]
     pub(crate) backup: bool,
-    /// Change nothing, and say what would be sent, replaced and deleted; with -v the first names of it
+    /// Show what would be sent, replaced and deleted, but change nothing; -v lists the first names
     #[arg(long, short = 'n')]
     pub(crate) dry_run: bool,
-    /// Stay on the file system of each source: what is mounted inside it arrives as an empty directory
+    /// Do not cross file system boundaries; mount points arrive as empty directories
     #[arg(long, short = 'x')]
     pub(crate) one_file_system: bool,
-    /// What it gets of the lanes beside other transfers with the same peer; `dwcp priority` changes it
+    /// Priority relative to other transfers with the same peer; `dwcp priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
-    /// Bandwidth limit: a rate such as 10Mbps, or a timetable such as '08:00,10Mbps 18:00,off'. A number without a unit
+    /// Bandwidth limit: a rate such as 10Mbps, or a schedule such as '08:00,10Mbps 18:00,off'. A number without a unit
     /// is bit/s, not KiB/s as in rsync. `dwcp limit` changes it
-    #[arg(long, value_name = "RATE|TIMETABLE", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "RATE|SCHEDULE", default_value = "", hide_default_value = true)]
     pub(crate) bwlimit: String,
     #[command(flatten)]
-    pub(crate) keep: Keep,
+    pub(crate) keep: PreserveFlags,
     #[command(flatten)]
     pub(crate) filters: Filters,
-    /// Order this once: where it was ordered with the same KEY before, follow that transfer. Up to 64 letters, digits,
+    /// If a transfer with this KEY already exists, follow it instead of starting another. Up to 64 letters, digits,
     /// `-`, `_` or `.`, such as nightly-2026-11-21
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
-    /// Print the transfer's id and leave; it goes on in the daemon
+    /// Print the transfer ID and exit; the transfer continues in the daemon
     #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) following: Following,
 }
 
-/// How to follow a transfer.
+/// Options for following a transfer.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Following {
     /// How to show progress
     #[arg(long, value_enum, default_value_t = Progress::Auto)]
     pub(crate) progress: Progress,
-    /// Ctrl-C and SIGTERM cancel the transfer instead of leaving it to the daemon
+    /// Cancel the transfer on Ctrl-C or SIGTERM instead of leaving it running
     #[arg(long)]
     pub(crate) cancel_on_interrupt: bool,
 }
@@ -133,15 +134,15 @@ pub(crate) struct Following {
 /// How progress is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Progress {
-    /// A bar on a terminal, else lines; nothing with --json
+    /// A bar on a terminal, otherwise lines; nothing with --json
     Auto,
     /// A bar on stderr
     Bar,
-    /// A line on stderr each second in which something has changed, or once a minute
+    /// A line on stderr every second if there is a change, otherwise every minute
     Line,
-    /// A line of JSON on stdout for each report
+    /// A line of JSON on stdout for each update
     Json,
-    /// Nothing
+    /// No progress output
     None,
 }
 
@@ -154,25 +155,25 @@ pub(crate) struct Transfers {
     pub(crate) list: TransfersList,
 }
 
-/// What to do with transfers.
+/// Subcommands of `transfers`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TransfersCommand {
-    /// List transfers, newest first (what `transfers` alone does)
+    /// List transfers, newest first (the default)
     List(TransfersList),
     /// Show one transfer
     Show {
-        /// Its number, or in-NUMBER for one that a peer started
+        /// Transfer ID, or in-NUMBER for a transfer that a peer started
         #[arg(value_parser = AnyTransferId::parse)]
         id: AnyTransferId,
     },
     /// Cancel a transfer
     Cancel {
-        /// Its number
+        /// Transfer ID
         id: TransferId,
     },
-    /// Follow a transfer to its end
+    /// Follow a transfer until it finishes
     Follow {
-        /// Its number
+        /// Transfer ID
         id: TransferId,
         #[command(flatten)]
         following: Following,
@@ -196,34 +197,34 @@ impl AnyTransferId {
 /// Which transfers to list.
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct TransfersList {
-    /// Only those that peers started on this node
+    /// Only transfers that peers started on this node
     #[arg(long)]
     pub(crate) incoming: bool,
-    /// Only those in this state
+    /// Only transfers in this state
     #[arg(long, value_name = "STATE", value_parser = state_parser())]
     pub(crate) state: Option<TransferState>,
-    /// Only those with this peer
+    /// Only transfers with this peer
     #[arg(long, value_name = "NAME")]
     pub(crate) peer: Option<String>,
-    /// At most so many
+    /// Maximum number of transfers
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(TransferQuery::LIMIT_MAX)))]
     pub(crate) limit: Option<u16>,
-    /// Go on where the page before ended: its "next_cursor"
+    /// Continue from the "next_cursor" of the previous page
     #[arg(long)]
     pub(crate) cursor: Option<String>,
 }
 
-/// One of the names of [`Priority`].
+/// Parses the name of a [`Priority`].
 pub(crate) fn priority_parser() -> impl TypedValueParser<Value = Priority> {
     PossibleValuesParser::new(Priority::ALL.map(Priority::name)).map(|name| {
-        // Only the names of priorities pass the parser before.
+        // The preceding parser accepts only valid names.
         Priority::ALL.into_iter().find(|priority| priority.name() == name).unwrap_or_default()
     })
 }
 
 fn state_parser() -> impl TypedValueParser<Value = TransferState> {
     PossibleValuesParser::new(TransferState::ALL.map(TransferState::name)).map(|name| {
-        // Only the names of states pass the parser before.
+        // The preceding parser accepts only valid names.
         TransferState::ALL.into_iter().find(|state| state.name() == name).unwrap_or(TransferState::Queued)
     })
 }

@@ -1,13 +1,13 @@
-//! `dwcp auth` and `dwcp audit`: who may use the node from other hosts, and who changed what.
+//! `dwcp auth` and `dwcp audit`: API keys, tokens and the audit log.
 use dwcp_api::{AuditEntry, AuditQuery, KeyFigures, KeyRequest, Role, TokenRequest};
 
 use crate::arguments::{AuthKey, RoleName, TokenArguments};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 
-pub(super) async fn keys(context: &Context, command: AuthKey) -> Result<Code, Failure> {
+pub(super) async fn keys(context: &Context, command: AuthKey) -> Result<Code, CliError> {
     let client = context.client()?;
     match command {
         AuthKey::Create { name, role, ttl } => {
@@ -28,7 +28,7 @@ pub(super) async fn keys(context: &Context, command: AuthKey) -> Result<Code, Fa
             if context.json {
                 output::json(&list)?;
             } else if list.keys.is_empty() {
-                context.note("no keys: `dwcp auth key create` makes one");
+                context.note("no keys: create one with `dwcp auth key create`");
             } else {
                 output::result(&table(&list.keys))?;
             }
@@ -38,14 +38,14 @@ pub(super) async fn keys(context: &Context, command: AuthKey) -> Result<Code, Fa
             if context.json {
                 output::json(&list)?;
             }
-            context.note(&format!("{}: counts no longer", plain(&id)));
+            context.note(&format!("{}: revoked", plain(&id)));
         }
     }
     Ok(Code::Ok)
 }
 
-/// Prints the token alone on stdout, so that a script can take it.
-pub(super) async fn token(context: &Context, arguments: TokenArguments) -> Result<Code, Failure> {
+/// Prints only the token on stdout, so that a script can capture it.
+pub(super) async fn token(context: &Context, arguments: TokenArguments) -> Result<Code, CliError> {
     let TokenArguments { name, role, ttl } = arguments;
     let request = TokenRequest { name, role: role.into(), ttl_seconds: ttl.map(|ttl| ttl.as_secs()) };
     let issued = context.client()?.issue_token(&request).await?;
@@ -53,18 +53,18 @@ pub(super) async fn token(context: &Context, arguments: TokenArguments) -> Resul
         output::json(&issued)?;
     } else {
         output::result(&format!("{}\n", plain(&issued.token)))?;
-        context.note(&format!("counts until {}; use it as `Authorization: Bearer TOKEN`", issued.expires_at));
-        context.note("to undo: dwcp auth rotate, which ends all tokens");
+        context.note(&format!("valid until {}; use it as `Authorization: Bearer TOKEN`", issued.expires_at));
+        context.note("to undo: dwcp auth rotate, which invalidates all tokens");
     }
     Ok(Code::Ok)
 }
 
-pub(super) async fn rotate(context: &Context) -> Result<Code, Failure> {
+pub(super) async fn rotate(context: &Context) -> Result<Code, CliError> {
     let list = context.client()?.rotate_token_keys().await?;
     if context.json {
         output::json(&list)?;
     }
-    context.note("no token counts that was made before");
+    context.note("all previously issued tokens are now invalid");
     Ok(Code::Ok)
 }
 
@@ -80,11 +80,11 @@ impl From<RoleName> for Role {
 
 fn table(keys: &[KeyFigures]) -> String {
     let columns = [
-        ("ID", Side::Left),
-        ("ROLE", Side::Left),
-        ("CREATED", Side::Left),
-        ("EXPIRES", Side::Left),
-        ("NAME", Side::Left),
+        ("ID", Align::Left),
+        ("ROLE", Align::Left),
+        ("CREATED", Align::Left),
+        ("EXPIRES", Align::Left),
+        ("NAME", Align::Left),
     ];
     let mut table = Table::new(&columns);
     for key in keys {
@@ -100,32 +100,32 @@ fn table(keys: &[KeyFigures]) -> String {
     table.render()
 }
 
-pub(super) async fn audit(context: &Context, query: &AuditQuery) -> Result<Code, Failure> {
+pub(super) async fn audit(context: &Context, query: &AuditQuery) -> Result<Code, CliError> {
     let list = context.client()?.audit(query).await?;
     if context.json {
         output::json(&list)?;
         return Ok(Code::Ok);
     }
     if list.entries.is_empty() {
-        context.note("nobody has changed anything");
+        context.note("the audit log is empty");
     } else {
         output::result(&audit_table(&list.entries))?;
     }
     if let Some(cursor) = &list.next_cursor {
-        context.note(&format!("there are older ones: add --cursor={}", plain(cursor)));
+        context.note(&format!("for older entries, add --cursor={}", plain(cursor)));
     }
     Ok(Code::Ok)
 }
 
 fn audit_table(entries: &[AuditEntry]) -> String {
     let columns = [
-        ("WHEN", Side::Left),
-        ("WHO", Side::Left),
-        ("ROLE", Side::Left),
-        ("METHOD", Side::Left),
-        ("STATUS", Side::Right),
-        ("PATH", Side::Left),
-        ("WHAT", Side::Left),
+        ("WHEN", Align::Left),
+        ("WHO", Align::Left),
+        ("ROLE", Align::Left),
+        ("METHOD", Align::Left),
+        ("STATUS", Align::Right),
+        ("PATH", Align::Left),
+        ("WHAT", Align::Left),
     ];
     let mut table = Table::new(&columns);
     for entry in entries {

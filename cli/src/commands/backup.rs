@@ -1,5 +1,5 @@
-//! `dwcp backup` and `dwcp restore`: copies of what the node knows of transfers. Configuration and identity are files
-//! of their own and are not in them. A copy may be sealed with a passphrase, which the daemon never learns.
+//! `dwcp backup` and `dwcp restore`: backups of the state database. The configuration and the identity are separate
+//! files and are not included. A backup can be encrypted with a passphrase, which is never sent to the daemon.
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -12,12 +12,12 @@ use dwcp_sys::sealed::{self, Sealer};
 use super::stopped;
 use crate::arguments::{Backup, Restore};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn back_up(context: &Context, command: Backup) -> Result<Code, Failure> {
+pub(super) async fn back_up(context: &Context, command: Backup) -> Result<Code, CliError> {
     match command {
         Backup::State { output, passphrase_file } => {
             let passphrase = passphrase_file.as_deref().map(passphrase).transpose()?;
@@ -39,24 +39,24 @@ pub(super) async fn back_up(context: &Context, command: Backup) -> Result<Code, 
     }
 }
 
-/// Under another name until it is whole and on disk: a broken copy never has the name of a good one.
-async fn save(context: &Context, target: &Path, passphrase: Option<Vec<u8>>) -> Result<Code, Failure> {
+/// Writes to a temporary name and renames after fsync, so that an incomplete backup never has the final name.
+async fn save(context: &Context, target: &Path, passphrase: Option<Vec<u8>>) -> Result<Code, CliError> {
     let failed =
-        |error: std::io::Error| Failure::general(format!("{} cannot be written: {error}", target.display()));
+        |error: std::io::Error| CliError::general(format!("{} cannot be written: {error}", target.display()));
     let mut name = target.as_os_str().to_owned();
     name.push(".part");
-    let aside = Path::new(&name);
-    // What an attempt that was killed has left may be open to others.
-    drop(std::fs::remove_file(aside));
-    // Digests of keys are in it.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(aside).map_err(failed)?;
+    let temporary = Path::new(&name);
+    // A file left by a killed run may have looser permissions.
+    drop(std::fs::remove_file(temporary));
+    // The backup contains hashes of API keys.
+    let file = File::options().write(true).create_new(true).mode(0o600).open(temporary).map_err(failed)?;
     let saved = write(context, file, passphrase).await.and_then(|(bytes, file)| {
-        file.sync_all().and_then(|()| std::fs::rename(aside, target)).map_err(failed)?;
+        file.sync_all().and_then(|()| std::fs::rename(temporary, target)).map_err(failed)?;
         Ok(bytes)
     });
     let bytes = saved.inspect_err(|_| {
-        // What there is of it is worth nothing.
-        drop(std::fs::remove_file(aside));
+        // A partial backup is useless.
+        drop(std::fs::remove_file(temporary));
     })?;
     if context.json {
         output::json(
@@ -68,13 +68,13 @@ async fn save(context: &Context, target: &Path, passphrase: Option<Vec<u8>>) -> 
     Ok(Code::Ok)
 }
 
-/// The daemon's copy, sealed where there is a passphrase; its bytes before that.
+/// Writes the daemon's backup, encrypted if there is a passphrase. Returns its size before encryption.
 async fn write<W: Write>(
     context: &Context,
     mut target: W,
     passphrase: Option<Vec<u8>>,
-) -> Result<(u64, W), Failure> {
-    let failed = |error: std::io::Error| Failure::general(format!("the copy cannot be written: {error}"));
+) -> Result<(u64, W), CliError> {
+    let failed = |error: std::io::Error| CliError::general(format!("the backup cannot be written: {error}"));
     let client = context.client()?;
     let Some(passphrase) = passphrase else {
         let bytes = client.back_up(&mut target).await?;
@@ -87,7 +87,7 @@ async fn write<W: Write>(
     Ok((bytes, target))
 }
 
-pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code, Failure> {
+pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code, CliError> {
     let Restore::State { input, passphrase_file, dry_run, state_dir } = command;
     let copy = read(&input, passphrase_file.as_deref())?;
     let is_stopped = context.is_stopped();
@@ -99,72 +99,74 @@ pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code,
     show(context, &input, &verdict)?;
     if verdict.waits_for_restart {
         let when = if is_stopped {
-            "the node does not run: it is used at its next start"
+            "the node is not running; the backup takes effect at its next start"
         } else {
-            "it is used after `systemctl restart dwcp-manager`"
+            "the backup takes effect after `systemctl restart dwcp-manager`"
         };
-        context.note(&format!("{when}; the former state is kept beside it as control.db.pre-restore-*"));
+        context.note(&format!("{when}; the previous state is kept as control.db.pre-restore-*"));
     }
     Ok(Code::Ok)
 }
 
-/// Hands a copy to the daemon. What is wrong with it is no mistake in the arguments, and is said of the file as it is
-/// called here.
+/// Uploads a backup to the daemon. An unusable backup is reported under its local file name, and not as a usage error.
 async fn offer(
     context: &Context,
     file: &Path,
     copy: Vec<u8>,
     dry_run: bool,
-) -> Result<BackupVerdict, Failure> {
+) -> Result<BackupVerdict, CliError> {
     match context.client()?.restore(copy, dry_run).await {
         Err(ClientError::Refused(problem)) if problem.status == UNUSABLE => {
-            Err(Failure::general(format!("{}: {problem}", file.display())).with_kind(&problem))
+            Err(CliError::general(format!("{}: {problem}", file.display())).with_kind(&problem))
         }
         answer => Ok(answer?),
     }
 }
 
-/// A copy as the daemon made it.
-fn read(file: &Path, passphrase_file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+/// Reads a backup and decrypts it if necessary.
+fn read(file: &Path, passphrase_file: Option<&Path>) -> Result<Vec<u8>, CliError> {
     let copy = std::fs::read(file)
-        .map_err(|error| Failure::general(format!("{} cannot be read: {error}", file.display())))?;
+        .map_err(|error| CliError::general(format!("{} cannot be read: {error}", file.display())))?;
     match passphrase_file {
-        None if sealed::is_sealed(&copy) => Err(Failure::usage(format!("{} is sealed", file.display()))
-            .with_hint("name the file with its passphrase: --passphrase-file FILE")),
+        None if sealed::is_sealed(&copy) => Err(CliError::usage(format!("{} is encrypted", file.display()))
+            .with_hint("specify its passphrase with --passphrase-file FILE")),
         None => Ok(copy),
         Some(passphrase_file) => sealed::open(copy, &passphrase(passphrase_file)?)
-            .map_err(|error| Failure::general(format!("{} cannot be opened: {error}", file.display()))),
+            .map_err(|error| CliError::general(format!("{} cannot be opened: {error}", file.display()))),
     }
 }
 
-/// Without the line's end, which editors add. A file, because arguments and the environment are seen by others.
-fn passphrase(file: &Path) -> Result<Vec<u8>, Failure> {
+/// Reads a passphrase and strips the trailing newline that editors add. It comes from a file because other users can
+/// see arguments and the environment.
+fn passphrase(file: &Path) -> Result<Vec<u8>, CliError> {
     let mut bytes = std::fs::read(file)
-        .map_err(|error| Failure::general(format!("{} cannot be read: {error}", file.display())))?;
+        .map_err(|error| CliError::general(format!("{} cannot be read: {error}", file.display())))?;
     while bytes.last().is_some_and(|byte| matches!(byte, b'\n' | b'\r')) {
         bytes.pop();
     }
     if bytes.len() < PASSPHRASE_BYTES_MIN {
         let text =
             format!("the passphrase in {} is shorter than {PASSPHRASE_BYTES_MIN} bytes", file.display());
-        return Err(Failure::usage(text).with_hint("whoever finds the copy can try short ones at leisure"));
+        return Err(
+            CliError::usage(text).with_hint("a short passphrase can be guessed offline from the backup")
+        );
     }
     Ok(bytes)
 }
 
-/// What looks like a copy by its first bytes. Whether it is whole, `verify` says.
-fn list(context: &Context, directory: &Path) -> Result<Code, Failure> {
+/// Lists the files that start like a backup. `verify` checks whether they are intact.
+fn list(context: &Context, directory: &Path) -> Result<Code, CliError> {
     let failed = |error: std::io::Error| {
-        Failure::general(format!("{} cannot be listed: {error}", directory.display()))
+        CliError::general(format!("{} cannot be listed: {error}", directory.display()))
     };
     let mut copies = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(failed)? {
-        // What cannot be read, or goes meanwhile, is not listed.
-        copies.extend(entry.ok().and_then(|entry| copy_at(entry.path())));
+        // Files that are unreadable or have vanished are skipped.
+        copies.extend(entry.ok().and_then(|entry| backup_at(entry.path())));
     }
     copies.sort_by_key(|copy| std::cmp::Reverse(copy.at));
     if context.json {
-        let copy = |copy: &Copy| {
+        let copy = |copy: &BackupFile| {
             serde_json::json!({"file": copy.file.display().to_string(), "bytes": copy.bytes,
                 "sealed": copy.is_sealed, "written_at": copy.at.to_string()})
         };
@@ -173,10 +175,10 @@ fn list(context: &Context, directory: &Path) -> Result<Code, Failure> {
         return Ok(Code::Ok);
     }
     let mut table = Table::new(&[
-        ("WRITTEN", Side::Left),
-        ("SIZE", Side::Right),
-        ("SEALED", Side::Left),
-        ("FILE", Side::Left),
+        ("WRITTEN", Align::Left),
+        ("SIZE", Align::Right),
+        ("SEALED", Align::Left),
+        ("FILE", Align::Left),
     ]);
     for copy in copies {
         let sealed = if copy.is_sealed { "yes" } else { "no" };
@@ -187,23 +189,23 @@ fn list(context: &Context, directory: &Path) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-struct Copy {
+struct BackupFile {
     file: PathBuf,
     bytes: u64,
     is_sealed: bool,
     at: Timestamp,
 }
 
-fn copy_at(file: PathBuf) -> Option<Copy> {
-    let facts = std::fs::metadata(&file).ok().filter(std::fs::Metadata::is_file)?;
+fn backup_at(file: PathBuf) -> Option<BackupFile> {
+    let metadata = std::fs::metadata(&file).ok().filter(std::fs::Metadata::is_file)?;
     let mut head = Vec::new();
     File::open(&file).ok()?.take(SQLITE.len() as u64).read_to_end(&mut head).ok()?;
     let is_sealed = sealed::is_sealed(&head);
-    let at = Timestamp::from(facts.modified().ok()?);
-    (is_sealed || head == SQLITE).then_some(Copy { file, bytes: facts.len(), is_sealed, at })
+    let at = Timestamp::from(metadata.modified().ok()?);
+    (is_sealed || head == SQLITE).then_some(BackupFile { file, bytes: metadata.len(), is_sealed, at })
 }
 
-fn show(context: &Context, file: &Path, verdict: &BackupVerdict) -> Result<Code, Failure> {
+fn show(context: &Context, file: &Path, verdict: &BackupVerdict) -> Result<Code, CliError> {
     if context.json {
         output::json(verdict)?;
     } else {
@@ -216,9 +218,9 @@ fn show(context: &Context, file: &Path, verdict: &BackupVerdict) -> Result<Code,
     Ok(Code::Ok)
 }
 
-/// How every SQLite file begins (SQLite documentation, fileformat2.html).
+/// The magic string of an SQLite file (SQLite documentation, fileformat2.html).
 const SQLITE: &[u8] = b"SQLite format 3\0";
-/// The status with which a daemon refuses a copy that it cannot use.
+/// The HTTP status with which the daemon rejects an unusable backup.
 const UNUSABLE: u16 = 422;
-/// NIST SP 800-63B, 5.1.1: the least that a secret a person chooses may have.
+/// Minimum length of a user-chosen secret (NIST SP 800-63B, 5.1.1).
 const PASSPHRASE_BYTES_MIN: usize = 8;

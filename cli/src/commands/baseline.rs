@@ -1,35 +1,35 @@
-//! `dwcp baseline`: lists and deletes kept versions of what was sent.
+//! `dwcp baseline`: lists and deletes stored versions of sent files.
 use dwcp_api::{BaselineList, BaselineQuery, PathText};
 
 use crate::arguments::{Baseline, Prune};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 use crate::remote::local;
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, command: Baseline) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, command: Baseline) -> Result<Code, CliError> {
     match command {
         Baseline::List => list(context).await,
         Baseline::Prune(arguments) => prune(context, arguments).await,
     }
 }
 
-async fn list(context: &Context) -> Result<Code, Failure> {
+async fn list(context: &Context) -> Result<Code, CliError> {
     let list = context.client()?.baselines().await?;
     if context.json {
         output::json(&list)?;
     } else if list.objects.is_empty() {
-        context.note(NOTHING);
+        context.note(NO_BASELINES);
     } else {
         output::result(&render(&list))?;
     }
     Ok(Code::Ok)
 }
 
-async fn prune(context: &Context, arguments: Prune) -> Result<Code, Failure> {
-    // They are kept by the names that `send` makes of them.
+async fn prune(context: &Context, arguments: Prune) -> Result<Code, CliError> {
+    // Baselines are stored under the path as `send` resolves it.
     let path = arguments.path.map(|path| local(path.as_ref())).transpose()?;
     let query = BaselineQuery {
         keep_bytes: arguments.keep.map(|size| size.0).or(arguments.all.then_some(0)),
@@ -46,29 +46,29 @@ async fn prune(context: &Context, arguments: Prune) -> Result<Code, Failure> {
     let (freed, bytes) = (units::bytes(list.deleted_bytes), units::bytes(list.bytes));
     context.note(&format!("{deleted} deleted, {freed}; {left} left, {bytes}"));
     if let Some(path) = path.filter(|path| list.deleted_versions == 0 && !has_any_of(&list, path)) {
-        context.note(&format!("nothing is kept of {path}: `dwcp baseline list` names what is"));
+        context.note(&format!("no baselines of {path}: see `dwcp baseline list`"));
     }
     Ok(Code::Ok)
 }
 
-/// Whether versions are left of a file, or of files below a directory.
+/// Whether any versions remain of the file `path`, or of files under it.
 fn has_any_of(list: &BaselineList, path: &PathText) -> bool {
     let mut paths = list.objects.iter().filter_map(|object| object.path.as_ref());
     paths.any(|object| object.as_path().starts_with(path.as_path()))
 }
 
-/// Where it is for want of room, the dataplane's log says so.
-const NOTHING: &str = "nothing is kept: files of 256 KiB and more are, once they were sent over a slow path, and only \
-    where that leaves 1 GiB free on the state directory's disk";
+/// Shown for an empty list. If the cause is lack of disk space, the dataplane logs that.
+const NO_BASELINES: &str = "no baselines: they are stored for files of at least 256 KiB that were sent over a slow path, if 1 GiB remains \
+ free on the state directory's disk";
 
 fn render(list: &BaselineList) -> String {
     let mut table = Table::new(&[
-        ("FILE", Side::Left),
-        ("VERSIONS", Side::Right),
-        ("AS DIFFERENCES", Side::Right),
-        ("BYTES", Side::Right),
-        ("KEPT", Side::Left),
-        ("LAST USED", Side::Left),
+        ("FILE", Align::Left),
+        ("VERSIONS", Align::Right),
+        ("AS DIFFERENCES", Align::Right),
+        ("BYTES", Align::Right),
+        ("KEPT", Align::Left),
+        ("LAST USED", Align::Left),
     ]);
     for object in &list.objects {
         table.row([

@@ -1,5 +1,5 @@
-//! `dwcp bench io`: the ways in which bytes can go through this host's kernel, what each costs, and which the dataplane
-//! takes. Needs no daemon and sends nothing beyond loopback.
+//! `dwcp bench io`: measures the kernel's I/O methods and shows which ones the dataplane uses. It needs no daemon and
+//! sends only over loopback.
 use dwcp_sys::proactor::{Options, Proactor, ReceivePath};
 use dwcp_sys::trial::{
     Figures, TrialError, Way, busy_polling, decide, measure, median, remembered, zero_copy_receive,
@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::arguments::Bench;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
-use crate::table::{Side, Table};
+use crate::exit::{CliError, Code};
+use crate::table::{Align, Table};
 use crate::{output, units};
 
-pub(super) fn run(context: &Context, command: &Bench) -> Result<Code, Failure> {
+pub(super) fn run(context: &Context, command: &Bench) -> Result<Code, CliError> {
     let Bench::Io { state } = command;
     let mut figures: Vec<Result<Vec<Figures>, String>> = Way::ALL.map(|_| Ok(Vec::new())).into();
     for _ in 0..ROUNDS {
@@ -22,7 +22,7 @@ pub(super) fn run(context: &Context, command: &Bench) -> Result<Code, Failure> {
                 Ok(measured) => known.push(measured),
                 Err(TrialError::NotOffered(why)) => *figures = Err(why),
                 Err(TrialError::System(error)) => {
-                    return Err(Failure::general(format!("{}: {error}", way.name())));
+                    return Err(CliError::general(format!("{}: {error}", way.name())));
                 }
             }
         }
@@ -37,9 +37,9 @@ pub(super) fn run(context: &Context, command: &Bench) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-/// Answer of `bench io --json`.
+/// Output of `bench io --json`.
 #[derive(Serialize)]
-struct Answer {
+struct BenchResult {
     schema: &'static str,
     ways: Vec<Row>,
     features: Vec<Feature>,
@@ -48,14 +48,14 @@ struct Answer {
 #[derive(Debug, Serialize)]
 struct Row {
     way: &'static str,
-    /// Absent where the kernel does not offer it.
+    /// Absent if the kernel does not support the method.
     bytes_per_s: Option<u64>,
     cpu_s_per_gib: Option<f64>,
     taken: bool,
     reason: String,
 }
 
-/// Something that a proactor asks the kernel for.
+/// A kernel feature that the proactor requests.
 #[derive(Serialize)]
 struct Feature {
     name: String,
@@ -63,21 +63,21 @@ struct Feature {
     reason: String,
 }
 
-/// `chosen` is how the dataplane has large spans come in, where it has measured that.
+/// `chosen` is the dataplane's receive mode for large spans, if it has calibrated one.
 fn answer(
     figures: &[Result<Figures, String>],
     chosen: Option<ReceivePath>,
     features: Vec<Feature>,
-) -> Answer {
+) -> BenchResult {
     let known = |way: Way| {
         let at = Way::ALL.iter().position(|known| *known == way)?;
         figures.get(at)?.as_ref().ok().copied()
     };
-    let judge = Judge { chosen, plain: known(Way::Plain), late: known(Way::LowWater) };
+    let selector = Selector { chosen, plain: known(Way::Plain), late: known(Way::LowWater) };
     let ways = Way::ALL.into_iter().zip(figures).map(|(way, figures)| {
         let (taken, reason) = match figures {
-            Ok(figures) => judge.verdict(way, figures.copied),
-            Err(why) => (false, format!("not offered here: {why}")),
+            Ok(figures) => selector.verdict(way, figures.copied),
+            Err(why) => (false, format!("not supported here: {why}")),
         };
         let figures = figures.as_ref().ok();
         Row {
@@ -88,42 +88,42 @@ fn answer(
             reason,
         }
     });
-    Answer { schema: "dwcp.bench-io/1", ways: ways.collect(), features }
+    BenchResult { schema: "dwcp.bench-io/1", ways: ways.collect(), features }
 }
 
-/// Knows how large spans come in: as the dataplane has chosen, else as it would by these figures.
-struct Judge {
+/// Determines the receive mode for large spans: the dataplane's choice, or else the one these results imply.
+struct Selector {
     chosen: Option<ReceivePath>,
     plain: Option<Figures>,
     late: Option<Figures>,
 }
 
-impl Judge {
-    /// Whether the dataplane goes this way, and why. `copied` is what the kernel said of it.
+impl Selector {
+    /// Whether the dataplane uses this method, and why. `copied` is whether the kernel reported copying the data.
     fn verdict(&self, way: Way, copied: bool) -> (bool, String) {
         let (taken, reason) = match way {
-            Way::Plain if self.waits() => (true, "small frames, and all records of TLS"),
-            Way::Plain => (true, "as cheap as any"),
+            Way::Plain if self.waits() => (true, "used for small frames and all TLS records"),
+            Way::Plain => (true, "no other method is cheaper"),
             Way::ZeroCopy if copied => {
-                (true, "tried by each near connection; here, over loopback, the kernel says that it copies")
+                (true, "tried on each low-RTT connection; over loopback the kernel reports that it copies")
             }
-            Way::ZeroCopy => (true, "tried by each near connection; here the kernel copies nothing"),
+            Way::ZeroCopy => (true, "tried on each low-RTT connection; here the kernel copies nothing"),
             Way::LowWater => return (self.waits(), self.comparison()),
-            Way::Multishot => (false, "a chunk has its place: the bytes would be copied once more"),
-            Way::KernelThread => (false, "keeps a core busy, which a worker could use"),
+            Way::Multishot => (false, "chunks have their own buffers, so it would add a copy"),
+            Way::KernelThread => (false, "occupies a core that a worker could use"),
             Way::FileRead => (true, "every byte is hashed and checked"),
-            Way::FileSplice => (false, "no byte is seen: no hash, no checksum, no TLS"),
+            Way::FileSplice => (false, "bypasses user space, so no hashing, checksums or TLS"),
         };
         (taken, reason.to_owned())
     }
 
-    /// Whether large frames of lanes in clear are waited for.
+    /// Whether large frames on plaintext lanes are received with a low-water mark.
     fn waits(&self) -> bool {
         let by_figures = || Some(decide(self.plain?, self.late?));
         self.chosen.or_else(by_figures) == Some(ReceivePath::LowWater)
     }
 
-    /// Who has decided on that, and what it costs now.
+    /// Describes the source of that choice and its cost in this run.
     fn comparison(&self) -> String {
         let who = match self.chosen {
             Some(_) => "as the dataplane has measured; now",
@@ -131,14 +131,14 @@ impl Judge {
         };
         let (Some(plain), Some(late)) = (self.plain, self.late) else { return who.to_owned() };
         let (cpu, rate) = (late.cpu_s_per_gib / plain.cpu_s_per_gib, late.bytes_per_s / plain.bytes_per_s);
-        format!("{who} {cpu:.2} of the processor time of RECV alone, {rate:.2} of its rate")
+        format!("{who} {cpu:.2} of the CPU time of RECV alone, {rate:.2} of its rate")
     }
 }
 
-/// What a worker's proactor gets here.
-fn features() -> Result<Vec<Feature>, Failure> {
+/// The features that a worker's proactor gets on this host.
+fn features() -> Result<Vec<Feature>, CliError> {
     let proactor =
-        Proactor::open(&Options::default()).map_err(|error| Failure::general(error.to_string()))?;
+        Proactor::open(&Options::default()).map_err(|error| CliError::general(error.to_string()))?;
     let backend =
         Feature { name: proactor.features().backend().to_string(), on: true, reason: String::new() };
     let of_proactor = proactor.features().iter().map(|feature| Feature {
@@ -150,33 +150,29 @@ fn features() -> Result<Vec<Feature>, Failure> {
         unused(
             "NAPI busy polling",
             busy_polling(),
-            "keeps a core busy between packets to save microseconds, which long paths do not notice",
+            "occupies a core to save microseconds, which is negligible on long paths",
         ),
-        unused(
-            "zero-copy receive",
-            zero_copy_receive(),
-            "takes a queue of the card away from all other programs",
-        ),
+        unused("zero-copy receive", zero_copy_receive(), "needs exclusive use of a NIC queue"),
     ];
     Ok([backend].into_iter().chain(of_proactor).chain(unused).collect())
 }
 
-/// Something that was looked for and is not taken even where it is there.
+/// A feature that is probed but never used, even if available.
 fn unused(name: &str, there: Result<String, String>, why_not: &str) -> Feature {
     let reason = match there {
-        Ok(cards) => format!("offered by {cards}, not taken: {why_not}"),
-        Err(lacking) => format!("not offered here: {lacking}"),
+        Ok(cards) => format!("supported by {cards}, not used: {why_not}"),
+        Err(lacking) => format!("not supported here: {lacking}"),
     };
     Feature { name: name.into(), on: false, reason }
 }
 
-fn render(answer: &Answer) -> String {
+fn render(answer: &BenchResult) -> String {
     let mut ways = Table::new(&[
-        ("WAY", Side::Left),
-        ("RATE", Side::Right),
-        ("CPU S/GIB", Side::Right),
-        ("TAKEN", Side::Left),
-        ("WHY", Side::Left),
+        ("WAY", Align::Left),
+        ("RATE", Align::Right),
+        ("CPU S/GIB", Align::Right),
+        ("TAKEN", Align::Left),
+        ("WHY", Align::Left),
     ]);
     for row in &answer.ways {
         ways.row([
@@ -187,7 +183,7 @@ fn render(answer: &Answer) -> String {
             row.reason.clone(),
         ]);
     }
-    let mut features = Table::new(&[("FEATURE", Side::Left), ("", Side::Left), ("WHY", Side::Left)]);
+    let mut features = Table::new(&[("FEATURE", Align::Left), ("", Align::Left), ("WHY", Align::Left)]);
     for feature in &answer.features {
         let state = if feature.on { "on" } else { "off" };
         features.row([feature.name.clone(), state.to_owned(), feature.reason.clone()]);
@@ -203,15 +199,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cards_offer_is_said_with_what_is_missing() {
+    fn unused_features_report_nic_support() {
         let there = unused("x", Ok("eth0, eth1".into()), "it costs a core");
-        assert_eq!(there.reason, "offered by eth0, eth1, not taken: it costs a core");
+        assert_eq!(there.reason, "supported by eth0, eth1, not used: it costs a core");
         let lacking = unused("x", Err("eth0: its driver gives no queue away".into()), "it costs a core");
-        assert_eq!(lacking.reason, "not offered here: eth0: its driver gives no queue away");
+        assert_eq!(lacking.reason, "not supported here: eth0: its driver gives no queue away");
     }
 
     #[test]
-    fn what_is_taken_follows_from_the_figures() {
+    fn selection_follows_the_measurements() {
         let figures = |cpu_s_per_gib| Ok(Figures { bytes_per_s: 4e9, cpu_s_per_gib, copied: false });
         let mut all: Vec<_> = Way::ALL.map(|_| figures(0.5)).into();
         let late = |all: &[_], chosen| answer(all, chosen, Vec::new()).ways.remove(2);
@@ -228,15 +224,17 @@ mod tests {
         let answer = answer(&all, Some(ReceivePath::LowWater), Vec::new());
         assert!(!answer.ways[2].taken);
         let text = render(&answer);
-        assert!(text.contains("not offered here: no such call") && text.contains("0.50"), "{text}");
+        assert!(text.contains("not supported here: no such call") && text.contains("0.50"), "{text}");
     }
 
     #[test]
-    fn the_kernel_is_heard_on_whether_it_copies() {
+    fn zero_copy_reports_whether_the_kernel_copied() {
         let reason = |copied| {
             let figures = Ok(Figures { bytes_per_s: 4e9, cpu_s_per_gib: 0.5, copied });
             answer(&[figures.clone(), figures], None, Vec::new()).ways.remove(1).reason
         };
-        assert!(reason(true).ends_with("says that it copies") && reason(false).ends_with("copies nothing"));
+        assert!(
+            reason(true).ends_with("reports that it copies") && reason(false).ends_with("copies nothing")
+        );
     }
 }

@@ -1,20 +1,20 @@
-//! `dwcp circuit-breaker`: shows the circuit breakers, and closes them.
+//! `dwcp circuit-breaker`: shows and resets the circuit breakers.
 use dwcp_api::{BreakerFigures, BreakerState, CircuitBreakers};
 
 use crate::arguments::CircuitBreaker;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 
-pub(super) async fn run(context: &Context, command: CircuitBreaker) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, command: CircuitBreaker) -> Result<Code, CliError> {
     match command {
         CircuitBreaker::State => state(context).await,
         CircuitBreaker::Reset { peer } => reset(context, peer.as_deref()).await,
     }
 }
 
-async fn state(context: &Context) -> Result<Code, Failure> {
+async fn state(context: &Context) -> Result<Code, CliError> {
     let breakers = context.client()?.circuit_breakers().await?;
     if context.json {
         output::json(&breakers)?;
@@ -24,7 +24,7 @@ async fn state(context: &Context) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-async fn reset(context: &Context, peer: Option<&str>) -> Result<Code, Failure> {
+async fn reset(context: &Context, peer: Option<&str>) -> Result<Code, CliError> {
     let reset = context.client()?.reset_circuit_breaker(peer).await?;
     if context.json {
         output::json(&reset)?;
@@ -32,16 +32,16 @@ async fn reset(context: &Context, peer: Option<&str>) -> Result<Code, Failure> {
     }
     let whose =
         peer.map_or_else(|| "all circuit breakers".to_owned(), |peer| format!("circuit breaker of {peer}"));
-    context.note(&format!("{whose}: closed, was {}; transfers that waited go on", reset.previous.name()));
+    context.note(&format!("{whose}: closed, was {}; waiting transfers resume", reset.previous.name()));
     Ok(Code::Ok)
 }
 
 fn render(breakers: &CircuitBreakers) -> String {
     let mut table = Table::new(&[
-        ("BREAKER", Side::Left),
-        ("STATE", Side::Left),
-        ("FAILURES", Side::Right),
-        ("NEXT", Side::Left),
+        ("BREAKER", Align::Left),
+        ("STATE", Align::Left),
+        ("FAILURES", Align::Right),
+        ("NEXT", Align::Left),
     ]);
     let mut row = |name: String, breaker: &BreakerFigures| {
         let next = match (breaker.state, breaker.probes_in_seconds) {

@@ -1,14 +1,14 @@
-//! `dwcp cert`: what the certificates of the HTTPS interface say, and what is wrong with them.
+//! `dwcp cert`: lists, shows and checks the certificates of the HTTPS interface.
 use dwcp_api::{CertificateFigures, CertificateFinding, CertificateList, CertificateVerdict};
 
 use super::renew;
 use crate::arguments::Cert;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, Colour, Tone, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 
-pub(super) async fn run(context: &Context, command: Cert) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, command: Cert) -> Result<Code, CliError> {
     if let Cert::Renew(arguments) = command {
         return renew::run(context, &arguments).await;
     }
@@ -22,10 +22,10 @@ pub(super) async fn run(context: &Context, command: Cert) -> Result<Code, Failur
     } else if is_check {
         output::result(&findings(&list.findings, context.colour))?;
     } else if list.certificates.is_empty() {
-        context.note("there is none: `dwcp cert check` says why, `dwcp cert renew` makes one");
+        context.note("no certificates: `dwcp cert check` shows why, and `dwcp cert renew` creates one");
     } else {
         let is_list = matches!(command, Cert::List);
-        output::result(&if is_list { table(&list) } else { whole(&list.certificates) })?;
+        output::result(&if is_list { table(&list) } else { details(&list.certificates) })?;
     }
     let is_bad = list.findings.iter().any(|finding| finding.verdict == CertificateVerdict::Fail);
     Ok(if is_check && is_bad { Code::General } else { Code::Ok })
@@ -33,11 +33,11 @@ pub(super) async fn run(context: &Context, command: Cert) -> Result<Code, Failur
 
 fn table(list: &CertificateList) -> String {
     let columns = [
-        ("NAME", Side::Left),
-        ("EXPIRES", Side::Left),
-        ("DAYS", Side::Right),
-        ("IN USE", Side::Left),
-        ("SUBJECT", Side::Left),
+        ("NAME", Align::Left),
+        ("EXPIRES", Align::Left),
+        ("DAYS", Align::Right),
+        ("IN USE", Align::Left),
+        ("SUBJECT", Align::Left),
     ];
     let mut table = Table::new(&columns);
     for certificate in &list.certificates {
@@ -52,7 +52,7 @@ fn table(list: &CertificateList) -> String {
     table.render()
 }
 
-fn whole(certificates: &[CertificateFigures]) -> String {
+fn details(certificates: &[CertificateFigures]) -> String {
     let one = |certificate: &CertificateFigures| {
         let names = if certificate.names.is_empty() { "none".into() } else { certificate.names.join(", ") };
         let lines = [

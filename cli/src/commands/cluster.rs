@@ -1,4 +1,4 @@
-//! `dwcp cluster` and `dwcp debug consensus`: nodes that agree with each other.
+//! `dwcp cluster` and `dwcp debug consensus`: membership, replicated values and consensus status.
 use std::time::Duration;
 
 use dwcp_api::{
@@ -7,12 +7,12 @@ use dwcp_api::{
 
 use crate::arguments::{Cluster, ClusterSelf};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 
-pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Failure> {
-    let client = context.patient_client(DECISION_TIMEOUT)?;
+pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, CliError> {
+    let client = context.client_with_timeout(DECISION_TIMEOUT)?;
     match command {
         Cluster::Init(node) => {
             let is_named = node.address.is_some();
@@ -20,7 +20,9 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Fai
             show(context, &members)?;
             if let (false, Some(own)) = (is_named, members.members.first()) {
                 let address = plain(&own.address);
-                context.note(&format!("others reach this node at {address}; --address says another place"));
+                context.note(&format!(
+                    "this node advertises {address}; use --address to choose another address"
+                ));
             }
         }
         Cluster::Join { peer, token, node } => {
@@ -47,8 +49,8 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Fai
         Cluster::Algorithm { algorithm } => {
             let algorithm = algorithm.name().to_owned();
             let status = client.change_consensus(&ConsensusChange { algorithm }).await?;
-            shown(context, &status)?;
-            context.note("decided; the next epoch begins with it");
+            show_consensus(context, &status)?;
+            context.note("committed; the algorithm changes at the next epoch");
         }
         Cluster::Get { key } => {
             let value = client.cluster_value(&key).await?;
@@ -57,7 +59,7 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Fai
             } else if let Some(text) = &value.value {
                 output::result(&format!("{}\n", plain(text)))?;
             } else {
-                return Err(Failure::general(format!("there is no value '{}'", plain(&key))));
+                return Err(CliError::general(format!("key '{}' is not set", plain(&key))));
             }
         }
         Cluster::Set { key, value } => {
@@ -66,7 +68,7 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Fai
                 output::json(&set)?;
             }
             let version = set.version.unwrap_or(0);
-            context.note(&format!("{}: decided at position {version}", plain(&key)));
+            context.note(&format!("{}: committed at position {version}", plain(&key)));
         }
         Cluster::Unset { key } => {
             let gone = client.delete_cluster_value(&key).await?;
@@ -79,12 +81,12 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Fai
     Ok(Code::Ok)
 }
 
-/// Sets and takes back settings of all nodes. Each is wanted by itself, so what is missing is said at the end.
+/// Sets and unsets cluster-wide settings. Each needs its own approvals, so a failure does not stop the rest.
 pub(super) async fn settings(
     context: &Context,
     changes: impl Iterator<Item = (String, Option<String>)>,
-) -> Result<Code, Failure> {
-    let client = context.patient_client(DECISION_TIMEOUT)?;
+) -> Result<Code, CliError> {
+    let client = context.client_with_timeout(DECISION_TIMEOUT)?;
     let mut missing = None;
     for (key, value) in changes {
         let key = dwcp_config::canonical(&key).unwrap_or(key);
@@ -97,11 +99,11 @@ pub(super) async fn settings(
         };
         match answer {
             Ok(answer) if context.json => output::json(&answer)?,
-            Ok(_) => context.note(&format!("{}: decided for all nodes", plain(&key))),
+            Ok(_) => context.note(&format!("{}: committed for all nodes", plain(&key))),
             Err(error) => {
-                // The last one is what the command leaves with.
-                if let Some(former) = missing.replace(super::config::as_configuration(error)) {
-                    former.print(context.json);
+                // The last error determines the exit code.
+                if let Some(previous) = missing.replace(super::config::as_configuration(error)) {
+                    previous.print(context.json);
                 }
             }
         }
@@ -109,22 +111,22 @@ pub(super) async fn settings(
     missing.map_or(Ok(Code::Ok), Err)
 }
 
-/// `before` says where this node was.
-fn left(context: &Context, before: &ClusterMembers) -> Result<(), Failure> {
+/// Reports that this node has left. `before` is the membership before it did.
+fn left(context: &Context, before: &ClusterMembers) -> Result<(), CliError> {
     if context.json {
         output::json(before)?;
     }
-    context.note("this node is in no cluster any more");
+    context.note("this node has left the cluster");
     Ok(())
 }
 
-async fn token(context: &Context) -> Result<(), Failure> {
+async fn token(context: &Context) -> Result<(), CliError> {
     let token = context.client()?.cluster_token().await?;
     if context.json {
         return output::json(&token);
     }
     output::result(&format!("{}\n", plain(&token.token)))?;
-    context.note("it admits one node, within an hour; on that node:");
+    context.note("the token is valid for one node and one hour; on that node, run:");
     context.note(&format!("  dwcp cluster join --peer {} --token TOKEN", plain(&token.peer)));
     Ok(())
 }
@@ -133,23 +135,23 @@ fn presented(node: ClusterSelf) -> ClusterNode {
     ClusterNode { node_id: node.node_id, address: node.address, region: node.region }
 }
 
-fn show(context: &Context, members: &ClusterMembers) -> Result<(), Failure> {
+fn show(context: &Context, members: &ClusterMembers) -> Result<(), CliError> {
     if context.json {
         return output::json(members);
     }
     let columns = [
-        ("NUMBER", Side::Right),
-        ("NAME", Side::Left),
-        ("ADDRESS", Side::Left),
-        ("REGION", Side::Left),
-        ("VOTES", Side::Left),
-        ("TRUST", Side::Right),
-        ("NOTE", Side::Left),
+        ("NUMBER", Align::Right),
+        ("NAME", Align::Left),
+        ("ADDRESS", Align::Left),
+        ("REGION", Align::Left),
+        ("VOTES", Align::Left),
+        ("TRUST", Align::Right),
+        ("NOTE", Align::Left),
     ];
     let mut table = Table::new(&columns);
     for member in &members.members {
         let note = match (member.suspect, member.replica == members.replica) {
-            (true, _) => "was shown to lie",
+            (true, _) => "proven Byzantine",
             (false, true) => "this node",
             (false, false) if member.reached == Some(false) => "not reached",
             (false, false) => "",
@@ -167,30 +169,33 @@ fn show(context: &Context, members: &ClusterMembers) -> Result<(), Failure> {
     output::result(&table.render())?;
     context.note(&format!("epoch {}, {}", members.epoch, plain(&members.algorithm)));
     if members.let_go {
-        // It may have no line above any more.
-        context.note("the others let this node go: `dwcp cluster leave`, then join again");
+        // The table may no longer list this node.
+        context.note("this node was removed from the cluster: run `dwcp cluster leave`, then join again");
     }
     Ok(())
 }
 
-pub(super) async fn debug(context: &Context) -> Result<Code, Failure> {
+pub(super) async fn debug(context: &Context) -> Result<Code, CliError> {
     let client = context.client()?;
     let status = client.consensus().await?;
-    shown(context, &status)?;
+    show_consensus(context, &status)?;
     let suspects = client.consensus_suspects().await?.suspects;
     for suspect in suspects {
-        context.note(&format!("{} was shown to lie: remove it (dwcp cluster remove)", plain(&suspect.name)));
+        context.note(&format!(
+            "{} is proven Byzantine: remove it with `dwcp cluster remove`",
+            plain(&suspect.name)
+        ));
     }
     Ok(if status.deciding && status.running { Code::Ok } else { Code::General })
 }
 
 /// For `dwcp stats consensus`.
-pub(super) async fn figures(context: &Context) -> Result<Code, Failure> {
-    shown(context, &context.client()?.consensus().await?)?;
+pub(super) async fn figures(context: &Context) -> Result<Code, CliError> {
+    show_consensus(context, &context.client()?.consensus().await?)?;
     Ok(Code::Ok)
 }
 
-fn shown(context: &Context, status: &ConsensusStatus) -> Result<(), Failure> {
+fn show_consensus(context: &Context, status: &ConsensusStatus) -> Result<(), CliError> {
     if context.json {
         return output::json(status);
     }
@@ -223,7 +228,7 @@ fn shown(context: &Context, status: &ConsensusStatus) -> Result<(), Failure> {
             status.trouble.as_deref().map_or_else(
                 || {
                     format!(
-                        "{} leaders given up, {} states taken, {} conflicts",
+                        "{} leaders abandoned, {} state transfers, {} conflicts",
                         status.leaders_given_up, status.transfers, status.conflicts
                     )
                 },
@@ -235,5 +240,5 @@ fn shown(context: &Context, status: &ConsensusStatus) -> Result<(), Failure> {
     output::result(&text)
 }
 
-/// Control says within it what was decided, or why nothing was.
+/// Control responds within this time, with either the result or the reason why there is none.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,5 +1,5 @@
-//! `dwcp compress analyze PATH`: what each codec would make of a file or a directory, at which speed on this machine, and
-//! what that means for links. Needs no daemon; reads at most [`SAMPLE_BYTES`] and writes nothing.
+//! `dwcp compress analyze PATH`: measures each codec's ratio and speed on a file or directory, and derives the goodput
+//! at several link speeds. It needs no daemon, reads at most [`SAMPLE_BYTES`] and writes nothing.
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -13,17 +13,17 @@ use serde::Serialize;
 
 use crate::arguments::{Analyze, Compress};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
-use crate::table::{Side, Table};
+use crate::exit::{CliError, Code};
+use crate::table::{Align, Table};
 use crate::{output, units};
 
-pub(super) fn run(context: &Context, command: &Compress) -> Result<Code, Failure> {
+pub(super) fn run(context: &Context, command: &Compress) -> Result<Code, CliError> {
     let Compress::Analyze(arguments) = command;
     if let Some(baseline) = &arguments.baseline
         && let Some(directory) = [&arguments.path, baseline].into_iter().find(|path| path.is_dir())
     {
         let directory = directory.display();
-        return Err(Failure::usage(format!("{directory} is a directory: --baseline compares two files")));
+        return Err(CliError::usage(format!("{directory} is a directory: --baseline compares two files")));
     }
     let sample = Sample::read(&arguments.path)?;
     let mut rows = Vec::new();
@@ -33,19 +33,19 @@ pub(super) fn run(context: &Context, command: &Compress) -> Result<Code, Failure
     if let Some(baseline) = &arguments.baseline {
         rows.extend(delta(arguments, baseline)?);
     }
-    let answer =
-        Answer { schema: "dwcp.compress-analysis/1", files: sample.files, bytes: sample.bytes(), rows };
+    let analysis =
+        Analysis { schema: "dwcp.compress-analysis/1", files: sample.files, bytes: sample.bytes(), rows };
     if context.json {
-        output::json(&answer)?;
+        output::json(&analysis)?;
     } else {
-        output::result(&render(&answer))?;
+        output::result(&render(&analysis))?;
     }
     Ok(Code::Ok)
 }
 
-/// Answer of `compress analyze --json`.
+/// Output of `compress analyze --json`.
 #[derive(Serialize)]
-struct Answer {
+struct Analysis {
     schema: &'static str,
     files: usize,
     bytes: u64,
@@ -59,7 +59,7 @@ struct Row {
     coded_bytes: u64,
     encode_bytes_per_s: u64,
     decode_bytes_per_s: u64,
-    /// What one core and a link of each of [`LINKS_MBIT_PER_S`] bring across, whichever is slower.
+    /// Goodput at each of [`LINKS_MBIT_PER_S`], limited by the link or by one core, whichever is slower.
     plain_bytes_per_s: [u64; LINKS_MBIT_PER_S.len()],
 }
 
@@ -82,14 +82,14 @@ impl Row {
     }
 }
 
-/// Blocks from a path.
+/// Blocks sampled from a path.
 struct Sample {
     blocks: Vec<Vec<u8>>,
     files: usize,
 }
 
 impl Sample {
-    fn read(path: &Path) -> Result<Self, Failure> {
+    fn read(path: &Path) -> Result<Self, CliError> {
         let mut sample = Self { blocks: Vec::new(), files: 0 };
         let mut left = vec![path.to_owned()];
         let mut entries = 0;
@@ -106,12 +106,12 @@ impl Sample {
             }
         }
         if sample.blocks.is_empty() {
-            return Err(Failure::usage(format!("{}: there are no bytes to look at", path.display())));
+            return Err(CliError::usage(format!("{}: no data to analyze", path.display())));
         }
         Ok(sample)
     }
 
-    fn read_file(&mut self, path: &Path) -> Result<(), Failure> {
+    fn read_file(&mut self, path: &Path) -> Result<(), CliError> {
         let mut file = File::open(path).map_err(|error| cannot_read(path, &error))?;
         self.files += 1;
         while self.bytes() < SAMPLE_BYTES {
@@ -131,8 +131,8 @@ impl Sample {
     }
 }
 
-/// In the order of their names, so that two runs look at the same files.
-fn children(path: &Path) -> Result<Vec<PathBuf>, Failure> {
+/// The entries of a directory, sorted so that every run samples the same files.
+fn children(path: &Path) -> Result<Vec<PathBuf>, CliError> {
     let entries = fs::read_dir(path).map_err(|error| cannot_read(path, &error))?;
     let paths: Result<Vec<_>, _> = entries.map(|entry| entry.map(|entry| entry.path())).collect();
     let mut paths = paths.map_err(|error| cannot_read(path, &error))?;
@@ -140,13 +140,13 @@ fn children(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths)
 }
 
-/// What a node chooses from.
+/// The codecs and levels that a node selects from.
 fn choices() -> Vec<Choice> {
     let zstd = [1, 3, 6, 9, 12, 15].into_iter().filter_map(|level| Choice::new(BlockCodec::Zstd, level).ok());
     [Choice::RAW, Choice::LZ4, Choice::SNAPPY].into_iter().chain(zstd).collect()
 }
 
-fn plain(sample: &Sample, choice: Choice) -> Result<Row, Failure> {
+fn plain(sample: &Sample, choice: Choice) -> Result<Row, CliError> {
     let limits = limits(BLOCK_BYTES)?;
     let (mut encoder, mut decoder) = (Encoder::new(limits), Decoder::new(limits));
     let (mut coded, mut plain) = (vec![0; encoded_length_max(BLOCK_BYTES)], vec![0; BLOCK_BYTES]);
@@ -165,35 +165,35 @@ fn plain(sample: &Sample, choice: Choice) -> Result<Row, Failure> {
     Ok(Row::new(codec, sample.bytes(), bytes, encode_s, decode_s))
 }
 
-/// The first bytes of a file as differences to another: in chunks, as transfers send them; the same as over a slow path, where
-/// these are archives; and as a whole.
-fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, Failure> {
+/// Encodes the start of a file as a delta in up to three ways: chunk by chunk, as transfers do; with archives unpacked,
+/// as on a slow path; and as a whole.
+fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, CliError> {
     let target = head(&arguments.path)?;
     let bytes = head(baseline)?;
     let known = MemoryBaseline::new(&bytes);
     let index = Index::new(&bytes);
     let Some(against) = Against::whole(&known, &index) else {
-        return Err(Failure::general("a baseline in memory has no bytes"));
+        return Err(CliError::general("the baseline is empty"));
     };
     let mut encoder = Encoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
-    let mut rows = vec![differences("delta", &target, known, |out| {
+    let mut rows = vec![measure_delta("delta", &target, known, |out| {
         in_chunks(&mut encoder, &target, (&against, None), out)
     })?];
     if ArchiveMap::is_for(&known) {
-        rows.push(differences("delta, unpacked", &target, known, |out| {
+        rows.push(measure_delta("delta, unpacked", &target, known, |out| {
             let map = ArchiveMap::draw(&known).map_err(failed)?;
             in_chunks(&mut encoder, &target, (&against, Some(&map)), out)
         })?);
     }
     let mut auto = Auto::new(LEVEL);
-    rows.push(differences("delta, whole", &target, known, |(blocks, spans)| {
+    rows.push(measure_delta("delta, whole", &target, known, |(blocks, spans)| {
         let mut segments = target.chunks(SEGMENT_BYTES_MAX);
         segments.try_for_each(|part| auto.encode(&mut encoder, part, &against, blocks, spans)).map_err(failed)
     })?);
     Ok(rows)
 }
 
-/// Blocks, one behind the other, and what they are.
+/// Concatenated blocks and their spans.
 type Blocks = (Vec<u8>, Vec<Span>);
 
 fn in_chunks(
@@ -201,7 +201,7 @@ fn in_chunks(
     target: &[u8],
     (against, map): (&Against<'_>, Option<&ArchiveMap>),
     (blocks, spans): &mut Blocks,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let (mut hint, mut repeats, mut block) =
         (0, Repeats::default(), vec![0; encoded_length_max(BLOCK_BYTES)]);
     for (offset, chunk) in (0..).step_by(BLOCK_BYTES).zip(target.chunks(BLOCK_BYTES)) {
@@ -222,13 +222,13 @@ fn in_chunks(
     Ok(())
 }
 
-/// Times a way to write differences, and their reader.
-fn differences(
+/// Times a delta encoder and the matching decoder.
+fn measure_delta(
     name: &str,
     target: &[u8],
     baseline: MemoryBaseline<'_>,
-    encode: impl FnOnce(&mut Blocks) -> Result<(), Failure>,
-) -> Result<Row, Failure> {
+    encode: impl FnOnce(&mut Blocks) -> Result<(), CliError>,
+) -> Result<Row, CliError> {
     let mut coded = Blocks::default();
     let start = Instant::now();
     encode(&mut coded)?;
@@ -248,7 +248,7 @@ fn differences(
     Ok(Row::new(name.to_owned(), target.len() as u64, blocks.len() as u64, encode_s, decode_s))
 }
 
-/// The only baseline that is known, and what lies before a block.
+/// The only known baseline, and the output that precedes the current block.
 struct Only<'a>(MemoryBaseline<'a>, MemoryBaseline<'a>);
 
 impl dwcp_hde::Known for Only<'_> {
@@ -266,27 +266,27 @@ impl dwcp_hde::Known for Only<'_> {
     }
 }
 
-fn head(path: &Path) -> Result<Vec<u8>, Failure> {
+fn head(path: &Path) -> Result<Vec<u8>, CliError> {
     let file = File::open(path).map_err(|error| cannot_read(path, &error))?;
     let mut bytes = Vec::new();
     file.take(SAMPLE_BYTES).read_to_end(&mut bytes).map_err(|error| cannot_read(path, &error))?;
     Ok(bytes)
 }
 
-fn render(answer: &Answer) -> String {
+fn render(analysis: &Analysis) -> String {
     let mut table = Table::new(&[
-        ("CODEC", Side::Left),
-        ("BYTES", Side::Right),
-        ("SAVED", Side::Right),
-        ("ENCODE", Side::Right),
-        ("DECODE", Side::Right),
-        ("AT 100 MBIT/S", Side::Right),
-        ("AT 1 GBIT/S", Side::Right),
-        ("AT 10 GBIT/S", Side::Right),
+        ("CODEC", Align::Left),
+        ("BYTES", Align::Right),
+        ("SAVED", Align::Right),
+        ("ENCODE", Align::Right),
+        ("DECODE", Align::Right),
+        ("AT 100 MBIT/S", Align::Right),
+        ("AT 1 GBIT/S", Align::Right),
+        ("AT 10 GBIT/S", Align::Right),
     ]);
-    for row in &answer.rows {
+    for row in &analysis.rows {
         let saved = 1000.0 - 1000.0 * row.coded_bytes as f64 / row.plain_bytes.max(1) as f64;
-        // A little below zero is rounded to -0.0, which this makes 0.0.
+        // A slightly negative value rounds to -0.0; adding 0.0 normalizes it.
         let saved = saved.round() / 10.0 + 0.0;
         let [slow, middle, fast] = row.plain_bytes_per_s.map(units::rate);
         table.row([
@@ -300,32 +300,32 @@ fn render(answer: &Answer) -> String {
             fast,
         ]);
     }
-    let files = if answer.files == 1 { "1 file".to_owned() } else { format!("{} files", answer.files) };
-    format!("{files}, {} looked at, one core\n{}", units::bytes(answer.bytes), table.render())
+    let files = if analysis.files == 1 { "1 file".to_owned() } else { format!("{} files", analysis.files) };
+    format!("{files}, {} sampled, one core\n{}", units::bytes(analysis.bytes), table.render())
 }
 
-fn limits(plain_length_max: usize) -> Result<Limits, Failure> {
+fn limits(plain_length_max: usize) -> Result<Limits, CliError> {
     Limits::new(plain_length_max as u32, 1000).map_err(failed)
 }
 
-fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::general(error.to_string())
+fn failed(error: impl std::fmt::Display) -> CliError {
+    CliError::general(error.to_string())
 }
 
-fn cannot_read(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::general(format!("cannot read {}: {error}", path.display()))
+fn cannot_read(path: &Path, error: &std::io::Error) -> CliError {
+    CliError::general(format!("cannot read {}: {error}", path.display()))
 }
 
 const LINKS_MBIT_PER_S: [u64; 3] = [100, 1000, 10_000];
 
-/// Bytes that are looked at.
+/// Maximum number of bytes sampled.
 const SAMPLE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Files and directories that are looked at.
+/// Maximum number of files and directories visited.
 const ENTRIES_MAX: usize = 10_000;
 
-/// As long as a chunk on the wire.
+/// The size of a chunk on the wire.
 const BLOCK_BYTES: usize = 512 * 1024;
 
-/// Zstandard's level for what a baseline does not have.
+/// Zstandard level for literals that are not in the baseline.
 const LEVEL: u8 = 3;

@@ -1,4 +1,4 @@
-//! `dwcp config`: judges files and explains keys by itself, asks the daemon for what is in use and to change it.
+//! `dwcp config`: validates files and explains keys locally; reads and changes the effective values through the daemon.
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -12,10 +12,10 @@ use serde_json::{Map, Value};
 use crate::arguments::Config;
 use crate::configuration::Node;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 
-pub(super) async fn run(context: &Context, command: Config) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, command: Config) -> Result<Code, CliError> {
     match command {
         Config::Validate { file } => {
             let state = std::env::var_os("DWCP_STATE_DIR").unwrap_or_else(|| STATE_DIRECTORY.into());
@@ -46,7 +46,7 @@ pub(super) async fn run(context: &Context, command: Config) -> Result<Code, Fail
                 change(context, keys.into_iter().map(|key| (key, Value::Null)).collect(), dry_run).await;
             result.map_err(|failure| match failure.code {
                 Code::Unreachable if context.is_stopped() => failure.with_hint(format!(
-                    "start the node; if this key keeps it from starting, delete the key's line from {} in its state \
+                    "start the node; if this key prevents it from starting, delete the key's line from {} in its state \
                      directory (by default {STATE_DIRECTORY})",
                     dwcp_config::OVERRIDES_NAME
                 )),
@@ -68,7 +68,7 @@ pub(super) async fn run(context: &Context, command: Config) -> Result<Code, Fail
     }
 }
 
-async fn show_daemon(context: &Context, origin: bool) -> Result<Code, Failure> {
+async fn show_daemon(context: &Context, origin: bool) -> Result<Code, CliError> {
     let client = context.client()?;
     let document = if origin { client.config_with_origins().await? } else { client.config().await? };
     if context.json {
@@ -79,24 +79,24 @@ async fn show_daemon(context: &Context, origin: bool) -> Result<Code, Failure> {
         context.note(&format!("note: {}", output::plain(warning)));
     }
     for key in &document.restart_required {
-        context.note(&format!("note: {} changes with the next restart", output::plain(key)));
+        context.note(&format!("note: {} takes effect at the next restart", output::plain(key)));
     }
     show(context, &document.config, document.origins.as_ref())
 }
 
-/// Sets an entry of `peers:` or `exports:`, or takes it out.
+/// Sets or removes an entry of `peers:` or `exports:`.
 pub(super) async fn set_entry(
     context: &Context,
     pattern: &str,
     name: &str,
     entry: Option<Value>,
-) -> Result<Code, Failure> {
+) -> Result<Code, CliError> {
     let change = context.client()?.set_entry(pattern, name, entry.as_ref()).await;
     report(context, &change.map_err(as_configuration)?)
 }
 
-/// The value in use, alone on its line.
-async fn get(context: &Context, key: &str) -> Result<Code, Failure> {
+/// Prints only the effective value.
+async fn get(context: &Context, key: &str) -> Result<Code, CliError> {
     let name = dwcp_config::canonical(key).unwrap_or_else(|| key.to_owned());
     let document = context.client()?.config().await?;
     let Some(value) = document.config.get(&name) else { return Err(unknown_key(key)) };
@@ -112,30 +112,34 @@ fn set((key, value): (String, String)) -> (String, Value) {
     (key, Value::String(value))
 }
 
-async fn change(context: &Context, changes: Map<String, Value>, dry_run: bool) -> Result<Code, Failure> {
+async fn change(context: &Context, changes: Map<String, Value>, dry_run: bool) -> Result<Code, CliError> {
     let client = context.client()?;
     let is_set = !dry_run && changes.values().any(|value| !value.is_null());
-    // Where it cannot be had, nothing is known to have been set before.
+    // If the origins are unavailable, the undo hint assumes that no key was set before.
     let before = if is_set { client.config_with_origins().await.ok() } else { None };
     let change = client.set_config(&changes, dry_run).await.map_err(as_configuration)?;
     let code = report(context, &change)?;
     if is_set && !change.changes.is_empty() {
         let origins = before.and_then(|document| document.origins).unwrap_or_default();
-        let undoing = undoing(&changes, &change, &origins);
-        // What else has changed may be the files' doing.
-        if !undoing.is_empty() {
-            context.note(&format!("to undo: {}", output::plain(&undoing)));
+        let undo_commands = undo_commands(&changes, &change, &origins);
+        // The other changes may come from the files, in which case there is nothing to undo.
+        if !undo_commands.is_empty() {
+            context.note(&format!("to undo: {}", output::plain(&undo_commands)));
         }
     }
     Ok(code)
 }
 
-/// What brings back what was there: `unset` gives what the files say, which an operator's former value is not.
-fn undoing(asked: &Map<String, Value>, change: &ConfigChange, origins: &BTreeMap<String, String>) -> String {
+/// The commands that revert a change. `unset` restores the value in the files, so an earlier override needs `set`.
+fn undo_commands(
+    asked: &Map<String, Value>,
+    change: &ConfigChange,
+    origins: &BTreeMap<String, String>,
+) -> String {
     let (mut set, mut unset) = (Vec::new(), Vec::new());
     for key in asked.keys() {
         let name = dwcp_config::canonical(key).unwrap_or_else(|| key.clone());
-        // Other files have a line behind their name.
+        // Origins in other files end with a line number.
         let is_set = |origin: &String| Path::new(origin).ends_with(dwcp_config::OVERRIDES_NAME);
         let had_value = origins.get(&name).is_some_and(is_set);
         let changed = change.changes.iter().find(|change| change.key == name);
@@ -150,8 +154,8 @@ fn undoing(asked: &Map<String, Value>, change: &ConfigChange, origins: &BTreeMap
     commands.collect::<Vec<_>>().join("; ")
 }
 
-/// What changed, and what it takes until it counts.
-fn report(context: &Context, change: &ConfigChange) -> Result<Code, Failure> {
+/// Prints the changes and the restarts that they need.
+fn report(context: &Context, change: &ConfigChange) -> Result<Code, CliError> {
     if context.json {
         output::json(change)?;
         return Ok(Code::Ok);
@@ -160,56 +164,57 @@ fn report(context: &Context, change: &ConfigChange) -> Result<Code, Failure> {
         context.note(&format!("note: {}", output::plain(warning)));
     }
     if change.changes.is_empty() {
-        context.note("nothing changes");
+        context.note("no changes");
     }
     let mut text = String::new();
     let mut waited_for = BTreeMap::new();
     for KeyChange { key, from, to } in &change.changes {
         text.push_str(&output::plain(&format!("{key}: {from} -> {to}")));
         if !change.applied.contains(key) {
-            let (half, unit) = started_anew_for(key);
-            text.push_str(&format!("   (needs a restart of {half})"));
-            waited_for.insert(half, unit);
+            let (daemon, unit) = daemon_to_restart(key);
+            text.push_str(&format!("   (needs a restart of {daemon})"));
+            waited_for.insert(daemon, unit);
         }
         text.push('\n');
     }
     output::result(&text)?;
-    for (half, unit) in waited_for.into_iter().filter(|_| !change.dry_run) {
-        context.note(&format!("to restart {half}: systemctl restart {unit}; or start `dwcp server` anew"));
+    for (daemon, unit) in waited_for.into_iter().filter(|_| !change.dry_run) {
+        context.note(&format!("to restart {daemon}: systemctl restart {unit}; or restart `dwcp server`"));
     }
     Ok(Code::Ok)
 }
 
-/// The half that reads a key when it starts, and its unit: with the other one, tunnels and lanes would end for nothing.
-fn started_anew_for(key: &str) -> (&'static str, &'static str) {
+/// The daemon that reads a key at startup, and its unit. Restarting the other too would needlessly close tunnels and
+/// lanes.
+fn daemon_to_restart(key: &str) -> (&'static str, &'static str) {
     let key = dwcp_config::KEYS.iter().find(|known| known.name == key);
     match key.map(|key| key.applies) {
         Some(Applies::Restart) => ("control", "dwcp-manager"),
         Some(Applies::DataplaneRestart) => ("the dataplane", "dwcp-dataplane"),
-        // The daemon is of another version.
+        // The daemon has a different version.
         Some(Applies::Reload) | None => ("the node", "dwcp"),
     }
 }
 
-/// Wrong keys and values have the exit code of wrong configurations.
-pub(super) fn as_configuration(error: ClientError) -> Failure {
+/// Gives invalid keys and values the exit code of an invalid configuration.
+pub(super) fn as_configuration(error: ClientError) -> CliError {
     let ClientError::Refused(problem) = &error else { return error.into() };
     if problem.kind != Problem::CONFIGURATION {
         return error.into();
     }
-    let mistakes: Vec<String> = problem.errors.iter().map(|text| output::plain(text)).collect();
-    Failure::new(Code::Configuration, mistakes.join("\n")).with_kind(problem).with_hint("nothing was changed")
+    let errors: Vec<String> = problem.errors.iter().map(|text| output::plain(text)).collect();
+    CliError::new(Code::Configuration, errors.join("\n")).with_kind(problem).with_hint("nothing was changed")
 }
 
-async fn preset(context: &Context, name: &str, dry_run: bool) -> Result<Code, Failure> {
+async fn preset(context: &Context, name: &str, dry_run: bool) -> Result<Code, CliError> {
     let Some(preset) = dwcp_config::PRESETS.iter().find(|preset| preset.name == name) else {
-        return Err(Failure::usage(format!("there is no preset '{name}'")));
+        return Err(CliError::usage(format!("unknown preset '{name}'")));
     };
     let pair = |(key, value): &(&str, &str)| set(((*key).to_owned(), (*value).to_owned()));
     change(context, preset.keys.iter().map(pair).collect(), dry_run).await
 }
 
-fn presets(context: &Context) -> Result<Code, Failure> {
+fn presets(context: &Context) -> Result<Code, CliError> {
     if context.json {
         let one = |preset: &dwcp_config::Preset| {
             let keys: Map<String, Value> =
@@ -229,22 +234,22 @@ fn presets(context: &Context) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-/// The new text goes to standard output alone; what was left out is a note, and no failure.
-fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code, Failure> {
+/// Only the converted text goes to standard output. Dropped keys are notes, not errors.
+fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code, CliError> {
     let migrated = dwcp_config::migrate(file).map_err(|findings| {
-        Failure::new(Code::Configuration, format!("it cannot be rewritten\n{findings}"))
+        CliError::new(Code::Configuration, format!("cannot migrate the configuration\n{findings}"))
     })?;
     note_warnings(context, &migrated.renamed);
     for finding in &migrated.dropped {
         context.note(&format!("left out: {}", output::plain(&finding.to_string())));
     }
     if let Some(place) = output {
-        write_kept(place, &migrated.text)
-            .map_err(|error| Failure::general(format!("{}: {error}", place.display())))?;
+        write_with_backup(place, &migrated.text)
+            .map_err(|error| CliError::general(format!("{}: {error}", place.display())))?;
     }
     if context.json {
-        let said = |findings: &[dwcp_config::Finding]| findings.iter().map(finding_text).collect();
-        let (renamed, dropped) = (said(&migrated.renamed), said(&migrated.dropped));
+        let texts = |findings: &[dwcp_config::Finding]| findings.iter().map(finding_text).collect();
+        let (renamed, dropped) = (texts(&migrated.renamed), texts(&migrated.dropped));
         let (schema, file) = ("dwcp.config-migration/1", output.map(|place| place.display().to_string()));
         output::json(&Migration { schema, file, text: migrated.text, renamed, dropped })?;
         return Ok(Code::Ok);
@@ -253,12 +258,12 @@ fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code
         output::result(&migrated.text)?;
         return Ok(Code::Ok);
     };
-    context.note(&format!("{} written; `dwcp config validate` judges it", place.display()));
+    context.note(&format!("{} written; check it with `dwcp config validate`", place.display()));
     Ok(Code::Ok)
 }
 
-/// A file that is there already is moved aside first.
-fn write_kept(place: &Path, text: &str) -> std::io::Result<()> {
+/// Writes a file, after copying any existing one to `.old`.
+fn write_with_backup(place: &Path, text: &str) -> std::io::Result<()> {
     if place.exists() {
         let mut kept = place.as_os_str().to_owned();
         kept.push(".old");
@@ -267,7 +272,7 @@ fn write_kept(place: &Path, text: &str) -> std::io::Result<()> {
     std::fs::write(place, text)
 }
 
-fn explain(context: &Context, key: &str) -> Result<Code, Failure> {
+fn explain(context: &Context, key: &str) -> Result<Code, CliError> {
     let explained = dwcp_config::explain(key).ok_or_else(|| unknown_key(key))?;
     if context.json {
         let dwcp_config::Explained { key, meaning, kind, default, changes } = explained;
@@ -279,32 +284,32 @@ fn explain(context: &Context, key: &str) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-fn unknown_key(key: &str) -> Failure {
+fn unknown_key(key: &str) -> CliError {
     let near = dwcp_config::nearest(key, dwcp_config::KEYS.iter().map(|key| key.name));
     let hint = if let Some(instead) = dwcp_config::instead(key) {
-        format!("a file may have it, but it has no effect: {instead}")
+        format!("it is accepted in files but has no effect: {instead}")
     } else if let Some(near) = near {
         format!("did you mean '{near}'?")
     } else {
-        "`dwcp config show` lists all of them; `dwcp peers` and `dwcp exports` have the rest".to_owned()
+        "`dwcp config show` lists all keys; see also `dwcp peers` and `dwcp exports`".to_owned()
     };
-    Failure::new(Code::Configuration, format!("there is no key '{}'", output::plain(key))).with_hint(hint)
+    CliError::new(Code::Configuration, format!("unknown key '{}'", output::plain(key))).with_hint(hint)
 }
 
-/// Answer of `config migrate --json`.
+/// Output of `config migrate --json`.
 #[derive(Serialize)]
 struct Migration {
     schema: &'static str,
-    /// Where the new text was written to.
+    /// The file that the converted text was written to.
     file: Option<String>,
     text: String,
     renamed: Vec<FindingText>,
     dropped: Vec<FindingText>,
 }
 
-/// Answer of `config validate --json`.
+/// Output of `config validate --json`.
 #[derive(Serialize)]
-struct Verdict {
+struct Validation {
     schema: &'static str,
     valid: bool,
     files: Vec<String>,
@@ -326,10 +331,10 @@ struct FindingText {
 pub(crate) fn validate(
     context: &Context,
     result: Result<dwcp_config::Loaded, dwcp_config::Findings>,
-) -> Result<Code, Failure> {
+) -> Result<Code, CliError> {
     let code = if result.is_ok() { Code::Ok } else { Code::Configuration };
     if context.json {
-        output::json(&verdict(&result))?;
+        output::json(&validation(&result))?;
         return Ok(code);
     }
     if let Ok(loaded) = &result {
@@ -351,13 +356,13 @@ pub(crate) fn validate(
     Ok(code)
 }
 
-fn verdict(result: &Result<dwcp_config::Loaded, dwcp_config::Findings>) -> Verdict {
+fn validation(result: &Result<dwcp_config::Loaded, dwcp_config::Findings>) -> Validation {
     let (files, findings) = match result {
         Ok(loaded) => (loaded.files.iter().map(|file| file.display().to_string()).collect(), Vec::new()),
         Err(findings) => (Vec::new(), findings.0.iter().map(finding_text).collect()),
     };
     let warnings = result.iter().flat_map(|loaded| &loaded.warnings).map(finding_text).collect();
-    Verdict { schema: "dwcp.config-validation/1", valid: result.is_ok(), files, findings, warnings }
+    Validation { schema: "dwcp.config-validation/1", valid: result.is_ok(), files, findings, warnings }
 }
 
 fn note_warnings(context: &Context, warnings: &[dwcp_config::Finding]) {
@@ -380,13 +385,13 @@ fn show(
     context: &Context,
     values: &Value,
     origins: Option<&BTreeMap<String, String>>,
-) -> Result<Code, Failure> {
+) -> Result<Code, CliError> {
     if context.json {
         output::json(values)?;
         return Ok(Code::Ok);
     }
     let Value::Object(members) = values else {
-        return Err(Failure::general("the daemon's configuration is not a JSON object"));
+        return Err(CliError::general("the daemon's configuration is not a JSON object"));
     };
     let mut text = String::new();
     for (key, value) in members.iter().flat_map(lines) {
@@ -402,7 +407,7 @@ fn show(
     Ok(Code::Ok)
 }
 
-/// A key with its value. Entries of a list stand one by one: each may come from elsewhere.
+/// The lines for one key. List entries get a line each, because their origins may differ.
 fn lines<'a>((key, value): (&String, &'a Value)) -> Vec<(String, &'a Value)> {
     let named = |entry: &'a Value| Some((format!("{key}.{}", entry.get("name")?.as_str()?), entry));
     let entries: Vec<_> = value.as_array().into_iter().flatten().filter_map(named).collect();

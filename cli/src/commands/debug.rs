@@ -1,15 +1,15 @@
-//! `dwcp debug`: the node's parts in detail.
+//! `dwcp debug`: detailed reports on the node's internals.
 mod latency;
 
 use dwcp_api::{KernelEntry, TransportReport};
 
 use crate::arguments::{Debug, TransportMode};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 
-pub(super) async fn run(context: &Context, part: &Debug) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, part: &Debug) -> Result<Code, CliError> {
     match part {
         Debug::Ebpf => ebpf(context).await,
         Debug::Transport(wanted) => match wanted.mode {
@@ -20,8 +20,8 @@ pub(super) async fn run(context: &Context, part: &Debug) -> Result<Code, Failure
     }
 }
 
-/// Exits 1 where something is not as it was asked for.
-async fn ebpf(context: &Context) -> Result<Code, Failure> {
+/// Exits 1 if any part of the eBPF setup differs from the configuration.
+async fn ebpf(context: &Context) -> Result<Code, CliError> {
     let report = context.client()?.kernel().await?;
     let has_trouble = report.entries.iter().any(|entry| entry.kind == "trouble");
     if context.json {
@@ -32,8 +32,8 @@ async fn ebpf(context: &Context) -> Result<Code, Failure> {
     Ok(if has_trouble { Code::General } else { Code::Ok })
 }
 
-/// Exits 1 where lanes cannot go over it.
-async fn rdma(context: &Context) -> Result<Code, Failure> {
+/// Exits 1 if lanes cannot use RDMA.
+async fn rdma(context: &Context) -> Result<Code, CliError> {
     let report = context.client()?.rdma().await?;
     if context.json {
         output::json(&report)?;
@@ -49,7 +49,7 @@ fn verdict(report: &TransportReport) -> String {
 }
 
 fn render(entries: &[KernelEntry]) -> String {
-    let mut table = Table::new(&[("WHAT", Side::Left), ("NAME", Side::Left), ("", Side::Left)]);
+    let mut table = Table::new(&[("WHAT", Align::Left), ("NAME", Align::Left), ("", Align::Left)]);
     for entry in entries {
         table.row([plain(&entry.kind), plain(&entry.name), plain(&entry.detail)]);
     }

@@ -1,36 +1,37 @@
-//! `dwcp shutdown --drain`, `dwcp drain` and `dwcp undrain`: no new transfers, and wait for what is under way, with
-//! peers too. The processes stay up, drained, until their service manager stops them.
+//! `dwcp shutdown --drain`, `dwcp drain` and `dwcp undrain`. Draining rejects new transfers and waits for active ones,
+//! including those of peers. The processes keep running until the service manager stops them.
 use std::time::Duration;
 
 use dwcp_api::{DrainStatus, TransferUnderWay};
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::units;
 
-/// Drains and waits.
-pub(super) async fn drain(context: &Context) -> Result<Code, Failure> {
+/// Starts draining and waits until it is complete.
+pub(super) async fn drain(context: &Context) -> Result<Code, CliError> {
     let client = context.client()?;
     let until = Instant::now() + context.timeout_or(DRAIN_TIMEOUT);
     let mut status = client.drain().await?;
-    let mut said = String::new();
+    let mut reported = String::new();
     while !status.drained {
         let left = under_way(&status);
-        if said != left {
+        if reported != left {
             context.note(&format!("waiting for {left}"));
-            said = left;
+            reported = left;
         }
         if Instant::now() >= until {
-            return Err(Failure::new(Code::Timeout, format!("still under way: {said}"))
-                .with_hint("the node goes on draining: wait longer with `dwcp wait drained --timeout 1h`, or take transfers again with `dwcp undrain`"));
+            return Err(CliError::new(Code::Timeout, format!("still in progress: {reported}"))
+                .with_hint("the node keeps draining: wait longer with `dwcp wait drained --timeout 1h`, or accept transfers \
+                 again with `dwcp undrain`"));
         }
         tokio::time::sleep(PAUSE).await;
         status = client.drain_status().await?;
     }
     show(context, &status)?;
-    context.note("drained: `systemctl stop dwcp` ends the node, `dwcp undrain` takes transfers again");
+    context.note("drained: `systemctl stop dwcp` stops the node, `dwcp undrain` puts it back in service");
     Ok(Code::Ok)
 }
 
@@ -53,20 +54,20 @@ pub(super) fn under_way(status: &DrainStatus) -> String {
     format!("{counted} (with {})", plain(&status.peers.join(" or ")))
 }
 
-/// Takes transfers again.
-pub(super) async fn undrain(context: &Context) -> Result<Code, Failure> {
+/// Makes the node accept transfers again.
+pub(super) async fn undrain(context: &Context) -> Result<Code, CliError> {
     let status = context.client()?.undrain().await?;
     show(context, &status)?;
     if status.restore_given_up {
         context.note(
-            "the copy that waited for a restart is deleted: to restore it, drain first, then give it again",
+            "the pending restore was cancelled: to restore the backup, drain and run `dwcp restore` again",
         );
     }
-    context.note("the node takes transfers again");
+    context.note("the node accepts transfers again");
     Ok(Code::Ok)
 }
 
-fn show(context: &Context, status: &DrainStatus) -> Result<(), Failure> {
+fn show(context: &Context, status: &DrainStatus) -> Result<(), CliError> {
     if context.json { output::json(status) } else { Ok(()) }
 }
 

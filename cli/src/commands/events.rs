@@ -1,4 +1,4 @@
-//! `dwcp events` and `dwcp logs`: what happened to the node, and what control logs; once, or as it comes.
+//! `dwcp events` and `dwcp logs`: print or follow the node's events and control's log.
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::{Client, ClientError};
@@ -8,21 +8,21 @@ use serde::Serialize;
 
 use crate::arguments::{Events, Level};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::follow;
 use crate::output::{self, Tone, plain};
 
-/// Which of the two.
+/// Whether to read events or log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Events,
     Logs,
 }
 
-pub(super) async fn run(context: &Context, source: Source, arguments: &Events) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, source: Source, arguments: &Events) -> Result<Code, CliError> {
     let client = context.client()?;
     let mut query = EventQuery {
-        // The daemon knows no levels: the newest of one are among all that it has.
+        // The daemon cannot filter by level, so fetch everything and filter here.
         limit: if arguments.level.is_some() { Some(EventQuery::LIMIT_MAX) } else { arguments.lines },
         component: arguments.component.clone(),
         ..EventQuery::default()
@@ -34,18 +34,18 @@ pub(super) async fn run(context: &Context, source: Source, arguments: &Events) -
     print(context, &found[found.len().saturating_sub(most)..])?;
     if !arguments.follow {
         if found.is_empty() {
-            context.note("nothing yet: only what happened since the daemon started is kept");
+            context.note("no entries yet: only those since the daemon started are kept");
         }
         return Ok(Code::Ok);
     }
-    // Where nothing happens, the answer still comes in time.
+    // The long poll must return before the request times out.
     let wait_s = if context.return_timeout().as_secs() > u64::from(WAIT_S) { WAIT_S } else { 1 };
     (query.limit, query.wait) = (Some(EventQuery::LIMIT_MAX), Some(wait_s));
     query.after = last;
     loop {
         let mut found = tokio::select! {
             interrupted = tokio::signal::ctrl_c() => {
-                return interrupted.map(|()| Code::Interrupted).map_err(|error| Failure::general(error.to_string()));
+                return interrupted.map(|()| Code::Interrupted).map_err(|error| CliError::general(error.to_string()));
             }
             found = next(context, &client, source, &query) => found?,
         };
@@ -55,23 +55,23 @@ pub(super) async fn run(context: &Context, source: Source, arguments: &Events) -
     }
 }
 
-/// What has happened since, also through a daemon that is started anew.
+/// Polls for new entries, retrying while the daemon restarts.
 async fn next(
     context: &Context,
     client: &Client,
     source: Source,
     query: &EventQuery,
-) -> Result<Vec<NodeEvent>, Failure> {
-    let mut away = None;
+) -> Result<Vec<NodeEvent>, CliError> {
+    let mut unreachable_since = None;
     loop {
         let error = match read(client, source, query).await {
             Err(error) if error.is_passing() => error,
             answer => return Ok(answer?),
         };
-        if away.is_none() {
+        if unreachable_since.is_none() {
             context.note(follow::AWAY);
         }
-        if away.get_or_insert_with(Instant::now).elapsed() >= context.return_timeout() {
+        if unreachable_since.get_or_insert_with(Instant::now).elapsed() >= context.return_timeout() {
             return Err(error.into());
         }
         tokio::time::sleep(PAUSE).await;
@@ -85,7 +85,7 @@ async fn read(client: &Client, source: Source, query: &EventQuery) -> Result<Vec
     }
 }
 
-fn print(context: &Context, events: &[NodeEvent]) -> Result<(), Failure> {
+fn print(context: &Context, events: &[NodeEvent]) -> Result<(), CliError> {
     for event in events {
         if context.json {
             output::json_line(&Line { schema: "dwcp.event/1", event })?;
@@ -124,7 +124,7 @@ fn render(context: &Context, event: &NodeEvent) -> String {
     format!("{}  {level}  {component:<9}  {message}{}\n", event.timestamp, fields.collect::<String>())
 }
 
-/// Below the usual timeout of a request.
+/// Duration of a long poll; shorter than the default request timeout.
 const WAIT_S: u16 = 5;
-/// Before a daemon that went away is asked again.
+/// Delay between retries while the daemon is unreachable.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -1,14 +1,14 @@
-//! `dwcp flows`: the connections that the kernel programs follow.
+//! `dwcp flows`: the connections that the eBPF programs track.
 use dwcp_api::{FlowFigures, FlowList};
 
 use crate::arguments::Flows;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, arguments: &Flows) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, arguments: &Flows) -> Result<Code, CliError> {
     let client = context.client()?;
     loop {
         let list = client.flows().await?;
@@ -32,20 +32,20 @@ fn render(list: &FlowList, arguments: &Flows) -> String {
     };
     let shown: Vec<&FlowFigures> = list.flows.iter().filter(wanted).collect();
     if !list.followed {
-        return "connections are not followed: `dwcp debug ebpf` says why\n".to_owned();
+        return "connections are not tracked: `dwcp debug ebpf` shows why\n".to_owned();
     }
     let mut table = Table::new(&[
-        ("CLASS", Side::Left),
-        ("LOCAL", Side::Left),
-        ("REMOTE", Side::Left),
-        ("STATE", Side::Left),
-        ("RATE", Side::Right),
-        ("CEILING", Side::Right),
-        ("SENT", Side::Right),
-        ("RECEIVED", Side::Right),
-        ("RTT", Side::Right),
-        ("RESENT", Side::Right),
-        ("IDLE", Side::Right),
+        ("CLASS", Align::Left),
+        ("LOCAL", Align::Left),
+        ("REMOTE", Align::Left),
+        ("STATE", Align::Left),
+        ("RATE", Align::Right),
+        ("CEILING", Align::Right),
+        ("SENT", Align::Right),
+        ("RECEIVED", Align::Right),
+        ("RTT", Align::Right),
+        ("RESENT", Align::Right),
+        ("IDLE", Align::Right),
     ]);
     for flow in &shown {
         let proto = plain(&flow.protocol);
@@ -66,10 +66,10 @@ fn render(list: &FlowList, arguments: &Flows) -> String {
     format!("{}{} of {} flows\n", table.render(), shown.len(), list.total)
 }
 
-/// Tenths below ten seconds.
+/// Formats an idle time, with tenths of a second below ten seconds.
 fn idle(ms: u64) -> String {
     if ms < 10_000 { format!("{:.1} s", ms as f64 / 1000.0) } else { units::seconds(ms / 1000) }
 }
 
-/// Home, and everything behind it away.
+/// Moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";

@@ -1,4 +1,4 @@
-//! `dwcp completion` and `dwcp man`: made from the argument definition, so that they cannot be wrong.
+//! `dwcp completion` and `dwcp man`. Both are generated from the argument definitions, so they cannot drift.
 use std::path::Path;
 
 use clap::builder::PossibleValuesParser;
@@ -6,10 +6,10 @@ use clap::{Arg, Command, CommandFactory, ValueHint};
 use clap_complete::Shell as ClapShell;
 
 use crate::arguments::{Cli, Shell};
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 
-pub(super) fn completion(shell: Shell) -> Result<Code, Failure> {
+pub(super) fn completion(shell: Shell) -> Result<Code, CliError> {
     let (shell, more) = match shell {
         Shell::Bash => (ClapShell::Bash, BASH_WORDS),
         Shell::Zsh => (ClapShell::Zsh, ""),
@@ -17,12 +17,12 @@ pub(super) fn completion(shell: Shell) -> Result<Code, Failure> {
     };
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut with_keys(with_files(Cli::command())), "dwcp", &mut script);
-    let script = String::from_utf8(script).map_err(|error| Failure::general(error.to_string()))?;
+    let script = String::from_utf8(script).map_err(|error| CliError::general(error.to_string()))?;
     output::result(&(script + more))?;
     Ok(Code::Ok)
 }
 
-/// Bash goes on below a directory only where a path is said to be one of a file.
+/// Marks paths as file paths, because otherwise Bash does not complete inside a directory.
 fn with_files(command: Command) -> Command {
     let hint = |arg: Arg| match arg.get_value_hint() {
         ValueHint::AnyPath => arg.value_hint(ValueHint::FilePath),
@@ -31,7 +31,7 @@ fn with_files(command: Command) -> Command {
     command.mut_args(hint).mut_subcommands(with_files)
 }
 
-/// Names the configuration's keys where one is wanted. The parser does not: it takes former names as well.
+/// Adds the configuration keys as completions. The real parser does not list them, because it also accepts old names.
 fn with_keys(command: Command) -> Command {
     let name = |arg: Arg| match arg.get_id().as_str() {
         "key" | "keys" | "assignments" => {
@@ -45,15 +45,15 @@ fn with_keys(command: Command) -> Command {
     })
 }
 
-pub(super) fn man(directory: &Path) -> Result<Code, Failure> {
+pub(super) fn man(directory: &Path) -> Result<Code, CliError> {
     clap_mangen::generate_to(Cli::command(), directory).map_err(|error| {
-        Failure::general(format!("cannot write manual pages to {}: {error}", directory.display()))
+        CliError::general(format!("cannot write manual pages to {}: {error}", directory.display()))
     })?;
     Ok(Code::Ok)
 }
 
-/// The script offers every option for every word. Here only who has begun one is offered them: where nothing else is
-/// left, bash names files. After a key that is set comes a `=`.
+/// The generated script offers every option for every word. This wrapper offers options only after a `-`, so that Bash
+/// otherwise falls back to file names. It adds no space after a key of `config set`, because `=` follows.
 const BASH_WORDS: &str = r#"
 _dwcp_words() {
     _dwcp "$@"

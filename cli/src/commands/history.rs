@@ -1,16 +1,16 @@
-//! `dwcp history`: how the node performed, and what its dataplane was given.
+//! `dwcp history`: past performance, and past allocations of rates and lanes.
 use std::time::Duration;
 
 use dwcp_api::{AllocationHistory, AllocationQuery, PerformanceHistory, PerformanceQuery};
 
 use crate::arguments::{History, HistorySubject};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, arguments: &History) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, arguments: &History) -> Result<Code, CliError> {
     let client = context.client()?;
     let seconds = |since: Duration| u32::try_from(since.as_secs()).unwrap_or(u32::MAX);
     let seconds = arguments.since.map(seconds);
@@ -38,18 +38,18 @@ pub(super) async fn run(context: &Context, arguments: &History) -> Result<Code, 
 
 fn render_performance(history: &PerformanceHistory) -> String {
     if history.points.is_empty() {
-        return "nothing yet: the first minute is remembered when it is over\n".to_owned();
+        return "no history yet: the first point is recorded after one full minute\n".to_owned();
     }
     let mut table = Table::new(&[
-        ("FROM", Side::Left),
-        ("SENT", Side::Right),
-        ("RECEIVED", Side::Right),
-        ("LANES", Side::Right),
-        ("RATIO", Side::Right),
-        ("P50", Side::Right),
-        ("P99", Side::Right),
-        ("REQUESTS", Side::Right),
-        ("ERRORS", Side::Right),
+        ("FROM", Align::Left),
+        ("SENT", Align::Right),
+        ("RECEIVED", Align::Right),
+        ("LANES", Align::Right),
+        ("RATIO", Align::Right),
+        ("P50", Align::Right),
+        ("P99", Align::Right),
+        ("REQUESTS", Align::Right),
+        ("ERRORS", Align::Right),
     ]);
     let latency = |ms: Option<f64>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     for point in &history.points {
@@ -70,11 +70,11 @@ fn render_performance(history: &PerformanceHistory) -> String {
 
 fn render_allocations(history: &AllocationHistory) -> String {
     let mut table = Table::new(&[
-        ("FROM", Side::Left),
-        ("FOR", Side::Left),
-        ("RATE", Side::Right),
-        ("EACH", Side::Right),
-        ("LANES", Side::Right),
+        ("FROM", Align::Left),
+        ("FOR", Align::Left),
+        ("RATE", Align::Right),
+        ("EACH", Align::Right),
+        ("LANES", Align::Right),
     ]);
     let rate = |rate: Option<u64>| rate.map_or_else(|| "-".to_owned(), units::rate);
     for change in &history.changes {

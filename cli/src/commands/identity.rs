@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 
 #[derive(Serialize)]
@@ -16,8 +16,8 @@ struct Identity {
     fingerprint: String,
 }
 
-pub(super) async fn run(context: &Context) -> Result<Code, Failure> {
-    let (node_id, fingerprint) = own(&context.client()?, context.timeout_or(ATTACHES)).await?;
+pub(super) async fn run(context: &Context) -> Result<Code, CliError> {
+    let (node_id, fingerprint) = own(&context.client()?, context.timeout_or(ATTACH_TIMEOUT)).await?;
     if context.json {
         output::json(&Identity { schema: "dwcp.identity/1", node_id, fingerprint })?;
         return Ok(Code::Ok);
@@ -30,22 +30,22 @@ pub(super) async fn run(context: &Context) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-/// Name and fingerprint. A daemon that has just been started learns the second from its dataplane.
-pub(super) async fn own(client: &Client, patience: Duration) -> Result<(String, String), Failure> {
-    let until = Instant::now() + patience;
+/// The node's name and fingerprint. Retries, because control learns the fingerprint from the dataplane after it starts.
+pub(super) async fn own(client: &Client, timeout: Duration) -> Result<(String, String), CliError> {
+    let until = Instant::now() + timeout;
     loop {
         let status = client.status().await?;
         match status.fingerprint {
             Some(fingerprint) => return Ok((status.node_id, fingerprint)),
             None if Instant::now() < until => tokio::time::sleep(PAUSE).await,
             None => {
-                return Err(Failure::new(Code::Refused, "the daemon does not know its identity yet")
-                    .with_hint("it is made by the dataplane at its first start: see `dwcp status`"));
+                return Err(CliError::new(Code::Refused, "the daemon does not know its identity yet")
+                    .with_hint("the dataplane generates it at its first start: see `dwcp status`"));
             }
         }
     }
 }
 
-/// How long a dataplane may take to be there.
-pub(super) const ATTACHES: Duration = Duration::from_secs(10);
+/// How long to wait for the dataplane to connect.
+pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! One file for each subcommand. `main` calls [`run`]; each subcommand gives back what to leave with.
+//! One file per subcommand. `main` calls [`run`], and each subcommand returns its exit code.
 mod auth;
 mod backup;
 mod baseline;
@@ -37,11 +37,11 @@ use dwcp_api::{AuditQuery, TransferChange};
 
 use crate::arguments::{Auth, Cli, Command};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::{doctor, server, top, tune};
 
-/// Does what the arguments say.
-pub(crate) async fn run(cli: Cli) -> Result<Code, Failure> {
+/// Dispatches to the subcommand.
+pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
     let context = Context::new(cli.global);
     match cli.command {
         Command::Server(arguments) => server::run(&context, &arguments).await,

@@ -1,19 +1,19 @@
-//! `dwcp path PEER`: what was measured of the path to a peer, and what keeps it from being faster.
+//! `dwcp path PEER`: measurements of the network path to a peer, and its bottleneck.
 use dwcp_api::{LatencyQuery, LatencyReport, PathLimit, PathMode, PeerFigures, PeerPath, PeerState, Status};
 
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::units;
 
-pub(super) async fn run(context: &Context, name: &str) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, name: &str) -> Result<Code, CliError> {
     let client = context.client()?;
     let mut list = client.peers().await?;
     let Some(at) = list.peers.iter().position(|peer| peer.name == name) else {
         let names = list.peers.iter().map(|peer| peer.name.as_str());
         let hint = dwcp_config::nearest(name, names)
             .map_or_else(|| "`dwcp peers` lists them".to_owned(), |near| format!("did you mean '{near}'?"));
-        return Err(Failure::usage(format!("no peer '{name}' is configured")).with_hint(hint));
+        return Err(CliError::usage(format!("no peer '{name}' is configured")).with_hint(hint));
     };
     let peer = list.peers.swap_remove(at);
     if context.json {
@@ -26,35 +26,35 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<Code, Failure> 
         && matches!(path.limit, PathLimit::Short | PathLimit::Demand)
         && peer.state != PeerState::Down
     {
-        // Not the link but one of its ends: the way of its chunks says which part of that.
+        // The bottleneck is one of the hosts, not the link. Chunk latencies show which stage.
         let query = LatencyQuery { job: None, peer: Some(peer.name.clone()) };
         output::result(&slowest(path, &client.latency(&query).await?, &client.status().await?))?;
     }
     Ok(Code::Ok)
 }
 
-/// What chunks to the peer spend most of their time on, and whether this node's cores have any to spare.
+/// Describes the stage in which chunks to the peer spend most time, and the load of the busiest local worker.
 fn slowest(path: &PeerPath, report: &LatencyReport, status: &Status) -> String {
-    // Waiting for a lane is not among them: it lasts as long as what comes after it.
+    // Waiting for a lane is omitted, because it only reflects the later stages.
     let parts = [
         ("read", "reading from this node's disk"),
-        ("hash", "hashing, at this node"),
-        ("code", "compressing, at this node"),
-        ("socket", "the network, which takes no more from this node's sockets"),
+        ("hash", "hashing on this node"),
+        ("code", "compressing on this node"),
+        ("socket", "the network: this node's socket buffers are full"),
         ("acknowledgement", "the peer: its cores, or writing to its disk"),
     ];
-    let on_its_way_ns = u64::from(path.rtt_us.max(path.rtt_min_us)) * 1000;
+    let rtt_ns = u64::from(path.rtt_us.max(path.rtt_min_us)) * 1000;
     let times = parts.map(|(name, meaning)| {
         let stage = report.sent.stages.iter().find(|times| times.stage == name);
         let chunks = if name == "acknowledgement" { report.sent.chunks } else { 0 };
-        let travelled_ns = chunks.saturating_mul(on_its_way_ns);
+        let travelled_ns = chunks.saturating_mul(rtt_ns);
         (stage.map_or(0, |times| times.sum_ns).saturating_sub(travelled_ns), meaning)
     });
     let all_ns: f64 = times.iter().map(|(ns, _)| *ns as f64).sum();
     let longest = times.into_iter().max().filter(|(ns, _)| *ns > 0);
     let longest = longest.map_or_else(
-        || "unknown: no large file was sent there of late".to_owned(),
-        |(ns, meaning)| format!("{meaning} ({:.0} % of the time of chunks)", 100.0 * ns as f64 / all_ns),
+        || "unknown: no large file was sent to this peer recently".to_owned(),
+        |(ns, meaning)| format!("{meaning} ({:.0} % of chunk latency)", 100.0 * ns as f64 / all_ns),
     );
     let busy = status.cores.iter().filter_map(|core| core.busy_ratio).fold(0.0, f64::max);
     format!("slowest   {longest}\nworkers   the busiest works {:.0} % of the time\n", 100.0 * busy)
@@ -98,11 +98,11 @@ fn render(peer: &PeerFigures) -> String {
     text
 }
 
-/// A path that leads nowhere has none.
+/// Describes the bottleneck, or the error if the peer is down.
 fn limit(peer: &PeerFigures, measured: PathLimit) -> String {
     if peer.state == PeerState::Down {
-        let why = peer.last_error.as_deref().unwrap_or("no lane leads there");
-        return format!("the peer is not reached: {}", plain(why));
+        let why = peer.last_error.as_deref().unwrap_or("no lane is established");
+        return format!("the peer is unreachable: {}", plain(why));
     }
     measured.verdict().to_owned()
 }

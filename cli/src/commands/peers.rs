@@ -1,4 +1,4 @@
-//! `dwcp peers`: who is configured and whether lanes stand; adds and removes them.
+//! `dwcp peers`: lists the configured peers and their lanes; adds and removes peers.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, SystemTime};
 
@@ -8,12 +8,12 @@ use serde_json::json;
 use super::{config, identity};
 use crate::arguments::{NewPeer, Peers};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Code, CliError> {
     match command {
         None => list(context).await,
         Some(Peers::Add(peer)) => add(context, &peer).await,
@@ -21,32 +21,33 @@ pub(super) async fn run(context: &Context, command: Option<Peers>) -> Result<Cod
     }
 }
 
-async fn add(context: &Context, peer: &NewPeer) -> Result<Code, Failure> {
+async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
     let NewPeer { name, address, identity, stay_connected } = peer;
     let identity = identity.to_string();
     let entry = json!({"address": address, "identity": identity, "stay_connected": stay_connected});
     let code = config::set_entry(context, paths::PEER_PATTERN, name, Some(entry)).await?;
-    // It is listed, whatever this node knows of itself.
+    // The peer has been added, even if this node's own details are unavailable.
     if !context.json
         && let Some((own, command)) = at_the_peer(context, peer).await
     {
-        context.note(&format!("to do at {name}, which has to know this node and to export what it may use:"));
+        context.note(&format!("next, run this on {name} to add this node and export a directory to it:"));
         context.note(&format!("  {command}"));
         context.note(&format!("  dwcp exports add incoming /srv/incoming --access write --peer {own}"));
     }
     Ok(code)
 }
 
-/// This node's name, and the command that makes it known to the peer.
+/// This node's name, and the command that adds this node at the peer.
 async fn at_the_peer(context: &Context, peer: &NewPeer) -> Option<(String, String)> {
     let client = context.client().ok()?;
-    let (own, fingerprint) = identity::own(&client, context.timeout_or(identity::ATTACHES)).await.ok()?;
+    let (own, fingerprint) =
+        identity::own(&client, context.timeout_or(identity::ATTACH_TIMEOUT)).await.ok()?;
     let listen: SocketAddr = client.config().await.ok()?.config["peer.listen"].as_str()?.parse().ok()?;
     let known = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
-    // This command may run elsewhere than the node.
-    let there = peer.address.as_deref().filter(|_| known.is_none() && !context.has_address());
-    let ip = match there {
-        Some(there) => own_address(there).await,
+    // With --addr, this command may run on a different host than the node.
+    let remote = peer.address.as_deref().filter(|_| known.is_none() && !context.has_address());
+    let ip = match remote {
+        Some(remote) => own_address(remote).await,
         None => known,
     };
     if listen.is_ipv4() && ip.is_some_and(|ip| ip.is_ipv6()) && !peer.stay_connected {
@@ -56,37 +57,38 @@ async fn at_the_peer(context: &Context, peer: &NewPeer) -> Option<(String, Strin
         ));
     }
     let address = match ip {
-        // Whom nobody can dial is listed without one.
+        // A node that cannot be dialled is listed without an address.
         _ if peer.stay_connected => String::new(),
         Some(ip) => format!("{} ", SocketAddr::new(ip, listen.port())),
         None => format!("HOST:{} ", listen.port()),
     };
-    // Whom this node cannot dial has to do so itself, or nothing could begin here.
+    // A peer that this node cannot dial must stay connected, or this node could never start a transfer.
     let stays = if peer.address.is_none() { " --stay-connected" } else { "" };
     let own = output::quoted(&own);
     Some((own.clone(), format!("dwcp peers add {own} {address}{}{stays}", plain(&fingerprint))))
 }
 
-/// What the other host sees this one as; `None` behind NAT, where nobody here knows.
-async fn own_address(there: &str) -> Option<IpAddr> {
-    let there = tokio::time::timeout(RESOLVES, tokio::net::lookup_host(there)).await.ok()?.ok()?.next()?;
-    let any = if there.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+/// This host's address as the remote host sees it. `None` behind NAT, where it cannot be determined locally.
+async fn own_address(remote: &str) -> Option<IpAddr> {
+    let remote =
+        tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host(remote)).await.ok()?.ok()?.next()?;
+    let any = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
-    // It chooses the address that would be used, and sends nothing.
-    socket.connect(there).ok()?;
+    // Connecting a UDP socket selects the source address and sends nothing.
+    socket.connect(remote).ok()?;
     let own = socket.local_addr().ok()?.ip();
     let is_private = |ip: IpAddr| matches!(ip, IpAddr::V4(ip) if ip.is_private());
-    (is_private(there.ip()) || !is_private(own)).then_some(own)
+    (is_private(remote.ip()) || !is_private(own)).then_some(own)
 }
 
-async fn list(context: &Context) -> Result<Code, Failure> {
+async fn list(context: &Context) -> Result<Code, CliError> {
     let list = context.client()?.peers().await?;
     if context.json {
         output::json(&list)?;
         return Ok(Code::Ok);
     }
     if list.peers.is_empty() {
-        context.note("there are no peers: `dwcp peers add` lists one");
+        context.note("no peers: add one with `dwcp peers add`");
         return Ok(Code::Ok);
     }
     output::result(&render(&list.peers))?;
@@ -95,12 +97,12 @@ async fn list(context: &Context) -> Result<Code, Failure> {
 
 fn render(peers: &[PeerFigures]) -> String {
     let mut table = Table::new(&[
-        ("PEER", Side::Left),
-        ("STATE", Side::Left),
-        ("LANES", Side::Right),
-        ("ENCRYPTED", Side::Left),
-        ("ADDRESS", Side::Left),
-        ("LAST ERROR", Side::Left),
+        ("PEER", Align::Left),
+        ("STATE", Align::Left),
+        ("LANES", Align::Right),
+        ("ENCRYPTED", Align::Left),
+        ("ADDRESS", Align::Left),
+        ("LAST ERROR", Align::Left),
     ]);
     for peer in peers {
         let encrypted = match peer.encrypted {
@@ -120,7 +122,7 @@ fn render(peers: &[PeerFigures]) -> String {
     table.render()
 }
 
-/// With its age: it may have been seen to since.
+/// Formats an error with its age, because it may have been resolved since.
 pub(super) fn last_error(text: Option<&str>, at: Option<Timestamp>) -> String {
     let Some(text) = text else { return "-".to_owned() };
     let now = Timestamp::from(SystemTime::now());
@@ -130,4 +132,4 @@ pub(super) fn last_error(text: Option<&str>, at: Option<Timestamp>) -> String {
     plain(text) + &ago
 }
 
-const RESOLVES: Duration = Duration::from_secs(2);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! `dwcp ping PEER`: round trips over an authenticated connection, one after the other, and what they say together.
+//! `dwcp ping PEER`: measures the RTT repeatedly over an authenticated connection and prints a summary.
 use std::time::Duration;
 
 use dwcp_api::PingAnswer;
@@ -6,10 +6,10 @@ use serde_json::json;
 
 use crate::arguments::Ping;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 
-pub(super) async fn run(context: &Context, arguments: &Ping) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, arguments: &Ping) -> Result<Code, CliError> {
     let mut trips_ms = Vec::new();
     let mut sent = 0_u32;
     let mut last_error = None;
@@ -26,12 +26,12 @@ pub(super) async fn run(context: &Context, arguments: &Ping) -> Result<Code, Fai
                 if sent == 0 {
                     return Ok(Code::Interrupted);
                 }
-                // What was measured is still said.
+                // Still print the summary of the pings so far.
                 break;
             }
         };
         sent += 1;
-        say(context, sent, &answer)?;
+        print_reply(context, sent, &answer)?;
         match answer.rtt_ns {
             Some(rtt_ns) => trips_ms.push(rtt_ns as f64 / 1e6),
             None => last_error = answer.error,
@@ -46,7 +46,7 @@ pub(super) async fn run(context: &Context, arguments: &Ping) -> Result<Code, Fai
     Ok(if trips_ms.is_empty() { Code::General } else { Code::Ok })
 }
 
-fn say(context: &Context, number: u32, answer: &PingAnswer) -> Result<(), Failure> {
+fn print_reply(context: &Context, number: u32, answer: &PingAnswer) -> Result<(), CliError> {
     if context.json {
         return Ok(());
     }
@@ -60,12 +60,12 @@ fn say(context: &Context, number: u32, answer: &PingAnswer) -> Result<(), Failur
     })
 }
 
-/// What several round trips say together, in milliseconds.
+/// RTT statistics, in milliseconds.
 #[derive(Debug, PartialEq)]
 struct Summary {
     sent: u32,
     answered: u32,
-    /// Least, mean, most, and standard deviation as ping(8) has it.
+    /// Minimum, mean, maximum and standard deviation, as in ping(8).
     trips: Option<[f64; 4]>,
 }
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trips_are_summed_up_as_ping_does() {
+    fn summary_matches_ping() {
         let summary = Summary::of(4, &[10.0, 20.0, 30.0]);
         assert_eq!(
             summary.text("berlin"),

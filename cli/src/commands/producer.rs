@@ -1,5 +1,5 @@
-//! `dwcp send - PEER:DEST -- pg_dump shop`: a program whose standard output is sent. Of a pipe nobody can tell whether
-//! what wrote to it has failed: its end looks the same.
+//! `dwcp send - PEER:DEST -- pg_dump shop`: runs a program and sends its standard output. With a shell pipe, a failed
+//! writer is indistinguishable from end of file.
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
@@ -12,18 +12,18 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
-/// A program that runs, or has ended. Dropping it ends and reaps it.
+/// A child process. Dropping it terminates and reaps the process.
 pub(super) struct Producer(Child);
 
 impl Producer {
-    /// Starts it; the file is its standard output.
+    /// Starts the program and returns the read end of its standard output.
     pub(super) fn start(program: &OsStr, arguments: &[OsString]) -> io::Result<(Self, File)> {
         let (output, input) = io::pipe()?;
         let child = Command::new(program).args(arguments).stdout(input).spawn()?;
         Ok((Self(child), File::from(OwnedFd::from(output))))
     }
 
-    /// Its number, which is nobody else's until this is dropped.
+    /// The process ID, which cannot be reused until this value is dropped.
     pub(super) fn pid(&self) -> Pid {
         Pid::from_raw(self.0.id().cast_signed())
     }
@@ -34,15 +34,15 @@ impl Producer {
 }
 
 impl Drop for Producer {
-    /// Whoever still runs is asked to end, as it may have something to tidy up, and killed where it does not.
+    /// Sends SIGTERM so that the process can clean up, then SIGKILL if it does not exit in time.
     fn drop(&mut self) {
         if self.has_ended() {
             return;
         }
-        // Where that fails, nothing is left to be ended.
+        // If this fails, the process is already gone.
         let _ = kill(self.pid(), Signal::SIGTERM);
         let asked = Instant::now();
-        while asked.elapsed() < PATIENCE {
+        while asked.elapsed() < TERM_TIMEOUT {
             if self.has_ended() {
                 return;
             }
@@ -53,17 +53,17 @@ impl Drop for Producer {
     }
 }
 
-/// Waits for a program's end, and leaves it to be reaped. Says how it ended where that was no success.
+/// Waits for a program to exit, without reaping it. Returns an error unless it succeeded.
 pub(super) fn wait_for_success(pid: Pid) -> io::Result<()> {
     let how = match waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT)? {
         WaitStatus::Exited(_, 0) => return Ok(()),
-        WaitStatus::Exited(_, code) => format!("ended with exit code {code}"),
-        WaitStatus::Signaled(_, signal, _) => format!("was ended by {signal}"),
-        other => format!("ended as {other:?}"),
+        WaitStatus::Exited(_, code) => format!("exited with code {code}"),
+        WaitStatus::Signaled(_, signal, _) => format!("was killed by {signal}"),
+        other => format!("ended with status {other:?}"),
     };
     Err(io::Error::other(format!("it {how}: nothing is stored")))
 }
 
-/// How long a program may take to end when it is asked to.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time allowed between SIGTERM and SIGKILL.
+const TERM_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);

@@ -1,5 +1,5 @@
-//! `dwcp cert renew`: a new key and a new certificate for the HTTPS interface. It needs no daemon: a running one says
-//! where the files lie, and sees that they changed. The former files stay beside the new ones.
+//! `dwcp cert renew`: generates a new key and certificate for the HTTPS interface. It needs no daemon, but a running
+//! one supplies the file paths and notices the change. The previous files are kept with the suffix `.old`.
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -15,10 +15,10 @@ use x509_parser::extensions::GeneralName;
 use crate::arguments::Renew;
 use crate::configuration::Node;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 
-/// Answer of `cert renew --json`.
+/// Output of `cert renew --json`.
 #[derive(Debug, Serialize)]
 struct Renewed {
     schema: &'static str,
@@ -30,26 +30,26 @@ struct Renewed {
     expires_at: Timestamp,
 }
 
-/// Where certificate and key lie.
+/// Paths of the certificate and the key.
 struct Files {
     certificate: PathBuf,
     key: PathBuf,
-    /// The running node still has others in use.
+    /// The running node uses other files until it restarts.
     is_for_next_start: bool,
 }
 
-pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, CliError> {
     let Files { certificate, key, is_for_next_start } = files(context, arguments).await?;
-    let former = Former::read(&certificate)?;
-    leave_others_alone(&key)?;
+    let previous = Previous::read(&certificate)?;
+    check_is_key(&key)?;
     if arguments.ca.is_none()
         && !arguments.self_signed
-        && former.as_ref().is_some_and(|it| !it.is_self_signed)
+        && previous.as_ref().is_some_and(|it| !it.is_self_signed)
     {
-        return Err(Failure::usage(format!("{} is signed by an authority", certificate.display()))
-            .with_hint("have the new one signed too: --ca FILE --ca-key FILE; or say --self-signed"));
+        return Err(CliError::usage(format!("{} is signed by a CA", certificate.display()))
+            .with_hint("sign the new one with --ca FILE --ca-key FILE, or use --self-signed"));
     }
-    let names = names(arguments, former.as_ref());
+    let names = names(arguments, previous.as_ref());
     let now = SystemTime::now();
     let until = now + Duration::from_secs(u64::from(arguments.days) * 24 * 3600);
     let (pem, key_pem) = certify(arguments, &names, now, until)?;
@@ -67,20 +67,22 @@ pub(super) async fn run(context: &Context, arguments: &Renew) -> Result<Code, Fa
         signed_by,
         expires_at: Timestamp::from(until),
     };
-    let note = match (is_for_next_start, former.is_some()) {
-        (true, _) => "control uses it from its next start on: until then it has other files in use",
-        (false, true) => "a running daemon uses it within 5 s; the former files end in .old",
-        (false, false) => "there was none before: a running daemon opens api.tls_listen within 5 s",
+    let note = match (is_for_next_start, previous.is_some()) {
+        (true, _) => "control will use it after its next restart; until then it uses other files",
+        (false, true) => {
+            "a running daemon uses it within 5 s; the previous files are kept with the suffix .old"
+        }
+        (false, false) => "this is the first certificate: a running daemon opens api.tls_listen within 5 s",
     };
     report(context, &renewed, note)
 }
 
-/// A running node knows best: it may have been started with another configuration, and values may have been set since.
-/// It is asked at its socket alone: whoever else answered would have root write where he likes.
-async fn files(context: &Context, arguments: &Renew) -> Result<Files, Failure> {
+/// Finds the paths. A running node takes precedence, because it may use another configuration or have overrides. It is
+/// queried only through its Unix socket: any other responder could make root write to arbitrary paths.
+async fn files(context: &Context, arguments: &Renew) -> Result<Files, CliError> {
     if arguments.config.is_none() && context.has_address() {
-        return Err(Failure::usage("--addr: a certificate is made on the host that uses it")
-            .with_hint("run it there without --addr, or name a configuration of this host: --config FILE"));
+        return Err(CliError::usage("--addr: a certificate must be generated on the host that uses it")
+            .with_hint("run it there without --addr, or specify a local configuration with --config FILE"));
     }
     if arguments.config.is_some() || !context.has_socket() {
         let node = Node::find(context, Path::new(STATE_DIRECTORY)).await;
@@ -92,8 +94,8 @@ async fn files(context: &Context, arguments: &Renew) -> Result<Files, Failure> {
     let file = |name: &str| {
         let file = document.config[name].as_str().map(PathBuf::from);
         file.ok_or_else(|| {
-            Failure::general(format!("the node does not say what {name} is"))
-                .with_hint("name its configuration: --config FILE")
+            CliError::general(format!("the node does not report {name}"))
+                .with_hint("specify its configuration with --config FILE")
         })
     };
     Ok(Files {
@@ -106,12 +108,12 @@ async fn files(context: &Context, arguments: &Renew) -> Result<Files, Failure> {
     })
 }
 
-fn report(context: &Context, renewed: &Renewed, note: &str) -> Result<Code, Failure> {
+fn report(context: &Context, renewed: &Renewed, note: &str) -> Result<Code, CliError> {
     if context.json {
         output::json(renewed)?;
         return Ok(Code::Ok);
     }
-    let verb = if renewed.dry_run { "would be made" } else { "made" };
+    let verb = if renewed.dry_run { "would be created" } else { "created" };
     let (file, names) = (renewed.certificate.display(), renewed.names.join(", "));
     output::result(&format!(
         "{file} {verb} for {names}, signed by {}, until {}\n",
@@ -123,19 +125,19 @@ fn report(context: &Context, renewed: &Renewed, note: &str) -> Result<Code, Fail
     Ok(Code::Ok)
 }
 
-/// What the certificate says that is replaced.
-struct Former {
+/// Details of the certificate being replaced.
+struct Previous {
     names: Vec<String>,
     is_self_signed: bool,
 }
 
-impl Former {
-    /// `None` where there is none. One that cannot be read is not replaced: it may be something else.
-    fn read(file: &Path) -> Result<Option<Self>, Failure> {
-        let Some(bytes) = read_former(file)? else { return Ok(None) };
+impl Previous {
+    /// Returns `None` if the file does not exist. An unparsable file is an error, because it may hold something else.
+    fn read(file: &Path) -> Result<Option<Self>, CliError> {
+        let Some(bytes) = read_if_exists(file)? else { return Ok(None) };
         let wrong = || {
-            Failure::general(format!("{} holds no certificate", file.display()))
-                .with_hint("move it away; then a new one can be made")
+            CliError::general(format!("{} holds no certificate", file.display()))
+                .with_hint("move the file away and retry")
         };
         let (_, pem) = x509_parser::pem::parse_x509_pem(&bytes).map_err(|_| wrong())?;
         let parsed = pem.parse_x509().map_err(|_| wrong())?;
@@ -148,19 +150,19 @@ impl Former {
     }
 }
 
-/// A key takes the place of a key, and of nothing else.
-fn leave_others_alone(key: &Path) -> Result<(), Failure> {
-    match read_former(key)? {
+/// Refuses to overwrite a file that is not a private key.
+fn check_is_key(key: &Path) -> Result<(), CliError> {
+    match read_if_exists(key)? {
         Some(bytes) if !bytes.windows(KEY_MARK.len()).any(|window| window == KEY_MARK) => {
-            Err(Failure::general(format!("{} holds no private key", key.display()))
-                .with_hint("move it away; then a new one can be made"))
+            Err(CliError::general(format!("{} holds no private key", key.display()))
+                .with_hint("move the file away and retry"))
         }
         _ => Ok(()),
     }
 }
 
-/// `None` where there is no such file.
-fn read_former(file: &Path) -> Result<Option<Vec<u8>>, Failure> {
+/// Returns `None` if the file does not exist.
+fn read_if_exists(file: &Path) -> Result<Option<Vec<u8>>, CliError> {
     match std::fs::read(file) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -180,25 +182,26 @@ fn name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-fn names(arguments: &Renew, former: Option<&Former>) -> Vec<String> {
+fn names(arguments: &Renew, previous: Option<&Previous>) -> Vec<String> {
     if !arguments.name.is_empty() {
         return arguments.name.clone();
     }
-    if let Some(former) = former.filter(|former| !former.names.is_empty()) {
-        return former.names.clone();
+    if let Some(previous) = previous.filter(|previous| !previous.names.is_empty()) {
+        return previous.names.clone();
     }
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     host.into_iter().chain(["localhost".to_owned()]).collect()
 }
 
-/// The certificate and its key, as PEM. ECDSA on P-256: every client of TLS 1.3 has to know it (RFC 8446, section 9.1).
+/// Generates the certificate and its key as PEM. Uses ECDSA on P-256, which every TLS 1.3 client must support (RFC
+/// 8446, section 9.1).
 fn certify(
     arguments: &Renew,
     names: &[String],
     from: SystemTime,
     until: SystemTime,
-) -> Result<(String, String), Failure> {
-    let wrong = |error: rcgen::Error| Failure::general(format!("no certificate could be made: {error}"));
+) -> Result<(String, String), CliError> {
+    let wrong = |error: rcgen::Error| CliError::general(format!("cannot generate the certificate: {error}"));
     let mut params = CertificateParams::default();
     for name in names {
         params.subject_alt_names.push(alternative(name)?);
@@ -206,7 +209,7 @@ fn certify(
     if let Some(first) = names.first() {
         params.distinguished_name.push(rcgen::DnType::CommonName, first.as_str());
     }
-    // Clocks of clients may be a little behind.
+    // Client clocks may be slightly behind.
     params.not_before = (from - CLOCK_SLACK).into();
     params.not_after = until.into();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -214,8 +217,8 @@ fn certify(
     let certificate = match (&arguments.ca, &arguments.ca_key) {
         (Some(ca), Some(ca_key)) => {
             let signer = KeyPair::from_pem(&read(ca_key)?).map_err(|_| not_pem(ca_key, "private key"))?;
-            let authority = Issuer::from_ca_cert_pem(&read(ca)?, signer)
-                .map_err(|_| not_pem(ca, "certificate of an authority"))?;
+            let authority =
+                Issuer::from_ca_cert_pem(&read(ca)?, signer).map_err(|_| not_pem(ca, "CA certificate"))?;
             params.signed_by(&key, &authority).map_err(wrong)?
         }
         _ => params.self_signed(&key).map_err(wrong)?,
@@ -223,11 +226,11 @@ fn certify(
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-fn alternative(name: &str) -> Result<SanType, Failure> {
+fn alternative(name: &str) -> Result<SanType, CliError> {
     if let Ok(address) = name.parse() {
         return Ok(SanType::IpAddress(address));
     }
-    let wrong = || Failure::usage(format!("--name: '{name}' is no host name and no address"));
+    let wrong = || CliError::usage(format!("--name: '{name}' is neither a host name nor an address"));
     let fits = (1..=253).contains(&name.len())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._*".contains(c));
     if !fits {
@@ -236,14 +239,14 @@ fn alternative(name: &str) -> Result<SanType, Failure> {
     Ok(SanType::DnsName(name.try_into().map_err(|_| wrong())?))
 }
 
-/// Puts a new file in place of the former one, which is kept. Owner and group stay, so that the daemon can read it.
-fn replace(file: &Path, bytes: &[u8], mode: u32) -> Result<(), Failure> {
+/// Replaces a file and keeps the previous one. Owner and group are preserved, so that the daemon can read it.
+fn replace(file: &Path, bytes: &[u8], mode: u32) -> Result<(), CliError> {
     write_new(file, bytes, mode).map_err(|error| unusable(file, &error))
 }
 
 fn write_new(file: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
-    let directory = folder(file);
-    make_folders(directory)?;
+    let directory = parent_of(file);
+    create_directories(directory)?;
     let (temporary, kept) = (with_ending(file, ".new"), with_ending(file, ".old"));
     remove(&temporary)?;
     let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
@@ -263,26 +266,26 @@ fn write_new(file: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn folder(file: &Path) -> &Path {
-    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn parent_of(file: &Path) -> &Path {
+    file.parent().filter(|parent_of| !parent_of.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Makes what is missing of a path, for the group of the nearest folder that is there: the daemon is in it, and has to
-/// get to the key.
-fn make_folders(directory: &Path) -> std::io::Result<()> {
+/// Creates missing directories with the group of the nearest existing one. The daemon is in that group and must be able
+/// to reach the key.
+fn create_directories(directory: &Path) -> std::io::Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
-    let above = folder(directory);
-    make_folders(above)?;
+    let above = parent_of(directory);
+    create_directories(above)?;
     std::fs::create_dir(directory)?;
-    // Whoever may write above could have put a link there meanwhile.
+    // A user who can write to the parent could have swapped in a symlink.
     let no_link = nix::fcntl::OFlag::O_NOFOLLOW.bits();
     let made = OpenOptions::new().read(true).custom_flags(no_link).open(directory)?;
     if nix::unistd::geteuid().is_root() {
         std::os::unix::fs::fchown(&made, None, Some(std::fs::metadata(above)?.gid()))?;
     }
-    made.set_permissions(std::fs::Permissions::from_mode(FOLDER_MODE))
+    made.set_permissions(std::fs::Permissions::from_mode(DIRECTORY_MODE))
 }
 
 fn remove(file: &Path) -> std::io::Result<()> {
@@ -298,29 +301,29 @@ fn with_ending(file: &Path, ending: &str) -> PathBuf {
     name.into()
 }
 
-fn read(file: &Path) -> Result<String, Failure> {
+fn read(file: &Path) -> Result<String, CliError> {
     std::fs::read_to_string(file).map_err(|error| unusable(file, &error))
 }
 
-fn unusable(file: &Path, error: &std::io::Error) -> Failure {
-    let failure = Failure::general(format!("{}: {error}", file.display()));
+fn unusable(file: &Path, error: &std::io::Error) -> CliError {
+    let failure = CliError::general(format!("{}: {error}", file.display()));
     if error.kind() == std::io::ErrorKind::PermissionDenied {
-        return Failure { code: Code::Permission, ..failure }.with_hint("use sudo");
+        return CliError { code: Code::Permission, ..failure }.with_hint("use sudo");
     }
     failure
 }
 
-fn not_pem(file: &Path, what: &str) -> Failure {
-    Failure::general(format!("{} holds no usable {what} (PEM)", file.display()))
+fn not_pem(file: &Path, what: &str) -> CliError {
+    CliError::general(format!("{} holds no usable {what} (PEM)", file.display()))
 }
 
 const CERTIFICATE_SETTING: &str = "security.tls.cert_file";
 const KEY_SETTING: &str = "security.tls.key_file";
-/// In every private key as PEM.
+/// Occurs in every PEM private key.
 const KEY_MARK: &[u8] = b"PRIVATE KEY";
-/// The group may read it: the daemon is in it, and runs as nobody's root.
+/// Group-readable, because the daemon runs unprivileged as a member of the group.
 const KEY_MODE: u32 = 0o640;
 const CERTIFICATE_MODE: u32 = 0o644;
-/// Whatever root's umask is.
-const FOLDER_MODE: u32 = 0o755;
+/// Set explicitly, regardless of root's umask.
+const DIRECTORY_MODE: u32 = 0o755;
 const CLOCK_SLACK: Duration = Duration::from_secs(3600);

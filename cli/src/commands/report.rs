@@ -1,5 +1,5 @@
-//! `dwcp report`: one archive for whoever is asked for help: what the node says of itself, what `doctor` finds, versions.
-//! Secrets are never in it, because no document has them; `--redact` also takes out names, addresses and paths.
+//! `dwcp report`: writes a support archive with the node's status, the findings of `doctor`, and versions. It contains
+//! no secrets, because no API response does. `--redact` also removes names, addresses and paths.
 mod redaction;
 
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use redaction::Redaction;
 
 use crate::arguments::Report;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::{doctor, output};
 
-pub(super) async fn run(context: &Context, arguments: &Report) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, arguments: &Report) -> Result<Code, CliError> {
     let client = context.client()?;
     let mut parts = collect(&client).await;
     parts.insert("doctor.json", to_text(&doctor::findings(context).await?)?);
@@ -36,16 +36,12 @@ pub(super) async fn run(context: &Context, arguments: &Report) -> Result<Code, F
             &serde_json::json!({"schema": "dwcp.report/1", "file": target.display().to_string(), "parts": files}),
         )?;
     } else {
-        context.note(&format!(
-            "{}: {} parts; look at it before you pass it on",
-            target.display(),
-            parts.len()
-        ));
+        context.note(&format!("{}: {} parts; review it before you share it", target.display(), parts.len()));
     }
     Ok(Code::Ok)
 }
 
-/// What the daemon has; where it has no answer, why.
+/// Collects the daemon's responses. A failed request is recorded as its error.
 async fn collect(client: &Client) -> BTreeMap<&'static str, String> {
     let query = EventQuery { limit: Some(EventQuery::LIMIT_MAX), ..EventQuery::default() };
     let mut parts = BTreeMap::new();
@@ -73,8 +69,8 @@ fn part(answer: Result<impl Serialize, ClientError>) -> String {
     }
 }
 
-fn to_text(value: &impl Serialize) -> Result<String, Failure> {
-    let text = serde_json::to_string_pretty(value).map_err(|error| Failure::general(error.to_string()))?;
+fn to_text(value: &impl Serialize) -> Result<String, CliError> {
+    let text = serde_json::to_string_pretty(value).map_err(|error| CliError::general(error.to_string()))?;
     Ok(text + "\n")
 }
 
@@ -89,10 +85,10 @@ fn about() -> Value {
     })
 }
 
-/// An archive with the same bytes for the same parts.
-fn write(target: &Path, parts: &BTreeMap<&'static str, String>) -> Result<(), Failure> {
+/// Writes a reproducible tar archive.
+fn write(target: &Path, parts: &BTreeMap<&'static str, String>) -> Result<(), CliError> {
     let failed =
-        |error: std::io::Error| Failure::general(format!("{} cannot be written: {error}", target.display()));
+        |error: std::io::Error| CliError::general(format!("{} cannot be written: {error}", target.display()));
     let mut archive = tar::Builder::new(std::fs::File::create(target).map_err(failed)?);
     for (name, text) in parts {
         let mut header = tar::Header::new_ustar();
@@ -109,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_archive_is_one_that_tar_reads() {
+    fn tar_can_read_the_archive() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("r.tar");
         let parts = ["events.json", "peers.json", "status.json"].map(|name| (name, "{}\n".to_owned()));

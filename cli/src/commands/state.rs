@@ -1,25 +1,25 @@
-//! `dwcp cluster state` and `dwcp stats sync`: what members of the cluster have told each other of themselves.
+//! `dwcp cluster state` and `dwcp stats sync`: the state that cluster members exchange by gossip.
 use dwcp_api::{ClusterNodeState, ClusterState, NodeFreshness};
 
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn nodes(context: &Context) -> Result<(), Failure> {
+pub(super) async fn nodes(context: &Context) -> Result<(), CliError> {
     let Some(state) = read(context).await? else { return Ok(()) };
     let columns = [
-        ("NODE", Side::Left),
-        ("NEWS", Side::Left),
-        ("AGE", Side::Right),
-        ("HEALTH", Side::Left),
-        ("BREAKER", Side::Left),
-        ("STREAMS", Side::Right),
-        ("TRANSFERS", Side::Right),
-        ("THROUGHPUT", Side::Right),
-        ("KEPT", Side::Right),
-        ("VERSION", Side::Left),
+        ("NODE", Align::Left),
+        ("NEWS", Align::Left),
+        ("AGE", Align::Right),
+        ("HEALTH", Align::Left),
+        ("BREAKER", Align::Left),
+        ("STREAMS", Align::Right),
+        ("TRANSFERS", Align::Right),
+        ("THROUGHPUT", Align::Right),
+        ("KEPT", Align::Right),
+        ("VERSION", Align::Left),
     ];
     let mut table = Table::new(&columns);
     state.nodes.iter().for_each(|node| table.row(row(node)));
@@ -52,16 +52,16 @@ fn row(node: &ClusterNodeState) -> [String; 10] {
     ]
 }
 
-/// As the interface names it.
+/// The name of a state as the API serializes it.
 fn word(state: &impl serde::Serialize) -> String {
     serde_json::to_value(state).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
-pub(super) async fn exchange(context: &Context) -> Result<Code, Failure> {
+pub(super) async fn exchange(context: &Context) -> Result<Code, CliError> {
     let Some(state) = read(context).await? else { return Ok(Code::Ok) };
     let Some(exchange) = state.exchange else { return Ok(Code::Ok) };
     let time = |time: Option<f64>| time.map_or_else(|| "-".to_owned(), |s| format!("{:.1} ms", s * 1000.0));
-    let mut table = Table::new(&[("SYNC", Side::Left), ("VALUE", Side::Right)]);
+    let mut table = Table::new(&[("SYNC", Align::Left), ("VALUE", Align::Right)]);
     for (name, value) in [
         ("interval", format!("{} s", exchange.interval_seconds)),
         ("latency, p50", time(exchange.latency_seconds_p50)),
@@ -79,15 +79,15 @@ pub(super) async fn exchange(context: &Context) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-/// `None` where everything is said: as JSON, or that there is nothing.
-async fn read(context: &Context) -> Result<Option<ClusterState>, Failure> {
+/// Fetches the state. Returns `None` if the output is already complete: JSON was printed, or gossip is off.
+async fn read(context: &Context) -> Result<Option<ClusterState>, CliError> {
     let state = context.client()?.cluster_state().await?;
     if context.json {
         output::json(&state)?;
         return Ok(None);
     }
     if !state.enabled {
-        context.note("this node does not take part; at every member: dwcp config set sync.enabled=true");
+        context.note("state sync is off on this node; to enable it, run on every member: dwcp config set sync.enabled=true");
         return Ok(None);
     }
     Ok(Some(state))

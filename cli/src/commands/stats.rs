@@ -1,16 +1,16 @@
-//! `dwcp stats`: every counter there is, cores side by side.
+//! `dwcp stats`: all counters, with the cores side by side.
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_api::{AlgorithmFigures, BpfStats, CompressionStats, CoreStats, Stats};
 
 use crate::arguments::{Stats as Arguments, StatsSubject};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code, CliError> {
     match arguments.subject {
         Some(StatsSubject::Compression) => return compression(context, arguments.detailed).await,
         Some(StatsSubject::Sync) => return super::state::exchange(context).await,
@@ -26,7 +26,7 @@ pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code
     Ok(Code::Ok)
 }
 
-async fn compression(context: &Context, detailed: bool) -> Result<Code, Failure> {
+async fn compression(context: &Context, detailed: bool) -> Result<Code, CliError> {
     let stats = context.client()?.compression_stats().await?;
     if context.json {
         output::json(&stats)?;
@@ -37,7 +37,7 @@ async fn compression(context: &Context, detailed: bool) -> Result<Code, Failure>
 }
 
 fn render_compression(stats: &CompressionStats, detailed: bool) -> String {
-    let mut table = Table::new(&[("COMPRESSION", Side::Left), ("VALUE", Side::Right)]);
+    let mut table = Table::new(&[("COMPRESSION", Align::Left), ("VALUE", Align::Right)]);
     let none = || "-".to_owned();
     let percent = |share: f64| format!("{share:.1} %");
     let codec = if stats.enabled { plain(&stats.algorithm) } else { "off".to_owned() };
@@ -63,12 +63,12 @@ fn render_compression(stats: &CompressionStats, detailed: bool) -> String {
 
 fn algorithms(algorithms: &BTreeMap<String, AlgorithmFigures>) -> String {
     let mut table = Table::new(&[
-        ("ALGORITHM", Side::Left),
-        ("BLOCKS", Side::Right),
-        ("ORIGINAL", Side::Right),
-        ("SENT FOR IT", Side::Right),
-        ("RATIO", Side::Right),
-        ("NS/BYTE", Side::Right),
+        ("ALGORITHM", Align::Left),
+        ("BLOCKS", Align::Right),
+        ("ORIGINAL", Align::Right),
+        ("SENT FOR IT", Align::Right),
+        ("RATIO", Align::Right),
+        ("NS/BYTE", Align::Right),
     ]);
     for (name, did) in algorithms {
         let (original, sent) = (units::bytes(did.bytes_in), units::bytes(did.bytes_out));
@@ -80,7 +80,7 @@ fn algorithms(algorithms: &BTreeMap<String, AlgorithmFigures>) -> String {
 
 fn render(stats: &Stats) -> String {
     let mut text = String::from("Node\n");
-    let mut node = Table::new(&[("COUNTER", Side::Left), ("VALUE", Side::Right)]);
+    let mut node = Table::new(&[("COUNTER", Align::Left), ("VALUE", Align::Right)]);
     for (name, value) in &stats.node {
         node.row([plain(name), value.to_string()]);
     }
@@ -98,10 +98,10 @@ fn cores(cores: &[CoreStats]) -> String {
     }
     let names: BTreeSet<&String> = cores.iter().flat_map(|core| core.counters.keys()).collect();
     let mut table = Table::new(&[
-        ("WORKER", Side::Right),
-        ("CPU", Side::Right),
-        ("COUNTER", Side::Left),
-        ("VALUE", Side::Right),
+        ("WORKER", Align::Right),
+        ("CPU", Align::Right),
+        ("COUNTER", Align::Left),
+        ("VALUE", Align::Right),
     ]);
     for name in names {
         for core in cores {
@@ -121,11 +121,11 @@ fn bpf(bpf: &BpfStats) -> String {
         return text;
     }
     let mut table = Table::new(&[
-        ("CLASS", Side::Left),
-        ("DIRECTION", Side::Left),
-        ("CPU", Side::Right),
-        ("PACKETS", Side::Right),
-        ("BYTES", Side::Right),
+        ("CLASS", Align::Left),
+        ("DIRECTION", Align::Left),
+        ("CPU", Align::Right),
+        ("PACKETS", Align::Right),
+        ("BYTES", Align::Right),
     ]);
     for class in &bpf.classes {
         let (packets, bytes) = (class.packets.to_string(), class.bytes.to_string());

@@ -1,4 +1,4 @@
-//! `dwcp status`: the node at a glance, once or again and again. Its exit code is the node's health.
+//! `dwcp status`: a summary of the node, once or repeatedly. The exit code reflects the node's health.
 use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
@@ -7,45 +7,45 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::cores::{self, Column};
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, Colour, Tone, plain};
-use crate::table::Side;
+use crate::table::Align;
 use crate::units;
 
-pub(super) async fn run(context: &Context, watch: Option<Duration>) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, watch: Option<Duration>) -> Result<Code, CliError> {
     let client = context.client()?;
     match watch {
         None => once(context, &client).await,
-        Some(interval) => again(context, &client, interval).await,
+        Some(interval) => repeat(context, &client, interval).await,
     }
 }
 
-async fn once(context: &Context, client: &Client) -> Result<Code, Failure> {
-    let answer = ask(context, client).await.map_err(as_unreachable)?;
-    print(context, &answer)?;
-    Ok(code(answer.health.status))
+async fn once(context: &Context, client: &Client) -> Result<Code, CliError> {
+    let snapshot = query(context, client).await.map_err(as_unreachable)?;
+    print(context, &snapshot)?;
+    Ok(code(snapshot.health.status))
 }
 
-/// Until Ctrl-C. A daemon that goes away is said to be away, and looked for again.
-async fn again(context: &Context, client: &Client, interval: Duration) -> Result<Code, Failure> {
+/// Repeats until Ctrl-C. An unreachable daemon is reported and retried.
+async fn repeat(context: &Context, client: &Client, interval: Duration) -> Result<Code, CliError> {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let next = async {
             ticks.tick().await;
-            ask(context, client).await
+            query(context, client).await
         };
-        let answer = tokio::select! {
+        let snapshot = tokio::select! {
             interrupted = tokio::signal::ctrl_c() => {
-                return interrupted.map(|()| Code::Interrupted).map_err(|error| Failure::general(error.to_string()));
+                return interrupted.map(|()| Code::Interrupted).map_err(|error| CliError::general(error.to_string()));
             }
-            answer = next => answer,
+            snapshot = next => snapshot,
         };
         if output::stdout_is_terminal() && !context.json {
             output::result(CLEAR)?;
         }
-        match answer {
-            Ok(answer) => print(context, &answer)?,
+        match snapshot {
+            Ok(snapshot) => print(context, &snapshot)?,
             Err(error) => as_unreachable(error).print(context.json),
         }
         if !context.json {
@@ -54,23 +54,23 @@ async fn again(context: &Context, client: &Client, interval: Duration) -> Result
     }
 }
 
-/// What the daemon says of itself.
-struct Answer {
+/// The daemon's responses.
+struct Snapshot {
     status: Status,
     health: Health,
-    /// For people only; they get the rest without it as well.
+    /// Only for text output, which also works without it.
     peers: Option<PeerList>,
 }
 
-async fn ask(context: &Context, client: &Client) -> Result<Answer, ClientError> {
+async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientError> {
     let (status, health) = (client.status().await?, client.health().await?);
     let peers = if context.json { None } else { client.peers().await.ok() };
-    Ok(Answer { status, health, peers })
+    Ok(Snapshot { status, health, peers })
 }
 
-/// For `status` 1 and 2 are states of the node, and whatever keeps it from being known is 3.
-fn as_unreachable(error: ClientError) -> Failure {
-    let mut failure = Failure::from(error);
+/// For `status`, codes 1 and 2 are health states, so errors other than a denied permission exit with 3.
+fn as_unreachable(error: ClientError) -> CliError {
+    let mut failure = CliError::from(error);
     if failure.code != Code::Permission {
         failure.code = Code::Unreachable;
     }
@@ -85,12 +85,12 @@ fn code(health: HealthStatus) -> Code {
     }
 }
 
-fn print(context: &Context, answer: &Answer) -> Result<(), Failure> {
+fn print(context: &Context, snapshot: &Snapshot) -> Result<(), CliError> {
     if !context.json {
-        return output::result(&render(answer, context.colour));
+        return output::result(&render(snapshot, context.colour));
     }
-    let Answer { status, health, .. } = answer;
-    let mut document = serde_json::to_value(status).map_err(|error| Failure::general(error.to_string()))?;
+    let Snapshot { status, health, .. } = snapshot;
+    let mut document = serde_json::to_value(status).map_err(|error| CliError::general(error.to_string()))?;
     if let Value::Object(members) = &mut document {
         members.insert("health".to_owned(), Value::from(health.status.name()));
         members.insert("unhealthy_components".to_owned(), Value::from(health.unhealthy_components.clone()));
@@ -98,8 +98,8 @@ fn print(context: &Context, answer: &Answer) -> Result<(), Failure> {
     output::json_line(&document)
 }
 
-fn render(answer: &Answer, colour: Colour) -> String {
-    let Answer { status, health, peers } = answer;
+fn render(snapshot: &Snapshot, colour: Colour) -> String {
+    let Snapshot { status, health, peers } = snapshot;
     let mut text = String::new();
     let mut line = |name: &str, value: &str| {
         text.push_str(&format!("{:<11}{value}\n", format!("{name}:")));
@@ -134,7 +134,7 @@ fn render(answer: &Answer, colour: Colour) -> String {
     text
 }
 
-/// How many are how: one without lanes is well while nothing goes there.
+/// Counts peers by state. A peer without lanes is idle, not failing, if it has no traffic.
 fn peers_text(total: PeersTotal, list: Option<&PeerList>) -> String {
     let Some(list) = list else { return format!("{} of {} connected", total.up, total.total) };
     let states = [(PeerState::Up, "connected"), (PeerState::Idle, "idle"), (PeerState::Down, "in trouble")];
@@ -184,18 +184,18 @@ fn dataplane_text(dataplane: &DataplaneStatus, colour: Colour) -> String {
     format!("{}, pid {pid}, {workers}, {restarts}", colour.paint(Tone::Good, "connected"))
 }
 
-/// What cores did since they started, and how busy they are.
+/// Columns for each core's totals since startup, and its load.
 const TOTALS: [Column; 3] = [
-    ("SENT", Side::Right, |core| units::bytes(core.bytes_sent)),
-    ("RECEIVED", Side::Right, |core| units::bytes(core.bytes_received)),
-    ("BUSY", Side::Right, |core| {
+    ("SENT", Align::Right, |core| units::bytes(core.bytes_sent)),
+    ("RECEIVED", Align::Right, |core| units::bytes(core.bytes_received)),
+    ("BUSY", Align::Right, |core| {
         core.busy_ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{:.0} %", ratio * 100.0))
     }),
 ];
 
-/// The phase of a node that belongs to none: there is nobody to roll anything out to.
+/// The phase of a node that is not in a cluster and so has no rollout.
 const OUTSIDE_CLUSTER: &str = "phase1";
-/// Home, and clear to the end of the screen.
+/// Moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
 #[cfg(test)]
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_without_work_is_in_no_trouble() {
+    fn idle_peers_are_not_counted_as_failing() {
         let mut list: PeerList =
             serde_json::from_str(include_str!("../../tests/fixtures/peers.json")).unwrap();
         let total = PeersTotal { total: 2, up: 0 };

@@ -1,5 +1,6 @@
-//! `dwcp send - PEER:DEST/name` and `dwcp fetch PEER:SRC -`: one file from standard input, a pipe or a program, or to
-//! standard output. The bytes go between this process and the dataplane; the transfer ends with the process.
+//! `dwcp send - PEER:DEST/name` and `dwcp fetch PEER:SRC -`: streams one file from standard input, a pipe or a program,
+//! or to standard output. The data flows between this process and the dataplane, and the transfer ends if the process
+//! does.
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read, stdin, stdout};
@@ -19,27 +20,27 @@ use tokio::time::timeout;
 use super::producer::{Producer, wait_for_success};
 use crate::arguments::{Following, Job};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
-use crate::follow::{self, Keeper};
+use crate::exit::{CliError, Code};
+use crate::follow::{self, Owner};
 use crate::interrupts::Interrupts;
 
-/// What is read here.
+/// A source that this process reads.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Source<'a> {
-    /// What is open here, or a pipe.
+    /// A file descriptor of this process, or a named pipe.
     Place(&'a OsStr),
-    /// What a program writes, which gets these arguments.
+    /// The output of a program, with its arguments.
     Program(&'a OsStr, &'a [OsString]),
 }
 
 impl Source<'_> {
-    /// Opens or starts it.
-    fn open(self) -> Result<(File, Option<Producer>), Failure> {
+    /// Opens the source or starts the program.
+    fn open(self) -> Result<(File, Option<Producer>), CliError> {
         match self {
             Self::Place(place) => Ok((open(place)?, None)),
             Self::Program(program, arguments) => match Producer::start(program, arguments) {
                 Ok((producer, file)) => Ok((file, Some(producer))),
-                Err(error) => Err(Failure::usage(format!("{} cannot be started: {error}", self.shown()))),
+                Err(error) => Err(CliError::usage(format!("{} cannot be started: {error}", self.shown()))),
             },
         }
     }
@@ -52,14 +53,15 @@ impl Source<'_> {
     }
 }
 
-/// Whether a source is read here and not by the daemon: what is open here, and pipes, which have only one reader.
+/// Whether this process, not the daemon, reads a source. That holds for its own descriptors and for pipes, which have
+/// only one reader.
 pub(super) fn is_read_here(source: &OsStr, options: &TransferOptions) -> bool {
     let is_pipe = || Path::new(source).metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
-    // The daemon makes a pipe at the peer where that is asked for.
+    // With --specials, the daemon recreates the pipe at the peer instead.
     is_open_here(source) || !options.specials && is_pipe()
 }
 
-/// Whether a source is something that this process has open. The daemon has something else under the same name.
+/// Whether a source names a descriptor of this process. The same name means something else in the daemon.
 pub(super) fn is_open_here(source: &OsStr) -> bool {
     let mut places = [&b"/dev/fd/"[..], b"/proc/self/fd/"].into_iter();
     let number = places.find_map(|place| source.as_bytes().strip_prefix(place));
@@ -71,7 +73,7 @@ fn is_standard_input(source: &OsStr) -> bool {
     [STREAM_PATH, "/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"].iter().any(|name| source == *name)
 }
 
-/// What a source is called towards people.
+/// The name of a source in messages.
 pub(super) fn shown(source: &OsStr) -> String {
     if is_standard_input(source) {
         "standard input".to_owned()
@@ -80,66 +82,66 @@ pub(super) fn shown(source: &OsStr) -> String {
     }
 }
 
-/// Where a stream goes that comes from `source`: it needs a name.
-pub(super) fn destination(source: &OsStr, path: PathText) -> Result<PathText, Failure> {
+/// The destination of a stream from `source`, which must include a file name.
+pub(super) fn destination(source: &OsStr, path: PathText) -> Result<PathText, CliError> {
     if !path.as_bytes().ends_with(b"/") {
         return Ok(path);
     }
     let Some(name) = Path::new(source).file_name().filter(|_| !is_open_here(source)) else {
-        return Err(Failure::usage(format!("'{path}' is a directory, and {} has no name", shown(source)))
-            .with_hint(format!("add the name of the file that it is to become, such as {path}backup.sql")));
+        return Err(CliError::usage(format!("'{path}' is a directory, and {} has no name", shown(source)))
+            .with_hint(format!("add a destination file name, such as {path}backup.sql")));
     };
     let path = [path.as_bytes(), name.as_bytes()].concat();
-    PathText::new(path).map_err(|error| Failure::usage(error.to_string()))
+    PathText::new(path).map_err(|error| CliError::usage(error.to_string()))
 }
 
-/// Starts a stream and stays until its end. `source` is what is read here.
+/// Starts a stream and waits until it finishes. `source` is `None` for a fetch.
 pub(super) async fn run(
     context: &Context,
     request: &TransferRequest,
     job: &Job,
     source: Option<Source<'_>>,
-) -> Result<Code, Failure> {
+) -> Result<Code, CliError> {
     if job.detach {
-        return Err(Failure::usage("--detach: a stream ends with this command")
-            .with_hint("let the shell keep it in the background"));
+        return Err(CliError::usage("--detach: a stream ends with this command")
+            .with_hint("run the command in the background from the shell instead"));
     }
     if job.idempotency_key.is_some() {
-        return Err(Failure::usage("--idempotency-key: a stream cannot be given again")
-            .with_hint("send a file, or leave the key out"));
+        return Err(CliError::usage("--idempotency-key: a stream cannot be replayed")
+            .with_hint("send a file, or omit the key"));
     }
     let is_fetch = source.is_none();
     if is_fetch && (context.json || job.following.progress == crate::arguments::Progress::Json) {
-        return Err(Failure::usage("standard output is taken by the data: it has no room for JSON"));
+        return Err(CliError::usage("cannot print JSON, because standard output carries the data"));
     }
     let client = context.client()?;
-    let (ends, questions) = mpsc::channel(1);
-    // A pipe without a writer holds up whoever opens it: nothing is ordered before there is one, and Ctrl-C still ends
-    // us.
+    let (ends, queries) = mpsc::channel(1);
+    // Opening a pipe blocks until it has a writer. Open it before creating the transfer, while Ctrl-C still kills this
+    // process.
     let (file, producer) = source.map(Source::open).transpose()?.unzip();
-    // However this function is left, the program ends with it.
+    // Dropping this terminates the program on every return path.
     let producer = producer.flatten();
     let input = file.map(|file| Input { file, ends, program: producer.as_ref().map(Producer::pid) });
-    watch_interrupts(questions)?;
+    watch_interrupts(queries)?;
     let mut interrupts = Interrupts::new()?;
     let started = async {
         match input {
-            Some(input) => client.bring(request, input).await.map_err(Failure::from),
-            None => client.take(request, output()?).await.map_err(Failure::from),
+            Some(input) => client.bring(request, input).await.map_err(CliError::from),
+            None => client.take(request, output()?).await.map_err(CliError::from),
         }
     };
     let (transfer, streaming) = tokio::select! {
-        // Whoever follows the transfer hears only of what comes later.
+        // Check signals first: the follower sees only those that arrive later.
         biased;
-        // A transfer that nobody comes for ends by itself.
+        // A transfer that no client attaches to ends by itself.
         code = interrupts.next() => return Ok(code),
         started = started => started?,
     };
     let following = Following { cancel_on_interrupt: true, ..job.following };
     let context = if is_fetch { &context.with_stdout_taken() } else { context };
-    match follow::run(context, client, transfer.id, following, Keeper::Command).await {
+    match follow::run(context, client, transfer.id, following, Owner::Command).await {
         Ok(code) => end(streaming, code, source).await,
-        // Where results are JSON, that is how a transfer fails.
+        // With JSON output, a failed transfer is reported as an error.
         Err(failure) if failure.code == Code::General => {
             Err(failed_here(streaming).map_or(failure, |error| broken(source, &error)))
         }
@@ -147,9 +149,9 @@ pub(super) async fn run(
     }
 }
 
-/// What was fetched is complete when it was written, and not before. Where the transfer ended for what failed here, that
-/// is the reason.
-async fn end(streaming: Streaming, code: Code, source: Option<Source<'_>>) -> Result<Code, Failure> {
+/// Finishes a stream. A fetch is complete only after its data is written. A local error that ended the transfer is
+/// reported as the cause.
+async fn end(streaming: Streaming, code: Code, source: Option<Source<'_>>) -> Result<Code, CliError> {
     let error = match code {
         Code::Ok if source.is_none() => {
             let mut interrupts = Interrupts::new()?;
@@ -167,57 +169,58 @@ async fn end(streaming: Streaming, code: Code, source: Option<Source<'_>>) -> Re
     }
 }
 
-/// That the reader of standard output has ended, the transfer has said.
+/// The local error, if any. A closed standard output is excluded, because the transfer already reports it.
 fn failed_here(streaming: Streaming) -> Option<io::Error> {
     streaming.failure().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
 }
 
-fn broken(source: Option<Source<'_>>, error: &io::Error) -> Failure {
+fn broken(source: Option<Source<'_>>, error: &io::Error) -> CliError {
     let place = source.map_or_else(|| "standard output".to_owned(), Source::shown);
-    Failure::general(format!("{place}: {error}"))
+    CliError::general(format!("{place}: {error}"))
 }
 
-/// Standard output without the lines that `print!` cuts it into.
-fn output() -> Result<File, Failure> {
+/// Standard output without the line buffering of `print!`.
+fn output() -> Result<File, CliError> {
     stdout().as_fd().try_clone_to_owned().map(File::from).map_err(|error| broken(None, &error))
 }
 
-/// Answered where an input has come to its end, and not where an interrupt ended it.
-type Question = oneshot::Sender<()>;
+/// Asks whether an end of file is genuine. The reply is sent only if no interrupt caused it.
+type EofQuery = oneshot::Sender<()>;
 
-/// Ctrl-C also ends the program at the other end of a pipe, and so do systemd and timeout(1): its last bytes are then
-/// no end of what it wanted to write.
-fn watch_interrupts(mut questions: mpsc::Receiver<Question>) -> Result<(), Failure> {
+/// Watches for signals. Ctrl-C, systemd and timeout(1) also kill the writer of a pipe, and the resulting end of file
+/// must not be taken for complete data.
+fn watch_interrupts(mut queries: mpsc::Receiver<EofQuery>) -> Result<(), CliError> {
     let mut interrupts = Interrupts::new()?;
     tokio::spawn(async move {
-        answer_until_interrupted(&mut interrupts, &mut questions).await;
-        // Whoever asks later hears no more than that nobody answers. Were nobody here to take the question, it could
-        // lie between the two for ever.
-        while let Some(question) = questions.recv().await {
-            drop(question);
+        answer_until_interrupted(&mut interrupts, &mut queries).await;
+        // After an interrupt, drop each query so that its sender sees a closed channel. A query left in the queue could
+        // block the sender forever.
+        while let Some(query) = queries.recv().await {
+            drop(query);
         }
     });
     Ok(())
 }
 
-async fn answer_until_interrupted(interrupts: &mut Interrupts, questions: &mut mpsc::Receiver<Question>) {
+async fn answer_until_interrupted(interrupts: &mut Interrupts, queries: &mut mpsc::Receiver<EofQuery>) {
     loop {
-        let question = tokio::select! {
+        let query = tokio::select! {
             _ = interrupts.next() => return,
-            Some(question) = questions.recv() => question,
+            Some(query) = queries.recv() => query,
         };
-        // Where a busy machine held this thread up, it notes the signal in one turn and hears of it in the next.
+        // If this thread was descheduled, the runtime registers the signal in one iteration and delivers it in the
+        // next.
         for _ in 0..2 {
             if timeout(SIGNAL_DELAY_MAX / 2, interrupts.next()).await.is_ok() {
                 return;
             }
         }
-        // Who has asked is there, or needs no answer.
-        let _ = question.send(());
+        // If the receiver is gone, it needs no reply.
+        let _ = query.send(());
     }
 }
 
-fn open(place: &OsStr) -> Result<File, Failure> {
+fn open(place: &OsStr) -> Result<File, CliError> {
     let file = if is_standard_input(place) {
         stdin().as_fd().try_clone_to_owned().map(File::from)
     } else {
@@ -227,14 +230,14 @@ fn open(place: &OsStr) -> Result<File, Failure> {
         true => Err(Errno::EISDIR.into()),
         false => Ok(file),
     });
-    file.map_err(|error| Failure::usage(format!("{} cannot be read: {error}", shown(place))))
+    file.map_err(|error| CliError::usage(format!("{} cannot be read: {error}", shown(place))))
 }
 
-/// What comes from a source.
+/// Reader for a source.
 struct Input {
     file: File,
-    ends: mpsc::Sender<Question>,
-    /// Who writes it, where that is known.
+    ends: mpsc::Sender<EofQuery>,
+    /// The process that writes the source, if known.
     program: Option<Pid>,
 }
 
@@ -245,13 +248,14 @@ impl Read for Input {
             return Ok(count);
         }
         let ended = self.program.map_or(Ok(()), wait_for_success);
-        let (question, answer) = oneshot::channel();
-        let is_end = self.ends.blocking_send(question).is_ok() && answer.blocking_recv().is_ok();
+        let (query, answer) = oneshot::channel();
+        let is_end = self.ends.blocking_send(query).is_ok() && answer.blocking_recv().is_ok();
         if is_end { ended.map(|()| 0) } else { Err(io::Error::other("interrupted")) }
     }
 }
 
-/// A signal for a whole process group reaches its members within microseconds; a busy machine takes longer to run them.
+/// A signal to a process group reaches all members within microseconds, but a busy machine takes longer to schedule
+/// them.
 const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
@@ -270,11 +274,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_that_an_interrupt_brings_about_is_none() {
+    async fn end_of_file_after_an_interrupt_is_an_error() {
         for signal in [nix::sys::signal::Signal::SIGINT, nix::sys::signal::Signal::SIGTERM] {
-            let (ends, questions) = mpsc::channel(1);
+            let (ends, queries) = mpsc::channel(1);
             let mut input = Input { file: File::open("/dev/null").unwrap(), ends, program: None };
-            watch_interrupts(questions).unwrap();
+            watch_interrupts(queries).unwrap();
             let read = tokio::task::spawn_blocking(move || (input.read(&mut [0]), input));
             let (count, mut input) = read.await.unwrap();
             assert_eq!(count.unwrap(), 0);

@@ -1,4 +1,4 @@
-//! `dwcp send` and `dwcp fetch`: understand the arguments, create the transfer, follow it.
+//! `dwcp send` and `dwcp fetch`: build the request from the arguments, create the transfer and follow it.
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -10,12 +10,12 @@ use dwcp_api::{
 use super::stream::{self, Source};
 use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::remote::{Remote, local};
 use crate::view::DataplaneView;
 use crate::{bwlimit, follow, output};
 
-pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, Failure> {
+pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
     let safeguards = safeguards(&request, &arguments.job)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
@@ -30,7 +30,7 @@ pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, Fa
     stream::run(context, &request, &arguments.job, source).await
 }
 
-pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, Failure> {
+pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, CliError> {
     let request = fetch_request(arguments)?;
     let safeguards = safeguards(&request, &arguments.job)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
@@ -40,11 +40,11 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     start(context, request, safeguards, &arguments.job).await
 }
 
-fn send_request(arguments: &Send) -> Result<TransferRequest, Failure> {
+fn send_request(arguments: &Send) -> Result<TransferRequest, CliError> {
     let places = arguments.places();
     let (sources, destination) = split(&places, "SRC and PEER:DEST")?;
     let remote = Remote::parse(destination).map_err(|failure| {
-        // The other way round is the likely mistake where a source names a peer.
+        // If a source names a peer, the user probably meant `fetch`.
         match sources.iter().any(|source| Remote::parse(source).is_ok()) {
             true if arguments.has_rest() => failure.with_hint(PROGRAM_ALONE),
             true => failure.with_hint("to get data from a peer use `dwcp fetch PEER:SRC DEST`"),
@@ -67,16 +67,17 @@ fn send_request(arguments: &Send) -> Result<TransferRequest, Failure> {
     checked(TransferRequest { direction: Direction::Send, peer: remote.peer, sources, destination, options })
 }
 
-fn not_alone(stream: &OsStr) -> Failure {
+fn not_alone(stream: &OsStr) -> CliError {
     let hint = if stream == STREAM_PATH {
-        "send it with a command of its own; a file that is called - is ./-"
+        "send it with a separate command; write ./- for a file named -"
     } else {
-        "send each pipe with a command of its own"
+        "send each pipe with a separate command"
     };
-    Failure::usage(format!("{} is a transfer of its own", stream::shown(stream))).with_hint(hint)
+    CliError::usage(format!("{} cannot be combined with other sources", stream::shown(stream)))
+        .with_hint(hint)
 }
 
-fn fetch_request(arguments: &Fetch) -> Result<TransferRequest, Failure> {
+fn fetch_request(arguments: &Fetch) -> Result<TransferRequest, CliError> {
     let (sources, destination) = split(&arguments.places, "PEER:SRC and DEST")?;
     let remotes: Result<Vec<_>, _> = sources.iter().map(|source| Remote::parse(source)).collect();
     let remotes = remotes.map_err(|failure| match Remote::parse(destination) {
@@ -85,11 +86,11 @@ fn fetch_request(arguments: &Fetch) -> Result<TransferRequest, Failure> {
     })?;
     let peer = remotes.first().map(|remote| remote.peer.clone()).unwrap_or_default();
     if let Some(other) = remotes.iter().find(|remote| remote.peer != peer) {
-        return Err(Failure::usage(format!(
+        return Err(CliError::usage(format!(
             "the sources belong to two peers, '{peer}' and '{}'",
             other.peer
         ))
-        .with_hint("fetch from each with a command of its own"));
+        .with_hint("fetch from each peer with a separate command"));
     }
     checked(TransferRequest {
         direction: Direction::Fetch,
@@ -100,28 +101,28 @@ fn fetch_request(arguments: &Fetch) -> Result<TransferRequest, Failure> {
     })
 }
 
-/// The last place is the destination.
-fn split<'a>(places: &'a [OsString], wanted: &str) -> Result<(&'a [OsString], &'a OsString), Failure> {
+/// Splits the operands into the sources and the destination, which is last.
+fn split<'a>(places: &'a [OsString], wanted: &str) -> Result<(&'a [OsString], &'a OsString), CliError> {
     match places.split_last() {
         Some((destination, sources)) if !sources.is_empty() => Ok((sources, destination)),
-        _ => Err(Failure::usage(format!("both {wanted} are needed"))),
+        _ => Err(CliError::usage(format!("both {wanted} are needed"))),
     }
 }
 
-fn checked(request: TransferRequest) -> Result<TransferRequest, Failure> {
+fn checked(request: TransferRequest) -> Result<TransferRequest, CliError> {
     let count = request.sources.len();
     if count > SOURCES_MAX {
-        return Err(Failure::usage(format!(
-            "{count} sources are more than the {SOURCES_MAX} of one transfer"
+        return Err(CliError::usage(format!(
+            "{count} sources exceed the limit of {SOURCES_MAX} per transfer"
         ))
-        .with_hint("name their directory, or split them over several commands"));
+        .with_hint("specify their directory, or split them over several commands"));
     }
     let count = request.options.filters.len();
     if count > FILTERS_MAX {
         let message = format!(
             "{count} --include and --exclude patterns exceed the limit of {FILTERS_MAX} per transfer"
         );
-        return Err(Failure::usage(message).with_hint("use fewer, more general patterns"));
+        return Err(CliError::usage(message).with_hint("use fewer, more general patterns"));
     }
     Ok(request)
 }
@@ -141,19 +142,19 @@ fn options(job: &Job) -> TransferOptions {
     })
 }
 
-fn safeguards(request: &TransferRequest, job: &Job) -> Result<Safeguards, Failure> {
+fn safeguards(request: &TransferRequest, job: &Job) -> Result<Safeguards, CliError> {
     if job.backup && job.backup_dir.is_none() {
-        return Err(Failure::usage(
+        return Err(CliError::usage(
             "--backup needs --backup-dir: backups with a suffix such as ~ are not supported",
         )
         .with_hint("add a directory for them, such as --backup-dir=../old"));
     }
     let backup_dir = job.backup_dir.as_ref().map(|path| PathText::new(path.as_bytes())).transpose();
     let mut safeguards = Safeguards::default();
-    safeguards.backup_dir = backup_dir.map_err(|error| Failure::usage(format!("--backup-dir: {error}")))?;
+    safeguards.backup_dir = backup_dir.map_err(|error| CliError::usage(format!("--backup-dir: {error}")))?;
     safeguards.max_delete = job.max_delete;
     if request.is_stream() && !safeguards.is_empty() {
-        return Err(Failure::usage("--max-delete and --backup-dir do not apply to a stream: omit them"));
+        return Err(CliError::usage("--max-delete and --backup-dir do not apply to a stream: omit them"));
     }
     Ok(safeguards)
 }
@@ -163,14 +164,14 @@ async fn start(
     request: TransferRequest,
     safeguards: Safeguards,
     job: &Job,
-) -> Result<Code, Failure> {
+) -> Result<Code, CliError> {
     let client = context.client()?;
     DataplaneView::open(context).check(&request, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
     let request = request.with_safeguards(safeguards);
     let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
     let transfer = created.map_err(uncertain)?;
     if !job.detach {
-        return follow::run(context, client, transfer.id, job.following, follow::Keeper::Daemon).await;
+        return follow::run(context, client, transfer.id, job.following, follow::Owner::Daemon).await;
     }
     let id = transfer.id;
     if context.json {
@@ -179,22 +180,21 @@ async fn start(
         output::result(&format!("{id}\n"))?;
     }
     context
-        .note(&format!("transfer {id} goes on in the daemon; follow it with `dwcp transfers follow {id}`"));
+        .note(&format!("transfer {id} continues in the daemon; follow it with `dwcp transfers follow {id}`"));
     Ok(Code::Ok)
 }
 
-/// Without an answer nobody knows whether the daemon took the transfer.
-fn uncertain(error: ClientError) -> Failure {
+/// Adds a hint if there was no response, because the daemon may still have created the transfer.
+fn uncertain(error: ClientError) -> CliError {
     let is_uncertain = matches!(error, ClientError::Timeout { .. } | ClientError::Lost(_));
-    let failure = Failure::from(error);
+    let failure = CliError::from(error);
     if is_uncertain {
-        return failure
-            .with_hint("the transfer may have been created all the same: look with `dwcp transfers`");
+        return failure.with_hint("the transfer may have been created anyway: check with `dwcp transfers`");
     }
     failure
 }
 
-const PROGRAM_ALONE: &str = "to send what a program writes use `dwcp send - PEER:DEST -- PROGRAM`";
+const PROGRAM_ALONE: &str = "to send a program's output use `dwcp send - PEER:DEST -- PROGRAM`";
 
 #[cfg(test)]
 mod tests {
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
     use crate::arguments::{Cli, Command};
 
-    fn request(arguments: &[&str]) -> Result<TransferRequest, Failure> {
+    fn request(arguments: &[&str]) -> Result<TransferRequest, CliError> {
         match Cli::try_parse_from(arguments).unwrap().command {
             Command::Send(send) => send_request(&send),
             Command::Fetch(fetch) => fetch_request(&fetch),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wrong_way_round_names_the_right_command() {
+    fn swapped_operands_suggest_the_other_command() {
         let failure = request(&["dwcp", "send", "berlin:/a", "/b"]).unwrap_err();
         assert!(failure.hint.unwrap().contains("dwcp fetch"));
         let failure = request(&["dwcp", "fetch", "/a", "berlin:/b"]).unwrap_err();
@@ -247,21 +247,21 @@ mod tests {
         assert_eq!(failure.hint.as_deref(), Some(PROGRAM_ALONE));
     }
 
-    /// The daemon has something else under these names, whatever is behind them here.
+    /// These names mean something else in the daemon, whatever they refer to here.
     #[test]
-    fn what_is_open_here_is_a_stream_and_alone() {
+    fn an_open_descriptor_is_a_stream_and_the_only_source() {
         for source in ["/dev/stdin", "/dev/fd/63", "/proc/self/fd/0"] {
             let sent = request(&["dwcp", "send", source, "berlin:in/dump"]).unwrap();
             assert_eq!(sent.sources, [PathText::stream()], "{source}");
         }
         assert!(!request(&["dwcp", "send", "/dev/fd/", "berlin:in/dump"]).unwrap().is_stream());
         let failure = request(&["dwcp", "send", "/dev/fd/63", "/dev/fd/62", "berlin:in/"]).unwrap_err();
-        assert_eq!(failure.message, "/dev/fd/63 is a transfer of its own");
-        assert_eq!(failure.hint.unwrap(), "send each pipe with a command of its own");
+        assert_eq!(failure.message, "/dev/fd/63 cannot be combined with other sources");
+        assert_eq!(failure.hint.unwrap(), "send each pipe with a separate command");
     }
 
     #[test]
-    fn a_pipe_is_read_unless_it_is_to_be_made_at_the_peer() {
+    fn a_pipe_is_read_unless_specials_is_set() {
         let directory = tempfile::tempdir().unwrap();
         let pipe = directory.path().join("pipe");
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRUSR).unwrap();

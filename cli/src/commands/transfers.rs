@@ -7,16 +7,16 @@ use dwcp_api::{
 
 use crate::arguments::{AnyTransferId, Transfers, TransfersCommand, TransfersList};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::{bwlimit, follow, incoming, units};
 
-pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code, Failure> {
-    // Not left to the parser: it would refuse the global options before a subcommand too.
+pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code, CliError> {
+    // Checked here because clap's check would also reject global options before a subcommand.
     if arguments.command.is_some() && arguments.list != TransfersList::default() {
-        return Err(Failure::usage(
-            "--incoming, --state, --peer, --limit and --cursor belong to `list`: say them there",
+        return Err(CliError::usage(
+            "--incoming, --state, --peer, --limit and --cursor are options of `list`: put them after it",
         ));
     }
     match arguments.command.unwrap_or(TransfersCommand::List(arguments.list)) {
@@ -25,13 +25,14 @@ pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code,
         TransfersCommand::Show { id: AnyTransferId::Incoming(id) } => show_incoming(context, id).await,
         TransfersCommand::Cancel { id } => cancel(context, id).await,
         TransfersCommand::Follow { id, following } => {
-            follow::run(context, context.client()?, id, following, follow::Keeper::Daemon).await
+            follow::run(context, context.client()?, id, following, follow::Owner::Daemon).await
         }
     }
 }
 
-/// Lists this node's transfers. The first page also has those that peers started, in a table or member of their own.
-async fn list(context: &Context, wanted: TransfersList) -> Result<Code, Failure> {
+/// Lists this node's transfers. The first page also includes those that peers started, in a separate table or JSON
+/// member.
+async fn list(context: &Context, wanted: TransfersList) -> Result<Code, CliError> {
     let TransfersList { incoming: is_incoming_only, state, peer, limit, cursor } = wanted;
     let query = TransferQuery { state, peer, limit, cursor };
     if is_incoming_only {
@@ -59,7 +60,7 @@ async fn list(context: &Context, wanted: TransfersList) -> Result<Code, Failure>
         context.note("no transfers");
     }
     if let Some(cursor) = &page.next_cursor {
-        context.note(&format!("there are older ones: add --cursor={}", plain(cursor)));
+        context.note(&format!("for older transfers, add --cursor={}", plain(cursor)));
     }
     if let Some(list) = &of_peers {
         output::result(if page.transfers.is_empty() { "" } else { "\n" })?;
@@ -68,7 +69,7 @@ async fn list(context: &Context, wanted: TransfersList) -> Result<Code, Failure>
     Ok(Code::Ok)
 }
 
-async fn list_incoming(context: &Context, query: &TransferQuery) -> Result<Code, Failure> {
+async fn list_incoming(context: &Context, query: &TransferQuery) -> Result<Code, CliError> {
     let list = context.client()?.incoming_transfers(query).await?;
     if context.json {
         output::json(&list)?;
@@ -80,7 +81,7 @@ async fn list_incoming(context: &Context, query: &TransferQuery) -> Result<Code,
     Ok(Code::Ok)
 }
 
-fn print_incoming(context: &Context, list: &dwcp_api::IncomingList) -> Result<(), Failure> {
+fn print_incoming(context: &Context, list: &dwcp_api::IncomingList) -> Result<(), CliError> {
     output::result(&incoming::table(&list.transfers))?;
     if let Some(cursor) = &list.next_cursor {
         context
@@ -89,7 +90,7 @@ fn print_incoming(context: &Context, list: &dwcp_api::IncomingList) -> Result<()
     Ok(())
 }
 
-async fn show_incoming(context: &Context, id: IncomingId) -> Result<Code, Failure> {
+async fn show_incoming(context: &Context, id: IncomingId) -> Result<Code, CliError> {
     let transfer = context.client()?.incoming_transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
@@ -99,7 +100,7 @@ async fn show_incoming(context: &Context, id: IncomingId) -> Result<Code, Failur
     Ok(Code::Ok)
 }
 
-async fn show(context: &Context, id: TransferId) -> Result<Code, Failure> {
+async fn show(context: &Context, id: TransferId) -> Result<Code, CliError> {
     let transfer = context.client()?.transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
@@ -109,32 +110,32 @@ async fn show(context: &Context, id: TransferId) -> Result<Code, Failure> {
     Ok(Code::Ok)
 }
 
-async fn cancel(context: &Context, id: TransferId) -> Result<Code, Failure> {
+async fn cancel(context: &Context, id: TransferId) -> Result<Code, CliError> {
     let transfer = context.client()?.cancel_transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
     } else {
-        context.note(&format!("transfer {id} is being cancelled; what is complete stays at the receiver"));
+        context.note(&format!("transfer {id} is being cancelled; completed files stay at the receiver"));
     }
     Ok(Code::Ok)
 }
 
-pub(super) async fn pause(context: &Context, id: TransferId) -> Result<Code, Failure> {
+pub(super) async fn pause(context: &Context, id: TransferId) -> Result<Code, CliError> {
     let transfer = context.client()?.pause_transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
     } else {
-        context.note(&format!("transfer {id} rests\n  let it go on: dwcp resume {id}"));
+        context.note(&format!("transfer {id} is paused\n  resume it: dwcp resume {id}"));
     }
     Ok(Code::Ok)
 }
 
-pub(super) async fn resume(context: &Context, id: TransferId) -> Result<Code, Failure> {
+pub(super) async fn resume(context: &Context, id: TransferId) -> Result<Code, CliError> {
     let transfer = context.client()?.resume_transfer(id).await?;
     if context.json {
         output::json(&transfer)?;
     } else {
-        context.note(&format!("transfer {id} goes on\n  follow it: dwcp transfers follow {id}"));
+        context.note(&format!("transfer {id} is resumed\n  follow it: dwcp transfers follow {id}"));
     }
     Ok(Code::Ok)
 }
@@ -143,7 +144,7 @@ pub(super) async fn change(
     context: &Context,
     id: TransferId,
     change: TransferChange,
-) -> Result<Code, Failure> {
+) -> Result<Code, CliError> {
     bwlimit::warn_if_unitless(context, change.bandwidth_limit.as_deref().unwrap_or_default());
     let transfer = context.client()?.change_transfer(id, &change).await?;
     if context.json {
@@ -154,7 +155,7 @@ pub(super) async fn change(
     Ok(Code::Ok)
 }
 
-/// What it gets of the lanes: `low priority, at most 10Mbps`.
+/// Describes the priority and bandwidth limit, such as `low priority, at most 10Mbps`.
 fn share(transfer: &Transfer) -> String {
     let limit = match transfer.options.bandwidth_limit.trim() {
         "" | "off" | "0" => "no limit of its own".to_owned(),
@@ -165,16 +166,16 @@ fn share(transfer: &Transfer) -> String {
 
 fn table(transfers: &[Transfer]) -> String {
     let mut table = Table::new(&[
-        ("ID", Side::Right),
-        ("STATE", Side::Left),
-        ("DIRECTION", Side::Left),
-        ("PEER", Side::Left),
-        ("DONE", Side::Right),
-        ("OF", Side::Right),
-        ("RATE", Side::Right),
-        ("PRIORITY", Side::Left),
-        ("CREATED", Side::Left),
-        ("WHAT", Side::Left),
+        ("ID", Align::Right),
+        ("STATE", Align::Left),
+        ("DIRECTION", Align::Left),
+        ("PEER", Align::Left),
+        ("DONE", Align::Right),
+        ("OF", Align::Right),
+        ("RATE", Align::Right),
+        ("PRIORITY", Align::Left),
+        ("CREATED", Align::Left),
+        ("WHAT", Align::Left),
     ]);
     for transfer in transfers {
         table.row([
@@ -193,11 +194,11 @@ fn table(transfers: &[Transfer]) -> String {
     table.render()
 }
 
-/// Why transfers wait: a line for each reason, however many have the same.
+/// One line for each distinct reason why transfers are waiting.
 fn reasons(transfers: &[Transfer]) -> Vec<String> {
-    let mut said = HashSet::new();
+    let mut texts = HashSet::new();
     let waiting = transfers.iter().filter_map(|transfer| Some((transfer, follow::waits_for(transfer)?)));
-    let new = waiting.filter(|(_, reason)| said.insert(reason.clone()));
+    let new = waiting.filter(|(_, reason)| texts.insert(reason.clone()));
     new.map(|(transfer, reason)| format!("transfer {} {}: {reason}", transfer.id, transfer.state.name()))
         .collect()
 }
@@ -206,12 +207,12 @@ fn rate(transfer: &Transfer) -> String {
     if follow::has_pace(transfer) { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() }
 }
 
-/// The first source, and how many more there are. A rehearsal looks like the transfer otherwise, also when it is done.
+/// The first source and the number of others. Dry runs are marked, because they otherwise look like real transfers.
 fn what(transfer: &Transfer) -> String {
-    let rehearsal = if transfer.options.dry_run { " (dry run)" } else { "" };
+    let marker = if transfer.options.dry_run { " (dry run)" } else { "" };
     match transfer.sources.len() {
-        0 | 1 => format!("{}{rehearsal}", transfer.title()),
-        count => format!("{} and {} more{rehearsal}", transfer.title(), count - 1),
+        0 | 1 => format!("{}{marker}", transfer.title()),
+        count => format!("{} and {} more{marker}", transfer.title(), count - 1),
     }
 }
 
@@ -232,7 +233,7 @@ fn details(transfer: &Transfer) -> String {
     }
     line("To", &format!("{to}{}", transfer.destination));
     let options = &transfer.options;
-    let said = [
+    let texts = [
         ("skip unchanged", options.skip_unchanged),
         ("checksum", options.checksum),
         ("delete", options.delete),
@@ -247,12 +248,12 @@ fn details(transfer: &Transfer) -> String {
         ("specials", options.specials),
         ("one file system", options.one_file_system),
     ];
-    let mut said: Vec<String> =
-        said.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned()).collect();
-    said.extend(transfer.safeguards.max_delete.map(|max| format!("max delete {max}")));
-    said.extend(transfer.safeguards.backup_dir.as_ref().map(|path| format!("backup dir {path}")));
-    if !said.is_empty() {
-        line("Options", &said.join(", "));
+    let mut texts: Vec<String> =
+        texts.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned()).collect();
+    texts.extend(transfer.safeguards.max_delete.map(|max| format!("max delete {max}")));
+    texts.extend(transfer.safeguards.backup_dir.as_ref().map(|path| format!("backup dir {path}")));
+    if !texts.is_empty() {
+        line("Options", &texts.join(", "));
     }
     line("Share", &share(transfer));
     for filter in &transfer.options.filters {
@@ -271,7 +272,7 @@ fn details(transfer: &Transfer) -> String {
     line("Wire", &format!("{}, ratio {ratio}", units::bytes(counts.bytes_wire)));
     line("Resent", &units::bytes(counts.bytes_resent));
     if counts.bytes_resumed > 0 {
-        line("Held", &format!("{} {}", units::bytes(counts.bytes_resumed), follow::why_held(transfer)));
+        line("Held", &format!("{} {}", units::bytes(counts.bytes_resumed), follow::resumed_reason(transfer)));
     }
     line("Rate", &rate(transfer));
     if let Some(changes) = &transfer.changes {
@@ -295,11 +296,11 @@ fn details(transfer: &Transfer) -> String {
     for note in &transfer.notes {
         line("Note", &plain(note));
     }
-    for (fate, entry) in follow::failures(transfer) {
-        let name = match fate {
-            follow::Fate::Failed => "Failed",
-            follow::Fate::LeftOut => "Left out",
-            follow::Fate::Either => "Others",
+    for (outcome, entry) in follow::failures(transfer) {
+        let name = match outcome {
+            follow::EntryOutcome::Failed => "Failed",
+            follow::EntryOutcome::LeftOut => "Left out",
+            follow::EntryOutcome::Either => "Others",
         };
         line(name, &entry);
     }
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_goes_by_the_name_that_it_gets() {
+    fn a_stream_is_listed_under_its_remote_name() {
         let path = |text: &str| PathText::new(text).unwrap();
         let mut stream = transfer();
         (stream.sources, stream.destination) = (vec![PathText::stream()], path("in/dump"));
@@ -328,14 +329,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rehearsal_is_told_from_a_transfer() {
+    fn a_dry_run_is_marked() {
         let mut transfer = transfer();
         transfer.options.dry_run = true;
         assert_eq!(what(&transfer), "/srv/a and 1 more (dry run)");
     }
 
     #[test]
-    fn a_reason_that_many_wait_for_is_said_once() {
+    fn a_shared_wait_reason_is_printed_once() {
         let waiting = |id: u64, state, error: &str| {
             let error = Some(error.to_owned());
             Transfer { id: TransferId(id), state, error, ..transfer() }
@@ -346,13 +347,13 @@ mod tests {
             waiting(7, TransferState::Queued, "waits for a place"),
             waiting(6, TransferState::Failed, "no such file"),
         ];
-        let said =
+        let texts =
             ["transfer 9 interrupted: waits for room at berlin", "transfer 7 queued: waits for a place"];
-        assert_eq!(reasons(&all), said);
+        assert_eq!(reasons(&all), texts);
     }
 
     #[test]
-    fn what_is_no_limit_is_called_so() {
+    fn unlimited_rates_are_shown_as_no_limit() {
         let mut transfer = transfer();
         let limits = [
             ("100000", "at most 100000 bit/s"),
@@ -361,9 +362,9 @@ mod tests {
             ("0", "no limit"),
             ("8Mbps", "at most 8Mbps"),
         ];
-        for (limit, said) in limits {
+        for (limit, texts) in limits {
             transfer.options.bandwidth_limit = limit.to_owned();
-            assert!(share(&transfer).contains(said), "{limit}");
+            assert!(share(&transfer).contains(texts), "{limit}");
         }
     }
 }

@@ -4,12 +4,12 @@ use dwcp_api::{TunnelFigures, TunnelList, TunnelRequest, TunnelState};
 use super::peers::last_error;
 use crate::arguments::Tunnel;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, command: Tunnel) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, command: Tunnel) -> Result<Code, CliError> {
     match command {
         Tunnel::Add { listen, destination } => add(context, &listen, &destination).await,
         Tunnel::List => list(context).await,
@@ -17,8 +17,8 @@ pub(super) async fn run(context: &Context, command: Tunnel) -> Result<Code, Fail
     }
 }
 
-async fn add(context: &Context, listen: &str, destination: &str) -> Result<Code, Failure> {
-    let tunnel = dwcp_config::Tunnel::new(listen, destination).map_err(Failure::usage)?;
+async fn add(context: &Context, listen: &str, destination: &str) -> Result<Code, CliError> {
+    let tunnel = dwcp_config::Tunnel::new(listen, destination).map_err(CliError::usage)?;
     let request =
         TunnelRequest { listen: tunnel.listen.to_string(), peer: tunnel.peer, target: tunnel.target };
     let added = context.client()?.add_tunnel(&request).await?;
@@ -29,43 +29,44 @@ async fn add(context: &Context, listen: &str, destination: &str) -> Result<Code,
     let TunnelFigures { listen, peer, target, state, .. } = &added.tunnel;
     let state = match state {
         TunnelState::Listening => "listening",
-        TunnelState::Failed | TunnelState::Waiting => "kept; it will listen once the dataplane is there",
+        TunnelState::Failed | TunnelState::Waiting => "saved; it will listen once the dataplane is running",
     };
     context.note(&format!("{listen} -> {}:{}: {state}", plain(peer), plain(target)));
     Ok(Code::Ok)
 }
 
-async fn list(context: &Context) -> Result<Code, Failure> {
+async fn list(context: &Context) -> Result<Code, CliError> {
     let list = context.client()?.tunnels().await?;
     if context.json {
         output::json(&list)?;
         return Ok(Code::Ok);
     }
     if list.tunnels.is_empty() && list.peers.is_empty() {
-        context.note("no tunnels: `dwcp tunnel add LISTEN PEER:HOST:PORT` makes one");
+        context.note("no tunnels: add one with `dwcp tunnel add LISTEN PEER:HOST:PORT`");
         return Ok(Code::Ok);
     }
     output::result(&render(&list))?;
     Ok(Code::Ok)
 }
 
-async fn remove(context: &Context, listen: &str) -> Result<Code, Failure> {
+async fn remove(context: &Context, listen: &str) -> Result<Code, CliError> {
     let list = context.client()?.remove_tunnel(listen).await?;
     if context.json {
         output::json(&list)?;
         return Ok(Code::Ok);
     }
-    // The configuration may have one at the same address. Any peer and target do to learn which address that is.
+    // The configuration may define a tunnel at the same address. A dummy peer and target suffice to normalize the
+    // address.
     let address = dwcp_config::Tunnel::new(listen, "x:x:1")
         .map_or_else(|_| listen.to_owned(), |tunnel| tunnel.listen.to_string());
     let stays = list.tunnels.iter().find(|tunnel| tunnel.listen == address);
     context.note(&match stays {
         Some(TunnelFigures { peer, target, .. }) => format!(
-            "{listen}: forgotten; the tunnel to {}:{} stays: it is in tunnels.listen of the configuration",
+            "{listen}: removed; the tunnel to {}:{} remains, because it is configured in tunnels.listen",
             plain(peer),
             plain(target)
         ),
-        None => format!("{listen}: no tunnel any more; connections that stand run to their ends"),
+        None => format!("{listen}: tunnel removed; established connections stay open"),
     });
     Ok(Code::Ok)
 }
@@ -74,15 +75,15 @@ fn render(list: &TunnelList) -> String {
     let mut text = String::new();
     if !list.tunnels.is_empty() {
         let mut table = Table::new(&[
-            ("LISTEN", Side::Left),
-            ("TARGET", Side::Left),
-            ("STATE", Side::Left),
-            ("OPEN", Side::Right),
-            ("TOTAL", Side::Right),
-            ("REFUSED", Side::Right),
-            ("SENT", Side::Right),
-            ("RECEIVED", Side::Right),
-            ("LAST ERROR", Side::Left),
+            ("LISTEN", Align::Left),
+            ("TARGET", Align::Left),
+            ("STATE", Align::Left),
+            ("OPEN", Align::Right),
+            ("TOTAL", Align::Right),
+            ("REFUSED", Align::Right),
+            ("SENT", Align::Right),
+            ("RECEIVED", Align::Right),
+            ("LAST ERROR", Align::Left),
         ]);
         for tunnel in &list.tunnels {
             table.row([
@@ -108,20 +109,20 @@ fn render(list: &TunnelList) -> String {
     text
 }
 
-/// What was begun here and stands, also by tunnels that are gone; what comes from peers to targets here; and the lanes
-/// that both share.
+/// Renders each peer's open outgoing connections (including those of removed tunnels), its incoming connections, and
+/// the lanes that both share.
 fn render_peers(list: &TunnelList) -> String {
     let mut table = Table::new(&[
-        ("PEER", Side::Left),
-        ("LANES", Side::Right),
-        ("LOST", Side::Right),
-        ("RTT", Side::Right),
-        ("BEGUN", Side::Right),
-        ("ACCEPTED", Side::Right),
-        ("TOTAL", Side::Right),
-        ("REFUSED", Side::Right),
-        ("SENT", Side::Right),
-        ("RECEIVED", Side::Right),
+        ("PEER", Align::Left),
+        ("LANES", Align::Right),
+        ("LOST", Align::Right),
+        ("RTT", Align::Right),
+        ("BEGUN", Align::Right),
+        ("ACCEPTED", Align::Right),
+        ("TOTAL", Align::Right),
+        ("REFUSED", Align::Right),
+        ("SENT", Align::Right),
+        ("RECEIVED", Align::Right),
     ]);
     for peer in &list.peers {
         table.row([

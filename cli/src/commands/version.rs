@@ -1,8 +1,8 @@
-//! `dwcp version`: of the command, and of the daemon where there is one.
+//! `dwcp version`: the versions of the command and, if reachable, the daemon.
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 
 #[derive(Serialize)]
@@ -10,12 +10,12 @@ struct Version {
     schema: &'static str,
     command: &'static str,
     daemon: Option<String>,
-    /// Why the daemon does not say its own.
+    /// Why the daemon's version is unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
-pub(super) async fn run(context: &Context) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context) -> Result<Code, CliError> {
     let command = env!("CARGO_PKG_VERSION");
     let (daemon, error) = match context.client()?.status().await {
         Ok(status) => (Some(status.build_version), None),
@@ -25,7 +25,7 @@ pub(super) async fn run(context: &Context) -> Result<Code, Failure> {
         output::json(&Version { schema: "dwcp.version/1", command, daemon, error })?;
         return Ok(Code::Ok);
     }
-    let said = output::plain(&daemon.or(error).unwrap_or_default());
-    output::result(&format!("dwcp {command}\ndaemon: {said}\n"))?;
+    let daemon_text = output::plain(&daemon.or(error).unwrap_or_default());
+    output::result(&format!("dwcp {command}\ndaemon: {daemon_text}\n"))?;
     Ok(Code::Ok)
 }

@@ -1,4 +1,4 @@
-//! `dwcp wait`: returns when the node is ready, drained or gone. Units and scripts call it instead of sleeping.
+//! `dwcp wait`: returns when the node is ready, drained or stopped. Units and scripts call it instead of sleeping.
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use crate::arguments::WaitFor;
 use crate::context::Context;
 use crate::endpoint::is_served;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 
-pub(super) async fn run(context: &Context, wanted: WaitFor) -> Result<Code, Failure> {
+pub(super) async fn run(context: &Context, wanted: WaitFor) -> Result<Code, CliError> {
     let begun = Instant::now();
     let until = begun + context.return_timeout();
     loop {
@@ -34,56 +34,56 @@ pub(super) async fn run(context: &Context, wanted: WaitFor) -> Result<Code, Fail
         if Instant::now() >= until {
             let seconds = context.return_timeout().as_secs_f64();
             let word = wanted.word();
-            return Err(Failure::new(Code::Timeout, format!("not {word} within {seconds} s: {obstacle}"))
+            return Err(CliError::new(Code::Timeout, format!("not {word} within {seconds} s: {obstacle}"))
                 .with_hint("wait longer with --timeout, or see `dwcp doctor`"));
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Why it is not ready; a daemon that is not there yet may still come.
-async fn not_ready(context: &Context) -> Result<Option<String>, Failure> {
+/// Why the node is not ready, if it is not. An unreachable daemon may still be starting.
+async fn not_ready(context: &Context) -> Result<Option<String>, CliError> {
     match context.client()?.ready().await {
         Ok(ready) if ready.ready => Ok(None),
         Ok(ready) => Ok(Some(ready.reasons.join("; "))),
-        Err(error) => passing(error).map(Some),
+        Err(error) => transient(error).map(Some),
     }
 }
 
-async fn not_drained(context: &Context) -> Result<Option<String>, Failure> {
+async fn not_drained(context: &Context) -> Result<Option<String>, CliError> {
     let status = context.client()?.drain_status().await?;
     if status.drained {
         return Ok(None);
     }
     if !status.draining {
-        return Err(Failure::new(Code::Refused, "the node is not draining")
-            .with_hint("begin it with `dwcp shutdown --drain`"));
+        return Err(CliError::new(Code::Refused, "the node is not draining")
+            .with_hint("start draining with `dwcp shutdown --drain`"));
     }
-    Ok(Some(format!("still under way: {}", super::drain::under_way(&status))))
+    Ok(Some(format!("still in progress: {}", super::drain::under_way(&status))))
 }
 
-/// A socket that takes connections belongs to a process that lives.
+/// A socket that accepts connections belongs to a running process.
 fn not_stopped(context: &Context) -> Option<String> {
-    let mut alive =
-        context.sockets().into_iter().filter(|socket| is_served(socket) && !is_of_next_life(socket));
-    alive.next().map(|socket| format!("somebody listens at {}", socket.display()))
+    let mut alive = context.sockets().into_iter().filter(|socket| is_served(socket) && !is_restarted(socket));
+    alive.next().map(|socket| format!("a process still listens at {}", socket.display()))
 }
 
-/// `systemctl restart` starts each half as soon as it has ended, while this command still waits.
-fn is_of_next_life(socket: &Path) -> bool {
+/// Whether the socket's owner started after this command. `systemctl restart` restarts each daemon as soon as it exits,
+/// while this command is still waiting.
+fn is_restarted(socket: &Path) -> bool {
     let owner = UnixStream::connect(socket).and_then(|stream| peer_credentials(stream.as_fd()));
     let theirs = owner.ok().and_then(|owner| begun(&owner.pid().to_string()));
     theirs.zip(begun("self")).is_some_and(|(theirs, ours)| theirs > ours)
 }
 
-/// When a process began, in ticks since the boot (proc_pid_stat(5), field 22).
+/// The start time of a process, in ticks since boot (proc_pid_stat(5), field 22).
 fn begun(process: &str) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(19)?.parse().ok()
 }
 
-/// What may pass while a daemon starts, as text; everything else ends the waiting.
-fn passing(error: ClientError) -> Result<String, Failure> {
+/// Converts errors that are transient during startup to text. Any other error ends the wait.
+fn transient(error: ClientError) -> Result<String, CliError> {
     match &error {
         ClientError::Unreachable { .. } | ClientError::Timeout { .. } | ClientError::Lost(_) => {
             Ok(error.to_string())

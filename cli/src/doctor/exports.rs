@@ -1,5 +1,5 @@
-//! Whether each export is there: a directory that the dataplane's user may use as `access` says. It is looked at as the
-//! dataplane sees it, where this user may do that: a service has a /tmp of its own and sees no home directories.
+//! Checks that each export is a directory that the dataplane's user can access as its `access` requires. If permitted,
+//! the check uses the dataplane's mount namespace, because a service has a private /tmp and no home directories.
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +13,7 @@ use super::host::{self, Host};
 use super::{Check, shown};
 use crate::view::{DataplaneView, FIX};
 
-/// One check for each export. Without a dataplane nobody's rights are judged.
+/// One check per export. Permissions are checked only if a dataplane is running.
 pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
     let root = dataplane_pid.map(|pid| host.path(&format!("proc/{pid}/root")));
     let root = root.filter(|root| root.metadata().is_ok()).unwrap_or_else(|| host.path(""));
@@ -21,7 +21,7 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
     config.exports.iter().map(|export| view.check(export)).collect()
 }
 
-/// Fails the checks of exports that are another directory for the dataplane than for this command.
+/// Fails the checks of exports whose path is a different directory for the dataplane than for this command.
 pub(super) fn compared(checks: Vec<Check>, config: &Config, view: &mut DataplaneView) -> Vec<Check> {
     let compare = |(check, export): (Check, &Export)| match view.compare_directory(&export.path) {
         Some(why) => Check::fail(check.id, why, FIX),
@@ -33,9 +33,9 @@ pub(super) fn compared(checks: Vec<Check>, config: &Config, view: &mut Dataplane
 /// Directories as the dataplane sees them.
 struct View<'a> {
     host: &'a Host,
-    /// Its root directory, or the host's.
+    /// The dataplane's root directory, or else the host's.
     root: PathBuf,
-    /// Whose rights count.
+    /// The user whose permissions are checked.
     user: Option<User>,
 }
 
@@ -44,25 +44,27 @@ impl View<'_> {
         let (id, path) = (format!("export.{}", export.name), shown(&export.path));
         let found = below(&self.root, &export.path).metadata();
         match found {
-            Ok(found) if !found.is_dir() => {
-                Check::fail(id, format!("{path} is no directory"), "name one as its `path`")
-            }
+            Ok(found) if !found.is_dir() => Check::fail(
+                id,
+                format!("{path} is not a directory"),
+                "set the export's `path` to a directory",
+            ),
             Ok(_) => match self.obstacle(export) {
                 Some((why, next)) => Check::fail(id, why, next),
                 None => Check::ok(id, format!("{path}, {}", export.access.as_str())),
             },
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Check::skipped(id, format!("{path}: {error}; root may look"))
+                Check::skipped(id, format!("{path}: {error}; run as root to check it"))
             }
             Err(_) if below(&self.host.path(""), &export.path).exists() => {
                 let why = format!("{path}: the service does not see it (PrivateTmp=, ProtectHome=)");
-                Check::fail(id, why, "use another place, such as /srv")
+                Check::fail(id, why, "use another location, such as /srv")
             }
             Err(error) => Check::fail(id, format!("{path}: {error}"), self.making(&export.path)),
         }
     }
 
-    /// What keeps the dataplane from using it, and the way out.
+    /// Why the dataplane cannot use an export, and the fix.
     fn obstacle(&self, export: &Export) -> Option<(String, String)> {
         let (user, path) = (self.user.as_ref()?, shown(&export.path));
         let (wanted, verb) = match export.access {
@@ -73,12 +75,12 @@ impl View<'_> {
         let name = &user.name;
         let closed = export.path.ancestors().skip(1).find(|parent| self.is_closed(user, parent, SEARCH));
         if let Some(parent) = closed.map(shown) {
-            let why = format!("{path}: {name}, as which the dataplane runs, may not pass {parent}");
-            return Some((why, format!("chmod o+x {parent}, or use another place, such as /srv")));
+            let why = format!("{path}: the dataplane's user {name} cannot traverse {parent}");
+            return Some((why, format!("chmod o+x {parent}, or use another location, such as /srv")));
         }
         if self.is_closed(user, &export.path, wanted) {
-            let why = format!("{path}: {name}, as which the dataplane runs, may not {verb} it");
-            // What others own is to be read, and not taken from them.
+            let why = format!("{path}: the dataplane's user {name} cannot {verb} it");
+            // For read access, suggest an ACL instead of a change of owner.
             let next = match export.access {
                 Access::Read => format!("setfacl -m u:{name}:rx {path}"),
                 Access::Write | Access::ReadWrite => self.making(&export.path),
@@ -93,7 +95,8 @@ impl View<'_> {
         })
     }
 
-    /// Whether its mode keeps the user out. What an access control list allows beside that is not worked out.
+    /// Whether the mode of `path` denies the user access. ACLs are not evaluated: a path that has one is assumed
+    /// accessible.
     fn is_closed(&self, user: &User, path: &Path, wanted: u32) -> bool {
         let place = below(&self.root, path);
         let has_list =
@@ -107,7 +110,7 @@ impl View<'_> {
     }
 }
 
-/// Who a process runs as.
+/// The credentials of a process.
 struct User {
     name: String,
     uid: u32,
@@ -122,7 +125,7 @@ impl User {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
             line.split_whitespace().filter_map(|number| number.parse().ok()).collect()
         };
-        // Real, effective, saved, of the file system (proc_pid_status(5)).
+        // The IDs are real, effective, saved and file system (proc_pid_status(5)).
         let uid = *numbers("Uid:").get(1)?;
         let groups = [numbers("Gid:"), numbers("Groups:")].concat();
         let capabilities = host::effective(host, &pid.to_string())?;
@@ -135,7 +138,7 @@ impl User {
         Some(Self { name: name.unwrap_or_else(|| uid.to_string()), uid, groups, capabilities })
     }
 
-    /// Whether the mode of a directory lets it do all of `wanted`.
+    /// Whether a directory's mode grants this user all of `wanted`.
     fn may(&self, found: &Metadata, wanted: u32) -> bool {
         let shift = if found.uid() == self.uid {
             6
@@ -151,7 +154,7 @@ impl User {
     }
 }
 
-/// An absolute path, seen from another root.
+/// Resolves an absolute path against another root.
 fn below(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
@@ -163,7 +166,7 @@ const SEARCH: u32 = 1;
 const CAP_DAC_OVERRIDE: u32 = 1;
 const CAP_DAC_READ_SEARCH: u32 = 2;
 const ACCESS_LIST: &std::ffi::CStr = c"system.posix_acl_access";
-/// Who the unit runs the dataplane as.
+/// The user that the systemd unit runs the dataplane as.
 const SERVICE_USER: &str = "dwcp";
 
 #[cfg(test)]
@@ -176,7 +179,7 @@ mod tests {
 
     const PID: u32 = 7;
 
-    /// A host whose dataplane runs as somebody who owns nothing there.
+    /// A fake host whose dataplane runs as a user who owns no files.
     fn host() -> (tempfile::TempDir, Host) {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
@@ -195,48 +198,48 @@ mod tests {
         (directory, host)
     }
 
-    fn look(host: &Host, pid: Option<u32>, path: &str, access: Access) -> Check {
+    fn check_export(host: &Host, pid: Option<u32>, path: &str, access: Access) -> Check {
         let export = Export { name: "in".into(), path: path.into(), access, ..Export::default() };
         checks(host, pid, &Config { exports: vec![export], ..Config::default() }).remove(0)
     }
 
     #[test]
-    fn an_export_that_is_not_there_fails() {
+    fn a_missing_export_fails() {
         let (_directory, host) = host();
         for pid in [None, Some(PID)] {
-            let check = look(&host, pid, "/srv/gone", Access::Read);
+            let check = check_export(&host, pid, "/srv/gone", Access::Read);
             assert_eq!((check.id.as_str(), check.verdict), ("export.in", Verdict::Fail));
             assert_eq!(check.next.as_deref(), Some("install -d -o dwcp /srv/gone"));
-            assert_eq!(look(&host, pid, "/srv/in/file", Access::Read).verdict, Verdict::Fail);
-            assert_eq!(look(&host, pid, "/srv/in", Access::Read).verdict, Verdict::Ok);
+            assert_eq!(check_export(&host, pid, "/srv/in/file", Access::Read).verdict, Verdict::Fail);
+            assert_eq!(check_export(&host, pid, "/srv/in", Access::Read).verdict, Verdict::Ok);
         }
     }
 
     #[test]
-    fn a_path_is_one_word_for_a_shell_and_one_line() {
+    fn paths_are_shell_quoted_on_one_line() {
         let (_directory, host) = host();
-        let check = look(&host, None, "/srv/our data\nok", Access::Read);
+        let check = check_export(&host, None, "/srv/our data\nok", Access::Read);
         assert!(check.evidence.starts_with(r"$'/srv/our data\012ok': "), "{check:?}");
         assert_eq!(check.next.as_deref(), Some(r"install -d -o dwcp $'/srv/our data\012ok'"));
     }
 
     #[test]
-    fn the_user_of_the_dataplane_needs_what_access_says() {
+    fn the_dataplane_user_needs_the_configured_access() {
         let (directory, host) = host();
-        let written = look(&host, Some(PID), "/srv/in", Access::Write);
+        let written = check_export(&host, Some(PID), "/srv/in", Access::Write);
         assert_eq!(written.verdict, Verdict::Fail);
-        assert!(written.evidence.contains("dwcp, as which the dataplane runs, may not write"), "{written:?}");
+        assert!(written.evidence.contains("the dataplane's user dwcp cannot write"), "{written:?}");
         assert_eq!(written.next.as_deref(), Some("install -d -o dwcp /srv/in"));
-        // Nobody is known whose rights would count.
-        assert_eq!(look(&host, None, "/srv/in", Access::Write).verdict, Verdict::Ok);
+        // Without a dataplane, permissions are not checked.
+        assert_eq!(check_export(&host, None, "/srv/in", Access::Write).verdict, Verdict::Ok);
         let allow = |path: &str, mode| {
             fs::set_permissions(directory.path().join(path), Permissions::from_mode(mode)).unwrap();
         };
         allow("srv/in", 0o777);
-        assert_eq!(look(&host, Some(PID), "/srv/in", Access::ReadWrite).verdict, Verdict::Ok);
+        assert_eq!(check_export(&host, Some(PID), "/srv/in", Access::ReadWrite).verdict, Verdict::Ok);
         allow("srv", 0o750);
-        let hidden = look(&host, Some(PID), "/srv/in", Access::Read);
+        let hidden = check_export(&host, Some(PID), "/srv/in", Access::Read);
         assert_eq!(hidden.verdict, Verdict::Fail);
-        assert!(hidden.evidence.contains("may not pass /srv"), "{hidden:?}");
+        assert!(hidden.evidence.contains("cannot traverse /srv"), "{hidden:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! Facts of the host: kernel, rights, memory, sockets. Read from /proc and /sys below a root; nothing is tried out,
-//! as the daemon's own probe (the `feature.*` checks) says what really works.
+//! Host checks: kernel, privileges, memory and sockets. They only read /proc and /sys under a root directory. The
+//! daemon's own probe (the `feature.*` checks) reports what works in practice.
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +10,7 @@ use super::{Check, Verdict};
 use crate::tune::WINDOW_BYTES;
 use crate::units;
 
-/// Every check of the host. Rights and limits are those of the dataplane where it runs, else of this command.
+/// Runs all host checks. Privileges and limits are those of the dataplane if it is running, otherwise of this command.
 pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -> Vec<Check> {
     let process = dataplane_pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
     let whose = if dataplane_pid.is_some() { "the dataplane" } else { "this command" };
@@ -34,21 +34,21 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
     checks
 }
 
-/// What the dataplane found out counts more than the host's switch: a container may forbid what that permits, and
-/// rights may permit what it forbids.
-pub(super) fn heed(checks: &mut [Check], features: &[Feature]) {
-    let said = |name: &str| features.iter().find(|feature| feature.name == name);
+/// Lets the dataplane's probe override the io_uring sysctl: a container may block what the sysctl allows, and
+/// privileges may allow what it blocks.
+pub(super) fn apply_probe(checks: &mut [Check], features: &[Feature]) {
+    let feature_named = |name: &str| features.iter().find(|feature| feature.name == name);
     let found = checks.iter_mut().find(|check| check.id == "io_uring");
-    let (Some(backend), Some(found)) = (said("io backend"), found) else { return };
+    let (Some(backend), Some(found)) = (feature_named("io backend"), found) else { return };
     if backend.reason == "io_uring" {
         *found = Check::ok("io_uring", "the dataplane uses it");
     } else if found.verdict == Verdict::Ok {
-        let why = said("io_uring").map_or("it does not say why", |feature| feature.reason.as_str());
+        let why = feature_named("io_uring").map_or("no reason reported", |feature| feature.reason.as_str());
         found.evidence = format!("the dataplane uses {}: {why}", backend.reason);
     }
 }
 
-/// Files below a root directory.
+/// Reads files under a root directory.
 pub(super) struct Host {
     root: PathBuf,
 }
@@ -62,7 +62,7 @@ impl Host {
         self.root.join(relative)
     }
 
-    /// The text without the space around it; `None` where the file cannot be read.
+    /// The trimmed contents of a file, or `None` if it cannot be read.
     pub(super) fn text(&self, relative: &str) -> Option<String> {
         std::fs::read_to_string(self.path(relative)).ok().map(|text| text.trim().to_owned())
     }
@@ -78,13 +78,13 @@ fn kernel(host: &Host) -> Check {
     };
     let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse::<u32>);
     let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
-        return Check::skipped("kernel", format!("'{release}' is no release number"));
+        return Check::skipped("kernel", format!("'{release}' is not a release number"));
     };
     if (major, minor) < KERNEL_MIN {
         let wanted = format!("use Linux {}.{} or later", KERNEL_MIN.0, KERNEL_MIN.1);
         return Check::warn(
             "kernel",
-            format!("{release} lacks parts of io_uring: slower ways are used"),
+            format!("{release} lacks parts of io_uring: slower fallbacks are used"),
             wanted,
         );
     }
@@ -93,38 +93,38 @@ fn kernel(host: &Host) -> Check {
 
 fn io_uring(host: &Host) -> Check {
     match host.text("proc/sys/kernel/io_uring_disabled").as_deref() {
-        Some("0") => Check::ok("io_uring", "permitted to everybody"),
+        Some("0") => Check::ok("io_uring", "enabled for all users"),
         Some("1") => Check::warn(
             "io_uring",
-            "permitted to the group in kernel.io_uring_group and to CAP_SYS_ADMIN only",
+            "restricted to kernel.io_uring_group and CAP_SYS_ADMIN",
             "sysctl -w kernel.io_uring_disabled=0",
         ),
         Some(value) => Check::warn(
             "io_uring",
-            format!("forbidden (kernel.io_uring_disabled={value}): epoll is used"),
+            format!("disabled (kernel.io_uring_disabled={value}): epoll is used"),
             "sysctl -w kernel.io_uring_disabled=0",
         ),
-        None => Check::ok("io_uring", "this kernel has no switch that forbids it"),
+        None => Check::ok("io_uring", "this kernel has no sysctl to disable it"),
     }
 }
 
 fn capabilities(host: &Host, process: &str, whose: &str) -> Check {
     let Some(bits) = effective(host, process) else {
-        return Check::skipped("capabilities", format!("those of {whose} cannot be read"));
+        return Check::skipped("capabilities", format!("the capabilities of {whose} cannot be read"));
     };
     let missing: Vec<&str> =
         CAPABILITIES.iter().filter(|(bit, _)| bits & (1 << bit) == 0).map(|&(_, name)| name).collect();
     if missing.is_empty() {
-        return Check::ok("capabilities", format!("{whose} may load kernel programs and lock memory"));
+        return Check::ok("capabilities", format!("{whose} can load eBPF programs and lock memory"));
     }
     Check::warn(
         "capabilities",
-        format!("{whose} lacks {}: kernel programs or locked memory are off", missing.join(", ")),
+        format!("{whose} lacks {}: eBPF or memory locking is disabled", missing.join(", ")),
         "run the node as a service (its unit grants them), or as root",
     )
 }
 
-/// The effective capabilities of a process, a bit each.
+/// The effective capabilities of a process, as a bit mask.
 pub(super) fn effective(host: &Host, process: &str) -> Option<u64> {
     let status = host.text(&format!("proc/{process}/status"))?;
     u64::from_str_radix(field(&status, "CapEff:")?, 16).ok()
@@ -132,7 +132,7 @@ pub(super) fn effective(host: &Host, process: &str) -> Option<u64> {
 
 fn cgroup2(host: &Host) -> Check {
     let Some(mounts) = host.text("proc/self/mounts") else {
-        return Check::skipped("cgroup2", "what is mounted cannot be read");
+        return Check::skipped("cgroup2", "the mount table cannot be read");
     };
     let mut mounted = mounts.lines().filter_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
@@ -143,7 +143,7 @@ fn cgroup2(host: &Host) -> Check {
     }
     Check::warn(
         "cgroup2",
-        "not mounted: pacing policy from outside the sockets is off",
+        "not mounted: eBPF pacing policy is disabled",
         "mount -t cgroup2 none /sys/fs/cgroup, or boot with systemd.unified_cgroup_hierarchy=1",
     )
 }
@@ -152,7 +152,7 @@ fn hugepages(host: &Host) -> Check {
     let memory = host.text("proc/meminfo").unwrap_or_default();
     let number = |name| field(&memory, name).and_then(|value| value.parse::<u64>().ok());
     let (Some(total), Some(free)) = (number("HugePages_Total:"), number("HugePages_Free:")) else {
-        return Check::skipped("hugepages", "/proc/meminfo does not tell");
+        return Check::skipped("hugepages", "not listed in /proc/meminfo");
     };
     if total == 0 {
         return Check::warn("hugepages", "none: ordinary pages are used", "sysctl -w vm.nr_hugepages=64");
@@ -169,7 +169,7 @@ fn memlock(host: &Host, process: &str, whose: &str) -> Check {
     let may_lock_more = effective(host, process).is_some_and(|bits| bits & (1 << CAP_IPC_LOCK) != 0);
     match soft.parse::<u64>() {
         Ok(limit) if may_lock_more => {
-            let text = format!("{} for {whose}, which CAP_IPC_LOCK lets lock more", units::bytes(limit));
+            let text = format!("{} for {whose}; CAP_IPC_LOCK permits more", units::bytes(limit));
             Check::ok("memlock", text)
         }
         Ok(limit) if limit < MEMLOCK_MIN => Check::warn(
@@ -233,14 +233,14 @@ fn congestion(host: &Host, config: &Config) -> Check {
         LaneCongestion::Host => return Check::ok("congestion", "the host's default is used, as configured"),
     };
     let Some(available) = host.text("proc/sys/net/ipv4/tcp_available_congestion_control") else {
-        return Check::skipped("congestion", "what is available cannot be read");
+        return Check::skipped("congestion", "the available algorithms cannot be read");
     };
     if available.split_whitespace().any(|name| name == wanted) {
         return Check::ok("congestion", format!("{wanted} is available"));
     }
     Check::warn(
         "congestion",
-        format!("{wanted} is wanted, available are: {available}"),
+        format!("{wanted} is not available (available: {available})"),
         format!("modprobe tcp_{wanted}, or set transport.congestion_algorithm"),
     )
 }
@@ -250,18 +250,21 @@ fn clock(host: &Host, now: SystemTime) -> Check {
     if since < CLOCK_MIN {
         return Check::fail(
             "clock",
-            "it is set to a time before this program was made",
+            "the clock is earlier than this program's release",
             "timedatectl set-ntp true",
         );
     }
-    let keeper = KEEPERS.iter().find(|(path, _)| host.exists(path));
-    match keeper {
-        Some((_, name)) => Check::ok("clock", format!("plausible, kept by {name}")),
-        None => Check::ok("clock", "plausible; no time service was found here, the host outside may keep it"),
+    let service = TIME_SERVICES.iter().find(|(path, _)| host.exists(path));
+    match service {
+        Some((_, name)) => Check::ok("clock", format!("plausible, synchronized by {name}")),
+        None => Check::ok(
+            "clock",
+            "plausible; no time service found, but a container or VM host may synchronize it",
+        ),
     }
 }
 
-/// The first word behind `name` at the start of a line.
+/// The first word after `name` at the start of a line.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()
 }
@@ -277,7 +280,7 @@ const CAP_IPC_LOCK: u32 = 14;
 const MEMLOCK_MIN: u64 = 64 << 20;
 /// 2026-01-01T00:00:00Z.
 const CLOCK_MIN: Duration = Duration::from_secs(1_767_225_600);
-const KEEPERS: [(&str, &str); 4] = [
+const TIME_SERVICES: [(&str, &str); 4] = [
     ("run/systemd/timesync/synchronized", "systemd-timesyncd"),
     ("run/chrony/chronyd.pid", "chrony"),
     ("run/chronyd.pid", "chrony"),
@@ -290,7 +293,7 @@ mod tests {
 
     use super::*;
 
-    /// A host made of these files.
+    /// A fake host that consists of these files.
     fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
         let directory = tempfile::tempdir().unwrap();
         for (path, text) in files {
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_host_has_nothing_to_complain_about() {
+    fn a_well_configured_host_passes() {
         let (_directory, host) = host(&[
             ("proc/sys/kernel/osrelease", "6.12.9-amd64\n"),
             ("proc/sys/kernel/io_uring_disabled", "0\n"),
@@ -329,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_poor_host_gets_a_way_out_for_everything() {
+    fn every_warning_has_a_fix() {
         let (_directory, host) = host(&[
             ("proc/sys/kernel/osrelease", "5.10.0-34-amd64\n"),
             ("proc/sys/kernel/io_uring_disabled", "2\n"),
@@ -354,12 +357,12 @@ mod tests {
         let check = capabilities(&host, "self", "this command");
         assert_eq!(
             check.evidence,
-            "this command lacks CAP_IPC_LOCK, CAP_BPF: kernel programs or locked memory are off"
+            "this command lacks CAP_IPC_LOCK, CAP_BPF: eBPF or memory locking is disabled"
         );
     }
 
     #[test]
-    fn whether_io_uring_may_be_used_is_the_dataplanes_to_say() {
+    fn the_dataplane_probe_overrides_the_io_uring_sysctl() {
         let feature =
             |name: &str, state, reason: &str| Feature { name: name.into(), state, reason: reason.into() };
         let forbidden = [
@@ -369,19 +372,19 @@ mod tests {
         let used = [feature("io backend", FeatureState::On, "io_uring")];
         for (switch, features, evidence) in [
             ("0", &forbidden[..], "the dataplane uses epoll: not permitted (seccomp)"),
-            ("2", &forbidden[..], "forbidden (kernel.io_uring_disabled=2): epoll is used"),
+            ("2", &forbidden[..], "disabled (kernel.io_uring_disabled=2): epoll is used"),
             ("1", &used[..], "the dataplane uses it"),
-            ("0", &used[..0], "permitted to everybody"),
+            ("0", &used[..0], "enabled for all users"),
         ] {
             let (_directory, host) = host(&[("proc/sys/kernel/io_uring_disabled", switch)]);
             let mut checks = [io_uring(&host)];
-            heed(&mut checks, features);
+            apply_probe(&mut checks, features);
             assert_eq!(checks[0].evidence, evidence);
         }
     }
 
     #[test]
-    fn windows_are_as_wide_as_the_package_makes_them() {
+    fn suggested_buffer_limits_match_the_packaged_sysctl() {
         let (_directory, host) = host(&[("proc/sys/net/ipv4/tcp_rmem", "4096\t131072\t6291456\n")]);
         let next = autotuning_limit(&host, "tcp_rmem", 0).next.unwrap().replace('\'', "");
         let packaged = include_str!("../../../systemd/dwcp.sysctl");
@@ -402,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_lock_memory_is_not_held_to_the_limit() {
+    fn cap_ipc_lock_overrides_the_memlock_limit() {
         let verdict = |capabilities: &str| {
             let limits = "Max locked memory         8388608              8388608              bytes\n";
             let (_directory, host) = host(&[("proc/7/status", capabilities), ("proc/7/limits", limits)]);
@@ -413,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_host_is_skipped_not_judged() {
+    fn unreadable_checks_are_skipped() {
         let (_directory, host) =
             host(&[("proc/sys/kernel/osrelease", "latest"), ("proc/self/status", "CapEff: zz")]);
         for id in [

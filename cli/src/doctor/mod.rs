@@ -1,5 +1,5 @@
-//! `dwcp doctor`: looks at the host, the configuration and the daemon, and says for each finding what to do next. It
-//! changes nothing. Facts of the host are read below a root directory, so that tests bring their own host.
+//! `dwcp doctor`: checks the host, the configuration and the daemon, and suggests a fix for each finding. It changes
+//! nothing. Host information is read under a root directory, so that tests can supply a fake host.
 mod exports;
 mod host;
 mod node;
@@ -15,12 +15,12 @@ use serde::Serialize;
 use crate::arguments::{Doctor, StateDirectory};
 use crate::configuration::{self, Node};
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, Colour, Tone, plain, quoted};
 use host::Host;
 
-/// Runs every check. Exits 1 where one fails.
-pub(crate) async fn run(context: &Context, arguments: &Doctor) -> Result<Code, Failure> {
+/// Runs every check. Exits 1 if any fails.
+pub(crate) async fn run(context: &Context, arguments: &Doctor) -> Result<Code, CliError> {
     let checks = checks(context, arguments).await?;
     let failed = checks.iter().any(|check| check.verdict == Verdict::Fail);
     if context.json {
@@ -31,8 +31,8 @@ pub(crate) async fn run(context: &Context, arguments: &Doctor) -> Result<Code, F
     Ok(if failed { Code::General } else { Code::Ok })
 }
 
-/// What `doctor --json` would print, with the usual places.
-pub(crate) async fn findings(context: &Context) -> Result<impl Serialize + use<>, Failure> {
+/// The output of `doctor --json` with default paths.
+pub(crate) async fn findings(context: &Context) -> Result<impl Serialize + use<>, CliError> {
     let state = StateDirectory { path: STATE_DIRECTORY.into() };
     let arguments = Doctor { config: None, state, role: None, strict: false };
     let checks = checks(context, &arguments).await?;
@@ -40,11 +40,11 @@ pub(crate) async fn findings(context: &Context) -> Result<impl Serialize + use<>
     Ok(Report { schema: "dwcp.doctor/1", healthy, checks })
 }
 
-async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Failure> {
+async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, CliError> {
     let host = Host::new("/");
     let client = context.client()?;
     let daemon = node::Daemon::ask(&client).await;
-    // One that was named by its address may be another host's.
+    // A daemon given by --addr may be on another host.
     let state = daemon.state_directory(&arguments.state.path).filter(|_| !context.has_address());
     let place = state.unwrap_or(&arguments.state.path);
 
@@ -54,13 +54,14 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Fai
     let in_file = config.as_ref().ok().map(|loaded| &loaded.config);
     let in_use = daemon.config.as_ref().and_then(configuration::values_of);
     let in_use = in_use.as_ref();
-    // Its file is not all that a node goes by, and may hold mistakes since. One that is named here is to be judged.
+    // The running configuration takes precedence, because the file omits overrides and may have become invalid. An
+    // explicit --config is checked instead.
     let wanted = if arguments.config.is_some() { in_file.or(in_use) } else { in_use.or(in_file) };
     let usual = dwcp_config::Config::default();
 
     let mut checks = host::checks(&host, daemon.dataplane_pid(), wanted.unwrap_or(&usual));
     if let Some(status) = daemon.status() {
-        host::heed(&mut checks, &status.dataplane.features);
+        host::apply_probe(&mut checks, &status.dataplane.features);
     }
     if let Some(role) = arguments.role {
         checks.extend(role::checks(&host, role, arguments.strict, place));
@@ -81,7 +82,7 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Fai
     Ok(checks)
 }
 
-/// Answer of `doctor --json`.
+/// Output of `doctor --json`.
 #[derive(Serialize)]
 struct Report {
     schema: &'static str,
@@ -89,29 +90,29 @@ struct Report {
     checks: Vec<Check>,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Check {
     /// Stable name.
     id: String,
     verdict: Verdict,
-    /// What was found.
+    /// The finding.
     evidence: String,
-    /// What to run or change.
+    /// The suggested fix.
     next: Option<String>,
 }
 
-/// What a finding means.
+/// Outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Verdict {
-    /// As it should be.
+    /// No problem.
     Ok,
-    /// Works, but could work better.
+    /// The node works, but not optimally.
     Warn,
-    /// Keeps the node from working.
+    /// The node cannot work properly.
     Fail,
-    /// Could not be looked at.
+    /// The check could not be run.
     Skipped,
 }
 
@@ -156,7 +157,7 @@ impl Check {
     }
 }
 
-/// A path in a finding: what to do next may be a command with it.
+/// Shell-quotes a path, because a fix may use it in a command.
 fn shown(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
@@ -188,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_to_do_stands_below_what_was_found() {
+    fn the_fix_is_printed_below_the_finding() {
         let checks = [
             Check::ok("kernel", "6.12"),
             Check::fail("daemon", "no answer\nat all", "dwcp server"),

@@ -1,4 +1,4 @@
-//! The node itself: its configuration, its key, its daemon, its peers.
+//! Node checks: configuration, identity key, daemon and peers.
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::{Check, Verdict, shown};
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::plain;
 
-/// Where this user may not read it, nothing is wrong with it.
+/// Checks the configuration. A file that this user cannot read is only a warning.
 pub(super) fn config(config: &Result<Loaded, Findings>, is_closed: bool) -> Check {
     match config {
         Ok(Loaded { warnings, .. }) if !warnings.is_empty() => {
@@ -30,7 +30,7 @@ pub(super) fn config(config: &Result<Loaded, Findings>, is_closed: bool) -> Chec
             Check::ok("config", format!("{}: valid", files.join(", ")))
         }
         Err(findings) if is_closed => {
-            let next = "sudo dwcp doctor, which may read it";
+            let next = "sudo dwcp doctor, to read it as root";
             Check::warn("config", findings.to_string(), next)
         }
         Err(findings) => Check::fail("config", findings.to_string(), "correct it, then dwcp config validate"),
@@ -44,7 +44,7 @@ pub(super) fn identity(state_directory: &Path) -> Check {
     let metadata = match metadata {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Check::ok("identity", format!("{key}: not yet; made at the first start"));
+            return Check::ok("identity", format!("{key}: not yet created; the first start generates it"));
         }
         Err(error) => return Check::skipped("identity", format!("{key}: {error}")),
     };
@@ -60,53 +60,64 @@ pub(super) fn identity(state_directory: &Path) -> Check {
     Check::ok("identity", format!("{key}, mode {mode:04o}"))
 }
 
-/// What the daemon says about itself.
+/// The daemon's reports about itself.
 pub(super) struct Daemon {
     endpoint: String,
-    answer: Result<(Status, Health), Failure>,
-    /// An older daemon has none.
+    answer: Result<(Status, Health), CliError>,
+    /// Absent with an older daemon.
     kernel: Option<KernelReport>,
-    /// The same.
+    /// Absent with an older daemon.
     certificates: Option<CertificateList>,
-    /// The same.
+    /// Absent with an older daemon.
     breakers: Option<CircuitBreakers>,
     is_draining: bool,
-    /// Peers that it does not reach, and why.
-    unreached: Vec<(String, String)>,
-    /// Addresses of tunnels that do not listen, and why.
-    deaf: Vec<(String, String)>,
-    /// The configuration that it uses.
+    /// Unreachable peers and their errors.
+    unreachable: Vec<(String, String)>,
+    /// Addresses of tunnels that are not listening, and their errors.
+    not_listening: Vec<(String, String)>,
+    /// The effective configuration.
     pub(super) config: Option<ConfigDocument>,
 }
 
 impl Daemon {
     pub(super) async fn ask(client: &Client) -> Self {
-        let mut heard = Self::heard(client.endpoint().to_string(), ask(client).await);
-        if let Err(Failure { code: Code::Timeout, .. }) = &heard.answer {
-            // Every other question would wait as long.
-            return heard;
+        let mut daemon = Self::new(client.endpoint().to_string(), ask(client).await);
+        if let Err(CliError { code: Code::Timeout, .. }) = &daemon.answer {
+            // Every further request would time out too.
+            return daemon;
         }
-        if heard.is_reachable() {
-            heard.kernel = client.kernel().await.ok();
-            heard.certificates = client.certificates().await.ok();
-            heard.breakers = client.circuit_breakers().await.ok();
-            heard.is_draining = client.drain_status().await.is_ok_and(|status| status.draining);
+        if daemon.is_reachable() {
+            daemon.kernel = client.kernel().await.ok();
+            daemon.certificates = client.certificates().await.ok();
+            daemon.breakers = client.circuit_breakers().await.ok();
+            daemon.is_draining = client.drain_status().await.is_ok_and(|status| status.draining);
         }
         let peers = client.peers().await.map(|list| list.peers).unwrap_or_default();
-        let unreached = peers.into_iter().filter(|peer| peer.state == PeerState::Down);
-        heard.unreached = unreached.filter_map(|peer| Some((peer.name, peer.last_error?))).collect();
+        let unreachable = peers.into_iter().filter(|peer| peer.state == PeerState::Down);
+        daemon.unreachable = unreachable.filter_map(|peer| Some((peer.name, peer.last_error?))).collect();
         let tunnels = client.tunnels().await.map(|list| list.tunnels).unwrap_or_default();
-        let deaf = tunnels.into_iter().filter(|tunnel| tunnel.state != TunnelState::Listening);
-        heard.deaf = deaf.filter_map(|tunnel| Some((tunnel.listen, tunnel.last_error?))).collect();
-        heard.config = client.config_with_origins().await.ok();
-        heard
+        let not_listening = tunnels.into_iter().filter(|tunnel| tunnel.state != TunnelState::Listening);
+        daemon.not_listening =
+            not_listening.filter_map(|tunnel| Some((tunnel.listen, tunnel.last_error?))).collect();
+        daemon.config = client.config_with_origins().await.ok();
+        daemon
     }
 
-    /// One of which no more is known.
-    fn heard(endpoint: String, answer: Result<(Status, Health), Failure>) -> Self {
-        let (unreached, deaf) = (Vec::new(), Vec::new());
+    /// A daemon of which only the status and health are known.
+    fn new(endpoint: String, answer: Result<(Status, Health), CliError>) -> Self {
+        let (unreachable, not_listening) = (Vec::new(), Vec::new());
         let (kernel, certificates, breakers, is_draining, config) = (None, None, None, false, None);
-        Self { endpoint, answer, kernel, certificates, breakers, is_draining, unreached, deaf, config }
+        Self {
+            endpoint,
+            answer,
+            kernel,
+            certificates,
+            breakers,
+            is_draining,
+            unreachable,
+            not_listening,
+            config,
+        }
     }
 
     pub(super) fn is_reachable(&self) -> bool {
@@ -121,8 +132,8 @@ impl Daemon {
         self.status().and_then(|status| status.dataplane.pid)
     }
 
-    /// Who it says that it is. Its state directory may be another one than that of the key that was `found`, which
-    /// counts only if something is wrong with it.
+    /// Prefers the fingerprint that the daemon reports, because it may use another state directory than the key that
+    /// was `found`. That check is kept only if it failed.
     pub(super) fn identity(&self, found: Check) -> Check {
         match self.status().and_then(|status| status.fingerprint.as_deref()) {
             Some(fingerprint) if found.verdict != Verdict::Fail => Check::ok("identity", plain(fingerprint)),
@@ -130,11 +141,11 @@ impl Daemon {
         }
     }
 
-    /// Where it keeps its state: what it says, or what is `given` while it does not run.
+    /// The state directory that the daemon reports, or `given` if it is not running.
     pub(super) fn state_directory<'a>(&'a self, given: &'a Path) -> Option<&'a Path> {
         match &self.answer {
             Ok((status, _)) => status.state_directory.as_deref().map(Path::new),
-            Err(Failure { code: Code::Unreachable, .. }) => Some(given),
+            Err(CliError { code: Code::Unreachable, .. }) => Some(given),
             Err(_) => None,
         }
     }
@@ -149,7 +160,7 @@ impl Daemon {
                 };
                 return vec![
                     Check::fail("daemon", failure.message.clone(), next),
-                    Check::skipped("dataplane", "the daemon knows"),
+                    Check::skipped("dataplane", "requires the daemon"),
                 ];
             }
         };
@@ -165,20 +176,18 @@ impl Daemon {
                 FeatureState::On if feature.reason.is_empty() => Check::ok(id, "on"),
                 FeatureState::On => Check::ok(id, format!("on: {}", feature.reason)),
                 FeatureState::Off => Check::ok(id, format!("off: {}", feature.reason)),
-                FeatureState::Unavailable => Check::warn(
-                    id,
-                    format!("unavailable: {}", feature.reason),
-                    "see the checks of the host above",
-                ),
+                FeatureState::Unavailable => {
+                    Check::warn(id, format!("unavailable: {}", feature.reason), "see the host checks above")
+                }
             });
         }
         checks.extend(self.kernel.iter().flat_map(|report| in_kernel(&report.entries)));
-        checks.extend(self.unreached.iter().map(|(name, why)| {
-            let next = format!("dwcp ping {}; the log there may say more", plain(name));
+        checks.extend(self.unreachable.iter().map(|(name, why)| {
+            let next = format!("dwcp ping {}; see also the peer's log", plain(name));
             Check::warn(format!("reached.{}", plain(name)), plain(why), next)
         }));
-        checks.extend(self.deaf.iter().map(|(listen, why)| {
-            let next = "dwcp tunnel list shows all; it listens by itself once it can";
+        checks.extend(self.not_listening.iter().map(|(listen, why)| {
+            let next = "see dwcp tunnel list; the node retries automatically";
             Check::warn(format!("tunnel.{}", plain(listen)), format!("does not listen: {}", plain(why)), next)
         }));
         let findings = self.certificates.iter().flat_map(|list| &list.findings);
@@ -197,8 +206,7 @@ fn certificate(finding: &CertificateFinding) -> Check {
     Check { next: finding.next.clone(), ..check }
 }
 
-/// The programs in the kernel: what is there in a line each, what is not as it was asked for, and why the verifier
-/// refused.
+/// Checks for eBPF: the loaded objects, deviations from the configuration, and verifier errors.
 fn in_kernel(entries: &[KernelEntry]) -> Vec<Check> {
     let of = |kind: &'static str| entries.iter().filter(move |entry| entry.kind == kind);
     let names = |kind| of(kind).map(|entry| entry.name.as_str()).collect::<Vec<_>>();
@@ -219,20 +227,20 @@ fn in_kernel(entries: &[KernelEntry]) -> Vec<Check> {
         };
         checks.extend(of(kind).map(shown));
     }
-    let next = "dwcp debug ebpf shows all of it";
+    let next = "see dwcp debug ebpf for details";
     checks.extend(
         of("trouble").map(|entry| Check::warn(format!("kernel.{}", entry.name), entry.detail.clone(), next)),
     );
-    // The reason stands at the end, before a line of statistics.
-    let said: Vec<&str> = of("verifier").map(|entry| entry.detail.as_str()).collect();
-    if !said.is_empty() {
-        let last = said[said.len().saturating_sub(VERIFIER_LINES)..].join("\n");
+    // The reason is at the end of the log, before a line of statistics.
+    let log: Vec<&str> = of("verifier").map(|entry| entry.detail.as_str()).collect();
+    if !log.is_empty() {
+        let last = log[log.len().saturating_sub(VERIFIER_LINES)..].join("\n");
         checks.push(Check::warn("kernel.verifier", last, next));
     }
     checks
 }
 
-async fn ask(client: &Client) -> Result<(Status, Health), Failure> {
+async fn ask(client: &Client) -> Result<(Status, Health), CliError> {
     Ok((client.status().await?, client.health().await?))
 }
 
@@ -246,7 +254,7 @@ fn health_check(health: &Health, breakers: Option<&CircuitBreakers>) -> Check {
     }
     match health.status {
         HealthStatus::Healthy => Check::ok("health", evidence),
-        HealthStatus::Degraded if breakers.is_some_and(hold_back) => {
+        HealthStatus::Degraded if breakers.is_some_and(any_not_closed) => {
             Check::warn("health", evidence, "dwcp circuit-breaker state")
         }
         HealthStatus::Degraded => Check::warn("health", evidence, "see the daemon's log"),
@@ -254,21 +262,21 @@ fn health_check(health: &Health, breakers: Option<&CircuitBreakers>) -> Check {
     }
 }
 
-/// Whether it takes any: a node that does not may be healthy all the same.
+/// Checks that the node accepts transfers. A node that does not can still be healthy.
 fn transfers(is_enabled: bool, is_draining: bool) -> Check {
     let id = "transfers";
     match (is_enabled, is_draining) {
         (false, _) => {
-            let next = "dwcp config unset enabled, or switch it on in the configuration file";
-            Check::warn(id, "none are taken: `enabled` is false", next)
+            let next = "dwcp config unset enabled, or enable it in the configuration file";
+            Check::warn(id, "not accepted: `enabled` is false", next)
         }
-        (true, true) => Check::warn(id, "none are taken: the node is draining", "dwcp undrain"),
-        (true, false) => Check::ok(id, "taken"),
+        (true, true) => Check::warn(id, "not accepted: the node is draining", "dwcp undrain"),
+        (true, false) => Check::ok(id, "accepted"),
     }
 }
 
-/// Whether any of them is not closed.
-fn hold_back(breakers: &CircuitBreakers) -> bool {
+/// Whether any breaker is open or half-open.
+fn any_not_closed(breakers: &CircuitBreakers) -> bool {
     let peers = breakers.peers.iter().map(|peer| peer.breaker.state);
     peers.chain([breakers.node.state]).any(|state| state != BreakerState::Closed)
 }
@@ -279,7 +287,7 @@ fn dataplane(status: &Status) -> Check {
         return Check::fail(
             "dataplane",
             format!("not connected, {} restarts seen", dataplane.restarts),
-            "systemctl restart dwcp-dataplane, or see what dwcp server says",
+            "systemctl restart dwcp-dataplane, or see the output of dwcp server",
         );
     }
     Check::ok(
@@ -288,12 +296,11 @@ fn dataplane(status: &Status) -> Check {
     )
 }
 
-/// Whether each peer answers; all are asked at once. Only the `node`, where it runs, can tell a peer from anybody else
-/// who listens at its port.
+/// Checks all peers concurrently. Only a running `node` can authenticate the process that listens at a peer's port.
 pub(super) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> {
     if config.peers.is_empty() {
-        let next = "`dwcp peers add` lists one; `dwcp identity` there says who it is";
-        return vec![Check::warn("peers", "there are none: nobody to send to", next)];
+        let next = "add one with `dwcp peers add`; `dwcp identity` on the peer prints its fingerprint";
+        return vec![Check::warn("peers", "no peers are configured", next)];
     }
     let mut asked = JoinSet::new();
     for (number, peer) in config.peers.iter().enumerate() {
@@ -308,24 +315,28 @@ pub(super) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> 
 async fn peer_check(name: &str, address: &str, node: Option<&Client>) -> Check {
     let id = format!("peer.{name}");
     if address.is_empty() {
-        return Check::ok(id, "dials this node; nothing to ask");
+        return Check::ok(id, "dials this node; no address to check");
     }
     let why = match tokio::time::timeout(PEER_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(connection)) => {
             drop(connection);
-            return who_answers(id, name, address, node).await;
+            return authenticate_peer(id, name, address, node).await;
         }
         Ok(Err(error)) => error.to_string(),
         Err(_elapsed) => format!("no answer within {} s", PEER_TIMEOUT.as_secs()),
     };
-    Check::fail(id, format!("{address}: {why}"), format!("check that {name} runs, and the firewalls between"))
+    Check::fail(
+        id,
+        format!("{address}: {why}"),
+        format!("check that {name} is running and that no firewall blocks it"),
+    )
 }
 
-/// Somebody listens there: a round trip over an authenticated connection says whether it is the peer.
-async fn who_answers(id: String, name: &str, address: &str, node: Option<&Client>) -> Check {
+/// Pings over an authenticated connection to check that the listener is the expected peer.
+async fn authenticate_peer(id: String, name: &str, address: &str, node: Option<&Client>) -> Check {
     let accepts = format!("{address} accepts connections");
     let Some(node) = node else {
-        return Check::ok(id, format!("{accepts}; who it is, only a running node can ask"));
+        return Check::ok(id, format!("{accepts}; its identity can be checked only while this node runs"));
     };
     match tokio::time::timeout(PING_TIMEOUT, node.ping(name)).await {
         Ok(Ok(PingAnswer { rtt_ns: Some(rtt_ns), .. })) => {
@@ -333,28 +344,28 @@ async fn who_answers(id: String, name: &str, address: &str, node: Option<&Client
         }
         Ok(Ok(PingAnswer { error, .. })) => {
             let why = error.as_deref().map_or_else(|| "no answer".to_owned(), plain);
-            Check::fail(id, format!("{accepts}, but {name} does not answer: {why}"), see_there(name))
+            Check::fail(id, format!("{accepts}, but {name} does not answer: {why}"), ping_hint(name))
         }
-        // It may not have this peer yet, or not let this user ask.
-        Ok(Err(error)) => Check::ok(id, format!("{accepts}; who it is, was not asked: {error}")),
+        // The daemon may not know this peer yet, or this user may lack permission.
+        Ok(Err(error)) => Check::ok(id, format!("{accepts}; its identity was not checked: {error}")),
         Err(_elapsed) => {
             let seconds = PING_TIMEOUT.as_secs();
             let why = format!("{accepts}, but {name} does not answer within {seconds} s");
-            Check::fail(id, why, see_there(name))
+            Check::fail(id, why, ping_hint(name))
         }
     }
 }
 
-fn see_there(name: &str) -> String {
-    format!("dwcp ping {name}; the log there may say more")
+fn ping_hint(name: &str) -> String {
+    format!("dwcp ping {name}; see also the peer's log")
 }
 
-/// In the state directory; the dataplane makes it.
+/// In the state directory; the dataplane creates it.
 const KEY_NAME: &str = "identity.pem";
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A first connection takes several round trips, and some paths have long ones.
+/// A first connection takes several round trips, and some paths have a high RTT.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
-/// So many of the verifier's last lines are shown.
+/// Number of lines shown from the end of the verifier log.
 const VERIFIER_LINES: usize = 3;
 
 #[cfg(test)]
@@ -378,13 +389,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_answers_says_who_it_is() {
+    fn a_running_node_reports_its_identity() {
         let status = serde_json::from_str(include_str!("../../tests/fixtures/status.json")).unwrap();
         let health = serde_json::from_str(include_str!("../../tests/fixtures/health.json")).unwrap();
-        let daemon = |answer| Daemon::heard(String::new(), answer);
+        let daemon = |answer| Daemon::new(String::new(), answer);
         let none = Check::ok("identity", "not yet");
         let exposed = Check::fail("identity", "mode 0644", "chmod");
-        let away = daemon(Err(Failure::general("away")));
+        let away = daemon(Err(CliError::general("away")));
         assert_eq!(away.identity(none.clone()), none);
         let there = daemon(Ok((status, health)));
         assert!(there.identity(none).evidence.starts_with("sha256:0011"));
@@ -392,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_runs_knows_best_where_it_keeps_its_state() {
+    fn a_running_node_reports_its_state_directory() {
         let status: Status = serde_json::from_str(include_str!("../../tests/fixtures/status.json")).unwrap();
         let health: Health = serde_json::from_str(include_str!("../../tests/fixtures/health.json")).unwrap();
         let says = |state_directory: Option<&str>| {
@@ -402,16 +413,16 @@ mod tests {
         for (answer, place) in [
             (says(Some("/srv/state")), Some("/srv/state")),
             (says(None), None),
-            (Err(Failure::new(Code::Unreachable, "")), Some("/given")),
-            (Err(Failure::new(Code::Permission, "")), None),
+            (Err(CliError::new(Code::Unreachable, "")), Some("/given")),
+            (Err(CliError::new(Code::Permission, "")), None),
         ] {
-            let daemon = Daemon::heard(String::new(), answer);
+            let daemon = Daemon::new(String::new(), answer);
             assert_eq!(daemon.state_directory(Path::new("/given")), place.map(Path::new));
         }
     }
 
     #[test]
-    fn a_node_that_takes_no_transfers_is_not_all_well() {
+    fn a_node_that_rejects_transfers_gets_a_warning() {
         let next = |is_enabled, is_draining| transfers(is_enabled, is_draining).next;
         assert_eq!(next(true, false), None);
         assert_eq!(next(true, true).as_deref(), Some("dwcp undrain"));
@@ -419,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_breakers_degrade_is_looked_at_there() {
+    fn degraded_health_points_to_open_breakers() {
         let mut health: Health =
             serde_json::from_str(include_str!("../../tests/fixtures/health.json")).unwrap();
         health.status = HealthStatus::Degraded;
@@ -477,7 +488,7 @@ mod tests {
             ..dwcp_config::Peer::default()
         };
         let config = Config {
-            // Nobody listens at port 1.
+            // Nothing listens on port 1.
             peers: vec![peer("berlin", "127.0.0.1:1"), peer("oslo", &address), peer("rome", "")],
             ..Config::default()
         };

@@ -1,4 +1,4 @@
-//! Who holds the ports that the node listens on: /proc/net/tcp names the socket, /proc/PID/fd its owner.
+//! Checks which processes hold the node's ports: /proc/net/tcp gives the socket, and /proc/PID/fd its owner.
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::Path;
 
@@ -32,20 +32,20 @@ fn check(
     let Some(listener) = listeners.iter().find(|listener| listener.port == port) else {
         if daemon_is_reachable {
             let next = format!("see the daemon's log for port {port}");
-            return Check::warn(id, format!("{port}: nobody listens, though the daemon runs"), next);
+            return Check::warn(id, format!("{port}: not listening, although the daemon is running"), next);
         }
         return Check::ok(id, format!("{port}: free"));
     };
-    // The node wants both families, but has a socket for IPv4 alone while there is another one for IPv6.
+    // The node wants both address families but has only IPv4, because another socket holds the port for IPv6.
     let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED
         && !listener.is_ipv6
         && listeners.iter().any(|other| other.port == port && other.is_ipv6);
-    let look = format!("ss -ltnp 'sport = :{port}'");
+    let inspect = format!("ss -ltnp 'sport = :{port}'");
     match owner(host, listener.inode) {
         Some(owner) if owner.is_dwcp() && lacks_ipv6 => Check::warn(
             id,
             format!("{port}: IPv4 only, because another program holds the port for IPv6"),
-            look,
+            inspect,
         ),
         Some(owner) if owner.is_dwcp() => {
             Check::ok(id, format!("{port}: {} (pid {})", owner.name, owner.pid))
@@ -53,13 +53,19 @@ fn check(
         Some(owner) => {
             let evidence = format!("{port}: taken by {} (pid {})", owner.name, owner.pid);
             match name {
-                // Where Prometheus itself runs, that is as it should be.
+                // This is expected on a host that runs Prometheus itself.
                 METRICS => Check::warn(id, format!("{evidence}; metrics are at the API's port"), OTHER_PORT),
-                _ => Check::fail(id, evidence, look),
+                _ => Check::fail(id, evidence, inspect),
             }
         }
-        None if daemon_is_reachable => Check::ok(id, format!("{port}: somebody listens; root may see who")),
-        None => Check::warn(id, format!("{port}: taken; root may see by whom"), format!("sudo {look}")),
+        None if daemon_is_reachable => {
+            Check::ok(id, format!("{port}: in use; run as root to see the process"))
+        }
+        None => Check::warn(
+            id,
+            format!("{port}: taken; run as root to see the process"),
+            format!("sudo {inspect}"),
+        ),
     }
 }
 
@@ -164,10 +170,10 @@ mod tests {
     fn our_own_ports_are_fine_and_others_are_named() {
         let (_directory, host) = host();
         let found = checks(&host, &Config::default(), false);
-        let told: Vec<_> =
+        let results: Vec<_> =
             found.iter().map(|check| (check.id.as_str(), check.verdict, check.evidence.as_str())).collect();
         assert_eq!(
-            told,
+            results,
             [
                 ("port.api", Verdict::Ok, "8080: dwcp-control (pid 10)"),
                 ("port.peer", Verdict::Ok, "9000: free"),
@@ -180,11 +186,15 @@ mod tests {
         );
         assert!(found[2].next.as_deref().is_some_and(|next| next.contains("monitoring.metrics_port")));
         let config = Config { peer_listen: "0.0.0.0:9090".parse().unwrap(), ..Config::default() };
-        assert_eq!(checks(&host, &config, false)[1].verdict, Verdict::Fail, "nothing else has two ports");
+        assert_eq!(
+            checks(&host, &config, false)[1].verdict,
+            Verdict::Fail,
+            "only metrics have a fallback port"
+        );
     }
 
     #[test]
-    fn a_running_daemon_that_does_not_listen_is_odd() {
+    fn a_running_daemon_that_does_not_listen_is_a_warning() {
         let (_directory, host) = host();
         let peer = checks(&host, &Config::default(), true).remove(1);
         assert_eq!((peer.id.as_str(), peer.verdict), ("port.peer", Verdict::Warn));

@@ -1,5 +1,5 @@
-//! `dwcp doctor --role`: whether the host is large enough for what it is to be. The minima are those of the deployment
-//! guides; falling short of them is worth knowing, and fails only where the operator says `--strict`.
+//! `dwcp doctor --role`: checks the host's size against the minimums of the deployment guides. A shortfall is a
+//! warning, or a failure with `--strict`.
 use std::path::Path;
 
 use super::host::Host;
@@ -7,38 +7,39 @@ use super::{Check, Verdict, room};
 use crate::arguments::HostRole;
 use crate::units;
 
-/// What a role needs.
+/// Minimum requirements of a role.
 struct Minimum {
     cores: usize,
     memory_bytes: u64,
     disk_bytes: u64,
-    /// Of the fastest interface; 0 = whatever there is.
+    /// Speed of the fastest interface; 0 means no requirement.
     link_mbit_per_s: u64,
 }
 
-/// Every check of a role.
+/// Runs all checks for a role.
 pub(super) fn checks(host: &Host, role: HostRole, is_strict: bool, state_directory: &Path) -> Vec<Check> {
     let least = minimum(role);
-    let judge = |id: &str, found: Option<u64>, least: u64, show: fn(u64) -> String| {
+    let compare = |id: &str, found: Option<u64>, least: u64, show: fn(u64) -> String| {
         let id = format!("role.{id}");
         let Some(found) = found else { return Check::skipped(id, "cannot be read on this host") };
-        let evidence = format!("{}, {} wanted for {}", show(found), show(least), role.word());
+        let evidence = format!("{}, {} required for {}", show(found), show(least), role.word());
         if found >= least {
             return Check::ok(id, evidence);
         }
         let verdict = if is_strict { Verdict::Fail } else { Verdict::Warn };
-        let next = Some("use a larger host, or take it for another role".to_owned());
+        let next = Some("use a larger host, or choose another role".to_owned());
         Check { next, ..Check::new(id, verdict, evidence) }
     };
     let mut checks = vec![
-        judge("cores", cores(host), least.cores as u64, |count| format!("{count} cores")),
-        // The kernel keeps a few percent of what is built in for itself.
-        judge("memory", memory(host), least.memory_bytes / 100 * 94, units::bytes),
-        judge("disk", disk(state_directory), least.disk_bytes, units::bytes),
+        compare("cores", cores(host), least.cores as u64, |count| format!("{count} cores")),
+        // The kernel reserves a few percent of the installed memory.
+        compare("memory", memory(host), least.memory_bytes / 100 * 94, units::bytes),
+        compare("disk", disk(state_directory), least.disk_bytes, units::bytes),
     ];
     if least.link_mbit_per_s > 0 {
-        checks
-            .push(judge("link", fastest_link(host), least.link_mbit_per_s, |rate| format!("{rate} Mbit/s")));
+        checks.push(compare("link", fastest_link(host), least.link_mbit_per_s, |rate| {
+            format!("{rate} Mbit/s")
+        }));
     }
     checks
 }
@@ -65,16 +66,16 @@ fn memory(host: &Host) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
 }
 
-/// Of the state directory.
+/// Size of the file system that holds the state directory.
 fn disk(state_directory: &Path) -> Option<u64> {
     let disk = room::disk(state_directory)?;
     disk.blocks().checked_mul(disk.fragment_size())
 }
 
-/// Interfaces without a device say no speed, or -1.
+/// Virtual interfaces report no speed, or -1.
 fn fastest_link(host: &Host) -> Option<u64> {
-    let folder = std::fs::read_dir(host.path("sys/class/net")).ok()?;
-    let names = folder.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let directory = std::fs::read_dir(host.path("sys/class/net")).ok()?;
+    let names = directory.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     names.filter_map(|name| host.text(&format!("sys/class/net/{name}/speed"))?.parse::<u64>().ok()).max()
 }
 
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_host_is_named_and_fails_only_where_that_is_wanted() {
+    fn a_small_host_warns_and_fails_only_if_strict() {
         let root = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             let path = root.path().join(name);

@@ -1,9 +1,9 @@
-//! What a transfer has changed at its receiver, or would change, in words.
+//! Formats the changes that a transfer made, or would make, at its receiver.
 use dwcp_api::{Change, Changes, Direction};
 
 use crate::units;
 
-/// All of it in one line.
+/// A one-line summary.
 pub(crate) fn line(changes: &Changes, direction: Direction, is_dry_run: bool) -> String {
     let deleted = units::count(changes.deleted, "entry", "entries");
     let (verb, receiver) = match direction {
@@ -25,14 +25,14 @@ pub(crate) fn line(changes: &Changes, direction: Direction, is_dry_run: bool) ->
     )
 }
 
-/// A line for each name, the last one saying how many more there are. None where the peer names nothing.
+/// One line per name, then the number of unlisted ones. Empty if the peer lists no names.
 pub(crate) fn names(changes: &Changes) -> String {
     let mut text = String::new();
     for named in &changes.names {
         text.push_str(&format!("{:<9}{}\n", word(named.change), named.path));
     }
-    let figures = [changes.created, changes.replaced, changes.deleted, changes.metadata];
-    let all = figures.into_iter().fold(0, u64::saturating_add);
+    let totals = [changes.created, changes.replaced, changes.deleted, changes.metadata];
+    let all = totals.into_iter().fold(0, u64::saturating_add);
     let more = all.saturating_sub(changes.names.len() as u64);
     if more > 0 && !text.is_empty() {
         text.push_str(&format!("and {more} more\n"));
@@ -55,7 +55,7 @@ mod tests {
     use dwcp_api::{ChangedName, PathText};
 
     #[test]
-    fn figures_and_names_are_said() {
+    fn counts_and_names_are_formatted() {
         let name = |change, path: &str| ChangedName { change, path: PathText::new(path).unwrap() };
         let names =
             vec![name(Change::Created, "a"), name(Change::Replaced, "b\n"), name(Change::Deleted, "c")];
@@ -71,8 +71,8 @@ mod tests {
         assert_eq!(super::names(&Changes { names: Vec::new(), ..changes }), "");
         let names = vec![name(Change::Metadata, "d")];
         let changes = Changes { metadata: 2, names, ..Changes::default() };
-        let said = line(&changes, Direction::Send, true);
-        assert!(said.ends_with("; 2 entries would get another mode, owner or time"), "{said}");
+        let text = line(&changes, Direction::Send, true);
+        assert!(text.ends_with("; 2 entries would get another mode, owner or time"), "{text}");
         assert_eq!(super::names(&changes), "metadata d\nand 1 more\n");
     }
 }

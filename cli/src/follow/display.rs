@@ -1,15 +1,15 @@
-//! How progress looks: a bar, lines, JSON or nothing. It shows what the daemon reports and measures nothing itself.
+//! Progress output: a bar, lines, JSON or nothing. It shows the daemon's reports and measures nothing itself.
 use dwcp_api::{Transfer, TransferState};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::pace;
 use crate::arguments::Progress;
 use crate::context::Context;
-use crate::exit::Failure;
+use crate::exit::CliError;
 use crate::output::{self, plain};
 use crate::units;
 
-/// One way of showing progress.
+/// A progress output mode and its state.
 pub(super) enum Display {
     Bar(ProgressBar),
     Lines(Lines),
@@ -23,7 +23,7 @@ impl Display {
             Progress::Json => Self::Json,
             Progress::None => Self::Silent,
             Progress::Auto | Progress::Bar | Progress::Line if context.quiet => Self::Silent,
-            // Whoever reads JSON looks for errors on stderr.
+            // Scripts that read JSON treat stderr as errors.
             Progress::Auto if context.json => Self::Silent,
             Progress::Bar => Self::bar(),
             Progress::Line => Self::Lines(Lines::default()),
@@ -36,8 +36,8 @@ impl Display {
         matches!(self, Self::Json)
     }
 
-    /// Shows, or keeps for the next tick, where the transfer is.
-    pub(super) fn progress(&mut self, transfer: &Transfer) -> Result<(), Failure> {
+    /// Shows a progress report, or stores it for the next tick.
+    pub(super) fn progress(&mut self, transfer: &Transfer) -> Result<(), CliError> {
         match self {
             Self::Bar(bar) => {
                 bar.set_length(transfer.counts.bytes_total.max(1));
@@ -51,7 +51,7 @@ impl Display {
         Ok(())
     }
 
-    /// A second has passed.
+    /// Called once per second.
     pub(super) fn tick(&mut self) {
         if let Self::Lines(lines) = self
             && let Some(text) = lines.due()
@@ -60,8 +60,8 @@ impl Display {
         }
     }
 
-    /// Shows the last state and takes the bar away.
-    pub(super) fn finish(&mut self, transfer: &Transfer) -> Result<(), Failure> {
+    /// Shows the final state and removes the bar.
+    pub(super) fn finish(&mut self, transfer: &Transfer) -> Result<(), CliError> {
         if let Self::Lines(_) = self {
             output::error(&line(transfer));
         }
@@ -72,7 +72,7 @@ impl Display {
         Ok(())
     }
 
-    /// Says something without disturbing the bar.
+    /// Prints a note without corrupting the bar.
     pub(super) fn note(&self, context: &Context, text: &str) {
         match self {
             Self::Bar(bar) => bar.suspend(|| context.note(text)),
@@ -80,7 +80,7 @@ impl Display {
         }
     }
 
-    /// The daemon went away: what was reported last is no longer news.
+    /// Notes that the daemon is unreachable, and discards the stale report.
     pub(super) fn away(&mut self, context: &Context, text: &str) {
         if let Self::Lines(lines) = self {
             *lines = Lines::default();
@@ -88,7 +88,7 @@ impl Display {
         self.note(context, text);
     }
 
-    /// Takes the bar away.
+    /// Removes the bar.
     pub(super) fn clear(&mut self) {
         if let Self::Bar(bar) = self {
             bar.finish_and_clear();
@@ -97,7 +97,7 @@ impl Display {
 
     fn bar() -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(BAR_HZ));
-        // The template is a constant; without it the default bar is shown.
+        // The template is a constant; if it were invalid, the default bar would be used.
         if let Ok(style) = ProgressStyle::with_template("[{bar:24}] {wide_msg}") {
             bar.set_style(style.progress_chars("=> "));
         }
@@ -105,17 +105,17 @@ impl Display {
     }
 }
 
-/// A line a second at most, for logs as well: none says what the one before it has said, but for one a minute.
+/// Line output, suitable for logs: at most one line per second, and an unchanged line only once per minute.
 #[derive(Default)]
 pub(super) struct Lines {
     /// The latest report.
     latest: Option<String>,
-    /// What was shown last, and how many ticks ago.
+    /// The last line shown, and the ticks since.
     shown: Option<(String, u32)>,
 }
 
 impl Lines {
-    /// What to show at this tick.
+    /// The line to show at this tick, if any.
     fn due(&mut self) -> Option<&str> {
         let latest = self.latest.as_deref()?;
         if let Some((text, ticks)) = &mut self.shown {
@@ -169,7 +169,7 @@ fn line(transfer: &Transfer) -> String {
     text
 }
 
-/// Why nothing moves at the moment.
+/// Why the transfer is waiting, if it is.
 pub(crate) fn waits_for(transfer: &Transfer) -> Option<String> {
     let waits = match transfer.state {
         TransferState::Queued
@@ -192,12 +192,12 @@ fn total(transfer: &Transfer) -> String {
     format!("{}{growing}", units::bytes(transfer.counts.bytes_total))
 }
 
-/// Whether there may be more to move than was found so far.
+/// Whether the scan may still find more data.
 fn is_growing(transfer: &Transfer) -> bool {
     !transfer.scanned && !transfer.state.is_final()
 }
 
-/// Done in percent, rounded down so that 100 % means all. None while nobody knows what all is.
+/// Progress in percent, rounded down so that 100 % means complete. `None` while the total is unknown.
 fn share(transfer: &Transfer) -> Option<String> {
     let counts = &transfer.counts;
     if is_growing(transfer) {
@@ -211,9 +211,9 @@ fn share(transfer: &Transfer) -> Option<String> {
     Some(format!("{} %", percent.min(100)))
 }
 
-/// Redraws per second at most: a slow terminal must not hold up the reports.
+/// Maximum redraws per second, so that a slow terminal does not delay the reports.
 const BAR_HZ: u8 = 10;
-/// Until a line is shown again that has not changed: a minute.
+/// Ticks before an unchanged line is repeated: one minute.
 const REPEAT_TICKS: u32 = 60;
 
 #[cfg(test)]
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_knows_the_share_of_what_still_grows() {
+    fn no_percentage_while_the_total_grows() {
         let mut stream = transfer();
         (stream.scanned, stream.counts.bytes_done) = (false, stream.counts.bytes_total);
         let text = line(&stream);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_that_waits_says_for_what() {
+    fn a_waiting_transfer_shows_its_reason() {
         let mut transfer = transfer();
         transfer.error = Some("the peer is draining".to_owned());
         transfer.state = TransferState::Interrupted;

@@ -1,5 +1,5 @@
-//! Follows a transfer to its end. `send`, `fetch` and `transfers follow` use it. Neither Ctrl-C, SIGTERM nor a lost
-//! connection ends a transfer that the daemon keeps.
+//! Follows a transfer until it finishes, for `send`, `fetch` and `transfers follow`. A transfer that the daemon owns
+//! survives Ctrl-C, SIGTERM and a lost connection.
 pub(crate) mod changes;
 mod display;
 
@@ -12,42 +12,42 @@ use tokio::time::MissedTickBehavior;
 
 use crate::arguments::Following;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::interrupts::Interrupts;
 use crate::output::{self, plain};
 use crate::units;
 use display::Display;
 pub(crate) use display::waits_for;
 
-/// Who keeps a transfer going.
+/// The process that a transfer's lifetime depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keeper {
-    /// The daemon, whoever follows it.
+pub(crate) enum Owner {
+    /// The daemon, whether or not a client follows the transfer.
     Daemon,
-    /// This command, which is one of its ends.
+    /// This command, which reads or writes the data.
     Command,
 }
 
-/// A report, nothing where the daemon went away and is looked for, or why there are no more.
+/// A report; `None` if the connection was lost and is being retried; or the error that ended the reports.
 type Report = Result<Option<TransferEvent>, ClientError>;
 
-/// Follows `id` and prints how it ended.
+/// Follows `id` and prints its outcome.
 pub(crate) async fn run(
     context: &Context,
     client: Client,
     id: TransferId,
     following: Following,
-    keeper: Keeper,
-) -> Result<Code, Failure> {
+    owner: Owner,
+) -> Result<Code, CliError> {
     let interrupts = Interrupts::new()?;
     let reports = reports(&client, id, context.return_timeout());
     let display = Display::new(context, following.progress);
     let cancelled = None;
-    Follower { context, client, id, following, keeper, interrupts, display, cancelled }.run(reports).await
+    Follower { context, client, id, following, owner, interrupts, display, cancelled }.run(reports).await
 }
 
-/// Reports until the end or a failure. They come from a task of its own, so that no pause of the reader starts its
-/// waits anew.
+/// Delivers reports until the transfer finishes or an error occurs. A separate task reads them, so that the consumer's
+/// `select!` does not restart their timeouts.
 fn reports(client: &Client, id: TransferId, return_timeout: Duration) -> mpsc::Receiver<Report> {
     let (sender, receiver) = mpsc::channel(REPORTS_MAX);
     let mut reports = client.reports(id, return_timeout);
@@ -68,15 +68,15 @@ struct Follower<'a> {
     client: Client,
     id: TransferId,
     following: Following,
-    keeper: Keeper,
+    owner: Owner,
     interrupts: Interrupts,
     display: Display,
-    /// What to leave with where it was asked to cancel the transfer.
+    /// The exit code to use if an interrupt cancelled the transfer.
     cancelled: Option<Code>,
 }
 
 impl Follower<'_> {
-    async fn run(mut self, mut reports: mpsc::Receiver<Report>) -> Result<Code, Failure> {
+    async fn run(mut self, mut reports: mpsc::Receiver<Report>) -> Result<Code, CliError> {
         let mut ticks = tokio::time::interval(LINE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -86,7 +86,7 @@ impl Follower<'_> {
                     Some(Ok(Some(TransferEvent::Finished(transfer)))) => return self.finish(&transfer),
                     Some(Ok(None)) => self.display.away(self.context, AWAY),
                     Some(Err(error)) => return Err(self.give_up(error)),
-                    None => return Err(Failure::general("following ended without a report")),
+                    None => return Err(CliError::general("following ended without a report")),
                 },
                 code = self.interrupts.next() => {
                     if let Some(code) = self.interrupt(code).await? {
@@ -98,17 +98,20 @@ impl Follower<'_> {
         }
     }
 
-    /// The first interrupt leaves, or cancels and goes on following where that was asked for; the second leaves.
-    async fn interrupt(&mut self, mut code: Code) -> Result<Option<Code>, Failure> {
+    /// The first interrupt exits, or with --cancel-on-interrupt cancels the transfer and keeps following. The second
+    /// exits.
+    async fn interrupt(&mut self, mut code: Code) -> Result<Option<Code>, CliError> {
         let id = self.id;
         if self.following.cancel_on_interrupt && self.cancelled.is_none() {
             self.cancelled = Some(code);
-            self.display
-                .note(self.context, &format!("cancelling transfer {id}; Ctrl-C again leaves at once"));
+            self.display.note(
+                self.context,
+                &format!("cancelling transfer {id}; press Ctrl-C again to exit immediately"),
+            );
             tokio::select! {
                 cancelled = self.client.cancel_transfer(id) => return match cancelled {
                     Ok(_) => Ok(None),
-                    // It has just ended: that is reported.
+                    // The transfer has just finished, and its final report will follow.
                     Err(ClientError::Refused(problem)) if problem.kind == Problem::FINISHED => Ok(None),
                     Err(error) => Err(self.give_up(error)),
                 },
@@ -116,50 +119,50 @@ impl Follower<'_> {
             }
         }
         self.display.clear();
-        self.context.note(&match self.keeper {
-            Keeper::Daemon => format!(
-                "transfer {id} goes on in the daemon\n  follow it: dwcp transfers follow {id}\n  cancel it: dwcp transfers cancel {id}"
+        self.context.note(&match self.owner {
+            Owner::Daemon => format!(
+                "transfer {id} continues in the daemon\n  follow it: dwcp transfers follow {id}\n  cancel it: dwcp transfers cancel {id}"
             ),
-            Keeper::Command => format!("transfer {id} ends with this command"),
+            Owner::Command => format!("transfer {id} ends with this command"),
         });
         Ok(Some(code))
     }
 
-    /// Where results are JSON, an end that is no success is an error like any other.
-    fn finish(mut self, transfer: &Transfer) -> Result<Code, Failure> {
-        let told =
+    /// Prints the outcome. With --json, an unsuccessful outcome is reported like any other error.
+    fn finish(mut self, transfer: &Transfer) -> Result<Code, CliError> {
+        let printed =
             self.display.finish(transfer).and_then(|()| match (self.display.is_json(), self.context.json) {
                 (true, _) => Ok(()),
                 (false, true) => output::json(transfer),
                 (false, false) => self.print_end(transfer),
             });
-        // How it ended does not depend on who reads it.
-        told.or_else(|failure| if failure.code == Code::Ok { Ok(()) } else { Err(failure) })?;
+        // A closed stdout must not change the exit code.
+        printed.or_else(|failure| if failure.code == Code::Ok { Ok(()) } else { Err(failure) })?;
         let is_interrupted = match transfer.state {
             TransferState::Cancelled => true,
-            // Ctrl-C also ends the program at the other end of a pipe: a stream may fail for that before it is cancelled.
-            TransferState::Failed => self.keeper == Keeper::Command,
+            // Ctrl-C also kills the process at the other end of a pipe, so a stream may fail before it is cancelled.
+            TransferState::Failed => self.owner == Owner::Command,
             _ => false,
         };
         let cancelled = self.cancelled.filter(|_| is_interrupted);
         let code = cancelled.unwrap_or_else(|| Code::of_transfer(transfer.state));
         if self.context.json && code != Code::Ok {
             let hint = format!("`dwcp transfers show {}` shows it again", transfer.id);
-            return Err(Failure::new(code, how_it_ended(transfer)).with_hint(hint));
+            return Err(CliError::new(code, describe_outcome(transfer)).with_hint(hint));
         }
         Ok(code)
     }
 
-    fn print_end(&self, transfer: &Transfer) -> Result<(), Failure> {
+    fn print_end(&self, transfer: &Transfer) -> Result<(), CliError> {
         for note in &transfer.notes {
             output::error(&format!("dwcp: note: {}", plain(note)));
         }
-        for (fate, entry) in failures(transfer) {
-            output::error(&format!("dwcp: {}: {entry}", fate.word()));
+        for (outcome, entry) in failures(transfer) {
+            output::error(&format!("dwcp: {}: {entry}", outcome.word()));
         }
         match transfer.state {
             TransferState::Failed | TransferState::Cancelled => {
-                output::error(&format!("dwcp: {}", how_it_ended(transfer)));
+                output::error(&format!("dwcp: {}", describe_outcome(transfer)));
                 // A dry run that exceeds --max-delete shows what would be deleted.
                 let would_delete = transfer.changes.as_ref().is_some_and(|changes| changes.deleted > 0);
                 if transfer.options.dry_run && would_delete {
@@ -168,7 +171,7 @@ impl Follower<'_> {
                 Ok(())
             }
             TransferState::Partial => {
-                output::error(&format!("dwcp: {}", how_it_ended(transfer)));
+                output::error(&format!("dwcp: {}", describe_outcome(transfer)));
                 self.context.result(&summary(transfer, self.context.verbose))
             }
             TransferState::Queued
@@ -181,27 +184,27 @@ impl Follower<'_> {
         }
     }
 
-    /// Without reports or an answer: says the way back to a transfer that goes on.
-    fn give_up(&mut self, error: ClientError) -> Failure {
+    /// Converts a lost connection or failed request to an error, with a hint on how to follow the transfer again.
+    fn give_up(&mut self, error: ClientError) -> CliError {
         self.display.clear();
-        let failure = Failure::from(error);
-        if failure.code != Code::Unreachable || self.keeper == Keeper::Command {
+        let failure = CliError::from(error);
+        if failure.code != Code::Unreachable || self.owner == Owner::Command {
             return failure;
         }
         let id = self.id;
         failure.with_hint(format!(
-            "transfer {id} is kept by the daemon and goes on with it: `dwcp transfers follow {id}` when it is back"
+            "transfer {id} is stored and resumes when the daemon is back; then run `dwcp transfers follow {id}`"
         ))
     }
 }
 
-/// Nobody reads on, and the end is not known: that is no success.
-fn unread(failure: Failure) -> Failure {
-    if failure.code == Code::Ok { Failure::new(Code::General, "") } else { failure }
+/// If stdout is closed before the outcome is known, the command must not report success.
+fn unread(failure: CliError) -> CliError {
+    if failure.code == Code::Ok { CliError::new(Code::General, "") } else { failure }
 }
 
-/// An end that is no success, in a line.
-fn how_it_ended(transfer: &Transfer) -> String {
+/// A one-line description of an unsuccessful outcome.
+fn describe_outcome(transfer: &Transfer) -> String {
     let (id, counts) = (transfer.id, &transfer.counts);
     if transfer.state != TransferState::Partial {
         let why = transfer.error.as_deref().map_or_else(String::new, |error| format!(": {}", plain(error)));
@@ -216,23 +219,23 @@ fn how_it_ended(transfer: &Transfer) -> String {
     format!("transfer {id} is partial: {} {what}", units::count(counts.failures, "entry", "entries"))
 }
 
-/// What became of an entry that did not arrive.
+/// Why an entry did not arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
-    /// Something is wrong with it.
+pub(crate) enum EntryOutcome {
+    /// An error occurred.
     Failed,
-    /// It is of a kind that is not sent, or gone, or came from an earlier source.
+    /// It was skipped: its type is not sent, it vanished, or an earlier source has the same name.
     LeftOut,
-    /// One or the other: only the first entries are told one by one.
+    /// Unknown, because only the first entries are reported individually.
     Either,
 }
 
-impl Fate {
+impl EntryOutcome {
     fn of(failure: &TransferFailure) -> Self {
         if failure.left_out { Self::LeftOut } else { Self::Failed }
     }
 
-    /// In front of the entry.
+    /// The label printed before the entry.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Failed => "failed",
@@ -242,27 +245,30 @@ impl Fate {
     }
 }
 
-/// One line per entry that did not arrive, the last one saying how many more there are. Why a whole transfer failed is
-/// not among them: that is said anyway.
-pub(crate) fn failures(transfer: &Transfer) -> Vec<(Fate, String)> {
-    let said = transfer.error.as_deref().filter(|_| transfer.state == TransferState::Failed).map(plain);
+/// One line per entry that did not arrive, then the number of unlisted ones. The error of a failed transfer is omitted,
+/// because it is printed separately.
+pub(crate) fn failures(transfer: &Transfer) -> Vec<(EntryOutcome, String)> {
+    let overall = transfer.error.as_deref().filter(|_| transfer.state == TransferState::Failed).map(plain);
     let mut lines = Vec::new();
     for failure in &transfer.failures {
         let error = plain(&failure.error);
         let line = failure.path.as_ref().map_or_else(|| error.clone(), |path| format!("{path}: {error}"));
-        if said.as_ref() != Some(&line) {
-            lines.push((Fate::of(failure), line));
+        if overall.as_ref() != Some(&line) {
+            lines.push((EntryOutcome::of(failure), line));
         }
     }
     let unlisted = transfer.counts.failures.saturating_sub(transfer.failures.len() as u64);
     if unlisted > 0 && !lines.is_empty() {
         let all_failed = transfer.failures.iter().all(|failure| !failure.left_out);
-        lines.push((if all_failed { Fate::Failed } else { Fate::Either }, format!("and {unlisted} more")));
+        lines.push((
+            if all_failed { EntryOutcome::Failed } else { EntryOutcome::Either },
+            format!("and {unlisted} more"),
+        ));
     }
     lines
 }
 
-/// Rate and ratio for people: `120 MiB/s, ratio 2.31`.
+/// Formats rate and ratio, such as `120 MiB/s, ratio 2.31`.
 fn pace(transfer: &Transfer) -> String {
     if !has_pace(transfer) {
         return "rate -, ratio -".to_owned();
@@ -270,11 +276,11 @@ fn pace(transfer: &Transfer) -> String {
     format!("{}, ratio {}", units::rate(transfer.rate_bytes_per_s), units::ratio(transfer.ratio))
 }
 
-/// Whether rate and ratio say anything of the path. Where nearly everything was there already, the time went into
-/// comparing and the bytes into questions.
+/// Whether rate and ratio are meaningful. If the receiver already had nearly everything, the time and bytes were spent
+/// on comparison.
 pub(crate) fn has_pace(transfer: &Transfer) -> bool {
     let counts = &transfer.counts;
-    // A daemon that does not tell what all attempts have moved tells it of the last one.
+    // An older daemon does not report `bytes_moved`, so fall back to the last attempt's bytes.
     let moved = counts.bytes_moved.max(counts.bytes_done.saturating_sub(counts.bytes_resumed));
     !transfer.state.is_final() || moved.saturating_mul(PACE_SHARE) >= counts.bytes_done
 }
@@ -296,7 +302,7 @@ fn moved(transfer: &Transfer) -> String {
     };
     let held = match counts.bytes_resumed {
         0 => String::new(),
-        held => format!(", of which {} {}", units::bytes(held), why_held(transfer)),
+        held => format!(", of which {} {}", units::bytes(held), resumed_reason(transfer)),
     };
     format!(
         "{way}: {} in {}{held}, {} ({}, {} lanes)\n",
@@ -308,8 +314,8 @@ fn moved(transfer: &Transfer) -> String {
     )
 }
 
-/// Why the last attempt has not sent what counts as resumed.
-pub(crate) fn why_held(transfer: &Transfer) -> &'static str {
+/// Why the last attempt did not send the bytes that count as resumed.
+pub(crate) fn resumed_reason(transfer: &Transfer) -> &'static str {
     let leaves_out = transfer.options.skip_unchanged || transfer.options.checksum;
     match (transfer.attempt > 1, leaves_out) {
         (false, _) => "were there already",
@@ -318,12 +324,12 @@ pub(crate) fn why_held(transfer: &Transfer) -> &'static str {
     }
 }
 
-/// Said once for each time that the daemon is started anew.
-pub(crate) const AWAY: &str = "the connection to the daemon was lost; looking for it again";
-/// More reports than this and the daemon waits: a slow terminal must not fill the memory.
+/// Printed once each time the connection is lost.
+pub(crate) const AWAY: &str = "the connection to the daemon was lost; reconnecting";
+/// Queue capacity. A full queue applies backpressure to the daemon, so that a slow terminal cannot exhaust memory.
 const REPORTS_MAX: usize = 16;
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
-/// One part in so many has to have moved.
+/// Rate and ratio are shown if at least 1/N of the bytes were transferred.
 const PACE_SHARE: u64 = 10;
 
 #[cfg(test)]
@@ -336,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_left_out_has_not_failed() {
+    fn skipped_entries_are_not_called_failed() {
         let (pipe, full) = ("in/pipe: vanished while its directory was read", "in/left out: cannot write it");
         let mut transfer = ended(TransferState::Partial);
         let failure = |line: &str| {
@@ -346,34 +352,34 @@ mod tests {
         };
         transfer.failures = vec![failure(pipe), failure(full)];
         transfer.counts.failures = 2;
-        let lines = [(Fate::LeftOut, pipe.to_owned()), (Fate::Failed, full.to_owned())];
+        let lines = [(EntryOutcome::LeftOut, pipe.to_owned()), (EntryOutcome::Failed, full.to_owned())];
         assert_eq!(failures(&transfer), lines);
-        assert_eq!(how_it_ended(&transfer), "transfer 7 is partial: 2 entries failed or left out");
+        assert_eq!(describe_outcome(&transfer), "transfer 7 is partial: 2 entries failed or left out");
         (transfer.failures, transfer.counts.failures) = (vec![failure(pipe)], 1);
-        assert_eq!(how_it_ended(&transfer), "transfer 7 is partial: 1 entry left out");
+        assert_eq!(describe_outcome(&transfer), "transfer 7 is partial: 1 entry left out");
         transfer.counts.failures = 3;
-        assert_eq!(failures(&transfer)[1], (Fate::Either, "and 2 more".to_owned()));
+        assert_eq!(failures(&transfer)[1], (EntryOutcome::Either, "and 2 more".to_owned()));
         transfer.failures[0].left_out = false;
-        assert_eq!(failures(&transfer)[1], (Fate::Failed, "and 2 more".to_owned()));
-        // Said once, as the reason for the whole.
+        assert_eq!(failures(&transfer)[1], (EntryOutcome::Failed, "and 2 more".to_owned()));
+        // Printed only once, as the transfer's error.
         (transfer.state, transfer.error) = (TransferState::Failed, Some(pipe.to_owned()));
         assert!(failures(&transfer).is_empty());
     }
 
     #[test]
-    fn where_nearly_all_was_there_no_rate_is_shown() {
+    fn no_rate_is_shown_if_almost_nothing_was_sent() {
         let mut transfer = ended(TransferState::Done);
         assert!(moved(&transfer).contains("(120 MiB/s, ratio 2.31, 32 lanes)"), "{}", moved(&transfer));
         transfer.counts.bytes_resumed = transfer.counts.bytes_done - 355;
         assert!(moved(&transfer).contains("(rate -, ratio -, 32 lanes)"), "{}", moved(&transfer));
-        // What is under way shows that it is.
+        // A running transfer always shows its rate.
         transfer.state = TransferState::Running;
         assert!(has_pace(&transfer));
     }
 
-    /// The link broke when nearly all had arrived.
+    /// The connection broke after nearly all data had arrived.
     #[test]
-    fn what_a_former_attempt_has_brought_was_not_there_before() {
+    fn resumed_bytes_are_distinguished_from_unchanged_ones() {
         let mut transfer = ended(TransferState::Done);
         let done = transfer.counts.bytes_done;
         (transfer.counts.bytes_moved, transfer.counts.bytes_resumed) = (done, done - 355);

@@ -1,6 +1,6 @@
-//! The moment between the supervisor and a half: asks the kernel to end this process with its parent, then becomes
-//! the half. The request survives `execve` (prctl(2), PR_SET_PDEATHSIG), unless the half's file has capabilities or
-//! set-id bits: then a service manager should run it.
+//! The step between the supervisor and a daemon: asks the kernel to kill this process when its parent dies, then
+//! executes the daemon. The setting survives `execve` (prctl(2), PR_SET_PDEATHSIG), unless the daemon's binary has file
+//! capabilities or set-id bits. Such a binary should be run by a service manager.
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -10,30 +10,29 @@ use nix::unistd::getppid;
 
 use crate::arguments::Half;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 
 /// Returns only if it failed. Standard error is the node's log, so the failure is written as a log line.
-pub(crate) fn become_half(context: &Context, arguments: &Half) -> Result<Code, Failure> {
+pub(crate) fn become_half(context: &Context, arguments: &Half) -> Result<Code, CliError> {
     execute(arguments).map_err(|failure| super::log::report(context, failure))
 }
 
-fn execute(arguments: &Half) -> Result<Code, Failure> {
-    // SIGKILL: a half that outlives its supervisor would hold the ports against the next one. Both halves are made to
-    // survive it.
+fn execute(arguments: &Half) -> Result<Code, CliError> {
+    // SIGKILL, because an orphaned daemon would hold the ports that its successor needs. Both daemons are crash-safe.
     set_pdeathsig(Signal::SIGKILL)
-        .map_err(|error| Failure::general(format!("cannot bind this process to its parent: {error}")))?;
-    // The parent may have died before the request.
+        .map_err(|error| CliError::general(format!("cannot bind this process to its parent: {error}")))?;
+    // The parent may have died before the prctl call.
     if getppid().as_raw() != arguments.parent {
-        return Err(Failure::general("the supervisor is gone"));
+        return Err(CliError::general("the supervisor is gone"));
     }
     let Some((program, rest)) = arguments.command.split_first() else {
-        return Err(Failure::usage("no program to become"));
+        return Err(CliError::usage("no program to execute"));
     };
     let mut command = Command::new(program);
     if std::env::var_os("LISTEN_FDS").is_some() {
-        // Only this process knows its number, and keeps it when it becomes the half (sd_listen_fds(3)).
+        // Only this process knows its PID, which it keeps across exec (sd_listen_fds(3)).
         command.env("LISTEN_PID", std::process::id().to_string());
     }
     let error = command.args(rest).exec();
-    Err(Failure::general(format!("cannot start {}: {error}", program.to_string_lossy())))
+    Err(CliError::general(format!("cannot start {}: {error}", program.to_string_lossy())))
 }

@@ -1,28 +1,27 @@
-//! Finds the programs of the two halves: beside the command, in its prefix's `libexec`, where packages put them, in the
-//! search path.
+//! Finds the binaries of the two daemons. It searches next to this command, in its prefix's `libexec`, in the packaged
+//! location, and in `PATH`.
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
 /// The first executable file called `name`.
-pub(crate) fn program(name: &str, ourselves: &Path) -> Result<PathBuf, Failure> {
+pub(crate) fn program(name: &str, ourselves: &Path) -> Result<PathBuf, CliError> {
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     let places = places(ourselves, std::env::split_paths(&search_path));
     let found = places.iter().map(|place| place.join(name)).find(|path| is_executable(path));
     found.ok_or_else(|| {
         let beside = ourselves.parent().unwrap_or(Path::new("/")).display();
-        Failure::general(format!("cannot find {name}")).with_hint(format!(
-            "it was looked for in {beside}, {beside}/../libexec/dwcp, {PACKAGED} and PATH"
-        ))
+        CliError::general(format!("cannot find {name}"))
+            .with_hint(format!("searched in {beside}, {beside}/../libexec/dwcp, {PACKAGED} and PATH"))
     })
 }
 
 fn places(ourselves: &Path, search_path: impl Iterator<Item = PathBuf>) -> Vec<PathBuf> {
     let beside = ourselves.parent().map(Path::to_owned);
-    // Relative entries would make it a matter of the working directory which program runs with privileges.
+    // With relative entries, the working directory would decide which binary runs with privileges.
     let absolute = search_path.filter(|directory| directory.is_absolute());
-    // `cargo xtask install --prefix` puts the command into PREFIX/bin and the halves there.
+    // `cargo xtask install --prefix` puts the command in PREFIX/bin and the daemons here.
     let prefix = ourselves.parent().and_then(Path::parent).map(|prefix| prefix.join("libexec/dwcp"));
     beside.into_iter().chain(prefix).chain([PathBuf::from(PACKAGED)]).chain(absolute).collect()
 }
@@ -38,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beside_then_of_the_prefix_then_packaged_then_absolute_search_path() {
+    fn search_order_ends_with_absolute_path_entries() {
         let search_path = ["/usr/bin", "", "bin"].map(PathBuf::from);
         let found = places(Path::new("/opt/dwcp/bin/dwcp"), search_path.into_iter());
         let expected = ["/opt/dwcp/bin", "/opt/dwcp/libexec/dwcp", "/usr/libexec/dwcp", "/usr/bin"];

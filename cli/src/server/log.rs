@@ -5,7 +5,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::context::Context;
-use crate::exit::Failure;
+use crate::exit::CliError;
 use crate::output;
 
 /// Starts logging. `--quiet` turns it off.
@@ -17,13 +17,13 @@ pub(super) fn start(context: &Context) {
 
 /// Writes a failure as a log line, and returns one that only carries the exit code. On a terminal and with `--json`,
 /// the failure is left for `main` to print like that of any other command.
-pub(super) fn report(context: &Context, failure: Failure) -> Failure {
+pub(super) fn report(context: &Context, failure: CliError) -> CliError {
     if context.json || output::stderr_is_terminal() {
         return failure;
     }
     let hint = failure.hint.as_deref().map(|hint| ("hint", hint));
     dwcp_log::report_error(COMPONENT, &failure.message, hint.as_slice());
-    Failure::new(failure.code, "")
+    CliError::new(failure.code, "")
 }
 
 const COMPONENT: &str = "supervisor";

@@ -1,22 +1,22 @@
-//! The supervisor's decisions: when to start, restart, stop and kill a half. Time is an argument; the driver beside
-//! it owns the processes. It judges no health but that of being alive.
+//! The supervisor's state machine: decides when to start, restart, stop and kill each daemon. Time is an argument, and
+//! the driver owns the processes. It checks only that they are alive, not that they are healthy.
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// One of the node's two processes.
+/// One of the node's two daemons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Half {
+pub(crate) enum Daemon {
     /// `dwcp-dataplane`.
     Dataplane,
     /// `dwcp-control`.
     Control,
 }
 
-impl Half {
-    /// In the order of starting.
+impl Daemon {
+    /// In start order.
     pub(crate) const ALL: [Self; 2] = [Self::Dataplane, Self::Control];
 
-    /// Name of the program.
+    /// Name of the binary.
     pub(crate) fn program(self) -> &'static str {
         match self {
             Self::Dataplane => "dwcp-dataplane",
@@ -25,68 +25,68 @@ impl Half {
     }
 }
 
-/// What happened.
+/// An event for the supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// The half runs.
-    Started(Half),
-    /// The half died, or could not be started; with its exit code if it had one.
-    Ended(Half, Option<i32>),
-    /// Somebody wants the node to stop; said twice, at once.
+    /// The daemon has started.
+    Started(Daemon),
+    /// The daemon exited or could not be started, with its exit code if any.
+    Ended(Daemon, Option<i32>),
+    /// A request to stop the node. A second request kills the daemons immediately.
     Stop,
-    /// The operator wants the configuration reloaded.
+    /// A request to reload the configuration.
     Reload,
-    /// The time of [`Supervisor::poll_timeout`] has come.
+    /// The deadline from [`Supervisor::poll_timeout`] has passed.
     Elapsed,
 }
 
-/// What to do.
+/// An action for the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
-    /// Start the half.
-    Start(Half),
-    /// Say that the half will be started again after the pause.
-    Announce(Half, Duration),
-    /// Ask the half to reload the configuration.
-    Reload(Half),
-    /// Ask the half to end.
-    Terminate(Half),
-    /// End the half.
-    Kill(Half),
-    /// Nothing runs any more: leave.
-    Leave(Reason),
+    /// Start the daemon.
+    Start(Daemon),
+    /// Log that the daemon will be restarted after this delay.
+    Announce(Daemon, Duration),
+    /// Ask the daemon to reload the configuration.
+    Reload(Daemon),
+    /// Ask the daemon to exit.
+    Terminate(Daemon),
+    /// Kill the daemon.
+    Kill(Daemon),
+    /// Both daemons have exited, so exit too.
+    Exit(Reason),
 }
 
-/// Why the supervisor leaves.
+/// Why the supervisor exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// As asked.
+    /// It was asked to stop.
     Stopped,
-    /// The half said that the configuration is wrong: starting it again would change nothing.
-    Configuration(Half),
+    /// The daemon rejected the configuration, so a restart would not help.
+    Configuration(Daemon),
 }
 
-/// Keeps both halves alive until it is told to stop. Times are since any fixed point.
+/// Keeps both daemons running until it is asked to stop. Times are measured from any fixed point.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
-    dataplane: Life,
-    control: Life,
+    dataplane: Child,
+    control: Child,
     stopping: Option<Reason>,
     outputs: VecDeque<Output>,
-    pauses: Pauses,
+    pauses: Backoff,
 }
 
-/// How long a half that died waits for its next start: `recovery.backoff` for so many deaths in a row as
-/// `recovery.max_retries` says, then `monitoring.health_check_interval`.
+/// Restart delays: `recovery.backoff` for the first `recovery.max_retries` consecutive exits, then
+/// `monitoring.health_check_interval`.
 #[derive(Debug, Clone)]
-pub(crate) struct Pauses {
+pub(crate) struct Backoff {
     pub(crate) first: Vec<Duration>,
     pub(crate) first_count: usize,
     pub(crate) then: Duration,
 }
 
-impl Pauses {
-    /// The pause after so many earlier deaths in a row.
+impl Backoff {
+    /// The delay after `deaths` earlier consecutive exits.
     fn after(&self, deaths: usize) -> Duration {
         match self.first.get(deaths).or(self.first.last()) {
             Some(pause) if deaths < self.first_count => *pause,
@@ -96,27 +96,27 @@ impl Pauses {
 }
 
 #[derive(Debug, Default)]
-struct Life {
+struct Child {
     phase: Phase,
-    /// Deaths in a row, each after less than [`STEADY`].
+    /// Consecutive exits, each after less than [`STEADY`].
     deaths: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
-    /// Not running and not wanted.
+    /// Not running and not scheduled to start.
     #[default]
     Down,
-    /// To be started then.
+    /// To be started at `until`.
     Waiting {
         until: Duration,
     },
-    /// The driver was told to start it.
+    /// The driver has been asked to start it.
     Starting,
     Running {
         since: Duration,
     },
-    /// Asked to end; killed then.
+    /// Asked to exit; killed at `until`.
     Ending {
         until: Duration,
     },
@@ -125,17 +125,17 @@ enum Phase {
 }
 
 impl Supervisor {
-    /// Starts both halves.
-    pub(crate) fn new(pauses: Pauses) -> Self {
+    /// Starts both daemons.
+    pub(crate) fn new(pauses: Backoff) -> Self {
         let mut supervisor = Self {
             pauses,
-            dataplane: Life::default(),
-            control: Life::default(),
+            dataplane: Child::default(),
+            control: Child::default(),
             stopping: None,
             outputs: VecDeque::new(),
         };
-        for half in Half::ALL {
-            supervisor.start(half);
+        for daemon in Daemon::ALL {
+            supervisor.start(daemon);
         }
         supervisor
     }
@@ -143,12 +143,12 @@ impl Supervisor {
     /// The only mutation; drain [`Self::poll_output`] afterwards.
     pub(crate) fn handle(&mut self, now: Duration, input: Input) {
         match input {
-            Input::Started(half) => {
-                if self.life(half).phase == Phase::Starting {
-                    self.life(half).phase = Phase::Running { since: now };
+            Input::Started(daemon) => {
+                if self.child(daemon).phase == Phase::Starting {
+                    self.child(daemon).phase = Phase::Running { since: now };
                 }
             }
-            Input::Ended(half, code) => self.handle_ended(now, half, code),
+            Input::Ended(daemon, code) => self.handle_ended(now, daemon, code),
             Input::Stop if self.stopping.is_some() => self.kill_all(),
             Input::Stop => self.stop(Reason::Stopped),
             Input::Reload => self.handle_reload(),
@@ -157,14 +157,14 @@ impl Supervisor {
         self.advance_stop(now);
     }
 
-    /// What to do next, until `None`.
+    /// The next action, or `None` if there is none.
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
     /// When [`Input::Elapsed`] is due.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
-        let due = |life: &Life| match life.phase {
+        let due = |child: &Child| match child.phase {
             Phase::Waiting { until } | Phase::Ending { until } => Some(until),
             Phase::Down | Phase::Starting | Phase::Running { .. } | Phase::Killed => None,
         };
@@ -179,37 +179,37 @@ impl Supervisor {
     /// Only control reads the configuration. If it is not running, it does so when it starts.
     fn handle_reload(&mut self) {
         if let Phase::Running { .. } = self.control.phase {
-            self.outputs.push_back(Output::Reload(Half::Control));
+            self.outputs.push_back(Output::Reload(Daemon::Control));
         }
     }
 
-    fn handle_ended(&mut self, now: Duration, half: Half, code: Option<i32>) {
-        let life = self.life(half);
-        let steady = matches!(life.phase, Phase::Running { since } if now.saturating_sub(since) >= STEADY);
-        life.phase = Phase::Down;
+    fn handle_ended(&mut self, now: Duration, daemon: Daemon, code: Option<i32>) {
+        let child = self.child(daemon);
+        let steady = matches!(child.phase, Phase::Running { since } if now.saturating_sub(since) >= STEADY);
+        child.phase = Phase::Down;
         if self.stopping.is_some() {
             return;
         }
         if code == Some(EXIT_CONFIGURATION) {
-            self.stop(Reason::Configuration(half));
+            self.stop(Reason::Configuration(daemon));
             return;
         }
-        let life = self.life(half);
+        let child = self.child(daemon);
         if steady {
-            life.deaths = 0;
+            child.deaths = 0;
         }
-        let deaths = life.deaths;
-        life.deaths = deaths.saturating_add(1);
+        let deaths = child.deaths;
+        child.deaths = deaths.saturating_add(1);
         let pause = self.pauses.after(deaths);
-        self.life(half).phase = Phase::Waiting { until: now + pause };
-        self.outputs.push_back(Output::Announce(half, pause));
+        self.child(daemon).phase = Phase::Waiting { until: now + pause };
+        self.outputs.push_back(Output::Announce(daemon, pause));
     }
 
     fn handle_elapsed(&mut self, now: Duration) {
-        for half in Half::ALL {
-            match self.life(half).phase {
-                Phase::Waiting { until } if until <= now => self.start(half),
-                Phase::Ending { until } if until <= now => self.kill(half),
+        for daemon in Daemon::ALL {
+            match self.child(daemon).phase {
+                Phase::Waiting { until } if until <= now => self.start(daemon),
+                Phase::Ending { until } if until <= now => self.kill(daemon),
                 Phase::Down
                 | Phase::Waiting { .. }
                 | Phase::Starting
@@ -220,63 +220,63 @@ impl Supervisor {
         }
     }
 
-    fn start(&mut self, half: Half) {
-        self.life(half).phase = Phase::Starting;
-        self.outputs.push_back(Output::Start(half));
+    fn start(&mut self, daemon: Daemon) {
+        self.child(daemon).phase = Phase::Starting;
+        self.outputs.push_back(Output::Start(daemon));
     }
 
     fn stop(&mut self, reason: Reason) {
         self.stopping = Some(reason);
-        for half in Half::ALL {
-            if let Phase::Waiting { .. } = self.life(half).phase {
-                self.life(half).phase = Phase::Down;
+        for daemon in Daemon::ALL {
+            if let Phase::Waiting { .. } = self.child(daemon).phase {
+                self.child(daemon).phase = Phase::Down;
             }
         }
     }
 
-    /// Control goes first: it stops giving out work and keeps what it knows; then the dataplane.
+    /// Stops control first, so that it stops submitting work and saves its state, and then the dataplane.
     fn advance_stop(&mut self, now: Duration) {
         let Some(reason) = self.stopping else { return };
-        for half in [Half::Control, Half::Dataplane] {
-            match self.life(half).phase {
+        for daemon in [Daemon::Control, Daemon::Dataplane] {
+            match self.child(daemon).phase {
                 Phase::Down => {}
                 Phase::Running { .. } => {
-                    self.life(half).phase = Phase::Ending { until: now + STOP_MAX };
-                    self.outputs.push_back(Output::Terminate(half));
+                    self.child(daemon).phase = Phase::Ending { until: now + STOP_MAX };
+                    self.outputs.push_back(Output::Terminate(daemon));
                     return;
                 }
                 Phase::Waiting { .. } | Phase::Starting | Phase::Ending { .. } | Phase::Killed => return,
             }
         }
-        self.outputs.push_back(Output::Leave(reason));
+        self.outputs.push_back(Output::Exit(reason));
     }
 
     fn kill_all(&mut self) {
-        for half in Half::ALL {
-            if let Phase::Running { .. } | Phase::Ending { .. } = self.life(half).phase {
-                self.kill(half);
+        for daemon in Daemon::ALL {
+            if let Phase::Running { .. } | Phase::Ending { .. } = self.child(daemon).phase {
+                self.kill(daemon);
             }
         }
     }
 
-    fn kill(&mut self, half: Half) {
-        self.life(half).phase = Phase::Killed;
-        self.outputs.push_back(Output::Kill(half));
+    fn kill(&mut self, daemon: Daemon) {
+        self.child(daemon).phase = Phase::Killed;
+        self.outputs.push_back(Output::Kill(daemon));
     }
 
-    fn life(&mut self, half: Half) -> &mut Life {
-        match half {
-            Half::Dataplane => &mut self.dataplane,
-            Half::Control => &mut self.control,
+    fn child(&mut self, daemon: Daemon) -> &mut Child {
+        match daemon {
+            Daemon::Dataplane => &mut self.dataplane,
+            Daemon::Control => &mut self.control,
         }
     }
 }
 
-/// A half that lived so long was well: its next death is the first.
+/// A daemon that ran this long was stable, so its backoff is reset.
 const STEADY: Duration = Duration::from_secs(30);
-/// How long a half may take to end before it is killed.
+/// How long a daemon may take to exit before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// Of the halves: the configuration is wrong (sysexits.h, EX_CONFIG).
+/// The daemons' exit code for an invalid configuration (sysexits.h, EX_CONFIG).
 const EXIT_CONFIGURATION: i32 = 78;
 
 #[cfg(test)]
@@ -288,7 +288,7 @@ mod tests {
     }
 
     fn supervisor() -> Supervisor {
-        Supervisor::new(Pauses { first: [1, 2, 4].map(seconds).to_vec(), first_count: 3, then: seconds(10) })
+        Supervisor::new(Backoff { first: [1, 2, 4].map(seconds).to_vec(), first_count: 3, then: seconds(10) })
     }
 
     fn drain(supervisor: &mut Supervisor) -> Vec<Output> {
@@ -302,31 +302,34 @@ mod tests {
 
     fn running() -> Supervisor {
         let mut supervisor = supervisor();
-        assert_eq!(drain(&mut supervisor), [Output::Start(Half::Dataplane), Output::Start(Half::Control)]);
-        for half in Half::ALL {
-            assert_eq!(step(&mut supervisor, seconds(0), Input::Started(half)), []);
+        assert_eq!(
+            drain(&mut supervisor),
+            [Output::Start(Daemon::Dataplane), Output::Start(Daemon::Control)]
+        );
+        for daemon in Daemon::ALL {
+            assert_eq!(step(&mut supervisor, seconds(0), Input::Started(daemon)), []);
         }
         assert_eq!(supervisor.poll_timeout(), None);
         supervisor
     }
 
-    /// Dies at once, again and again: gives the pauses.
+    /// Makes control exit immediately `count` times, and returns the restart delays.
     fn pauses(supervisor: &mut Supervisor, now: &mut Duration, count: usize) -> Vec<u64> {
         let mut pauses = Vec::new();
         for _ in 0..count {
-            let outputs = step(supervisor, *now, Input::Ended(Half::Control, Some(1)));
-            let [Output::Announce(Half::Control, pause)] = outputs[..] else { panic!("{outputs:?}") };
+            let outputs = step(supervisor, *now, Input::Ended(Daemon::Control, Some(1)));
+            let [Output::Announce(Daemon::Control, pause)] = outputs[..] else { panic!("{outputs:?}") };
             assert_eq!(supervisor.poll_timeout(), Some(*now + pause));
             *now += pause;
-            assert_eq!(step(supervisor, *now, Input::Elapsed), [Output::Start(Half::Control)]);
-            assert_eq!(step(supervisor, *now, Input::Started(Half::Control)), []);
+            assert_eq!(step(supervisor, *now, Input::Elapsed), [Output::Start(Daemon::Control)]);
+            assert_eq!(step(supervisor, *now, Input::Started(Daemon::Control)), []);
             pauses.push(pause.as_secs());
         }
         pauses
     }
 
     #[test]
-    fn a_half_that_dies_is_started_again_after_longer_pauses() {
+    fn a_crashing_daemon_is_restarted_with_backoff() {
         let mut supervisor = running();
         let mut now = seconds(5);
         assert_eq!(pauses(&mut supervisor, &mut now, 5), [1, 2, 4, 10, 10]);
@@ -337,26 +340,26 @@ mod tests {
     }
 
     #[test]
-    fn a_half_that_cannot_start_waits_as_one_that_died() {
+    fn a_failed_start_is_treated_as_an_exit() {
         let mut supervisor = supervisor();
         drain(&mut supervisor);
-        let outputs = step(&mut supervisor, seconds(0), Input::Ended(Half::Dataplane, None));
-        assert_eq!(outputs, [Output::Announce(Half::Dataplane, seconds(1))]);
+        let outputs = step(&mut supervisor, seconds(0), Input::Ended(Daemon::Dataplane, None));
+        assert_eq!(outputs, [Output::Announce(Daemon::Dataplane, seconds(1))]);
         assert_eq!(step(&mut supervisor, Duration::from_millis(999), Input::Elapsed), []);
-        assert_eq!(step(&mut supervisor, seconds(1), Input::Elapsed), [Output::Start(Half::Dataplane)]);
+        assert_eq!(step(&mut supervisor, seconds(1), Input::Elapsed), [Output::Start(Daemon::Dataplane)]);
     }
 
     #[test]
-    fn control_stops_first_and_each_in_its_time() {
+    fn control_stops_first_and_each_has_its_own_deadline() {
         let mut supervisor = running();
-        assert_eq!(step(&mut supervisor, seconds(9), Input::Stop), [Output::Terminate(Half::Control)]);
+        assert_eq!(step(&mut supervisor, seconds(9), Input::Stop), [Output::Terminate(Daemon::Control)]);
         assert_eq!(supervisor.poll_timeout(), Some(seconds(19)));
-        let outputs = step(&mut supervisor, seconds(10), Input::Ended(Half::Control, Some(0)));
-        assert_eq!(outputs, [Output::Terminate(Half::Dataplane)]);
-        assert_eq!(step(&mut supervisor, seconds(20), Input::Elapsed), [Output::Kill(Half::Dataplane)]);
+        let outputs = step(&mut supervisor, seconds(10), Input::Ended(Daemon::Control, Some(0)));
+        assert_eq!(outputs, [Output::Terminate(Daemon::Dataplane)]);
+        assert_eq!(step(&mut supervisor, seconds(20), Input::Elapsed), [Output::Kill(Daemon::Dataplane)]);
         assert_eq!(supervisor.poll_timeout(), None);
-        let outputs = step(&mut supervisor, seconds(20), Input::Ended(Half::Dataplane, None));
-        assert_eq!(outputs, [Output::Leave(Reason::Stopped)]);
+        let outputs = step(&mut supervisor, seconds(20), Input::Ended(Daemon::Dataplane, None));
+        assert_eq!(outputs, [Output::Exit(Reason::Stopped)]);
     }
 
     #[test]
@@ -364,43 +367,43 @@ mod tests {
         let mut supervisor = running();
         step(&mut supervisor, seconds(1), Input::Stop);
         let outputs = step(&mut supervisor, seconds(2), Input::Stop);
-        assert_eq!(outputs, [Output::Kill(Half::Dataplane), Output::Kill(Half::Control)]);
+        assert_eq!(outputs, [Output::Kill(Daemon::Dataplane), Output::Kill(Daemon::Control)]);
         assert_eq!(step(&mut supervisor, seconds(2), Input::Stop), []);
-        assert_eq!(step(&mut supervisor, seconds(2), Input::Ended(Half::Control, None)), []);
-        let outputs = step(&mut supervisor, seconds(2), Input::Ended(Half::Dataplane, None));
-        assert_eq!(outputs, [Output::Leave(Reason::Stopped)]);
+        assert_eq!(step(&mut supervisor, seconds(2), Input::Ended(Daemon::Control, None)), []);
+        let outputs = step(&mut supervisor, seconds(2), Input::Ended(Daemon::Dataplane, None));
+        assert_eq!(outputs, [Output::Exit(Reason::Stopped)]);
     }
 
     #[test]
     fn a_wrong_configuration_stops_everything() {
         let mut supervisor = running();
-        let outputs = step(&mut supervisor, seconds(1), Input::Ended(Half::Control, Some(78)));
-        assert_eq!(outputs, [Output::Terminate(Half::Dataplane)]);
-        let outputs = step(&mut supervisor, seconds(2), Input::Ended(Half::Dataplane, Some(0)));
-        assert_eq!(outputs, [Output::Leave(Reason::Configuration(Half::Control))]);
+        let outputs = step(&mut supervisor, seconds(1), Input::Ended(Daemon::Control, Some(78)));
+        assert_eq!(outputs, [Output::Terminate(Daemon::Dataplane)]);
+        let outputs = step(&mut supervisor, seconds(2), Input::Ended(Daemon::Dataplane, Some(0)));
+        assert_eq!(outputs, [Output::Exit(Reason::Configuration(Daemon::Control))]);
     }
 
     #[test]
-    fn stopping_while_a_half_waits_starts_nothing() {
+    fn stopping_cancels_a_pending_restart() {
         let mut supervisor = running();
-        step(&mut supervisor, seconds(1), Input::Ended(Half::Control, Some(1)));
-        assert_eq!(step(&mut supervisor, seconds(1), Input::Stop), [Output::Terminate(Half::Dataplane)]);
+        step(&mut supervisor, seconds(1), Input::Ended(Daemon::Control, Some(1)));
+        assert_eq!(step(&mut supervisor, seconds(1), Input::Stop), [Output::Terminate(Daemon::Dataplane)]);
         assert_eq!(step(&mut supervisor, seconds(2), Input::Elapsed), []);
-        let outputs = step(&mut supervisor, seconds(3), Input::Ended(Half::Dataplane, Some(0)));
-        assert_eq!(outputs, [Output::Leave(Reason::Stopped)]);
+        let outputs = step(&mut supervisor, seconds(3), Input::Ended(Daemon::Dataplane, Some(0)));
+        assert_eq!(outputs, [Output::Exit(Reason::Stopped)]);
     }
 
     #[test]
-    fn stopping_while_a_half_starts_waits_for_it() {
+    fn stopping_waits_for_a_starting_daemon() {
         let mut supervisor = supervisor();
         drain(&mut supervisor);
         assert_eq!(step(&mut supervisor, seconds(0), Input::Stop), []);
-        let outputs = step(&mut supervisor, seconds(0), Input::Started(Half::Control));
-        assert_eq!(outputs, [Output::Terminate(Half::Control)]);
-        let outputs = step(&mut supervisor, seconds(0), Input::Ended(Half::Dataplane, None));
+        let outputs = step(&mut supervisor, seconds(0), Input::Started(Daemon::Control));
+        assert_eq!(outputs, [Output::Terminate(Daemon::Control)]);
+        let outputs = step(&mut supervisor, seconds(0), Input::Ended(Daemon::Dataplane, None));
         assert_eq!(outputs, []);
-        let outputs = step(&mut supervisor, seconds(1), Input::Ended(Half::Control, Some(0)));
-        assert_eq!(outputs, [Output::Leave(Reason::Stopped)]);
+        let outputs = step(&mut supervisor, seconds(1), Input::Ended(Daemon::Control, Some(0)));
+        assert_eq!(outputs, [Output::Exit(Reason::Stopped)]);
     }
 
     #[test]
@@ -410,10 +413,10 @@ mod tests {
             supervisor.handle(seconds(1), input);
             std::iter::from_fn(|| supervisor.poll_output()).collect::<Vec<_>>()
         };
-        outputs(Input::Started(Half::Dataplane));
-        outputs(Input::Started(Half::Control));
-        assert_eq!(outputs(Input::Reload), [Output::Reload(Half::Control)]);
-        outputs(Input::Ended(Half::Control, Some(1)));
+        outputs(Input::Started(Daemon::Dataplane));
+        outputs(Input::Started(Daemon::Control));
+        assert_eq!(outputs(Input::Reload), [Output::Reload(Daemon::Control)]);
+        outputs(Input::Ended(Daemon::Control, Some(1)));
         assert_eq!(outputs(Input::Reload), []);
     }
 }

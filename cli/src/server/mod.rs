@@ -1,6 +1,6 @@
-//! `dwcp server`: runs both halves in the foreground where no service manager does. [`machine`] decides, this file owns
-//! the processes. It passes no data between the halves and speaks to neither; what the dataplane wants kept while it is
-//! started anew, [`store`] keeps.
+//! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`machine`] makes the
+//! decisions, and this file owns the processes. It relays no data and sends no requests to the daemons. [`store`] holds
+//! the dataplane's listening sockets across restarts.
 mod half;
 pub(crate) mod locate;
 mod log;
@@ -28,14 +28,14 @@ use crate::commands::config;
 use crate::configuration;
 use crate::context::Context;
 use crate::endpoint::RUNTIME_DIRECTORIES;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 pub(crate) use half::become_half;
-use machine::{Half, Input, Output, Pauses, Reason, Supervisor};
+use machine::{Backoff, Daemon, Input, Output, Reason, Supervisor};
 use store::DataplaneStore;
 
 /// Runs until SIGTERM or SIGINT.
-pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, Failure> {
+pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, CliError> {
     if arguments.validate {
         return config::validate(context, node(arguments).load(None));
     }
@@ -43,19 +43,19 @@ pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, F
     supervise(arguments).await.map_err(|failure| log::report(context, failure))
 }
 
-async fn supervise(arguments: &Server) -> Result<Code, Failure> {
+async fn supervise(arguments: &Server) -> Result<Code, CliError> {
     // Handled from the start, because the default action ends the process.
     let hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
     Driver::new(arguments, pauses(&config(arguments)?))?.run(hangup).await
 }
 
-fn no_signals(error: std::io::Error) -> Failure {
-    Failure::general(format!("cannot wait for signals: {error}"))
+fn no_signals(error: std::io::Error) -> CliError {
+    CliError::general(format!("cannot wait for signals: {error}"))
 }
 
-/// What says how halves are started anew. Where the files have mistakes, control goes on with what it used last, if it
-/// has kept that, and says so.
-fn config(arguments: &Server) -> Result<Config, Failure> {
+/// The configuration that determines the restart delays. If the files are invalid but a last good configuration is
+/// stored, control uses that and logs it, and the defaults apply here.
+fn config(arguments: &Server) -> Result<Config, CliError> {
     match node(arguments).require(None) {
         Ok(loaded) => Ok(loaded.config),
         Err(_) if arguments.state.path.join(dwcp_config::LAST_GOOD_NAME).exists() => Ok(Config::default()),
@@ -67,8 +67,8 @@ fn node(arguments: &Server) -> configuration::Node {
     configuration::Node::starting(arguments.config.as_deref(), &arguments.state.path)
 }
 
-fn pauses(config: &Config) -> Pauses {
-    Pauses {
+fn pauses(config: &Config) -> Backoff {
+    Backoff {
         first: config.recovery.backoff.clone(),
         first_count: usize::try_from(config.recovery.max_retries).unwrap_or(usize::MAX),
         then: config.monitoring.health_check_interval,
@@ -84,29 +84,29 @@ struct Driver {
     started: Instant,
 }
 
-/// One half: what to run, and the child while it lives.
+/// A daemon's command line, and its process while it runs.
 struct Process {
     command: Vec<OsString>,
     child: Option<Child>,
 }
 
 impl Driver {
-    fn new(arguments: &Server, pauses: Pauses) -> Result<Self, Failure> {
+    fn new(arguments: &Server, pauses: Backoff) -> Result<Self, CliError> {
         let ourselves = std::env::current_exe()
-            .map_err(|error| Failure::general(format!("cannot find the program itself: {error}")))?;
+            .map_err(|error| CliError::general(format!("cannot find this program's path: {error}")))?;
         let directories = directories(arguments)?;
-        // Whoever started it: the dataplane there would stay, and control speaks to it.
-        if let Ok(None) = Claim::take(&directories.runtime, FORMER_ENDS) {
+        // Refuse to start if a dataplane already runs here: it would keep running, and our control would connect to it.
+        if let Ok(None) = Claim::take(&directories.runtime, PREVIOUS_EXIT_TIMEOUT) {
             return Err(taken(&directories.runtime));
         }
-        tell_place(&directories.runtime);
-        let process = |half: Half| -> Result<Process, Failure> {
-            let program = locate::program(half.program(), &ourselves)?;
+        log_runtime_directory(&directories.runtime);
+        let process = |daemon: Daemon| -> Result<Process, CliError> {
+            let program = locate::program(daemon.program(), &ourselves)?;
             Ok(Process { command: command_line(program, arguments, &directories), child: None })
         };
         Ok(Self {
-            dataplane: process(Half::Dataplane)?,
-            control: process(Half::Control)?,
+            dataplane: process(Daemon::Dataplane)?,
+            control: process(Daemon::Control)?,
             ourselves,
             supervisor: Supervisor::new(pauses),
             store: DataplaneStore::new(&directories.runtime)?,
@@ -114,7 +114,7 @@ impl Driver {
         })
     }
 
-    async fn run(mut self, mut hangup: unix::Signal) -> Result<Code, Failure> {
+    async fn run(mut self, mut hangup: unix::Signal) -> Result<Code, CliError> {
         let mut terminate = signal(SignalKind::terminate()).map_err(no_signals)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
         loop {
@@ -123,8 +123,8 @@ impl Driver {
             }
             let due = self.supervisor.poll_timeout();
             let input = tokio::select! {
-                status = ended(&mut self.dataplane) => self.bury(Half::Dataplane, status),
-                status = ended(&mut self.control) => self.bury(Half::Control, status),
+                status = ended(&mut self.dataplane) => self.reap(Daemon::Dataplane, status),
+                status = ended(&mut self.control) => self.reap(Daemon::Control, status),
                 _ = terminate.recv() => Input::Stop,
                 _ = interrupt.recv() => Input::Stop,
                 _ = hangup.recv() => Input::Reload,
@@ -138,88 +138,88 @@ impl Driver {
         }
     }
 
-    /// Does what the supervisor wants; gives the reason to leave when there is one.
+    /// Performs the supervisor's pending actions. Returns the reason to exit, if there is one.
     fn act(&mut self) -> Option<Reason> {
         while let Some(output) = self.supervisor.poll_output() {
             match output {
-                Output::Start(half) => {
-                    let input = self.start(half);
+                Output::Start(daemon) => {
+                    let input = self.start(daemon);
                     self.supervisor.handle(self.started.elapsed(), input);
                 }
-                Output::Announce(half, pause) => {
+                Output::Announce(daemon, pause) => {
                     let seconds = pause.as_secs();
-                    tracing::info!("starting {} again in {seconds} s", half.program());
+                    tracing::info!("starting {} again in {seconds} s", daemon.program());
                 }
-                Output::Reload(half) => {
-                    tracing::info!("passing SIGHUP to {}", half.program());
-                    self.send(half, Signal::SIGHUP);
+                Output::Reload(daemon) => {
+                    tracing::info!("passing SIGHUP to {}", daemon.program());
+                    self.send(daemon, Signal::SIGHUP);
                 }
-                Output::Terminate(half) => self.send(half, Signal::SIGTERM),
-                Output::Kill(half) => {
-                    tracing::warn!("killing {}", half.program());
-                    self.send(half, Signal::SIGKILL);
+                Output::Terminate(daemon) => self.send(daemon, Signal::SIGTERM),
+                Output::Kill(daemon) => {
+                    tracing::warn!("killing {}", daemon.program());
+                    self.send(daemon, Signal::SIGKILL);
                 }
-                Output::Leave(reason) => return Some(reason),
+                Output::Exit(reason) => return Some(reason),
             }
         }
         None
     }
 
-    fn start(&mut self, half: Half) -> Input {
+    fn start(&mut self, daemon: Daemon) -> Input {
         let mut command = Command::new(&self.ourselves);
-        // A process group of its own: Ctrl-C reaches the supervisor alone, which stops the halves in order. The name
-        // says that this is no call by one of the other names.
+        // With a separate process group, Ctrl-C reaches only the supervisor, which stops the daemons in order. Setting
+        // argv[0] prevents the multicall rewrite.
         command.arg0("dwcp").process_group(0).kill_on_drop(true).stdin(Stdio::null());
         command.arg("half").arg("--parent").arg(std::process::id().to_string()).arg("--");
-        // What a manager of our own said to us is not for our children.
+        // Socket activation variables that are meant for this process must not reach its children.
         command.env_remove("LISTEN_FDS").env_remove("LISTEN_PID").env_remove("LISTEN_FDNAMES");
-        if half == Half::Dataplane {
+        if daemon == Daemon::Dataplane {
             self.store.hand_over(command.as_std_mut());
         }
-        let process = self.process(half);
+        let process = self.process(daemon);
         command.args(&process.command);
         match spawn(&mut command) {
             Ok(child) => {
                 let pid = child.id().unwrap_or_default();
                 process.child = Some(child);
-                tracing::info!(pid, "started {}", half.program());
-                Input::Started(half)
+                tracing::info!(pid, "started {}", daemon.program());
+                Input::Started(daemon)
             }
             Err(error) => {
-                tracing::error!(%error, "cannot start {}", half.program());
-                Input::Ended(half, None)
+                tracing::error!(%error, "cannot start {}", daemon.program());
+                Input::Ended(daemon, None)
             }
         }
     }
 
-    fn bury(&mut self, half: Half, status: std::io::Result<ExitStatus>) -> Input {
-        self.process(half).child = None;
+    fn reap(&mut self, daemon: Daemon, status: std::io::Result<ExitStatus>) -> Input {
+        self.process(daemon).child = None;
         let (text, code) = match &status {
             Ok(status) => (describe(*status), status.code()),
             Err(error) => (format!("could not be waited for: {error}"), None),
         };
         if self.supervisor.is_stopping() {
-            tracing::info!("{} {text}", half.program());
+            tracing::info!("{} {text}", daemon.program());
         } else {
-            tracing::error!("{} {text}", half.program());
+            tracing::error!("{} {text}", daemon.program());
         }
-        Input::Ended(half, code)
+        Input::Ended(daemon, code)
     }
 
-    /// The child is not reaped before `bury`, so that its process id cannot belong to anybody else here.
-    fn send(&mut self, half: Half, signal: Signal) {
+    /// Signals a daemon. Its handle is cleared as soon as it is reaped, so its PID cannot have been reused.
+    fn send(&mut self, daemon: Daemon, signal: Signal) {
         let pid =
-            self.process(half).child.as_ref().and_then(Child::id).and_then(|pid| i32::try_from(pid).ok());
+            self.process(daemon).child.as_ref().and_then(Child::id).and_then(|pid| i32::try_from(pid).ok());
         let Some(pid) = pid else { return };
         if let Err(error) = kill(Pid::from_raw(pid), signal) {
-            tracing::error!(%error, "cannot signal {}", half.program());
+            tracing::error!(%error, "cannot signal {}", daemon.program());
         }
     }
 
-    fn process(&mut self, half: Half) -> &mut Process {
-        match half {
-            Half::Dataplane => &mut self.dataplane,
-            Half::Control => &mut self.control,
+    fn process(&mut self, daemon: Daemon) -> &mut Process {
+        match daemon {
+            Daemon::Dataplane => &mut self.dataplane,
+            Daemon::Control => &mut self.control,
         }
     }
 }
@@ -234,7 +234,7 @@ fn spawn(command: &mut Command) -> std::io::Result<Child> {
     child
 }
 
-/// Waits for the end of a half; for ever where none runs.
+/// Waits for a daemon to exit. Never returns if it is not running.
 async fn ended(process: &mut Process) -> std::io::Result<ExitStatus> {
     match &mut process.child {
         Some(child) => child.wait().await,
@@ -253,57 +253,57 @@ fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("ended with exit code {code}"),
         (None, Some(signal)) if signal == Signal::SIGKILL as i32 => {
-            format!("was ended by signal {signal}{WHO_KILLS}")
+            format!("was ended by signal {signal}{OOM_HINT}")
         }
         (None, Some(signal)) => format!("was ended by signal {signal}"),
         (None, None) => "ended".to_owned(),
     }
 }
 
-/// The kernel says so in its own log only, which a container does not see.
-const WHO_KILLS: &str =
-    "; if nobody sent it, memory ran out: lower `dataplane.buffer_memory` or raise the limit";
+/// The kernel reports an OOM kill only in its own log, which a container cannot see.
+const OOM_HINT: &str =
+    "; unless it was sent deliberately, memory ran out: lower `dataplane.buffer_memory` or raise the limit";
 
-fn finish(reason: Reason) -> Result<Code, Failure> {
+fn finish(reason: Reason) -> Result<Code, CliError> {
     match reason {
         Reason::Stopped => Ok(Code::Ok),
-        Reason::Configuration(half) => {
-            Err(Failure::new(Code::Configuration, format!("{} refuses the configuration", half.program()))
-                .with_hint("it says why above; `dwcp config validate` checks the file alone"))
+        Reason::Configuration(daemon) => {
+            Err(CliError::new(Code::Configuration, format!("{} refuses the configuration", daemon.program()))
+                .with_hint("see its error above, or check the file with `dwcp config validate`"))
         }
     }
 }
 
-/// Other commands look into the usual places by themselves.
-fn tell_place(runtime: &Path) {
+/// Logs the variable that other commands need, unless the directory is one that they search by default.
+fn log_runtime_directory(runtime: &Path) {
     if !RUNTIME_DIRECTORIES.iter().any(|usual| runtime == Path::new(usual)) {
         let place = output::quoted(&runtime.to_string_lossy());
         tracing::info!("other commands need: export DWCP_RUNTIME_DIR={place}");
     }
 }
 
-fn taken(runtime: &Path) -> Failure {
-    Failure::new(Code::Refused, format!("a node runs in {} already", runtime.display()))
-        .with_hint("`dwcp status` shows it; a second one needs --runtime-dir and --state-dir of its own")
+fn taken(runtime: &Path) -> CliError {
+    CliError::new(Code::Refused, format!("a node is already running in {}", runtime.display()))
+        .with_hint("`dwcp status` shows it; a second node needs its own --runtime-dir and --state-dir")
 }
 
-/// How long a dataplane whose supervisor was killed may take to be gone.
-const FORMER_ENDS: Duration = Duration::from_secs(5);
+/// How long a dataplane may take to exit after its supervisor was killed.
+const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Directories {
     state: PathBuf,
     runtime: PathBuf,
 }
 
-fn directories(arguments: &Server) -> Result<Directories, Failure> {
+fn directories(arguments: &Server) -> Result<Directories, CliError> {
     let state = make(&arguments.state.path, STATE_MODE)?;
-    // The dataplane takes no other user's key, and that user could not read what control writes here.
+    // The dataplane rejects another user's key, and that user could not read the files that control would write here.
     if let Ok(key) = std::fs::metadata(state.join("identity.pem"))
         && ![0, nix::unistd::geteuid().as_raw()].contains(&key.uid())
     {
         let text = format!("the node in {} belongs to another user", state.display());
-        let way = "`systemctl start dwcp` starts it; a node of your own needs --state-dir and --runtime-dir";
-        return Err(Failure::new(Code::Permission, text).with_hint(way));
+        let hint = "`systemctl start dwcp` starts it; a node of your own needs --state-dir and --runtime-dir";
+        return Err(CliError::new(Code::Permission, text).with_hint(hint));
     }
     if let Some(runtime) = arguments.runtime_dir.clone().or_else(service_runtime_directory) {
         return Ok(Directories { state, runtime: make(&runtime, RUNTIME_MODE)? });
@@ -315,20 +315,20 @@ fn directories(arguments: &Server) -> Result<Directories, Failure> {
             Err(error) => failure = Some(error),
         }
     }
-    Err(failure.unwrap_or_else(|| Failure::general("no runtime directory")))
+    Err(failure.unwrap_or_else(|| CliError::general("no runtime directory")))
 }
 
-/// The first directory that a service manager made for us (systemd.exec(5), RuntimeDirectory=).
+/// The first directory that the service manager created (systemd.exec(5), RuntimeDirectory=).
 fn service_runtime_directory() -> Option<PathBuf> {
     let directories = std::env::var_os("RUNTIME_DIRECTORY")?;
     std::env::split_paths(&directories).next().filter(|directory| !directory.as_os_str().is_empty())
 }
 
-/// The directory as an absolute path, made where it is missing.
-fn make(directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
-    let made = directory::make(directory, mode).and_then(|trouble| {
-        if let Some(trouble) = trouble {
-            tracing::warn!("{}: {trouble}", directory.display());
+/// Creates the directory if it is missing, and returns its absolute path.
+fn make(directory: &Path, mode: u32) -> Result<PathBuf, CliError> {
+    let made = directory::make(directory, mode).and_then(|warning| {
+        if let Some(warning) = warning {
+            tracing::warn!("{}: {warning}", directory.display());
         }
         let path = std::path::absolute(directory)?;
         nix::unistd::access(&path, nix::unistd::AccessFlags::W_OK)?;
@@ -339,8 +339,8 @@ fn make(directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
             std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => Code::Permission,
             _ => Code::General,
         };
-        Failure::new(code, format!("cannot use {}: {error}", directory.display()))
-            .with_hint("name directories of your own with --state-dir and --runtime-dir")
+        CliError::new(code, format!("cannot use {}: {error}", directory.display()))
+            .with_hint("specify writable directories with --state-dir and --runtime-dir")
     })
 }
 

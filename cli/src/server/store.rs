@@ -1,5 +1,6 @@
-//! Keeps the dataplane's listening sockets while it is started anew, as systemd does by FileDescriptorStoreMax=: peers
-//! that connect meanwhile wait instead of being refused. Where its socket cannot be made, the node works without.
+//! Holds the dataplane's listening sockets while it restarts, like systemd's FileDescriptorStoreMax=, so that peers
+//! that connect meanwhile wait instead of being refused. If the notify socket cannot be created, the node runs without
+//! it.
 use std::path::Path;
 use std::process::Command;
 
@@ -7,16 +8,16 @@ use dwcp_sys::service::{Store, Told};
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
 pub(super) struct DataplaneStore {
-    /// The same socket twice: to wait at, and to read from.
+    /// Two handles to the same socket: one to poll and one to read.
     store: Option<(UnixDatagram, Store)>,
 }
 
 impl DataplaneStore {
-    /// Fails where another supervisor has its own there.
-    pub(super) fn new(runtime: &Path) -> Result<Self, Failure> {
+    /// Fails if another supervisor has bound the socket.
+    pub(super) fn new(runtime: &Path) -> Result<Self, CliError> {
         let path = runtime.join("notify.sock");
         let store =
             Store::bind(&path).and_then(|store| Ok((UnixDatagram::from_std(store.socket()?)?, store)));
@@ -30,18 +31,18 @@ impl DataplaneStore {
         Ok(Self { store: store.ok() })
     }
 
-    /// Takes what the dataplane says next; for ever where nothing can be kept.
+    /// Handles the dataplane's next message. Never returns if there is no store.
     pub(super) async fn keep(&mut self) {
         let Some((socket, store)) = &mut self.store else { return std::future::pending().await };
         match socket.async_io(Interest::READABLE, || store.receive()).await {
-            // The supervisor judges by life and death alone; states are for managers that show them.
+            // The supervisor tracks only whether a process is alive, so it ignores status messages.
             Ok(Told::Kept(_) | Told::Forgotten(_) | Told::State(_) | Told::Refused) => {}
-            // It would fail again at once.
+            // Another read would fail again immediately.
             Err(_) => self.store = None,
         }
     }
 
-    /// Gives the dataplane what its former life left.
+    /// Passes the sockets of the previous dataplane process to the new one.
     pub(super) fn hand_over(&self, command: &mut Command) {
         if let Some((_, store)) = &self.store {
             store.hand_over(command);

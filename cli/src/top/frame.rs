@@ -1,4 +1,4 @@
-//! What `dwcp top` shows: a pure function of what the daemon said, what it said before, and the size of the screen.
+//! Renders `dwcp top`: a pure function of the latest snapshot, the rate history and the screen size.
 use std::collections::VecDeque;
 
 use dwcp_api::{
@@ -7,28 +7,28 @@ use dwcp_api::{
 
 use crate::cores::{self, Column};
 use crate::output::{Colour, Tone, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-/// Columns and lines.
+/// Screen size in columns and lines.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size {
     pub(super) width: usize,
     pub(super) height: usize,
 }
 
-/// All answers of one moment.
+/// The daemon's responses from one refresh.
 pub(super) struct Snapshot {
     pub(super) status: Status,
     pub(super) health: Health,
     pub(super) peers: Vec<PeerFigures>,
-    /// What moves first.
+    /// Active transfers first.
     pub(super) transfers: Vec<Transfer>,
     /// Transfers that peers started, running ones first.
     pub(super) incoming: Vec<IncomingTransfer>,
 }
 
-/// What is known, and the rates of the last moments.
+/// The latest snapshot and the recent rates.
 #[derive(Default)]
 pub(super) struct View {
     latest: Option<Snapshot>,
@@ -38,7 +38,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// The next moment.
+    /// Records a new snapshot.
     pub(super) fn take(&mut self, snapshot: Snapshot) {
         let sum = |rate: fn(&CoreFigures) -> u64| snapshot.status.cores.iter().map(rate).sum();
         remember(&mut self.sending, sum(|core| core.send_rate_bytes_per_s));
@@ -47,14 +47,14 @@ impl View {
         self.lost = None;
     }
 
-    /// Nobody answered.
+    /// Records that the daemon did not respond.
     pub(super) fn lose(&mut self, why: String) {
         remember(&mut self.sending, 0);
         remember(&mut self.receiving, 0);
         self.lost = Some(why);
     }
 
-    /// As many lines as the screen has at most, none longer than it is wide.
+    /// Renders lines that fit the screen in both dimensions.
     pub(super) fn lines(&self, size: Size, is_paused: bool, colour: Colour) -> Vec<String> {
         let mut lines = Vec::new();
         match &self.latest {
@@ -71,7 +71,7 @@ impl View {
         lines.resize(size.height.saturating_sub(1), String::new());
         let foot = match (&self.lost, is_paused) {
             (Some(why), _) => colour.paint(Tone::Bad, &cut(&plain(why), size.width)),
-            (None, true) => colour.paint(Tone::Odd, &cut("paused; p goes on, q quits", size.width)),
+            (None, true) => colour.paint(Tone::Odd, &cut("paused; p resumes, q quits", size.width)),
             (None, false) => cut("q quits, p pauses", size.width),
         };
         lines.push(foot);
@@ -102,7 +102,7 @@ impl View {
     }
 }
 
-/// A blank line, the head, and so many rows; the rest is counted.
+/// Appends a blank line, the header and up to `rows_max` rows, then the number of hidden rows.
 fn section(lines: &mut Vec<String>, table: &str, rows_max: usize) {
     let rows: Vec<&str> = table.lines().collect();
     lines.push(String::new());
@@ -113,7 +113,7 @@ fn section(lines: &mut Vec<String>, table: &str, rows_max: usize) {
     }
 }
 
-/// The rate now and its course, newest at the right, against the highest that is shown.
+/// The current rate and a sparkline of its history, newest at the right, scaled to the visible peak.
 fn trace(name: &str, rates: &VecDeque<u64>, width: usize) -> String {
     let now = units::rate(rates.back().copied().unwrap_or(0));
     let head = format!("{name:<9} {now:>11}  ");
@@ -132,8 +132,8 @@ fn bar(rate: u64, peak: u64) -> char {
     BARS[(eighths as usize).clamp(1, BARS.len()) - 1]
 }
 
-/// How busy a core is, as a bar.
-const BUSY: Column = ("BUSY", Side::Left, |core| core.busy_ratio.map_or_else(|| "-".to_owned(), gauge));
+/// A core's load as a gauge.
+const BUSY: Column = ("BUSY", Align::Left, |core| core.busy_ratio.map_or_else(|| "-".to_owned(), gauge));
 
 fn gauge(share: f64) -> String {
     let share = share.clamp(0.0, 1.0);
@@ -141,19 +141,19 @@ fn gauge(share: f64) -> String {
     format!("{}{} {:3.0} %", "█".repeat(full), "·".repeat(GAUGE_WIDTH - full), share * 100.0)
 }
 
-/// Those that are down come first: where there is no room for all, they are the ones that somebody looks for.
+/// Peers that are down come first, so that they stay visible if the table is truncated.
 fn peer_table(peers: &[PeerFigures]) -> String {
     let mut peers: Vec<&PeerFigures> = peers.iter().collect();
     peers.sort_by_key(|peer| peer.state != PeerState::Down);
     let mut table = Table::new(&[
-        ("PEER", Side::Left),
-        ("STATE", Side::Left),
-        ("LANES", Side::Right),
-        ("BUSY", Side::Right),
-        ("RTT", Side::Right),
-        ("DELIVERED", Side::Right),
-        ("CEILING", Side::Right),
-        ("RESENT", Side::Right),
+        ("PEER", Align::Left),
+        ("STATE", Align::Left),
+        ("LANES", Align::Right),
+        ("BUSY", Align::Right),
+        ("RTT", Align::Right),
+        ("DELIVERED", Align::Right),
+        ("CEILING", Align::Right),
+        ("RESENT", Align::Right),
     ]);
     for peer in peers {
         let none = || "-".to_owned();
@@ -176,13 +176,13 @@ fn peer_table(peers: &[PeerFigures]) -> String {
 /// Unfinished transfers come before ended ones, whichever node started them.
 fn transfer_table(transfers: &[Transfer], incoming: &[IncomingTransfer]) -> String {
     let mut table = Table::new(&[
-        ("TRANSFER", Side::Right),
-        ("STATE", Side::Left),
-        ("PEER", Side::Left),
-        ("DONE", Side::Left),
-        ("RATE", Side::Right),
-        ("LEFT", Side::Right),
-        ("WHAT", Side::Left),
+        ("TRANSFER", Align::Right),
+        ("STATE", Align::Left),
+        ("PEER", Align::Left),
+        ("DONE", Align::Left),
+        ("RATE", Align::Right),
+        ("LEFT", Align::Right),
+        ("WHAT", Align::Left),
     ]);
     let (running, ended): (Vec<_>, Vec<_>) =
         incoming.iter().partition(|transfer| transfer.finished_at.is_none());
@@ -191,7 +191,7 @@ fn transfer_table(transfers: &[Transfer], incoming: &[IncomingTransfer]) -> Stri
         let counts = &transfer.counts;
         let share = counts.bytes_done as f64 / counts.bytes_total.max(1) as f64;
         let moves = !transfer.state.is_final();
-        // While more is found, nobody knows what all is.
+        // The total is unknown until the scan is complete.
         let has_share = moves && transfer.scanned;
         table.row([
             transfer.id.to_string(),
@@ -221,7 +221,7 @@ fn incoming_row(transfer: &IncomingTransfer) -> [String; 7] {
     ]
 }
 
-/// The word for health in its colour; the line was cut before, so that no sequence is.
+/// Colours the health status. The line is truncated first, so that no escape sequence is cut.
 fn painted(line: &str, snapshot: &Snapshot, colour: Colour) -> String {
     let tone = match snapshot.health.status {
         HealthStatus::Healthy => Tone::Good,
@@ -232,7 +232,7 @@ fn painted(line: &str, snapshot: &Snapshot, colour: Colour) -> String {
     line.replacen(&word, &format!("  {}  ", colour.paint(tone, word.trim())), 1)
 }
 
-/// Counted in characters, as tables are.
+/// Truncates to `width` characters, the unit that tables use.
 fn cut(line: &str, width: usize) -> String {
     line.chars().take(width).collect()
 }
@@ -246,7 +246,7 @@ fn remember(rates: &mut VecDeque<u64>, rate: u64) {
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const GAUGE_WIDTH: usize = 10;
-/// Two blanks, `peak`, a blank and a rate.
+/// Two spaces, `peak`, a space and a rate.
 const PEAK_WIDTH: usize = 17;
 /// More than the widest screen shows.
 const HISTORY_MAX: usize = 1024;
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_course_is_drawn_against_its_peak() {
+    fn the_sparkline_is_scaled_to_its_peak() {
         let rates = [0, 1, 500, 1000, 250].into();
         let line = trace("SENDING", &rates, 50);
         assert_eq!(line, "SENDING       250 B/s   ▁▄█▂       peak 1000 B/s");
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_stay_where_room_is_short() {
+    fn a_narrow_screen_shows_the_newest_rates() {
         let rates: VecDeque<u64> = (0..100).collect();
         let line = trace("SENDING", &rates, 45);
         assert!(
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_known_is_said() {
+    fn a_missing_response_is_shown() {
         let mut view = View::default();
         view.lose("control\x1b[2J is away".to_owned());
         let lines = view.lines(Size { width: 20, height: 4 }, false, Colour::Never);

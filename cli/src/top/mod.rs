@@ -1,5 +1,5 @@
-//! `dwcp top`: the node as an instrument, drawn again and again. [`frame`] makes lines of what is known, [`terminal`] has
-//! the screen and gives it back; this file asks the daemon and hears keys.
+//! `dwcp top`: a live view of the node. [`frame`] renders the lines, [`terminal`] controls and restores the screen, and
+//! this file polls the daemon and reads the keyboard.
 mod frame;
 mod terminal;
 
@@ -12,15 +12,15 @@ use tokio::sync::mpsc;
 
 use crate::arguments::Top;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output;
 use frame::{Size, Snapshot, View};
 use terminal::Terminal;
 
-/// Until somebody presses `q`, or so often as was asked for.
-pub(crate) async fn run(context: &Context, arguments: &Top) -> Result<Code, Failure> {
+/// Runs until the user presses `q`, or for the requested number of refreshes.
+pub(crate) async fn run(context: &Context, arguments: &Top) -> Result<Code, CliError> {
     if context.json {
-        return Err(Failure::usage("top draws for people; `dwcp status --json --watch` is for programs"));
+        return Err(CliError::usage("top has no JSON output; use `dwcp status --json --watch`"));
     }
     let client = context.client()?;
     let terminal = match std::io::stdin().is_terminal() && output::stdout_is_terminal() {
@@ -42,8 +42,8 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    async fn follow(&mut self, arguments: &Top) -> Result<Code, Failure> {
-        let no_signals = |error| Failure::general(format!("cannot wait for signals: {error}"));
+    async fn follow(&mut self, arguments: &Top) -> Result<Code, CliError> {
+        let no_signals = |error| CliError::general(format!("cannot wait for signals: {error}"));
         let mut resized = signal(SignalKind::window_change()).map_err(no_signals)?;
         let mut terminated = signal(SignalKind::terminate()).map_err(no_signals)?;
         let mut interrupted = signal(SignalKind::interrupt()).map_err(no_signals)?;
@@ -63,7 +63,7 @@ impl Driver<'_> {
                 _ = terminated.recv() => return Ok(Code::Ok),
                 _ = interrupted.recv() => return Ok(Code::Interrupted),
                 key = next(&mut keys) => match key {
-                    // 3: Ctrl-C, which raises no signal while keys come one by one. None: the terminal is gone.
+                    // 3 is Ctrl-C, which raises no signal in raw mode. `None` means that the terminal is gone.
                     Some(b'q' | b'Q' | 3) | None => return Ok(Code::Ok),
                     Some(b'p' | b' ') => self.is_paused = !self.is_paused,
                     Some(_) => continue,
@@ -74,15 +74,15 @@ impl Driver<'_> {
         Ok(Code::Ok)
     }
 
-    /// A daemon that does not answer is said to be away, and what was known of it stays on the screen.
+    /// Polls the daemon. If it does not respond, the error is shown and the last snapshot stays on screen.
     async fn ask(&mut self) {
         match snapshot(&self.client).await {
             Ok(snapshot) => self.view.take(snapshot),
-            Err(error) => self.view.lose(Failure::from(error).message),
+            Err(error) => self.view.lose(CliError::from(error).message),
         }
     }
 
-    fn draw(&mut self) -> Result<(), Failure> {
+    fn draw(&mut self) -> Result<(), CliError> {
         let lines = self.view.lines(size(), self.is_paused, self.context.colour);
         match &mut self.terminal {
             Some(terminal) => terminal.draw(&lines),
@@ -94,7 +94,7 @@ impl Driver<'_> {
 async fn snapshot(client: &Client) -> Result<Snapshot, ClientError> {
     let query = TransferQuery { limit: Some(TRANSFERS_MAX), ..TransferQuery::default() };
     let mut transfers = client.transfers(&query).await?.transfers;
-    // What has ended stands below what moves.
+    // Finished transfers sort below active ones.
     transfers.sort_by_key(|transfer| (transfer.state.is_final(), transfer.state != TransferState::Running));
     let incoming = crate::incoming::first_page(client, &query).await?;
     Ok(Snapshot {
@@ -106,7 +106,7 @@ async fn snapshot(client: &Client) -> Result<Snapshot, ClientError> {
     })
 }
 
-/// The terminal's, or what the environment says, or the size of old.
+/// The terminal's size, else that from the environment, else 80 by 24.
 fn size() -> Size {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     match terminal_size::terminal_size() {
@@ -115,7 +115,7 @@ fn size() -> Size {
     }
 }
 
-/// Bytes from the keyboard. The thread waits in a read that nothing ends but the process.
+/// Reads the keyboard on a thread, which blocks in `read` until the process exits.
 fn keys() -> mpsc::Receiver<u8> {
     let (sender, keys) = mpsc::channel(KEYS_MAX);
     let read = move || {
@@ -133,7 +133,7 @@ fn keys() -> mpsc::Receiver<u8> {
     keys
 }
 
-/// `None` once there can be no more keys; for ever where there never were any.
+/// The next key, or `None` once the keyboard is closed. Never returns if there is no keyboard.
 async fn next(keys: &mut Option<mpsc::Receiver<u8>>) -> Option<u8> {
     match keys {
         Some(keys) => keys.recv().await,

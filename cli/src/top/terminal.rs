@@ -1,14 +1,14 @@
-//! The terminal while `dwcp top` has it: keys come at once and unseen, pictures go to the screen beside the usual one.
-//! However the command ends, also by a panic, the terminal is as it was.
+//! Terminal control for `dwcp top`: raw mode and the alternate screen. The terminal is restored however the command
+//! ends, even by a panic.
 use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Mutex, PoisonError};
 
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
-/// What has to be put back, for whoever is first: the owner or a panic.
+/// The state to restore, taken by either `Drop` or the panic hook, whichever runs first.
 static BEFORE: Mutex<Option<Before>> = Mutex::new(None);
 
 struct Before {
@@ -23,10 +23,10 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    /// Takes it.
-    pub(super) fn enter(keyboard: impl AsFd, screen: impl AsFd) -> Result<Self, Failure> {
+    /// Enters raw mode and the alternate screen.
+    pub(super) fn enter(keyboard: impl AsFd, screen: impl AsFd) -> Result<Self, CliError> {
         let failed =
-            |error: std::io::Error| Failure::general(format!("the terminal cannot be used: {error}"));
+            |error: std::io::Error| CliError::general(format!("the terminal cannot be used: {error}"));
         let settings = tcgetattr(&keyboard).map_err(|error| failed(error.into()))?;
         let mut raw = settings.clone();
         cfmakeraw(&mut raw);
@@ -41,18 +41,18 @@ impl Terminal {
         Ok(terminal)
     }
 
-    /// Shows lines from the top of the screen; each replaces the one before without a blank moment.
-    pub(super) fn draw(&mut self, lines: &[String]) -> Result<(), Failure> {
+    /// Draws lines from the top of the screen, overwriting the previous frame without flicker.
+    pub(super) fn draw(&mut self, lines: &[String]) -> Result<(), CliError> {
         let mut text = String::from(HOME);
         for (index, line) in lines.iter().enumerate() {
-            // Without a line end behind the last one, which would scroll.
+            // A newline after the last line would scroll the screen.
             text.push_str(if index == 0 { "" } else { "\r\n" });
             text.push_str(line);
             text.push_str(CLEAR_TO_RIGHT);
         }
         text.push_str(CLEAR_BELOW);
         let written = self.screen.write_all(text.as_bytes());
-        written.map_err(|error| Failure::general(format!("cannot draw: {error}")))
+        written.map_err(|error| CliError::general(format!("cannot draw: {error}")))
     }
 }
 
@@ -62,16 +62,17 @@ impl Drop for Terminal {
     }
 }
 
-/// Once: a second call finds nothing to do.
+/// Restores the terminal. Idempotent.
 fn restore() {
     let before = BEFORE.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(Before { keyboard, screen, settings }) = before else { return };
-    // A terminal that is gone needs nothing.
+    // Errors are ignored, because the terminal may be gone.
     drop(std::fs::File::from(screen).write_all(LEAVE));
     let _ = tcsetattr(&keyboard, SetArg::TCSADRAIN, &settings);
 }
 
-/// Nothing is unwound in a release build: the hook runs, and the process ends. The message comes to the usual screen.
+/// A release build aborts without unwinding, so a panic hook restores the terminal. The panic message then appears on
+/// the normal screen.
 fn restore_when_panicking() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -80,7 +81,7 @@ fn restore_when_panicking() {
     }));
 }
 
-/// The other screen, no cursor (xterm's private modes 1049 and 25).
+/// Switches to the alternate screen and hides the cursor (xterm's private modes 1049 and 25).
 const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[2J";
 const LEAVE: &[u8] = b"\x1b[?25h\x1b[?1049l";
 const HOME: &str = "\x1b[H";
@@ -98,7 +99,7 @@ mod tests {
         !tcgetattr(terminal).unwrap().local_flags.contains(LocalFlags::ICANON)
     }
 
-    /// What the screen got, up to the end of what puts it back.
+    /// The output written to the screen, up to and including the restore sequence.
     fn seen(master: &mut std::fs::File) -> String {
         let (mut text, mut bytes) = (Vec::new(), [0; 4096]);
         while !text.ends_with(LEAVE) {
@@ -108,7 +109,7 @@ mod tests {
         String::from_utf8(text).unwrap()
     }
 
-    /// One test: there is one terminal to put back in a process, and one hook.
+    /// A single test, because the saved terminal state and the panic hook are process-wide.
     #[test]
     fn the_terminal_is_put_back_when_dropped_and_by_a_panic() {
         let pty = openpty(None, None).unwrap();
@@ -122,8 +123,8 @@ mod tests {
         let text = seen(&mut master);
         assert!(text.contains("\x1b[?1049h") && text.contains("one\x1b[K\r\ntwo"), "{text:?}");
         let terminal = std::mem::ManuallyDrop::new(Terminal::enter(&pty.slave, &pty.slave).unwrap());
-        // As in a release build, nobody drops anything.
-        let panicked = std::panic::catch_unwind(|| panic!("a test's panic, and no mistake"));
+        // As in a release build, no destructor runs.
+        let panicked = std::panic::catch_unwind(|| panic!("intentional panic in a test"));
         assert!(panicked.is_err() && !is_raw(&pty.slave));
         assert!(seen(&mut master).contains("\x1b[?1049h"));
         drop(std::mem::ManuallyDrop::into_inner(terminal));

@@ -1,33 +1,33 @@
-//! Carries steps out and takes them back. Files are changed below a root, so that tests bring their own host.
+//! Applies and reverts tuning steps. Files are changed under a root directory, so that tests can supply a fake host.
 use std::fs;
 use std::path::Path;
 
 use super::plan::{Change, Step};
 use super::tools::{self, run};
 
-/// What changes a host; tests bring one that takes less than it is told.
-pub(super) trait Hands {
-    /// Makes `value` be the value of what the step is about.
+/// Reads and changes a host's settings. Tests substitute one that applies a value only in part.
+pub(super) trait HostSettings {
+    /// Sets the step's setting to `value`.
     ///
     /// # Errors
-    /// What refused, in one line; or what the value is instead.
+    /// A one-line description of the failure, or of the value that was read back instead.
     fn set(&self, step: &Step, value: &str) -> Result<(), String>;
 
-    /// The value as it is now; `None` where it cannot be told.
+    /// The current value, or `None` if it cannot be read.
     fn now(&self, step: &Step) -> Option<String>;
 }
 
-/// The host whose files are below this folder.
+/// The host whose files are under this directory.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Host<'a>(pub(super) &'a Path);
 
-impl Hands for Host<'_> {
+impl HostSettings for Host<'_> {
     fn set(&self, step: &Step, value: &str) -> Result<(), String> {
         match &step.change {
             Change::File(path) => write(self.0, path, value)?,
             Change::Discipline { interface, queues } if value == step.wanted => {
                 if let Err(reason) = discipline(interface, *queues) {
-                    // Half of it would look like somebody's choice the next time.
+                    // Roll back, or the next run would mistake the partial setup for a manual configuration.
                     kernels_discipline(self.0, interface, &step.current)?;
                     return Err(reason);
                 }
@@ -36,10 +36,10 @@ impl Hands for Host<'_> {
             Change::Rings { interface } => rings(interface, value)?,
             Change::AllowedCores { unit } => allowed_cores(unit, value)?,
         }
-        // Some take a value and do less: hugepages that are not there, for one.
+        // The kernel may accept a value and apply less, for example if too few hugepages are available.
         match self.now(step) {
             Some(found) if !step.change.is_same(&found, value) => {
-                Err(format!("took {value}, and says {found}"))
+                Err(format!("set to {value}, but reads back as {found}"))
             }
             Some(_) | None => Ok(()),
         }
@@ -68,7 +68,7 @@ fn write(root: &Path, path: &str, value: &str) -> Result<(), String> {
     fs::write(&place, value).map_err(|error| format!("{}: {error}", place.display()))
 }
 
-/// One space between fields, as plans have it.
+/// Normalizes whitespace to single spaces, as in plans.
 fn plain(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -77,7 +77,7 @@ fn discipline(interface: &str, queues: u32) -> Result<(), String> {
     if queues < 2 {
         return run("tc", &["qdisc", "replace", "dev", interface, "root", "fq"]).map(drop);
     }
-    // The kernel's own mq has no handle, so that nothing can be put below it.
+    // The kernel's default mq has no handle, so no child qdisc can be attached to it.
     run("tc", &["qdisc", "replace", "dev", interface, "root", "handle", "1:", "mq"])?;
     for queue in 1..=queues {
         run("tc", &["qdisc", "replace", "dev", interface, "parent", &format!("1:{queue:x}"), "fq"])?;
@@ -85,13 +85,13 @@ fn discipline(interface: &str, queues: u32) -> Result<(), String> {
     Ok(())
 }
 
-/// Gives an interface back to the kernel, which chooses what `default_qdisc` says at that moment: that is `former` for as
-/// long as it takes, whatever it was made to be meanwhile.
+/// Restores the kernel's default qdisc on an interface. The kernel uses the current `default_qdisc`, so that is set to
+/// `former` temporarily.
 fn kernels_discipline(root: &Path, interface: &str, former: &str) -> Result<(), String> {
     let remove = || run("tc", &["qdisc", "delete", "dev", interface, "root"]).map(drop);
     let kind = tools::queue_kind(former);
     let default = fs::read_to_string(root.join(DEFAULT_DISCIPLINE)).unwrap_or_default();
-    // An interface that queues nothing does so by itself, and a network namespace has no such parameter.
+    // The kernel selects noqueue by itself, and a network namespace has no such parameter.
     if kind == "noqueue" || default.is_empty() || default.trim() == kind {
         return remove();
     }

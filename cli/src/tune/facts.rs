@@ -1,30 +1,30 @@
-//! What the plan is made from: the host as /proc, /sys and a few tools show it. Reads only.
+//! The input of the tuning plan: host information read from /proc, /sys and a few tools. It changes nothing.
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::tools;
 
-/// The host, as far as tuning goes. What cannot be read is absent.
+/// Host information that is relevant to tuning. Unreadable values are absent.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Facts {
-    /// Values below /proc/sys, by their path there.
+pub(super) struct HostInfo {
+    /// Values under /proc/sys, keyed by relative path.
     pub(super) sysctls: BTreeMap<String, String>,
-    /// Congestion controls that the kernel has.
+    /// Available congestion control algorithms.
     pub(super) congestion: Vec<String>,
     /// Size of a hugepage in bytes; 0 = none.
     pub(super) hugepage_bytes: u64,
-    /// Hugepages: all, and those that are free.
+    /// Total and free hugepages.
     pub(super) hugepages: (u64, u64),
-    /// Logical processors that are online.
+    /// Online logical CPUs.
     pub(super) cores: Vec<u16>,
-    /// Interfaces to look at.
+    /// Interfaces to tune.
     pub(super) interfaces: Vec<Interface>,
-    /// The kernel has no queueing discipline that keeps departure times.
+    /// The kernel lacks the fq qdisc, which enforces departure times.
     pub(super) lacks_fq: bool,
-    /// A process that moves interrupts about by itself.
+    /// irqbalance is running and manages interrupt affinity.
     pub(super) has_irqbalance: bool,
-    /// `AllowedCPUs` of the slices of everything else; none without systemd.
+    /// `AllowedCPUs` of the other systemd slices; empty without systemd.
     pub(super) slices: Vec<(String, String)>,
 }
 
@@ -32,22 +32,22 @@ pub(super) struct Facts {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Interface {
     pub(super) name: String,
-    /// Its queueing discipline: kind, and whether the kernel chose it.
+    /// Its root qdisc: the kind, and whether it is the kernel's default.
     pub(super) discipline: Option<(String, bool)>,
-    /// Kinds below it, where it is `mq`.
+    /// Kinds of the child qdiscs, if the root is `mq`.
     pub(super) leaves: Vec<String>,
-    /// Interrupts of its queues with the cores that they go to.
+    /// The IRQs of its queues, with their CPU affinity.
     pub(super) interrupts: Vec<(u32, String)>,
     /// `xps_cpus` of each transmit queue.
     pub(super) transmit: Vec<String>,
-    /// Processors near it.
+    /// CPUs local to the device.
     pub(super) near: Vec<u16>,
-    /// Receive and transmit rings: now and at most; none where the driver does not tell.
+    /// Current and maximum sizes of the receive and transmit rings; `None` if the driver does not report them.
     pub(super) rings: Option<[(u32, u32); 2]>,
 }
 
-impl Facts {
-    /// Reads everything below `root`; `named` interfaces, or all that have a device and are up.
+impl HostInfo {
+    /// Reads everything under `root`, for the `named` interfaces or else all that have a device and are up.
     pub(super) fn read(root: &Path, named: &[String]) -> Self {
         let read = |path: &str| fs::read_to_string(root.join(path)).ok().map(|text| text.trim().to_owned());
         let values = super::plan::SYSCTLS
@@ -72,7 +72,7 @@ impl Facts {
     }
 }
 
-/// `8-11,16` as numbers, or `8-11 16` as systemd has it; at most [`CORES_MAX`].
+/// Parses a CPU list such as `8-11,16`, or systemd's `8-11 16`, up to [`CORES_MAX`] entries.
 pub(super) fn list(text: &str) -> Vec<u16> {
     let mut cores = Vec::new();
     for part in text.split([',', ' ']).filter(|part| !part.is_empty()) {
@@ -83,7 +83,7 @@ pub(super) fn list(text: &str) -> Vec<u16> {
     cores
 }
 
-/// Cores of a mask: words of 32 bits in hexadecimal, the highest first.
+/// Parses a CPU mask: 32-bit hexadecimal words, most significant first.
 pub(super) fn masked(text: &str) -> Vec<u16> {
     let words = text.rsplit(',').take(CORES_MAX / 32).enumerate();
     let words = words.map(|(place, word)| (place as u16 * 32, u32::from_str_radix(word, 16).unwrap_or(0)));
@@ -138,7 +138,7 @@ fn interface(root: &Path, name: String, cores: &[u16]) -> Interface {
     }
 }
 
-/// Interrupts of the device, or of the one that it is a part of (virtio), which carry packets.
+/// The packet IRQs of the device, or of its parent device (virtio).
 fn interrupts(root: &Path, place: &Path) -> Vec<(u32, String)> {
     let table = fs::read_to_string(root.join("proc/interrupts")).unwrap_or_default();
     let own = [place.join("device/msi_irqs"), place.join("device/../msi_irqs")];
@@ -159,7 +159,7 @@ fn interrupts(root: &Path, place: &Path) -> Vec<(u32, String)> {
     numbers.into_iter().filter_map(affinity).collect()
 }
 
-/// Whether the interrupt's name is that of a queue, and not of configuration, errors or commands.
+/// Whether the IRQ's name indicates a queue, as opposed to configuration, errors or commands.
 fn carries_packets(table: &str, number: u32) -> bool {
     let line = table.lines().find(|line| line.trim_start().starts_with(&format!("{number}:")));
     let name = line.and_then(|line| line.split_whitespace().last()).unwrap_or_default().to_lowercase();
@@ -183,7 +183,7 @@ fn slices(root: &Path) -> Vec<(String, String)> {
     SLICES.iter().filter_map(|unit| ask(unit)).collect()
 }
 
-/// Where systemd keeps everything that is not ours.
+/// The systemd units that contain all other processes.
 const SLICES: [&str; 3] = ["system.slice", "user.slice", "init.scope"];
 const QUEUE_WORDS: [&str; 6] = ["rx", "tx", "input", "output", "queue", "comp"];
 const CORES_MAX: usize = 4096;
@@ -193,7 +193,7 @@ const ENTRIES_MAX: usize = 65_536;
 pub(super) mod tests {
     use super::*;
 
-    /// A machine of four cores with one network card of two queues.
+    /// A fake machine with four cores and one NIC with two queues.
     pub(in crate::tune) fn machine() -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
@@ -249,7 +249,7 @@ pub(super) mod tests {
     #[test]
     fn a_machine_is_read() {
         let machine = machine();
-        let facts = Facts::read(machine.path(), &[]);
+        let facts = HostInfo::read(machine.path(), &[]);
         assert_eq!(facts.cores, [0, 1, 2, 3]);
         assert_eq!((facts.hugepage_bytes, facts.hugepages), (2 << 20, (2, 1)));
         let [eth0] = &facts.interfaces[..] else { panic!("{facts:?}") };
@@ -265,7 +265,7 @@ pub(super) mod tests {
     #[test]
     fn an_empty_host_has_no_facts() {
         let nowhere = tempfile::tempdir().unwrap();
-        let facts = Facts::read(nowhere.path(), &["eth9".to_owned()]);
+        let facts = HostInfo::read(nowhere.path(), &["eth9".to_owned()]);
         assert!(facts.sysctls.is_empty() && facts.interfaces[0].interrupts.is_empty());
     }
 }

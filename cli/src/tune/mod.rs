@@ -1,5 +1,6 @@
-//! `dwcp tune`: what of this host could serve the node better, done and taken back. [`plan`] decides, [`carry`] acts,
-//! [`saved`] keeps what was replaced. Nothing here outlives a reboot: what has to is in the packages' sysctl file.
+//! `dwcp tune`: proposes, applies and reverts host settings that benefit the node. [`plan`] decides, [`carry`] applies,
+//! and [`saved`] stores the previous values. No change survives a reboot; persistent settings are in the packages'
+//! sysctl file.
 mod carry;
 mod facts;
 mod plan;
@@ -14,28 +15,28 @@ use serde::Serialize;
 use crate::arguments::Tune;
 use crate::configuration::Node;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
-use carry::{Hands, Host};
-use facts::Facts;
+use crate::table::{Align, Table};
+use carry::{Host, HostSettings};
+use facts::HostInfo;
 pub(crate) use plan::{Kind, WINDOW_BYTES};
 use plan::{Plan, Step};
 use saved::Store;
 
-/// Shows, applies or reverts.
-pub(crate) async fn run(context: &Context, arguments: &Tune) -> Result<Code, Failure> {
+/// Shows, applies or reverts the plan.
+pub(crate) async fn run(context: &Context, arguments: &Tune) -> Result<Code, CliError> {
     let root = Path::new("/");
     let store = Store::new(&arguments.state.path, root);
     if (arguments.apply || arguments.revert) && !nix::unistd::geteuid().is_root() {
-        let way = "sudo dwcp tune --apply; `dwcp tune --plan` needs no rights";
-        return Err(Failure::new(Code::Permission, "only root may tune the host").with_hint(way));
+        let hint = "sudo dwcp tune --apply; `dwcp tune --plan` needs no privileges";
+        return Err(CliError::new(Code::Permission, "only root may tune the host").with_hint(hint));
     }
     let outcome = if arguments.revert {
         revert(&Host(root), &store)?
     } else {
-        let (config, note) = served(context, arguments).await?;
-        let facts = Facts::read(root, &arguments.interface);
+        let (config, note) = target_config(context, arguments).await?;
+        let facts = HostInfo::read(root, &arguments.interface);
         let mut plan = plan::plan(&facts, &config, &arguments.only);
         plan.notes.extend(note);
         if arguments.apply { apply(&Host(root), &store, plan)? } else { Outcome::of(plan) }
@@ -49,21 +50,21 @@ pub(crate) async fn run(context: &Context, arguments: &Tune) -> Result<Code, Fai
     Ok(if is_whole { Code::Ok } else { Code::General })
 }
 
-/// What the host is to serve. Looking needs no rights: for who may not read the configuration, its defaults, and a note
-/// that says so.
-async fn served(context: &Context, arguments: &Tune) -> Result<(Config, Option<String>), Failure> {
+/// The configuration to tune for. Planning needs no privileges: if the file is unreadable, this returns the defaults
+/// and a note.
+async fn target_config(context: &Context, arguments: &Tune) -> Result<(Config, Option<String>), CliError> {
     let (node, file) = (Node::find(context, &arguments.state.path).await, arguments.config.as_deref());
     match node.require(file) {
         Ok(loaded) => Ok((loaded.config, None)),
         Err(_) if !arguments.apply && node.is_closed(file) => {
-            let note = "you may not read the configuration: this plan is for the defaults, that of root for the node";
+            let note = "you may not read the configuration: this plan uses the defaults; run as root to plan for the node";
             Ok((Config::default(), Some(note.into())))
         }
         Err(failure) => Err(failure),
     }
 }
 
-/// Answer of `tune --json`.
+/// Output of `tune --json`.
 #[derive(Debug, Serialize)]
 struct Outcome {
     schema: &'static str,
@@ -72,7 +73,7 @@ struct Outcome {
     notes: Vec<String>,
 }
 
-/// A step, and what kept it from being carried out.
+/// A step and its error, if it failed.
 #[derive(Debug, Serialize)]
 struct Done {
     #[serde(flatten)]
@@ -87,8 +88,8 @@ impl Outcome {
     }
 }
 
-/// Keeps each value before it is replaced. What is refused is said, and the rest is done.
-fn apply(host: &impl Hands, store: &Store, plan: Plan) -> Result<Outcome, Failure> {
+/// Saves each value before replacing it. A failed step is reported, and the remaining steps still run.
+fn apply(host: &impl HostSettings, store: &Store, plan: Plan) -> Result<Outcome, CliError> {
     let mut saved = store.load()?;
     let mut outcome = Outcome { done: "applied", ..Outcome::of(Plan { steps: Vec::new(), ..plan.clone() }) };
     for step in plan.steps {
@@ -97,7 +98,8 @@ fn apply(host: &impl Hands, store: &Store, plan: Plan) -> Result<Outcome, Failur
         store.keep(&saved)?;
         let trouble = host.set(&step, &step.wanted).err();
         match host.now(&step) {
-            // Where the host took less, or says it in other words, that is what a revert has to find.
+            // Record the value as read back, because the host may have applied less or normalized it, and a revert
+            // compares with it.
             Some(now) if trouble.is_none() || !step.change.is_same(&now, &step.current) => {
                 saved.note(&step, &now);
             }
@@ -110,8 +112,8 @@ fn apply(host: &impl Hands, store: &Store, plan: Plan) -> Result<Outcome, Failur
     Ok(outcome)
 }
 
-/// Puts back what was replaced, the last first. What somebody changed since is left alone, and said.
-fn revert(host: &impl Hands, store: &Store) -> Result<Outcome, Failure> {
+/// Restores the saved values in reverse order. A setting that has changed since is left alone and reported.
+fn revert(host: &impl HostSettings, store: &Store) -> Result<Outcome, CliError> {
     let mut saved = store.load()?;
     let mut outcome = Outcome { done: "reverted", ..Outcome::of(Plan::default()) };
     let (mut left, mut kept) = (saved.steps.clone(), Vec::new());
@@ -119,7 +121,7 @@ fn revert(host: &impl Hands, store: &Store) -> Result<Outcome, Failure> {
         let trouble = match host.now(&step) {
             Some(now) if step.change.is_same(&now, &step.current) => None,
             Some(now) if !step.change.is_same(&now, &step.wanted) => {
-                Some(format!("is {now} now, which is not what was applied: left alone"))
+                Some(format!("changed to {now} since it was applied: left alone"))
             }
             Some(_) | None => {
                 let refused = host.set(&step, &step.current).err();
@@ -136,18 +138,18 @@ fn revert(host: &impl Hands, store: &Store) -> Result<Outcome, Failure> {
         store.keep(&saved)?;
     }
     if outcome.steps.is_empty() {
-        outcome.notes.push("nothing was applied since the machine was started".into());
+        outcome.notes.push("nothing was applied since the last boot".into());
     }
     Ok(outcome)
 }
 
 fn render(outcome: &Outcome) -> String {
     let mut table = Table::new(&[
-        ("KIND", Side::Left),
-        ("WHAT", Side::Left),
-        ("IS", Side::Left),
-        ("SHALL BE", Side::Left),
-        ("WHY", Side::Left),
+        ("KIND", Align::Left),
+        ("WHAT", Align::Left),
+        ("IS", Align::Left),
+        ("SHALL BE", Align::Left),
+        ("WHY", Align::Left),
     ]);
     for Done { step, trouble } in &outcome.steps {
         let why = match trouble {
@@ -200,7 +202,7 @@ mod tests {
         }
 
         fn apply(&self) -> Outcome {
-            let facts = Facts::read(self.root.path(), &[]);
+            let facts = HostInfo::read(self.root.path(), &[]);
             let plan = plan::plan(&facts, &Config::default(), &[]);
             apply(&super::Host(self.root.path()), &self.store(), plan).unwrap()
         }
@@ -213,13 +215,13 @@ mod tests {
             std::fs::read_to_string(self.root.path().join(path)).unwrap().trim().to_owned()
         }
 
-        /// Every file, with its text.
+        /// Every file and its contents.
         fn files(&self) -> Vec<(std::path::PathBuf, String)> {
-            let (mut found, mut folders) = (Vec::new(), vec![self.root.path().to_owned()]);
-            while let Some(folder) = folders.pop() {
-                for entry in std::fs::read_dir(folder).unwrap().flatten() {
+            let (mut found, mut directories) = (Vec::new(), vec![self.root.path().to_owned()]);
+            while let Some(directory) = directories.pop() {
+                for entry in std::fs::read_dir(directory).unwrap().flatten() {
                     if entry.path().is_dir() {
-                        folders.push(entry.path());
+                        directories.push(entry.path());
                     } else {
                         let text = std::fs::read_to_string(entry.path()).unwrap();
                         found.push((entry.path(), text.split_whitespace().collect::<Vec<_>>().join(" ")));
@@ -234,7 +236,7 @@ mod tests {
     const RECEIVE: &str = "proc/sys/net/core/rmem_max";
 
     #[test]
-    fn what_is_applied_is_taken_back_exactly() {
+    fn revert_restores_every_value() {
         let host = Host::new();
         let before = host.files();
         let applied = host.apply();
@@ -254,7 +256,7 @@ mod tests {
     #[test]
     fn the_guide_shows_what_is_printed() {
         let host = Host::new();
-        let facts = Facts::read(host.root.path(), &[]);
+        let facts = HostInfo::read(host.root.path(), &[]);
         let plan = plan::plan(&facts, &Config::default(), &[]);
         let shown = render(&Outcome::of(plan));
         let guide = include_str!("../../../docs/guide/tuning.md");
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_changed_since_is_left_alone() {
+    fn revert_skips_values_changed_since() {
         let host = Host::new();
         host.apply();
         std::fs::write(host.root.path().join(RECEIVE), "99999999").unwrap();
@@ -288,11 +290,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_said_and_the_rest_is_done() {
+    fn a_failed_step_does_not_stop_the_others() {
         let host = Host::new();
         let place = host.root.path().join(RECEIVE);
-        let facts = Facts::read(host.root.path(), &[]);
-        // A directory in the place of the file takes no value.
+        let facts = HostInfo::read(host.root.path(), &[]);
+        // Writing fails if the file is replaced with a directory.
         std::fs::remove_file(&place).unwrap();
         std::fs::create_dir(&place).unwrap();
         let plan = plan::plan(&facts, &Config::default(), &[]);
@@ -303,14 +305,18 @@ mod tests {
         assert!(host.store().load().unwrap().steps.len() == 10, "and not reverted later");
     }
 
-    /// A host whose memory is too torn for all the hugepages that are wanted.
-    struct Torn<'a>(super::Host<'a>);
+    /// A host whose memory is too fragmented for all the requested hugepages.
+    struct Fragmented<'a>(super::Host<'a>);
 
-    impl Hands for Torn<'_> {
+    impl HostSettings for Fragmented<'_> {
         fn set(&self, step: &Step, value: &str) -> Result<(), String> {
             let granted = if step.kind == Kind::Hugepages && value == step.wanted { "17" } else { value };
             self.0.set(step, granted)?;
-            if granted == value { Ok(()) } else { Err(format!("took {value}, and says {granted}")) }
+            if granted == value {
+                Ok(())
+            } else {
+                Err(format!("set to {value}, but reads back as {granted}"))
+            }
         }
 
         fn now(&self, step: &Step) -> Option<String> {
@@ -319,11 +325,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_granted_in_part_is_taken_back_whole() {
+    fn a_partly_applied_step_is_fully_reverted() {
         let host = Host::new();
         let before = host.files();
-        let plan = plan::plan(&Facts::read(host.root.path(), &[]), &Config::default(), &[]);
-        let applied = apply(&Torn(super::Host(host.root.path())), &host.store(), plan).unwrap();
+        let plan = plan::plan(&HostInfo::read(host.root.path(), &[]), &Config::default(), &[]);
+        let applied = apply(&Fragmented(super::Host(host.root.path())), &host.store(), plan).unwrap();
         assert_eq!(applied.steps.iter().filter(|done| done.trouble.is_some()).count(), 1);
         assert_eq!(host.value("proc/sys/vm/nr_hugepages"), "17");
         let reverted = host.revert();

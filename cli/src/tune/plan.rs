@@ -1,11 +1,11 @@
-//! The core of tuning: facts in, steps out. It reads nothing and changes nothing.
+//! Computes the tuning steps from host information. It performs no I/O.
 use dwcp_config::{Config, Cores, Hugepages, LaneCongestion};
 use serde::{Deserialize, Serialize};
 
-use super::facts::{self, Facts, Interface};
+use super::facts::{self, HostInfo, Interface};
 use super::tools;
 
-/// What is to be done, and what is left as it is although it could be better.
+/// The steps to apply, and notes on settings that are suboptimal but left unchanged.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
@@ -18,31 +18,31 @@ pub(super) struct Plan {
 pub(super) struct Step {
     pub(super) kind: Kind,
     pub(super) change: Change,
-    /// As it is.
+    /// The current value.
     pub(super) current: String,
-    /// As it shall be.
+    /// The target value.
     pub(super) wanted: String,
-    /// Why, for people.
+    /// The reason shown to the user.
     pub(super) why: String,
 }
 
-/// What a step is about.
+/// Category of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
     /// Kernel parameters
     Sysctl,
-    /// Hugepages for the buffers
+    /// Hugepages for the dataplane's buffers
     Hugepages,
-    /// Queueing disciplines that keep departure times
+    /// The fq qdisc, which enforces departure times
     Fq,
-    /// Interrupts of network cards
+    /// IRQ affinity of NICs
     Irq,
-    /// Transmit queues of cores
+    /// Mapping of cores to transmit queues
     Xps,
-    /// Rings of network cards
+    /// Ring sizes of NICs
     Rings,
-    /// Cores for the dataplane alone
+    /// Cores reserved for the dataplane
     Cpus,
 }
 
@@ -60,23 +60,22 @@ impl Kind {
     }
 }
 
-/// What is changed; `current` and `wanted` of the step are its values.
+/// The setting that a step changes from `current` to `wanted`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Change {
-    /// A file of /proc or /sys, by its path without the first slash.
+    /// A file in /proc or /sys, given by its path without the leading slash.
     File(String),
-    /// The queueing discipline of an interface with so many transmit queues; what the kernel chose comes back when it
-    /// is removed.
+    /// The qdisc of an interface with `queues` transmit queues. Deleting it restores the kernel's default.
     Discipline { interface: String, queues: u32 },
     /// Both rings of an interface, `rx N tx N`.
     Rings { interface: String },
-    /// `AllowedCPUs` of a unit of systemd, until the next boot.
+    /// `AllowedCPUs` of a systemd unit, until the next boot.
     AllowedCores { unit: String },
 }
 
 impl Change {
-    /// Its name for people, and what tells it from others.
+    /// Its unique display name.
     pub(super) fn name(&self) -> String {
         match self {
             Self::File(path) => match path.strip_prefix("proc/sys/") {
@@ -89,7 +88,7 @@ impl Change {
         }
     }
 
-    /// Whether two texts are one value of it: sets of cores are read back in other words than they were written.
+    /// Whether two strings denote the same value. CPU sets are read back in a different notation than they are written.
     pub(super) fn is_same(&self, one: &str, other: &str) -> bool {
         let cores = match self {
             Self::File(path) if path.ends_with("/xps_cpus") => facts::masked,
@@ -101,15 +100,14 @@ impl Change {
     }
 }
 
-/// Everything that is worth doing on this host for this configuration; of `only` these kinds, or of all.
-pub(super) fn plan(facts: &Facts, config: &Config, only: &[Kind]) -> Plan {
+/// All useful steps for this host and configuration, restricted to the kinds in `only` unless that is empty.
+pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[Kind]) -> Plan {
     let mut plan = Plan::default();
     plan.sysctls(facts, config);
     plan.hugepages(facts, config);
     if facts.lacks_fq {
-        plan.notes.push(
-            "this kernel has no fq: rates for each peer (`classes.*.peer_rate`) hold nothing back".into(),
-        );
+        plan.notes
+            .push("this kernel has no fq: per-peer rates (`classes.*.peer_rate`) have no effect".into());
     }
     for interface in &facts.interfaces {
         if !facts.lacks_fq {
@@ -120,7 +118,7 @@ pub(super) fn plan(facts: &Facts, config: &Config, only: &[Kind]) -> Plan {
         plan.rings(interface);
     }
     if facts.interfaces.is_empty() {
-        plan.notes.push("no interface with a device is up: name one with --interface".into());
+        plan.notes.push("no interface with a device is up: specify one with --interface".into());
     }
     plan.cores(facts, config);
     if !only.is_empty() {
@@ -136,7 +134,7 @@ impl Plan {
         }
     }
 
-    fn sysctl(&mut self, facts: &Facts, name: &str, why: &str, wanted: impl Fn(&str) -> Option<String>) {
+    fn sysctl(&mut self, facts: &HostInfo, name: &str, why: &str, wanted: impl Fn(&str) -> Option<String>) {
         let Some(current) = facts.sysctls.get(name) else { return };
         let current = current.split_whitespace().collect::<Vec<_>>().join(" ");
         if let Some(wanted) = wanted(&current) {
@@ -144,12 +142,12 @@ impl Plan {
         }
     }
 
-    fn sysctls(&mut self, facts: &Facts, config: &Config) {
+    fn sysctls(&mut self, facts: &HostInfo, config: &Config) {
         let at_least = |current: &str| {
             let value = current.parse::<u64>().ok()?;
             (value < WINDOW_BYTES).then(|| WINDOW_BYTES.to_string())
         };
-        let window = "10 Gbit/s over 25 ms hold 32 MB in flight; only the ceiling is raised";
+        let window = "10 Gbit/s at 25 ms RTT needs 32 MB in flight; only the maximum is raised";
         self.sysctl(facts, "net/core/rmem_max", window, at_least);
         self.sysctl(facts, "net/core/wmem_max", window, at_least);
         for name in ["net/ipv4/tcp_rmem", "net/ipv4/tcp_wmem"] {
@@ -159,9 +157,9 @@ impl Plan {
                 (most < WINDOW_BYTES).then(|| format!("{least} {first} {WINDOW_BYTES}"))
             });
         }
-        let warm = "idle lanes of a session stay warm";
+        let warm = "idle lanes keep their congestion window";
         self.sysctl(facts, "net/ipv4/tcp_slow_start_after_idle", warm, |_| Some("0".into()));
-        let paced = "interfaces that come up later keep departure times too";
+        let paced = "interfaces that come up later also enforce departure times";
         self.sysctl(facts, "net/core/default_qdisc", paced, |_| (!facts.lacks_fq).then(|| "fq".into()));
         let wanted = match config.transport.congestion_algorithm {
             LaneCongestion::Auto | LaneCongestion::Bbr => "bbr",
@@ -176,11 +174,11 @@ impl Plan {
             self.notes.push(format!("congestion control {wanted} is not available: `modprobe tcp_{wanted}`"));
             return;
         }
-        let why = "what the node is configured for, for connections that do not choose themselves";
+        let why = "the node's configured algorithm, for connections that do not select one";
         self.sysctl(facts, "net/ipv4/tcp_congestion_control", why, |_| Some(wanted.into()));
     }
 
-    fn hugepages(&mut self, facts: &Facts, config: &Config) {
+    fn hugepages(&mut self, facts: &HostInfo, config: &Config) {
         if config.dataplane.hugepages == Hugepages::Never || facts.hugepage_bytes == 0 {
             return;
         }
@@ -188,7 +186,7 @@ impl Plan {
         let (total, free) = facts.hugepages;
         let Some(current) = facts.sysctls.get(HUGEPAGES) else { return };
         if free < needed {
-            let why = "the dataplane's buffers lie on them, and take fewer entries of the TLB";
+            let why = "the dataplane's buffers use them and need fewer TLB entries";
             let wanted = (total + needed - free).to_string();
             self.step(Kind::Hugepages, Change::File(format!("proc/sys/{HUGEPAGES}")), current, wanted, why);
         }
@@ -201,32 +199,31 @@ impl Plan {
         }
         let name = &interface.name;
         if !is_the_kernels {
-            self.notes
-                .push(format!("{name}: somebody chose the queueing discipline {kind}: it is left alone"));
+            self.notes.push(format!("{name}: the qdisc {kind} was configured manually and is left alone"));
             return;
         }
         let current = tools::queueing(kind, &interface.leaves);
         if current == "mq" {
-            self.notes.push(format!("{name}: its queues have different disciplines: they are left alone"));
+            self.notes.push(format!("{name}: its queues have different qdiscs and are left alone"));
             return;
         }
         let queues = interface.transmit.len().max(1) as u32;
         let change = Change::Discipline { interface: name.clone(), queues };
-        let why = "keeps departure times: rates for each peer, and TCP's pacing without timers of its own";
+        let why = "enforces departure times, for per-peer rates and TCP pacing without per-socket timers";
         let wanted = if queues > 1 { "mq, fq on each queue" } else { "fq" };
         self.step(Kind::Fq, change, &current, wanted.into(), why);
     }
 
-    fn interrupts(&mut self, facts: &Facts, interface: &Interface) {
+    fn interrupts(&mut self, facts: &HostInfo, interface: &Interface) {
         if interface.interrupts.is_empty() || interface.near.len() < 2 {
             return;
         }
         if facts.has_irqbalance {
             let name = &interface.name;
-            self.notes.push(format!("{name}: irqbalance moves its interrupts: they are left to it"));
+            self.notes.push(format!("{name}: irqbalance manages its interrupts, so they are left alone"));
             return;
         }
-        let why = "each queue has one core near the card, and packets stay in its caches";
+        let why = "each queue gets one core local to the NIC, so packets stay in its caches";
         for (place, (number, current)) in interface.interrupts.iter().enumerate() {
             let core = interface.near[place % interface.near.len()];
             let change = Change::File(format!("proc/irq/{number}/smp_affinity_list"));
@@ -239,9 +236,9 @@ impl Plan {
         if queues < 2 {
             return;
         }
-        let why = "each core sends through a queue of its own, without a lock";
+        let why = "each core sends through its own queue, without lock contention";
         for (queue, current) in interface.transmit.iter().enumerate() {
-            // By their places: those near a card may all have even numbers.
+            // Distribute by position, not CPU number: the CPUs local to a NIC may all be even.
             let cores = interface.near.iter().copied().skip(queue).step_by(queues);
             let change = Change::File(format!("sys/class/net/{}/queues/tx-{queue}/xps_cpus", interface.name));
             self.step(Kind::Xps, change, current, mask(cores, current), why);
@@ -258,23 +255,23 @@ impl Plan {
         self.step(Kind::Rings, change, &now, wanted, why);
     }
 
-    fn cores(&mut self, facts: &Facts, config: &Config) {
+    fn cores(&mut self, facts: &HostInfo, config: &Config) {
         if facts.slices.is_empty() {
-            self.notes.push("no systemd: cores are not kept for the dataplane".into());
+            self.notes.push("no systemd: cores cannot be reserved for the dataplane".into());
             return;
         }
         let Cores::List(own) = &config.dataplane.cores else {
             self.notes
-                .push("dataplane.cores is auto: name cores there to keep everything else off them".into());
+                .push("dataplane.cores is auto: list cores there to reserve them for the dataplane".into());
             return;
         };
         let others: Vec<String> =
             facts.cores.iter().filter(|core| !own.contains(core)).map(u16::to_string).collect();
         if others.is_empty() {
-            self.notes.push("dataplane.cores names every core: none is left for everything else".into());
+            self.notes.push("dataplane.cores lists every core: none is left for other processes".into());
             return;
         }
-        let why = "everything else keeps off the workers' cores; the node's own slice may use all";
+        let why = "other processes stay off the workers' cores; the node's own slice may use all";
         for (unit, current) in &facts.slices {
             let change = Change::AllowedCores { unit: unit.clone() };
             self.step(Kind::Cpus, change, current, others.join(" "), why);
@@ -282,7 +279,7 @@ impl Plan {
     }
 }
 
-/// A mask of cores as the kernel writes it: words of 32 bits in hexadecimal, the highest first, as wide as `like`.
+/// Formats a CPU mask as the kernel does: 32-bit hexadecimal words, most significant first, as wide as `like`.
 fn mask(cores: impl Iterator<Item = u16>, like: &str) -> String {
     let cores: Vec<u16> = cores.collect();
     let most = cores.iter().copied().max().unwrap_or(0);
@@ -292,7 +289,7 @@ fn mask(cores: impl Iterator<Item = u16>, like: &str) -> String {
         bits[usize::from(core) / 32] |= 1 << (core % 32);
     }
     let mut text: Vec<String> = bits.iter().rev().map(|word| format!("{word:08x}")).collect();
-    // The first word has only the digits that the machine's cores need.
+    // The first word has only as many digits as the machine's CPUs need.
     if words == like.split(',').count() {
         let digits = like.split(',').next().map_or(1, str::len).max(1);
         text[0] = format!("{:0digits$x}", bits[words - 1]);
@@ -300,7 +297,7 @@ fn mask(cores: impl Iterator<Item = u16>, like: &str) -> String {
     text.join(",")
 }
 
-/// What is read below /proc/sys.
+/// The files read under /proc/sys.
 pub(super) const SYSCTLS: [&str; 8] = [
     "net/core/rmem_max",
     "net/core/wmem_max",
@@ -312,9 +309,9 @@ pub(super) const SYSCTLS: [&str; 8] = [
     HUGEPAGES,
 ];
 const HUGEPAGES: &str = "vm/nr_hugepages";
-/// Ceiling of a socket's buffers; the same as in the packages' sysctl file.
+/// Maximum socket buffer size; the same as in the packages' sysctl file.
 pub(crate) const WINDOW_BYTES: u64 = 32 << 20;
-/// More only adds to the queue.
+/// Larger rings only add queueing delay.
 const RING_ENTRIES: u32 = 4096;
 
 #[cfg(test)]
@@ -324,10 +321,10 @@ mod tests {
 
     fn of_machine(config: &Config) -> Plan {
         let machine = facts::tests::machine();
-        plan(&Facts::read(machine.path(), &[]), config, &[])
+        plan(&HostInfo::read(machine.path(), &[]), config, &[])
     }
 
-    fn told(plan: &Plan) -> Vec<(String, &str, &str)> {
+    fn summary(plan: &Plan) -> Vec<(String, &str, &str)> {
         plan.steps
             .iter()
             .map(|step| (step.change.name(), step.current.as_str(), step.wanted.as_str()))
@@ -350,32 +347,35 @@ mod tests {
             ("/sys/class/net/eth0/queues/tx-0/xps_cpus", "0", "5"),
             ("/sys/class/net/eth0/queues/tx-1/xps_cpus", "0", "a"),
         ];
-        assert_eq!(told(&plan), expected.map(|(name, current, wanted)| (name.to_owned(), current, wanted)));
-        assert_eq!(plan.notes, ["no systemd: cores are not kept for the dataplane"]);
+        assert_eq!(
+            summary(&plan),
+            expected.map(|(name, current, wanted)| (name.to_owned(), current, wanted))
+        );
+        assert_eq!(plan.notes, ["no systemd: cores cannot be reserved for the dataplane"]);
     }
 
     #[test]
-    fn only_what_is_asked_for() {
+    fn only_selected_kinds_are_planned() {
         let machine = facts::tests::machine();
-        let facts = Facts::read(machine.path(), &[]);
+        let facts = HostInfo::read(machine.path(), &[]);
         let plan = plan(&facts, &Config::default(), &[Kind::Xps]);
         assert!(plan.steps.len() == 2 && plan.steps.iter().all(|step| step.kind == Kind::Xps));
     }
 
     fn with_interface(interface: Interface) -> Plan {
-        let facts = Facts { interfaces: vec![interface], ..Facts::default() };
+        let facts = HostInfo { interfaces: vec![interface], ..HostInfo::default() };
         plan(&facts, &Config::default(), &[])
     }
 
     #[test]
-    fn queueing_that_somebody_chose_is_left_alone() {
+    fn a_manually_configured_qdisc_is_left_alone() {
         let interface = |kind: &str, is_the_kernels, leaves: &[&str]| Interface {
             name: "eth0".into(),
             discipline: Some((kind.into(), is_the_kernels)),
             leaves: leaves.iter().map(|leaf| (*leaf).to_owned()).collect(),
             ..Interface::default()
         };
-        assert_eq!(told(&with_interface(interface("fq_codel", true, &[])))[0].2, "fq");
+        assert_eq!(summary(&with_interface(interface("fq_codel", true, &[])))[0].2, "fq");
         for fine in [interface("fq", false, &[]), interface("mq", true, &["fq", "fq"])] {
             assert!(with_interface(fine).steps.is_empty());
         }
@@ -387,7 +387,7 @@ mod tests {
     fn every_queue_has_cores_whatever_their_numbers() {
         let (transmit, near) = (vec!["00".to_owned(); 2], vec![0, 2, 4, 6]);
         let plan = with_interface(Interface { name: "eth0".into(), transmit, near, ..Interface::default() });
-        assert_eq!(told(&plan).iter().map(|step| step.2).collect::<Vec<_>>(), ["11", "44"]);
+        assert_eq!(summary(&plan).iter().map(|step| step.2).collect::<Vec<_>>(), ["11", "44"]);
     }
 
     #[test]
@@ -395,7 +395,7 @@ mod tests {
         let kernels = Some(("pfifo_fast".to_owned(), true));
         let interface = Interface { name: "eth0".into(), discipline: kernels, ..Interface::default() };
         let sysctls = [("net/core/default_qdisc".to_owned(), "pfifo_fast".to_owned())].into();
-        let mut facts = Facts { interfaces: vec![interface], sysctls, ..Facts::default() };
+        let mut facts = HostInfo { interfaces: vec![interface], sysctls, ..HostInfo::default() };
         assert_eq!(plan(&facts, &Config::default(), &[]).steps.len(), 2);
         facts.lacks_fq = true;
         let plan = plan(&facts, &Config::default(), &[]);
@@ -405,7 +405,7 @@ mod tests {
     #[test]
     fn rings_grow_and_never_shrink() {
         let rings = |rings| Interface { name: "eth0".into(), rings: Some(rings), ..Interface::default() };
-        assert_eq!(told(&with_interface(rings([(512, 8192), (512, 1024)])))[0].2, "rx 4096 tx 1024");
+        assert_eq!(summary(&with_interface(rings([(512, 8192), (512, 1024)])))[0].2, "rx 4096 tx 1024");
         assert!(with_interface(rings([(8192, 8192), (1024, 1024)])).steps.is_empty());
     }
 
@@ -417,7 +417,7 @@ mod tests {
             near: vec![1, 2],
             ..Interface::default()
         };
-        let facts = Facts { interfaces: vec![interface], has_irqbalance: true, ..Facts::default() };
+        let facts = HostInfo { interfaces: vec![interface], has_irqbalance: true, ..HostInfo::default() };
         let plan = plan(&facts, &Config::default(), &[]);
         assert!(plan.steps.is_empty() && plan.notes[0].contains("irqbalance"));
     }
@@ -426,9 +426,9 @@ mod tests {
     fn cores_are_kept_for_a_dataplane_that_names_them() {
         let slices =
             vec![("system.slice".to_owned(), String::new()), ("user.slice".to_owned(), "0 1".to_owned())];
-        let facts = Facts { cores: vec![0, 1, 2, 3], slices, ..Facts::default() };
+        let facts = HostInfo { cores: vec![0, 1, 2, 3], slices, ..HostInfo::default() };
         let mut config = Config::default();
-        assert!(plan(&facts, &config, &[]).steps.is_empty(), "not without being told which");
+        assert!(plan(&facts, &config, &[]).steps.is_empty(), "no cores are reserved unless they are listed");
         config.dataplane.cores = Cores::List(vec![2, 3]);
         let steps = plan(&facts, &config, &[]).steps;
         let [step] = &steps[..] else { panic!("{steps:?}") };
@@ -447,7 +447,7 @@ mod tests {
         let queue = Change::File("sys/class/net/eth0/queues/tx-0/xps_cpus".into());
         assert!(queue.is_same("0000,00000005", "00000000,00000005") && !queue.is_same("5", "a"));
         let window = Change::File("proc/sys/net/core/rmem_max".into());
-        assert!(!window.is_same("1", "01"), "text where nothing else is known");
+        assert!(!window.is_same("1", "01"), "other values are compared as text");
     }
 
     #[test]

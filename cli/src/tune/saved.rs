@@ -1,5 +1,5 @@
-//! What was replaced, kept in the state directory until it is reverted. Written before each change and made durable:
-//! whatever interrupts the command, what was there before is known.
+//! The previous values of tuned settings, stored in the state directory until they are reverted. The file is made
+//! durable before each change, so the values survive any interruption.
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
@@ -10,7 +10,7 @@ use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 
 use super::plan::Step;
-use crate::exit::Failure;
+use crate::exit::CliError;
 
 /// The file's content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +23,7 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// Notes that a step has made `value` of what there was. What was there first is what is put back, however often it is
-    /// changed.
+    /// Records that a step set `value`. The first saved value is kept, however often the setting is changed.
     pub(super) fn note(&mut self, step: &Step, value: &str) {
         match self.steps.iter_mut().find(|kept| kept.change == step.change) {
             Some(kept) => value.clone_into(&mut kept.wanted),
@@ -33,7 +32,7 @@ impl Saved {
     }
 }
 
-/// The file.
+/// The file that holds the saved values.
 #[derive(Debug)]
 pub(super) struct Store {
     path: PathBuf,
@@ -46,16 +45,16 @@ impl Store {
         Self { path: state_directory.join(NAME), boot: boot.trim().to_owned() }
     }
 
-    /// What is kept of this boot; a reboot has reverted everything by itself.
+    /// The values saved during this boot. A reboot reverts all changes by itself.
     ///
     /// # Errors
-    /// A file that cannot be read or is damaged: nothing may be changed then.
-    pub(super) fn load(&self) -> Result<Saved, Failure> {
+    /// The file is unreadable or damaged. The caller must then change nothing.
+    pub(super) fn load(&self) -> Result<Saved, CliError> {
         let none = || Saved { schema: SCHEMA.into(), boot: self.boot.clone(), steps: Vec::new() };
         let place = self.path.display();
         let damaged = |error: &dyn std::fmt::Display| {
-            let way = "put it right or remove it; then the former values are not known any more";
-            Failure::general(format!("{place}: {error}")).with_hint(way)
+            let hint = "repair the file, or remove it and lose the saved values";
+            CliError::general(format!("{place}: {error}")).with_hint(hint)
         };
         let text = match read_own(&self.path) {
             Ok(text) if text.len() > BYTES_MAX => return Err(damaged(&"too large")),
@@ -65,24 +64,24 @@ impl Store {
         };
         let saved: Saved = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;
         if saved.schema != SCHEMA {
-            return Err(damaged(&format!("is {}, and this command knows {SCHEMA}", saved.schema)));
+            return Err(damaged(&format!("has schema {}, but this command supports {SCHEMA}", saved.schema)));
         }
         Ok(if saved.boot == self.boot { saved } else { none() })
     }
 
-    /// Keeps it.
+    /// Stores the values durably.
     ///
     /// # Errors
-    /// It is not durable: nothing may be changed then.
-    pub(super) fn keep(&self, saved: &Saved) -> Result<(), Failure> {
-        self.write(saved).map_err(|error| Failure::general(format!("{}: {error}", self.path.display())))
+    /// The write failed. The caller must then change nothing.
+    pub(super) fn keep(&self, saved: &Saved) -> Result<(), CliError> {
+        self.write(saved).map_err(|error| CliError::general(format!("{}: {error}", self.path.display())))
     }
 
     fn write(&self, saved: &Saved) -> io::Result<()> {
         let directory = self.path.parent().unwrap_or(Path::new("/"));
         if !directory.is_dir() {
             make(directory, STATE_MODE)?;
-            // The node works as the owner of the folder above, and must get in.
+            // The node runs as the owner of the parent directory and needs access.
             let above = fs::metadata(directory.join(".."))?;
             lchown(directory, Some(above.uid()), Some(above.gid()))?;
         }
@@ -92,18 +91,18 @@ impl Store {
                 _ => File::open(directory)?.sync_all(),
             };
         }
-        let aside = self.path.with_extension("new");
-        // The folder is the service's: a link there must not lead root elsewhere.
-        drop(fs::remove_file(&aside));
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&aside)?;
+        let temporary = self.path.with_extension("new");
+        // The service owns the directory, so a symlink there must not redirect a write by root.
+        drop(fs::remove_file(&temporary));
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(saved)?)?;
         file.sync_all()?;
-        fs::rename(&aside, &self.path)?;
+        fs::rename(&temporary, &self.path)?;
         File::open(directory)?.sync_all()
     }
 }
 
-/// Only what this user has written: its steps are carried out.
+/// Reads the file only if this user owns it, because its steps will be executed.
 fn read_own(path: &Path) -> io::Result<Vec<u8>> {
     let flags = (OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
     let file = File::options().read(true).custom_flags(flags).open(path)?;

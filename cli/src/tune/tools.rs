@@ -1,12 +1,12 @@
-//! The programs that know and change what no file does: tc, ethtool, systemctl. Below another root than `/` they are
-//! never called: they would tell of this machine.
+//! Runs tc, ethtool and systemctl for settings that have no file. They are never run for a root other than `/`, because
+//! they would report on the real machine.
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
-/// Runs a program; its output, or what is wrong in one line.
+/// Runs a program and returns its output, or a one-line error.
 pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let output = match Command::new(program).args(arguments).env("LC_ALL", "C").output() {
         Ok(output) => output,
@@ -18,28 +18,27 @@ pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let first = said.lines().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let first = stderr.lines().find(|line| !line.trim().is_empty()).unwrap_or("no error message");
     Err(format!("{program} {}: {}", arguments.join(" "), first.trim()))
 }
 
-/// What a program answers; below another root than `/` what it has answered there, in a file that is named by the
-/// question.
-fn ask(root: &Path, program: &str, arguments: &[&str]) -> Option<String> {
+/// A program's output. Under a root other than `/`, it is read from a file named after the command line.
+fn query(root: &Path, program: &str, arguments: &[&str]) -> Option<String> {
     if root == Path::new("/") {
         return run(program, arguments).ok();
     }
-    let question = format!("{program} {}", arguments.join(" ")).replace('/', "-");
-    fs::read_to_string(root.join("answers").join(question)).ok()
+    let command = format!("{program} {}", arguments.join(" ")).replace('/', "-");
+    fs::read_to_string(root.join("answers").join(command)).ok()
 }
 
-/// The interface's own discipline (kind, and whether the kernel chose it) and the kinds below it.
+/// The interface's root qdisc (its kind, and whether it is the kernel's default) and the kinds of its children.
 pub(super) fn disciplines(root: &Path, interface: &str) -> (Option<(String, bool)>, Vec<String>) {
-    let answer = ask(root, "tc", &["-j", "qdisc", "show", "dev", interface]);
+    let answer = query(root, "tc", &["-j", "qdisc", "show", "dev", interface]);
     parse_disciplines(&answer.unwrap_or_default())
 }
 
-/// Whether the kernel has no `fq`, built in or as a module; false where nothing tells.
+/// Whether the kernel lacks `fq`, both built in and as a module. False if unknown.
 pub(super) fn lacks_fq(root: &Path) -> bool {
     let release = fs::read_to_string(root.join("proc/sys/kernel/osrelease")).unwrap_or_default();
     let modules = root.join("lib/modules").join(release.trim());
@@ -47,7 +46,7 @@ pub(super) fn lacks_fq(root: &Path) -> bool {
     if lists.iter().any(Option::is_some) {
         return !lists.iter().flatten().any(|list| list.contains("/sch_fq.ko"));
     }
-    let configuration = ask(root, "zcat", &["/proc/config.gz"]);
+    let configuration = query(root, "zcat", &["/proc/config.gz"]);
     configuration.is_some_and(|text| text.lines().any(|line| line == "# CONFIG_NET_SCH_FQ is not set"))
 }
 
@@ -65,7 +64,7 @@ pub(super) fn has_fq(kind: &str, leaves: &[String]) -> bool {
     kind == "fq" || kind == "mq" && !leaves.is_empty() && leaves.iter().all(|leaf| leaf == "fq")
 }
 
-/// A discipline in words: that of the queues matters too.
+/// Describes a root qdisc together with those of its queues.
 pub(super) fn queueing(kind: &str, leaves: &[String]) -> String {
     match leaves {
         [first, rest @ ..] if kind == "mq" && rest.iter().all(|leaf| leaf == first) => {
@@ -75,17 +74,17 @@ pub(super) fn queueing(kind: &str, leaves: &[String]) -> String {
     }
 }
 
-/// What the packets wait in, out of the words of [`queueing`].
+/// The kind of the leaf qdisc in a description from [`queueing`].
 pub(super) fn queue_kind(words: &str) -> &str {
     words.strip_prefix(MANY_QUEUES).and_then(|rest| rest.strip_suffix(EACH_QUEUE)).unwrap_or(words)
 }
 
-/// Receive and transmit rings, each now and at most.
+/// The current and maximum sizes of the receive and transmit rings.
 pub(super) fn rings(root: &Path, interface: &str) -> Option<[(u32, u32); 2]> {
-    parse_rings(&ask(root, "ethtool", &["-g", interface])?)
+    parse_rings(&query(root, "ethtool", &["-g", interface])?)
 }
 
-/// `ethtool -g` prints the maxima first, then what is in use.
+/// `ethtool -g` prints the maximums first, then the current values.
 fn parse_rings(answer: &str) -> Option<[(u32, u32); 2]> {
     let all = |name: &str| -> Vec<u32> {
         let values = answer.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
@@ -100,7 +99,7 @@ fn parse_rings(answer: &str) -> Option<[(u32, u32); 2]> {
 
 /// `AllowedCPUs` of a unit; empty = all.
 pub(super) fn allowed_cores(root: &Path, unit: &str) -> Option<String> {
-    let answer = ask(root, "systemctl", &["show", "--property=AllowedCPUs", "--value", unit])?;
+    let answer = query(root, "systemctl", &["show", "--property=AllowedCPUs", "--value", unit])?;
     Some(answer.trim().to_owned())
 }
 
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn queueing_is_told_with_what_is_below_it() {
+    fn qdisc_descriptions_include_the_children() {
         let leaves = |kinds: &[&str]| -> Vec<String> { kinds.iter().map(|&kind| kind.to_owned()).collect() };
         let many = queueing("mq", &leaves(&["pfifo_fast", "pfifo_fast"]));
         assert_eq!((many.as_str(), queue_kind(&many)), ("mq, pfifo_fast on each queue", "pfifo_fast"));
@@ -139,7 +138,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        assert!(!lacks_fq(host.path()), "nothing tells");
+        assert!(!lacks_fq(host.path()), "unknown means present");
         let configuration = "answers/zcat -proc-config.gz";
         put(configuration, "CONFIG_NET_SCH_FQ=m\n# CONFIG_NET_SCH_FQ_PIE is not set\n");
         assert!(!lacks_fq(host.path()));

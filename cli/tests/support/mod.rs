@@ -1,5 +1,5 @@
-//! What the behaviour tests share: the command as a process, and a daemon that is real HTTP/1.1 on a unix socket.
-//! Nothing here knows what a subcommand should do.
+//! Shared test support: runs the command as a process, against a fake daemon that speaks real HTTP/1.1 on a Unix
+//! socket. It knows nothing about individual subcommands.
 #![expect(dead_code, reason = "each test file uses its part of the shared module")]
 
 use std::io::{Read, Write};
@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-/// What the command asked.
+/// A request from the command.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     /// Method and target, such as `GET /health`.
     pub(crate) line: String,
-    /// This line and the headers.
+    /// The request line and the headers.
     pub(crate) head: String,
     /// The body.
     pub(crate) body: String,
 }
 
-/// Answers one request by writing to its connection; whatever is written is the answer, dropping it hangs up.
+/// Handles one request by writing the raw response. The connection closes afterwards.
 pub(crate) type Handler = dyn Fn(&Request, &mut UnixStream) + Send + Sync;
 
-/// A daemon on a socket of its own. Requests that it gets come out of `requests`.
+/// A fake daemon on its own socket.
 pub(crate) struct Daemon {
     directory: tempfile::TempDir,
-    /// What was asked, in order.
+    /// The requests received, in order.
     pub(crate) requests: Receiver<Request>,
 }
 
@@ -43,7 +43,7 @@ impl Daemon {
                 std::thread::spawn(move || {
                     // Connections that only probe send nothing.
                     let Some(request) = read_request(&mut stream) else { return };
-                    // The test may have heard enough.
+                    // The test may have dropped the receiver.
                     drop(sender.send(request.clone()));
                     handler(&request, &mut stream);
                 });
@@ -57,7 +57,7 @@ impl Daemon {
         self.directory.path().join("control.sock")
     }
 
-    /// The command, told to ask this daemon.
+    /// The command, configured to use this daemon.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = dwcp(arguments);
         command.env("DWCP_SOCKET", self.socket());
@@ -69,14 +69,14 @@ impl Daemon {
         Ran::from(self.command(arguments).output().unwrap())
     }
 
-    /// The same for two that wait in vain: at the same time, so that each may wait for longer.
+    /// Runs two commands that are expected to time out concurrently, so that each can have a longer timeout.
     pub(crate) fn run_both(&self, both: [&[&str]; 2]) -> [Ran; 2] {
         let children = both.map(|arguments| self.command(arguments).spawn().unwrap());
         children.map(|child| Ran::from(child.wait_with_output().unwrap()))
     }
 }
 
-/// The command, in an environment that holds nothing of the machine's.
+/// The command, with an empty environment.
 pub(crate) fn dwcp(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dwcp"));
     command.args(arguments).env_clear().env("DWCP_CONFIG", "").stdin(Stdio::null());
@@ -84,8 +84,8 @@ pub(crate) fn dwcp(arguments: &[&str]) -> Command {
     command
 }
 
-/// Gives the command another name, by a link where that is possible. Else another program copies it: a child that
-/// another test starts meanwhile would inherit our way of writing it, and what somebody writes cannot be run (ETXTBSY).
+/// Installs the command under another name, as a hard link if possible. Otherwise `cp` copies it: if this process did,
+/// a child forked by another test could inherit the open file, and executing it would fail with ETXTBSY.
 pub(crate) fn place_command(path: &Path) {
     let program = env!("CARGO_BIN_EXE_dwcp");
     let is_there = std::fs::hard_link(program, path).is_ok()
@@ -98,7 +98,7 @@ pub(crate) fn run(arguments: &[&str]) -> Ran {
     Ran::from(dwcp(arguments).output().unwrap())
 }
 
-/// What came out.
+/// Exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: i32,
@@ -107,7 +107,7 @@ pub(crate) struct Ran {
 }
 
 impl Ran {
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub(crate) fn of(command: &mut Command) -> Self {
         Self::from(command.output().unwrap())
     }
@@ -123,7 +123,7 @@ impl From<Output> for Ran {
     }
 }
 
-/// Writes a whole answer.
+/// Writes a complete response.
 pub(crate) fn answer(stream: &mut UnixStream, status: &str, body: &str) {
     let kind = if status.starts_with('2') { "application/json" } else { "application/problem+json" };
     let length = body.len();
@@ -137,7 +137,7 @@ pub(crate) fn answer_events(stream: &mut UnixStream) {
     write(stream, head);
 }
 
-/// Writes one event as a chunk of its own.
+/// Writes one event as a separate chunk.
 pub(crate) fn event(stream: &mut UnixStream, name: &str, data: &str) {
     let text = format!("event: {name}\ndata: {data}\n\n");
     write(stream, &format!("{:x}\r\n{text}\r\n", text.len()));
@@ -148,13 +148,13 @@ pub(crate) fn half_event(stream: &mut UnixStream) {
     write(stream, "fff\r\nevent: progress\ndata: {\"half");
 }
 
-/// Ends a stream of events in good order.
+/// Ends a stream of events cleanly.
 pub(crate) fn end_events(stream: &mut UnixStream) {
     write(stream, "0\r\n\r\n");
 }
 
 fn write(stream: &mut UnixStream, text: &str) {
-    // The command may have left already, which the test sees from its exit code.
+    // The command may have exited already, which the test detects from its exit code.
     drop(stream.write_all(text.as_bytes()));
 }
 
@@ -186,7 +186,7 @@ pub(crate) fn fixture(name: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)).unwrap()
 }
 
-/// Compares with tests/golden/`name`; writes it instead where `UPDATE_GOLDEN` is set.
+/// Compares with tests/golden/`name`, or rewrites that file if `UPDATE_GOLDEN` is set.
 #[track_caller]
 pub(crate) fn assert_golden(name: &str, found: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);

@@ -1,15 +1,15 @@
-//! `dwcp debug latency`: where the time of chunks goes.
+//! `dwcp debug latency`: chunk latency by stage.
 use dwcp_api::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, StageTimes};
 
 use crate::arguments::DebugLatency;
 use crate::context::Context;
-use crate::exit::{Code, Failure};
+use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Side, Table};
+use crate::table::{Align, Table};
 use crate::units;
 
-pub(super) async fn run(context: &Context, wanted: &DebugLatency) -> Result<Code, Failure> {
-    // Transfers are numbers, and names of peers are none.
+pub(super) async fn run(context: &Context, wanted: &DebugLatency) -> Result<Code, CliError> {
+    // Transfer IDs are numeric, and peer names never are.
     let query = match wanted.subject.as_deref().map(|subject| (subject, subject.parse())) {
         Some((_, Ok(job))) => LatencyQuery { job: Some(job), peer: None },
         Some((peer, Err(_))) => LatencyQuery { job: None, peer: Some(peer.to_owned()) },
@@ -36,14 +36,14 @@ fn render(report: &LatencyReport, trace: bool) -> String {
 
 fn breakdown(part: &LatencyBreakdown, trace: bool) -> String {
     if part.chunks == 0 {
-        return "none: of late no chunk that was timed went this way\n".to_owned();
+        return "no chunk was timed in this direction recently\n".to_owned();
     }
     let mut table = Table::new(&[
-        ("STAGE", Side::Left),
-        ("P50", Side::Right),
-        ("P99", Side::Right),
-        ("MEAN", Side::Right),
-        ("SHARE", Side::Right),
+        ("STAGE", Align::Left),
+        ("P50", Align::Right),
+        ("P99", Align::Right),
+        ("MEAN", Align::Right),
+        ("SHARE", Align::Right),
     ]);
     let row = |times: &StageTimes| {
         let share = 100.0 * times.sum_ns as f64 / part.total.sum_ns.max(1) as f64;
@@ -60,7 +60,7 @@ fn breakdown(part: &LatencyBreakdown, trace: bool) -> String {
     text
 }
 
-/// One line a chunk: what it is, then its stages and their sum.
+/// One line per chunk: its identity, its stages and their sum.
 fn chunks(part: &LatencyBreakdown) -> String {
     let mut text = String::new();
     for ChunkTimes { worker, peer, job, bytes, age_ms, stages_ns, total_ns } in &part.latest {

@@ -1,5 +1,5 @@
-//! What `dwcp report --redact` takes out: words that name this site, found in the documents that have them, and
-//! addresses of other hosts. Only in values: names of fields and metrics are the same everywhere.
+//! Redaction for `dwcp report --redact`: removes site-specific names, collected from the report's own JSON, and
+//! addresses of other hosts. Only values are changed; field and metric names are the same at every site.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -7,16 +7,16 @@ use dwcp_sys::identity::STATE_DIRECTORY;
 use serde_json::Value;
 
 use super::to_text;
-use crate::exit::Failure;
+use crate::exit::CliError;
 
-/// Replaces the same name by the same word everywhere, so that the parts still fit together.
+/// Replaces each name with the same placeholder everywhere, so that the parts stay consistent.
 pub(super) struct Redaction {
-    /// The longest first: a path holds the paths above it.
+    /// Names and placeholders, longest name first, because a path contains its ancestors.
     words: Vec<(String, String)>,
 }
 
 impl Redaction {
-    /// Finds the names.
+    /// Collects the names from the parts of a report.
     pub(super) fn new(parts: &BTreeMap<&'static str, String>) -> Self {
         let mut names = Names::default();
         let document = |name: &str| -> Value {
@@ -39,8 +39,8 @@ impl Redaction {
         Self { words }
     }
 
-    /// A part without them: a document, a page of metrics, or why there is none.
-    pub(super) fn apply(&self, part: &str) -> Result<String, Failure> {
+    /// Redacts one part: JSON, metrics, or an error message.
+    pub(super) fn apply(&self, part: &str) -> Result<String, CliError> {
         if let Ok(mut document) = serde_json::from_str(part) {
             self.values(&mut document);
             return to_text(&document);
@@ -64,7 +64,7 @@ impl Redaction {
         }
     }
 
-    /// A line of metrics: what stands in quotes is the site's.
+    /// Redacts the quoted label values in a line of metrics.
     fn labels(&self, line: &str) -> String {
         let mut clean = String::with_capacity(line.len());
         let mut rest = line;
@@ -99,7 +99,7 @@ impl Redaction {
         clean
     }
 
-    /// The length of a name that stands here as a whole word, and what stands for it.
+    /// If `rest` starts with a name as a whole word, returns its length and placeholder.
     fn name(&self, rest: &str, is_in_word: bool) -> Option<(usize, &str)> {
         let is_whole = |name: &str| {
             let goes_on = name.ends_with(is_of_word) && rest[name.len()..].starts_with(is_of_word);
@@ -114,23 +114,23 @@ fn is_of_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// The length of an address of another host that stands here, and what stands for it.
+/// If `rest` starts with the address of another host, returns its length and placeholder.
 fn address(rest: &str, is_in_word: bool) -> Option<(usize, &'static str)> {
     if is_in_word {
         return None;
     }
     let end = rest.find(|c: char| !(c.is_ascii_hexdigit() || ":.".contains(c))).unwrap_or(rest.len());
     let run = &rest[..end];
-    // Behind it may stand a port, or the end of a sentence.
+    // A port or a full stop may follow the address.
     let readings = [run, run.trim_end_matches([':', '.']), run.split(':').next()?.trim_end_matches('.')];
     let (ip, length) = readings.iter().find_map(|text| Some((text.parse::<IpAddr>().ok()?, text.len())))?;
     let is_other = !ip.is_loopback() && !ip.is_unspecified();
-    // Names in programs look alike: `add::begin`.
+    // Rust paths such as `add::begin` look like IPv6 addresses.
     let is_whole = ip.is_ipv4() || !rest[length..].starts_with(is_of_word);
     (is_other && is_whole).then_some((length, "<address>"))
 }
 
-/// Names, and the words that stand for them.
+/// Names and their placeholders.
 #[derive(Default)]
 struct Names(Vec<(String, String)>);
 
@@ -142,7 +142,7 @@ impl Names {
         }
     }
 
-    /// The peer, and every path: also those that only texts name.
+    /// Adds a transfer's peer and paths, including paths that occur only in error messages.
     fn transfer(&mut self, job: &Value) {
         self.add("peer", job["peer"].as_str());
         self.add("path", job["destination"].as_str());
@@ -159,7 +159,7 @@ impl Names {
         }
     }
 
-    /// Exports, and every path and host that is no default.
+    /// Adds the exports, and every path and host that differs from the default.
     fn configuration(&mut self, document: &Value) {
         self.add("path", document["source"].as_str());
         let config = &document["config"];
@@ -186,12 +186,12 @@ impl Names {
     }
 }
 
-/// Of a list; none of anything else.
+/// The elements of an array, or nothing for any other value.
 fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// The host's name in `HOST`, `HOST:PORT` or `PEER:HOST:PORT`. Addresses are found wherever they stand.
+/// The host name in `HOST`, `HOST:PORT` or `PEER:HOST:PORT`. IP addresses are matched separately.
 fn host(text: &str) -> Option<&str> {
     let is_port = |port: &str| port.starts_with(|c: char| c.is_ascii_digit() || c == '*');
     let host = match text.rsplit_once(':') {
@@ -202,8 +202,7 @@ fn host(text: &str) -> Option<&str> {
     is_name(host).then_some(host)
 }
 
-/// Hosts that stand where nothing else can, and need neither a dot nor a port to be known: in a URL, and behind
-/// `host=`, `CN=` and `DNS=`.
+/// Hosts that are recognized by position, even without a dot or port: in a URL, or after `host=`, `CN=` or `DNS=`.
 fn plain_hosts(text: &str) -> Vec<&str> {
     let lists: Vec<&str> = match text.split_once("://") {
         Some((_, rest)) => {
@@ -226,13 +225,13 @@ fn is_name(host: &str) -> bool {
     host.contains(|c: char| c.is_ascii_alphabetic()) && !host.contains(['[', ']']) && host != "localhost"
 }
 
-/// Paths in what is said of a failure, such as `a` in `given up: a: cannot read it`. Other parts say what went wrong.
+/// The paths in an error message, such as `a` in `given up: a: cannot read it`. The other segments describe the error.
 fn subjects(text: &str) -> impl Iterator<Item = &str> {
     let parts = text.split(": ").zip(text.split(": ").skip(1));
     parts.filter(|(part, next)| part.contains('/') || next.starts_with("cannot ")).map(|(part, _)| part)
 }
 
-/// Before `=` and a host.
+/// Keys that are followed by `=` and a host.
 const PLAIN: [&str; 3] = ["host", "CN", "DNS"];
 
 /// Keys whose values name hosts.
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_names_the_site_is_left_and_nothing_else_is_touched() {
+    fn only_site_specific_values_are_redacted() {
         let parts = redacted([
             (
                 "status.json",
@@ -300,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn transfers_keep_no_path_and_plain_hosts_are_hosts() {
+    fn transfer_paths_and_bare_host_names_are_redacted() {
         let parts = redacted([
             (
                 "transfers.json",
