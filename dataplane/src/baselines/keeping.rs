@@ -18,7 +18,7 @@ use crate::tree::Fingerprint;
 pub(super) struct BaselineWriter {
     sent: Arc<SentCatalog>,
     /// `None` once shutdown has begun.
-    orders: Mutex<Option<Sender<WriterCommand>>>,
+    commands: Mutex<Option<Sender<WriterCommand>>>,
     /// Carries no messages; it closes when the thread exits.
     ended: Receiver<()>,
 }
@@ -53,19 +53,19 @@ const STOP_MAX: Duration = Duration::from_secs(3);
 impl BaselineWriter {
     /// Starts the thread.
     pub(super) fn start(store: &Arc<Store>, sent: &Arc<SentCatalog>) -> io::Result<Self> {
-        let ((orders, received), (ends, ended)) = (bounded(QUEUE_MAX), bounded(0));
+        let ((commands, received), (ends, ended)) = (bounded(QUEUE_MAX), bounded(0));
         let (store, noting) = (Arc::clone(store), Arc::clone(sent));
         thread::Builder::new().name("baselines".into()).spawn(move || {
             run(&store, &noting, &received);
             drop(ends);
         })?;
-        Ok(Self { sent: Arc::clone(sent), orders: Mutex::new(Some(orders)), ended })
+        Ok(Self { sent: Arc::clone(sent), commands: Mutex::new(Some(commands)), ended })
     }
 
-    pub(super) fn order(&self, order: WriterCommand) {
-        let orders = self.lock();
-        let Some(orders) = &*orders else { return };
-        if let Err(TrySendError::Full(WriterCommand::Keep(_))) = orders.try_send(order) {
+    pub(super) fn submit(&self, submit: WriterCommand) {
+        let commands = self.lock();
+        let Some(commands) = &*commands else { return };
+        if let Err(TrySendError::Full(WriterCommand::Keep(_))) = commands.try_send(submit) {
             tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
         }
     }
@@ -82,14 +82,14 @@ impl BaselineWriter {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Sender<WriterCommand>>> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn run(store: &Store, sent: &SentCatalog, orders: &Receiver<WriterCommand>) {
+fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
     let mut saved = Instant::now();
     loop {
-        let order = orders.recv_timeout(QUIET);
+        let order = commands.recv_timeout(QUIET);
         if order.is_err() || saved.elapsed() >= SAVE_INTERVAL {
             sent.save();
             saved = Instant::now();

@@ -29,7 +29,7 @@ pub struct Kept {
     directory: PathBuf,
     sent: Arc<SentCatalog>,
     writer: Option<BaselineWriter>,
-    questions: Option<Sender<PendingPrune>>,
+    prune_requests: Option<Sender<PendingPrune>>,
     named: AtomicU64,
     found: AtomicU64,
 }
@@ -61,11 +61,11 @@ impl Kept {
         let store = Arc::new(Store::open(state)?);
         let sent = Arc::new(SentCatalog::open(state));
         let writer = Some(BaselineWriter::start(&store, &sent)?);
-        let (questions, asked) = bounded(PRUNE_QUEUE_MAX);
+        let (prune_requests, requests) = bounded(PRUNE_QUEUE_MAX);
         let answering = Arc::clone(&store);
-        thread::Builder::new().name("baseline-list".into()).spawn(move || answer(&answering, &asked))?;
-        let (questions, directory) = (Some(questions), state.join("baselines"));
-        Ok(Self { store: Some(store), directory, sent, writer, questions, ..Self::default() })
+        thread::Builder::new().name("baseline-list".into()).spawn(move || answer(&answering, &requests))?;
+        let (prune_requests, directory) = (Some(prune_requests), state.join("baselines"));
+        Ok(Self { store: Some(store), directory, sent, writer, prune_requests, ..Self::default() })
     }
 
     /// Applies the configured retention rules.
@@ -102,14 +102,14 @@ impl Kept {
 
     fn order(&self, order: WriterCommand) {
         if let Some(writer) = &self.writer {
-            writer.order(order);
+            writer.submit(order);
         }
     }
 
     /// Deletes the selected versions and lists the rest. If the queue is full, `answer` is never called.
     pub fn ask(&self, request: Wish, answer: Box<dyn FnOnce(Answer) + Send>) {
-        match &self.questions {
-            Some(questions) => drop(questions.try_send((request, answer))),
+        match &self.prune_requests {
+            Some(prune_requests) => drop(prune_requests.try_send((request, answer))),
             None => answer(Answer::default()),
         }
     }

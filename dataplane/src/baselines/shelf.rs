@@ -19,7 +19,7 @@ static CACHE: MemoryCache = MemoryCache { entries: Mutex::new(Vec::new()) };
 /// A cache entry, loaded by its first user.
 pub(super) struct CachedBaseline {
     content: ContentId,
-    room: u64,
+    memory_bytes: u64,
     read: OnceLock<Option<(Vec<u8>, Arc<Index>)>>,
 }
 
@@ -70,13 +70,13 @@ impl MemoryCache {
             entries.push(Arc::clone(&entry));
             return Some(entry);
         }
-        let room = length + length / 8;
-        while entries.iter().map(|entry| entry.room).sum::<u64>() + room > SHELF_BYTES_MAX {
+        let memory_bytes = length + length / 8;
+        while entries.iter().map(|entry| entry.memory_bytes).sum::<u64>() + memory_bytes > SHELF_BYTES_MAX {
             // Entries are only handed out under this lock, so an unused entry stays unused.
             let idle = entries.iter().position(|entry| Arc::strong_count(entry) == 1)?;
             entries.remove(idle);
         }
-        let entry = Arc::new(CachedBaseline { content, room, read: OnceLock::new() });
+        let entry = Arc::new(CachedBaseline { content, memory_bytes, read: OnceLock::new() });
         entries.push(Arc::clone(&entry));
         Some(entry)
     }

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
     use crate::node::noise;
 
-    fn question(space: &std::path::Path, bytes: &[u8], held: Held) -> SignatureRequest {
+    fn request(space: &std::path::Path, bytes: &[u8], held: Held) -> SignatureRequest {
         let path = space.join("own");
         std::fs::write(&path, bytes).unwrap();
         SignatureRequest::new(Arc::new(File::open(path).unwrap().into()), bytes.len() as u64, held)
@@ -259,37 +259,37 @@ mod tests {
     #[test]
     fn signature_parts_may_arrive_in_any_order() {
         let space = tempfile::tempdir().unwrap();
-        let there = noise(6_000_000, 1);
+        let remote = noise(6_000_000, 1);
         let path = space.path().join("there");
-        std::fs::write(&path, &there).unwrap();
-        let held = Held { content: dwcp_hde::content_id(&there), length: there.len() as u64 };
+        std::fs::write(&path, &remote).unwrap();
+        let held = Held { content: dwcp_hde::content_id(&remote), length: remote.len() as u64 };
         let baseline = FileBaseline::new(File::open(path).unwrap().into(), held.content, held.length);
         let baseline = Arc::new(baseline);
-        let own = [&there[3_000_000..], &there[..2_000_000]].concat();
+        let own = [&remote[3_000_000..], &remote[..2_000_000]].concat();
         for ahead in [false, true] {
-            let mut question = question(space.path(), &own, held);
+            let mut request = request(space.path(), &own, held);
             if ahead {
-                question.read_ahead().unwrap();
+                request.read_ahead().unwrap();
             }
-            let mut signing = SignatureBuilder::new(Arc::clone(&baseline), question.seed());
+            let mut signing = SignatureBuilder::new(Arc::clone(&baseline), request.seed());
             assert!(signing.advance().unwrap(), "the file takes more than one step");
             assert!(!signing.advance().unwrap());
             let signature = signing.finish();
-            assert!(signature.len() > 2 * SIGNATURE_PART_BYTES && signature.len() * 100 < there.len());
+            assert!(signature.len() > 2 * SIGNATURE_PART_BYTES && signature.len() * 100 < remote.len());
             let parts: Vec<_> = signature.chunks(SIGNATURE_PART_BYTES).enumerate().collect();
             let part = |(at, bytes): (usize, &'_ [u8])| {
                 let (offset, total) = ((at * SIGNATURE_PART_BYTES) as u32, signature.len() as u32);
                 let bytes = bytes.to_vec();
-                move |question: &mut SignatureRequest| {
-                    question.add_part(&Signature { object: 1, baseline: held, offset, total, bytes: &bytes })
+                move |request: &mut SignatureRequest| {
+                    request.add_part(&Signature { object: 1, baseline: held, offset, total, bytes: &bytes })
                 }
             };
             for &again in &parts[1..] {
-                assert_eq!(part(again)(&mut question), SignatureProgress::Incomplete);
-                assert_eq!(part(again)(&mut question), SignatureProgress::Incomplete);
+                assert_eq!(part(again)(&mut request), SignatureProgress::Incomplete);
+                assert_eq!(part(again)(&mut request), SignatureProgress::Incomplete);
             }
-            assert_eq!(part(parts[0])(&mut question), SignatureProgress::Complete);
-            let shared = question.shared().unwrap().unwrap();
+            assert_eq!(part(parts[0])(&mut request), SignatureProgress::Complete);
+            let shared = request.shared().unwrap().unwrap();
             let bytes: u64 = shared.copied.iter().map(|part| part.length).sum();
             assert!(bytes > 4_950_000 && shared.copied.len() == 2, "{:?}", shared.copied);
         }
@@ -297,20 +297,20 @@ mod tests {
 
     #[test]
     fn parts_of_a_stream_are_compared_one_by_one() {
-        let (there, mut signature) = (noise(6_000_000, 1), Vec::new());
-        let held = Held { content: ContentId([0; 16]), length: there.len() as u64 };
-        let mut hearing = SignatureAssembler::new(held);
-        let mut cutter = Cutter::new(held.length, hearing.seed());
+        let (remote, mut signature) = (noise(6_000_000, 1), Vec::new());
+        let held = Held { content: ContentId([0; 16]), length: remote.len() as u64 };
+        let mut assembler = SignatureAssembler::new(held);
+        let mut cutter = Cutter::new(held.length, assembler.seed());
         let mut add = |chunk: SignedChunk| signature.extend_from_slice(&chunk.entry.to_le_bytes());
-        cutter.push(&there, &mut add);
+        cutter.push(&remote, &mut add);
         cutter.finish(&mut add);
         for (at, bytes) in signature.chunks(SIGNATURE_PART_BYTES).enumerate() {
             let (offset, total) = ((at * SIGNATURE_PART_BYTES) as u32, signature.len() as u32);
-            hearing.add_part(&Signature { object: 1, baseline: held, offset, total, bytes });
+            assembler.add_part(&Signature { object: 1, baseline: held, offset, total, bytes });
         }
-        let mut signed = hearing.into_signed();
+        let mut signed = assembler.into_signed();
         for start in [3_000_000, 0, 1_234_567] {
-            let shared = signed.shared(&there[start..start + 2_000_000]).unwrap();
+            let shared = signed.shared(&remote[start..start + 2_000_000]).unwrap();
             assert!(shared.bytes() > 1_950_000, "{}", shared.bytes());
             assert!(shared.copied.iter().all(|part| part.base == part.target + start as u64));
         }
@@ -324,9 +324,9 @@ mod tests {
         let right =
             Signature { object: 1, baseline: held, offset: 0, total, bytes: &[1; SIGNATURE_PART_BYTES] };
         let add_part = |part: Signature<'_>| {
-            let mut question = question(space.path(), b"own", held);
-            assert_eq!(question.add_part(&right), SignatureProgress::Incomplete);
-            question.add_part(&part)
+            let mut request = request(space.path(), b"own", held);
+            assert_eq!(request.add_part(&right), SignatureProgress::Incomplete);
+            request.add_part(&part)
         };
         let last = Signature { offset: SIGNATURE_PART_BYTES as u32, bytes: &[1; 8], ..right };
         assert_eq!(add_part(last), SignatureProgress::Complete);

@@ -257,7 +257,7 @@ impl Store {
             let step = self.lock().relief();
             match step {
                 None => return,
-                Some(Relief::Delete(gone)) => gone.into_iter().for_each(|content| self.delete(content)),
+                Some(Relief::Delete(removed)) => removed.into_iter().for_each(|content| self.delete(content)),
                 Some(Relief::Pack { version, newest }) => {
                     let packed = self.pack(version, newest).unwrap_or_else(|error| {
                         tracing::debug!(%error, "cannot convert an old baseline to a delta; deleting it");
@@ -275,11 +275,11 @@ impl Store {
     pub(super) fn discard(&self, selection: Discard<'_>) -> (u32, u64) {
         let mut versions = self.lock();
         let before = versions.stored_bytes();
-        let gone = versions.discard(selection);
+        let removed = versions.discard(selection);
         let bytes = before - versions.stored_bytes();
         drop(versions);
-        gone.iter().for_each(|content| self.delete(*content));
-        (gone.len() as u32, bytes)
+        removed.iter().for_each(|content| self.delete(*content));
+        (removed.len() as u32, bytes)
     }
 
     /// Records a use of the version.
@@ -293,8 +293,8 @@ impl Store {
 
     /// Deletes a version and all deltas that depend on it.
     pub(super) fn remove(&self, content: ContentId) {
-        let gone = self.lock().remove(content);
-        gone.into_iter().for_each(|content| self.delete(content));
+        let removed = self.lock().remove(content);
+        removed.into_iter().for_each(|content| self.delete(content));
     }
 
     /// Deletes the files of a version whose record is gone.

@@ -49,8 +49,8 @@ impl Trainer {
     }
 
     /// Runs until the channel closes.
-    pub(super) fn run(mut self, lessons: &Receiver<TrainingSample>) {
-        while let Ok(TrainingSample { kind, pack }) = lessons.recv() {
+    pub(super) fn run(mut self, queue: &Receiver<TrainingSample>) {
+        while let Ok(TrainingSample { kind, pack }) = queue.recv() {
             if let Some(samples) = self.note(kind, &pack) {
                 self.learn(kind, &samples);
             }
@@ -61,19 +61,19 @@ impl Trainer {
     pub(super) fn note(&mut self, kind: DictionaryKey, pack: &[u8]) -> Option<Vec<Vec<u8>>> {
         self.sequence += 1;
         if self.sample_sets.len() >= SAMPLE_SETS_MAX && !self.sample_sets.contains_key(&kind) {
-            let stalest = self.sample_sets.iter().min_by_key(|(_, notebook)| notebook.sequence);
+            let stalest = self.sample_sets.iter().min_by_key(|(_, sample_set)| sample_set.sequence);
             if let Some(stalest) = stalest.map(|(kind, _)| *kind) {
                 self.sample_sets.remove(&stalest);
             }
         }
-        let notebook = self.sample_sets.entry(kind).or_default();
-        notebook.sequence = self.sequence;
+        let sample_set = self.sample_sets.entry(kind).or_default();
+        sample_set.sequence = self.sequence;
         // Skip the digest, which is incompressible.
         let entries = pack.get(PACK_DIGEST_BYTES..).unwrap_or_default();
         let sample = &entries[..entries.len().min(SAMPLE_BYTES_MAX)];
-        notebook.samples.push(sample.to_vec());
-        notebook.bytes += sample.len();
-        if notebook.bytes < BYTES_ENOUGH || notebook.samples.len() < SAMPLES_ENOUGH {
+        sample_set.samples.push(sample.to_vec());
+        sample_set.bytes += sample.len();
+        if sample_set.bytes < BYTES_ENOUGH || sample_set.samples.len() < SAMPLES_ENOUGH {
             return None;
         }
         Some(self.sample_sets.remove(&kind)?.samples)

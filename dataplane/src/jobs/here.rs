@@ -33,12 +33,12 @@ impl BaselineAccess {
 
     /// Returns the file that an object will replace, if the peer may use it.
     pub(super) fn replaced(&self, node: &Node, file: &OwnedFd) -> Option<PendingHash> {
-        let naming = PendingHash::new(file.try_clone().ok()?).ok()?;
+        let pending = PendingHash::new(file.try_clone().ok()?).ok()?;
         if self.may_read {
-            return Some(naming);
+            return Some(pending);
         }
         let content = node.stock.content_from(node.identity(self.job.peer)?, file)?;
-        Some(naming.only(content))
+        Some(pending.only(content))
     }
 
     /// Returns the file that a stream will replace, if the peer may use it. The file is not hashed, so for a write-only

@@ -38,22 +38,22 @@ pub fn start_joiner(
     (job, attempt): (JobKey, u32),
     (destination, baselines): (Destination, bool),
 ) -> std::io::Result<()> {
-    let (orders, received) = unbounded();
+    let (commands, received) = unbounded();
     let serial = node.next_serial();
-    let former = node.receive_trees.take_ending(job);
+    let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let (Destination::Exported(path) | Destination::Local(path)) = &destination;
     let path = path.clone();
     let thread = thread::Builder::new().name(format!("join-{}", job.id)).spawn(move || {
         // The previous attempt's thread may remove a file of the same name. If it panicked, that is already logged.
-        former.map(thread::JoinHandle::join);
+        previous_thread.map(thread::JoinHandle::join);
         let log = FailureLog::new(&shared, job, &path);
         let reply = |result| {
             let reply = TreeReply::ReceiverOpened { job, result };
             log.on_reply(&reply);
             shared.post(worker, Inbox::Tree { serial, reply });
         };
-        let (sink, former) = match Sink::open(&shared, (job, attempt), destination) {
+        let (sink, replaced) = match Sink::open(&shared, (job, attempt), destination) {
             Ok(opened) => opened,
             Err(refusal) => {
                 reply(Err(refusal));
@@ -61,13 +61,13 @@ pub fn start_joiner(
             }
         };
         reply(Ok(()));
-        let (may_know, former) = (former.is_some(), former.filter(|_| baselines));
+        let (may_read_replaced, replaced) = (replaced.is_some(), replaced.filter(|_| baselines));
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
         let target = (Arc::clone(&file), Proof::Blake3, Zeros::Written);
-        let id = node.files.insert_target(target, b"stream", None, former.clone());
-        let (parts, former) =
-            (Parts::new(sink.parts_max()), former.map_or(ReplacedFile::None, ReplacedFile::Unsigned));
-        let (sink, asked, left, ends) = (Some(sink), None, ResumeState::NoCheckpoint, false);
+        let id = node.files.insert_target(target, b"stream", None, replaced.clone());
+        let (parts, replaced) =
+            (Parts::new(sink.parts_max()), replaced.map_or(ReplacedFile::None, ReplacedFile::Unsigned));
+        let (sink, signature_waiter, left, ends) = (Some(sink), None, ResumeState::NoCheckpoint, false);
         let mut thread = StreamReceiver {
             node,
             worker,
@@ -78,9 +78,9 @@ pub fn start_joiner(
             sink,
             file,
             id,
-            may_know,
-            former,
-            asked,
+            may_read_replaced,
+            replaced,
+            signature_waiter,
             parts,
             resume_state: left,
             ends,
@@ -88,15 +88,15 @@ pub fn start_joiner(
         };
         thread.run(&received);
     })?;
-    node.receive_trees.insert(job, serial, orders, thread);
+    node.receive_trees.insert(job, serial, commands, thread);
     Ok(())
 }
 
 /// Answers packs that were sent before the sender learned of the refusal, so that their buffers are freed. Returns when
 /// the job ends.
-fn answer_early_packs(node: &Node, serial: u64, orders: &Receiver<ReceiveOrder>) {
-    for order in orders {
-        if let ReceiveOrder::Unpack { worker, task, pack, .. } = order {
+fn answer_early_packs(node: &Node, serial: u64, commands: &Receiver<ReceiveOrder>) {
+    for command in commands {
+        if let ReceiveOrder::Unpack { worker, task, pack, .. } = command {
             drop(pack);
             node.post(worker, Inbox::Tree { serial, reply: nothing_unpacked(task) });
         }
@@ -117,7 +117,7 @@ impl ReplacedFile {
     fn held(&self) -> Held {
         match self {
             Self::None => Held::NOTHING,
-            Self::Unsigned(former) => former.held(),
+            Self::Unsigned(file) => file.held(),
             Self::Signing(held, _) | Self::Signed(held, _) => *held,
         }
     }
@@ -146,10 +146,10 @@ struct StreamReceiver {
     file: Arc<OwnedFd>,
     id: FileId,
     /// The peer may learn about the existing file at the destination.
-    may_know: bool,
-    former: ReplacedFile,
+    may_read_replaced: bool,
+    replaced: ReplacedFile,
     /// The part that is waiting for the signature at the sender.
-    asked: Option<u64>,
+    signature_waiter: Option<u64>,
     parts: Parts,
     resume_state: ResumeState,
     /// The sender has finished, and only verification of the earlier data remains.
@@ -158,20 +158,20 @@ struct StreamReceiver {
 }
 
 impl StreamReceiver {
-    fn run(&mut self, orders: &Receiver<ReceiveOrder>) {
+    fn run(&mut self, commands: &Receiver<ReceiveOrder>) {
         loop {
-            let (gone, settled) = match &self.sink {
+            let (write_event, settled) = match &self.sink {
                 Some(Sink::Program { outlet, .. }) => (outlet.events.clone(), never()),
                 Some(Sink::File(_, settling)) => (never(), settling.flushed.clone()),
                 None => (never(), never()),
             };
-            let reads = matches!(self.former, ReplacedFile::Signing(..))
+            let reads = matches!(self.replaced, ReplacedFile::Signing(..))
                 || matches!(self.resume_state, ResumeState::Checking(_));
             let at_once = if reads { after(Duration::ZERO) } else { never() };
             select! {
-                recv(orders) -> order => match order {
+                recv(commands) -> command => match command {
                     Ok(ReceiveOrder::Abandon) => return,
-                    Ok(order) => self.handle(order),
+                    Ok(command) => self.handle(command),
                     Err(_) => return self.leave(),
                 },
                 recv(settled) -> settled => match settled {
@@ -179,12 +179,12 @@ impl StreamReceiver {
                     Ok((_, Err(errno))) => self.give_up(refusal(errno, "flush it to disk", &self.path)),
                     Err(_) => self.give_up((Code::Io, LOST.to_owned())),
                 },
-                recv(gone) -> gone => match gone {
-                    Ok(gone) => self.on_write_event(gone),
+                recv(write_event) -> write_event => match write_event {
+                    Ok(write_event) => self.on_write_event(write_event),
                     // The writer has sent its final event, which ended the job.
                     Err(_) => self.sink = None,
                 },
-                recv(at_once) -> _ => match &self.former {
+                recv(at_once) -> _ => match &self.replaced {
                     ReplacedFile::Signing(..) => self.advance_signature(),
                     ReplacedFile::None | ReplacedFile::Unsigned(_) | ReplacedFile::Signed(..) => self.advance_verification(),
                 },
@@ -220,8 +220,8 @@ impl StreamReceiver {
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
-    fn handle(&mut self, order: ReceiveOrder) {
-        match order {
+    fn handle(&mut self, command: ReceiveOrder) {
+        match command {
             ReceiveOrder::Unpack { worker, task, attempt, pack } => {
                 let pack = Some(pack).filter(|_| attempt == self.attempt);
                 let reply = pack.map_or_else(|| nothing_unpacked(task), |pack| self.unpack(task, pack));
@@ -240,10 +240,10 @@ impl StreamReceiver {
             }
             ReceiveOrder::Finish => self.finish(),
             ReceiveOrder::Sign { object, seed } => {
-                self.asked = Some(object);
-                if let ReplacedFile::Unsigned(former) = &self.former {
-                    self.former =
-                        ReplacedFile::Signing(former.held(), SignatureBuilder::new(Arc::clone(former), seed));
+                self.signature_waiter = Some(object);
+                if let ReplacedFile::Unsigned(file) = &self.replaced {
+                    self.replaced =
+                        ReplacedFile::Signing(file.held(), SignatureBuilder::new(Arc::clone(file), seed));
                 }
                 self.send_signature();
             }
@@ -253,7 +253,7 @@ impl StreamReceiver {
 
     /// Continues the signature of the file being replaced.
     fn advance_signature(&mut self) {
-        self.former = match std::mem::replace(&mut self.former, ReplacedFile::None) {
+        self.replaced = match std::mem::replace(&mut self.replaced, ReplacedFile::None) {
             ReplacedFile::Signing(held, mut signing) => match signing.advance() {
                 Ok(true) => ReplacedFile::Signing(held, signing),
                 Ok(false) => ReplacedFile::Signed(held, signing.finish()),
@@ -268,8 +268,8 @@ impl StreamReceiver {
     }
 
     fn send_signature(&mut self) {
-        if let ReplacedFile::Signed(_, signature) = &self.former
-            && let Some(object) = self.asked.take()
+        if let ReplacedFile::Signed(_, signature) = &self.replaced
+            && let Some(object) = self.signature_waiter.take()
         {
             let signature = signature.clone();
             self.reply(self.worker, TreeReply::Signed { job: self.job, object, signature });
@@ -305,8 +305,8 @@ impl StreamReceiver {
         (code, format!("{path}: {why}; {hint}"))
     }
 
-    /// Resumes from the checkpoint `there`. This attempt resends the parts in `again`.
-    fn resume(&mut self, there: StreamCheckpoint, again: BTreeSet<StreamPart>) -> Result<(), Refusal> {
+    /// Resumes from a checkpoint. This attempt resends the parts in `again`.
+    fn resume(&mut self, checkpoint: StreamCheckpoint, again: BTreeSet<StreamPart>) -> Result<(), Refusal> {
         let (Some(Sink::File(joined, _)), ResumeState::NoCheckpoint) = (&mut self.sink, &self.resume_state)
         else {
             // The pack is a duplicate, or the sink is a process, which gets the whole stream from one attempt.
@@ -316,32 +316,32 @@ impl StreamReceiver {
             Arc::clone(&self.file)
         } else {
             // The previous attempt may have renamed the file and been killed before it reported success.
-            let end = self.parts.end.filter(|_| self.may_know);
+            let end = self.parts.end.filter(|_| self.may_read_replaced);
             let Some(placed) = end.and_then(|end| joined.placed(&end)) else {
                 return Err(self.lost(Code::NotFound, "the partial file is missing"));
             };
             self.sink = None;
             Arc::new(placed)
         };
-        let brought = CommittedParts::new(there.bytes, again);
-        self.parts.resume(brought.clone())?;
-        self.resume_state = ResumeState::Checking(CheckpointVerifier::new(file, brought, there));
+        let committed = CommittedParts::new(checkpoint.bytes, again);
+        self.parts.resume(committed.clone())?;
+        self.resume_state = ResumeState::Checking(CheckpointVerifier::new(file, committed, checkpoint));
         Ok(())
     }
 
     fn unpack(&mut self, task: TaskId, pack: ArrivedPack) -> TreeReply {
         let mut opened = Vec::new();
-        let baseline = self.former.held();
+        let baseline = self.replaced.held();
         let result = open_pack(&pack.bytes).map_err(damaged).and_then(|(digest, entries)| {
             if digest.is_some_and(|digest| blake3::hash(entries) != *digest) {
                 return Err((Code::Integrity, "a pack was corrupted in transit".to_owned()));
             }
-            let (mut there, mut again) = (None, BTreeSet::new());
+            let (mut checkpoint, mut again) = (None, BTreeSet::new());
             for entry in Pack::new(entries) {
                 let entry = entry.map_err(damaged)?;
                 let (size, held) = (entry.header.size, Vec::new());
                 if entry.header.object == STREAM_THERE {
-                    there = StreamCheckpoint::of(&entry);
+                    checkpoint = StreamCheckpoint::of(&entry);
                     let (object, place, baseline) = (STREAM_THERE, Place::Held, Held::NOTHING);
                     opened.push(OpenedObject { object, place, size, held, baseline });
                 } else if let Some((part, is_wanted)) = self.parts.announce(&entry)? {
@@ -350,7 +350,7 @@ impl StreamReceiver {
                     opened.push(OpenedObject { object: part.number(), place, size, held, baseline });
                 }
             }
-            there.map_or(Ok(()), |there| self.resume(there, again))
+            checkpoint.map_or(Ok(()), |checkpoint| self.resume(checkpoint, again))
         });
         let entries = opened.len() as u64;
         TreeReply::Unpacked { task, entries, bytes: 0, opened, failures: 0, fatal: result.err() }
@@ -385,8 +385,8 @@ impl StreamReceiver {
         self.reply(self.worker, TreeReply::Committed { job, object, result });
     }
 
-    fn on_write_event(&mut self, gone: WriteEvent) {
-        match gone {
+    fn on_write_event(&mut self, write_event: WriteEvent) {
+        match write_event {
             WriteEvent::Part(part) => {
                 if let Some(Sink::Program { spool, .. }) = &self.sink {
                     spool.release(part);
@@ -497,8 +497,8 @@ mod tests {
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
         let pack = ArrivedPack { bytes, checksum: None };
-        let order = ReceiveOrder::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
-        assert_eq!(node.receive_trees.unpack(job, order, Some(Instant::now())), Taken::Yes);
+        let command = ReceiveOrder::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
+        assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), Taken::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());
         start_joiner(&node, 0, (job, 1), (nowhere, false)).unwrap();
         let next = || match replies.recv_timeout(Duration::from_secs(30)) {

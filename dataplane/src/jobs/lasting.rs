@@ -13,7 +13,7 @@ use super::ScanOrder;
 pub(super) struct Attempt {
     pub(super) worker: u16,
     pub(super) serial: u64,
-    pub(super) orders: Receiver<ScanOrder>,
+    pub(super) commands: Receiver<ScanOrder>,
 }
 
 /// Channels to the stream threads, by local job ID.
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     fn attempt(serial: u64) -> Attempt {
-        Attempt { worker: 0, serial, orders: unbounded().1 }
+        Attempt { worker: 0, serial, commands: unbounded().1 }
     }
 
     #[test]

@@ -64,8 +64,8 @@ impl Parts {
     }
 
     /// Adds the parts that earlier attempts delivered. Parts of this attempt may have arrived already.
-    pub(super) fn resume(&mut self, brought: CommittedParts) -> Result<(), Refusal> {
-        for (part, size) in brought {
+    pub(super) fn resume(&mut self, committed: CommittedParts) -> Result<(), Refusal> {
+        for (part, size) in committed {
             if part.start() == self.joined {
                 self.joined += size;
             } else if self.ahead.len() < self.capacity {

@@ -58,16 +58,16 @@ pub struct ReceiveTree {
 /// # Errors
 /// Fails if the thread cannot be spawned.
 pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
-    let (orders, received) = unbounded();
+    let (commands, received) = unbounded();
     let (job, attempt, reports_changes) =
         (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
     let (serial, proof) = (node.next_serial(), tree.options.proof);
-    let former = node.receive_trees.take_ending(job);
+    let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
         // The previous attempt's thread removes files with the same names as ours. If it panicked, that is already
         // logged.
-        former.map(thread::JoinHandle::join);
+        previous_thread.map(thread::JoinHandle::join);
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
@@ -95,7 +95,7 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
         thread.reply(worker, TreeReply::ReceiverOpened { job, result });
         thread.run(&received);
     })?;
-    node.receive_trees.insert(job, serial, orders, thread);
+    node.receive_trees.insert(job, serial, commands, thread);
     Ok(())
 }
 
@@ -178,12 +178,12 @@ struct Store {
 }
 
 impl Store {
-    fn run(&mut self, orders: &Orders<ReceiveOrder>) {
-        let mut next = self.watch.idle(|| orders.recv().ok());
-        while let Some(order) = next.take() {
-            match order {
+    fn run(&mut self, commands: &Orders<ReceiveOrder>) {
+        let mut next = self.watch.idle(|| commands.recv().ok());
+        while let Some(command) = next.take() {
+            match command {
                 ReceiveOrder::Unpack { worker, task, attempt, pack } => {
-                    next = self.unpack_many((worker, task, attempt, pack), orders);
+                    next = self.unpack_many((worker, task, attempt, pack), commands);
                 }
                 ReceiveOrder::Commit { object, digest, verify } => self.commit(object, digest, verify),
                 ReceiveOrder::Sign { object, seed } => self.sign(object, seed),
@@ -202,7 +202,7 @@ impl Store {
                 }
             }
             if next.is_none() {
-                next = self.next(orders);
+                next = self.next(commands);
             }
         }
         for (file, _, _) in self.files.values() {
@@ -222,16 +222,16 @@ impl Store {
 
     /// Returns the next command. One read step runs before each command, so that a busy queue cannot starve the reads.
     /// While the queue is empty, all reads proceed.
-    fn next(&mut self, orders: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
+    fn next(&mut self, commands: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
         while !self.readings.is_empty() {
             self.advance_reads();
-            match orders.try_recv() {
-                Ok(order) => return Some(order),
+            match commands.try_recv() {
+                Ok(command) => return Some(command),
                 Err(TryRecvError::Disconnected) => return None,
                 Err(TryRecvError::Empty) => {}
             }
         }
-        self.watch.idle(|| orders.recv().ok())
+        self.watch.idle(|| commands.recv().ok())
     }
 
     fn reply(&self, worker: u16, reply: TreeReply) {
@@ -241,17 +241,17 @@ impl Store {
 
     /// Unpacks a pack and those queued behind it with a single flush, up to a limit on packs and bytes. Returns the
     /// first other command that it dequeued.
-    fn unpack_many(&mut self, first: Pack, orders: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
+    fn unpack_many(&mut self, first: Pack, commands: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
         let mut staged = Vec::with_capacity(PACKS_PER_FLUSH_MAX);
         let mut other = None;
         staged.push(self.stage(first));
         while staged.len() < PACKS_PER_FLUSH_MAX && bytes_of(&staged) < BYTES_PER_FLUSH_MAX && other.is_none()
         {
-            match orders.try_recv() {
+            match commands.try_recv() {
                 Ok(ReceiveOrder::Unpack { worker, task, attempt, pack }) => {
                     staged.push(self.stage((worker, task, attempt, pack)));
                 }
-                Ok(order) => other = Some(order),
+                Ok(command) => other = Some(command),
                 Err(_) => break,
             }
         }

@@ -80,7 +80,7 @@ pub fn start_scanner(
                 && !tree.has(TreeOptions::CHECKSUM),
             scanner: scanner.treating(tree).at_attempt(attempt),
             pins,
-            room: None,
+            buffer: None,
         };
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
         thread.run(&received, &watch);
@@ -96,7 +96,7 @@ struct Scan {
     scanner: Scanner,
     pins: SourcePins,
     /// The buffer of a pack that waits for an offer reply.
-    room: Option<Vec<u8>>,
+    buffer: Option<Vec<u8>>,
     proof: Proof,
     /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
     is_speculative: bool,
@@ -115,21 +115,21 @@ struct Scan {
 const QUESTIONS_MAX: usize = 32;
 
 impl Scan {
-    fn run(&mut self, orders: &Receiver<ScanOrder>, watch: &ThreadWatch) {
-        while let Ok(order) = watch.idle(|| orders.recv()) {
-            match order {
-                ScanOrder::Fill { room, compare } => {
+    fn run(&mut self, commands: &Receiver<ScanOrder>, watch: &ThreadWatch) {
+        while let Ok(command) = watch.idle(|| commands.recv()) {
+            match command {
+                ScanOrder::Fill { room: buffer, compare } => {
                     let peer = self.node.identity(self.job.peer).filter(|_| compare);
                     self.scanner.compare_with(peer.and_then(|peer| self.node.kept.sent_to(peer)));
                     self.scanner.hurry(!compare);
-                    self.room = Some(room);
+                    self.buffer = Some(buffer);
                     self.fill_if_ready();
                 }
                 ScanOrder::HearWanted { question, missing } => {
                     self.scanner.hear(question, &missing);
                     self.fill_if_ready();
                 }
-                ScanOrder::Finals(room) => self.finals(room),
+                ScanOrder::Finals(buffer) => self.finals(buffer),
                 ScanOrder::Check { object, digest } => self.check(object, digest),
                 ScanOrder::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
                 ScanOrder::HearSignature { object, part } => self.on_signature(object, &part),
@@ -144,23 +144,23 @@ impl Scan {
 
     fn fill_if_ready(&mut self) {
         if !self.scanner.must_wait()
-            && let Some(room) = self.room.take()
+            && let Some(buffer) = self.buffer.take()
         {
-            self.fill(room);
+            self.fill(buffer);
         }
     }
 
-    fn fill(&mut self, mut room: Vec<u8>) {
-        room.resize(CHUNK_BYTES as usize, 0);
+    fn fill(&mut self, mut buffer: Vec<u8>) {
+        buffer.resize(CHUNK_BYTES as usize, 0);
         self.scanner.may_offer(self.node.answers_offers(self.job.peer));
-        let filled = self.scanner.fill(&mut room);
+        let filled = self.scanner.fill(&mut buffer);
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last pack.
         if filled.end
             && let Err(refusal) = self.pins.verify(self.scanner.filters())
         {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
         }
-        room.truncate(filled.length);
+        buffer.truncate(filled.length);
         let Filled { entries, bytes, objects, failures, end, offers, .. } = filled;
         if offers != Offers::default() {
             self.reply(TreeReply::Offers { job: self.job, offers });
@@ -173,7 +173,7 @@ impl Scan {
         lines.resize(failed, String::new());
         let objects = objects.into_iter().map(|found| self.found(found)).collect();
         let (job, entries) = (self.job, u64::from(entries));
-        self.reply(TreeReply::Filled { job, pack: room, entries, bytes, objects, failures: lines, end });
+        self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
     }
 
     fn found(&mut self, found: crate::tree::FoundObject) -> FoundObject {
@@ -187,11 +187,11 @@ impl Scan {
         let id = self.node.files.insert_source(Arc::clone(&file), self.proof);
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
-        let may_take = |former: &Held| former.length == 0 || self.node.takes_ahead(self.job.peer);
-        let mut ahead = found.former.filter(|former| self.is_speculative && may_take(former));
+        let may_take = |expected: &Held| expected.length == 0 || self.node.takes_ahead(self.job.peer);
+        let mut ahead = found.former.filter(|expected| self.is_speculative && may_take(expected));
         let mut whole = false;
-        if let Some(former) = ahead.filter(|former| former.length > 0) {
-            match self.node.kept.find_expected(former) {
+        if let Some(expected) = ahead.filter(|expected| expected.length > 0) {
+            match self.node.kept.find_expected(expected) {
                 Some(against) => {
                     whole = self.use_against(id, &file, found.size, against) == DeltaEstimate::Most
                 }
@@ -211,12 +211,12 @@ impl Scan {
         worth
     }
 
-    fn finals(&mut self, mut room: Vec<u8>) {
-        room.resize(CHUNK_BYTES as usize, 0);
-        let filled = self.scanner.fill_finals(&mut room);
-        room.truncate(filled.length);
+    fn finals(&mut self, mut buffer: Vec<u8>) {
+        buffer.resize(CHUNK_BYTES as usize, 0);
+        let filled = self.scanner.fill_finals(&mut buffer);
+        buffer.truncate(filled.length);
         let (job, entries, end) = (self.job, u64::from(filled.entries), filled.end);
-        self.reply(TreeReply::FinalsFilled { job, pack: room, entries, end });
+        self.reply(TreeReply::FinalsFilled { job, pack: buffer, entries, end });
     }
 
     /// Looks up the receiver's baseline among the stored versions, and requests its signature on a miss.
@@ -229,10 +229,10 @@ impl Scan {
             return self.queued_requests.push_back((object, file, baseline));
         }
         let Some((source, seen)) = self.sources.get(&object) else { return self.prepared(object, None) };
-        let mut question = SignatureRequest::new(Arc::clone(source), seen.size(), baseline);
-        self.reply(TreeReply::Unknown { job: self.job, object, seed: question.seed() });
-        match question.read_ahead() {
-            Ok(()) => drop(self.signature_requests.insert(object, (file, question))),
+        let mut request = SignatureRequest::new(Arc::clone(source), seen.size(), baseline);
+        self.reply(TreeReply::Unknown { job: self.job, object, seed: request.seed() });
+        match request.read_ahead() {
+            Ok(()) => drop(self.signature_requests.insert(object, (file, request))),
             // The worker that reads the chunks will report the error.
             Err(_) => self.prepared(object, None),
         }
@@ -249,15 +249,15 @@ impl Scan {
     }
 
     fn on_signature(&mut self, object: u64, part: &[u8]) {
-        let Some((_, question)) = self.signature_requests.get_mut(&object) else { return };
+        let Some((_, request)) = self.signature_requests.get_mut(&object) else { return };
         let progress =
-            Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| question.add_part(&part));
+            Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| request.add_part(&part));
         if progress == SignatureProgress::Incomplete {
             return;
         }
-        let Some((file, question)) = self.signature_requests.remove(&object) else { return };
+        let Some((file, request)) = self.signature_requests.remove(&object) else { return };
         let shared =
-            if progress == SignatureProgress::Complete { question.shared().ok().flatten() } else { None };
+            if progress == SignatureProgress::Complete { request.shared().ok().flatten() } else { None };
         self.prepared(object, shared.map(|shared| (file, Against::remote(shared))));
         self.request_next_signatures();
     }

@@ -45,12 +45,12 @@ impl Sink {
                 };
                 let joined = Joined::open(root, &path, options);
                 let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
-                let settling = FsyncThread::start(job.id, joined.file()).map_err(|error| {
+                let fsync = FsyncThread::start(job.id, joined.file()).map_err(|error| {
                     (Code::Busy, format!("cannot start a thread for the stream: {error}"))
                 })?;
-                let here = BaselineAccess::new(job, may_read);
-                let former = joined.former().and_then(|former| here.replaced_by_stream(node, former));
-                Ok((Self::File(joined, settling), former.map(Arc::new)))
+                let access = BaselineAccess::new(job, may_read);
+                let replaced = joined.former().and_then(|replaced| access.replaced_by_stream(node, replaced));
+                Ok((Self::File(joined, fsync), replaced.map(Arc::new)))
             }
             Destination::Local(_) => {
                 let failed =

@@ -37,13 +37,13 @@ pub fn start_streamer(
     job: JobKey,
     sources: SourcePaths,
 ) -> std::io::Result<SendTree> {
-    let (orders, received) = unbounded();
+    let (commands, received) = unbounded();
     let serial = node.next_serial();
-    let mut first = Attempt { worker, serial, orders: received };
+    let mut first = Attempt { worker, serial, commands: received };
     let mut next = None;
     if let SourcePaths::Local(_) = sources {
         match node.streamers.resume(job.id, first) {
-            Ok(()) => return Ok(SendTree { serial, orders }),
+            Ok(()) => return Ok(SendTree { serial, orders: commands }),
             Err(attempt) => first = attempt,
         }
         next = Some(node.streamers.begin(job.id));
@@ -75,11 +75,11 @@ pub fn start_streamer(
             checkpoint: StreamCheckpoint::default(),
             is_resuming: false,
             signature: SignatureState::Unknown,
-            room: None,
+            buffer: None,
         };
-        thread.serve(&first.orders, next.as_ref());
+        thread.serve(&first.commands, next.as_ref());
     })?;
-    Ok(SendTree { serial, orders })
+    Ok(SendTree { serial, orders: commands })
 }
 
 /// Opens the file that a peer fetches, or the spool for a local program.
@@ -119,7 +119,7 @@ enum SignatureState {
     /// The signature was requested for the first waiting part. If an earlier request timed out, other parts are sent
     /// without waiting.
     Requested {
-        hearing: SignatureAssembler,
+        assembler: SignatureAssembler,
         waiting: Vec<StreamPart>,
         was_late: bool,
     },
@@ -150,7 +150,7 @@ struct StreamSender {
     is_resuming: bool,
     signature: SignatureState,
     /// The buffer of a requested pack that is waiting for data.
-    room: Option<Vec<u8>>,
+    buffer: Option<Vec<u8>>,
 }
 
 impl StreamSender {
@@ -160,40 +160,40 @@ impl StreamSender {
         self.run(first);
         while let Some(attempt) = next.and_then(|next| self.node.streamers.next(self.job.id, next)) {
             self.begin_again(&attempt);
-            self.run(&attempt.orders);
+            self.run(&attempt.commands);
         }
     }
 
     fn begin_again(&mut self, attempt: &Attempt) {
         (self.worker, self.serial) = (attempt.worker, attempt.serial);
-        (self.signature, self.room, self.is_resuming) = (SignatureState::Unknown, None, true);
-        let may_go_on = self.checkpoint.bytes == 0 || self.node.goes_on_with_streams(self.job.peer);
-        let result = if may_go_on { Ok(()) } else { Err((Code::Io, CANNOT_RESUME.to_owned())) };
+        (self.signature, self.buffer, self.is_resuming) = (SignatureState::Unknown, None, true);
+        let can_resume = self.checkpoint.bytes == 0 || self.node.goes_on_with_streams(self.job.peer);
+        let result = if can_resume { Ok(()) } else { Err((Code::Io, CANNOT_RESUME.to_owned())) };
         self.reply(TreeReply::ScannerOpened { job: self.job, result });
     }
 
-    fn run(&mut self, orders: &Receiver<ScanOrder>) {
+    fn run(&mut self, commands: &Receiver<ScanOrder>) {
         loop {
-            let came = match &self.origin {
-                Origin::Program(intake) if self.room.is_some() => intake.events.clone(),
+            let event = match &self.origin {
+                Origin::Program(intake) if self.buffer.is_some() => intake.events.clone(),
                 Origin::Program(_) | Origin::File { .. } => never(),
             };
             select! {
-                recv(orders) -> order => match order {
-                    Ok(order) => self.handle(order),
+                recv(commands) -> command => match command {
+                    Ok(command) => self.handle(command),
                     Err(_) => return,
                 },
-                recv(came) -> first => self.take(first.unwrap_or_else(|_| ReadEvent::Broken(LOST.to_owned()))),
+                recv(event) -> first => self.take(first.unwrap_or_else(|_| ReadEvent::Broken(LOST.to_owned()))),
             }
             self.take_from_file();
         }
     }
 
-    fn handle(&mut self, order: ScanOrder) {
+    fn handle(&mut self, command: ScanOrder) {
         let job = self.job;
-        match order {
-            ScanOrder::Fill { room, .. } => {
-                self.room = Some(room);
+        match command {
+            ScanOrder::Fill { room: buffer, .. } => {
+                self.buffer = Some(buffer);
                 if std::mem::take(&mut self.is_resuming) && (self.header.size > 0 || self.has_ended) {
                     let parts: Vec<StreamPart> = self.open.iter().copied().collect();
                     self.fill(self.checkpoint, &parts, self.has_ended);
@@ -227,9 +227,10 @@ impl StreamSender {
 
     /// Finds the ranges of a part that the receiver already has.
     fn prepare(&mut self, part: StreamPart, baseline: Held) {
-        let (hearing, was_late) = match std::mem::replace(&mut self.signature, SignatureState::Unavailable) {
+        let (assembler, was_late) = match std::mem::replace(&mut self.signature, SignatureState::Unavailable)
+        {
             SignatureState::Unknown => (SignatureAssembler::new(baseline), false),
-            SignatureState::TimedOut(hearing) => (hearing, true),
+            SignatureState::TimedOut(assembler) => (assembler, true),
             signature @ (SignatureState::Requested { .. }
             | SignatureState::Signed(_)
             | SignatureState::Unavailable) => {
@@ -240,17 +241,18 @@ impl StreamSender {
                 return self.compare(part);
             }
         };
-        let (job, object, seed) = (self.job, part.number(), hearing.seed());
-        self.signature = SignatureState::Requested { hearing, waiting: vec![part], was_late };
+        let (job, object, seed) = (self.job, part.number(), assembler.seed());
+        self.signature = SignatureState::Requested { assembler, waiting: vec![part], was_late };
         self.reply(TreeReply::Unknown { job, object, seed });
     }
 
     fn on_signature(&mut self, part: &[u8]) {
-        let SignatureState::Requested { hearing, .. } = &mut self.signature else { return };
-        match Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| hearing.add_part(&part)) {
+        let SignatureState::Requested { assembler, .. } = &mut self.signature else { return };
+        match Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| assembler.add_part(&part))
+        {
             SignatureProgress::Incomplete => {}
             SignatureProgress::Complete => {
-                self.answered(|hearing| SignatureState::Signed(hearing.into_signed()))
+                self.answered(|assembler| SignatureState::Signed(assembler.into_signed()))
             }
             SignatureProgress::Unavailable => self.answered(|_| SignatureState::Unavailable),
         }
@@ -258,10 +260,10 @@ impl StreamSender {
 
     /// Ends the signature request, successfully or not, and releases the waiting parts.
     fn answered(&mut self, signature: impl FnOnce(SignatureAssembler) -> SignatureState) {
-        if let SignatureState::Requested { hearing, waiting, .. } =
+        if let SignatureState::Requested { assembler, waiting, .. } =
             std::mem::replace(&mut self.signature, SignatureState::Unavailable)
         {
-            self.signature = signature(hearing);
+            self.signature = signature(assembler);
             waiting.into_iter().for_each(|part| self.compare(part));
         }
     }
@@ -314,8 +316,8 @@ impl StreamSender {
             all.extend(intake.events.try_iter().take(PARTS_PER_PACK_MAX - 1));
         }
         let mut parts = Vec::new();
-        for came in all {
-            match came {
+        for event in all {
+            match event {
                 ReadEvent::Part(length) => {
                     parts.extend(StreamPart::new(self.header.size / PART_BYTES + 1));
                     self.header.size += length;
@@ -334,7 +336,7 @@ impl StreamSender {
     /// Announces the file's next parts, unless too many are in flight.
     fn take_from_file(&mut self) {
         let Origin::File { next, .. } = &mut self.origin else { return };
-        if self.room.is_none() || self.open.len() >= PARTS_OPEN_MAX {
+        if self.buffer.is_none() || self.open.len() >= PARTS_OPEN_MAX {
             return;
         }
         let mut parts = Vec::new();
@@ -350,9 +352,9 @@ impl StreamSender {
 
     /// Fills a pack with the checkpoint of earlier attempts, followed by `parts`.
     fn fill(&mut self, checkpoint: StreamCheckpoint, parts: &[StreamPart], end: bool) {
-        let Some(mut room) = self.room.take() else { return };
-        room.resize(PACK_BYTES, 0);
-        let mut pack = PackWriter::new(&mut room);
+        let Some(mut buffer) = self.buffer.take() else { return };
+        buffer.resize(PACK_BYTES, 0);
+        let mut pack = PackWriter::new(&mut buffer);
         let mut objects = Vec::new();
         let whole = self.header;
         if checkpoint.bytes > 0 {
@@ -385,9 +387,9 @@ impl StreamSender {
         self.open.extend(parts);
         let entries = u64::from(pack.entries());
         let length = pack.seal(|entries| *blake3::hash(entries).as_bytes());
-        room.truncate(length);
+        buffer.truncate(length);
         let (job, failures) = (self.job, Vec::new());
-        self.reply(TreeReply::Filled { job, pack: room, entries, bytes: 0, objects, failures, end });
+        self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes: 0, objects, failures, end });
     }
 
     fn reply(&self, reply: TreeReply) {

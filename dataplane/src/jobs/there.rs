@@ -122,53 +122,53 @@ mod tests {
     #[test]
     fn digest_depends_on_part_numbers_but_not_arrival_order() {
         let sum = |parts: &[(u64, u8)]| {
-            let mut there = StreamCheckpoint::default();
-            parts.iter().for_each(|&(number, byte)| there.add(part(number), 5, &[byte; 32]));
-            there
+            let mut checkpoint = StreamCheckpoint::default();
+            parts.iter().for_each(|&(number, byte)| checkpoint.add(part(number), 5, &[byte; 32]));
+            checkpoint
         };
         assert_eq!(sum(&[(1, 7), (2, 8), (9, 9)]), sum(&[(9, 9), (1, 7), (2, 8)]));
         assert_ne!(sum(&[(1, 7), (2, 8)]), sum(&[(2, 7), (1, 8)]));
         assert_ne!(sum(&[(1, 7), (2, 7)]).digest, [0; 32], "equal parts do not vanish");
-        let there = sum(&[(1, 7)]);
+        let checkpoint = sum(&[(1, 7)]);
         // The digest is part of the wire protocol and must be the same in all versions.
         let mut placed = vec![1, 0, 0, 0, 0, 0, 0, 0];
         placed.extend([7; 32]);
-        assert_eq!(there.digest, *blake3::hash(&placed).as_bytes());
+        assert_eq!(checkpoint.digest, *blake3::hash(&placed).as_bytes());
         let header = EntryHeader {
             flags: FLAG_EXTRA,
-            size: there.bytes,
+            size: checkpoint.bytes,
             object: STREAM_THERE,
             ..EntryHeader::bare(EntryKind::Object)
         };
-        let entry = Entry { header, name: b"stream", extra: &there.records(), content: &[] };
-        assert_eq!(StreamCheckpoint::of(&entry), Some(there));
+        let entry = Entry { header, name: b"stream", extra: &checkpoint.records(), content: &[] };
+        assert_eq!(StreamCheckpoint::of(&entry), Some(checkpoint));
         assert_eq!(StreamCheckpoint::of(&Entry { extra: &[], ..entry }), None);
     }
 
     #[test]
     fn committed_parts_exclude_resent_ones() {
-        let brought = |bytes, again: &[u64]| {
+        let committed = |bytes, again: &[u64]| {
             let parts = CommittedParts::new(bytes, again.iter().map(|&number| part(number)).collect());
             parts.map(|(part, bytes)| (part.number(), bytes)).collect::<Vec<_>>()
         };
-        assert_eq!(brought(2 * PART_BYTES + 7, &[2, 4]), [(1, PART_BYTES), (3, PART_BYTES), (5, 7)]);
-        assert_eq!(brought(PART_BYTES, &[1]), [(2, PART_BYTES)]);
-        assert!(brought(0, &[1, 2]).is_empty());
+        assert_eq!(committed(2 * PART_BYTES + 7, &[2, 4]), [(1, PART_BYTES), (3, PART_BYTES), (5, 7)]);
+        assert_eq!(committed(PART_BYTES, &[1]), [(2, PART_BYTES)]);
+        assert!(committed(0, &[1, 2]).is_empty());
     }
 
     #[test]
     fn partial_file_must_match_the_checkpoint() {
         let file = tempfile::tempfile().unwrap();
         let bytes = vec![5; PART_BYTES as usize];
-        let mut there = StreamCheckpoint::default();
+        let mut checkpoint = StreamCheckpoint::default();
         for number in [3, 1] {
             file.write_all_at(&bytes, part(number).start()).unwrap();
-            there.add(part(number), PART_BYTES, blake3::hash(&bytes).as_bytes());
+            checkpoint.add(part(number), PART_BYTES, blake3::hash(&bytes).as_bytes());
         }
         let handle = Arc::new(OwnedFd::from(file.try_clone().unwrap()));
         let check = || {
-            let parts = CommittedParts::new(there.bytes, BTreeSet::from([part(2)]));
-            let mut checking = CheckpointVerifier::new(Arc::clone(&handle), parts, there);
+            let parts = CommittedParts::new(checkpoint.bytes, BTreeSet::from([part(2)]));
+            let mut checking = CheckpointVerifier::new(Arc::clone(&handle), parts, checkpoint);
             while checking.advance().ok()? {}
             Some(checking.is_right())
         };

@@ -30,7 +30,7 @@ pub struct Intake {
     pub events: Receiver<ReadEvent>,
     /// The spool that holds the parts.
     pub spool: Spool,
-    room: Sender<()>,
+    free_slots: Sender<()>,
     is_over: Arc<AtomicBool>,
 }
 
@@ -41,25 +41,25 @@ impl Intake {
     /// Fails if the spool or the thread cannot be created.
     pub fn start(streams: &Arc<Streams>, job: u64, parts_max: usize) -> io::Result<Self> {
         let spool = Spool::new(streams)?;
-        let (said, events) = unbounded();
-        let (room, free) = bounded(parts_max);
+        let (sender, events) = unbounded();
+        let (free_slots, free) = bounded(parts_max);
         for _ in 0..parts_max {
             // The channel has exactly this capacity.
-            let _ = room.try_send(());
+            let _ = free_slots.try_send(());
         }
         let is_over = Arc::new(AtomicBool::new(false));
         let taking =
-            ReaderThread { file: spool.handle()?, events: said, free, is_over: Arc::clone(&is_over) };
+            ReaderThread { file: spool.handle()?, events: sender, free, is_over: Arc::clone(&is_over) };
         let streams = Arc::clone(streams);
         thread::Builder::new().name(format!("intake-{job}")).spawn(move || taking.run(&streams, job))?;
-        Ok(Self { events, spool, room, is_over })
+        Ok(Self { events, spool, free_slots, is_over })
     }
 
     /// Frees the spool space of a delivered part.
     pub fn release(&self, part: StreamPart) {
         self.spool.release(part);
         // This fails only if the thread has exited, when no more parts will come.
-        let _ = self.room.try_send(());
+        let _ = self.free_slots.try_send(());
     }
 }
 

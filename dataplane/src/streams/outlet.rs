@@ -40,10 +40,10 @@ impl Outlet {
     /// Fails if the thread cannot be spawned.
     pub fn start(streams: &Arc<Streams>, job: u64, spool: &Spool) -> io::Result<Self> {
         let (parts, wanted) = unbounded();
-        let (said, events) = unbounded();
+        let (sender, events) = unbounded();
         let is_over = Arc::new(AtomicBool::new(false));
         let giving =
-            WriterThread { file: spool.handle()?, wanted, events: said, is_over: Arc::clone(&is_over) };
+            WriterThread { file: spool.handle()?, wanted, events: sender, is_over: Arc::clone(&is_over) };
         let streams = Arc::clone(streams);
         thread::Builder::new().name(format!("outlet-{job}")).spawn(move || giving.run(&streams, job))?;
         Ok(Self { events, parts: Some(parts), is_over })

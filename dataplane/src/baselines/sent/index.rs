@@ -31,11 +31,11 @@ impl State {
     /// Adds a file. It replaces the entry for the same peer and source path, as it does at the peer.
     pub(super) fn add(&mut self, mut sent: SentFile) {
         let is_former = |file: &SentFile| (file.peer, file.source) == (sent.peer, sent.source);
-        let former = self.files.iter().find(|(_, file)| is_former(file)).map(|(&number, _)| number);
+        let previous = self.files.iter().find(|(_, file)| is_former(file)).map(|(&number, _)| number);
         let oldest = self.files.first_key_value().map(|(&number, _)| number);
-        let gone = former.or(oldest.filter(|_| self.files.len() >= FILES_MAX));
-        if let Some((number, file)) = gone.and_then(|number| self.files.remove_entry(&number)) {
-            if former.is_some() {
+        let evicted = previous.or(oldest.filter(|_| self.files.len() >= FILES_MAX));
+        if let Some((number, file)) = evicted.and_then(|number| self.files.remove_entry(&number)) {
+            if previous.is_some() {
                 sent.follow(&file);
             }
             for feature in file.features {
@@ -131,18 +131,34 @@ mod tests {
         let mut state = State::default();
         for number in 0..FILES_MAX as u64 + 5 {
             let (peer, source, content) = (Tag(1), Tag(number), ContentId([1; 16]));
-            let (features, former) = (vec![u32::MAX, number as u32], Vec::new());
-            state.add(SentFile { peer, source, node: Tag(1), length: 1, content, features, history: former });
+            let (features, previous) = (vec![u32::MAX, number as u32], Vec::new());
+            state.add(SentFile {
+                peer,
+                source,
+                node: Tag(1),
+                length: 1,
+                content,
+                features,
+                history: previous,
+            });
         }
         assert_eq!((state.files.len(), state.features.len()), (FILES_MAX, 2 * FILES_MAX));
         assert_eq!(state.files.first_key_value().map(|(_, file)| file.source), Some(Tag(5)));
         for number in 0..=u8::MAX {
             let (peer, source, content) = (Tag(1), Tag(9), ContentId([number; 16]));
-            let (features, former) = (Vec::new(), Vec::new());
-            state.add(SentFile { peer, source, node: Tag(1), length: 1, content, features, history: former });
+            let (features, previous) = (Vec::new(), Vec::new());
+            state.add(SentFile {
+                peer,
+                source,
+                node: Tag(1),
+                length: 1,
+                content,
+                features,
+                history: previous,
+            });
         }
-        let former = &state.files.last_key_value().unwrap().1.history;
-        assert_eq!(former.len(), HISTORY_MAX);
-        assert_eq!(former[0].content, ContentId([u8::MAX - HISTORY_MAX as u8; 16]));
+        let previous = &state.files.last_key_value().unwrap().1.history;
+        assert_eq!(previous.len(), HISTORY_MAX);
+        assert_eq!(previous[0].content, ContentId([u8::MAX - HISTORY_MAX as u8; 16]));
     }
 }

@@ -14,7 +14,7 @@ use crate::tree::{Opening, Partly};
 /// A file that is read between commands.
 pub(super) enum PendingRead {
     /// An object's baseline files are being hashed. The object is opened when all are done.
-    Hash { object: u64, size: u64, partly: Partly, formers: BaselineParts },
+    Hash { object: u64, size: u64, partly: Partly, baseline_parts: BaselineParts },
     /// The sender has requested a signature.
     Sign { object: u64, signing: SignatureBuilder },
 }
@@ -28,7 +28,7 @@ impl PendingRead {
 
     fn left(&self) -> u64 {
         match self {
-            Self::Hash { formers, .. } => formers.left(),
+            Self::Hash { baseline_parts, .. } => baseline_parts.left(),
             Self::Sign { signing, .. } => signing.left(),
         }
     }
@@ -85,7 +85,7 @@ impl Store {
         if self.node.contents.hash_all(&mut choose_baseline) {
             return Some(self.open((object, size), partly, choose_baseline.into_baseline()));
         }
-        self.readings.push(PendingRead::Hash { object, size, partly, formers: choose_baseline });
+        self.readings.push(PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline });
         None
     }
 
@@ -94,7 +94,7 @@ impl Store {
         &mut self,
         (object, size): (u64, u64),
         partly: Partly,
-        former: Option<FileBaseline>,
+        baseline_file: Option<FileBaseline>,
     ) -> OpenedObject {
         let Partly { file, partial, keeps, held, zeros, .. } = partly;
         if let Some(partial) = partial.as_ref().filter(|_| keeps)
@@ -102,10 +102,10 @@ impl Store {
         {
             tracing::warn!(%error, "cannot flush a file in the background while it is received");
         }
-        let baseline = former.as_ref().map_or(Held::NOTHING, FileBaseline::held);
+        let baseline = baseline_file.as_ref().map_or(Held::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
         let target = (Arc::clone(&file), self.proof, zeros);
-        let id = self.node.files.insert_target(target, path, partial, former.map(Arc::new));
+        let id = self.node.files.insert_target(target, path, partial, baseline_file.map(Arc::new));
         self.files.insert(object, (id, file, size));
         OpenedObject { object, place: Place::Open(id), size, held, baseline }
     }
@@ -114,9 +114,9 @@ impl Store {
     pub(super) fn sign(&mut self, object: u64, seed: u64) {
         let file = self.files.get(&object).map(|(file, _, _)| *file);
         match file.and_then(|file| self.node.files.former(file)) {
-            Some(former) => {
+            Some(baseline_file) => {
                 self.readings
-                    .push(PendingRead::Sign { object, signing: SignatureBuilder::new(former, seed) });
+                    .push(PendingRead::Sign { object, signing: SignatureBuilder::new(baseline_file, seed) });
             }
             None => self.signed(object, Vec::new()),
         }
@@ -131,7 +131,7 @@ impl Store {
         let shortest = self.readings.iter().enumerate().min_by_key(|(_, reading)| reading.left());
         let Some((place, _)) = shortest else { return };
         match self.readings.swap_remove(place) {
-            PendingRead::Hash { object, size, partly, formers: choose_baseline } => {
+            PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline } => {
                 if let Some(placed) = self.hash_baseline((object, size), partly, choose_baseline) {
                     self.reply(self.worker, TreeReply::Placed { job: self.job, placed });
                 }
@@ -210,8 +210,8 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
         for object in [1, 2] {
-            let former = FileBaseline::new(hole(1 << 30), ContentId([1; 16]), 1 << 30);
-            store.open((object, 5), partly(), Some(former));
+            let baseline_file = FileBaseline::new(hole(1 << 30), ContentId([1; 16]), 1 << 30);
+            store.open((object, 5), partly(), Some(baseline_file));
             store.sign(object, 7);
         }
         store.discard(1, "it changed while it was read", false);
@@ -236,8 +236,8 @@ mod tests {
     fn baseline_includes_only_files_within_the_read_budget() {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
-        let formers = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
-        let opened = store.hash_baseline((1, 5), partly(), BaselineParts::new(formers)).unwrap();
+        let baseline_parts = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
+        let opened = store.hash_baseline((1, 5), partly(), BaselineParts::new(baseline_parts)).unwrap();
         assert_eq!(opened.baseline, Held { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
     }
 }
