@@ -53,7 +53,7 @@ impl BackupRequest<'_> {
             return Err(self.refused("it contains or lies in another export; choose another directory"));
         }
         let inside = backups.strip_prefix(&destination).ok().map(|inside| bytes(inside.to_owned()));
-        Ok(BackupDir { root, inside, journal: self.journal })
+        Ok(BackupDir { root, canonical: backups, inside, journal: self.journal })
     }
 
     /// Unrelated exports are not examined: their storage may hang.

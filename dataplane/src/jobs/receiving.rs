@@ -114,6 +114,11 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
         // The local operator requested this transfer.
         Destination::Local(destination) => (Root::Local { destination }, true, true),
     };
+    // Whether the limit is exceeded would tell the peer, without changing anything, if a name matches its patterns.
+    if !may_read && tree.options.max_delete.is_some() && !tree.filters.is_empty() {
+        let text = "a write-only export does not accept --max-delete together with --include or --exclude";
+        return Err((Code::Forbidden, text.to_owned()));
+    }
     let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
     let destination = destination_root(&name, &root)?;
     let missing_mounts = attempt.verify_destination(node, &destination)?;

@@ -6,6 +6,7 @@
 mod copy;
 mod journal;
 
+use std::os::fd::AsRawFd as _;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ use journal::Journal;
 pub struct BackupDir {
     /// The directory; it is created with the first backup.
     pub root: Root,
+    /// Its canonical path when the job was admitted.
+    pub canonical: PathBuf,
     /// Its path relative to the destination, if it lies inside.
     pub inside: Option<Vec<u8>>,
     /// The file that lists the paths which the job has dealt with, in all attempts.
@@ -60,6 +63,8 @@ pub(super) struct Existing<'a> {
 #[derive(Debug)]
 struct BackupTree {
     place: Destination,
+    /// The path that `place` must have. `None` once that has been checked.
+    expected_path: Option<PathBuf>,
     directories: Directories,
     journal: Journal,
     temporary: Vec<u8>,
@@ -77,7 +82,7 @@ impl Receiver {
     /// # Errors
     /// [`TreeError::Destination`] if the directory or the journal cannot be used.
     pub fn backing_up(mut self, backups: BackupDir) -> Result<Self, TreeError> {
-        let BackupDir { root, inside, journal } = backups;
+        let BackupDir { root, canonical, inside, journal } = backups;
         self.backups.inside = inside;
         if self.options.dry_run {
             return Ok(self);
@@ -94,6 +99,7 @@ impl Receiver {
         let (temporary, compares) = (temporary_name(&self.names), !self.options.write_only);
         self.backups.tree = Some(BackupTree {
             place,
+            expected_path: Some(canonical),
             directories,
             journal,
             temporary,
@@ -115,6 +121,12 @@ impl Backups {
     /// Whether a path below the destination is the backup directory or lies in it.
     pub(super) fn protects(&self, path: &[u8]) -> bool {
         let rest = self.inside.as_ref().and_then(|inside| path.strip_prefix(&inside[..]));
+        rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'/')))
+    }
+
+    /// Whether a path below the destination is the backup directory or one of its ancestors.
+    pub(super) fn leads_through(&self, path: &[u8]) -> bool {
+        let rest = self.inside.as_ref().and_then(|inside| inside.strip_prefix(path));
         rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'/')))
     }
 
@@ -226,6 +238,17 @@ impl BackupTree {
         let is_first = self.place.opened().is_none();
         let root = self.place.inside(&mut self.directories, mode(0o700));
         let root = Arc::clone(root.map_err(|error| failed(error.code(), &error.to_string()))?);
+        // The directory is opened at the first backup. Another job may have put a symbolic link in its path by then.
+        if let Some(expected) = &self.expected_path {
+            let link = format!("/proc/self/fd/{}", root.descriptor.as_raw_fd());
+            if !std::fs::read_link(link).is_ok_and(|found| found == *expected) {
+                return Err(failed(
+                    Code::Forbidden,
+                    "the path of --backup-dir has changed since the transfer began",
+                ));
+            }
+            self.expected_path = None;
+        }
         if is_first && self.place.is_created() {
             copy::adopt_directory(&root, original(0));
         }

@@ -10,6 +10,10 @@ use std::cell::LazyCell;
 pub struct Filters(Vec<(FilterAction, Pattern)>);
 
 impl Filters {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Parses a list of rules from the operator or a peer.
     ///
     /// # Errors

@@ -138,7 +138,12 @@ fn finish_directory(
     directories.volumes.mark(directory);
     if pass == Pass::Trial {
         let header = EntryHeader { mode: header.mode | 0o700, ..*header };
-        return policy.finish_directory(&directory.descriptor, &header, &now).map(drop).map_err(failed);
+        // Without CAP_DAC_OVERRIDE, the deletion could not enter a directory that was already given away.
+        return policy
+            .without_owner()
+            .finish_directory(&directory.descriptor, &header, &now)
+            .map(drop)
+            .map_err(failed);
     }
     let unset = policy.finish_directory(&directory.descriptor, header, &now).map_err(failed)?;
     directories.volumes.refused.add(unset, path);

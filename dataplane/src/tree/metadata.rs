@@ -28,6 +28,11 @@ pub(super) struct Policy {
 }
 
 impl Policy {
+    /// The same policy, except that owners stay as they are.
+    pub(super) const fn without_owner(self) -> Self {
+        Self { owner: false, ..self }
+    }
+
     /// Reads this process's umask once: a file that is created with the wanted mode needs no second call.
     pub(super) fn new(special_bits: bool, owner: bool, group: bool) -> Self {
         let mode_mask = if special_bits { 0o7777 } else { 0o1777 };

@@ -135,3 +135,18 @@ fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
         sender.end_of(job).assert_says(Outcome::Failed, &["--max-delete", "upgrade the peer"]);
     }
 }
+
+#[test]
+fn a_write_only_peer_cannot_probe_names_with_max_delete() {
+    let (directory, mut sender, mut receiver) = pair(CLEAR);
+    receiver.access = dwcp_abi::link::Access::Write;
+    receiver.know(&[sender.named("peer", "")]);
+    let empty = directory.path().join("empty");
+    fs::create_dir(&empty).unwrap();
+    sender.filters = vec![0; 10];
+    Safeguards { max_delete: 0, backup_dir: b"" }.encode(&mut sender.filters).unwrap();
+    sender.filters.extend(exclude(b"a*"));
+    sender.tree = TreeOptions::DELETE.with(TreeOptions::SAFEGUARDS, true);
+    sender.send(1, &[&empty], "data/");
+    sender.end_of(1).assert_says(Outcome::Failed, &["write-only", "--max-delete"]);
+}

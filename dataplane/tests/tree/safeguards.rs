@@ -24,7 +24,8 @@ impl Mirror {
     }
 
     fn within(space: TempDir, source: &[&str], destination: &[&str]) -> Self {
-        let [from, to, old] = ["from", "to", "old"].map(|name| space.path().join(name));
+        let [from, to, old] =
+            ["from", "to", "old"].map(|name| space.path().canonicalize().unwrap().join(name));
         [&from, &to].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
         source.iter().for_each(|name| put(&from.join(name), "new"));
         destination.iter().for_each(|name| put(&to.join(name), name));
@@ -46,6 +47,7 @@ impl Mirror {
         let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec();
         let backups = BackupDir {
             root: Root::Local { destination: bytes(&self.old) },
+            canonical: self.old.clone(),
             inside: self.old.strip_prefix(&self.to).ok().map(bytes),
             journal: self.space.path().join(job),
         };
@@ -85,6 +87,47 @@ fn over_the_limit_nothing_is_deleted_and_at_the_limit_everything() {
     assert_eq!((totals.failures, totals.changes.deleted), (vec![], 5));
     assert_eq!(state(&mirror.from), state(&mirror.to));
     assert_eq!(mirror.send_limited(DELETE, 0).totals.failures, []);
+}
+
+#[test]
+fn a_symbolic_link_from_the_source_does_not_redirect_the_backups() {
+    let mut mirror = Mirror::new(&[], &["stale"]);
+    mirror.old = mirror.to.join("backups");
+    symlink(".", mirror.from.join("backups")).unwrap();
+    let report = mirror.send(DELETE, mirror.receiver(DELETE, "job"));
+    assert!(format!("{:?} {:?}", report.failures, report.totals).contains("would redirect --backup-dir"));
+    assert_eq!(names(&mirror.to), ["stale"]);
+}
+
+#[test]
+fn a_symbolic_link_that_appears_during_the_job_does_not_redirect_the_backups() {
+    let mirror = Mirror::new(&[], &["stale"]);
+    let receiver = mirror.receiver(DELETE, "job");
+    symlink(&mirror.to, &mirror.old).unwrap();
+    assert_ne!(mirror.send(DELETE, receiver).totals.failures, []);
+    assert_eq!(names(&mirror.to), ["stale"]);
+}
+
+/// The service's drop-in for owners grants CAP_CHOWN and CAP_FOWNER, but no capability that bypasses permissions.
+#[test]
+fn deleting_works_in_a_directory_that_the_job_gives_away() {
+    const WITHOUT_OVERRIDE: &str = "DWCP_TEST_WITHOUT_DAC_OVERRIDE";
+    if !crate::support::is_root() {
+        return println!("skipped: owners need root");
+    }
+    if std::env::var_os(WITHOUT_OVERRIDE).is_none() {
+        let mut child = std::process::Command::new("setpriv");
+        child.arg("--bounding-set=-dac_override,-dac_read_search").arg(std::env::current_exe().unwrap());
+        child.args(["--exact", "safeguards::deleting_works_in_a_directory_that_the_job_gives_away"]);
+        let report = String::from_utf8(child.env(WITHOUT_OVERRIDE, "1").output().unwrap().stdout).unwrap();
+        return assert!(report.contains("test result: ok. 1 passed"), "{report}");
+    }
+    let mirror = Mirror::new(&["sub/new"], &["sub/stale"]);
+    std::os::unix::fs::chown(mirror.from.join("sub"), Some(1234), None).unwrap();
+    let tree = DELETE.with(TreeOptions::OWNER, true).with(TreeOptions::NUMERIC_IDS, true);
+    assert_eq!(mirror.send(tree, receiver_with(&mirror.to, Options::of(tree)).unwrap()).totals.failures, []);
+    assert_eq!(names(&mirror.to.join("sub")), ["new"]);
+    assert_eq!(fs::metadata(mirror.to.join("sub")).unwrap().uid(), 1234);
 }
 
 #[test]

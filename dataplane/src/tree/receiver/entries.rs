@@ -114,6 +114,11 @@ impl Receiver {
             let text = "this name is reserved for incomplete files";
             return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
         }
+        if entry.header.kind == EntryKind::Symlink && self.backups.leads_through(entry.name) {
+            let text =
+                "this symbolic link would redirect --backup-dir; exclude it or choose another directory";
+            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+        }
         let sole = if entry.header.flags & FLAG_SOLE == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
         self.destination.admit(entry.header.kind, sole)?;
         let entry = &if self.policy.owns() {
