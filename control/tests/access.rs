@@ -109,7 +109,7 @@ fn peers_and_exports_can_only_be_changed_locally() {
         ("PATCH", "/api/v1/dwcp/config", r#"{"exports.all": "{path: /}"}"#),
     ] {
         let (code, text) = remotely(&admin, method, path, body);
-        assert!(code == 403 && text.contains("only at the node itself"), "{method} {path}: {code} {text}");
+        assert!(code == 403 && text.contains("only on the node itself"), "{method} {path}: {code} {text}");
     }
     assert_eq!(control.ask("PUT", export, body).status, 200);
     assert_eq!(remotely(&admin, "DELETE", export, "").0, 403);
@@ -212,7 +212,7 @@ fn invalid_certificate_is_reported_and_does_not_block_startup() {
     let document = control.get("/health?verbose=true").json();
     let is_it = |error: &Value| {
         let message = error["message"].as_str().unwrap_or_default();
-        error["type"] == "certificate" && message.contains("server.key holds no usable PEM")
+        error["type"] == "certificate" && message.contains("server.key contains no valid PEM data")
     };
     assert!(document["recent_errors"].as_array().unwrap().iter().any(is_it), "{document}");
     assert_eq!(control.order(), 1, "the socket still accepts transfers");

@@ -145,8 +145,8 @@ fn invalid_change_is_rejected_with_every_error() {
         (r#"{"transport.max_strems": 20}"#, 422, "did you mean `transport.max_streams`?"),
         (r#"{"peers": "paris"}"#, 422, "is a list"),
         (r#"{"nonsense": null}"#, 422, "unknown key"),
-        (r#"{"transport": {"max_streams": 20}}"#, 400, "keys are given whole"),
-        (r#"{"recovery.backoff": ["1s", ["2s"]]}"#, 400, "single values only"),
+        (r#"{"transport": {"max_streams": 20}}"#, 400, "use full dotted keys"),
+        (r#"{"recovery.backoff": ["1s", ["2s"]]}"#, 400, "only scalar values"),
         ("{}", 400, "1 to 100 keys"),
         ("[]", 400, "not an object of keys"),
     ] {

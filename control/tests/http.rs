@@ -231,7 +231,7 @@ fn stalled_worker_is_reported() {
         Some(control.get("/health").json()).filter(|health| health["status"] != "healthy")
     });
     let detail = health["components"]["amst_transport"]["detail"].as_str().unwrap();
-    assert!(detail.contains("has not turned for"), "{health}");
+    assert!(detail.contains("has been unresponsive for"), "{health}");
 }
 
 /// Accept failures must show in health, not only in the dataplane's log.

@@ -35,7 +35,7 @@ fn token_grants_its_role_until_the_keys_are_rotated() {
     assert_eq!(ask(&control, "POST", TOKEN_KEYS, &operate, "").0, 403);
     let cut = &read[..read.len() - 1];
     let (code, _, body) = ask(&control, "GET", STATUS, cut, "");
-    assert!(code == 401 && body.contains("the token does not count"), "{code} {body}");
+    assert!(code == 401 && body.contains("invalid token"), "{code} {body}");
 
     let audit = control.get("/api/v1/dwcp/audit").json();
     let who = |entry: &Value| entry["who"].as_str().unwrap_or("").to_owned();

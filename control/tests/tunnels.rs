@@ -121,7 +121,7 @@ fn conflict_with_the_nodes_own_port_is_reported() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
     let answer = add_with_address_in_use(&control, &mut dataplane);
-    assert!(answer.text().contains("this node's own by `api.listen`"), "{}", answer.text());
+    assert!(answer.text().contains("used by this node's `api.listen`"), "{}", answer.text());
 }
 
 /// Duplicate series would make every scrape fail.

@@ -382,5 +382,5 @@ fn an_address_in_use_is_named() {
     let elsewhere = DoorConfig::new(vec![SocketAddr::from(([192, 0, 2, 1], 9000))], 1, 1);
     let sink = Box::new(door_support::Forward(crossbeam_channel::unbounded().0));
     let failed = dwcp_dataplane::door::Door::open(elsewhere, &identity, sink).expect_err("no address here");
-    assert!(failed.to_string().contains("192.0.2.1:9000 is no address of this host"), "{failed}");
+    assert!(failed.to_string().contains("192.0.2.1:9000 is not an address of this host"), "{failed}");
 }

@@ -146,7 +146,7 @@ fn filters_stay_and_are_taken_over() {
     let mut held = policy(9, 1_000_000);
     held.guard = GuardPolicy { mode: GuardMode::Forced, source_per_s: 8, total_per_s: 100 };
     let first = life(&pair.near, &options, &held);
-    assert!(first.report().text().contains("a filter that stays"), "{}", first.report().text());
+    assert!(first.report().text().contains("persistent tc filter"), "{}", first.report().text());
     let before = filters(&pair);
     assert_eq!(before.len(), 3, "the guard and both directions");
     end(&pair.near, first);
@@ -267,7 +267,7 @@ fn pacing_works_without_bpffs() {
     let mut programs = Programs::load(options).unwrap();
     programs.apply(&policy(9, 1_000_000)).unwrap();
     let report = programs.report();
-    assert!(report.text().contains("is no bpf file system") && programs.paces(), "{}", report.text());
+    assert!(report.text().contains("is not on a bpf file system") && programs.paces(), "{}", report.text());
 }
 
 /// Passes the pin directory to the child test below, which does nothing without it.

@@ -339,7 +339,7 @@ fn fetch_rejects_unrequested_files() {
     line.say(&answer(FrameKind::Pack, 1, 0, &pack(&[file(b"report"), file(b"config")])));
     let end = JobEnd { packs: 1, entries: 2, objects: 0 };
     line.say(&answer(FrameKind::JobEnd, 1, 1, &encoded(&end)));
-    scene.victim.end_of(1).assert_says(Outcome::Partial, &["config", "not asked for it"]);
+    scene.victim.end_of(1).assert_says(Outcome::Partial, &["config", "not requested"]);
     assert_eq!(files(&into), [std::path::PathBuf::from("report")]);
 }
 
@@ -389,7 +389,7 @@ fn a_peer_that_takes_lanes_and_reads_nothing_interrupts_its_job_only() {
     // Shorten the timeout only now, because the other job may be slow.
     scene.honest.transport.connect_timeout_ms = 500;
     scene.honest.know(&peers);
-    scene.honest.end_of(1).assert_says(Outcome::Interrupted, &["says nothing"]);
+    scene.honest.end_of(1).assert_says(Outcome::Interrupted, &["does not respond about this job"]);
     assert_same(&source, &scene.victim.export().join("honest/source"));
     drop(held);
 }

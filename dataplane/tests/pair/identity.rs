@@ -68,7 +68,7 @@ fn unresponsive_listener_is_reported_before_the_dial_times_out() {
     let address = listener.local_addr().unwrap().to_string();
     sender.know(&[Named { name: "peer", fingerprint: [7; 32], address: &address }]);
     sender.send(1, &[directory.path()], "data/");
-    let is_why = |text: &str| text.starts_with(&address) && text.contains("nobody answers");
+    let is_why = |text: &str| text.starts_with(&address) && text.contains("does not respond");
     sender.hear("why there is no lane", |heard| matches!(heard, Heard::Lane(text) if is_why(text)));
 }
 
@@ -87,7 +87,7 @@ fn nothing_goes_to_the_old_identity_after_a_reload() {
     sender.send(2, &[&source], "data/second");
     sender.hear(
         "why the lanes went",
-        |heard| matches!(heard, Heard::Lane(text) if text.contains("another identity")),
+        |heard| matches!(heard, Heard::Lane(text) if text.contains("identity has changed")),
     );
     sender.end_of(2).assert_done();
     let is_there = |node: &Node| ["first", "second"].map(|name| node.export().join(name).exists());
@@ -100,5 +100,5 @@ fn unconfigured_peer_is_reported_with_the_fix() {
     let mut sender = Node::start(directory.path(), CLEAR, "");
     sender.know(&[]);
     sender.send(1, &[directory.path()], "data/");
-    sender.end_of(1).assert_says(Outcome::Interrupted, &["not in the plan", "peers"]);
+    sender.end_of(1).assert_says(Outcome::Interrupted, &["not configured", "peers"]);
 }

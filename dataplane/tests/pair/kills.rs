@@ -121,7 +121,7 @@ fn job_is_interrupted_when_its_receiver_restarts_immediately() {
     scene.receiver.kill_and_restart();
     scene.receiver.know(&[scene.sender.named("peer", "")]);
     scene.valve.open();
-    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer was started anew"]);
+    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer restarted"]);
     assert_no_lie(&scene.source(), &scene.arrived());
     scene.try_again();
 }

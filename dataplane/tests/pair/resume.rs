@@ -123,7 +123,7 @@ fn job_resumes_after_the_receiver_is_killed() {
     assert_no_lie(&scene.source(), &scene.arrived());
     scene.restart_receiver();
     scene.valve.open();
-    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer was started anew"]);
+    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer restarted"]);
     scene.assert_goes_on(present);
 }
 
@@ -194,7 +194,7 @@ fn a_source_that_changed_meanwhile_is_sent_from_its_start() {
     assert_same(&scene.source(), &scene.arrived());
     assert!(end.counts.bytes_wire > SIZES[3] as u64, "{:?}", end.counts);
     let notes = JobChanges::decode(&end.changes).unwrap().notes;
-    assert!(String::from_utf8_lossy(notes).contains("changed since a former attempt"), "{notes:?}");
+    assert!(String::from_utf8_lossy(notes).contains("changed since an earlier attempt"), "{notes:?}");
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn source_changed_with_the_same_mtime_is_detected() {
     File::options().write(true).open(scene.largest()).unwrap().set_modified(times).unwrap();
     scene.restart_sender();
     scene.valve.open();
-    scene.attempt(2).assert_says(Outcome::Interrupted, &["from its start"]);
+    scene.attempt(2).assert_says(Outcome::Interrupted, &["from the start"]);
     assert_no_lie(&scene.source(), &scene.arrived());
     scene.attempt(3).assert_done();
     assert_same(&scene.source(), &scene.arrived());

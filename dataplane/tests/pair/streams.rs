@@ -248,7 +248,7 @@ fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8
     receiver.restart();
     receiver.know(&[sender.named("peer", "")]);
     valve.open();
-    sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer was started anew"]);
+    sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer restarted"]);
     say(&mut program, after);
     program.write_all(&[0; 4]).unwrap();
     sender.send_again((1, 2), &[Path::new("-")], "data/stream");

@@ -202,7 +202,7 @@ fn an_unresponsive_dataplane_is_replaced_and_the_transfer_completes() {
         scene.sender.find("dwcp-dataplane").filter(|pid| *pid != dataplane).map(drop)
     });
     assert_eq!(scene.sender.control(), control);
-    assert!(scene.sender.log().contains("does not turn any more"), "{}", scene.sender.log());
+    assert!(scene.sender.log().contains("dataplane is unresponsive"), "{}", scene.sender.log());
     let transfer = scene.assert_arrives();
     assert!(transfer["attempt"].as_u64() > Some(1), "{transfer}");
 }
@@ -237,7 +237,7 @@ fn connections_queue_while_the_dataplane_restarts() {
         let ended = early.read_to_end(&mut Vec::new());
         let timed_out = ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
         assert!(!timed_out, "round {round}: the connection was not accepted");
-        assert!(node.log().contains("taken over from the former life"), "{}", node.log());
+        assert!(node.log().contains("inherited from the previous process"), "{}", node.log());
         shown += 1;
         if shown == 2 {
             return;

@@ -19,7 +19,7 @@ fn sighup_reloads_control_and_restarts_nothing() {
     node.signal(node.dataplane(), Signal::SIGHUP);
     wait_for_line(&node, "SIGHUP ignored");
     node.signal(node.supervisor(), Signal::SIGHUP);
-    wait_for_line(&node, "configuration loaded again");
+    wait_for_line(&node, "configuration reloaded");
     assert_eq!([node.control(), node.dataplane()], pids);
 
     drop(node);
@@ -44,7 +44,7 @@ fn sighup_does_not_kill_a_control_that_is_starting() {
     wait_for_line(&node, "dwcp-control was ended by signal 9");
     node.until("the next control has reloaded", || {
         node.signal(node.supervisor(), Signal::SIGHUP);
-        node.log().contains("configuration loaded again").then_some(())
+        node.log().contains("configuration reloaded").then_some(())
     });
     assert!(!node.log().contains("ended by signal 1"), "{}", node.log());
 }

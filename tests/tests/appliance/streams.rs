@@ -77,7 +77,7 @@ fn streams_are_sent_and_fetched() {
         $DWCP send - east:incoming/dump -- bash -c 'cat data; exit 3'",
     );
     assert_eq!(code, 1, "{errors}");
-    assert!(errors.contains("bash: it ended with exit code 3"), "{errors}");
+    assert!(errors.contains("bash: it exited with code 3"), "{errors}");
     assert_eq!(fs::read(site.east.incoming().join("dump")).unwrap(), b"small\n");
 }
 

@@ -111,7 +111,7 @@ fn assert_ready() {
     }
     // The node must be ready as soon as `start` returns. A worker that the machine has starved since then is tolerated.
     let output = system::ready();
-    assert!(output.contains(r#""ready":true"#) || output.contains("has not turned"), "{output}");
+    assert!(output.contains(r#""ready":true"#) || output.contains("has been unresponsive"), "{output}");
 }
 
 /// The dataplane loads eBPF as an unprivileged user with four capabilities, and control has none.
@@ -253,7 +253,7 @@ fn state_is_found(package: &str) {
 
 /// How many times a dataplane has inherited the listening socket from its predecessor.
 fn handed_over() -> usize {
-    system::journal(&["--unit", DATAPLANE]).matches("taken over from the former life").count()
+    system::journal(&["--unit", DATAPLANE]).matches("inherited from the previous process").count()
 }
 
 fn assert_purged(files: &str, before: &[String]) {
