@@ -202,7 +202,7 @@ impl Node {
         let deadline = Instant::now() + TIMEOUT;
         // A read that races with an update is retried.
         let is_applied =
-            || self.link.node.figures().is_ok_and(|figures| figures.value(NodeCounter::PlanGeneration) > 0);
+            || self.link.node.stats().is_ok_and(|figures| figures.value(NodeCounter::PlanGeneration) > 0);
         while !is_applied() {
             ensure!(Instant::now() < deadline, "the configuration was not applied");
             std::thread::sleep(Duration::from_millis(2));
@@ -270,7 +270,7 @@ impl Node {
     /// # Errors
     /// Fails if the dataplane died while publishing its counters.
     pub fn node_counter(&self, counter: NodeCounter) -> Result<u64> {
-        Ok(self.link.node.figures()?.value(counter))
+        Ok(self.link.node.stats()?.value(counter))
     }
 
     fn await_end(&mut self, wanted: u64) -> Result<()> {
@@ -301,7 +301,7 @@ impl Node {
         }
         for (worker, events) in self.link.workers.iter().zip(&self.events) {
             events.wake();
-            worker.event_doorbell.answer()?;
+            worker.event_doorbell.reset()?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use dwcp_api::ConfigDocument;
-use dwcp_config::{Changes, Config, Findings, Layer, Loaded, OVERRIDES_NAME, Overrides};
+use dwcp_config::{Changes, Config, Diagnostics, Layer, Loaded, OVERRIDES_NAME, Overrides};
 use serde_json::Value;
 
 use crate::context::Context;
@@ -53,7 +53,7 @@ impl Node {
     }
 
     /// Loads `file`, or else the node's own, together with this process's environment.
-    pub(crate) fn load(&self, file: Option<&Path>) -> Result<Loaded, Findings> {
+    pub(crate) fn load(&self, file: Option<&Path>) -> Result<Loaded, Diagnostics> {
         // Variables that are not UTF-8 cannot name a key.
         let environment = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -66,7 +66,7 @@ impl Node {
 
     /// Whether this user lacks permission to read the files that [`Node::load`] needs.
     pub(crate) fn is_closed(&self, file: Option<&Path>) -> bool {
-        file.or(self.file.as_deref()).is_some_and(dwcp_config::is_closed)
+        file.or(self.file.as_deref()).is_some_and(dwcp_config::is_unreadable)
     }
 
     /// Like [`Node::load`], for commands that need a valid configuration.

@@ -22,7 +22,7 @@ impl Cores {
     /// Updates the affinity if the workers' CPUs have changed.
     pub(crate) fn handle_workers(&mut self, workers: Vec<usize>) {
         let Some(topology) = self.topology.as_ref().filter(|_| workers != self.workers) else { return };
-        let cores = topology.cores_beside(&workers);
+        let cores = topology.unused_cores(&workers);
         self.workers = workers;
         match set_affinity(&cores) {
             Ok(()) => tracing::info!(component = "control", ?cores, "CPU affinity set"),

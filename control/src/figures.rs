@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dwcp_abi::shm::{Algorithm, AlgorithmFigures, NodeCounter, NodeFigures, WorkerCounter, WorkerSnapshot};
+use dwcp_abi::shm::{Algorithm, AlgorithmStats, NodeCounter, NodeStats, WorkerCounter, WorkerSnapshot};
 use dwcp_api::{Feature, FeatureState};
 pub(crate) use dwcp_sys::clock::monotonic_ns;
 
@@ -14,7 +14,7 @@ use crate::link::Attachment;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Figures {
     pub(crate) workers: Vec<WorkerSnapshot>,
-    pub(crate) node: NodeFigures,
+    pub(crate) node: NodeStats,
     pub(crate) features: Vec<Feature>,
 }
 
@@ -28,7 +28,7 @@ impl Figures {
             });
         Self {
             workers: workers.collect(),
-            node: attachment.node.figures().unwrap_or_else(|_| before.node.clone()),
+            node: attachment.node.stats().unwrap_or_else(|_| before.node.clone()),
             features: features(attachment).unwrap_or_else(|| before.features.clone()),
         }
     }
@@ -39,9 +39,9 @@ impl Figures {
     }
 
     /// Totals for one compression algorithm over all workers.
-    pub(crate) fn algorithm(&self, algorithm: Algorithm) -> AlgorithmFigures {
+    pub(crate) fn algorithm(&self, algorithm: Algorithm) -> AlgorithmStats {
         let each = self.workers.iter().map(|worker| worker.algorithm(algorithm));
-        each.fold(AlgorithmFigures::default(), |sum, stats| AlgorithmFigures {
+        each.fold(AlgorithmStats::default(), |sum, stats| AlgorithmStats {
             blocks: sum.blocks.wrapping_add(stats.blocks),
             bytes_in: sum.bytes_in.wrapping_add(stats.bytes_in),
             bytes_out: sum.bytes_out.wrapping_add(stats.bytes_out),

@@ -187,13 +187,13 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
 }
 
 /// The store backend that the configuration selects.
-fn store_place(state: &dwcp_config::State, places: &Locations) -> anyhow::Result<store::Place> {
+fn store_place(state: &dwcp_config::State, places: &Locations) -> anyhow::Result<store::Location> {
     let file = places.store.clone();
     Ok(match state.backend {
-        dwcp_config::StateBackend::Embedded => store::Place::File(file),
+        dwcp_config::StateBackend::Embedded => store::Location::File(file),
         dwcp_config::StateBackend::Postgres => {
             let server = store::Server::new(state).map_err(anyhow::Error::msg)?;
-            store::Place::Server { server, copies: file }
+            store::Location::Server { server, copies: file }
         }
     })
 }

@@ -2,13 +2,13 @@
 //! dataplane cannot make the table grow.
 use std::collections::BTreeMap;
 
-use dwcp_abi::link::{LaneChange, PathDecision, PathFigures, TunnelPeerFigures};
+use dwcp_abi::link::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
 use dwcp_api::{BreakerState, PathLimit, PathMode, PeerFigures, PeerPath, PeerState, Timestamp};
 use dwcp_config::Config;
 
 use crate::health::FromPolicy;
 use crate::history::{Allocation, Scope};
-use crate::jobs::{BreakerFigures, Now};
+use crate::jobs::{BreakerStats, Now};
 use crate::paths::Decided;
 
 /// All configured peers.
@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// Updates the number of lanes for tunnels and pings. The first such lane shows that the peer is reachable.
-    pub(crate) fn handle_tunnels(&mut self, figures: &TunnelPeerFigures<'_>) {
+    pub(crate) fn handle_tunnels(&mut self, figures: &TunnelPeerStats<'_>) {
         let Ok(name) = std::str::from_utf8(figures.peer) else { return };
         let Some(known) = self.known.get_mut(name) else { return };
         let before = std::mem::replace(&mut known.tunnel_lanes, figures.lanes);
@@ -78,7 +78,7 @@ impl Peers {
     }
 
     /// Records a path measurement.
-    pub(crate) fn handle_path(&mut self, path: &PathFigures<'_>, now: Now) {
+    pub(crate) fn handle_path(&mut self, path: &PathStats<'_>, now: Now) {
         let Ok(name) = std::str::from_utf8(path.peer) else { return };
         let Some(known) = self.known.get_mut(name) else { return };
         known.path = Some(PeerPath {
@@ -169,7 +169,7 @@ impl Peers {
     }
 
     /// The status of every peer, for the API.
-    pub(crate) fn figures(&self, breakers: &BTreeMap<String, BreakerFigures>) -> Vec<PeerFigures> {
+    pub(crate) fn figures(&self, breakers: &BTreeMap<String, BreakerStats>) -> Vec<PeerFigures> {
         let state = |name: &String| {
             breakers.get(name).map_or(dwcp_policy::BreakerState::Closed, |breaker| breaker.state)
         };
@@ -253,7 +253,7 @@ mod tests {
         peers.handle_lane(0, &failed, now);
         assert_eq!(peers.count(PeerState::Down), 1);
         let states = [2, 0].map(|lanes| {
-            peers.handle_tunnels(&TunnelPeerFigures {
+            peers.handle_tunnels(&TunnelPeerStats {
                 peer: b"paris",
                 lanes,
                 rtt_us: 0,
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn removed_rate_limit_is_cleared_from_the_path() {
         let mut peers = paris();
-        let measured = PathFigures {
+        let measured = PathStats {
             peer: b"paris",
             internet: true,
             limit: dwcp_abi::link::PathLimit::Configured,

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use dwcp_api::{ConfigChange, ConfigDocument, ConfigurationStatus, KeyChange, PathText, Timestamp};
 use dwcp_config::{
-    Applies, Changes, Config, Finding, Findings, Layer, OVERRIDES_NAME, Overrides, PostgresUrl,
+    Applies, Changes, Config, Diagnostic, Diagnostics, Layer, OVERRIDES_NAME, Overrides, PostgresUrl,
 };
 
 use crate::tokens::replace;
@@ -46,7 +46,7 @@ pub(crate) struct Settings {
     pub(crate) hash: String,
     pub(crate) warnings: Vec<String>,
     /// Those of `warnings` that come from the loader, with their keys.
-    key_warnings: Vec<Finding>,
+    key_warnings: Vec<Diagnostic>,
     pub(crate) origins: BTreeMap<String, String>,
     pub(crate) overrides: Overrides,
     /// The cluster-wide settings.
@@ -54,7 +54,7 @@ pub(crate) struct Settings {
     /// Whether all keys use their canonical names.
     pub(crate) is_canonical: bool,
     /// The errors in the files, if this is the last good configuration used as a fallback.
-    pub(crate) trouble: Option<Findings>,
+    pub(crate) trouble: Option<Diagnostics>,
 }
 
 /// Why a change was rejected.
@@ -62,7 +62,7 @@ pub(crate) struct Settings {
 pub(crate) enum SetError {
     /// The resulting configuration would be invalid.
     #[error("{0}")]
-    Invalid(Findings),
+    Invalid(Diagnostics),
     /// The overrides file cannot be written.
     #[error("{file} cannot be written: {error}")]
     Unwritable {
@@ -83,7 +83,7 @@ pub(crate) enum SetError {
 ///
 /// # Errors
 /// All validation errors.
-pub(crate) fn load(sources: &Sources) -> Result<Settings, Findings> {
+pub(crate) fn load(sources: &Sources) -> Result<Settings, Diagnostics> {
     // Cluster settings must not prevent startup. A corrupt file is ignored and fetched from the cluster again.
     let common = read_overrides(sources.common.as_deref()).unwrap_or_default();
     let overrides = read_overrides(sources.overrides.as_deref())?;
@@ -93,10 +93,10 @@ pub(crate) fn load(sources: &Sources) -> Result<Settings, Findings> {
 
 /// Adds a hint to errors in the overrides file, which operators do not normally edit and a newer version may have
 /// written.
-fn with_hint(mut findings: Findings, file: Option<&Path>, overrides: &Overrides) -> Findings {
+fn with_hint(mut findings: Diagnostics, file: Option<&Path>, overrides: &Overrides) -> Diagnostics {
     let file = file.map(|path| path.display().to_string());
     let set = findings.0.iter_mut().filter(|finding| Some(&finding.file) == file.as_ref());
-    for Finding { key, message, .. } in set.filter(|finding| !finding.key.is_empty()) {
+    for Diagnostic { key, message, .. } in set.filter(|finding| !finding.key.is_empty()) {
         // A list entry is set as a whole, but the error names one of its keys.
         let line = overrides.iter().map(|(line, _)| line).filter(|line| key.starts_with(*line)).last();
         let line = line.unwrap_or(key);
@@ -110,7 +110,7 @@ fn with_hint(mut findings: Findings, file: Option<&Path>, overrides: &Overrides)
 ///
 /// # Errors
 /// All validation errors.
-fn candidate(sources: &Sources, overrides: Overrides, common: Overrides) -> Result<Settings, Findings> {
+fn candidate(sources: &Sources, overrides: Overrides, common: Overrides) -> Result<Settings, Diagnostics> {
     let findings = match load_layers(sources, &overrides, &common) {
         Err(findings) if !common.is_empty() => findings,
         result => return result,
@@ -122,7 +122,11 @@ fn candidate(sources: &Sources, overrides: Overrides, common: Overrides) -> Resu
     Ok(Settings { common, ..settings })
 }
 
-fn load_layers(sources: &Sources, overrides: &Overrides, common: &Overrides) -> Result<Settings, Findings> {
+fn load_layers(
+    sources: &Sources,
+    overrides: &Overrides,
+    common: &Overrides,
+) -> Result<Settings, Diagnostics> {
     let path = sources.file.as_deref();
     let environment = std::env::vars_os().filter_map(utf8);
     let name = sources.overrides.as_deref().map_or_else(String::new, |path| path.display().to_string());
@@ -153,7 +157,7 @@ fn load_layers(sources: &Sources, overrides: &Overrides, common: &Overrides) -> 
 
 /// Loads the last good configuration as a fallback for invalid files; `None` if none was saved. Unknown keys written by
 /// a newer version are ignored.
-pub(crate) fn load_last_good(sources: &Sources, trouble: Findings) -> Option<Settings> {
+pub(crate) fn load_last_good(sources: &Sources, trouble: Diagnostics) -> Option<Settings> {
     let path = sources.last_good.as_deref()?;
     let text = std::fs::read_to_string(path).ok()?;
     let (config, unknown) = dwcp_config::parse_known(&text, &path.display().to_string()).ok()?;
@@ -175,7 +179,7 @@ pub(crate) fn load_last_good(sources: &Sources, trouble: Findings) -> Option<Set
 }
 
 /// Describes the errors for an operator. The fix comes first, because the health response truncates the text.
-pub(crate) fn explain(findings: &Findings) -> String {
+pub(crate) fn explain(findings: &Diagnostics) -> String {
     let first = findings.0.first().map(ToString::to_string).unwrap_or_default();
     let count = match findings.0.len() {
         0 | 1 => String::new(),
@@ -241,10 +245,10 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, keep: Persist) -> Result
 
 /// The loader tolerates an invalid URL while the backend is not `postgres`, but it must not be stored: it may contain
 /// a password.
-fn check_postgres_url(changes: &Changes) -> Result<(), Findings> {
+fn check_postgres_url(changes: &Changes) -> Result<(), Diagnostics> {
     let url = changes.get(PostgresUrl::KEY).and_then(Option::as_deref).filter(|url| !url.is_empty());
     let Some(Err(message)) = url.map(PostgresUrl::parse) else { return Ok(()) };
-    Err(Findings(vec![Finding { file: "set".into(), at: None, key: PostgresUrl::KEY.into(), message }]))
+    Err(Diagnostics(vec![Diagnostic { file: "set".into(), at: None, key: PostgresUrl::KEY.into(), message }]))
 }
 
 fn canonical(key: &str) -> String {
@@ -269,12 +273,12 @@ pub(crate) fn validate_common(
     current: &Settings,
     name: &str,
     value: Option<&str>,
-) -> Result<(), Findings> {
+) -> Result<(), Diagnostics> {
     let known = dwcp_config::KEYS.iter().find(|key| key.name == canonical(name));
     if known.is_some_and(|key| key.applies != Applies::Reload) || dwcp_config::entry_of(name).is_some() {
         let message = "is a per-node setting: set it on each node".into();
-        let finding = Finding { file: COMMON.into(), at: None, key: name.into(), message };
-        return Err(Findings(vec![finding]));
+        let finding = Diagnostic { file: COMMON.into(), at: None, key: name.into(), message };
+        return Err(Diagnostics(vec![finding]));
     }
     let changes = Changes::from([(name.to_owned(), value.map(str::to_owned))]);
     load_layers(sources, &current.overrides, &current.common.with(&changes)).map(drop)
@@ -289,7 +293,7 @@ pub(crate) enum Persist {
     Yes,
 }
 
-fn read_overrides(path: Option<&Path>) -> Result<Overrides, Findings> {
+fn read_overrides(path: Option<&Path>) -> Result<Overrides, Diagnostics> {
     path.map_or_else(|| Ok(Overrides::default()), dwcp_config::read_overrides)
 }
 

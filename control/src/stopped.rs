@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use dwcp_api::BackupVerdict;
 
 use crate::arguments::STORE_NAME;
-use crate::store::{Aside, COPY_BYTES_MAX, await_restart, inspect, is_in_use};
+use crate::store::{BACKUP_BYTES_MAX, TempFile, inspect, is_in_use, stage_restore};
 
 /// What to do with a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -27,8 +27,8 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
     let store = state_dir.join(STORE_NAME);
     let temp = match command {
         // A user who only verifies may not have write access to the state directory.
-        BackupCommand::Judge => Aside::beside(&std::env::temp_dir().join(STORE_NAME)),
-        BackupCommand::Restore => Aside::beside(&store),
+        BackupCommand::Judge => TempFile::beside(&std::env::temp_dir().join(STORE_NAME)),
+        BackupCommand::Restore => TempFile::beside(&store),
     };
     if command == BackupCommand::Restore && is_in_use(&store) {
         bail!(
@@ -39,7 +39,7 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
     receive(temp.path()).with_context(|| format!("{} cannot be written", temp.path().display()))?;
     let facts = inspect(temp.path())?;
     if command == BackupCommand::Restore {
-        await_restart(&temp, &store)?;
+        stage_restore(&temp, &store)?;
     }
     Ok(facts.verdict(command == BackupCommand::Restore))
 }
@@ -47,9 +47,11 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
 fn receive(target: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
     let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(target)?;
-    let length = std::io::copy(&mut std::io::stdin().take(COPY_BYTES_MAX + 1), &mut file)?;
-    if length > COPY_BYTES_MAX {
-        return Err(std::io::Error::other(format!("the backup exceeds the limit of {COPY_BYTES_MAX} bytes")));
+    let length = std::io::copy(&mut std::io::stdin().take(BACKUP_BYTES_MAX + 1), &mut file)?;
+    if length > BACKUP_BYTES_MAX {
+        return Err(std::io::Error::other(format!(
+            "the backup exceeds the limit of {BACKUP_BYTES_MAX} bytes"
+        )));
     }
     file.sync_all()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dwcp_abi::link::{TunnelFigures as Figures, TunnelPeerFigures, TunnelState as State};
+use dwcp_abi::link::{TunnelPeerStats, TunnelState as State, TunnelStats as Figures};
 use dwcp_api::{Timestamp, TunnelFigures, TunnelOrigin, TunnelPeer, TunnelState};
 use dwcp_config::{Config, Tunnel};
 
@@ -116,7 +116,7 @@ impl Tunnels {
     }
 
     /// Records a peer's tunnel statistics. Unconfigured peers are ignored.
-    pub(crate) fn handle_peer(&mut self, figures: &TunnelPeerFigures<'_>, config: &Config) {
+    pub(crate) fn handle_peer(&mut self, figures: &TunnelPeerStats<'_>, config: &Config) {
         let Ok(peer) = std::str::from_utf8(figures.peer) else { return };
         if !config.peers.iter().any(|known| known.name == peer) {
             return;

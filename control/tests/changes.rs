@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dwcp_consensus::Lies;
+use dwcp_consensus::ByzantineBehaviour;
 use serde_json::{Value, json};
 use support::nodes::{GROUP, MEMBERS, Node, cluster, unite};
 use support::wait_for;
@@ -30,7 +30,7 @@ fn one_member_changes_nothing_for_the_others() {
     let state = nodes[3].site.path("state");
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let lies = scope.spawn(|| liar::lie(&state, Lies::default(), &is_over));
+        let lies = scope.spawn(|| liar::lie(&state, ByzantineBehaviour::default(), &is_over));
         // By then it has submitted each proposal several times.
         let heard = || nodes[0].value(liar::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
         wait_for("the Byzantine member's commands", heard);

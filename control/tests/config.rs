@@ -3,7 +3,7 @@ mod support;
 
 use std::sync::atomic::Ordering;
 
-use dwcp_abi::link::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerFigures};
+use dwcp_abi::link::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerStats};
 use serde_json::Value;
 use support::dataplane::{FakeDataplane, Received};
 use support::{Site, wait_for};
@@ -280,7 +280,7 @@ fn drain_refuses_transfers_until_it_ends() {
     wait_for("drained", || (control.get("/api/v1/dwcp/drain").json()["drained"] == true).then_some(()));
     assert_eq!(control.get("/api/v1/dwcp/status").json()["drained"], true);
     // A drain also waits for peers' transfers and connections, which a stop would cut off too.
-    let connections = TunnelPeerFigures {
+    let connections = TunnelPeerStats {
         peer: b"paris",
         lanes: 2,
         rtt_us: 0,

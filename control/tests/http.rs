@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use dwcp_abi::link::{FOR_PEERS_DSCP, Outcome};
-use dwcp_abi::shm::{NodeCounter, NodeFigures};
+use dwcp_abi::shm::{NodeCounter, NodeStats};
 use nix::sys::socket::{setsockopt, sockopt};
 use support::dataplane::{FakeDataplane, Received};
 use support::{ORDER, Site, wait_for};
@@ -242,7 +242,7 @@ fn a_dataplane_that_cannot_accept_connections_is_degraded_until_it_can() {
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     // A failure time that is always recent, then one long ago.
     for (failed_ns, wanted, why) in [(u64::MAX, "degraded", "LimitNOFILE"), (1, "healthy", "")] {
-        let mut stats = NodeFigures::default();
+        let mut stats = NodeStats::default();
         stats.set(NodeCounter::AcceptFailedNs, failed_ns);
         dataplane.link.node.stats_writer().publish(&stats);
         let detail = wait_for(wanted, || {

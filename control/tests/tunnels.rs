@@ -2,7 +2,7 @@
 //! the dataplane's statistics.
 mod support;
 
-use dwcp_abi::link::{Event, TunnelFigures, TunnelPeerFigures, TunnelState};
+use dwcp_abi::link::{Event, TunnelPeerStats, TunnelState, TunnelStats};
 use support::dataplane::FakeDataplane;
 use support::{Control, Response, Site, wait_for};
 
@@ -10,7 +10,7 @@ const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 const DATABASE: &str = r#"{"listen":"15432","peer":"paris","target":"127.0.0.1:5432"}"#;
 
 fn stats<'a>(state: TunnelState, text: &'a [u8]) -> Event<'a> {
-    Event::Tunnel(TunnelFigures {
+    Event::Tunnel(TunnelStats {
         listen: b"127.0.0.1:15432",
         peer: b"paris",
         target: b"127.0.0.1:5432",
@@ -49,7 +49,7 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
     dataplane.emit(0, &stats(TunnelState::Listening, b""));
     dataplane.emit(
         0,
-        &Event::TunnelPeer(TunnelPeerFigures {
+        &Event::TunnelPeer(TunnelPeerStats {
             peer: b"paris",
             lanes: 2,
             rtt_us: 50_000,

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::bpf::{Class, Direction, Guarded};
-use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeFigures, ProgramFlag};
+use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeStats, ProgramFlag};
 use dwcp_sys::link::{Link, NodeRegion};
 use dwcp_sys::proactor::Backend;
 
@@ -87,7 +87,7 @@ impl Kernel {
 
     /// Unloads the programs of a disabled policy once no connection is still rate-limited.
     fn unload_if_done(&mut self) {
-        let held = self.programs.as_ref().and_then(|programs| programs.held().ok());
+        let held = self.programs.as_ref().and_then(|programs| programs.rate_limited_flows().ok());
         let waited = self.disabled_at.get_or_insert_with(Instant::now).elapsed();
         self.inactive_report = Some(match held {
             Some(held @ 1..) if waited < UNLOAD_DELAY_MAX => Report::off(&format!(
@@ -98,7 +98,7 @@ impl Kernel {
             Some(_) if waited < UNLOAD_DELAY_MIN => Report::off(OFF),
             Some(_) | None => {
                 (self.programs, self.disabled_at) = (None, None);
-                crate::bpf::forget(&pins(&self.node));
+                crate::bpf::unpin_all(&pins(&self.node));
                 Report::off(OFF)
             }
         });
@@ -151,7 +151,7 @@ impl Kernel {
     }
 
     /// Adds the programs' counters to `stats`. About once a second, also publishes flows and program state.
-    pub fn publish(&mut self, stats: &mut NodeFigures, region: &NodeRegion, now_ns: u64) {
+    pub fn publish(&mut self, stats: &mut NodeStats, region: &NodeRegion, now_ns: u64) {
         let is_off = self.policy.is_off;
         if let Some(programs) = self.programs.as_ref().filter(|_| !is_off)
             && let Err(error) = count(programs, stats)
@@ -193,7 +193,7 @@ impl Kernel {
     }
 }
 
-fn count(programs: &Programs, stats: &mut NodeFigures) -> Result<(), Unavailable> {
+fn count(programs: &Programs, stats: &mut NodeStats) -> Result<(), Unavailable> {
     let snapshot = programs.read()?;
     stats.set(NodeCounter::OddPackets, snapshot.odd());
     stats.set(NodeCounter::Fragments, snapshot.fragments());

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use dwcp_abi::wire::hello::{
-    FEATURE_AHEAD, FEATURE_LASTING, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SAFEGUARDS,
+    FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SAFEGUARDS, FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
 };
-use dwcp_engine::{JobKey, Owner, PeerId, Tell};
+use dwcp_engine::{JobKey, Owner, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
 
-use crate::baselines::{Answer, Contents, Kept, Stock};
+use crate::baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use crate::dictionaries::Dictionaries;
 use crate::door::{LaneReady, PeerName};
 use crate::identity::Fingerprint;
@@ -23,7 +23,7 @@ use crate::keeper::LanePool;
 use crate::listeners::Listeners;
 use crate::packs::PackTable;
 use crate::paths::Paths;
-use crate::plan::Plan;
+use crate::plan::RuntimeConfig;
 use crate::rdma::Rdma;
 use crate::stalls::Stalls;
 use crate::steady::SteadyClock;
@@ -32,7 +32,7 @@ use crate::tree::Flusher;
 use crate::worker::FileTable;
 
 /// One per process.
-pub struct Node {
+pub struct SharedState {
     /// Random, new at each start.
     pub instance: u64,
     /// Open files by number.
@@ -44,11 +44,11 @@ pub struct Node {
     /// The clock used to expire abandoned data.
     pub clock: SteadyClock,
     /// Baselines of previously sent data.
-    pub kept: Kept,
+    pub sender_cache: SenderCache,
     /// Cached content hashes of local files.
-    pub contents: Contents,
+    pub hash_cache: HashCache,
     /// Received files, used as baselines for files with other names.
-    pub stock: Stock,
+    pub received_catalog: ReceivedCatalog,
     /// Compression dictionaries for small files.
     pub dictionaries: Dictionaries,
     /// Sockets that outlive the process.
@@ -76,7 +76,7 @@ pub struct Node {
     /// This node's identity.
     own: Fingerprint,
     serials: AtomicU64,
-    plan: RwLock<Arc<Plan>>,
+    config: RwLock<Arc<RuntimeConfig>>,
     /// Generation of the current configuration. Relaxed ordering is enough, because a thread that depends on a
     /// configuration learns of it from a later message or command.
     config_generation: AtomicU64,
@@ -96,7 +96,7 @@ pub struct Node {
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Inbox {
     /// A message from another worker.
-    Tell { worker: u16, tell: Tell },
+    Tell { worker: u16, tell: WorkerMessage },
     /// A reply from a job's tree thread, identified by its serial number.
     Tree { serial: u64, reply: TreeReply },
     /// A new lane for this worker.
@@ -108,7 +108,7 @@ pub enum Inbox {
     /// The result of a ping. Forwarded to control.
     Pong { token: u64, rtt_ns: u64, text: String },
     /// A response about stored baselines. Forwarded to control.
-    Baselines { token: u64, answer: Box<Answer> },
+    Baselines { token: u64, answer: Box<PruneResult> },
     /// Tunnel statistics. Forwarded to control.
     Tunnels(Box<crate::tunnel::Report>),
     /// A job has finished: close the files that were removed from the table.
@@ -117,13 +117,13 @@ pub enum Inbox {
     Stop,
 }
 
-impl Node {
+impl SharedState {
     /// Creates the state with no workers and an empty configuration.
     #[must_use]
     pub fn new(
         (instance, own): (u64, Fingerprint),
         first_seen: FirstSeen,
-        (kept, stock, dictionaries): (Kept, Stock, Dictionaries),
+        (sender_cache, received_catalog, dictionaries): (SenderCache, ReceivedCatalog, Dictionaries),
         listeners: Arc<Listeners>,
         streams: Arc<Streams>,
     ) -> Self {
@@ -134,9 +134,9 @@ impl Node {
             packs: PackTable::default(),
             first_seen,
             clock: SteadyClock::default(),
-            kept,
-            contents: Contents::default(),
-            stock,
+            sender_cache,
+            hash_cache: HashCache::default(),
+            received_catalog,
             dictionaries,
             listeners,
             streams,
@@ -150,7 +150,7 @@ impl Node {
             rdma: Arc::default(),
             known: Mutex::new(BTreeSet::new()),
             serials: AtomicU64::new(0),
-            plan: RwLock::new(Arc::new(Plan::default())),
+            config: RwLock::new(Arc::new(RuntimeConfig::default())),
             config_generation: AtomicU64::new(0),
             peers: RwLock::new(Vec::new()),
             queued_bytes: [const { AtomicU64::new(0) }; QUEUED_COUNTERS],
@@ -168,8 +168,8 @@ impl Node {
 
     /// The current runtime configuration.
     #[must_use]
-    pub fn plan(&self) -> Arc<Plan> {
-        Arc::clone(&self.plan.read().unwrap_or_else(PoisonError::into_inner))
+    pub fn config(&self) -> Arc<RuntimeConfig> {
+        Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The configuration's generation. Workers poll it in each iteration, without a lock.
@@ -179,16 +179,16 @@ impl Node {
     }
 
     /// Installs a new runtime configuration.
-    pub fn set_config(&self, plan: Arc<Plan>) {
-        let transport = &plan.transport;
-        self.kept.limit(VersionRules {
+    pub fn set_config(&self, config: Arc<RuntimeConfig>) {
+        let transport = &config.transport;
+        self.sender_cache.limit(VersionRules {
             chain_max: u32::from(transport.baseline_chain_max),
             interval: Duration::from_secs(u64::from(transport.baseline_interval_s)),
             bytes_max: transport.baseline_store_bytes,
         });
-        let mut current = self.plan.write().unwrap_or_else(PoisonError::into_inner);
-        self.config_generation.store(plan.generation, Ordering::Relaxed);
-        *current = plan;
+        let mut current = self.config.write().unwrap_or_else(PoisonError::into_inner);
+        self.config_generation.store(config.generation, Ordering::Relaxed);
+        *current = config;
     }
 
     /// Records a peer address. Returns whether it is new.
@@ -201,8 +201,8 @@ impl Node {
     #[must_use]
     pub fn known_addresses(&self) -> BTreeSet<IpAddr> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let plan = self.plan();
-        let literals = plan.peers.iter().filter_map(|peer| peer.address.parse::<SocketAddr>().ok());
+        let config = self.config();
+        let literals = config.peers.iter().filter_map(|peer| peer.address.parse::<SocketAddr>().ok());
         known.extend(literals.map(|address| address.ip().to_canonical()));
         known
     }
@@ -250,7 +250,7 @@ impl Node {
     /// fingerprint, because a name can be reassigned.
     #[must_use]
     pub fn identity(&self, id: PeerId) -> Option<Fingerprint> {
-        self.plan().peer(&self.peer_name(id)).map(|peer| peer.fingerprint)
+        self.config().peer(&self.peer_name(id)).map(|peer| peer.fingerprint)
     }
 
     /// Records the feature bits from a peer's handshake. They can change if it is upgraded.
@@ -267,20 +267,20 @@ impl Node {
     /// Whether a peer accepts speculative chunks, sent before it has accepted their object. False before the first
     /// handshake.
     #[must_use]
-    pub fn takes_ahead(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_AHEAD)
+    pub fn accepts_speculative_chunks(&self, peer: PeerId) -> bool {
+        self.has(peer, FEATURE_SPECULATION)
     }
 
     /// Whether a peer supports deltas against previous versions of small files. False before the first handshake.
     #[must_use]
-    pub fn takes_patches(&self, peer: PeerId) -> bool {
+    pub fn accepts_patches(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_PATCHES)
     }
 
     /// Whether a peer can resume an interrupted stream. False before the first handshake.
     #[must_use]
-    pub fn goes_on_with_streams(&self, peer: PeerId) -> bool {
-        self.has(peer, FEATURE_LASTING)
+    pub fn resumes_streams(&self, peer: PeerId) -> bool {
+        self.has(peer, FEATURE_STREAM_RESUME)
     }
 
     /// Whether a peer's handshake showed that it cannot honour `--max-delete` and `--backup-dir`.
@@ -379,11 +379,14 @@ const QUEUED_BYTES_MAX: u64 = 32 << 20;
 const QUEUED_COUNTERS: usize = 1024;
 
 #[cfg(test)]
-impl Node {
+impl SharedState {
     /// Creates state for unit tests in `directory`.
-    pub(crate) fn alone(directory: &std::path::Path) -> Arc<Self> {
-        let parts =
-            (Kept::open(directory).unwrap(), Stock::default(), Dictionaries::open(directory).unwrap());
+    pub(crate) fn for_tests(directory: &std::path::Path) -> Arc<Self> {
+        let parts = (
+            SenderCache::open(directory).unwrap(),
+            ReceivedCatalog::default(),
+            Dictionaries::open(directory).unwrap(),
+        );
         let streams = Arc::new(Streams::new(directory));
         Arc::new(Self::new((1, Fingerprint([0; 32])), FirstSeen::default(), parts, Arc::default(), streams))
     }
@@ -391,7 +394,7 @@ impl Node {
 
 /// Pseudo-random bytes for unit tests. Different seeds give unrelated data.
 #[cfg(test)]
-pub(crate) fn noise(length: usize, seed: u8) -> Vec<u8> {
+pub(crate) fn random_bytes(length: usize, seed: u8) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
     bytes
@@ -404,7 +407,7 @@ mod tests {
     #[test]
     fn the_limit_on_queued_frames_applies_per_peer() {
         let directory = tempfile::TempDir::new().unwrap();
-        let node = Node::alone(directory.path());
+        let node = SharedState::for_tests(directory.path());
         let [loud, quiet] = ["loud", "quiet"].map(|name| node.peer_id(&PeerName::from(name)));
         let frame = 16 << 10;
         let frames = (1..).find(|_| !node.queue_frame(loud, frame)).unwrap();

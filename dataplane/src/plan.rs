@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dwcp_abi::bpf::Class;
 use dwcp_abi::link::{Access, Fairness, Links, LogLevel, Transport, strings};
 use dwcp_abi::wire::Code;
-use dwcp_engine::{PathMode, PathWish};
+use dwcp_engine::{PathConfig, PathMode};
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
@@ -18,7 +18,7 @@ use crate::tree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct RuntimeConfig {
     /// Increases with each configuration.
     pub generation: u64,
     /// Settings.
@@ -91,7 +91,7 @@ pub struct Export {
     pub privileged: bool,
 }
 
-impl Default for Plan {
+impl Default for RuntimeConfig {
     fn default() -> Self {
         let transport = Transport {
             links: Links::Hybrid,
@@ -165,7 +165,7 @@ impl Export {
     }
 }
 
-impl Plan {
+impl RuntimeConfig {
     /// The peer with this name.
     #[must_use]
     pub fn peer(&self, name: &PeerName) -> Option<&Peer> {
@@ -188,7 +188,7 @@ impl Plan {
             fixed => (fixed, fixed),
         };
         PathLimits {
-            config: PathWish {
+            config: PathConfig {
                 mode: match transport.links {
                     Links::Hybrid => None,
                     Links::Datacenter => Some(PathMode::Datacenter),
@@ -338,7 +338,7 @@ fn trim_slashes(path: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn plan(exports: &[(&str, &str, Access, &[&str])]) -> Plan {
+    fn plan(exports: &[(&str, &str, Access, &[&str])]) -> RuntimeConfig {
         let exports = exports.iter().map(|(name, path, access, peers)| Export {
             name: name.as_bytes().to_vec(),
             path: path.as_bytes().to_vec(),
@@ -346,7 +346,7 @@ mod tests {
             peers: peers.iter().map(|peer| peer.as_bytes().to_vec()).collect(),
             privileged: false,
         });
-        Plan { exports: exports.collect(), ..Plan::default() }
+        RuntimeConfig { exports: exports.collect(), ..RuntimeConfig::default() }
     }
 
     fn peer(name: &str) -> PeerName {
@@ -389,13 +389,13 @@ mod tests {
             ("in", outer.to_str().unwrap(), Access::Write, &["b"]),
             ("out", inner.to_str().unwrap(), Access::Read, &[]),
         ]);
-        let refused = |plan: &Plan| plan.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
+        let refused = |plan: &RuntimeConfig| plan.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
         assert_eq!(refused(&plan), None);
         // A transfer to the outer export could do this.
         std::fs::remove_dir(&inner).unwrap();
         std::os::unix::fs::symlink("/", &inner).unwrap();
         assert_eq!(refused(&plan), Some(Code::Io));
-        let alone = Plan { exports: plan.exports[1..].to_vec(), ..plan };
+        let alone = RuntimeConfig { exports: plan.exports[1..].to_vec(), ..plan };
         assert_eq!(refused(&alone), None, "symlinks outside writable exports are trusted");
     }
 
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn a_fixed_lane_count_sets_both_minimum_and_maximum() {
-        let mut plan = Plan::default();
+        let mut plan = RuntimeConfig::default();
         let mut lanes = |tcp_streams, scaling_thousandths| {
             plan.transport = Transport { tcp_streams, scaling_thousandths, ..plan.transport };
             let config = plan.path_limits(&peer("b")).config;
@@ -427,13 +427,13 @@ mod tests {
     fn tunnels_reach_only_allowed_targets() {
         let allow =
             |peer: &str, host: &str, ports| TunnelAllow { peer: peer.into(), host: host.into(), ports };
-        let plan = Plan {
+        let plan = RuntimeConfig {
             tunnel_allow: vec![
                 allow("a", "127.0.0.1", 5432..=5433),
                 allow("", "db", 80..=80),
                 allow("root", "", 1..=9),
             ],
-            ..Plan::default()
+            ..RuntimeConfig::default()
         };
         for (name, host, port, expected) in [
             ("a", "127.0.0.1", 5432, true),
@@ -446,7 +446,10 @@ mod tests {
         ] {
             assert_eq!(plan.allows_tunnel(&peer(name), host, port), expected, "{name} {host}:{port}");
         }
-        assert!(!Plan::default().allows_tunnel(&peer("a"), "127.0.0.1", 22), "the default is to deny");
+        assert!(
+            !RuntimeConfig::default().allows_tunnel(&peer("a"), "127.0.0.1", 22),
+            "the default is to deny"
+        );
     }
 
     #[test]

@@ -156,7 +156,7 @@ impl State {
     fn receives(&mut self, peer: Fingerprint, device: &Arc<Device>) -> Option<Arc<SharedReceives>> {
         self.receives.retain(|_, shared| shared.strong_count() > 0);
         let known = self.receives.get(&peer).and_then(Weak::upgrade);
-        if let Some(known) = known.filter(|shared| shared.has_room(device)) {
+        if let Some(known) = known.filter(|shared| shared.has_capacity(device)) {
             return Some(known);
         }
         let shared = SharedReceives::new(device)?;

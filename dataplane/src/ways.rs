@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use dwcp_sys::proactor::{Paths, ReceivePath, SendPath};
+use dwcp_sys::proactor::{IoModes, ReceiveMode, SendMode};
 use dwcp_sys::{scheduling, trial};
 
 /// The selected mode, shared by all workers.
 #[derive(Debug, Default)]
 pub struct RecvMode {
-    paths: Paths,
+    paths: IoModes,
     /// The reason for the selection, for the feature report.
     reason: Arc<Mutex<String>>,
 }
@@ -36,14 +36,14 @@ impl RecvMode {
 
     /// The I/O modes to open proactors with.
     #[must_use]
-    pub fn paths(&self) -> Paths {
+    pub fn paths(&self) -> IoModes {
         self.paths.clone()
     }
 
     /// The line for the feature report: name, `on` or `off`, and the reason.
     #[must_use]
     pub fn line(&self) -> String {
-        let state = if self.paths.receive() == ReceivePath::LowWater { "on" } else { "off" };
+        let state = if self.paths.receive() == ReceiveMode::LowWater { "on" } else { "off" };
         let reason = self.reason.lock().unwrap_or_else(PoisonError::into_inner);
         format!("low-water receive\t{state}\t{reason}\n")
     }
@@ -54,16 +54,16 @@ impl RecvMode {
 }
 
 struct Choice {
-    paths: Paths,
+    paths: IoModes,
     reason: Arc<Mutex<String>>,
 }
 
 impl Choice {
-    fn apply(&self, receive: ReceivePath) {
-        self.paths.set(SendPath::Measured, receive);
+    fn apply(&self, receive: ReceiveMode) {
+        self.paths.set(SendMode::Measured, receive);
         let reason = match receive {
-            ReceivePath::LowWater => "measured: waiting for large frames saves CPU time",
-            ReceivePath::WaitAll => "measured: waiting for large frames saves nothing",
+            ReceiveMode::LowWater => "measured: waiting for large frames saves CPU time",
+            ReceiveMode::WaitAll => "measured: waiting for large frames saves nothing",
         };
         set_reason(&self.reason, reason);
     }
@@ -77,7 +77,7 @@ fn set_reason(reason: &Mutex<String>, text: &str) {
 fn measure(state: &Path, choice: &Choice) {
     for pause in DELAYS {
         thread::sleep(pause);
-        if let Err(error) = scheduling::run_behind() {
+        if let Err(error) = scheduling::lower_priority() {
             tracing::debug!(%error, "cannot lower the priority of the measurement");
         }
         match trial::choose_receive_path() {
@@ -112,7 +112,7 @@ mod tests {
     fn a_cached_mode_is_loaded_from_the_shared_state_directory() {
         let state = tempfile::tempdir().unwrap();
         let _jobs = FirstSeen::open(state.path()).unwrap();
-        for receive in [ReceivePath::LowWater, ReceivePath::WaitAll] {
+        for receive in [ReceiveMode::LowWater, ReceiveMode::WaitAll] {
             trial::remember(state.path(), receive).unwrap();
             let mode = RecvMode::open(state.path());
             assert_eq!(mode.paths().receive(), receive);

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use door_support::{Event, Node, PATIENCE, Seen, deaf_address, plan};
 use dwcp_abi::wire::hello::VersionRange;
-use dwcp_dataplane::door::{DialFailure, Direction, DoorConfig, DoorLimits, LaneReady, Payload, Plan};
+use dwcp_dataplane::door::{
+    ConnectorConfig, ConnectorLimits, DialFailure, Direction, LaneReady, Payload, PeerConfig,
+};
 use dwcp_dataplane::identity::Identity;
 use dwcp_dataplane::record::{Opened, Opener, Sealer, sealed_length};
 
@@ -62,7 +64,7 @@ impl Carrier {
             let header = record.first_chunk().expect("five bytes");
             record.resize(Opener::record_length(header).expect("record"), 0);
             self.stream.read_exact(&mut record[5..]).expect("body");
-            let mut out = vec![0; Opener::room_for(record.len())];
+            let mut out = vec![0; Opener::output_length(record.len())];
             match opener.open(&mut record, &mut out).expect("authentic") {
                 Opened::Data(count) => plain.extend_from_slice(&out[..count]),
                 Opened::CloseNotify => panic!("closed"),
@@ -76,9 +78,9 @@ impl Carrier {
 fn two_nodes_get_lanes_that_carry_bytes() {
     for (near_payload, far_payload, encrypted) in [
         (Payload::Encrypted, Payload::Encrypted, true),
-        (Payload::ClearIfBoth, Payload::Encrypted, true),
-        (Payload::Encrypted, Payload::ClearIfBoth, true),
-        (Payload::ClearIfBoth, Payload::ClearIfBoth, false),
+        (Payload::PlaintextIfBoth, Payload::Encrypted, true),
+        (Payload::Encrypted, Payload::PlaintextIfBoth, true),
+        (Payload::PlaintextIfBoth, Payload::PlaintextIfBoth, false),
     ] {
         let (near, far) = (Node::open(), Node::open());
         near.knows("far", &far, near_payload);
@@ -94,16 +96,13 @@ fn two_nodes_get_lanes_that_carry_bytes() {
             assert_eq!(dialled.chunk_length_max, 1 << 20);
             assert_eq!(dialled.remote, far.address());
         }
-        assert_eq!(
-            (near.door.counters().figures().succeeded, far.door.counters().figures().succeeded),
-            (3, 3)
-        );
+        assert_eq!((near.door.counters().stats().succeeded, far.door.counters().stats().succeeded), (3, 3));
     }
 }
 
 #[test]
 fn bytes_cross_a_fresh_lane_both_ways() {
-    for payload in [Payload::Encrypted, Payload::ClearIfBoth] {
+    for payload in [Payload::Encrypted, Payload::PlaintextIfBoth] {
         let (near, far) = (Node::open(), Node::open());
         near.knows("far", &far, payload);
         far.knows("near", &near, payload);
@@ -116,8 +115,8 @@ fn bytes_cross_a_fresh_lane_both_ways() {
 #[test]
 fn an_early_frame_is_not_swallowed() {
     let (near, far) = (Node::open(), Node::open());
-    near.knows("far", &far, Payload::ClearIfBoth);
-    far.knows("near", &near, Payload::ClearIfBoth);
+    near.knows("far", &far, Payload::PlaintextIfBoth);
+    far.knows("near", &near, Payload::PlaintextIfBoth);
     near.dial("far", 1, 0);
     let mut dialled = Carrier::new(near.lane());
     dialled.send(b"frame sent at once");
@@ -146,7 +145,7 @@ fn unresponsive_address_does_not_block_the_next_one() {
     let port = far.address().port();
     let _full = door_support::full_listener(SocketAddr::from((Ipv6Addr::LOCALHOST, port)));
     let plan = plan(&[("far", far.fingerprint(), &format!("localhost:{port}"))]);
-    near.set_plan(Plan { connect_timeout: 10 * PATIENCE, ..plan });
+    near.set_plan(PeerConfig { connect_timeout: 10 * PATIENCE, ..plan });
     near.dial("far", 2, 0);
     assert_eq!((near.lane().remote, near.lane().remote), (far.address(), far.address()));
 }
@@ -227,12 +226,12 @@ fn a_peer_that_never_answers_costs_no_more_than_the_timeout() {
     let peer = Identity::generate().expect("identity").fingerprint();
     let (address, _listener) = door_support::silent_listener();
     let plan = plan(&[("far", peer, &address.to_string())]);
-    near.set_plan(Plan { connect_timeout: Duration::from_millis(150), ..plan });
+    near.set_plan(PeerConfig { connect_timeout: Duration::from_millis(150), ..plan });
     near.dial("far", 1, 1);
     let failed = near.failure();
     assert_eq!(failed.failure, DialFailure::TimedOut);
     assert!(failed.reason.contains("connect_timeout"), "{}", failed.reason);
-    assert_eq!(near.door.counters().figures().timed_out, 1);
+    assert_eq!(near.door.counters().stats().timed_out, 1);
 }
 
 #[test]
@@ -261,7 +260,7 @@ fn non_tls_clients_are_disconnected() {
 #[test]
 fn silent_and_slow_clients_time_out() {
     let far = Node::open();
-    far.set_plan(Plan { connect_timeout: Duration::from_millis(200), ..plan(&[]) });
+    far.set_plan(PeerConfig { connect_timeout: Duration::from_millis(200), ..plan(&[]) });
     let mut silent = far.connect();
     let mut slow = far.connect();
     // Send one byte per read timeout, so that data keeps arriving but no record completes.
@@ -312,16 +311,17 @@ fn another_application_is_refused() {
 
 #[test]
 fn half_open_connections_are_bounded() {
-    let limits = DoorLimits { accepting_max: 4, accepting_per_source_max: 3, ..DoorLimits::default() };
-    let far = Node::open_with(|config: &mut DoorConfig| config.limits = limits);
+    let limits =
+        ConnectorLimits { accepting_max: 4, accepting_per_source_max: 3, ..ConnectorLimits::default() };
+    let far = Node::open_with(|config: &mut ConnectorConfig| config.limits = limits);
     far.set_plan(plan(&[]));
     let mut streams: Vec<_> = (0..8).map(|_| far.connect()).collect();
-    far.until(|seen: Seen| seen.figures.turned_away == 5 && seen.figures.half_open == 3);
+    far.until(|seen: Seen| seen.figures.over_limit == 5 && seen.figures.half_open == 3);
     // Connect from other addresses in 127.0.0.0/8. One more is accepted, and the rest wait in the backlog.
     let mut others: Vec<_> = (2..=4_u8).map(|last| far.connect_from([127, 0, 0, last].into())).collect();
     far.until(|seen: Seen| seen.figures.half_open == 4);
     drop((streams.drain(..), others.drain(..1)));
-    far.until(|seen: Seen| seen.figures.half_open == 2 && seen.figures.turned_away == 5);
+    far.until(|seen: Seen| seen.figures.half_open == 2 && seen.figures.over_limit == 5);
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn dialling_more_lanes_than_slots_succeeds() {
         assert_eq!(near.lane().direction, Direction::Dialled);
         assert_eq!(far.lane().direction, Direction::Accepted);
     }
-    assert_eq!(far.door.counters().figures().turned_away, 0);
+    assert_eq!(far.door.counters().stats().over_limit, 0);
 }
 
 #[test]
@@ -374,13 +374,14 @@ fn closing_fails_all_pending_dials() {
 #[test]
 fn an_address_in_use_is_named() {
     let far = Node::open();
-    let config = DoorConfig::new(vec![far.address()], 1, 1);
+    let config = ConnectorConfig::new(vec![far.address()], 1, 1);
     let identity = Identity::generate().expect("identity");
     let sink = Box::new(door_support::Forward(crossbeam_channel::unbounded().0));
-    let failed = dwcp_dataplane::door::Door::open(config, &identity, sink).expect_err("in use");
+    let failed = dwcp_dataplane::door::Connector::open(config, &identity, sink).expect_err("in use");
     assert!(failed.to_string().contains(&format!("{} is taken", far.address())), "{failed}");
-    let elsewhere = DoorConfig::new(vec![SocketAddr::from(([192, 0, 2, 1], 9000))], 1, 1);
+    let elsewhere = ConnectorConfig::new(vec![SocketAddr::from(([192, 0, 2, 1], 9000))], 1, 1);
     let sink = Box::new(door_support::Forward(crossbeam_channel::unbounded().0));
-    let failed = dwcp_dataplane::door::Door::open(elsewhere, &identity, sink).expect_err("no address here");
+    let failed =
+        dwcp_dataplane::door::Connector::open(elsewhere, &identity, sink).expect_err("no address here");
     assert!(failed.to_string().contains("192.0.2.1:9000 is not an address of this host"), "{failed}");
 }

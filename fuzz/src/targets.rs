@@ -9,10 +9,12 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, Names};
 use dwcp_abi::{disk, link, wire};
 use dwcp_consensus::{ProtocolKind, reencoded};
-use dwcp_crdt::{Answer, Entry, Hello, Message, NodeId, Offer, Section, Spans, Stamp, Told, Wanted};
+use dwcp_crdt::{
+    Entry, Message, NodeContext, NodeId, Offer, Section, Source, Spans, Stamp, SyncRequest, SyncResponse,
+};
 use dwcp_hde::{
-    ArchiveMap, Baseline, Copies, Cutter, Decoder, Dictionary, Encoder, Known, Limits, MemoryBaseline, Own,
-    PreparedDictionary, Repeats,
+    ArchiveIndex, Baseline, Chunker, Copies, Decoder, Dictionary, Encoder, Limits, MemoryBaseline,
+    ObjectHistory, PreparedDictionary, Repeats, Resolver,
 };
 use miniz_oxide::deflate::compress_to_vec;
 
@@ -69,7 +71,7 @@ const WIRE: &[Check] = values![
     wire::ObjectPlain,
     wire::SignatureRequest,
     wire::Signature<'_>,
-    wire::Wanted<'_>,
+    wire::OfferReply<'_>,
     wire::GivenDictionary<'_>,
     wire::ObjectEnd,
     wire::ObjectDone<'_>,
@@ -77,11 +79,11 @@ const WIRE: &[Check] = values![
     wire::JobDone<'_>,
     wire::JobChanges<'_>,
     wire::ChangedName<'_>,
-    wire::Extra<'_>,
+    wire::EntryExtension<'_>,
     wire::JobAbort<'_>,
     wire::Ping,
     wire::Close<'_>,
-    wire::hello::Greeting<'_>,
+    wire::hello::HandshakeMessage<'_>,
     wire::TunnelOpen<'_>,
     wire::TunnelAck,
     wire::TunnelReset<'_>,
@@ -90,8 +92,8 @@ const WIRE: &[Check] = values![
     wire::ClusterAdmitted,
     wire::ReplicatedCommand<'_>,
     wire::ReplicatedFact<'_>,
-    wire::FormerHead,
-    wire::FormerFile<'_>,
+    wire::OldVersionsHead,
+    wire::OldVersionSignature<'_>,
     wire::PatchHead,
     wire::PatchStep,
 ];
@@ -99,7 +101,7 @@ const WIRE: &[Check] = values![
 const LINK: &[Check] = values![
     link::Setup<'_>,
     link::Attached,
-    link::Unable<'_>,
+    link::AttachError<'_>,
     link::Command<'_>,
     link::Event<'_>,
     link::BaselineObject<'_>,
@@ -196,7 +198,7 @@ struct FixedResolver<'a> {
     dictionary: &'a Dictionary,
 }
 
-impl Known for FixedResolver<'_> {
+impl Resolver for FixedResolver<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.baseline)
     }
@@ -293,7 +295,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
         let mut out = vec![0; 2 * PLAIN_MAX];
         let length = match codec {
             BlockCodec::Delta | BlockCodec::Same => {
-                let against = dwcp_hde::Against::whole(&baseline, &index).expect("it is in memory");
+                let against = dwcp_hde::MatchContext::whole(&baseline, &index).expect("it is in memory");
                 let exact = &base[4000..8000];
                 let plain = if codec == BlockCodec::Same { exact } else { &plain };
                 encoder
@@ -332,7 +334,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
     }
     let (mut repeats, mut out) = (Repeats::default(), vec![0; 2 * PLAIN_MAX]);
     for (before, plain) in [(&base[..0], &base[..PLAIN_MAX]), (&base[..], &base[..PLAIN_MAX])] {
-        let mut own = Own { before: &MemoryBaseline::new(before), repeats: &mut repeats };
+        let mut own = ObjectHistory { before: &MemoryBaseline::new(before), repeats: &mut repeats };
         let encoded = encoder
             .encode_repeats((plain, &mut own), baseline.id(), 3, &mut out)
             .expect("the buffer is large enough");
@@ -356,7 +358,7 @@ fn deflated(more: u32) -> Vec<u8> {
 /// Encodes `plain` against [`ARCHIVE`]. Returns the block's length if it is smaller.
 fn unpacked(encoder: &mut Encoder, plain: &[u8], out: &mut [u8]) -> Option<usize> {
     let baseline = MemoryBaseline::new(&ARCHIVE);
-    let map = ArchiveMap::draw(&baseline).expect("it is in memory");
+    let map = ArchiveIndex::build(&baseline).expect("it is in memory");
     let encoded = encoder.encode_archive((plain, Some(&baseline)), (&baseline, &map), (1, usize::MAX), out);
     Some(encoded.expect("the buffer is large enough")?.length)
 }
@@ -364,7 +366,7 @@ fn unpacked(encoder: &mut Encoder, plain: &[u8], out: &mut [u8]) -> Option<usize
 /// A sender parses untrusted files as archives. Whatever it encodes must round-trip.
 fn archive(bytes: &[u8]) {
     let (plain, mut block) = (&bytes[..bytes.len().min(PLAIN_MAX)], vec![0; 2 * PLAIN_MAX]);
-    drop(ArchiveMap::draw(&MemoryBaseline::new(plain)));
+    drop(ArchiveIndex::build(&MemoryBaseline::new(plain)));
     let Some(length) = unpacked(&mut Encoder::new(limits()), plain, &mut block) else { return };
     let (resolver, mut again) =
         (FixedResolver { baseline: MemoryBaseline::new(&ARCHIVE), dictionary: &DICTIONARY }, plain.to_vec());
@@ -394,7 +396,7 @@ fn dictionary_seeds() -> Vec<Vec<u8>> {
 fn signature(bytes: &[u8]) {
     let file = base();
     let mut copies = Copies::new(bytes);
-    let mut cutter = Cutter::new(file.len() as u64, 1);
+    let mut cutter = Chunker::new(file.len() as u64, 1);
     cutter.push(&file, |chunk| copies.look_up(chunk));
     cutter.finish(|chunk| copies.look_up(chunk));
     let copied = copies.take_copied();
@@ -414,7 +416,7 @@ fn signature(bytes: &[u8]) {
 fn signature_seeds() -> Vec<Vec<u8>> {
     let file = base();
     let mut signature = Vec::new();
-    let mut cutter = Cutter::new(file.len() as u64, 1);
+    let mut cutter = Chunker::new(file.len() as u64, 1);
     cutter.push(&file, |chunk| signature.extend_from_slice(&chunk.entry.to_le_bytes()));
     cutter.finish(|chunk| signature.extend_from_slice(&chunk.entry.to_le_bytes()));
     vec![signature.clone(), [&signature[8..], &signature[..16]].concat()]
@@ -488,14 +490,15 @@ fn state_seeds() -> Vec<Vec<u8>> {
     };
     let entries = vec![(Stamp(4), entry(b"k", Some(b"v".to_vec()))), (Stamp(5), entry(b"l", None))];
     let node = NodeId(3);
-    let hello = Hello { request_id: 1, seen: vec![Wanted { node, source: Told::Recipient, spans }] };
+    let hello =
+        SyncRequest { request_id: 1, seen: vec![NodeContext { node, source: Source::Recipient, spans }] };
     let offers = vec![Offer { node, end: Stamp(6), sum: 8 }];
     let sections = vec![Section { node, from: Stamp(2), to: Stamp(6), entries }];
-    let answer = Answer { request_id: 1, more: true, offers, sections };
+    let answer = SyncResponse { request_id: 1, more: true, offers, sections };
     let framed = |message: Message| {
         let body = message.encoded();
         let head = wire::cluster_frame_header(wire::ClusterFrameKind::State, body.len());
         [&head.expect("it is short")[..], &body[..]].concat()
     };
-    vec![framed(Message::Hello(hello)), framed(Message::Answer(answer))]
+    vec![framed(Message::SyncRequest(hello)), framed(Message::SyncResponse(answer))]
 }

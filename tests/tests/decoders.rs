@@ -5,19 +5,20 @@ use dwcp_abi::disk::{
     CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, VersionNote, written_runs,
 };
 use dwcp_abi::link::{
-    Access, AskBaselines, Attach, Attached, BaselineObject, Baselines, CancelJob, Class, Command, Counts,
+    Access, Attach, Attached, BaselineObject, Baselines, BaselinesQuery, CancelJob, Class, Command, Counts,
     Event, Export, FetchJob, ForgetJob, GuardMode, JobFinished, JobOptions, JobProgress, JobState, Kernel,
-    LaneChange, Outcome, PathFigures, PathLimit, Peer, PlanEnd, Rdma, RingReset, Selector, SelectorKind,
+    LaneChange, Outcome, PathLimit, PathStats, Peer, PlanEnd, Rdma, RingReset, Selector, SelectorKind,
     SendJob, Setup, Snapshot, SnapshotEnd, Transport, envelope, strings,
 };
-use dwcp_abi::wire::hello::{Greeting, Hello, Refuse, VersionRange, Welcome};
+use dwcp_abi::wire::hello::{HandshakeMessage, Hello, Refuse, VersionRange, Welcome};
 use dwcp_abi::wire::{
-    Ack, Attribute, BlockHeader, Change, ChangedName, ChunkHead, ChunkRanges, Close, Code, Codec,
-    ContentDigest, ContentId, DELTA_HEAD_BYTES, DeltaHead, DeltaKind, Entry, EntryHeader, EntryKind, Extra,
-    FLAG_EXTRA, FetchRequest, FilterAction, FilterRule, FormerFile, FormerHead, FrameHeader, FrameKind,
-    GivenDictionary, Held, JobAbort, JobAccept, JobChanges, JobDone, JobEnd, JobOpen, JobShare, Node,
-    NodeKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OwnerName, Pack, PackHead, PatchHead,
-    PatchStep, Ping, Signature, SignatureRequest, TreeOptions, Wanted, check_name, extras, open_pack,
+    Ack, Attribute, BaselineRef, BlockHeader, Change, ChangedName, ChunkHead, ChunkRanges, Close, Code,
+    Codec, ContentDigest, ContentId, DELTA_HEAD_BYTES, DeltaHead, DeltaKind, Entry, EntryExtension,
+    EntryHeader, EntryKind, FLAG_EXTRA, FetchRequest, FilterAction, FilterRule, FrameHeader, FrameKind,
+    GivenDictionary, JobAbort, JobAccept, JobChanges, JobDone, JobEnd, JobOpen, JobShare, Node, NodeKind,
+    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, OldVersionSignature, OldVersionsHead,
+    OwnerName, Pack, PackHead, PatchHead, PatchStep, Ping, Signature, SignatureRequest, TreeOptions,
+    check_name, extras, open_pack,
 };
 use dwcp_tests::mutate;
 use dwcp_tests::sim::Rng;
@@ -68,17 +69,17 @@ fn wire_frames() {
             object: 5,
             held: true,
             chunks: ChunkRanges::of_bytes([(0, 1 << 20), (4 << 20, 9 << 20)], 1 << 30),
-            baseline: Held { content: ContentId([6; 16]), length: 7 },
+            baseline: BaselineRef { content: ContentId([6; 16]), length: 7 },
         },
         ObjectPlain: ObjectPlain { object: 5, chunks: ChunkRanges::of_bytes([(0, 1 << 20)], 1 << 30) },
         SignatureRequest: SignatureRequest { object: 5, seed: 1 << 60 },
-        Wanted<'_>: Wanted { question: 6, missing: b"\x05" },
-        FormerHead: FormerHead { factor: 1 << 60 },
-        FormerFile<'_>: FormerFile { place: 1, length: 2, sums: b"12345" },
+        OfferReply<'_>: OfferReply { question: 6, missing: b"\x05" },
+        OldVersionsHead: OldVersionsHead { factor: 1 << 60 },
+        OldVersionSignature<'_>: OldVersionSignature { place: 1, length: 2, sums: b"12345" },
         PatchHead: PatchHead { content: ContentId([6; 16]), length: 2, steps: 1 },
         PatchStep: PatchStep { literal: 1, start: 2, copied: 3 },
         GivenDictionary<'_>: GivenDictionary { id: ContentId([6; 16]), bytes: &[8; 1024] },
-        Signature<'_>: Signature { object: 5, baseline: Held { content: ContentId([6; 16]), length: 7 }, offset: 15 << 10, total: 16 << 10, bytes: &[8; 1024] },
+        Signature<'_>: Signature { object: 5, baseline: BaselineRef { content: ContentId([6; 16]), length: 7 }, offset: 15 << 10, total: 16 << 10, bytes: &[8; 1024] },
         ObjectEnd: ObjectEnd { object: 5, size: 6, digest },
         ObjectDone<'_>: ObjectDone { object: 5, code, text },
         JobEnd: JobEnd { packs: 1, entries: 2, objects: 3 },
@@ -93,13 +94,13 @@ fn wire_frames() {
             notes: text,
         },
         ChangedName<'_>: ChangedName { change: Change::Deleted, name: b"a/b" },
-        Extra<'_>: Extra::Digest(ContentDigest { digest }),
-        Extra<'_>: Extra::Attribute(Attribute { name: b"user.a", value: b"v" }),
-        Extra<'_>: Extra::User(OwnerName { name: b"daemon" }),
-        Extra<'_>: Extra::Node(Node { kind: NodeKind::Block, major: 8, minor: 1 }),
-        Extra<'_>: Extra::Like(ContentId([6; 16])),
-        Extra<'_>: Extra::Allocated(1 << 40),
-        Extra<'_>: Extra::Part(ContentId([6; 16])),
+        EntryExtension<'_>: EntryExtension::Digest(ContentDigest { digest }),
+        EntryExtension<'_>: EntryExtension::Attribute(Attribute { name: b"user.a", value: b"v" }),
+        EntryExtension<'_>: EntryExtension::User(OwnerName { name: b"daemon" }),
+        EntryExtension<'_>: EntryExtension::Node(Node { kind: NodeKind::Block, major: 8, minor: 1 }),
+        EntryExtension<'_>: EntryExtension::Like(ContentId([6; 16])),
+        EntryExtension<'_>: EntryExtension::Allocated(1 << 40),
+        EntryExtension<'_>: EntryExtension::Part(ContentId([6; 16])),
         JobAbort<'_>: JobAbort { code, text },
         Ping: Ping { token: 9 },
         Close<'_>: Close { code, text },
@@ -143,7 +144,7 @@ fn ipc_messages() {
         Command<'_>: Command::Forget(ForgetJob { job: 1 }),
         Command<'_>: Command::Snapshot(Snapshot { token: 1 }),
         Command<'_>: Command::Pause(dwcp_abi::link::PauseJob { job: 1 }),
-        Command<'_>: Command::Baselines(AskBaselines { token: 1, keep_bytes: 2, unused_s: 3, path: b"/a" }),
+        Command<'_>: Command::Baselines(BaselinesQuery { token: 1, keep_bytes: 2, unused_s: 3, path: b"/a" }),
         Command<'_>: Command::Share(dwcp_abi::link::ShareJob { job: 1, share: JobShare::default() }),
         Command<'_>: Command::Ping(dwcp_abi::link::Ping { token: 1, peer }),
         Event<'_>: Event::Progress(progress),
@@ -182,7 +183,7 @@ fn ipc_messages() {
             rtt_min_us: 4,
             rate_bytes_per_s: 5,
         }),
-        Event<'_>: Event::Path(PathFigures {
+        Event<'_>: Event::Path(PathStats {
             peer,
             internet: true,
             limit: PathLimit::Room,
@@ -205,7 +206,7 @@ fn ipc_messages() {
         }),
         BaselineObject<'_>: BaselineObject { versions: 1, packed: 2, bytes: 3, kept_at_s: 4, used_at_s: 5, path: b"/a" },
         Event<'_>: Event::Pong(dwcp_abi::link::Pong { token: 1, rtt_ns: 2, text }),
-        Event<'_>: Event::Tunnel(dwcp_abi::link::TunnelFigures {
+        Event<'_>: Event::Tunnel(dwcp_abi::link::TunnelStats {
             listen: b"127.0.0.1:1",
             peer,
             target: b"db:5432",
@@ -306,9 +307,9 @@ fn handshake_messages() {
     let (features, instance, clear) = (1, 2, true);
     let chunk_length_max = 3;
     let samples = [
-        Greeting::Hello(Hello { versions, features, instance, token: 9, clear, chunk_length_max }),
-        Greeting::Welcome(Welcome { version: 1, features, instance, clear, chunk_length_max }),
-        Greeting::Refuse(Refuse { code: 1, versions, text: b"why" }),
+        HandshakeMessage::Hello(Hello { versions, features, instance, token: 9, clear, chunk_length_max }),
+        HandshakeMessage::Welcome(Welcome { version: 1, features, instance, clear, chunk_length_max }),
+        HandshakeMessage::Refuse(Refuse { code: 1, versions, text: b"why" }),
     ];
     for sample in samples {
         let mut bytes = vec![0; 2048];
@@ -316,7 +317,7 @@ fn handshake_messages() {
         bytes.truncate(length);
         for _ in 0..rounds() {
             let bytes = mutate(&mut rng, &bytes);
-            if let Ok(Some((_, taken))) = Greeting::decode_framed(&bytes) {
+            if let Ok(Some((_, taken))) = HandshakeMessage::decode_framed(&bytes) {
                 assert!(taken <= bytes.len(), "a greeting has more bytes than there are");
             }
         }

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHUNK_HEAD_BYTES, ChunkHead, Code, ContentId, FLAG_AHEAD, FLAG_OWNER, FrameHeader, FrameKind, Held,
-    JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
+    BaselineRef, CHUNK_HEAD_BYTES, ChunkHead, Code, ContentId, FLAG_OWNER, FLAG_SPECULATIVE, FrameHeader,
+    FrameKind, JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{
-    BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, Lack, LaneEnd, LaneId,
-    OpenedObject, Output, Owner, PackId, PeerId, Place, Tell,
+    BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId, MissingInput,
+    OpenedObject, Output, Owner, PackId, PeerId, TargetState, WorkerMessage,
 };
 use dwcp_tests::sim::Rng;
 
@@ -27,7 +27,7 @@ struct Node {
     /// Outputs that the driver has not completed yet, with their worker.
     owed: Vec<(usize, Output)>,
     /// Messages between workers: sender, recipient and message.
-    tells: VecDeque<(u16, u16, Tell)>,
+    tells: VecDeque<(u16, u16, WorkerMessage)>,
     /// The header of the task that is being received, by worker and lane.
     announced: Vec<[Option<FrameHeader>; LANES as usize]>,
     ready: Vec<[Option<BufferId>; LANES as usize]>,
@@ -51,7 +51,7 @@ impl Node {
                 packs_max: 3,
                 objects_max: 4,
                 jobs_max: 6,
-                patience: 10 * SECOND,
+                timeout: 10 * SECOND,
             })
         };
         let count = usize::from(workers);
@@ -76,7 +76,7 @@ impl Node {
         while let Some((from, to, tell)) = self.tells.pop_front() {
             tells += 1;
             assert!(tells < 5000, "the workers exchange messages endlessly");
-            self.engines[usize::from(to)].handle(self.now, Input::Told { worker: from, tell });
+            self.engines[usize::from(to)].handle(self.now, Input::FromWorker { worker: from, tell });
             self.drain(usize::from(to));
         }
     }
@@ -88,7 +88,7 @@ impl Node {
             outputs += 1;
             assert!(outputs < 5000, "one input has too many outputs");
             match output {
-                Output::Tell { worker: to, tell } => self.tells.push_back((worker as u16, to, tell)),
+                Output::ToWorker { worker: to, tell } => self.tells.push_back((worker as u16, to, tell)),
                 Output::Receive { lane, buffer } => {
                     let slot = &mut self.ready[worker][lane.0 as usize];
                     assert!(slot.replace(buffer).is_none(), "a lane gets two buffers");
@@ -125,17 +125,17 @@ impl Node {
             }
             Output::OpenScanner { job, .. } => self.handle(worker, Input::ScannerOpened { job, result }),
             Output::Fill { job } => self.fill(worker, job),
-            Output::FillFinals { job } => {
+            Output::FillDirMetadata { job } => {
                 let (pack, entries, end) = (PackId(self.number()), self.rng.below(3), self.rng.chance(500));
-                self.handle(worker, Input::FinalsFilled { job, pack, entries, end });
+                self.handle(worker, Input::DirMetadataFilled { job, pack, entries, end });
             }
             Output::Prepare { job, object, .. } if fails => {
-                self.handle(worker, Input::AskSignature { job, object, seed: 1 });
+                self.handle(worker, Input::RequestSignature { job, object, seed: 1 });
             }
             Output::Prepare { job, object, .. } => {
                 self.handle(worker, Input::Prepared { job, object, whole: true });
             }
-            Output::HearSignature { job, object, .. } => {
+            Output::OnSignature { job, object, .. } => {
                 self.handle(worker, Input::Prepared { job, object, whole: false });
             }
             Output::Sign { job, object, .. } => {
@@ -172,8 +172,11 @@ impl Node {
         for _ in 0..self.rng.below(3) {
             let object = self.rng.between(1, 9);
             let (file, size) = (FileId(self.number()), self.rng.pick(&[0, 1, 1 << 19, 3 << 19]));
-            let ahead =
-                self.rng.pick(&[None, Some(Held::NOTHING), Some(Held { length: 7, ..Held::NOTHING })]);
+            let ahead = self.rng.pick(&[
+                None,
+                Some(BaselineRef::NOTHING),
+                Some(BaselineRef { length: 7, ..BaselineRef::NOTHING }),
+            ]);
             let extents = vec![(0, size.min(1 << 19))];
             objects.push(FoundObject { object, file, size, extents, ahead, whole: false });
         }
@@ -186,11 +189,12 @@ impl Node {
         let mut opened = Vec::new();
         for _ in 0..self.rng.below(4) {
             let file = FileId(self.number());
-            let open = Place::Open(file);
-            let place = self.rng.pick(&[open, open, Place::Held, Place::Refused(Code::Forbidden)]);
+            let open = TargetState::Open(file);
+            let place =
+                self.rng.pick(&[open, open, TargetState::Held, TargetState::Refused(Code::Forbidden)]);
             let size = self.rng.pick(&[0, 1, 1 << 19, 3 << 19, u64::MAX]);
             let held = if self.rng.chance(300) { vec![(0, size.min(1 << 19))] } else { Vec::new() };
-            let baseline = Held { content: ContentId([3; 16]), length: self.rng.below(2) };
+            let baseline = BaselineRef { content: ContentId([3; 16]), length: self.rng.below(2) };
             opened.push(OpenedObject { object: some_number(&mut self.rng), place, size, held, baseline });
         }
         let fatal = self.rng.chance(20).then_some((Code::NoSpace, WHY));
@@ -250,7 +254,7 @@ impl Node {
         if self.rng.chance(300) {
             kind = self.rng.pick(&[FrameKind::Chunk, FrameKind::Pack]);
         }
-        let flags = self.rng.pick(&[0, FLAG_OWNER, FLAG_AHEAD, FLAG_OWNER | FLAG_AHEAD]);
+        let flags = self.rng.pick(&[0, FLAG_OWNER, FLAG_SPECULATIVE, FLAG_OWNER | FLAG_SPECULATIVE]);
         let mut header =
             FrameHeader { kind, flags, length: 0, job: self.rng.below(6), sequence: 0, payload_crc: 0 };
         if kind.is_task() {
@@ -293,8 +297,8 @@ impl Node {
         bytes[28..].copy_from_slice(&attempt);
         let head = ChunkHead::decode(&bytes).expect("the codec is known");
         if self.rng.chance(200) {
-            let lack = self.rng.pick(&[Lack::Baseline, Lack::Changed, Lack::Parts]);
-            return self.handle(worker, Input::Unmade { lane, header, head, buffer, lack });
+            let lack = self.rng.pick(&[MissingInput::Baseline, MissingInput::Changed, MissingInput::Parts]);
+            return self.handle(worker, Input::DecodeFailed { lane, header, head, buffer, lack });
         }
         self.handle(worker, Input::Chunk { lane, header, head, buffer });
     }

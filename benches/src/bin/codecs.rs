@@ -10,7 +10,7 @@ use dwcp_benches::data;
 use dwcp_benches::measure::{median, thread_cpu_s};
 use dwcp_benches::setting;
 use dwcp_hde::{
-    BlockCodec, Choice, Chooser, Conditions, Configured, Decoder, Encoder, Limits, ObjectMemory, Probe,
+    BlockCodec, Choice, CodecSelector, Conditions, Configured, Decoder, Encoder, Limits, Probe, ProbeBackoff,
     encoded_length_max,
 };
 use serde_json::json;
@@ -117,7 +117,7 @@ fn noise() -> Result<Noise> {
         // Assume a link as fast as the core, because a slower one leaves time for more probes.
         let conditions =
             Conditions { link_bytes_per_s: Some(5_000_000_000), cores_thousandths: 1000, configured };
-        let (mut chooser, mut memory) = (Chooser::new(), ObjectMemory::default());
+        let (mut chooser, mut memory) = (CodecSelector::new(), ProbeBackoff::default());
         let start = thread_cpu_s()?;
         for block in noise.chunks(BLOCK_BYTES) {
             let choice = chooser.choose(block, &conditions, &mut memory);

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use dwcp_sys::socket::tcp_figures;
+use dwcp_sys::socket::tcp_stats;
 use dwcp_wan::{Emulator, Link, unavailable};
 
 fn main() -> Result<()> {
@@ -34,7 +34,7 @@ fn main() -> Result<()> {
         let span_ns = (after.at_ns - before.at_ns) as f64;
         let share = bytes as f64 * 8e3 / span_ns / f64::from(mbit_per_s);
         let cores = (after.cpu_ns - before.cpu_ns) as f64 / span_ns;
-        let rtt_error_us = i64::from(tcp_figures(&receiver)?.rtt_min_us) - 10_000;
+        let rtt_error_us = i64::from(tcp_stats(&receiver)?.rtt_min_us) - 10_000;
         println!("{mbit_per_s:<10} {rtt_error_us:>12} {share:>18.3} {cores:>8.2}");
     }
     Ok(())

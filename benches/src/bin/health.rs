@@ -233,7 +233,7 @@ fn core(number: usize) -> Result<CpuSet> {
 
 /// Without permission for real-time priority, the results include the client's scheduling delay.
 fn raise_priority() {
-    if let Err(error) = dwcp_sys::scheduling::run_ahead() {
+    if let Err(error) = dwcp_sys::scheduling::raise_priority() {
         println!("bench health: the client runs without real-time priority: {error}");
     }
 }

@@ -1,8 +1,8 @@
 //! `dwcp bench io`: measures the kernel's I/O methods and shows which ones the dataplane uses. It needs no daemon and
 //! sends only over loopback.
-use dwcp_sys::proactor::{Options, Proactor, ReceivePath};
+use dwcp_sys::proactor::{Options, Proactor, ReceiveMode};
 use dwcp_sys::trial::{
-    Figures, TrialError, Way, busy_polling, decide, measure, median, remembered, zero_copy_receive,
+    IoMode, Measurement, TrialError, busy_polling, decide, measure, median, remembered, zero_copy_receive,
 };
 use serde::Serialize;
 
@@ -14,9 +14,9 @@ use crate::{output, units};
 
 pub(super) fn run(context: &Context, command: &Bench) -> Result<Code, CliError> {
     let Bench::Io { state } = command;
-    let mut figures: Vec<Result<Vec<Figures>, String>> = Way::ALL.map(|_| Ok(Vec::new())).into();
+    let mut figures: Vec<Result<Vec<Measurement>, String>> = IoMode::ALL.map(|_| Ok(Vec::new())).into();
     for _ in 0..ROUNDS {
-        for (way, figures) in Way::ALL.into_iter().zip(&mut figures) {
+        for (way, figures) in IoMode::ALL.into_iter().zip(&mut figures) {
             let Ok(known) = figures else { continue };
             match measure(way, ROUND_BYTES) {
                 Ok(measured) => known.push(measured),
@@ -65,16 +65,16 @@ struct Feature {
 
 /// `chosen` is the dataplane's receive mode for large spans, if it has calibrated one.
 fn answer(
-    figures: &[Result<Figures, String>],
-    chosen: Option<ReceivePath>,
+    figures: &[Result<Measurement, String>],
+    chosen: Option<ReceiveMode>,
     features: Vec<Feature>,
 ) -> BenchResult {
-    let known = |way: Way| {
-        let at = Way::ALL.iter().position(|known| *known == way)?;
+    let known = |way: IoMode| {
+        let at = IoMode::ALL.iter().position(|known| *known == way)?;
         figures.get(at)?.as_ref().ok().copied()
     };
-    let selector = Selector { chosen, plain: known(Way::Plain), late: known(Way::LowWater) };
-    let ways = Way::ALL.into_iter().zip(figures).map(|(way, figures)| {
+    let selector = Selector { chosen, plain: known(IoMode::Plain), late: known(IoMode::LowWater) };
+    let ways = IoMode::ALL.into_iter().zip(figures).map(|(way, figures)| {
         let (taken, reason) = match figures {
             Ok(figures) => selector.verdict(way, figures.copied),
             Err(why) => (false, format!("not supported here: {why}")),
@@ -93,26 +93,26 @@ fn answer(
 
 /// Determines the receive mode for large spans: the dataplane's choice, or else the one these results imply.
 struct Selector {
-    chosen: Option<ReceivePath>,
-    plain: Option<Figures>,
-    late: Option<Figures>,
+    chosen: Option<ReceiveMode>,
+    plain: Option<Measurement>,
+    late: Option<Measurement>,
 }
 
 impl Selector {
     /// Whether the dataplane uses this method, and why. `copied` is whether the kernel reported copying the data.
-    fn verdict(&self, way: Way, copied: bool) -> (bool, String) {
+    fn verdict(&self, way: IoMode, copied: bool) -> (bool, String) {
         let (taken, reason) = match way {
-            Way::Plain if self.waits() => (true, "used for small frames and all TLS records"),
-            Way::Plain => (true, "no other method is cheaper"),
-            Way::ZeroCopy if copied => {
+            IoMode::Plain if self.waits() => (true, "used for small frames and all TLS records"),
+            IoMode::Plain => (true, "no other method is cheaper"),
+            IoMode::ZeroCopy if copied => {
                 (true, "tried on each low-RTT connection; over loopback the kernel reports that it copies")
             }
-            Way::ZeroCopy => (true, "tried on each low-RTT connection; here the kernel copies nothing"),
-            Way::LowWater => return (self.waits(), self.comparison()),
-            Way::Multishot => (false, "chunks have their own buffers, so it would add a copy"),
-            Way::KernelThread => (false, "occupies a core that a worker could use"),
-            Way::FileRead => (true, "every byte is hashed and checked"),
-            Way::FileSplice => (false, "bypasses user space, so no hashing, checksums or TLS"),
+            IoMode::ZeroCopy => (true, "tried on each low-RTT connection; here the kernel copies nothing"),
+            IoMode::LowWater => return (self.waits(), self.comparison()),
+            IoMode::Multishot => (false, "chunks have their own buffers, so it would add a copy"),
+            IoMode::KernelThread => (false, "occupies a core that a worker could use"),
+            IoMode::FileRead => (true, "every byte is hashed and checked"),
+            IoMode::FileSplice => (false, "bypasses user space, so no hashing, checksums or TLS"),
         };
         (taken, reason.to_owned())
     }
@@ -120,7 +120,7 @@ impl Selector {
     /// Whether large frames on plaintext lanes are received with a low-water mark.
     fn waits(&self) -> bool {
         let by_figures = || Some(decide(self.plain?, self.late?));
-        self.chosen.or_else(by_figures) == Some(ReceivePath::LowWater)
+        self.chosen.or_else(by_figures) == Some(ReceiveMode::LowWater)
     }
 
     /// Describes the source of that choice and its cost in this run.
@@ -208,8 +208,8 @@ mod tests {
 
     #[test]
     fn selection_follows_the_measurements() {
-        let figures = |cpu_s_per_gib| Ok(Figures { bytes_per_s: 4e9, cpu_s_per_gib, copied: false });
-        let mut all: Vec<_> = Way::ALL.map(|_| figures(0.5)).into();
+        let figures = |cpu_s_per_gib| Ok(Measurement { bytes_per_s: 4e9, cpu_s_per_gib, copied: false });
+        let mut all: Vec<_> = IoMode::ALL.map(|_| figures(0.5)).into();
         let late = |all: &[_], chosen| answer(all, chosen, Vec::new()).ways.remove(2);
         assert!(!late(&all, None).taken);
         all[2] = figures(0.3);
@@ -218,10 +218,10 @@ mod tests {
             row.taken && row.reason.contains("not measured yet") && row.reason.contains("0.60"),
             "{row:?}"
         );
-        let row = late(&all, Some(ReceivePath::WaitAll));
+        let row = late(&all, Some(ReceiveMode::WaitAll));
         assert!(!row.taken && row.reason.starts_with("as the dataplane has measured"), "{row:?}");
         all[2] = Err("no such call".to_owned());
-        let answer = answer(&all, Some(ReceivePath::LowWater), Vec::new());
+        let answer = answer(&all, Some(ReceiveMode::LowWater), Vec::new());
         assert!(!answer.ways[2].taken);
         let text = render(&answer);
         assert!(text.contains("not supported here: no such call") && text.contains("0.50"), "{text}");
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn zero_copy_reports_whether_the_kernel_copied() {
         let reason = |copied| {
-            let figures = Ok(Figures { bytes_per_s: 4e9, cpu_s_per_gib: 0.5, copied });
+            let figures = Ok(Measurement { bytes_per_s: 4e9, cpu_s_per_gib: 0.5, copied });
             answer(&[figures.clone(), figures], None, Vec::new()).ways.remove(1).reason
         };
         assert!(

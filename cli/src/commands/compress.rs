@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dwcp_hde::{
-    Against, ArchiveMap, Auto, Baseline, BlockCodec, Choice, Decoder, Encoded, Encoder, Index, Limits,
-    MemoryBaseline, Own, Repeats, SEGMENT_BYTES_MAX, Span, encoded_length_max,
+    ArchiveIndex, Auto, Baseline, BlockCodec, Choice, Decoder, Encoded, Encoder, Index, Limits, MatchContext,
+    MemoryBaseline, ObjectHistory, Repeats, SEGMENT_BYTES_MAX, Span, encoded_length_max,
 };
 use serde::Serialize;
 
@@ -172,16 +172,16 @@ fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, CliError> {
     let bytes = head(baseline)?;
     let known = MemoryBaseline::new(&bytes);
     let index = Index::new(&bytes);
-    let Some(against) = Against::whole(&known, &index) else {
+    let Some(against) = MatchContext::whole(&known, &index) else {
         return Err(CliError::general("the baseline is empty"));
     };
     let mut encoder = Encoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
     let mut rows = vec![measure_delta("delta", &target, known, |out| {
         in_chunks(&mut encoder, &target, (&against, None), out)
     })?];
-    if ArchiveMap::is_for(&known) {
+    if ArchiveIndex::is_archive(&known) {
         rows.push(measure_delta("delta, unpacked", &target, known, |out| {
-            let map = ArchiveMap::draw(&known).map_err(failed)?;
+            let map = ArchiveIndex::build(&known).map_err(failed)?;
             in_chunks(&mut encoder, &target, (&against, Some(&map)), out)
         })?);
     }
@@ -199,14 +199,14 @@ type Blocks = (Vec<u8>, Vec<Span>);
 fn in_chunks(
     encoder: &mut Encoder,
     target: &[u8],
-    (against, map): (&Against<'_>, Option<&ArchiveMap>),
+    (against, map): (&MatchContext<'_>, Option<&ArchiveIndex>),
     (blocks, spans): &mut Blocks,
 ) -> Result<(), CliError> {
     let (mut hint, mut repeats, mut block) =
         (0, Repeats::default(), vec![0; encoded_length_max(BLOCK_BYTES)]);
     for (offset, chunk) in (0..).step_by(BLOCK_BYTES).zip(target.chunks(BLOCK_BYTES)) {
-        let before = MemoryBaseline::named(against.baseline.id(), &target[..offset]);
-        let mut own = Own { before: &before, repeats: &mut repeats };
+        let before = MemoryBaseline::with_id(against.baseline.id(), &target[..offset]);
+        let mut own = ObjectHistory { before: &before, repeats: &mut repeats };
         let coded = encoder
             .encode_delta_in((chunk, Some(&mut own)), against, hint, LEVEL, &mut block)
             .map_err(failed)?;
@@ -240,7 +240,7 @@ fn measure_delta(
     for span in spans {
         let block = &blocks[at..at + span.length];
         let (before, rest) = plain.split_at_mut(out);
-        let known = Only(baseline, MemoryBaseline::named(baseline.id(), before));
+        let known = Only(baseline, MemoryBaseline::with_id(baseline.id(), before));
         decoder.decode_with(block, span.plain_length as u32, &known, rest).map_err(failed)?;
         (at, out) = (at + span.length, out + span.plain_length);
     }
@@ -251,7 +251,7 @@ fn measure_delta(
 /// The only known baseline, and the output that precedes the current block.
 struct Only<'a>(MemoryBaseline<'a>, MemoryBaseline<'a>);
 
-impl dwcp_hde::Known for Only<'_> {
+impl dwcp_hde::Resolver for Only<'_> {
     fn baseline(&self, id: dwcp_hde::ContentId) -> Option<&dyn Baseline> {
         let known: &dyn Baseline = &self.0;
         (known.id() == id).then_some(known)

@@ -248,7 +248,7 @@ fn migrate(context: &Context, file: &Path, output: Option<&Path>) -> Result<Code
             .map_err(|error| CliError::general(format!("{}: {error}", place.display())))?;
     }
     if context.json {
-        let texts = |findings: &[dwcp_config::Finding]| findings.iter().map(finding_text).collect();
+        let texts = |findings: &[dwcp_config::Diagnostic]| findings.iter().map(finding_text).collect();
         let (renamed, dropped) = (texts(&migrated.renamed), texts(&migrated.dropped));
         let (schema, file) = ("dwcp.config-migration/1", output.map(|place| place.display().to_string()));
         output::json(&Migration { schema, file, text: migrated.text, renamed, dropped })?;
@@ -330,7 +330,7 @@ struct FindingText {
 /// Prints the result of loading a configuration. Warnings do not change the exit code.
 pub(crate) fn validate(
     context: &Context,
-    result: Result<dwcp_config::Loaded, dwcp_config::Findings>,
+    result: Result<dwcp_config::Loaded, dwcp_config::Diagnostics>,
 ) -> Result<Code, CliError> {
     let code = if result.is_ok() { Code::Ok } else { Code::Configuration };
     if context.json {
@@ -356,7 +356,7 @@ pub(crate) fn validate(
     Ok(code)
 }
 
-fn validation(result: &Result<dwcp_config::Loaded, dwcp_config::Findings>) -> Validation {
+fn validation(result: &Result<dwcp_config::Loaded, dwcp_config::Diagnostics>) -> Validation {
     let (files, findings) = match result {
         Ok(loaded) => (loaded.files.iter().map(|file| file.display().to_string()).collect(), Vec::new()),
         Err(findings) => (Vec::new(), findings.0.iter().map(finding_text).collect()),
@@ -365,13 +365,13 @@ fn validation(result: &Result<dwcp_config::Loaded, dwcp_config::Findings>) -> Va
     Validation { schema: "dwcp.config-validation/1", valid: result.is_ok(), files, findings, warnings }
 }
 
-fn note_warnings(context: &Context, warnings: &[dwcp_config::Finding]) {
+fn note_warnings(context: &Context, warnings: &[dwcp_config::Diagnostic]) {
     for warning in warnings {
         context.note(&format!("note: {}", output::plain(&warning.to_string())));
     }
 }
 
-fn finding_text(finding: &dwcp_config::Finding) -> FindingText {
+fn finding_text(finding: &dwcp_config::Diagnostic) -> FindingText {
     FindingText {
         file: finding.file.clone(),
         line: finding.at.map(|at| at.line as u64),

@@ -9,7 +9,7 @@ use dwcp_api::{
     FeatureState, Health, HealthStatus, KernelEntry, KernelReport, PeerState, PingAnswer, Status,
     TunnelState,
 };
-use dwcp_config::{Config, Findings, Loaded};
+use dwcp_config::{Config, Diagnostics, Loaded};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
@@ -18,7 +18,7 @@ use crate::exit::{CliError, Code};
 use crate::output::plain;
 
 /// Checks the configuration. A file that this user cannot read is only a warning.
-pub(super) fn config(config: &Result<Loaded, Findings>, is_closed: bool) -> Check {
+pub(super) fn config(config: &Result<Loaded, Diagnostics>, is_closed: bool) -> Check {
     match config {
         Ok(Loaded { warnings, .. }) if !warnings.is_empty() => {
             let evidence = format!("valid, with {} warning(s); the first: {}", warnings.len(), warnings[0]);

@@ -15,7 +15,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use dwcp_config::Config;
-use dwcp_sys::claim::Claim;
+use dwcp_sys::claim::DirLock;
 use dwcp_sys::directory::{self, RUNTIME_MODE, STATE_MODE};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
@@ -96,7 +96,7 @@ impl Driver {
             .map_err(|error| CliError::general(format!("cannot find this program's path: {error}")))?;
         let directories = directories(arguments)?;
         // Refuse to start if a dataplane already runs here: it would keep running, and our control would connect to it.
-        if let Ok(None) = Claim::take(&directories.runtime, PREVIOUS_EXIT_TIMEOUT) {
+        if let Ok(None) = DirLock::acquire(&directories.runtime, PREVIOUS_EXIT_TIMEOUT) {
             return Err(taken(&directories.runtime));
         }
         log_runtime_directory(&directories.runtime);

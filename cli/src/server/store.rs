@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use dwcp_sys::service::{Store, Told};
+use dwcp_sys::service::{Notification, Store};
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
@@ -36,7 +36,12 @@ impl DataplaneStore {
         let Some((socket, store)) = &mut self.store else { return std::future::pending().await };
         match socket.async_io(Interest::READABLE, || store.receive()).await {
             // The supervisor tracks only whether a process is alive, so it ignores status messages.
-            Ok(Told::Kept(_) | Told::Forgotten(_) | Told::State(_) | Told::Refused) => {}
+            Ok(
+                Notification::Kept(_)
+                | Notification::Forgotten(_)
+                | Notification::State(_)
+                | Notification::Refused,
+            ) => {}
             // Another read would fail again immediately.
             Err(_) => self.store = None,
         }

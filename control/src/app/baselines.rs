@@ -3,7 +3,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
 
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
-use dwcp_abi::link::{self, AskBaselines};
+use dwcp_abi::link::{self, BaselinesQuery};
 use dwcp_api::{BaselineList, BaselineObject, PathText, Timestamp};
 use tokio::sync::oneshot;
 
@@ -26,7 +26,7 @@ impl App {
     /// attached or too many requests are pending.
     pub(crate) fn request_baselines(
         self: &Arc<Self>,
-        ask: AskBaselines<'_>,
+        ask: BaselinesQuery<'_>,
     ) -> Option<oneshot::Receiver<BaselineList>> {
         let (sender, response) = oneshot::channel();
         let mut awaited = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,7 +39,7 @@ impl App {
         let token = awaited.next_token;
         awaited.lists.insert(token, (sender, Vec::new()));
         drop(awaited);
-        self.change(|shared, _| shared.jobs.command_baselines(AskBaselines { token, ..ask }))
+        self.change(|shared, _| shared.jobs.command_baselines(BaselinesQuery { token, ..ask }))
             .then_some(response)
     }
 

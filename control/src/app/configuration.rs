@@ -1,7 +1,7 @@
 //! Reloads and changes the active configuration, and passes it to the components that use it.
 use std::sync::{Arc, PoisonError};
 
-use dwcp_config::{Applies, Changes, Config, Findings, Key, Overrides};
+use dwcp_config::{Applies, Changes, Config, Diagnostics, Key, Overrides};
 
 use super::App;
 use crate::settings::{self, Persist, SetError, Settings};
@@ -26,7 +26,7 @@ impl App {
     ///
     /// # Errors
     /// All validation errors. The active configuration is then unchanged.
-    pub(crate) fn reload(self: &Arc<Self>) -> Result<dwcp_api::ConfigChange, Findings> {
+    pub(crate) fn reload(self: &Arc<Self>) -> Result<dwcp_api::ConfigChange, Diagnostics> {
         let _one_at_a_time = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         match settings::load(&self.sources) {
             Ok(settings) => {
@@ -50,7 +50,7 @@ impl App {
     ///
     /// # Errors
     /// All validation errors.
-    pub(crate) fn reload_dry(&self) -> Result<dwcp_api::ConfigChange, Findings> {
+    pub(crate) fn reload_dry(&self) -> Result<dwcp_api::ConfigChange, Diagnostics> {
         let settings = settings::load(&self.sources)?;
         let restart_required = self.restart_required(&settings.config);
         Ok(settings.change_from(&self.settings(), Persist::No, restart_required))
@@ -108,7 +108,7 @@ impl App {
     ///
     /// # Errors
     /// All validation errors.
-    pub(crate) fn judge_common(&self, key: &str, value: Option<&str>) -> Result<(), Findings> {
+    pub(crate) fn judge_common(&self, key: &str, value: Option<&str>) -> Result<(), Diagnostics> {
         settings::validate_common(&self.sources, &self.settings(), key, value)
     }
 

@@ -130,7 +130,7 @@ impl App {
                 if !change.up && !change.text.is_empty() {
                     let text = crate::jobs::clean(change.text);
                     shared.note_error("amst", "lane", &text);
-                    shared.jobs.handle_trouble(change.peer, &text);
+                    shared.jobs.handle_peer_error(change.peer, &text);
                 }
             }
             if let Event::Path(path) = event {

@@ -23,7 +23,7 @@ use crate::access::ApiKeys;
 use crate::draining::DrainMark;
 use crate::figures::{Figures, Rates};
 use crate::history::Sampler;
-use crate::jobs::{Jobs, Now, Then};
+use crate::jobs::{AfterCommit, Jobs, Now};
 use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::recovery::{Recoveries, RecoveryAction};
@@ -192,14 +192,14 @@ impl App {
         result
     }
 
-    fn write(self: &Arc<Self>, record: crate::jobs::JobRecord, then: Then) {
-        let change = if matches!(then, Then::Created(_)) { Change::Insert } else { Change::Update };
+    fn write(self: &Arc<Self>, record: crate::jobs::JobRecord, then: AfterCommit) {
+        let change = if matches!(then, AfterCommit::Created(_)) { Change::Insert } else { Change::Update };
         let (app, id) = (Arc::clone(self), record.id);
         self.store.write(record, change, move |result| app.handle_stored(id, then, result));
     }
 
-    fn handle_stored(self: &Arc<Self>, id: u64, then: Then, result: Result<(), StoreError>) {
-        let has_ended = matches!(then, Then::End) && result.is_ok();
+    fn handle_stored(self: &Arc<Self>, id: u64, then: AfterCommit, result: Result<(), StoreError>) {
+        let has_ended = matches!(then, AfterCommit::End) && result.is_ok();
         let is_changed = self.change(|shared, now| {
             let stored = result.as_ref().copied().map_err(ToString::to_string);
             shared.jobs.handle_stored(id, then, stored, now);

@@ -49,9 +49,9 @@ pub(crate) struct Shared {
     pub(crate) is_version_mismatch: bool,
     pub(crate) store_error: Option<String>,
     /// Consensus health; `None` if the node is not in a cluster.
-    pub(crate) agreement: Option<crate::cluster::Agreement>,
+    pub(crate) agreement: Option<crate::cluster::ClusterHealth>,
     /// Gossip health; `None` if gossip is not running.
-    pub(crate) news: Option<crate::sync::News>,
+    pub(crate) news: Option<crate::sync::GossipHealth>,
     /// Why the active configuration differs from the files.
     pub(crate) config_error: Option<String>,
     /// Time (Unix milliseconds) and size of the last backup.

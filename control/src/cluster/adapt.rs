@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::{ReplicatedCommand, ReplicatedProtocol};
 use dwcp_config::Mode;
 use dwcp_consensus::ProtocolKind;
-use dwcp_policy::{ClusterSight, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
+use dwcp_policy::{ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
 
-use super::Running;
+use super::LocalMember;
 use crate::app::App;
 
 /// Evaluates the policy periodically until the process exits.
@@ -41,7 +41,7 @@ fn rate(elapsed: Duration, before: u64, now: u64) -> f64 {
 
 fn evaluate(
     app: &App,
-    running: &Running,
+    running: &LocalMember,
     selector: &mut ProtocolSelector,
     commands_per_s: f64,
     now: Duration,
@@ -53,10 +53,10 @@ fn evaluate(
         Mode::Datacenter => FaultAssumption::Crash,
         Mode::Hybrid | Mode::Internet => FaultAssumption::Byzantine,
     };
-    selector.handle_sight(&ClusterSight { faults, members: plan.members.len(), commands_per_s }, now)
+    selector.handle_sample(&ClusterSample { faults, members: plan.members.len(), commands_per_s }, now)
 }
 
-async fn change(app: &App, running: &Running, choice: ProtocolChoice) {
+async fn change(app: &App, running: &LocalMember, choice: ProtocolChoice) {
     let settings = app.settings();
     let consensus = &settings.config.consensus;
     let protocol = match choice {

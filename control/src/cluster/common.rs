@@ -15,7 +15,7 @@ pub(crate) async fn run(app: Arc<App>) {
         match settings {
             Ok(settings) => follow(&app, settings).await,
             // A node outside a cluster has no cluster-wide settings.
-            Err(ClusterError::Alone) => app.use_common(Overrides::default()),
+            Err(ClusterError::NotMember) => app.use_common(Overrides::default()),
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 use super::driver::Request;
 use super::links::prepare;
 use super::state::Outcome;
-use super::{Answer, ClusterError, Running, candidate};
+use super::{ClusterError, CommandResponse, LocalMember, candidate};
 
 /// Outstanding join tokens. Each is valid once, for one hour.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, ClusterErro
 }
 
 /// Accepts connections until the task is aborted.
-pub(super) async fn serve(listener: TcpListener, acceptor: TlsAcceptor, running: Arc<Running>) {
+pub(super) async fn serve(listener: TcpListener, acceptor: TlsAcceptor, running: Arc<LocalMember>) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // Probably out of file descriptors; closing connections will free some.
@@ -80,7 +80,7 @@ pub(super) async fn serve(listener: TcpListener, acceptor: TlsAcceptor, running:
 async fn serve_connection(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    running: &Running,
+    running: &LocalMember,
     evicted: oneshot::Receiver<()>,
 ) -> std::io::Result<()> {
     prepare(&stream)?;
@@ -134,7 +134,7 @@ enum Client {
 async fn authenticate(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    running: &Running,
+    running: &LocalMember,
 ) -> std::io::Result<Authenticated> {
     let mut stream = acceptor.accept(stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
@@ -155,7 +155,7 @@ async fn authenticate(
 }
 
 /// Passes a message to the driver.
-async fn forward_to_driver(running: &Running, from: ReplicaId, bytes: Vec<u8>) {
+async fn forward_to_driver(running: &LocalMember, from: ReplicaId, bytes: Vec<u8>) {
     running.links.counters.received.fetch_add(1, Ordering::Relaxed);
     let place = running.inlets.acquire(from, bytes.len()).await;
     if running.inbox.try_send(Request::Message { from, bytes: bytes.into(), permit: place }).is_err() {
@@ -184,7 +184,7 @@ pub(super) async fn read_frame(
 
 async fn admit(
     stream: &mut TlsStream<TcpStream>,
-    running: &Running,
+    running: &LocalMember,
     certificate: &[u8],
     body: &[u8],
 ) -> std::io::Result<()> {
@@ -213,7 +213,7 @@ async fn answer(
 }
 
 /// Submits the admission to consensus, and waits for the first epoch that includes the node.
-async fn process_join(running: &Running, certificate: &[u8], body: &[u8]) -> Result<Vec<u8>, String> {
+async fn process_join(running: &LocalMember, certificate: &[u8], body: &[u8]) -> Result<Vec<u8>, String> {
     let join = ClusterJoin::decode(body).map_err(|error| format!("invalid join request: {error}"))?;
     // The node only asks for this member's address, which does not consume the token.
     if join.about.is_empty() && running.tokens.holds(&join.secret) {
@@ -235,13 +235,13 @@ async fn process_join(running: &Running, certificate: &[u8], body: &[u8]) -> Res
         plan.members.iter().any(|member| Some(member.replica) == shown && member.keys == keys)
     });
     let answer = match shown.filter(|_| is_member) {
-        Some(replica) => Ok(Answer::Outcome(Outcome::Admitted(replica))),
+        Some(replica) => Ok(CommandResponse::Outcome(Outcome::Admitted(replica))),
         None => running.submit(&ReplicatedCommand::Admit(candidate::shown(&join, certificate)), None).await,
     };
     let replica = match answer {
-        Ok(Answer::Outcome(Outcome::Admitted(replica))) => replica,
-        Ok(Answer::Outcome(Outcome::Impossible(why))) => return Err(why.into()),
-        Ok(Answer::Outcome(Outcome::Wanted(support))) => {
+        Ok(CommandResponse::Outcome(Outcome::Admitted(replica))) => replica,
+        Ok(CommandResponse::Outcome(Outcome::Rejected(why))) => return Err(why.into()),
+        Ok(CommandResponse::Outcome(Outcome::NeedsApproval(support))) => {
             return Err(format!(
                 "{support} (run `dwcp cluster token` there, and join through it within five minutes)"
             ));
@@ -265,7 +265,7 @@ async fn process_join(running: &Running, certificate: &[u8], body: &[u8]) -> Res
 
 /// Checks that the node is reachable at its advertised address. An unreachable member would still count towards the
 /// quorum, and a cluster of two could not even remove it.
-async fn dial_back(running: &Running, certificate: &[u8], address: &[u8]) -> Result<(), String> {
+async fn dial_back(running: &LocalMember, certificate: &[u8], address: &[u8]) -> Result<(), String> {
     let fingerprint = Fingerprint::of_certificate(certificate);
     // A member that lost its records or missed the response already counts towards the quorum.
     if running.links.member(&fingerprint).is_some() {

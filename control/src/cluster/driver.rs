@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::ClusterFrameKind;
 use dwcp_config::Overrides;
 use dwcp_consensus::{
-    Anchor, Apply, Began, Bytes, Config, Crypto, Digest, Ed25519, EpochParts, Epochs, Input, MILLISECOND,
-    Maker, Output, Plan, Replica, ReplicaId, Start, Time, TransactionId,
+    Anchor, Apply, Began, Bytes, Config, Crypto, Digest, Ed25519, EpochConfig, EpochParts, Epochs, Input,
+    MILLISECOND, Output, Replica, ReplicaFactory, ReplicaId, Start, Time, TransactionId,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -24,7 +24,7 @@ use super::state::{OrderedCommand, Outcome, ROLLOUT_PERCENT, State, is_common_va
 use super::store::{Change, Identity, Store, StoreError};
 use super::view::View;
 use super::wishes::{Proposal, Voters};
-use super::{Answer, SubmitError, names};
+use super::{CommandResponse, SubmitError, names};
 
 /// A request to the driver thread.
 #[derive(Debug)]
@@ -59,12 +59,12 @@ struct EpochFactory {
     identity: Identity,
 }
 
-impl Maker for EpochFactory {
-    fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
-        Config::of_plan(ReplicaId(self.identity.replica), plan, binding, Digest(self.identity.cluster))
+impl ReplicaFactory for EpochFactory {
+    fn config(&self, plan: &EpochConfig, binding: Digest) -> Option<Config> {
+        Config::for_epoch(ReplicaId(self.identity.replica), plan, binding, Digest(self.identity.cluster))
     }
 
-    fn crypto(&self, plan: &Plan) -> Box<dyn Crypto> {
+    fn crypto(&self, plan: &EpochConfig) -> Box<dyn Crypto> {
         let Identity { signing, random, .. } = &self.identity;
         let keys = Ed25519::new(signing, random, &plan.members, names::are_authorized);
         Box::new(keys.expect("keys are checked before their member is admitted"))
@@ -78,7 +78,7 @@ struct Incarnation {
     /// The voters of the epoch that is being applied.
     voters: Voters,
     sessions: PendingCommands,
-    requested_plan: Option<Plan>,
+    requested_plan: Option<EpochConfig>,
     probe: Option<Probe>,
     next_probe: Instant,
     /// Whether a write has succeeded since the replica started, which shows that the disk works.
@@ -95,7 +95,7 @@ struct Probe {
     name: TransactionId,
     since: Instant,
     /// Kept open, because a command without a waiter is dropped.
-    _answer: oneshot::Receiver<Result<Answer, SubmitError>>,
+    _answer: oneshot::Receiver<Result<CommandResponse, SubmitError>>,
 }
 
 impl Driver {
@@ -108,10 +108,10 @@ impl Driver {
                 Ok(()) => return,
                 Err(error) => {
                     let mut view = self.view();
-                    let before = view.trouble.replace(error.to_string());
+                    let before = view.error.replace(error.to_string());
                     view.is_deciding = false;
                     // Log each error once, because a disk may stay full for days.
-                    if before != view.trouble {
+                    if before != view.error {
                         tracing::error!(component = "acp", %error, "replica stopped; restarting it from its records");
                     }
                 }
@@ -152,7 +152,7 @@ impl Driver {
             anchor: identity.anchor.clone(),
             start: found,
         };
-        let plan = &identity.anchor.plan;
+        let plan = &identity.anchor.epoch_config;
         let voters = Voters::of(plan).ok_or_else(|| store.damaged("invalid anchor"))?;
         let state = State::of_plan(plan);
         let epochs = Epochs::start(parts, time(start)).map_err(|_| store.damaged("invalid replica state"))?;
@@ -208,11 +208,11 @@ impl Driver {
 
     /// Requests the next epoch that the state calls for, which is the same on every member.
     fn request_next_epoch(&self, incarnation: &mut Incarnation, now: Time) {
-        let wanted = incarnation.state.next_plan(incarnation.epochs.plan());
+        let wanted = incarnation.state.next_plan(incarnation.epochs.epoch_config());
         if wanted.is_some() && wanted != incarnation.requested_plan {
             incarnation.requested_plan.clone_from(&wanted);
             if let Some(plan) = wanted {
-                incarnation.epochs.handle(now, Input::Succeed(plan));
+                incarnation.epochs.handle(now, Input::ProposeEpoch(plan));
             }
         }
     }
@@ -257,7 +257,7 @@ impl Driver {
             }
             Output::Restore { position, state } => {
                 incarnation.state = match state {
-                    None => State::of_plan(&self.identity.anchor.plan),
+                    None => State::of_plan(&self.identity.anchor.epoch_config),
                     Some(state) => State::from_snapshot(&state)
                         .map_err(|_| incarnation.store.damaged("invalid checkpoint"))?,
                 };
@@ -290,16 +290,16 @@ impl Driver {
     }
 
     fn begin(&self, incarnation: &mut Incarnation, began: &Began) {
-        let (epoch, protocol) = (began.plan.epoch, began.plan.protocol.name());
-        let (members, voting) = (began.plan.members.len(), began.plan.committee.len());
+        let (epoch, protocol) = (began.epoch_config.epoch, began.epoch_config.protocol.name());
+        let (members, voting) = (began.epoch_config.members.len(), began.epoch_config.committee.len());
         tracing::info!(component = "acp", epoch, protocol, members, voting, "epoch began");
-        self.links.use_plan(ReplicaId(self.identity.replica), &began.plan);
+        self.links.use_plan(ReplicaId(self.identity.replica), &began.epoch_config);
         let mut view = self.view();
         view.switches += u64::from(view.plan.as_ref().is_some_and(|plan| plan.epoch < epoch));
         view.began(began);
         drop(view);
         incarnation.requested_plan = None;
-        if let Some(voters) = Voters::of(&began.plan) {
+        if let Some(voters) = Voters::of(&began.epoch_config) {
             incarnation.voters = voters;
         }
         self.anchor.send_replace(incarnation.epochs.anchor().clone());
@@ -308,14 +308,14 @@ impl Driver {
     fn publish(&self, incarnation: &mut Incarnation) {
         let [sent, received, dropped] = self.links.counters.load();
         let mut view = self.view();
-        view.figures = incarnation.epochs.figures();
+        view.figures = incarnation.epochs.stats();
         let refused = view.figures.refused;
-        view.count_messages(incarnation.epochs.plan().protocol, [sent, received, dropped, refused]);
+        view.count_messages(incarnation.epochs.epoch_config().protocol, [sent, received, dropped, refused]);
         view.is_running = incarnation.epochs.is_running();
         view.waiting = incarnation.sessions.len();
         view.values = incarnation.state.values.len();
         if incarnation.has_written {
-            view.trouble = None;
+            view.error = None;
         }
         if view.figures.leaders_given_up > incarnation.view_changes {
             incarnation.view_changes = view.figures.leaders_given_up;
@@ -390,7 +390,7 @@ impl Incarnation {
             self.settings_changed |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
             waited.extend(self.sessions.handle_applied(&name, command, &outcome, &self.state));
         }
-        let protocol = self.epochs.plan().protocol as usize;
+        let protocol = self.epochs.epoch_config().protocol as usize;
         let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
         view.applied[protocol] += count;
         waited.into_iter().for_each(|took| view.latency[protocol].observe(took));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, cluster_frame_header};
-use dwcp_consensus::{Bytes, Plan, ReplicaId};
+use dwcp_consensus::{Bytes, EpochConfig, ReplicaId};
 use dwcp_sys::identity::Fingerprint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -93,7 +93,7 @@ impl Links {
     }
 
     /// Connects to the members of `plan`, and closes all other connections.
-    pub(super) fn use_plan(&self, me: ReplicaId, plan: &Plan) {
+    pub(super) fn use_plan(&self, me: ReplicaId, plan: &EpochConfig) {
         let mut outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = BTreeMap::new();
         let mut wanted = BTreeMap::new();

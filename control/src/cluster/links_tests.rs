@@ -1,6 +1,6 @@
 //! Tests that a dropped connection still delivers its queued messages.
 use dwcp_abi::wire::ClusterFrameKind;
-use dwcp_consensus::{Member, Plan, ProtocolKind, ReplicaId};
+use dwcp_consensus::{EpochConfig, Member, ProtocolKind, ReplicaId};
 use dwcp_sys::identity::Identity;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -21,7 +21,7 @@ async fn removed_member_still_receives_queued_messages() {
         Member { replica: ReplicaId(number), keys: ([number as u8; 32], [0; 32]), about }
     };
     let members = vec![member(0, &me), member(1, &other)];
-    let plan = |epoch, members| Plan::composed(epoch, ProtocolKind::Pbft, members, None).unwrap();
+    let plan = |epoch, members| EpochConfig::new(epoch, ProtocolKind::Pbft, members, None).unwrap();
     let links = Links::new(Tls::new(&me), tokio::runtime::Handle::current());
     links.use_plan(ReplicaId(0), &plan(0, members.clone()));
     let (stream, _) = listener.accept().await.unwrap();

@@ -33,13 +33,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dwcp_abi::wire::{ClusterAdmitted, ClusterFrameKind};
-use dwcp_consensus::{Anchor, Digest, Member, Plan, ProtocolKind, ReplicaId, Rotation};
+use dwcp_consensus::{Anchor, Digest, EpochConfig, Member, ProtocolKind, ReplicaId, Rotation};
 use dwcp_sys::identity::{Identity, IdentityError};
 
 pub(crate) use candidate::About;
 use candidate::{Candidate, Keys};
 pub(crate) use reached::reached_at;
-pub(crate) use running::Running;
+pub(crate) use running::LocalMember;
 pub(crate) use state::{Outcome, ROLLOUT_PERCENT, SETTINGS, is_key};
 pub(crate) use store::StoreError;
 use tls::Tls;
@@ -51,7 +51,7 @@ pub(crate) use view::{LATENCY_BOUNDS_S, Latency, MESSAGES, View};
 #[derive(Debug)]
 pub(crate) struct Cluster {
     directory: PathBuf,
-    running: Mutex<Option<Arc<Running>>>,
+    running: Mutex<Option<Arc<LocalMember>>>,
     /// The last join request, until it is accepted.
     join_request: Mutex<Option<Candidate>>,
     /// The error that currently prevents this member from starting.
@@ -62,7 +62,7 @@ pub(crate) struct Cluster {
 
 /// The state of consensus, for health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Agreement {
+pub(crate) enum ClusterHealth {
     /// The last probe succeeded.
     Decides,
     /// No probe has completed yet.
@@ -80,9 +80,9 @@ pub(crate) enum ClusterError {
         "this node is in a cluster, but its member cannot start: {0}. Control retries every few seconds; do not \
          delete its records in {1}"
     )]
-    Held(String, String),
+    StartFailed(String, String),
     #[error("this node is not in a cluster; create one with `dwcp cluster init`, or run `dwcp cluster join`")]
-    Alone,
+    NotMember,
     #[error("{0}")]
     Identity(#[from] IdentityError),
     #[error("{0}")]
@@ -102,7 +102,7 @@ pub(crate) enum ClusterError {
     #[error(
         "{0}. `dwcp cluster leave --force` leaves anyway; this node then counts towards the quorum until it is removed"
     )]
-    Unheard(SubmitError),
+    LeaveFailed(SubmitError),
     #[error("{0}")]
     Impossible(String),
     #[error("cannot read random bytes: {0}")]
@@ -134,7 +134,7 @@ pub(crate) enum SubmitError {
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum CommandResponse {
     Outcome(Outcome),
     /// The value after all earlier commands were applied.
     Value(Option<Value>),
@@ -163,15 +163,15 @@ impl Cluster {
         self.directory.join("cluster.db")
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Arc<Running>>> {
+    fn slot(&self) -> MutexGuard<'_, Option<Arc<LocalMember>>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the running member, or the reason why there is none.
-    pub(crate) fn member(&self) -> Result<Arc<Running>, ClusterError> {
+    pub(crate) fn member(&self) -> Result<Arc<LocalMember>, ClusterError> {
         self.slot().clone().ok_or_else(|| match self.obstacle() {
             Some(obstacle) => self.held(obstacle),
-            None => ClusterError::Alone,
+            None => ClusterError::NotMember,
         })
     }
 
@@ -189,10 +189,10 @@ impl Cluster {
         let (Keys { signing, random, public }, cluster) = (Keys::generate()?, candidate::secret()?);
         let about = about.encoded(node.fingerprint())?;
         let member = Member { replica: ReplicaId(0), keys: public, about: about.into() };
-        let plan = Plan::composed(0, protocol, vec![member], rotation);
+        let plan = EpochConfig::new(0, protocol, vec![member], rotation);
         let plan =
             plan.ok_or_else(|| ClusterError::Impossible("invalid protocol or committee settings".into()))?;
-        let anchor = Anchor { plan, position: 0, origin: Digest::default() };
+        let anchor = Anchor { epoch_config: plan, position: 0, origin: Digest::default() };
         let identity = store::Identity { replica: 0, cluster, signing, random, anchor };
         store::Store::create(&self.file(), &identity)?;
         let begun = self.run(identity, listen).await;
@@ -222,7 +222,7 @@ impl Cluster {
             (_, reason) => return Err(ClusterError::Refused(String::from_utf8_lossy(&reason).into_owned())),
         };
         let Keys { signing, random, public } = candidate.keys;
-        let mine = anchor.plan.members.iter().find(|member| member.replica.0 == admitted.replica);
+        let mine = anchor.epoch_config.members.iter().find(|member| member.replica.0 == admitted.replica);
         if mine.is_none_or(|mine| mine.keys != public) {
             return Err(ClusterError::Refused("the epoch in the response does not include this node".into()));
         }
@@ -248,17 +248,18 @@ impl Cluster {
         let _one_at_a_time = self.changing.lock().await;
         let running = self.member()?;
         let members = running.view().plan.map_or(0, |plan| plan.members.len());
-        if members > 1 && !running.is_let_go() {
+        if members > 1 && !running.is_removed() {
             let answer = tokio::time::timeout(timeout, running.remove(running.me)).await;
-            match answer.unwrap_or_else(|_| Err(running.late())) {
-                Ok(Answer::Outcome(Outcome::Impossible(why))) => {
+            match answer.unwrap_or_else(|_| Err(running.timeout_error())) {
+                Ok(CommandResponse::Outcome(Outcome::Rejected(why))) => {
                     return Err(ClusterError::Impossible(why.into()));
                 }
-                Ok(Answer::Outcome(Outcome::Wanted(support))) => {
+                Ok(CommandResponse::Outcome(Outcome::NeedsApproval(support))) => {
                     return Err(ClusterError::Impossible(support.to_string()));
                 }
-                Ok(Answer::Outcome(_) | Answer::Value(_) | Answer::Repeated) | Err(SubmitError::Removed) => {}
-                Err(error) => return Err(ClusterError::Unheard(error)),
+                Ok(CommandResponse::Outcome(_) | CommandResponse::Value(_) | CommandResponse::Repeated)
+                | Err(SubmitError::Removed) => {}
+                Err(error) => return Err(ClusterError::LeaveFailed(error)),
             }
             // The others may still need this member's last messages of the epoch.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -271,7 +272,7 @@ impl Cluster {
     pub(crate) async fn forget(&self) -> Result<(), ClusterError> {
         let _one_at_a_time = self.changing.lock().await;
         if self.slot().is_none() && !self.file().exists() {
-            return Err(ClusterError::Alone);
+            return Err(ClusterError::NotMember);
         }
         self.end()
     }
@@ -293,15 +294,17 @@ impl Cluster {
     }
 
     /// The state of consensus, or `None` if this node is not in a cluster.
-    pub(crate) fn agreement(&self) -> Option<Agreement> {
-        let Some(running) = self.slot().clone() else { return self.obstacle().map(Agreement::Fails) };
+    pub(crate) fn agreement(&self) -> Option<ClusterHealth> {
+        let Some(running) = self.slot().clone() else { return self.obstacle().map(ClusterHealth::Fails) };
         let view = running.view();
-        Some(match (view.trouble, view.is_deciding, view.failures) {
-            (Some(error), ..) => Agreement::Fails(error),
-            (None, true, _) => Agreement::Decides,
-            (None, false, 0) => Agreement::Starts,
-            (None, false, _) if running.is_let_go() => Agreement::Fails(SubmitError::Removed.to_string()),
-            (None, false, _) => Agreement::Fails(
+        Some(match (view.error, view.is_deciding, view.failures) {
+            (Some(error), ..) => ClusterHealth::Fails(error),
+            (None, true, _) => ClusterHealth::Decides,
+            (None, false, 0) => ClusterHealth::Starts,
+            (None, false, _) if running.is_removed() => {
+                ClusterHealth::Fails(SubmitError::Removed.to_string())
+            }
+            (None, false, _) => ClusterHealth::Fails(
                 "a probe was not decided within 15 s: too many members are unreachable".into(),
             ),
         })
@@ -321,7 +324,7 @@ impl Cluster {
 
     async fn run(&self, identity: store::Identity, listen: SocketAddr) -> Result<(), ClusterError> {
         let node = Identity::load_or_create(&self.directory)?;
-        *self.slot() = Some(Running::start(&self.file(), identity, &node, listen).await?);
+        *self.slot() = Some(LocalMember::start(&self.file(), identity, &node, listen).await?);
         Ok(())
     }
 }

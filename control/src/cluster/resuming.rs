@@ -63,7 +63,7 @@ impl Cluster {
     }
 
     pub(super) fn held(&self, obstacle: String) -> ClusterError {
-        ClusterError::Held(obstacle, self.file().display().to_string())
+        ClusterError::StartFailed(obstacle, self.file().display().to_string())
     }
 }
 

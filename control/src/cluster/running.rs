@@ -9,7 +9,7 @@ use std::time::Duration;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, ReplicatedCommand, ReplicatedNamed};
 use dwcp_config::Overrides;
-use dwcp_consensus::{Anchor, Member, Plan, ReplicaId, TransactionId};
+use dwcp_consensus::{Anchor, EpochConfig, Member, ReplicaId, TransactionId};
 use dwcp_sys::identity::Identity;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -24,12 +24,13 @@ use super::token::Token;
 use super::view::View;
 use super::wishes::Proposal;
 use super::{
-    Answer, Cluster, ClusterError, Outcome, SubmitError, Value, candidate, doorkeeper, mailbox, names, store,
+    Cluster, ClusterError, CommandResponse, Outcome, SubmitError, Value, candidate, doorkeeper, mailbox,
+    names, store,
 };
 
 /// This node as a running cluster member.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct LocalMember {
     pub(crate) me: ReplicaId,
     pub(super) cluster: [u8; 32],
     pub(super) inbox: SyncSender<Request>,
@@ -48,7 +49,7 @@ pub(crate) struct Running {
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
 }
 
-impl Running {
+impl LocalMember {
     /// Starts a member from its records.
     pub(super) async fn start(
         file: &Path,
@@ -64,7 +65,7 @@ impl Running {
         let (anchor_sender, anchor) = watch::channel(identity.anchor.clone());
         let (wishes_sender, proposals) = watch::channel(Vec::new());
         let (settings_sender, settings) = watch::channel(None);
-        let plan = Some(identity.anchor.plan.clone());
+        let plan = Some(identity.anchor.epoch_config.clone());
         let view = Arc::new(Mutex::new(View { plan, ..View::default() }));
         let [a, b, c, d, e, f, g, h, ..] = candidate::secret()?;
         let (me, cluster) = (ReplicaId(identity.replica), identity.cluster);
@@ -134,14 +135,14 @@ impl Running {
 
     /// Whether this node has been removed: either the epoch excludes it, or f + 1 members reject it and a probe has
     /// failed. Rejections alone are not enough, because members briefly reject a new node that they do not know yet.
-    pub(crate) fn is_let_go(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         let view = self.view();
         let Some(plan) = view.plan else { return false };
         let is_stalled = !view.is_deciding && view.failures > 0;
         !plan.contains(self.me) || is_stalled && self.is_refused(&plan)
     }
 
-    fn is_refused(&self, plan: &Plan) -> bool {
+    fn is_refused(&self, plan: &EpochConfig) -> bool {
         plan.voters().is_some_and(|voters| self.links.refusing().len() >= voters.one_correct())
     }
 
@@ -167,7 +168,7 @@ impl Running {
         &self,
         command: &ReplicatedCommand<'_>,
         name: Option<[u8; 16]>,
-    ) -> Result<Answer, SubmitError> {
+    ) -> Result<CommandResponse, SubmitError> {
         let bytes = encoded(command)?;
         let Some(name) = name.filter(|_| !needs_approval(command)) else {
             return self.request(bytes, None, None).await;
@@ -181,8 +182,8 @@ impl Running {
     /// acknowledged.
     pub(crate) async fn read(&self, key: &str) -> Result<Option<Value>, SubmitError> {
         match self.request(vec![0, 0], None, Some(key.to_owned())).await? {
-            Answer::Value(value) => Ok(value),
-            Answer::Outcome(_) | Answer::Repeated => Err(SubmitError::Timeout),
+            CommandResponse::Value(value) => Ok(value),
+            CommandResponse::Outcome(_) | CommandResponse::Repeated => Err(SubmitError::Timeout),
         }
     }
 
@@ -191,7 +192,7 @@ impl Running {
         command: Vec<u8>,
         name: Option<TransactionId>,
         then: Option<String>,
-    ) -> Result<Answer, SubmitError> {
+    ) -> Result<CommandResponse, SubmitError> {
         let (reply, answer) = oneshot::channel();
         let place = self.inlets.try_acquire_own().ok_or(SubmitError::Busy)?;
         let submission = Submission { command, name, then, reply };
@@ -202,13 +203,13 @@ impl Running {
         match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(SubmitError::Busy),
-            Err(_) => Err(self.late()),
+            Err(_) => Err(self.timeout_error()),
         }
     }
 
     /// Returns the error for a timeout. If there is no quorum, it lists the reachable and unreachable members.
-    pub(crate) fn late(&self) -> SubmitError {
-        if self.is_let_go() {
+    pub(crate) fn timeout_error(&self) -> SubmitError {
+        if self.is_removed() {
             return SubmitError::Removed;
         }
         let Some(plan) = self.view().plan else { return SubmitError::Timeout };
@@ -231,16 +232,18 @@ impl Running {
     /// Waits for the first epoch that includes a member with these keys, and returns its anchor.
     pub(super) async fn epoch_with(&self, replica: ReplicaId, keys: ([u8; 32], [u8; 32])) -> Option<Anchor> {
         let has = |anchor: &Anchor| {
-            anchor.plan.members.iter().any(|member| member.replica == replica && member.keys == keys)
+            anchor.epoch_config.members.iter().any(|member| member.replica == replica && member.keys == keys)
         };
         self.epoch(has).await
     }
 
     /// Proposes to remove a member. The removal takes effect when the next epoch begins.
-    pub(crate) async fn remove(&self, replica: ReplicaId) -> Result<Answer, SubmitError> {
+    pub(crate) async fn remove(&self, replica: ReplicaId) -> Result<CommandResponse, SubmitError> {
         let answer = self.submit(&ReplicatedCommand::Remove(replica.0), None).await?;
-        let is_refused = matches!(answer, Answer::Outcome(Outcome::Impossible(_) | Outcome::Wanted(_)));
-        let is_over = is_refused || self.epoch(|anchor| !anchor.plan.contains(replica)).await.is_some();
+        let is_refused =
+            matches!(answer, CommandResponse::Outcome(Outcome::Rejected(_) | Outcome::NeedsApproval(_)));
+        let is_over =
+            is_refused || self.epoch(|anchor| !anchor.epoch_config.contains(replica)).await.is_some();
         // A member that asked to leave and is now rejected by the others has only missed the end of the epoch.
         let has_gone = || replica == self.me && self.view().plan.is_some_and(|plan| self.is_refused(&plan));
         if is_over || has_gone() { Ok(answer) } else { Err(SubmitError::Timeout) }

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{ClusterAbout, ReplicatedCandidate, ReplicatedCommand, ReplicatedProtocol};
 use dwcp_config::{Config, Mode};
-use dwcp_consensus::{Plan, ProtocolKind, ReplicaId};
+use dwcp_consensus::{EpochConfig, ProtocolKind, ReplicaId};
 
-use super::{Running, View, candidate};
+use super::{LocalMember, View, candidate};
 use crate::app::App;
 
 /// Reviews open proposals until the process exits.
@@ -44,7 +44,7 @@ pub(crate) async fn run(app: Arc<App>) {
     }
 }
 
-async fn approve(running: &Running, command: &ReplicatedCommand<'_>) {
+async fn approve(running: &LocalMember, command: &ReplicatedCommand<'_>) {
     let what = match command {
         ReplicatedCommand::Admit(_) => "admit a node",
         ReplicatedCommand::Remove(_) => "remove a member",
@@ -146,7 +146,7 @@ impl Approver {
 fn keeps_fault_tolerance_without(view: &View, gone: ReplicaId) -> Option<bool> {
     let plan = view.plan.as_ref()?;
     let rest = plan.members.iter().filter(|member| member.replica != gone).cloned().collect();
-    let rest = Plan::composed(plan.epoch, plan.protocol, rest, plan.rotation)?;
+    let rest = EpochConfig::new(plan.epoch, plan.protocol, rest, plan.rotation)?;
     Some(rest.voters()?.faulty_max() >= plan.voters()?.faulty_max())
 }
 
@@ -160,7 +160,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(3600);
 mod tests {
     use super::*;
     use crate::cluster::candidate::{About, Candidate, shown};
-    use dwcp_consensus::{Member, Plan};
+    use dwcp_consensus::{EpochConfig, Member};
     use dwcp_sys::identity::{Fingerprint, Identity};
 
     fn view(fingerprints: &[Fingerprint]) -> View {
@@ -170,7 +170,7 @@ mod tests {
             Member { replica: ReplicaId(number as u16), keys: Default::default(), about: about.into() }
         };
         let members = fingerprints.iter().enumerate().map(member).collect();
-        View { plan: Plan::composed(0, ProtocolKind::Pbft, members, None), ..View::default() }
+        View { plan: EpochConfig::new(0, ProtocolKind::Pbft, members, None), ..View::default() }
     }
 
     fn protocol(kind: ProtocolKind, positions: u64, seats: u16) -> ReplicatedCommand<'static> {

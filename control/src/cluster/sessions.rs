@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use dwcp_consensus::{CLIENT_WINDOW, MILLISECOND, Refusal, Time, TransactionId};
+use dwcp_consensus::{CLIENT_WINDOW, MILLISECOND, RejectReason, Time, TransactionId};
 use tokio::sync::oneshot;
 
 use super::state::{Outcome, State};
-use super::{Answer, SubmitError};
+use super::{CommandResponse, SubmitError};
 
 /// A command and the channel for its result.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(super) struct Submission {
 }
 
 /// The channel for a command's result.
-pub(super) type Reply = oneshot::Sender<Result<Answer, SubmitError>>;
+pub(super) type Reply = oneshot::Sender<Result<CommandResponse, SubmitError>>;
 
 /// All pending commands.
 #[derive(Debug, Default)]
@@ -114,7 +114,7 @@ impl PendingCommands {
         });
         for wanted in self.wanted.extract_if(.., |wanted| wanted.since.elapsed() > APPROVAL_TIMEOUT) {
             wanted.replies.into_iter().for_each(|(_, reply)| {
-                drop(reply.send(Ok(Answer::Outcome(wanted.outcome.clone()))));
+                drop(reply.send(Ok(CommandResponse::Outcome(wanted.outcome.clone()))));
             });
         }
         let late =
@@ -137,7 +137,7 @@ impl PendingCommands {
         let waiting = self.waiting.remove(name);
         let took = waiting.as_ref().map(|waiting| waiting.since.elapsed());
         let mut replies = waiting.map(|waiting| waiting.replies).unwrap_or_default();
-        if let Outcome::Wanted(_) = outcome {
+        if let Outcome::NeedsApproval(_) = outcome {
             if !replies.is_empty() {
                 let (command, since, outcome) = (command.to_vec(), Instant::now(), outcome.clone());
                 self.wanted.push(AwaitingApproval { command, replies, since, outcome });
@@ -150,8 +150,8 @@ impl PendingCommands {
         }
         for (then, reply) in replies {
             let answer = match then {
-                None => Answer::Outcome(outcome.clone()),
-                Some(key) => Answer::Value(state.values.get(&key).cloned()),
+                None => CommandResponse::Outcome(outcome.clone()),
+                Some(key) => CommandResponse::Value(state.values.get(&key).cloned()),
             };
             // The requester may have gone away.
             drop(reply.send(Ok(answer)));
@@ -159,14 +159,14 @@ impl PendingCommands {
         took
     }
 
-    pub(super) fn handle_refused(&mut self, name: &TransactionId, refusal: Refusal) {
+    pub(super) fn handle_refused(&mut self, name: &TransactionId, refusal: RejectReason) {
         let answer = || match refusal {
-            Refusal::Repeated => Ok(Answer::Repeated),
-            Refusal::TooLarge => Err(SubmitError::TooLarge),
-            Refusal::Busy => Err(SubmitError::Busy),
+            RejectReason::Repeated => Ok(CommandResponse::Repeated),
+            RejectReason::TooLarge => Err(SubmitError::TooLarge),
+            RejectReason::Busy => Err(SubmitError::Busy),
         };
         // A command that was refused as `Busy` stays pending and is resubmitted.
-        if refusal != Refusal::Busy
+        if refusal != RejectReason::Busy
             && let Some(waiting) = self.waiting.remove(name)
         {
             waiting.replies.into_iter().for_each(|(_, reply)| drop(reply.send(answer())));
@@ -186,7 +186,7 @@ mod tests {
 
     fn submission(
         name: Option<TransactionId>,
-    ) -> (Submission, oneshot::Receiver<Result<Answer, SubmitError>>) {
+    ) -> (Submission, oneshot::Receiver<Result<CommandResponse, SubmitError>>) {
         let (reply, answer) = oneshot::channel();
         (Submission { command: vec![0, 0], name, then: None, reply }, answer)
     }
@@ -205,7 +205,7 @@ mod tests {
         let (last, mut answer) = submission(None);
         assert_eq!(sessions.add(last, 0), None);
         assert!(matches!(answer.try_recv(), Ok(Err(SubmitError::Busy))));
-        sessions.handle_refused(&first, Refusal::TooLarge);
+        sessions.handle_refused(&first, RejectReason::TooLarge);
         assert!(sessions.add(submission(None).0, 0).is_some());
     }
 
@@ -215,11 +215,11 @@ mod tests {
         let name = TransactionId { client: 9, sequence: 1 };
         let [(first, mut one), (second, mut other)] = [0, 1].map(|_| submission(Some(name)));
         assert_eq!([first, second].map(|submission| sessions.add(submission, 0)), [Some(name), None]);
-        sessions.handle_refused(&name, Refusal::Busy);
+        sessions.handle_refused(&name, RejectReason::Busy);
         assert!(one.try_recv().is_err(), "it is submitted again");
-        sessions.handle_refused(&name, Refusal::Repeated);
+        sessions.handle_refused(&name, RejectReason::Repeated);
         for answer in [&mut one, &mut other] {
-            assert!(matches!(answer.try_recv(), Ok(Ok(Answer::Repeated))));
+            assert!(matches!(answer.try_recv(), Ok(Ok(CommandResponse::Repeated))));
         }
     }
 }

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
 use dwcp_abi::wire::{
     ClusterAbout, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
-    ReplicatedCommand, ReplicatedFact, ReplicatedNode, ReplicatedProtocol, ReplicatedPut, ReplicatedSeat,
-    ReplicatedValue, ReplicatedWish,
+    ReplicatedCommand, ReplicatedFact, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
+    ReplicatedSeat, ReplicatedValue,
 };
-use dwcp_consensus::{Ed25519, Member, Plan, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
+use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
 
 use super::candidate::is_proven;
 use super::values::{Limits, Value, Values};
@@ -49,9 +49,9 @@ pub(crate) enum Outcome {
     /// The value has this version instead of the expected one.
     Changed(u64),
     /// Rejected, for this reason.
-    Impossible(&'static str),
+    Rejected(&'static str),
     /// The command needs more approvals.
-    Wanted(Approvals),
+    NeedsApproval(Approvals),
 }
 
 /// The effect of a valid command.
@@ -104,7 +104,7 @@ fn read(bytes: &[u8]) -> Option<ReplicatedCommand<'_>> {
 
 impl State {
     /// The initial state of a cluster.
-    pub(super) fn of_plan(plan: &Plan) -> Self {
+    pub(super) fn of_plan(plan: &EpochConfig) -> Self {
         let members = plan.members.iter().map(|member| (member.replica, member.clone())).collect();
         let (values, proposals) = Default::default();
         Self { protocol: plan.protocol, rotation: plan.rotation, members, values, proposals }
@@ -113,7 +113,7 @@ impl State {
     /// Applies a command.
     pub(super) fn apply(&mut self, ordered: &OrderedCommand<'_>) -> Outcome {
         let Some(command) = read(ordered.command) else {
-            return Outcome::Impossible("unknown command");
+            return Outcome::Rejected("unknown command");
         };
         let change = match self.validate(ordered.position, &command) {
             Ok(change) => change,
@@ -122,11 +122,11 @@ impl State {
         let leaves = matches!(change, Change::Remove(replica) if replica == ordered.author);
         if needs_approval(&command) && !leaves {
             if ordered.command.len() > PROPOSAL_BYTES_MAX {
-                return Outcome::Impossible("the proposal exceeds the limit of 9216 bytes");
+                return Outcome::Rejected("the proposal exceeds the limit of 9216 bytes");
             }
             let support = self.proposals.approve(ordered.author, ordered.voters, ordered.command);
             if !support.is_enough() {
-                return Outcome::Wanted(support);
+                return Outcome::NeedsApproval(support);
             }
         }
         self.commit(ordered.position, change)
@@ -139,19 +139,19 @@ impl State {
             ReplicatedCommand::Put(put) => self.validate_put(put),
             ReplicatedCommand::Delete(name) => {
                 let known = key(name).filter(|key| self.values.get(key).is_some());
-                known.map(Change::Delete).ok_or(Outcome::Impossible("there is no such value"))
+                known.map(Change::Delete).ok_or(Outcome::Rejected("there is no such value"))
             }
             ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate),
             ReplicatedCommand::Remove(_) if self.members.len() == 1 => {
-                Err(Outcome::Impossible("the last member cannot be removed"))
+                Err(Outcome::Rejected("the last member cannot be removed"))
             }
             ReplicatedCommand::Remove(replica) => {
                 let known = self.members.get(&ReplicaId(*replica));
                 let gone = known.map(|member| Change::Remove(member.replica));
-                gone.ok_or(Outcome::Impossible("there is no such member"))
+                gone.ok_or(Outcome::Rejected("there is no such member"))
             }
             ReplicatedCommand::Protocol(next_plan) => self.validate_protocol(position, *next_plan),
-            ReplicatedCommand::Named(_) => Err(Outcome::Impossible("named commands cannot be nested")),
+            ReplicatedCommand::Named(_) => Err(Outcome::Rejected("named commands cannot be nested")),
         }
     }
 
@@ -174,9 +174,9 @@ impl State {
     }
 
     fn validate_put<'a>(&self, put: &ReplicatedPut<'a>) -> Result<Change<'a>, Outcome> {
-        let key = key(put.key).ok_or(Outcome::Impossible("invalid key"))?;
+        let key = key(put.key).ok_or(Outcome::Rejected("invalid key"))?;
         if put.value.len() > REPLICATED_VALUE_BYTES_MAX {
-            return Err(Outcome::Impossible("the value exceeds the limit of 8192 bytes"));
+            return Err(Outcome::Rejected("the value exceeds the limit of 8192 bytes"));
         }
         let present = self.values.get(key);
         let version = present.map_or(0, |value| value.version);
@@ -188,7 +188,7 @@ impl State {
             return Err(Outcome::Done(version));
         }
         let room = if is_common { Limits::SETTINGS } else { Limits::ORDINARY };
-        self.values.check_capacity(key, put.value.len(), room).map_err(Outcome::Impossible)?;
+        self.values.check_capacity(key, put.value.len(), room).map_err(Outcome::Rejected)?;
         Ok(Change::Put(key, put.value))
     }
 
@@ -196,12 +196,12 @@ impl State {
     fn validate_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
         let node = &candidate.node;
         let about = ClusterAbout::decode(node.about)
-            .map_err(|_| Outcome::Impossible("the node's description is invalid"))?;
-        if !Ed25519::are_keys(&(node.signing, node.random)) {
-            return Err(Outcome::Impossible("the node's public keys are invalid"));
+            .map_err(|_| Outcome::Rejected("the node's description is invalid"))?;
+        if !Ed25519::are_valid_keys(&(node.signing, node.random)) {
+            return Err(Outcome::Rejected("the node's public keys are invalid"));
         }
         if !is_proven(candidate) {
-            return Err(Outcome::Impossible("the join request is not signed by the node"));
+            return Err(Outcome::Rejected("the join request is not signed by the node"));
         }
         let fingerprint =
             |member: &Member| ClusterAbout::decode(&member.about).map(|about| about.fingerprint);
@@ -209,21 +209,20 @@ impl State {
         let is_named =
             |member: &Member| ClusterAbout::decode(&member.about).is_ok_and(|other| other.name == about.name);
         if self.members.values().any(|member| Some(member) != known && is_named(member)) {
-            return Err(Outcome::Impossible("another member has this name"));
+            return Err(Outcome::Rejected("another member has this name"));
         }
         let free =
             || (0..REPLICAS_MAX as u16).map(ReplicaId).find(|number| !self.members.contains_key(number));
         let replica = known.map(|member| member.replica).or_else(free);
-        let replica =
-            replica.ok_or(Outcome::Impossible("the cluster has reached its limit of 128 members"))?;
+        let replica = replica.ok_or(Outcome::Rejected("the cluster has reached its limit of 128 members"))?;
         let member = Member { replica, keys: (node.signing, node.random), about: node.about.into() };
         if known == Some(&member) {
             return Err(Outcome::Admitted(replica));
         }
         let mut members = self.members.clone();
         members.insert(replica, member.clone());
-        if Plan::composed(0, self.protocol, members.into_values().collect(), self.rotation).is_none() {
-            return Err(Outcome::Impossible("adding this member would make the epoch invalid"));
+        if EpochConfig::new(0, self.protocol, members.into_values().collect(), self.rotation).is_none() {
+            return Err(Outcome::Rejected("adding this member would make the epoch invalid"));
         }
         Ok(Change::Seat(member))
     }
@@ -234,21 +233,21 @@ impl State {
         next_plan: ReplicatedProtocol,
     ) -> Result<Change<'a>, Outcome> {
         let protocol = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == next_plan.protocol);
-        let protocol = protocol.ok_or(Outcome::Impossible("unknown protocol"))?;
+        let protocol = protocol.ok_or(Outcome::Rejected("unknown protocol"))?;
         let rotation = Rotation { positions: next_plan.positions, seats: next_plan.seats };
         let rotation = (protocol == ProtocolKind::TPbft).then_some(rotation);
         if (protocol, rotation) == (self.protocol, self.rotation) {
             return Err(Outcome::Done(position));
         }
         let members = self.members.values().cloned().collect();
-        if Plan::composed(0, protocol, members, rotation).is_none() {
-            return Err(Outcome::Impossible("this protocol needs positions and seats for its committees"));
+        if EpochConfig::new(0, protocol, members, rotation).is_none() {
+            return Err(Outcome::Rejected("this protocol needs positions and seats for its committees"));
         }
         Ok(Change::Protocol(protocol, rotation))
     }
 
     /// Returns the plan of the next epoch, if the current one does not match the state.
-    pub(super) fn next_plan(&self, present: &Plan) -> Option<Plan> {
+    pub(super) fn next_plan(&self, present: &EpochConfig) -> Option<EpochConfig> {
         let members: Vec<Member> = self.members.values().cloned().collect();
         let is_current = present.protocol == self.protocol
             && present.rotation == self.rotation
@@ -256,7 +255,7 @@ impl State {
         if is_current {
             None
         } else {
-            Plan::composed(present.epoch + 1, self.protocol, members, self.rotation)
+            EpochConfig::new(present.epoch + 1, self.protocol, members, self.rotation)
         }
     }
 
@@ -279,7 +278,11 @@ impl State {
             bytes.extend(fact(&ReplicatedFact::Value(value)));
         }
         for (member, epoch, command) in self.proposals.approvals() {
-            bytes.extend(fact(&ReplicatedFact::Wish(ReplicatedWish { replica: member.0, epoch, command })));
+            bytes.extend(fact(&ReplicatedFact::Proposal(ReplicatedProposal {
+                replica: member.0,
+                epoch,
+                command,
+            })));
         }
         bytes
     }
@@ -317,7 +320,7 @@ impl State {
                     let value = Value { bytes: value.value.to_vec(), version: value.version };
                     state.values.put(key, value);
                 }
-                ReplicatedFact::Wish(wish) => {
+                ReplicatedFact::Proposal(wish) => {
                     state.proposals.add(ReplicaId(wish.replica), wish.epoch, wish.command);
                 }
             }
@@ -390,7 +393,7 @@ mod tests {
                 let about = about.encoded(dwcp_sys::identity::Fingerprint([number as u8; 32])).unwrap();
                 Member { replica: ReplicaId(number), keys: ([0; 32], [0; 32]), about: about.into() }
             };
-            let plan = Plan::composed(0, ProtocolKind::Pbft, (0..members).map(member).collect(), None);
+            let plan = EpochConfig::new(0, ProtocolKind::Pbft, (0..members).map(member).collect(), None);
             let plan = plan.unwrap();
             Self { state: State::of_plan(&plan), voters: Voters::of(&plan).unwrap() }
         }
@@ -409,18 +412,19 @@ mod tests {
         assert_eq!(one.apply(0, 7, &put("a/b", b"1", 5)), Outcome::Done(7));
         assert_eq!(one.apply(0, 8, &put("a/b", b"1", u64::MAX)), Outcome::Done(8));
         assert_eq!(one.apply(0, 9, &command(&ReplicatedCommand::Delete(b"a/b"))), Outcome::Done(9));
-        assert!(matches!(one.apply(0, 9, b"\xff"), Outcome::Impossible(_)));
+        assert!(matches!(one.apply(0, 9, b"\xff"), Outcome::Rejected(_)));
     }
 
     #[test]
     fn members_get_the_lowest_free_number_and_keep_it_with_new_keys() {
         let mut one = Cluster::of(1);
         let [first, second, third] = [1, 2, 3].map(|_| Identity::generate().unwrap());
-        let plan = Plan::composed(0, ProtocolKind::Pbft, one.state.members.values().cloned().collect(), None);
+        let plan =
+            EpochConfig::new(0, ProtocolKind::Pbft, one.state.members.values().cloned().collect(), None);
         assert_eq!(one.state.next_plan(&plan.clone().unwrap()), None);
         assert_eq!(one.apply(0, 1, &admission(&first, "first")), Outcome::Admitted(ReplicaId(1)));
         assert_eq!(one.apply(0, 1, &admission(&second, "second")), Outcome::Admitted(ReplicaId(2)));
-        assert!(matches!(one.apply(0, 1, &admission(&third, "second")), Outcome::Impossible(_)));
+        assert!(matches!(one.apply(0, 1, &admission(&third, "second")), Outcome::Rejected(_)));
         assert_eq!(one.apply(0, 1, &admission(&first, "first")), Outcome::Admitted(ReplicaId(1)));
         assert_eq!(one.apply(0, 3, &command(&ReplicatedCommand::Remove(1))), Outcome::Done(3));
         assert_eq!(one.apply(0, 4, &admission(&third, "third")), Outcome::Admitted(ReplicaId(1)));
@@ -442,7 +446,7 @@ mod tests {
             let before = four.state.clone();
             for position in 1..4 {
                 let outcome = four.apply(3, position, &wanted);
-                assert_eq!(outcome, Outcome::Wanted(Approvals { given: 1, needed: 2 }));
+                assert_eq!(outcome, Outcome::NeedsApproval(Approvals { given: 1, needed: 2 }));
             }
             four.state.proposals = Proposals::default();
             assert_eq!(four.state, before);
@@ -463,7 +467,7 @@ mod tests {
         };
         assert_eq!(one.apply(0, 1, &named(&put("a", b"1", 0))), Outcome::Done(1));
         for refused in [named(&put("a", b"2", u64::MAX)), command(&ReplicatedCommand::Remove(0))] {
-            assert!(matches!(one.apply(0, 2, &named(&refused)), Outcome::Impossible(_)));
+            assert!(matches!(one.apply(0, 2, &named(&refused)), Outcome::Rejected(_)));
         }
     }
 

@@ -198,19 +198,19 @@ CREATE TABLE IF NOT EXISTS records (
 pub(super) fn read_anchor(bytes: &[u8]) -> Option<Anchor> {
     let mut reader = Reader::new(bytes);
     let anchor = Anchor::read(&mut reader).ok()?;
-    let has_keys = anchor.plan.members.iter().all(|member| Ed25519::are_keys(&member.keys));
-    (reader.left() == 0 && anchor.plan.is_sound() && has_keys).then_some(anchor)
+    let has_keys = anchor.epoch_config.members.iter().all(|member| Ed25519::are_valid_keys(&member.keys));
+    (reader.left() == 0 && anchor.epoch_config.is_valid() && has_keys).then_some(anchor)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dwcp_consensus::{Digest, Member, Plan, ProtocolKind, ReplicaId};
+    use dwcp_consensus::{Digest, EpochConfig, Member, ProtocolKind, ReplicaId};
 
     fn identity() -> Identity {
         let member = Member { replica: ReplicaId(0), keys: ([1; 32], [2; 32]), about: b"x"[..].into() };
-        let plan = Plan::composed(0, ProtocolKind::Pbft, vec![member], None).unwrap();
-        let anchor = Anchor { plan, position: 0, origin: Digest::default() };
+        let plan = EpochConfig::new(0, ProtocolKind::Pbft, vec![member], None).unwrap();
+        let anchor = Anchor { epoch_config: plan, position: 0, origin: Digest::default() };
         Identity { replica: 0, cluster: [3; 32], signing: [4; 32], random: [5; 32], anchor }
     }
 
@@ -226,7 +226,7 @@ mod tests {
         store
             .commit(&[Change::Put(Key::Epoch, vec![1].into()), Change::Put(votes, vec![2; 100_000].into())])
             .unwrap();
-        store.commit(&[Change::Put(votes, vec![3].into()), Change::Remove(Key::Stable)]).unwrap();
+        store.commit(&[Change::Put(votes, vec![3].into()), Change::Remove(Key::StableCheckpoint)]).unwrap();
         drop(store);
         let (store, _) = Store::open(&file).unwrap().unwrap();
         let mut records = store.records().unwrap();

@@ -2,14 +2,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dwcp_consensus::{Began, Figures, Plan, ProtocolKind, Reached, ReplicaId, Stage};
+use dwcp_consensus::{Began, EpochConfig, ProtocolKind, Reached, ReplicaId, Stage, Stats};
 
 /// The member's status after the driver's last loop iteration.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     /// The plan of the current epoch.
-    pub(crate) plan: Option<Plan>,
-    pub(crate) figures: Figures,
+    pub(crate) plan: Option<EpochConfig>,
+    pub(crate) figures: Stats,
     /// Whether this member has the state that the epoch started from.
     pub(crate) is_running: bool,
     /// Whether the last probe succeeded.
@@ -47,7 +47,7 @@ pub(crate) struct View {
     pub(crate) trust: Vec<(ReplicaId, u32)>,
     pub(crate) trust_rounds: u32,
     /// Why the replica is not running.
-    pub(crate) trouble: Option<String>,
+    pub(crate) error: Option<String>,
     /// The replicated value of `rollout/percent`.
     pub(crate) rollout_percent: u8,
 }
@@ -80,16 +80,17 @@ impl View {
     /// Records the start of an epoch.
     pub(super) fn began(&mut self, began: &Began) {
         // A new member that reuses a suspect's replica ID is not a suspect.
-        let same = |before: &Plan, number: u16| {
-            let member = |plan: &Plan| plan.members.iter().find(|one| one.replica.0 == number).cloned();
-            member(before) == member(&began.plan)
+        let same = |before: &EpochConfig, number: u16| {
+            let member =
+                |plan: &EpochConfig| plan.members.iter().find(|one| one.replica.0 == number).cloned();
+            member(before) == member(&began.epoch_config)
         };
         if let Some(before) = &self.plan {
             self.suspects.retain(|number| same(before, *number));
         }
-        self.plan = Some(began.plan.clone());
+        self.plan = Some(began.epoch_config.clone());
         self.trust.clone_from(&began.trust);
-        self.trust_rounds = began.trust_rounds;
+        self.trust_rounds = began.trust_iterations;
     }
 }
 
@@ -149,8 +150,8 @@ mod tests {
                 about: [][..].into(),
             };
             let members = (0..).zip(keys).map(member).collect();
-            let plan = Plan::composed(0, ProtocolKind::Pbft, members, None).unwrap();
-            Began { plan, position: 0, trust: Vec::new(), trust_rounds: 0 }
+            let plan = EpochConfig::new(0, ProtocolKind::Pbft, members, None).unwrap();
+            Began { epoch_config: plan, position: 0, trust: Vec::new(), trust_iterations: 0 }
         };
         let mut view = View::default();
         view.began(&began(&[1, 2, 3]));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use dwcp_consensus::{Committee, Plan, ReplicaId};
+use dwcp_consensus::{Committee, EpochConfig, ReplicaId};
 
 /// The members whose approvals count in an epoch.
 #[derive(Debug, Clone)]
@@ -14,7 +14,7 @@ pub(super) struct Voters {
 
 impl Voters {
     /// Returns `None` if the plan is invalid.
-    pub(super) fn of(plan: &Plan) -> Option<Self> {
+    pub(super) fn of(plan: &EpochConfig) -> Option<Self> {
         Some(Self { epoch: plan.epoch, committee: plan.voters()? })
     }
 
@@ -122,7 +122,7 @@ mod tests {
     fn voters(epoch: u64) -> Voters {
         let member =
             |number| Member { replica: ReplicaId(number), keys: Default::default(), about: [][..].into() };
-        let plan = Plan::composed(epoch, ProtocolKind::Pbft, (0..4).map(member).collect(), None);
+        let plan = EpochConfig::new(epoch, ProtocolKind::Pbft, (0..4).map(member).collect(), None);
         Voters::of(&plan.unwrap()).unwrap()
     }
 

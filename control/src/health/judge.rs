@@ -8,11 +8,11 @@ use dwcp_policy::{Component, Overall, RecoveryState, Report};
 
 use super::words::{FromPolicy, Translate};
 use crate::app::Shared;
-use crate::cluster::Agreement;
+use crate::cluster::ClusterHealth;
 use crate::figures::monotonic_ns;
 use crate::jobs::Now;
 use crate::recovery::Part;
-use crate::sync::News;
+use crate::sync::GossipHealth;
 
 /// What triggered a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,22 +34,22 @@ pub(super) struct Evaluation {
 }
 
 /// A consensus failure only degrades the node, because transfers do not depend on it.
-fn consensus(agreement: Option<&Agreement>) -> (ComponentState, Option<String>) {
+fn consensus(agreement: Option<&ClusterHealth>) -> (ComponentState, Option<String>) {
     match agreement {
         None => (ComponentState::Disabled, Some("not in a cluster: dwcp cluster init creates one".into())),
-        Some(Agreement::Decides) => (ComponentState::Healthy, None),
-        Some(Agreement::Starts) => (ComponentState::Starting, None),
-        Some(Agreement::Fails(why)) => (ComponentState::Degraded, Some(why.clone())),
+        Some(ClusterHealth::Decides) => (ComponentState::Healthy, None),
+        Some(ClusterHealth::Starts) => (ComponentState::Starting, None),
+        Some(ClusterHealth::Fails(why)) => (ComponentState::Degraded, Some(why.clone())),
     }
 }
 
 /// Stale gossip only degrades the node, because no decision depends on it.
-fn sync(news: Option<&News>) -> (ComponentState, Option<String>) {
+fn sync(news: Option<&GossipHealth>) -> (ComponentState, Option<String>) {
     match news {
         None => (ComponentState::Disabled, Some("not in a cluster, or sync.enabled is false".into())),
-        Some(News::Fresh) => (ComponentState::Healthy, None),
-        Some(News::Starting) => (ComponentState::Starting, None),
-        Some(News::Stale(why)) => (ComponentState::Degraded, Some(why.clone())),
+        Some(GossipHealth::Fresh) => (ComponentState::Healthy, None),
+        Some(GossipHealth::Starting) => (ComponentState::Starting, None),
+        Some(GossipHealth::Stale(why)) => (ComponentState::Degraded, Some(why.clone())),
     }
 }
 
@@ -235,7 +235,7 @@ pub(crate) fn is_stuck(shared: &Shared) -> bool {
 
 /// Describes the peer circuit breakers that are not closed.
 fn open_breakers(shared: &mut Shared, now: Now) -> Option<String> {
-    let figures = shared.jobs.gate.peer_figures(now);
+    let figures = shared.jobs.gate.peer_stats(now);
     let held = figures.iter().filter(|(_, breaker)| breaker.state != dwcp_policy::BreakerState::Closed);
     let held: Vec<String> = held
         .map(|(name, breaker)| format!("circuit breaker of {name} is {}", breaker.state.name()))

@@ -133,14 +133,14 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
-    use dwcp_abi::shm::{WorkerFigures, WorkerSnapshot, WorkerStatsWriter};
+    use dwcp_abi::shm::{WorkerSnapshot, WorkerStats, WorkerStatsWriter};
 
     use super::*;
 
     /// Statistics of one worker that has sent `bytes` in `sends` sends of 60 µs each.
     fn figures(bytes: u64, sends: u32) -> Figures {
         let memory: Vec<_> = std::iter::repeat_with(dwcp_abi::shm::AtomicU64::default).take(1024).collect();
-        let mut figures = WorkerFigures::default();
+        let mut figures = WorkerStats::default();
         figures.set(WorkerCounter::PlainBytesSent, bytes);
         figures.set(WorkerCounter::Lanes, 4);
         (0..sends).for_each(|_| figures.observe_send_latency_ns(60_000));

@@ -19,14 +19,14 @@ use super::documents::json;
 use super::problem::ApiError;
 use super::run_blocking;
 use crate::app::App;
-use crate::store::{Aside, COPY_BYTES_MAX, await_restart, forget_pending, inspect};
+use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_restore};
 
 /// Returns a consistent backup of the transfer database as an SQLite file. It contains neither the configuration nor
 /// the node's identity.
 #[utoipa::path(post, path = paths::BACKUP, tag = "state",
     responses((status = 200, content_type = "application/vnd.sqlite3", body = Vec<u8>), (status = 507, body = Problem)))]
 pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let temp = Aside::beside(&app.store_file);
+    let temp = TempFile::beside(&app.store_file);
     app.store.copy(temp.path().to_owned()).await.map_err(|error| write_failed(&error.to_string()))?;
     let copy = run_blocking(move || BackupFile::open(&temp))
         .await?
@@ -70,7 +70,7 @@ pub(super) async fn restore(
     if !query.dry_run && !is_drained {
         return Err(ApiError::refused("the node must be drained first: `dwcp shutdown --drain`"));
     }
-    let temp = Aside::beside(&app.store_file);
+    let temp = TempFile::beside(&app.store_file);
     receive(body, temp.path()).await?;
     let verdict = run_blocking(move || take(&app, &temp, query.dry_run)).await??;
     if query.dry_run {
@@ -81,12 +81,12 @@ pub(super) async fn restore(
 }
 
 /// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
-fn take(app: &App, temp: &Aside, dry_run: bool) -> Result<BackupVerdict, ApiError> {
+fn take(app: &App, temp: &TempFile, dry_run: bool) -> Result<BackupVerdict, ApiError> {
     let facts = inspect(temp.path()).map_err(|error| ApiError::impossible(error.to_string()))?;
     if dry_run {
         return Ok(facts.verdict(false));
     }
-    await_restart(temp, &app.store_file).map_err(|error| write_failed(&error.to_string()))?;
+    stage_restore(temp, &app.store_file).map_err(|error| write_failed(&error.to_string()))?;
     // The drain may have been cancelled during the upload. Undraining clears the flag and then deletes a staged backup,
     // so one of the two checks always sees the other's change.
     if !app.lock().jobs.is_draining() {
@@ -126,7 +126,7 @@ struct BackupFile {
 }
 
 impl BackupFile {
-    fn open(temp: &Aside) -> std::io::Result<Self> {
+    fn open(temp: &TempFile) -> std::io::Result<Self> {
         let mut file = std::fs::File::open(temp.path())?;
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(&file)?;
@@ -164,8 +164,8 @@ async fn receive(body: Body, target: &Path) -> Result<(), ApiError> {
     while let Some(piece) = stream.next().await {
         let piece = piece.map_err(|_| ApiError::invalid("the request body is truncated"))?;
         total += piece.len() as u64;
-        if total > COPY_BYTES_MAX {
-            let detail = format!("the backup exceeds the limit of {COPY_BYTES_MAX} bytes");
+        if total > BACKUP_BYTES_MAX {
+            let detail = format!("the backup exceeds the limit of {BACKUP_BYTES_MAX} bytes");
             return Err(ApiError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 Problem::INVALID_REQUEST,
@@ -190,21 +190,21 @@ const PIECE_BYTES: usize = 256 << 10;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{Place, Store};
+    use crate::store::{Location, Store};
 
     /// If the client has disconnected, the result of [`take`] is ignored, so it must clean up itself.
     #[tokio::test]
     async fn backup_is_staged_only_while_draining() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("control.db");
-        let (store, recovered) = Store::open(Place::File(file.clone())).unwrap();
+        let (store, recovered) = Store::open(Location::File(file.clone())).unwrap();
         let wake = dwcp_sys::doorbell::Doorbell::create().unwrap();
         let mut app = App::new(crate::Start::of_defaults(), store, recovered, wake);
         app.store_file = file;
         for is_draining in [true, false] {
             let now = app.now();
             app.lock().jobs.set_draining(is_draining, now);
-            let temp = Aside::beside(&app.store_file);
+            let temp = TempFile::beside(&app.store_file);
             app.store.copy(temp.path().to_owned()).await.unwrap();
             assert_eq!(take(&app, &temp, false).is_ok(), is_draining);
             assert_eq!(directory.path().join("control.db.pending").exists(), is_draining);

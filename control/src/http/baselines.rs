@@ -6,7 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use dwcp_abi::link::AskBaselines;
+use dwcp_abi::link::BaselinesQuery;
 use dwcp_api::{BaselineList, BaselineQuery, PathText, Problem, paths};
 
 use super::documents::json;
@@ -17,7 +17,7 @@ use crate::app::App;
 #[utoipa::path(get, path = paths::HDE_BASELINES, tag = "node",
     responses((status = 200, body = BaselineList), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    answer(&app, AskBaselines { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
+    answer(&app, BaselinesQuery { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
 }
 
 /// Deletes the baselines that match all given criteria, least recently used first, and lists the rest. At least one
@@ -36,7 +36,7 @@ pub(super) async fn prune(
     }
     let path = query.path.map(PathText::new).transpose();
     let path = path.map_err(|error| ApiError::invalid(format!("path: {error}")))?;
-    let ask = AskBaselines {
+    let ask = BaselinesQuery {
         token: 0,
         keep_bytes: query.keep_bytes.unwrap_or(0),
         unused_s: query.unused_seconds.unwrap_or(0),
@@ -45,7 +45,7 @@ pub(super) async fn prune(
     answer(&app, ask).await
 }
 
-async fn answer(app: &Arc<App>, ask: AskBaselines<'_>) -> Result<Response, ApiError> {
+async fn answer(app: &Arc<App>, ask: BaselinesQuery<'_>) -> Result<Response, ApiError> {
     let Some(answer) = app.request_baselines(ask) else {
         return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",

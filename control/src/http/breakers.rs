@@ -20,7 +20,7 @@ use crate::health::{FromPolicy, Round};
     responses((status = 200, content((BreakerState = "application/json"), (String = "text/plain")))))]
 pub(super) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Response {
     let now = app.now();
-    let state = app.lock().jobs.gate.node_figures(now).state.name();
+    let state = app.lock().jobs.gate.node_stats(now).state.name();
     let wants_text =
         headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain"));
     if wants_text { format!("{state}\n").into_response() } else { json(StatusCode::OK, &state) }
@@ -31,15 +31,15 @@ pub(super) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Re
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
     let mut shared = app.lock();
-    let node = figures(&shared.jobs.gate.node_figures(now));
-    let peers = shared.jobs.gate.peer_figures(now);
+    let node = figures(&shared.jobs.gate.node_stats(now));
+    let peers = shared.jobs.gate.peer_stats(now);
     drop(shared);
     let peers =
         peers.into_iter().map(|(peer, breaker)| PeerBreaker { peer, breaker: figures(&breaker) }).collect();
     json(StatusCode::OK, &CircuitBreakers { schema: CircuitBreakers::SCHEMA, node, peers })
 }
 
-fn figures(breaker: &crate::jobs::BreakerFigures) -> BreakerFigures {
+fn figures(breaker: &crate::jobs::BreakerStats) -> BreakerFigures {
     BreakerFigures {
         state: BreakerState::from_policy(breaker.state),
         failures: breaker.failures_total,
@@ -58,8 +58,8 @@ pub(super) async fn reset(
     let peer = query.peer.as_deref();
     let previous = app.change(|shared, now| {
         let before = match peer {
-            Some(peer) => shared.jobs.gate.peer_figures(now).remove(peer)?.state,
-            None => shared.jobs.gate.node_figures(now).state,
+            Some(peer) => shared.jobs.gate.peer_stats(now).remove(peer)?.state,
+            None => shared.jobs.gate.node_stats(now).state,
         };
         if peer.is_none() {
             shared.recoveries.reset(now);

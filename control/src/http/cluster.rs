@@ -22,8 +22,8 @@ use super::documents::json;
 use super::problem::ApiError;
 use crate::app::App;
 use crate::cluster::{
-    About, Answer, ClusterError, Latency, Outcome, ROLLOUT_PERCENT, Running, SETTINGS, SubmitError, Token,
-    View, is_key, reached_at,
+    About, ClusterError, CommandResponse, Latency, LocalMember, Outcome, ROLLOUT_PERCENT, SETTINGS,
+    SubmitError, Token, View, is_key, reached_at,
 };
 
 /// Creates a cluster with this node as its only member.
@@ -216,7 +216,7 @@ pub(super) async fn delete_value(
 }
 
 async fn change(
-    running: &Running,
+    running: &LocalMember,
     command: &ReplicatedCommand<'_>,
     headers: &HeaderMap,
     key: &str,
@@ -225,7 +225,7 @@ async fn change(
     let name = name(headers)?;
     let answer = await_decision(running, headers, running.submit(command, name)).await?;
     let (version, repeated) = match answer {
-        Answer::Repeated => (None, true),
+        CommandResponse::Repeated => (None, true),
         other => (Some(done(other)?), false),
     };
     let (schema, key, value) = (ClusterValue::SCHEMA, key.to_owned(), value.map(str::to_owned));
@@ -275,7 +275,7 @@ pub(super) async fn suspects(
     Ok(json(StatusCode::OK, &ConsensusSuspects { schema: ConsensusSuspects::SCHEMA, suspects }))
 }
 
-fn member_of(app: &App, group: &str) -> Result<Arc<Running>, ApiError> {
+fn member_of(app: &App, group: &str) -> Result<Arc<LocalMember>, ApiError> {
     if group != GROUP {
         let detail = format!("the only consensus group is `{GROUP}`");
         return Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown group", detail));
@@ -346,39 +346,41 @@ fn client_timeout(headers: &HeaderMap) -> Duration {
 
 /// Waits for a decision until the client's timeout, then reports why there is none.
 async fn await_decision<T>(
-    running: &Running,
+    running: &LocalMember,
     headers: &HeaderMap,
     deciding: impl Future<Output = Result<T, SubmitError>>,
 ) -> Result<T, ApiError> {
     let decided = tokio::time::timeout(client_timeout(headers), deciding).await;
-    decided.unwrap_or_else(|_| Err(running.late())).map_err(|error| failure(error.into()))
+    decided.unwrap_or_else(|_| Err(running.timeout_error())).map_err(|error| failure(error.into()))
 }
 
 /// The log position of an applied command.
-fn done(answer: Answer) -> Result<u64, ApiError> {
+fn done(answer: CommandResponse) -> Result<u64, ApiError> {
     match answer {
-        Answer::Outcome(Outcome::Done(position)) => Ok(position),
-        Answer::Outcome(Outcome::Changed(version)) => {
+        CommandResponse::Outcome(Outcome::Done(position)) => Ok(position),
+        CommandResponse::Outcome(Outcome::Changed(version)) => {
             let detail = format!("the value has version {version}");
             Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Version conflict", detail))
         }
-        Answer::Outcome(Outcome::Wanted(approvals)) => {
+        CommandResponse::Outcome(Outcome::NeedsApproval(approvals)) => {
             let (status, detail) = (StatusCode::CONFLICT, approvals.to_string());
             Err(ApiError::new(status, Problem::CONFLICT, "More approvals required", detail))
         }
-        Answer::Outcome(Outcome::Impossible(why)) => Err(ApiError::impossible(why)),
-        Answer::Outcome(Outcome::Admitted(_)) | Answer::Value(_) | Answer::Repeated => Ok(0),
+        CommandResponse::Outcome(Outcome::Rejected(why)) => Err(ApiError::impossible(why)),
+        CommandResponse::Outcome(Outcome::Admitted(_))
+        | CommandResponse::Value(_)
+        | CommandResponse::Repeated => Ok(0),
     }
 }
 
-fn members(running: &Running) -> ClusterMembers {
+fn members(running: &LocalMember) -> ClusterMembers {
     let view = running.view();
     let plan = view.plan.as_ref();
     ClusterMembers {
         schema: ClusterMembers::SCHEMA,
         cluster: running.cluster().iter().map(|byte| format!("{byte:02x}")).collect(),
         replica: running.me.0,
-        let_go: running.is_let_go(),
+        let_go: running.is_removed(),
         epoch: plan.map_or(0, |plan| plan.epoch),
         algorithm: plan.map_or("", |plan| plan.protocol.name()).into(),
         members: plan
@@ -413,7 +415,7 @@ fn member(member: &dwcp_consensus::Member, view: &View) -> ClusterMember {
     }
 }
 
-fn status(running: &Running) -> ConsensusStatus {
+fn status(running: &LocalMember) -> ConsensusStatus {
     let view = running.view();
     let message = |kind: usize| view.messages.iter().map(|counts| counts[kind]).sum::<u64>();
     let messages = ConsensusMessages {
@@ -452,14 +454,14 @@ fn status(running: &Running) -> ConsensusStatus {
         waiting: view.waiting,
         latency_ms_p50: milliseconds(500),
         latency_ms_p99: milliseconds(990),
-        trouble: view.trouble,
+        trouble: view.error,
     }
 }
 
 fn failure(error: ClusterError) -> ApiError {
     let detail = error.to_string();
     match error {
-        ClusterError::Alone => {
+        ClusterError::NotMember => {
             ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "No cluster", detail)
         }
         ClusterError::Member => {
@@ -469,14 +471,14 @@ fn failure(error: ClusterError) -> ApiError {
         ClusterError::Submit(SubmitError::TooLarge) => {
             ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
         }
-        ClusterError::Held(..)
+        ClusterError::StartFailed(..)
         | ClusterError::Identity(_)
         | ClusterError::Store(_)
         | ClusterError::Listen { .. }
         | ClusterError::Peer { .. }
         | ClusterError::Foreign(_)
         | ClusterError::Submit(_)
-        | ClusterError::Unheard(_)
+        | ClusterError::LeaveFailed(_)
         | ClusterError::Random(_)
         | ClusterError::Tls(_) => ApiError::refused(detail),
     }

@@ -12,7 +12,7 @@ use dwcp_api::{
     ConfigChange, ConfigChangeQuery, ConfigDocument, ConfigQuery, ConfigSection, ConfigText, ConfigVerdict,
     Mode, ModeDocument, Problem, paths,
 };
-use dwcp_config::{Changes, Finding, Findings};
+use dwcp_config::{Changes, Diagnostic, Diagnostics};
 use serde_json::Value;
 
 use super::audit;
@@ -193,7 +193,7 @@ fn not_set(error: SetError) -> ApiError {
     }
 }
 
-pub(super) fn wrong(findings: &Findings) -> ApiError {
+pub(super) fn wrong(findings: &Diagnostics) -> ApiError {
     let errors: Vec<String> = findings.0.iter().map(ToString::to_string).collect();
     let detail = format!("the configuration would be invalid, nothing was changed: {}", errors.join("; "));
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
@@ -206,7 +206,7 @@ pub(super) fn wrong(findings: &Findings) -> ApiError {
         (status = 415, body = Problem)))]
 pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
     let ConfigText { text } = read_json(&headers, body, "a configuration").await?;
-    let lines = |findings: &[Finding]| findings.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let lines = |findings: &[Diagnostic]| findings.iter().map(ToString::to_string).collect::<Vec<_>>();
     let (findings, warnings) = match dwcp_config::parse_with_warnings(&text, "config.yaml") {
         Ok(loaded) => (Vec::new(), lines(&loaded.warnings)),
         Err(findings) => (lines(&findings.0), Vec::new()),

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use dwcp_abi::bpf::{Class, Direction};
-use dwcp_abi::shm::{FLOW_CORES_MAX, NodeCounter, NodeFigures, ProgramFlag, WorkerCounter};
+use dwcp_abi::shm::{FLOW_CORES_MAX, NodeCounter, NodeStats, ProgramFlag, WorkerCounter};
 use dwcp_api::{
     BpfClass, BpfStats, CoreFigures, CoreStats, DataplaneStatus, Mode, PeerList, PeerState, PeersTotal,
     Stats, Status, paths,
@@ -135,7 +135,7 @@ pub(super) async fn stats(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &document)
 }
 
-fn bpf(node: &NodeFigures, features: &[dwcp_api::Feature]) -> BpfStats {
+fn bpf(node: &NodeStats, features: &[dwcp_api::Feature]) -> BpfStats {
     let programs = [ProgramFlag::ClassifyEgress, ProgramFlag::ClassifyIngress];
     let loaded = programs.into_iter().any(|program| node.has_program(program));
     let reported = features.iter().find(|feature| feature.name.contains("bpf"));
@@ -144,7 +144,7 @@ fn bpf(node: &NodeFigures, features: &[dwcp_api::Feature]) -> BpfStats {
     BpfStats { loaded, reason, classes: classes(node) }
 }
 
-fn classes(node: &NodeFigures) -> Vec<BpfClass> {
+fn classes(node: &NodeStats) -> Vec<BpfClass> {
     let mut classes = Vec::new();
     for core in 0..FLOW_CORES_MAX {
         for class in Class::ALL {
@@ -172,7 +172,7 @@ fn classes(node: &NodeFigures) -> Vec<BpfClass> {
 pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
     let mut shared = app.lock();
-    let breakers = shared.jobs.gate.peer_figures(now);
+    let breakers = shared.jobs.gate.peer_stats(now);
     let peers = shared.peers.figures(&breakers);
     drop(shared);
     json(StatusCode::OK, &PeerList { schema: PeerList::SCHEMA, peers })

@@ -12,7 +12,7 @@ use dwcp_api::{
     Direction, Filter, PathText, Problem, SOURCES_MAX, SafeguardedRequest, Safeguards, Transfer,
     TransferChange, TransferId, TransferList, TransferOptions, TransferQuery, TransferRequest, paths,
 };
-use dwcp_config::Timetable;
+use dwcp_config::Schedule;
 use dwcp_policy::{Admission, Refusal};
 
 use super::audit::changed;
@@ -20,7 +20,7 @@ use super::body::read_json;
 use super::documents::json;
 use super::problem::ApiError;
 use crate::app::{App, Shared};
-use crate::jobs::{JobRequest, Order, Pace, fits_the_ring, join_filters};
+use crate::jobs::{CommandResult, JobRequest, Pace, fits_the_ring, join_filters};
 use crate::store::PageQuery;
 
 /// Submits a transfer. It is durable when the response is sent.
@@ -185,7 +185,7 @@ fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Resul
 }
 
 fn check_limit(text: &str) -> Result<(), ApiError> {
-    let parsed: Result<Timetable, String> = text.parse();
+    let parsed: Result<Schedule, String> = text.parse();
     parsed.map(drop).map_err(|error| ApiError::impossible(format!("bandwidth_limit: {error}")))
 }
 
@@ -376,24 +376,24 @@ pub(super) async fn resume(
 }
 
 /// Waits until a command is durable, then builds the response.
-async fn respond_when_durable(app: &App, id: u64, outcome: Order) -> Result<Response, ApiError> {
+async fn respond_when_durable(app: &App, id: u64, outcome: CommandResult) -> Result<Response, ApiError> {
     match outcome {
-        Order::Accepted(durable) => {
+        CommandResult::Accepted(durable) => {
             if durable.await != Ok(true) {
                 return Err(ApiError::refused(store_error_text(&app.lock())));
             }
         }
-        Order::Already => {}
-        Order::Late => {
+        CommandResult::Already => {}
+        CommandResult::Late => {
             let detail = format!("transfer {id} is ending");
             return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));
         }
-        Order::Stream => {
+        CommandResult::Stream => {
             let detail =
                 format!("transfer {id} is a stream: its input cannot be reread, so it cannot be paused");
             return Err(conflict(&detail));
         }
-        Order::Unknown => {
+        CommandResult::Unknown => {
             let document = find(app, id).await?;
             let detail = format!("transfer {id} has ended already: {}", document.state.name());
             return Err(ApiError::new(StatusCode::CONFLICT, Problem::FINISHED, "Finished", detail));

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::{FeatureState, KernelEntry, Problem, TransportMode, TransportReport, paths};
-use dwcp_sys::rdma::{PortFacts, ports};
+use dwcp_sys::rdma::{PortInfo, ports};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -97,7 +97,7 @@ fn host(pid: Option<u32>) -> Vec<KernelEntry> {
     entries
 }
 
-fn of_port(port: &PortFacts) -> Vec<KernelEntry> {
+fn of_port(port: &PortInfo) -> Vec<KernelEntry> {
     let name = format!("{}/{}", port.device, port.port);
     let mut entries = vec![entry("port", &name, format!("{}, {}", port.state, port.link_layer))];
     entries.extend(port.gids.iter().map(|gid| {

@@ -4,7 +4,7 @@ use std::time::Duration;
 use dwcp_api::{Priority, TransferState};
 use dwcp_policy::RetryDecision;
 
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::gate::PeerSignal;
 use super::live::Phase;
 use super::places::Full;
@@ -49,7 +49,7 @@ impl Jobs {
                 // A previous control may have stored the last attempt's result and died before it sent `Forget`.
                 self.command_forget(id);
             }
-            self.store(id, Then::Submit);
+            self.store(id, AfterCommit::Submit);
         }
     }
 
@@ -130,7 +130,7 @@ impl Jobs {
             // No dataplane has the attempt, so the breakers must not count it as in flight.
             live.phase = Phase::Waiting;
             if !live.is_clearing && self.begin_clearing(id, now) {
-                self.store(id, Then::Submit);
+                self.store(id, AfterCommit::Submit);
             } else {
                 self.end(id, TransferState::Cancelled, None, now);
             }
@@ -172,7 +172,7 @@ impl Jobs {
                 "transfer is still waiting for a free slot"
             );
         }
-        self.store(id, Then::Forget);
+        self.store(id, AfterCommit::Forget);
     }
 
     pub(super) fn end(&mut self, id: u64, state: TransferState, error: Option<String>, now: Now) {
@@ -195,7 +195,7 @@ impl Jobs {
         } else {
             tracing::info!(component = "jobs", job = id, state, peer, bytes, error, "transfer ended");
         }
-        self.store(id, Then::End);
+        self.store(id, AfterCommit::End);
     }
 }
 

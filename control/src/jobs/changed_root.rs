@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::attempts::Pause;
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::{Jobs, Now};
 
 impl Jobs {
@@ -25,7 +25,7 @@ impl Jobs {
             );
         }
         live.pause_until(now.uptime.saturating_add(waited.clamp(PAUSE_MIN, PAUSE_MAX)), reason);
-        self.store(id, Then::Forget);
+        self.store(id, AfterCommit::Forget);
     }
 }
 

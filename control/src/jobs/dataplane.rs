@@ -4,14 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dwcp_abi::link::{
-    AskBaselines, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
+    BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
     Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
 use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
 use dwcp_api::TransferState;
 
 use super::attempts::{DATAPLANE_RESTARTED, Pause};
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::gate::PeerSignal;
 use super::live::Phase;
 use super::record::unmarked;
@@ -199,7 +199,7 @@ impl Jobs {
         if live.record.held_hours > 0 && live.has_moved() {
             // Store this immediately, or a restarted control would time the job out too early.
             live.reset_blocked();
-            self.store(progress.job, Then::Change(None));
+            self.store(progress.job, AfterCommit::Change(None));
         }
         if progress.state != JobState::Connecting {
             self.handle_taken(progress.job, now);
@@ -211,7 +211,7 @@ impl Jobs {
     }
 
     /// Shows a connection error on the jobs that wait for that peer, long before their attempts time out.
-    pub(crate) fn handle_trouble(&mut self, peer: &[u8], text: &str) {
+    pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
         let waiting = self.live.values_mut().filter(|live| live.misses_peer());
         for live in waiting.filter(|live| live.record.request.peer.as_bytes() == peer) {
             live.record.error = Some(text.to_owned());
@@ -402,7 +402,7 @@ impl Jobs {
     }
 
     /// Sends a baseline request to the dataplane. Returns false if none is attached.
-    pub(crate) fn command_baselines(&mut self, ask: AskBaselines<'_>) -> bool {
+    pub(crate) fn command_baselines(&mut self, ask: BaselinesQuery<'_>) -> bool {
         let is_attached = self.workers() > 0;
         self.command(LISTING_WORKER, &Command::Baselines(ask));
         is_attached

@@ -9,11 +9,11 @@ use super::{JobRecord, Jobs, Now};
 /// A write for the app to perform: store `record`, then call [`Jobs::handle_stored`].
 pub(crate) struct Effect {
     pub(crate) record: JobRecord,
-    pub(crate) then: Then,
+    pub(crate) then: AfterCommit,
 }
 
 /// The action to take once a record is durable.
-pub(crate) enum Then {
+pub(crate) enum AfterCommit {
     /// Respond to the request that created the job, and submit its first attempt if that was stored with it.
     Created(oneshot::Sender<bool>),
     /// Submit the attempt to the dataplane.
@@ -34,7 +34,7 @@ pub(crate) enum Then {
 
 impl Jobs {
     /// Queues a write of the job's current record.
-    pub(super) fn store(&mut self, id: u64, then: Then) {
+    pub(super) fn store(&mut self, id: u64, then: AfterCommit) {
         let Some(live) = self.live.get_mut(&id) else { return };
         live.changed.send_replace(());
         let mut record = live.record.clone();
@@ -49,7 +49,7 @@ impl Jobs {
     }
 
     /// Handles the result of an effect's write.
-    pub(crate) fn handle_stored(&mut self, id: u64, then: Then, stored: Result<(), String>, now: Now) {
+    pub(crate) fn handle_stored(&mut self, id: u64, then: AfterCommit, stored: Result<(), String>, now: Now) {
         self.unix_seconds = now.unix_ms / 1000;
         if let Err(reason) = stored {
             return self.handle_write_error(id, then, reason);
@@ -58,7 +58,7 @@ impl Jobs {
             live.write_error = None;
         }
         match then {
-            Then::Created(done) => {
+            AfterCommit::Created(done) => {
                 answer(Some(done), true);
                 let is_decided = self.live.get(&id).is_some_and(|live| live.record.attempt > 0);
                 if is_decided {
@@ -68,27 +68,27 @@ impl Jobs {
                     self.submit_waiting(now);
                 }
             }
-            Then::Submit => self.submit_attempt(id, now),
-            Then::Cancel(done) => {
+            AfterCommit::Submit => self.submit_attempt(id, now),
+            AfterCommit::Cancel(done) => {
                 answer(done, true);
                 if self.live.get(&id).is_some_and(|live| live.phase == Phase::Submitted) {
                     self.command_cancel(id);
                 }
             }
-            Then::Pause(done) => {
+            AfterCommit::Pause(done) => {
                 answer(done, true);
                 self.halt(id);
             }
-            Then::Resume(done) => {
+            AfterCommit::Resume(done) => {
                 answer(done, true);
                 self.submit_waiting(now);
             }
-            Then::Change(done) => {
+            AfterCommit::Change(done) => {
                 answer(done, true);
                 self.send_share(id);
             }
-            Then::Forget => self.command_forget(id),
-            Then::End => {
+            AfterCommit::Forget => self.command_forget(id),
+            AfterCommit::End => {
                 let ended = self.live.remove(&id);
                 if ended.is_some_and(|live| live.record.request.is_outgoing_stream()) {
                     // Between attempts, only this makes the dataplane release the stream's buffered data.
@@ -99,23 +99,23 @@ impl Jobs {
         }
     }
 
-    fn handle_write_error(&mut self, id: u64, then: Then, reason: String) {
+    fn handle_write_error(&mut self, id: u64, then: AfterCommit, reason: String) {
         let (done, again) = match then {
-            Then::Created(done) => {
+            AfterCommit::Created(done) => {
                 self.live.remove(&id);
                 return answer(Some(done), false);
             }
-            Then::Cancel(done) => (done, Then::Cancel(None)),
-            Then::Pause(done) => (done, Then::Pause(None)),
-            Then::Resume(done) => (done, Then::Resume(None)),
-            Then::Change(done) => (done, Then::Change(None)),
-            Then::Submit | Then::Forget | Then::End => (None, then),
+            AfterCommit::Cancel(done) => (done, AfterCommit::Cancel(None)),
+            AfterCommit::Pause(done) => (done, AfterCommit::Pause(None)),
+            AfterCommit::Resume(done) => (done, AfterCommit::Resume(None)),
+            AfterCommit::Change(done) => (done, AfterCommit::Change(None)),
+            AfterCommit::Submit | AfterCommit::Forget | AfterCommit::End => (None, then),
         };
         answer(done, false);
         let Some(live) = self.live.get_mut(&id) else { return };
         live.write_error = Some(reason);
         live.changed.send_replace(());
-        let is_same = |then: &Then| std::mem::discriminant(then) == std::mem::discriminant(&again);
+        let is_same = |then: &AfterCommit| std::mem::discriminant(then) == std::mem::discriminant(&again);
         if !live.unstored.iter().any(is_same) {
             live.unstored.push(again);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_policy::{Breaker, BreakerLimits, BreakerState, Breakers, Permit, Unproven};
 
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::live::{ActiveJob, Phase};
 use super::{Jobs, Now};
 
@@ -17,7 +17,7 @@ pub(crate) struct Gate {
 
 /// The status of one breaker.
 #[derive(Debug, Clone)]
-pub(crate) struct BreakerFigures {
+pub(crate) struct BreakerStats {
     pub(crate) state: BreakerState,
     pub(crate) failures_total: u64,
     /// The time until a probe is allowed.
@@ -42,12 +42,12 @@ impl Gate {
     }
 
     /// The status of the node's breaker.
-    pub(crate) fn node_figures(&mut self, now: Now) -> BreakerFigures {
+    pub(crate) fn node_stats(&mut self, now: Now) -> BreakerStats {
         stats(self.breakers.overall(), now)
     }
 
     /// The status of each peer's breaker, by name.
-    pub(crate) fn peer_figures(&mut self, now: Now) -> BTreeMap<String, BreakerFigures> {
+    pub(crate) fn peer_stats(&mut self, now: Now) -> BTreeMap<String, BreakerStats> {
         self.breakers.peers().map(|(name, breaker)| (name.to_owned(), stats(breaker, now))).collect()
     }
 
@@ -97,10 +97,10 @@ impl Gate {
     }
 }
 
-fn stats(breaker: &mut Breaker, now: Now) -> BreakerFigures {
+fn stats(breaker: &mut Breaker, now: Now) -> BreakerStats {
     let state = breaker.state(now.uptime);
     let left = breaker.open_until().map(|until| until.saturating_sub(now.uptime));
-    BreakerFigures { state, failures_total: breaker.failures_total(), left }
+    BreakerStats { state, failures_total: breaker.failures_total(), left }
 }
 
 pub(super) fn limits(config: &dwcp_config::Config) -> BreakerLimits {
@@ -224,7 +224,7 @@ impl Jobs {
         for id in counted {
             let Some(live) = self.live.get(&id) else { continue };
             if live.record.held_hours < HELD_HOURS_MAX {
-                self.store(id, Then::Change(None));
+                self.store(id, AfterCommit::Change(None));
                 continue;
             }
             let reason = live.show().0.error.unwrap_or_default();

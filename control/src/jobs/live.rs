@@ -6,7 +6,7 @@ use dwcp_abi::wire::JobShare;
 use dwcp_api::{Counts, TransferState};
 use tokio::sync::watch;
 
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::places::Full;
 use super::{JobRecord, Pace, RateMeter};
 
@@ -20,7 +20,7 @@ pub(super) struct ActiveJob {
     /// The record's counts at the start of the current attempt.
     pub(super) before: Counts,
     /// Failed writes to retry, at most one of each kind.
-    pub(super) unstored: Vec<Then>,
+    pub(super) unstored: Vec<AfterCommit>,
     /// The error of the last write, if it failed.
     pub(super) write_error: Option<String>,
     /// When the current attempt was submitted; zero if a previous control submitted it.

@@ -38,13 +38,13 @@ use tokio::sync::{oneshot, watch};
 pub(crate) use attempts::Ends;
 pub(crate) use counts::api_counts;
 pub(crate) use dataplane::{AttachedDataplane, clean};
-pub(crate) use durable::{Effect, Then};
+pub(crate) use durable::{AfterCommit, Effect};
 pub(crate) use encode::{
     fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
-pub(crate) use gate::{BreakerFigures, Gate};
+pub(crate) use gate::{BreakerStats, Gate};
 use live::{ActiveJob, Phase};
-pub(crate) use orders::Order;
+pub(crate) use orders::CommandResult;
 pub(crate) use rate::RateMeter;
 pub(crate) use record::{JobRecord, JobRequest, Pace};
 
@@ -221,7 +221,7 @@ impl Jobs {
         }
         let (done, stored) = oneshot::channel();
         self.live.insert(id, ActiveJob::new(record, Phase::Creating));
-        self.store(id, Then::Created(done));
+        self.store(id, AfterCommit::Created(done));
         (id, stored)
     }
 
@@ -236,7 +236,7 @@ impl Jobs {
         self.submit_waiting(now);
         self.gate.log_changes(now);
         self.catch_up();
-        let unstored: Vec<(u64, Vec<Then>)> =
+        let unstored: Vec<(u64, Vec<AfterCommit>)> =
             self.live.iter_mut().map(|(id, live)| (*id, std::mem::take(&mut live.unstored))).collect();
         for (id, all) in unstored {
             all.into_iter().for_each(|then| self.store(id, then));

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use dwcp_api::{Direction, TransferState};
 use tokio::sync::oneshot;
 
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::live::{ActiveJob, Phase};
 use super::{JobRecord, Jobs, Now};
 
 /// The result of an operator's command.
-pub(crate) enum Order {
+pub(crate) enum CommandResult {
     /// Accepted. The channel reports whether it was stored.
     Accepted(oneshot::Receiver<bool>),
     /// The job is already in the requested state.
@@ -28,29 +28,29 @@ pub(crate) enum Order {
 
 impl Jobs {
     /// Cancels a job.
-    pub(crate) fn cancel(&mut self, id: u64, now: Now) -> Order {
-        let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
+    pub(crate) fn cancel(&mut self, id: u64, now: Now) -> CommandResult {
+        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending || live.phase == Phase::Creating {
-            return Order::Already;
+            return CommandResult::Already;
         }
         live.record.is_cancelled = true;
         let (done, stored) = oneshot::channel();
         match live.phase {
             Phase::Waiting | Phase::Backoff(_) | Phase::Paused => {
                 if self.begin_clearing(id, now) {
-                    self.store(id, Then::Cancel(Some(done)));
-                    self.store(id, Then::Submit);
+                    self.store(id, AfterCommit::Cancel(Some(done)));
+                    self.store(id, AfterCommit::Submit);
                 } else {
                     self.end(id, TransferState::Cancelled, None, now);
                     // Acknowledge only after the final state is stored; otherwise the job would run after a crash.
-                    self.store(id, Then::Cancel(Some(done)));
+                    self.store(id, AfterCommit::Cancel(Some(done)));
                 }
             }
             Phase::Storing | Phase::Submitted | Phase::Creating | Phase::Ending => {
-                self.store(id, Then::Cancel(Some(done)));
+                self.store(id, AfterCommit::Cancel(Some(done)));
             }
         }
-        Order::Accepted(stored)
+        CommandResult::Accepted(stored)
     }
 
     /// Starts a cleanup attempt for a cancelled job that no dataplane has, so that the receiver deletes its partial
@@ -75,46 +75,46 @@ impl Jobs {
     }
 
     /// Pauses a job until it is resumed.
-    pub(crate) fn pause(&mut self, id: u64) -> Order {
-        let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
+    pub(crate) fn pause(&mut self, id: u64) -> CommandResult {
+        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending {
-            return Order::Late;
+            return CommandResult::Late;
         }
         if live.record.request.is_stream() {
-            return Order::Stream;
+            return CommandResult::Stream;
         }
         if live.record.is_paused {
-            return Order::Already;
+            return CommandResult::Already;
         }
         live.record.is_paused = true;
         if matches!(live.phase, Phase::Waiting | Phase::Backoff(_)) {
             live.enter_paused();
         }
         let (done, stored) = oneshot::channel();
-        self.store(id, Then::Pause(Some(done)));
-        Order::Accepted(stored)
+        self.store(id, AfterCommit::Pause(Some(done)));
+        CommandResult::Accepted(stored)
     }
 
     /// Resumes a paused job, or cuts short its backoff.
-    pub(crate) fn resume(&mut self, id: u64) -> Order {
-        let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
+    pub(crate) fn resume(&mut self, id: u64) -> CommandResult {
+        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending {
-            return Order::Late;
+            return CommandResult::Late;
         }
         if !live.record.is_paused {
             if let Phase::Backoff(_) = live.phase {
                 // The cause may have been fixed, so retry at the next tick.
                 live.phase = Phase::Waiting;
             }
-            return Order::Already;
+            return CommandResult::Already;
         }
         live.record.is_paused = false;
         if live.phase == Phase::Paused {
             live.leave_paused();
         }
         let (done, stored) = oneshot::channel();
-        self.store(id, Then::Resume(Some(done)));
-        Order::Accepted(stored)
+        self.store(id, AfterCommit::Resume(Some(done)));
+        CommandResult::Accepted(stored)
     }
 
     /// Tells the dataplane to stop the attempt if the job is paused or its peer is no longer configured. A stream may
@@ -138,7 +138,7 @@ impl Jobs {
         } else {
             live.leave_paused();
         }
-        self.store(id, Then::Forget);
+        self.store(id, AfterCommit::Forget);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_api::Direction;
 
 use super::attempts::Pause;
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::live::ActiveJob;
 use super::{Jobs, Now};
 
@@ -36,7 +36,7 @@ impl Jobs {
             tracing::debug!(component = "jobs", job = id, reason, "transfer is still waiting for disk space");
         }
         live.pause_until(now.uptime.saturating_add(live.no_space_backoff), &text);
-        self.store(id, Then::Forget);
+        self.store(id, AfterCommit::Forget);
     }
 }
 

@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::JobShare;
 use dwcp_api::{Priority, TransferChange, TransferOptions};
-use dwcp_config::Timetable;
+use dwcp_config::Schedule;
 use tokio::sync::oneshot;
 
-use super::durable::Then;
+use super::durable::AfterCommit;
 use super::live::{ActiveJob, Phase};
-use super::{Jobs, Order};
+use super::{CommandResult, Jobs};
 use crate::link::week_time;
 
 impl Jobs {
     /// Changes a job's priority or limit. The caller has validated both.
-    pub(crate) fn change(&mut self, id: u64, change: TransferChange) -> Order {
-        let Some(live) = self.live.get_mut(&id) else { return Order::Unknown };
+    pub(crate) fn change(&mut self, id: u64, change: TransferChange) -> CommandResult {
+        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
         if live.record.is_cancelled || live.phase == Phase::Ending {
-            return Order::Late;
+            return CommandResult::Late;
         }
         let options = &mut Arc::make_mut(&mut live.record.request).options;
         let TransferChange { priority, bandwidth_limit } = change;
@@ -30,8 +30,8 @@ impl Jobs {
             live.phase = Phase::Waiting;
         }
         let (done, stored) = oneshot::channel();
-        self.store(id, Then::Change(Some(done)));
-        Order::Accepted(stored)
+        self.store(id, AfterCommit::Change(Some(done)));
+        CommandResult::Accepted(stored)
     }
 
     /// Sends the share for a new attempt, which starts with the default share.
@@ -73,7 +73,7 @@ fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
         Priority::Low => 1,
     };
     // An invalid limit is rejected before it is stored.
-    let schedule: Timetable = options.bandwidth_limit.parse().unwrap_or_default();
+    let schedule: Schedule = options.bandwidth_limit.parse().unwrap_or_default();
     let limit = schedule.limit_at(week_time(unix_seconds));
     JobShare { weight, bytes_per_s: limit.map_or(0, dwcp_config::Rate::bytes_per_s) }
 }

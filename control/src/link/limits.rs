@@ -2,7 +2,7 @@
 //! the time of day, so the IPC thread polls once a second.
 use std::time::Duration;
 
-use dwcp_config::{Config, Timetable, WeekTime};
+use dwcp_config::{Config, Schedule, WeekTime};
 use dwcp_sys::clock::local_minute;
 
 use crate::jobs::Now;
@@ -18,14 +18,14 @@ pub(super) struct Limits {
 
 /// The limits last sent to the dataplane.
 #[derive(Default)]
-pub(super) struct Schedule {
+pub(super) struct LimitWatcher {
     /// The configuration that they were computed from.
     config: Config,
     sent: Limits,
     last_poll: Duration,
 }
 
-impl Schedule {
+impl LimitWatcher {
     /// Computes and records the limits for a new runtime configuration.
     pub(super) fn begin(&mut self, config: &Config, now: Now) -> &Limits {
         self.last_poll = now.uptime;
@@ -57,7 +57,7 @@ impl Limits {
             return Self { total: 0, peers: vec![0; config.peers.len()] };
         }
         let now = week_time(unix_seconds);
-        let limit = |timetable: &Timetable| timetable.limit_at(now).map_or(0, dwcp_config::Rate::bytes_per_s);
+        let limit = |timetable: &Schedule| timetable.limit_at(now).map_or(0, dwcp_config::Rate::bytes_per_s);
         let (fixed, timed) =
             (config.transport.pacing_rate.bytes_per_s(), limit(&config.transport.bandwidth_limit));
         let total = [fixed, timed].into_iter().filter(|&rate| rate > 0).min().unwrap_or(0);
@@ -87,7 +87,7 @@ mod tests {
         let text: String = (0..24).map(|hour| format!("{hour:02}:00,{}Mbps ", hour + 1)).collect();
         let config =
             dwcp_config::parse(&format!("transport: {{bandwidth_limit: '{text}'}}"), "f.yaml").unwrap();
-        let mut schedule = Schedule::default();
+        let mut schedule = LimitWatcher::default();
         let at =
             |uptime_s, unix_s: u64| Now { uptime: Duration::from_secs(uptime_s), unix_ms: unix_s * 1000 };
         // Time zone offsets are multiples of 15 minutes, so 7 minutes past a quarter hour is never a boundary.

@@ -24,7 +24,7 @@ use dwcp_sys::shm::Part;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::app::App;
-use limits::Schedule;
+use limits::LimitWatcher;
 pub(crate) use limits::week_time;
 pub(crate) use made::StartupConfig;
 
@@ -131,7 +131,7 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Ipc
 /// Serves one connection. Returns `Ok` if the app stops, and an error if the dataplane disconnects.
 fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> Result<(), IpcError> {
     let mut generation = app.settings_generation();
-    let mut schedule = Schedule::default();
+    let mut schedule = LimitWatcher::default();
     send_plan(app, &socket, &mut schedule, generation)?;
     socket.set_nonblocking(true).map_err(LinkError::from)?;
     let regions = link.workers.iter().map(|worker| worker.region.clone()).collect();
@@ -183,7 +183,7 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
 fn send_plan(
     app: &App,
     socket: &UnixStream,
-    schedule: &mut Schedule,
+    schedule: &mut LimitWatcher,
     generation: u64,
 ) -> Result<(), LinkError> {
     let settings = app.settings();
@@ -222,10 +222,10 @@ fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> R
     };
     let bells = workers.iter().map(|worker| worker.event_doorbell.as_fd());
     wait_for(app.wake.as_fd(), std::iter::once(socket.as_fd()).chain(bells), timeout)?;
-    app.wake.answer()?;
+    app.wake.reset()?;
     for worker in workers {
         worker.events.wake();
-        worker.event_doorbell.answer()?;
+        worker.event_doorbell.reset()?;
     }
     Ok(())
 }
@@ -233,7 +233,7 @@ fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> R
 fn wait(app: &App, pause: Duration) {
     let timeout = PollTimeout::try_from(pause).unwrap_or(PollTimeout::from(IDLE_PAUSE_MS));
     // On any error, sleep and then try to connect again.
-    if wait_for(app.wake.as_fd(), std::iter::empty(), timeout).is_err() || app.wake.answer().is_err() {
+    if wait_for(app.wake.as_fd(), std::iter::empty(), timeout).is_err() || app.wake.reset().is_err() {
         std::thread::park_timeout(pause);
     }
 }

@@ -5,7 +5,7 @@ use dwcp_consensus::ProtocolKind;
 
 use super::table::FAMILIES;
 use super::text::Page;
-use crate::cluster::{Cluster, LATENCY_BOUNDS_S, Latency, MESSAGES, Running};
+use crate::cluster::{Cluster, LATENCY_BOUNDS_S, Latency, LocalMember, MESSAGES};
 
 /// The label of the only consensus group.
 const GROUP: (&str, &str) = ("group", "cluster");
@@ -26,7 +26,7 @@ pub(super) fn cluster(page: &mut Page, cluster: &Cluster) {
     members(page, &running);
 }
 
-fn decisions(page: &mut Page, running: &Running) {
+fn decisions(page: &mut Page, running: &LocalMember) {
     let view = running.view();
     page.family("dwcp_acp_consensus_latency_seconds");
     by_algorithm(page, &view.latency);
@@ -68,7 +68,7 @@ fn histogram(page: &mut Page, labels: &[(&str, &str)], latency: &Latency) {
     page.suffixed("_sum", labels, latency.sum_s).suffixed("_count", labels, below);
 }
 
-fn messages(page: &mut Page, running: &Running) {
+fn messages(page: &mut Page, running: &LocalMember) {
     page.family("dwcp_acp_messages_total");
     for (protocol, counts) in ProtocolKind::ALL.into_iter().zip(running.view().messages) {
         for (kind, count) in MESSAGES.into_iter().zip(counts) {
@@ -78,7 +78,7 @@ fn messages(page: &mut Page, running: &Running) {
     page.one("dwcp_acp_peers_reached", running.reached().len() as u64);
 }
 
-fn members(page: &mut Page, running: &Running) {
+fn members(page: &mut Page, running: &LocalMember) {
     let view = running.view();
     let seats = view.plan.as_ref().map_or(0, |plan| plan.committee.len());
     page.one("dwcp_acp_committee_size", seats as u64);

@@ -22,8 +22,8 @@ pub(crate) fn render(app: &Arc<App>) -> String {
     let mut page = Page::new();
     let now = app.now();
     let mut shared = app.lock();
-    let breaker = shared.jobs.gate.node_figures(now);
-    let peer_breakers = shared.jobs.gate.peer_figures(now);
+    let breaker = shared.jobs.gate.node_stats(now);
+    let peer_breakers = shared.jobs.gate.peer_stats(now);
     transport(&mut page, &shared, settings.config.enabled);
     compression(&mut page, &shared);
     work(&mut page, &shared);
@@ -406,7 +406,7 @@ mod tests {
     fn app() -> (tempfile::TempDir, Arc<App>) {
         let directory = tempfile::tempdir().unwrap();
         let (store, recovered) =
-            crate::store::Store::open(crate::store::Place::File(directory.path().join("control.db")))
+            crate::store::Store::open(crate::store::Location::File(directory.path().join("control.db")))
                 .unwrap();
         let wake = dwcp_sys::doorbell::Doorbell::create().unwrap();
         (directory, Arc::new(App::new(crate::Start::of_defaults(), store, recovered, wake)))

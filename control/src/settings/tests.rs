@@ -81,9 +81,9 @@ fn last_good_configuration_replaces_invalid_files() {
 fn hint_survives_truncation() {
     let finding = |key: &str| {
         let (file, message) = ("/etc/dwcp/config.yaml".into(), "unknown key ".repeat(20));
-        Finding { file, at: None, key: key.into(), message }
+        Diagnostic { file, at: None, key: key.into(), message }
     };
-    let explanation = explain(&Findings(vec![finding("transport.max_strems"), finding("mod")]));
+    let explanation = explain(&Diagnostics(vec![finding("transport.max_strems"), finding("mod")]));
     let (beginning, _) = explanation.split_at(160);
     for part in ["2 errors", "`dwcp config reload`", "/etc/dwcp/config.yaml transport.max_strems"] {
         assert!(beginning.contains(part), "{beginning}");

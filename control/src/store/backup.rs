@@ -15,9 +15,9 @@ use super::{StoreError, access, layout};
 
 /// A temporary backup file, which is deleted on drop unless it was renamed.
 #[derive(Debug)]
-pub(crate) struct Aside(PathBuf);
+pub(crate) struct TempFile(PathBuf);
 
-impl Aside {
+impl TempFile {
     /// Picks a name in the store's directory, which is on a file system sized for the store.
     pub(crate) fn beside(store: &Path) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -31,7 +31,7 @@ impl Aside {
     }
 }
 
-impl Drop for Aside {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // The file may never have been created, or may have been renamed.
         drop(std::fs::remove_file(&self.0));
@@ -170,7 +170,7 @@ pub(crate) fn inspect(file: &Path) -> Result<BackupSummary, StoreError> {
 ///
 /// # Errors
 /// An I/O error. At most the previously staged backup is then pending.
-pub(crate) fn await_restart(copy: &Aside, store: &Path) -> Result<(), StoreError> {
+pub(crate) fn stage_restore(copy: &TempFile, store: &Path) -> Result<(), StoreError> {
     let placed = || -> std::io::Result<()> {
         let directory = store.parent().unwrap_or(Path::new("."));
         let owner = std::fs::metadata(directory)?;
@@ -285,7 +285,7 @@ fn restrict_permissions(file: &Path) -> Result<(), StoreError> {
 
 const PAGE_ROWS: u64 = 1000;
 /// The largest accepted backup.
-pub(crate) const COPY_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const BACKUP_BYTES_MAX: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
@@ -326,16 +326,16 @@ mod tests {
         for log in &logs {
             std::fs::write(log, "of another copy").unwrap();
         }
-        let temp = Aside::beside(&file);
+        let temp = TempFile::beside(&file);
         copy(&mut database, temp.path()).unwrap();
-        await_restart(&temp, &file).unwrap();
+        stage_restore(&temp, &file).unwrap();
         assert!(pending(&file).exists() && logs.iter().all(|log| !log.exists()));
     }
 
     #[test]
     fn backup_error_omits_the_temporary_file_name() {
         let directory = tempfile::tempdir().unwrap();
-        let temp = Aside::beside(&directory.path().join("control.db"));
+        let temp = TempFile::beside(&directory.path().join("control.db"));
         std::fs::write(temp.path(), "no database at all").unwrap();
         let error = inspect(temp.path()).unwrap_err().to_string();
         assert!(error.starts_with("the backup cannot be used: ") && !error.contains("control.db"), "{error}");

@@ -27,9 +27,9 @@ use tokio::sync::oneshot;
 use crate::access::{ApiKey, AuditRecord};
 use crate::history::{Allocation, Horizon, Sample};
 use crate::jobs::JobRecord;
-pub(crate) use backup::{Aside, COPY_BYTES_MAX, await_restart, forget_pending, inspect, is_in_use};
+pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
 use database::{Database, Fault};
-pub(crate) use opening::Place;
+pub(crate) use opening::Location;
 pub(crate) use postgres::Server;
 
 /// A store error.
@@ -169,7 +169,7 @@ impl Store {
     ///
     /// # Errors
     /// Another control has the store open, or a later version wrote it.
-    pub(crate) fn open(place: Place) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
+    pub(crate) fn open(place: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
         let (opening, found) = opening::Opening::new(place)?;
         let (requests, inbox) = mpsc::channel();
         let start =

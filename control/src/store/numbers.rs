@@ -6,7 +6,7 @@ use std::io::Read;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::opening::Place;
+use super::opening::Location;
 
 /// The last ID and its file, which is `None` if it cannot be opened.
 #[derive(Debug)]
@@ -17,8 +17,8 @@ pub(super) struct LastId {
 
 impl LastId {
     /// Opens and reads the file.
-    pub(super) fn open(place: &Place) -> Self {
-        let (Place::File(store_path) | Place::Server { copies: store_path, .. }) = place;
+    pub(super) fn open(place: &Location) -> Self {
+        let (Location::File(store_path) | Location::Server { copies: store_path, .. }) = place;
         match read(&store_path.with_extension("last")) {
             Ok((file, last)) => Self { file: Some(file), last },
             Err(error) => {
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn ids_are_not_reused_after_the_store_is_lost() {
         let directory = tempfile::tempdir().unwrap();
-        let place = Place::File(directory.path().join("control.db"));
+        let place = Location::File(directory.path().join("control.db"));
         let mut numbers = LastId::open(&place);
         assert_eq!(numbers.next(1), 1);
         numbers.note(1234);

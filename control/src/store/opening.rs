@@ -9,7 +9,7 @@ use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlit
 
 /// The location of the store.
 #[derive(Debug, Clone)]
-pub(crate) enum Place {
+pub(crate) enum Location {
     /// An SQLite file.
     File(PathBuf),
     /// A PostgreSQL server. `copies` is the path that the SQLite file would have; staged backups are stored next to it.
@@ -20,7 +20,7 @@ pub(crate) enum Place {
 pub(super) struct Opening {
     pub(super) database: Box<dyn Database>,
     pub(super) numbers: LastId,
-    place: Place,
+    place: Location,
     is_open: bool,
 }
 
@@ -29,7 +29,7 @@ impl Opening {
     ///
     /// # Errors
     /// Another control has the store open, or a later version wrote it.
-    pub(super) fn new(place: Place) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
+    pub(super) fn new(place: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
         let (database, found): (Box<dyn Database>, _) = match open(&place) {
             Ok((database, recovered)) => (database, Ok(recovered)),
             Err(error @ (StoreError::Owned { .. } | StoreError::Newer { .. })) => return Err(error),
@@ -61,7 +61,7 @@ impl Opening {
 
     /// An empty in-doubt list for this store.
     pub(super) fn doubts(&self) -> InDoubt {
-        let (Place::File(store_path) | Place::Server { copies: store_path, .. }) = &self.place;
+        let (Location::File(store_path) | Location::Server { copies: store_path, .. }) = &self.place;
         InDoubt::new(store_path)
     }
 
@@ -77,9 +77,9 @@ fn numbered(recovered: Recovered, numbers: &LastId) -> Recovered {
     Recovered { next_id: numbers.next(recovered.next_id), ..recovered }
 }
 
-fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
+fn open(place: &Location) -> Result<(Box<dyn Database>, Recovered), StoreError> {
     let (mut database, name): (Box<dyn Database>, String) = match place {
-        Place::File(file) => {
+        Location::File(file) => {
             match backup::adopt_pending(file, now_ms()) {
                 // Stop here: if the other control exited now, the store would open without the restore.
                 Err(error @ StoreError::Owned { .. }) => return Err(error),
@@ -87,7 +87,7 @@ fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
             }
             (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string())
         }
-        Place::Server { server, copies } => {
+        Location::Server { server, copies } => {
             let mut database = postgres::Postgres::open(server.clone())?;
             let unusable =
                 |fault: Fault| StoreError::Server { server: server.name(), reason: fault.to_string() };
@@ -97,8 +97,8 @@ fn open(place: &Place) -> Result<(Box<dyn Database>, Recovered), StoreError> {
         }
     };
     let recovered = jobs::recover(&mut *database).map_err(|fault| match place {
-        Place::File(_) => StoreError::unusable(&name, &fault),
-        Place::Server { .. } => StoreError::unusable(&name, &fault).on_server(),
+        Location::File(_) => StoreError::unusable(&name, &fault),
+        Location::Server { .. } => StoreError::unusable(&name, &fault).on_server(),
     })?;
     Ok((database, recovered))
 }

@@ -8,10 +8,10 @@ use dwcp_abi::wire::ClusterAbout;
 use dwcp_api::{ClusterNodeState, ClusterState, ExchangeFigures, NodeFreshness};
 use dwcp_config::Sync as Settings;
 use dwcp_consensus::{Member, ReplicaId};
-use dwcp_crdt::{Input, NodeId, Now, Refusal, Replica};
+use dwcp_crdt::{Input, NodeId, Now, RejectReason, Replica};
 
-use super::{News, SyncStats, facts};
-use crate::cluster::{Latency, Running};
+use super::{GossipHealth, SyncStats, facts};
+use crate::cluster::{Latency, LocalMember};
 use crate::figures::monotonic_ns;
 
 /// One member.
@@ -41,7 +41,7 @@ pub(super) struct GossipState {
 
 impl GossipState {
     /// Returns `None` if the current epoch does not include this node.
-    pub(super) fn new(running: &Running, settings: &Settings) -> Option<Self> {
+    pub(super) fn new(running: &LocalMember, settings: &Settings) -> Option<Self> {
         let plan = running.view().plan?;
         let me = id(plan.members.iter().find(|member| member.replica == running.me)?);
         let interval_ns = settings.sync_interval.as_nanos() as u64;
@@ -66,7 +66,7 @@ impl GossipState {
     }
 
     /// Applies the current member list and settings.
-    pub(super) fn follow(&mut self, running: &Running, settings: &Settings) {
+    pub(super) fn follow(&mut self, running: &LocalMember, settings: &Settings) {
         let reached = running.reached();
         let plan = running.view().plan;
         let now_ns = monotonic_ns();
@@ -106,7 +106,7 @@ impl GossipState {
         let Some(known) = self.members.iter_mut().find(|known| known.replica == from) else { return };
         let Err(error) = self.replica.handle(now(), Input::Message { from: known.id, bytes }) else { return };
         let member = &known.name;
-        if error == Refusal::Future && known.refused_ns.replace(monotonic_ns()).is_none() {
+        if error == RejectReason::Future && known.refused_ns.replace(monotonic_ns()).is_none() {
             tracing::warn!(component = "ass", member, %error, "message refused; later ones may be refused too");
         } else {
             tracing::debug!(component = "ass", member, %error, "message refused");
@@ -125,7 +125,7 @@ impl GossipState {
 
     /// Evaluates gossip health. An unreachable member is not this node's fault. A connected but silent member counts as
     /// one, and so does silence from all members.
-    pub(super) fn health(&self, now_ns: u64) -> News {
+    pub(super) fn health(&self, now_ns: u64) -> GossipHealth {
         let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
         let late: Vec<&GossipMember> =
             self.others().filter(|known| self.age(known, now_ns) > late_after).collect();
@@ -134,26 +134,28 @@ impl GossipState {
         let refused: Vec<&str> = refused.map(|known| known.name.as_str()).collect();
         if !refused.is_empty() {
             let names = refused.join(", ");
-            return News::Stale(format!("messages are refused: compare the clocks of this node and {names}"));
+            return GossipHealth::Stale(format!(
+                "messages are refused: compare the clocks of this node and {names}"
+            ));
         }
         // If this node's clock is wrong, the others refuse its messages without notifying it.
         if !late.is_empty() && late.len() == self.others().count() {
-            return News::Stale(
+            return GossipHealth::Stale(
                 "no updates from any other member; check the clocks, and that sync.enabled is set on them"
                     .into(),
             );
         }
         if let Some(known) = late.iter().find(|known| known.is_reached) {
             let (name, seconds) = (&known.name, self.age(known, now_ns).as_secs());
-            return News::Stale(format!(
+            return GossipHealth::Stale(format!(
                 "{name} is connected but has sent no update for {seconds} s; check its clock"
             ));
         }
         let was_seen = |known: &GossipMember| self.replica.changed_ns(known.id).is_some();
         if late.is_empty() && self.others().next().is_some() && !self.others().any(was_seen) {
-            return News::Starting;
+            return GossipHealth::Starting;
         }
-        News::Fresh
+        GossipHealth::Fresh
     }
 
     pub(super) fn stats(&self, now_ns: u64) -> SyncStats {
@@ -162,7 +164,7 @@ impl GossipState {
             latency: self.latency,
             quantiles: [("0.5", 500), ("0.9", 900), ("0.99", 990)]
                 .map(|(name, per_mille)| (name, self.quantile_s(per_mille))),
-            exchanges: self.replica.figures(),
+            exchanges: self.replica.stats(),
             size: self.replica.store().size(),
             ages: self.others().map(age).collect(),
         }
@@ -170,7 +172,7 @@ impl GossipState {
 
     /// The state for the API.
     pub(super) fn state(&self, now_ns: u64) -> ClusterState {
-        let exchanges = self.replica.figures();
+        let exchanges = self.replica.stats();
         let (entries, _, bytes) = self.replica.store().size();
         ClusterState {
             schema: ClusterState::SCHEMA,
@@ -261,6 +263,6 @@ mod tests {
         let later_ns = monotonic_ns() + late_after.as_nanos() as u64;
         live.handle_message(ReplicaId(2), &bytes);
         let why = "messages are refused: compare the clocks of this node and rome";
-        assert_eq!(live.health(later_ns), News::Stale(why.into()));
+        assert_eq!(live.health(later_ns), GossipHealth::Stale(why.into()));
     }
 }

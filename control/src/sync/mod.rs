@@ -13,7 +13,7 @@ use dwcp_api::ClusterState;
 use dwcp_crdt::{Input, Output};
 
 use crate::app::App;
-use crate::cluster::{Latency, Running};
+use crate::cluster::{Latency, LocalMember};
 use crate::figures::monotonic_ns;
 use facts::Publisher;
 use live::{GossipState, now};
@@ -24,7 +24,7 @@ pub(crate) struct Sync(Mutex<Option<GossipState>>);
 
 /// The state of gossip, for health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum GossipHealth {
     /// Updates arrive within `sync.max_staleness` plus the convergence timeout.
     Fresh,
     /// No update has arrived yet.
@@ -40,7 +40,7 @@ pub(crate) struct SyncStats {
     pub(crate) latency: Latency,
     /// Quantiles of the recent latencies in seconds, with their labels.
     pub(crate) quantiles: [(&'static str, Option<f64>); 3],
-    pub(crate) exchanges: dwcp_crdt::Figures,
+    pub(crate) exchanges: dwcp_crdt::Stats,
     /// The number of keys, tombstones and bytes.
     pub(crate) size: (usize, usize, usize),
     /// The name of each other member, and the age of its last update in seconds.
@@ -53,7 +53,7 @@ impl Sync {
     }
 
     /// The health of gossip; `None` if this node does not participate.
-    pub(crate) fn news(&self) -> Option<News> {
+    pub(crate) fn news(&self) -> Option<GossipHealth> {
         self.live().as_ref().map(|live| live.health(monotonic_ns()))
     }
 
@@ -82,7 +82,7 @@ pub(crate) async fn run(app: Arc<App>) {
 }
 
 /// Runs until this node leaves the cluster or gossip is disabled.
-async fn participate(app: &Arc<App>, running: &Arc<Running>) {
+async fn participate(app: &Arc<App>, running: &Arc<LocalMember>) {
     let mut messages = running.states.listen();
     let Some(live) = GossipState::new(running, &app.settings().config.sync) else {
         // The current epoch does not include this node yet; a later one will.
@@ -122,7 +122,7 @@ async fn participate(app: &Arc<App>, running: &Arc<Running>) {
     }
 }
 
-fn dispatch_outputs(live: &mut GossipState, running: &Running) {
+fn dispatch_outputs(live: &mut GossipState, running: &LocalMember) {
     while let Some(output) = live.replica.poll_output() {
         match output {
             Output::Send { to, bytes } => {

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::link::{
-    AskBaselines, Attached, BaselineObject, Baselines, Command, Counts, Event, JobFinished, JobProgress,
+    Attached, BaselineObject, Baselines, BaselinesQuery, Command, Counts, Event, JobFinished, JobProgress,
     JobState, LINK_VERSION, LogLevel, Outcome, Pong, Setup, SnapshotEnd,
 };
 use dwcp_abi::shm::{
-    Algorithm, AlgorithmFigures, Consumer, Producer, RECORD_BYTES_MAX, WorkerCounter, WorkerFigures,
+    Algorithm, AlgorithmStats, Consumer, Producer, RECORD_BYTES_MAX, WorkerCounter, WorkerStats,
 };
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::clock::monotonic_ns;
@@ -242,13 +242,13 @@ impl FakeDataplane {
         poll(&mut polled, if is_quiet { PollTimeout::from(200_u8) } else { PollTimeout::ZERO }).unwrap();
         for (commands, worker) in self.commands.iter().zip(&self.link.workers) {
             commands.wake();
-            worker.command_doorbell.answer().unwrap();
+            worker.command_doorbell.reset().unwrap();
         }
         None
     }
 
     /// Reports two files in two parts. A small `keep_bytes` deletes one of them.
-    fn report_baselines(&mut self, worker: usize, ask: &AskBaselines<'_>) {
+    fn report_baselines(&mut self, worker: usize, ask: &BaselinesQuery<'_>) {
         let deleted = u32::from(ask.keep_bytes < 1000);
         let files = [&b"/srv/a"[..], b""];
         for (parts_left, path) in [(1, files[0]), (0, files[1])].into_iter().skip(deleted as usize) {
@@ -372,13 +372,13 @@ fn serve(
 /// Publishes heartbeats dated an hour ahead, so that a busy test machine does not look like a stalled dataplane.
 fn heartbeat(link: &Link, jobs_of_peers: &AtomicU64, stop: &mpsc::Receiver<()>) {
     let mut writers: Vec<_> = link.workers.iter().map(|worker| worker.region.stats_writer()).collect();
-    let mut stats = WorkerFigures::default();
+    let mut stats = WorkerStats::default();
     loop {
         stats.set(WorkerCounter::HeartbeatNs, monotonic_ns() + 3_600_000_000_000);
         stats.set(WorkerCounter::Lanes, 5);
         stats.add(WorkerCounter::BytesSent, 1000);
         stats.observe_send_latency_ns(60_000);
-        let block = AlgorithmFigures { blocks: 1, bytes_in: 400, bytes_out: 100, ns: 800 };
+        let block = AlgorithmStats { blocks: 1, bytes_in: 400, bytes_out: 100, ns: 800 };
         stats.compressed(Algorithm::Zstd, block);
         stats.set(WorkerCounter::JobsOfPeers, jobs_of_peers.load(Ordering::Relaxed));
         for (index, writer) in writers.iter_mut().enumerate() {

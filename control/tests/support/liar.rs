@@ -17,9 +17,9 @@ use dwcp_abi::wire::{
     ReplicatedPut, read_cluster_frame_header,
 };
 use dwcp_consensus::{
-    Anchor, Bytes, Config, Corrupt, Crypto, Digest, Ed25519, EpochParts, Epochs, Input, Key, Lies, Maker,
-    Output, Parts, Plan, ProtocolKind, Replica, ReplicaId, Start, Time, TransactionId, Wire as _,
-    start_hostile,
+    Anchor, Bytes, ByzantineBehaviour, Config, Corrupt, Crypto, Digest, Ed25519, EpochConfig, EpochParts,
+    Epochs, Input, Key, Output, Parts, ProtocolKind, Replica, ReplicaFactory, ReplicaId, Start, Time,
+    TransactionId, Wire as _, start_byzantine,
 };
 use dwcp_sys::identity::{Fingerprint, Identity};
 use rusqlite::Connection;
@@ -37,7 +37,7 @@ mod links;
 mod tls;
 
 /// Acts as the node whose state directory is `state`, until `is_over` is set.
-pub(crate) fn lie(state: &Path, lies: Lies, is_over: &AtomicBool) -> Result<()> {
+pub(crate) fn lie(state: &Path, lies: ByzantineBehaviour, is_over: &AtomicBool) -> Result<()> {
     let (seat, anchor, records) = Seat::read(state, lies)?;
     let me = ReplicaId(seat.replica);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -45,7 +45,7 @@ pub(crate) fn lie(state: &Path, lies: Lies, is_over: &AtomicBool) -> Result<()> 
     let acceptor = tls.acceptor()?;
     let links = Arc::new(Links::new(tls, runtime.handle().clone()));
     let own = anchor
-        .plan
+        .epoch_config
         .members
         .iter()
         .find(|member| member.replica == me)
@@ -81,7 +81,7 @@ pub(crate) fn lie(state: &Path, lies: Lies, is_over: &AtomicBool) -> Result<()> 
         while let Some(output) = replica.poll_output() {
             match output {
                 Output::Send { to, bytes } => links.send(to, ClusterFrameKind::Message, bytes),
-                Output::Began(began) => links.use_plan(me, &began.plan),
+                Output::Began(began) => links.use_plan(me, &began.epoch_config),
                 Output::TakeSnapshot { position } => {
                     replica.handle(time(), Input::Snapshot { position, state: b"another state"[..].into() });
                 }
@@ -115,16 +115,16 @@ fn command(me: ReplicaId, count: u32) -> Result<Vec<u8>> {
 }
 
 /// All Byzantine behaviours.
-pub(crate) fn all_lies() -> Lies {
-    Lies {
+pub(crate) fn all_lies() -> ByzantineBehaviour {
+    ByzantineBehaviour {
         equivocates: true,
         half: 0x5555_5555,
         corrupts: true,
         echoes: true,
         fabricates: true,
         poisons: true,
-        babbles: true,
-        ..Lies::default()
+        replays: true,
+        ..ByzantineBehaviour::default()
     }
 }
 
@@ -137,12 +137,12 @@ struct Seat {
     cluster: [u8; 32],
     signing: [u8; 32],
     random: [u8; 32],
-    lies: Lies,
+    lies: ByzantineBehaviour,
 }
 
 impl Seat {
     /// Reads the identity and the records from the node's database.
-    fn read(state: &Path, lies: Lies) -> Result<(Self, Anchor, Records)> {
+    fn read(state: &Path, lies: ByzantineBehaviour) -> Result<(Self, Anchor, Records)> {
         let file = state.join("cluster.db");
         let connection = Connection::open(&file).with_context(|| file.display().to_string())?;
         let sql = "SELECT replica, cluster, signing, random, anchor FROM identity";
@@ -169,18 +169,18 @@ impl Seat {
     }
 }
 
-impl Maker for Seat {
-    fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
-        Config::of_plan(ReplicaId(self.replica), plan, binding, Digest(self.cluster))
+impl ReplicaFactory for Seat {
+    fn config(&self, plan: &EpochConfig, binding: Digest) -> Option<Config> {
+        Config::for_epoch(ReplicaId(self.replica), plan, binding, Digest(self.cluster))
     }
 
-    fn crypto(&self, plan: &Plan) -> Box<dyn Crypto> {
+    fn crypto(&self, plan: &EpochConfig) -> Box<dyn Crypto> {
         let keys = Ed25519::new(&self.signing, &self.random, &plan.members, |_| true);
         Box::new(keys.expect("a member's keys"))
     }
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
-        start_hostile(kind, parts, now, self.lies, 7)
+        start_byzantine(kind, parts, now, self.lies, 7)
     }
 }
 

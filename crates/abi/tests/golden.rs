@@ -35,7 +35,7 @@ fn commands() {
         Command::Snapshot(Snapshot { token: 0x3132_3334_3536_3738 }),
         Command::Ping(link::Ping { token: 0x4142_4344_4546_4748, peer }),
         Command::Pause(PauseJob { job }),
-        Command::Baselines(link::AskBaselines {
+        Command::Baselines(link::BaselinesQuery {
             token: 0x5152_5354_5556_5758,
             keep_bytes: 0x6162_6364_6566_6768,
             unused_s: 0x7172_7374_7576_7778,
@@ -100,7 +100,7 @@ fn events() {
         }),
         Event::SnapshotEnd(SnapshotEnd { token: 0x5152_5354_5556_5758 }),
         Event::RingReset(RingReset { count: 0x6162_6364_6566_6768 }),
-        Event::Path(PathFigures {
+        Event::Path(PathStats {
             peer: b"peer",
             internet: true,
             limit: PathLimit::Queue,
@@ -114,7 +114,7 @@ fn events() {
             configured_bytes_per_s: 0xc1c2_c3c4_c5c6_c7c8,
             congestion: b"bbr",
         }),
-        Event::Tunnel(TunnelFigures {
+        Event::Tunnel(TunnelStats {
             listen: b"127.0.0.1:1",
             peer: b"peer",
             target: b"db:5432",
@@ -126,7 +126,7 @@ fn events() {
             bytes_received: 0x4142_4344_4546_4748,
             text,
         }),
-        Event::TunnelPeer(TunnelPeerFigures {
+        Event::TunnelPeer(TunnelPeerStats {
             peer: b"peer",
             lanes: 0x0102,
             rtt_us: 0x1112_1314,
@@ -337,7 +337,7 @@ fn setup() {
     let (instance, pid) = (0x8182_8384_8586_8788, 0x9192_9394);
     let attached = Attached { version: 0x6162_6364, workers: 0x0708, instance, pid, fingerprint };
     writeln!(text, "Attached {}", hex(&attached)).unwrap();
-    writeln!(text, "Unable {}", hex(&link::Unable { version: 0, text: b"why" })).unwrap();
+    writeln!(text, "Unable {}", hex(&link::AttachError { version: 0, text: b"why" })).unwrap();
     GuardMode::ALL.iter().for_each(|mode| writeln!(text, "{mode:?} {}", hex(mode)).unwrap());
     SelectorKind::ALL.iter().for_each(|kind| writeln!(text, "{kind:?} {}", hex(kind)).unwrap());
     Access::ALL.iter().for_each(|access| writeln!(text, "{access:?} {}", hex(access)).unwrap());
@@ -378,7 +378,7 @@ fn tunnel_frames() {
                 tunnel_frame(*kind, 0, connection, 0, &reset, &mut bytes)
             }
             TunnelKind::Seek | TunnelKind::Found => {
-                let held = Held { content: ContentId([0x51; 16]), length: 0x6162_6364_6566_6768 };
+                let held = BaselineRef { content: ContentId([0x51; 16]), length: 0x6162_6364_6566_6768 };
                 tunnel_frame(*kind, 0, 0, offset, &held, &mut bytes)
             }
         };
@@ -468,7 +468,7 @@ fn clusters() {
         ReplicatedFact::Protocol(protocol),
         ReplicatedFact::Seat(ReplicatedSeat { replica: 3, node }),
         ReplicatedFact::Value(ReplicatedValue { key: b"key", version: 7, value: b"value" }),
-        ReplicatedFact::Wish(ReplicatedWish { replica: 3, epoch: 4, command: b"command" }),
+        ReplicatedFact::Proposal(ReplicatedProposal { replica: 3, epoch: 4, command: b"command" }),
     ] {
         let length = fact.encode(&mut bytes).unwrap();
         assert_eq!(ReplicatedFact::decode(&bytes[..length]), Ok(fact));

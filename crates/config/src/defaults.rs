@@ -12,7 +12,7 @@ use crate::model::{
     Recovery, Security, State, StateBackend, Sync, Transport, Workers,
 };
 use crate::selector::Selectors;
-use crate::timetable::Timetable;
+use crate::timetable::Schedule;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
 
@@ -139,7 +139,7 @@ impl Default for Transport {
             enable_pacing: true,
             // A fixed limit would throttle faster links. Long paths are paced at their measured capacity.
             pacing_rate: Rate { bits_per_s: 0 },
-            bandwidth_limit: Timetable::default(),
+            bandwidth_limit: Schedule::default(),
             enable_rdma: false,
             rdma_device: String::new(),
             rdma_port: 0,

@@ -33,11 +33,11 @@ pub use access::{
     TlsVersion, subject_role,
 };
 pub use aliases::canonical;
-pub use finding::{Finding, Findings};
+pub use finding::{Diagnostic, Diagnostics};
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use list::List;
 pub use load::{
-    FILE_BYTES_MAX, Layer, Loaded, Origin, is_closed, load, load_with, locate, parse, parse_known,
+    FILE_BYTES_MAX, Layer, Loaded, Origin, is_unreadable, load, load_with, locate, parse, parse_known,
     parse_with_warnings, read_overrides,
 };
 pub use loader::entry_of;
@@ -55,7 +55,7 @@ pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use secrets::mask_passwords;
 pub use selector::{Protocol, Selector, Selectors};
-pub use timetable::{Timetable, WeekTime};
+pub use timetable::{Schedule, WeekTime};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};
 pub use units::{ByteSize, Rate, parse_duration, parse_rate, parse_size, show_duration};
 pub use without_effect::instead;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::finding::{Finding, Findings};
+use crate::finding::{Diagnostic, Diagnostics};
 use crate::loader::Loader;
 use crate::model::{Config, Environment};
 use crate::overrides::Overrides;
@@ -20,7 +20,7 @@ pub struct Loaded {
     /// The files that were read, base first. Empty if only defaults and the environment apply.
     pub files: Vec<PathBuf>,
     /// Problems that do not prevent loading.
-    pub warnings: Vec<Finding>,
+    pub warnings: Vec<Diagnostic>,
     /// The source of each key that was set explicitly.
     pub origins: BTreeMap<String, Origin>,
     /// Whether every key has its canonical name; [`crate::migrate()`] rewrites the others.
@@ -70,7 +70,7 @@ fn may_exist(path: &Path) -> bool {
 
 /// Whether this user lacks permission to read `path` or one of its companion files.
 #[must_use]
-pub fn is_closed(path: &Path) -> bool {
+pub fn is_unreadable(path: &Path) -> bool {
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     layers(path).iter().any(|file| std::fs::File::open(file).is_err_and(is_denied))
 }
@@ -83,7 +83,7 @@ pub fn is_closed(path: &Path) -> bool {
 pub fn load(
     path: Option<&Path>,
     environment: impl IntoIterator<Item = (String, String)>,
-) -> Result<Loaded, Findings> {
+) -> Result<Loaded, Diagnostics> {
     load_with(path, &[], environment)
 }
 
@@ -100,14 +100,14 @@ pub struct Layer<'a> {
 ///
 /// # Errors
 /// The file is unreadable or malformed. The loader validates the values.
-pub fn read_overrides(path: &Path) -> Result<Overrides, Findings> {
+pub fn read_overrides(path: &Path) -> Result<Overrides, Diagnostics> {
     if !may_exist(path) {
         return Ok(Overrides::default());
     }
     let file = path.display().to_string();
     match read_bounded(path) {
         Ok(text) => Overrides::parse(&text, &file),
-        Err(message) => Err(Findings(vec![Finding { file, at: None, key: String::new(), message }])),
+        Err(message) => Err(Diagnostics(vec![Diagnostic { file, at: None, key: String::new(), message }])),
     }
 }
 
@@ -120,7 +120,7 @@ pub fn load_with(
     path: Option<&Path>,
     above: &[Layer<'_>],
     environment: impl IntoIterator<Item = (String, String)>,
-) -> Result<Loaded, Findings> {
+) -> Result<Loaded, Diagnostics> {
     let files = path.map(layers).unwrap_or_default();
     let mut loader = Loader::new();
     if let Some(environment) = path.and_then(environment_of_name) {
@@ -143,14 +143,14 @@ pub fn load_with(
 }
 
 /// Like [`load`] without an environment, but skips unknown keys and values and returns them separately.
-pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Finding>), Findings> {
+pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Diagnostic>), Diagnostics> {
     let files = layers(path);
     let mut loader = Loader::new();
     loader.config.environment = environment_of_name(path).unwrap_or(loader.config.environment);
     for file in &files {
         loader.file = file.display().to_string();
         let text = read_bounded(file).map_err(|message| {
-            Findings(vec![Finding { file: loader.file.clone(), at: None, key: String::new(), message }])
+            Diagnostics(vec![Diagnostic { file: loader.file.clone(), at: None, key: String::new(), message }])
         })?;
         loader.text(&text);
     }
@@ -162,7 +162,7 @@ pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Finding>), Findin
 ///
 /// # Errors
 /// All errors in the configuration.
-pub fn parse(text: &str, name: &str) -> Result<Config, Findings> {
+pub fn parse(text: &str, name: &str) -> Result<Config, Diagnostics> {
     parse_with_warnings(text, name).map(|loaded| loaded.config)
 }
 
@@ -170,7 +170,7 @@ pub fn parse(text: &str, name: &str) -> Result<Config, Findings> {
 ///
 /// # Errors
 /// All errors in the configuration.
-pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Findings> {
+pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Diagnostics> {
     let mut loader = Loader::new();
     loader.file = name.to_owned();
     loader.text(text);
@@ -182,7 +182,7 @@ pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Findings> {
 ///
 /// # Errors
 /// The text cannot be parsed, or it violates a rule between keys.
-pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Finding>), Findings> {
+pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Diagnostic>), Diagnostics> {
     let mut loader = Loader::new();
     loader.file = name.to_owned();
     loader.text(text);

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use crate::aliases::{self, canonical};
 use crate::check::check;
-use crate::finding::{Finding, Findings};
+use crate::finding::{Diagnostic, Diagnostics};
 use crate::keys::{EXPORT_KEYS, KEYS, Key, LISTS, PEER_KEYS};
 use crate::load::{Loaded, Origin};
 use crate::model::Config;
@@ -28,8 +28,8 @@ type Locations = HashMap<String, (String, Option<Position>)>;
 /// A partly loaded configuration and its diagnostics so far.
 pub(crate) struct Loader {
     pub(crate) config: Config,
-    pub(crate) findings: Vec<Finding>,
-    warnings: Vec<Finding>,
+    pub(crate) findings: Vec<Diagnostic>,
+    warnings: Vec<Diagnostic>,
     /// The name of the current layer, for diagnostics and origins.
     pub(crate) file: String,
     locations: Locations,
@@ -60,14 +60,14 @@ impl Loader {
     pub(crate) fn report_error(&mut self, at: Option<Position>, key: &str, message: impl Into<String>) {
         if self.findings.len() < FINDINGS_MAX {
             let message = message.into();
-            self.findings.push(Finding { file: self.file.clone(), at, key: key.to_owned(), message });
+            self.findings.push(Diagnostic { file: self.file.clone(), at, key: key.to_owned(), message });
         }
     }
 
     fn warn(&mut self, at: Option<Position>, key: &str, message: impl Into<String>) {
         if self.warnings.len() < FINDINGS_MAX {
             let (file, key, message) = (self.file.clone(), key.to_owned(), message.into());
-            self.warnings.push(Finding { file, at, key, message });
+            self.warnings.push(Diagnostic { file, at, key, message });
         }
     }
 
@@ -77,7 +77,7 @@ impl Loader {
         let key = entries::by_name(&self.config, key).unwrap_or_else(|| key.to_owned());
         if self.warnings.len() < FINDINGS_MAX {
             let file = file.unwrap_or_else(|| "defaults".into());
-            self.warnings.push(Finding { file, at, key, message: message.into() });
+            self.warnings.push(Diagnostic { file, at, key, message: message.into() });
         }
     }
 
@@ -337,21 +337,21 @@ impl Loader {
     ///
     /// # Errors
     /// The errors that concern a whole file.
-    pub(crate) fn take_unknown(&mut self) -> Result<Vec<Finding>, Findings> {
+    pub(crate) fn take_unknown(&mut self) -> Result<Vec<Diagnostic>, Diagnostics> {
         let (unknown, wrong): (Vec<_>, Vec<_>) =
             self.findings.drain(..).partition(|finding| !finding.key.is_empty());
-        if wrong.is_empty() { Ok(unknown) } else { Err(Findings(wrong)) }
+        if wrong.is_empty() { Ok(unknown) } else { Err(Diagnostics(wrong)) }
     }
 
     /// Completes and validates everything that was read from `files`.
-    pub(crate) fn loaded(mut self, files: Vec<PathBuf>) -> Result<Loaded, Findings> {
+    pub(crate) fn loaded(mut self, files: Vec<PathBuf>) -> Result<Loaded, Diagnostics> {
         self.apply_implied();
         for (key, message) in check(&self.config) {
             let (file, at) = location(&self.locations, &key);
             let added = if at.is_none() { entries::by_name(&self.config, &key) } else { None };
             let key = added.unwrap_or(key);
             if self.findings.len() < FINDINGS_MAX {
-                self.findings.push(Finding {
+                self.findings.push(Diagnostic {
                     file: file.unwrap_or_else(|| self.file.clone()),
                     at,
                     key,
@@ -360,7 +360,7 @@ impl Loader {
             }
         }
         if !self.findings.is_empty() {
-            return Err(Findings(self.findings));
+            return Err(Diagnostics(self.findings));
         }
         self.warn_of_ineffective();
         if self.is_for_this_host {

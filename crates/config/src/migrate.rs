@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::finding::{Finding, Findings};
+use crate::finding::{Diagnostic, Diagnostics};
 use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 use crate::load::load_lenient;
 use crate::model::Config;
@@ -18,16 +18,16 @@ pub struct Migrated {
     /// The file's text: the keys that were given, under their canonical names.
     pub text: String,
     /// Keys that were renamed.
-    pub renamed: Vec<Finding>,
+    pub renamed: Vec<Diagnostic>,
     /// Keys that were omitted, with the reason.
-    pub dropped: Vec<Finding>,
+    pub dropped: Vec<Diagnostic>,
 }
 
 /// Converts `path` and its companion files into one file.
 ///
 /// # Errors
 /// A file cannot be parsed, or it violates a rule between keys.
-pub fn migrate(path: &Path) -> Result<Migrated, Findings> {
+pub fn migrate(path: &Path) -> Result<Migrated, Diagnostics> {
     let (loaded, dropped) = load_lenient(path)?;
     let given = KEYS.iter().filter(|key| loaded.origins.contains_key(key.name));
     let text = write(&loaded.config, given);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
 use crate::selector::Selectors;
-use crate::timetable::Timetable;
+use crate::timetable::Schedule;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
 use crate::value::choices;
@@ -80,7 +80,7 @@ pub struct Transport {
     pub write_timeout: Duration,
     pub enable_pacing: bool,
     pub pacing_rate: Rate,
-    pub bandwidth_limit: Timetable,
+    pub bandwidth_limit: Schedule,
     pub enable_rdma: bool,
     pub rdma_device: String,
     pub rdma_port: u16,
@@ -282,7 +282,7 @@ pub struct Peer {
     /// SHA-256 of its certificate.
     pub identity: Identity,
     /// The rate limit for sending to this peer.
-    pub bandwidth_limit: Timetable,
+    pub bandwidth_limit: Schedule,
     /// Whether lanes to this peer are kept open at all times.
     pub stay_connected: bool,
 }

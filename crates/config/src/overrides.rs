@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::finding::{Finding, Findings};
+use crate::finding::{Diagnostic, Diagnostics};
 use crate::keys::KEYS;
 use crate::loader::{entry_of, unknown};
 use crate::value::shorten;
@@ -23,9 +23,9 @@ impl Overrides {
     ///
     /// # Errors
     /// The text is malformed. The loader validates the values.
-    pub fn parse(text: &str, file: &str) -> Result<Self, Findings> {
+    pub fn parse(text: &str, file: &str) -> Result<Self, Diagnostics> {
         let finding = |at, key: &str, message: String| {
-            Findings(vec![Finding { file: file.to_owned(), at, key: key.to_owned(), message }])
+            Diagnostics(vec![Diagnostic { file: file.to_owned(), at, key: key.to_owned(), message }])
         };
         let root = crate::yaml::parse(text)
             .map_err(|complaint| finding(Some(complaint.at), "", complaint.message))?;
@@ -65,17 +65,17 @@ impl Overrides {
     ///
     /// # Errors
     /// The unknown names.
-    pub fn expect_known(&self, changes: &Changes) -> Result<(), Findings> {
+    pub fn expect_known(&self, changes: &Changes) -> Result<(), Diagnostics> {
         let mut findings = Vec::new();
         for (name, _) in changes.iter().filter(|(_, value)| value.is_none()) {
             let canonical = crate::aliases::canonical(name).unwrap_or_else(|| name.clone());
             let is_known = KEYS.iter().any(|key| key.name == canonical) || entry_of(&canonical).is_some();
             if !is_known && !self.0.contains_key(&canonical) {
                 let (file, key, message) = ("unset".into(), shorten(name), unknown("", name));
-                findings.push(Finding { file, at: None, key, message });
+                findings.push(Diagnostic { file, at: None, key, message });
             }
         }
-        if findings.is_empty() { Ok(()) } else { Err(Findings(findings)) }
+        if findings.is_empty() { Ok(()) } else { Err(Diagnostics(findings)) }
     }
 
     /// The text of the file. It round-trips through [`Self::parse`].

@@ -10,7 +10,7 @@ use crate::value::Value;
 /// entry    = [ days "@" ] HH:MM "," limit         days  = day [ "-" day ] { "," day [ "-" day ] }
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Timetable {
+pub struct Schedule {
     entries: Vec<Entry>,
 }
 
@@ -31,7 +31,7 @@ pub struct WeekTime {
     pub minute_of_day: u16,
 }
 
-impl Timetable {
+impl Schedule {
     /// The limit at `now`, or `None` for no limit. The most recently started entry applies, so clock jumps need no
     /// special handling.
     #[must_use]
@@ -68,7 +68,7 @@ impl Entry {
     }
 }
 
-impl Value for Timetable {
+impl Value for Schedule {
     fn kind() -> String {
         "rate or schedule".into()
     }
@@ -102,7 +102,7 @@ impl Value for Timetable {
     }
 }
 
-impl std::str::FromStr for Timetable {
+impl std::str::FromStr for Schedule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -179,7 +179,7 @@ mod tests {
 
     fn at(timetable: &str, day: u8, hours: u16, minutes: u16) -> u64 {
         let now = WeekTime { day, minute_of_day: hours * 60 + minutes };
-        Timetable::parse(timetable).unwrap().limit_at(now).map_or(0, |rate| rate.bits_per_s / 1_000_000)
+        Schedule::parse(timetable).unwrap().limit_at(now).map_or(0, |rate| rate.bits_per_s / 1_000_000)
     }
 
     #[test]
@@ -200,7 +200,7 @@ mod tests {
     /// After a clock jump, such as a daylight saving change, the limit for the new time applies.
     #[test]
     fn a_clock_that_jumps_leads_to_the_limit_of_the_hour() {
-        let timetable = Timetable::parse("02:30,10Mbps 03:30,20Mbps").unwrap();
+        let timetable = Schedule::parse("02:30,10Mbps 03:30,20Mbps").unwrap();
         let rate = |minute_of_day| timetable.limit_at(WeekTime { day: 6, minute_of_day }).unwrap().bits_per_s;
         // 01:59 is followed by 03:00, or by 01:00.
         assert_eq!([rate(119), rate(180), rate(60)], [20_000_000, 10_000_000, 20_000_000]);
@@ -209,7 +209,7 @@ mod tests {
     /// Compares every minute of the week with a simple reference model.
     #[test]
     fn every_minute_matches_the_reference_model() {
-        let timetable = Timetable::parse("00:00,1Mbps tue,thu@12:15,2Mbps sun@23:59,off").unwrap();
+        let timetable = Schedule::parse("00:00,1Mbps tue,thu@12:15,2Mbps sun@23:59,off").unwrap();
         let mut current = None;
         for turn in 0..2 {
             for minute in 0..WEEK_MINUTES {
@@ -229,11 +229,11 @@ mod tests {
     #[test]
     fn schedules_round_trip() {
         for text in ["", "10Mbps", "08:00,10Mbps 18:00,off", "mon,tue,sun@08:05,1Gbps fri@00:00,off"] {
-            let timetable = Timetable::parse(text).unwrap();
+            let timetable = Schedule::parse(text).unwrap();
             assert_eq!(timetable.show(), text);
         }
-        assert_eq!(Timetable::parse("off").unwrap(), Timetable::default());
-        assert_eq!(Timetable::parse("sat-mon@8:00,10Mbps").unwrap().show(), "mon,sat,sun@08:00,10Mbps");
+        assert_eq!(Schedule::parse("off").unwrap(), Schedule::default());
+        assert_eq!(Schedule::parse("sat-mon@8:00,10Mbps").unwrap().show(), "mon,sat,sun@08:00,10Mbps");
     }
 
     #[test]
@@ -255,12 +255,12 @@ mod tests {
             "08:00;1Mbps",
             "08:00,-1",
         ] {
-            let parsed = Timetable::parse(text);
+            let parsed = Schedule::parse(text);
             assert!(parsed.is_err(), "{text}: {parsed:?}");
         }
-        let twice = Timetable::parse("08:00,1Mbps sun@08:00,2Mbps").unwrap_err();
+        let twice = Schedule::parse("08:00,1Mbps sun@08:00,2Mbps").unwrap_err();
         assert_eq!(twice, "two limits begin on sun at 08:00");
         let many: String = (0..65).map(|minute| format!("00:{:02},off ", minute % 60)).collect();
-        assert!(Timetable::parse(&many).unwrap_err().contains("at most 64"));
+        assert!(Schedule::parse(&many).unwrap_err().contains("at most 64"));
     }
 }

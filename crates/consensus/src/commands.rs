@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use crate::core::{Core, Kind};
 use crate::crypto::Signature;
-use crate::plan::Plan;
+use crate::plan::EpochConfig;
 use crate::trust::{Opinion, Rated, Trust};
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_enum, wire_struct};
@@ -18,7 +18,7 @@ wire_enum! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) enum Command {
         /// Proposes to end the epoch and continue with this configuration.
-        0 => Succeed(Plan),
+        0 => Succeed(EpochConfig),
         /// Rates other members.
         1 => Rate(Rating),
         /// Proves that a replica equivocated.
@@ -49,14 +49,14 @@ wire_struct! {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CommandState {
     /// Each member's proposal for the next epoch.
-    proposals: BTreeMap<ReplicaId, Plan>,
+    proposals: BTreeMap<ReplicaId, EpochConfig>,
     pub(crate) trust: Trust,
 }
 
 /// Local state for the commands that this replica submits: its proposal, and its observations of other members.
 #[derive(Debug, Default)]
 pub(crate) struct CommandOutbox {
-    proposal: Option<Plan>,
+    proposal: Option<EpochConfig>,
     /// When the proposal was last submitted.
     proposed_at: Option<crate::types::Time>,
     /// Sequence number of this replica's last command.
@@ -90,9 +90,9 @@ impl TransactionId {
 
 impl CommandState {
     /// The configuration proposed by at least `f + 1` committee members, if any.
-    fn agreed(&self, core: &Core) -> Option<Plan> {
+    fn agreed(&self, core: &Core) -> Option<EpochConfig> {
         let committee = &core.config.committee;
-        let wanted = |epoch_config: &Plan| {
+        let wanted = |epoch_config: &EpochConfig| {
             let proposal = |member: &&ReplicaId| self.proposals.get(*member) == Some(epoch_config);
             committee.members().iter().filter(proposal).count()
         };
@@ -100,7 +100,7 @@ impl CommandState {
     }
 
     /// The state that the next epoch inherits.
-    pub(crate) fn inherited(mut self, epoch_config: &Plan) -> Self {
+    pub(crate) fn inherited(mut self, epoch_config: &EpochConfig) -> Self {
         self.trust.age(epoch_config);
         self.proposals.clear();
         self
@@ -116,7 +116,7 @@ impl Wire for CommandState {
 
     fn read(input: &mut Reader<'_>) -> Result<Self, WireError> {
         let members: Vec<ReplicaId> = Wire::read(input)?;
-        let epoch_configs: Vec<Plan> = Wire::read(input)?;
+        let epoch_configs: Vec<EpochConfig> = Wire::read(input)?;
         let sorted = members.windows(2).all(|pair| pair[0] < pair[1]);
         if !sorted || members.len() != epoch_configs.len() {
             return Err(WireError::Invalid);
@@ -144,7 +144,7 @@ impl Core {
     }
 
     /// The next epoch's configuration, if the epoch ends at the last executed position.
-    pub(crate) fn successor(&self) -> Option<Plan> {
+    pub(crate) fn successor(&self) -> Option<EpochConfig> {
         if let Some(epoch_config) = self.ledger.command_state.agreed(self) {
             return Some(epoch_config);
         }
@@ -159,16 +159,16 @@ impl Core {
         }
         let seed = self.ledger.seed(domain::LOTTERY);
         let committee = trust.next_committee(epoch_config, &seed);
-        Some(Plan { epoch: epoch_config.epoch + 1, committee, ..epoch_config.clone() })
+        Some(EpochConfig { epoch: epoch_config.epoch + 1, committee, ..epoch_config.clone() })
     }
 
     /// Whether a configuration is valid for the next epoch. A proposal replayed from another epoch is not.
-    pub(crate) fn is_valid_successor(&self, epoch_config: &Plan) -> bool {
-        epoch_config.epoch == self.config.epoch + 1 && epoch_config.is_sound()
+    pub(crate) fn is_valid_successor(&self, epoch_config: &EpochConfig) -> bool {
+        epoch_config.epoch == self.config.epoch + 1 && epoch_config.is_valid()
     }
 
     /// Handles the driver's proposal for the next epoch.
-    pub(crate) fn handle_epoch_proposal(&mut self, epoch_config: Plan) {
+    pub(crate) fn handle_epoch_proposal(&mut self, epoch_config: EpochConfig) {
         if self.is_valid_successor(&epoch_config) && self.outbox.proposal.as_ref() != Some(&epoch_config) {
             self.outbox.proposal = Some(epoch_config);
             self.outbox.proposed_at = None;

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::plan::{Member, Plan, ProtocolKind};
+use crate::plan::{EpochConfig, Member, ProtocolKind};
 use crate::probft::SamplingRule;
 use crate::types::{Committee, Digest, ReplicaId, Time, domain};
 use crate::wire::Wire;
@@ -14,7 +14,7 @@ pub struct Config {
     /// This replica's ID.
     pub me: ReplicaId,
     /// The epoch's configuration. Members outside the committee are non-voting followers.
-    pub epoch_config: Plan,
+    pub epoch_config: EpochConfig,
     /// The voting members.
     pub committee: Committee,
     /// Digest of the epoch's configuration and initial state.
@@ -67,14 +67,20 @@ impl Config {
     pub fn new(me: ReplicaId, replicas: u16, cluster: Digest) -> Option<Self> {
         let member =
             |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-        let epoch_config = Plan::composed(0, ProtocolKind::Pbft, (0..replicas).map(member).collect(), None)?;
-        Self::of_plan(me, &epoch_config, Digest::default(), cluster)
+        let epoch_config =
+            EpochConfig::new(0, ProtocolKind::Pbft, (0..replicas).map(member).collect(), None)?;
+        Self::for_epoch(me, &epoch_config, Digest::default(), cluster)
     }
 
     /// Default settings for the given epoch. Returns `None` if its configuration is invalid.
     #[must_use]
-    pub fn of_plan(me: ReplicaId, epoch_config: &Plan, binding: Digest, cluster: Digest) -> Option<Self> {
-        if !epoch_config.is_sound() {
+    pub fn for_epoch(
+        me: ReplicaId,
+        epoch_config: &EpochConfig,
+        binding: Digest,
+        cluster: Digest,
+    ) -> Option<Self> {
+        if !epoch_config.is_valid() {
             return None;
         }
         Some(Self {

@@ -11,7 +11,7 @@ use crate::checkpoint::{CheckpointVote, Checkpoints, SnapshotPart, SnapshotReque
 use crate::commands::{Accusation, CommandOutbox};
 use crate::config::Config;
 use crate::crypto::{Check, Crypto, Signature};
-use crate::io::{Apply, Evidence, Figures, Output, Stable};
+use crate::io::{Apply, Evidence, Output, StableCheckpoint, Stats};
 use crate::ledger::{Ledger, Ordered};
 use crate::mempool::{BatchAck, Mempool};
 use crate::types::{Digest, ReplicaId, Time};
@@ -28,7 +28,7 @@ pub(crate) struct Core {
     pub(crate) mempool: Mempool,
     pub(crate) ledger: Ledger,
     pub(crate) checkpoints: Checkpoints,
-    pub(crate) stats: Figures,
+    pub(crate) stats: Stats,
     pub(crate) next_retry: Time,
     idle_retries: u32,
     /// A follower's round-robin index into the committee, for status messages.
@@ -81,7 +81,7 @@ wire_enum! {
         /// A checkpoint vote.
         5 => Checkpoint(CheckpointVote),
         /// A stable checkpoint with its certificate.
-        6 => Stable(Stable),
+        6 => Stable(StableCheckpoint),
         /// Requests a part of a snapshot.
         7 => FetchSnapshot(SnapshotRequest),
         /// The response to `FetchSnapshot`.
@@ -147,7 +147,7 @@ impl Core {
             mempool: Mempool::default(),
             ledger: Ledger::default(),
             checkpoints: Checkpoints::default(),
-            stats: Figures::default(),
+            stats: Stats::default(),
             next_retry: 0,
             idle_retries: 0,
             polled: 0,

@@ -10,7 +10,7 @@ use vrf_r255::{Proof, PublicKey as RandomPublicKey, SecretKey as RandomSecretKey
 use crate::batch::Batch;
 use crate::crypto::{Check, Crypto, RandomProof, Signature};
 use crate::plan::Member;
-use crate::together::{SignedBytes, all_signed};
+use crate::together::{SignedBytes, verify_batch};
 use crate::types::ReplicaId;
 
 /// One replica's keys, and the public keys of all replicas of its epoch.
@@ -59,7 +59,7 @@ impl Ed25519 {
     /// Whether both public keys are valid. One member with an invalid key would make [`Self::new`] fail for the whole
     /// epoch.
     #[must_use]
-    pub fn are_keys(keys: &PublicKeys) -> bool {
+    pub fn are_valid_keys(keys: &PublicKeys) -> bool {
         signature_key(&keys.0).is_some() && RandomPublicKey::from_bytes(keys.1).is_some()
     }
 
@@ -96,7 +96,7 @@ impl Crypto for Ed25519 {
             let (key, _) = self.replica(check.signer)?;
             Some(SignedBytes { key: (*key).into(), statement: check.statement, signature: check.signature.0 })
         });
-        signed.collect::<Option<Vec<_>>>().is_some_and(|signed| all_signed(&signed))
+        signed.collect::<Option<Vec<_>>>().is_some_and(|signed| verify_batch(&signed))
     }
 
     fn admit(&self, batch: &Batch) -> bool {
@@ -182,7 +182,7 @@ mod tests {
         let is_key = |first: u8, middle: u8, last: u8| {
             let mut bytes = [middle; 32];
             (bytes[0], bytes[31]) = (first, last);
-            Ed25519::are_keys(&(bytes, random))
+            Ed25519::are_valid_keys(&(bytes, random))
         };
         assert!(is_key(3, 0, 0));
         // The same point, encoded as 3 plus the field prime 2^255 - 19.

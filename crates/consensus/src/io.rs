@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::batch::{Batch, BatchId};
 use crate::bytes::Bytes;
 use crate::crypto::{Certificate, Signature};
-use crate::plan::Plan;
+use crate::plan::EpochConfig;
 use crate::types::{Digest, ReplicaId, Time, TransactionId};
 use crate::wire::{Reader, Wire, WireError};
 
@@ -24,7 +24,7 @@ pub trait Replica: core::fmt::Debug {
     fn poll_timeout(&self) -> Time;
 
     /// Counters and current sizes.
-    fn figures(&self) -> Figures;
+    fn stats(&self) -> Stats;
 }
 
 /// An input to a replica.
@@ -53,7 +53,7 @@ pub enum Input<'a> {
     },
     /// Proposes to end the epoch and continue with this configuration. It takes effect once `f + 1` committee members
     /// have proposed the same one. The replica resubmits the proposal until it is ordered or replaced.
-    Succeed(Plan),
+    ProposeEpoch(EpochConfig),
     /// The timer expired.
     Tick,
 }
@@ -103,7 +103,7 @@ pub enum Output {
         /// The transaction's ID.
         transaction: TransactionId,
         /// The reason.
-        refusal: Refusal,
+        refusal: RejectReason,
     },
     /// A replica signed two conflicting statements.
     Evidence(Evidence),
@@ -117,7 +117,7 @@ pub enum Output {
 #[derive(Debug, Clone)]
 pub struct Ended {
     /// The last checkpoint, including the next epoch's configuration.
-    pub last: Stable,
+    pub last: StableCheckpoint,
     /// The snapshot at that checkpoint.
     pub snapshot: Arc<[u8]>,
     /// Transactions that this replica accepted but did not apply.
@@ -130,14 +130,14 @@ pub struct Ended {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Began {
     /// The epoch's configuration.
-    pub plan: Plan,
+    pub epoch_config: EpochConfig,
     /// The last position of the previous epoch.
     pub position: u64,
     /// Each member's share of global trust in millionths, sorted by ID. Empty without committee rotation or an initial
     /// state.
     pub trust: Vec<(ReplicaId, u32)>,
     /// EigenTrust iterations until convergence, or 0 if trust was not computed.
-    pub trust_rounds: u32,
+    pub trust_iterations: u32,
 }
 
 /// Transactions at a position of the order.
@@ -200,7 +200,7 @@ pub enum Stage {
 
 /// The reason for rejecting a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectReason {
     /// Too many transactions are pending. Retry later or on another replica.
     Busy,
     /// It does not fit into a batch.
@@ -220,20 +220,20 @@ pub struct Evidence {
 
 /// A checkpoint that a quorum signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stable {
+pub struct StableCheckpoint {
     /// The last position included.
     pub position: u64,
     /// Digest of the snapshot.
     pub digest: Digest,
     /// The next epoch's configuration, if the epoch ended at this checkpoint.
-    pub successor: Option<Plan>,
+    pub successor: Option<EpochConfig>,
     /// The signatures.
     pub certificate: Certificate,
 }
 
 /// Counters for metrics, and the sizes of bounded data structures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct Stats {
     /// The current epoch.
     pub epoch: u64,
     /// Last position applied.
@@ -264,7 +264,7 @@ pub struct Figures {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// The last stable checkpoint and its snapshot.
-    Stable,
+    StableCheckpoint,
     /// A batch that this replica has acknowledged or fetched.
     Batch {
         /// The batch's author.
@@ -296,7 +296,7 @@ pub enum Key {
 impl Wire for Key {
     fn write(&self, out: &mut Vec<u8>) {
         let (tag, number) = match *self {
-            Self::Stable => ([0, 0, 0], 0),
+            Self::StableCheckpoint => ([0, 0, 0], 0),
             Self::Batch { author, sequence } => {
                 let [low, high] = author.0.to_le_bytes();
                 ([1, low, high], sequence)
@@ -314,7 +314,7 @@ impl Wire for Key {
         let tag: [u8; 3] = Wire::read(input)?;
         let number = u64::read(input)?;
         match (tag, number) {
-            ([0, 0, 0], 0) => Ok(Self::Stable),
+            ([0, 0, 0], 0) => Ok(Self::StableCheckpoint),
             ([1, low, high], sequence) => {
                 Ok(Self::Batch { author: ReplicaId(u16::from_le_bytes([low, high])), sequence })
             }

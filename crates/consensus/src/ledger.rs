@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use crate::batch::{Batch, BatchId, BatchRef, Run};
 use crate::commands::{CommandState, REPLICA_CLIENTS_FIRST};
-use crate::plan::Plan;
+use crate::plan::EpochConfig;
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
@@ -168,7 +168,7 @@ impl Ledger {
 
     /// Starts an epoch from the previous epoch's last snapshot. Positions and batch sequence numbers restart; client
     /// sequence numbers do not.
-    pub(crate) fn begin_epoch(&mut self, head: Head, epoch_config: &Plan) {
+    pub(crate) fn begin_epoch(&mut self, head: Head, epoch_config: &EpochConfig) {
         let command_state = head.command_state.inherited(epoch_config);
         // Reset the sessions' last-use positions, because positions restart. Drop the sessions of replica commands,
         // because a replica ID may be reassigned to another member.

@@ -44,23 +44,23 @@ pub use crypto::{Certificate, Check, Crypto, RandomProof, Signature, Signed};
 pub use ed25519::{BadKey, Ed25519, PublicKeys};
 #[cfg(feature = "mutations")]
 pub use epochs::falsify_origin;
-pub use epochs::{Anchor, EpochParts, Epochs, Maker};
+pub use epochs::{Anchor, EpochParts, Epochs, ReplicaFactory};
 #[cfg(feature = "mutations")]
-pub use hostile::{Lies, reencoded, start_hostile, term_voted_in};
+pub use hostile::{ByzantineBehaviour, reencoded, start_byzantine, term_voted_in};
 pub use io::{
-    Apply, Began, Corrupt, Ended, Evidence, Figures, Input, Key, Output, Probable, Reached, Refusal, Replica,
-    Stable, Stage, Start,
+    Apply, Began, Corrupt, Ended, Evidence, Input, Key, Output, Probable, Reached, RejectReason, Replica,
+    StableCheckpoint, Stage, Start, Stats,
 };
 pub use ledger::WINDOW as CLIENT_WINDOW;
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use plan::{ABOUT_BYTES_MAX, Member, Plan, ProtocolKind, Rotation};
+pub use plan::{ABOUT_BYTES_MAX, EpochConfig, Member, ProtocolKind, Rotation};
 #[cfg(feature = "mutations")]
 pub use probft::is_probable;
 pub use probft::{Sampling, SamplingRule};
 #[cfg(feature = "mutations")]
 pub use start::start_mutant;
 pub use start::{Parts, start};
-pub use together::{SignedBytes, all_signed};
+pub use together::{SignedBytes, verify_batch};
 pub use types::{Committee, Digest, REPLICAS_MAX, ReplicaId, Time, TransactionId};
 pub use wire::{BLOB_BYTES_MAX, Reader, Wire, WireError};

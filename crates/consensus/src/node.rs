@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::bytes::Bytes;
 use crate::checkpoint::CheckpointEvent;
 use crate::core::{Core, CoreMessage, MESSAGE_BYTES_MAX, Status, mutant};
-use crate::io::{Corrupt, Figures, Input, Key, Output, Replica, Start};
+use crate::io::{Corrupt, Input, Key, Output, Replica, Start, Stats};
 use crate::types::{ReplicaId, Time};
 use crate::wire::{Reader, Wire, WireError};
 
@@ -81,7 +81,7 @@ impl<P: Protocol> Node<P> {
         };
         // Records written after a loss do not contain the earlier votes, so recovery continues.
         core.lost |= records.iter().any(|(key, _)| *key == LOST);
-        let stable = records.iter().find(|(key, _)| *key == Key::Stable);
+        let stable = records.iter().find(|(key, _)| *key == Key::StableCheckpoint);
         core.resume_checkpoint(stable.map(|(_, value)| value.as_slice()))?;
         for (_, value) in records.iter().filter(|(key, _)| matches!(key, Key::Batch { .. })) {
             core.resume_batch(value)?;
@@ -178,7 +178,7 @@ impl<P: Protocol> Replica for Node<P> {
                 }
             }
             Input::Snapshot { position, state } => self.core.handle_snapshot(position, &state),
-            Input::Succeed(epoch_config) => self.core.handle_epoch_proposal(epoch_config),
+            Input::ProposeEpoch(epoch_config) => self.core.handle_epoch_proposal(epoch_config),
             Input::Tick => {}
         }
         self.settle();
@@ -195,9 +195,9 @@ impl<P: Protocol> Replica for Node<P> {
         self.core.next_retry.min(closes).min(self.protocol.timeout(&self.core))
     }
 
-    fn figures(&self) -> Figures {
+    fn stats(&self) -> Stats {
         let (log_length, put_aside) = self.protocol.sizes();
-        Figures {
+        Stats {
             epoch: self.core.config.epoch,
             position: self.core.ledger.position(),
             mark: self.protocol.mark(),

@@ -54,7 +54,7 @@ impl Wire for ProtocolKind {
 wire_struct! {
     /// The configuration of one epoch.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Plan list 128 {
+    pub struct EpochConfig list 128 {
         /// The epoch number, starting at 0.
         pub epoch: u64,
         /// The ordering protocol.
@@ -95,11 +95,11 @@ wire_struct! {
 /// Longest [`Member::about`].
 pub const ABOUT_BYTES_MAX: usize = 512;
 
-impl Plan {
+impl EpochConfig {
     /// Creates a configuration in which all members vote. With rotation, the committee is instead drawn with equal
     /// trust for all members. Returns `None` if the configuration is invalid.
     #[must_use]
-    pub fn composed(
+    pub fn new(
         epoch: u64,
         protocol: ProtocolKind,
         members: Vec<Member>,
@@ -108,7 +108,7 @@ impl Plan {
         let committee = members.iter().map(|member| member.replica).collect();
         let rotation = rotation.filter(|_| protocol == ProtocolKind::TPbft);
         let mut epoch_config = Self { epoch, protocol, members, committee, rotation };
-        if !epoch_config.is_sound() {
+        if !epoch_config.is_valid() {
             return None;
         }
         if epoch_config.rotation.is_some() {
@@ -120,7 +120,7 @@ impl Plan {
 
     /// Whether the configuration is valid.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let rising = self.members.windows(2).all(|pair| pair[0].replica < pair[1].replica);
         let short = self.members.iter().all(|member| member.about.len() <= ABOUT_BYTES_MAX);
         let seated = self.committee.iter().all(|seat| self.contains(*seat));
@@ -166,19 +166,19 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn epoch_config() -> Plan {
+    fn epoch_config() -> EpochConfig {
         let member =
             |number| Member { replica: ReplicaId(number), keys: ([1; 32], [2; 32]), about: [][..].into() };
-        Plan::composed(0, ProtocolKind::Pbft, (0..4).map(member).collect(), None).expect("valid")
+        EpochConfig::new(0, ProtocolKind::Pbft, (0..4).map(member).collect(), None).expect("valid")
     }
 
     #[test]
     fn invalid_epoch_configs_are_rejected() {
         let sound = epoch_config();
-        let spoil = |change: fn(&mut Plan)| {
+        let spoil = |change: fn(&mut EpochConfig)| {
             let mut epoch_config = sound.clone();
             change(&mut epoch_config);
-            epoch_config.is_sound()
+            epoch_config.is_valid()
         };
         assert!(spoil(|_| {}));
         assert!(!spoil(|epoch_config| epoch_config.members.swap(0, 1)));
@@ -195,6 +195,6 @@ mod tests {
     #[test]
     fn epoch_config_round_trips() {
         let epoch_config = epoch_config();
-        assert_eq!(Plan::decoded(&epoch_config.encoded()), Ok(epoch_config));
+        assert_eq!(EpochConfig::decoded(&epoch_config.encoded()), Ok(epoch_config));
     }
 }

@@ -16,7 +16,7 @@ pub struct SignedBytes<'a> {
 /// Whether all signatures are valid under ZIP 215. Compared with separate verification, this takes a third of the time
 /// if signers have many signatures each, and half if each has one.
 #[must_use]
-pub fn all_signed(signed: &[SignedBytes<'_>]) -> bool {
+pub fn verify_batch(signed: &[SignedBytes<'_>]) -> bool {
     let mut verifier = Verifier::new();
     let mut seen = blake3::Hasher::new();
     for SignedBytes { key, statement, signature } in signed {
@@ -72,14 +72,14 @@ mod tests {
                 SignedBytes { key: VerificationKey::from(key).into(), statement, signature }
             })
             .collect();
-        assert!(all_signed(&signed));
+        assert!(verify_batch(&signed));
         for at in 0..40 {
             let mut corrupted = signed.clone();
             corrupted[at].signature[at] ^= 1;
-            assert!(!all_signed(&corrupted), "{at}");
+            assert!(!verify_batch(&corrupted), "{at}");
             let mut other = signed.clone();
             other[at].statement = b"other";
-            assert!(!all_signed(&other), "{at}");
+            assert!(!verify_batch(&other), "{at}");
         }
     }
 }

@@ -86,7 +86,7 @@ pub enum Output {
 
 /// The reason for rejecting all or part of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectReason {
     /// The message is malformed or has an unsupported version.
     Malformed(CodecError),
     /// The sender is not a member.
@@ -97,7 +97,7 @@ pub enum Refusal {
     LimitExceeded,
 }
 
-impl core::fmt::Display for Refusal {
+impl core::fmt::Display for RejectReason {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Malformed(error) => error.fmt(f),
@@ -110,11 +110,11 @@ impl core::fmt::Display for Refusal {
     }
 }
 
-impl core::error::Error for Refusal {}
+impl core::error::Error for RejectReason {}
 
 /// Counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct Stats {
     /// Anti-entropy rounds that completed.
     pub answered: u64,
     /// Rounds that had not completed when the next one started.

@@ -19,8 +19,8 @@ mod spans;
 mod store;
 
 pub use clock::{Clock, Dot, NodeId, Stamp};
-pub use io::{Figures, Input, Now, Output, Refusal, Settings};
-pub use message::{Answer, Hello, Message, Offer, Section, Told, Wanted};
+pub use io::{Input, Now, Output, RejectReason, Settings, Stats};
+pub use message::{Message, NodeContext, Offer, Section, Source, SyncRequest, SyncResponse};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use replica::Replica;

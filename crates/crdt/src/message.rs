@@ -2,8 +2,8 @@
 //! checked before the list is read.
 //!
 //! ```text
-//! Hello:  1 0 request_id:u32 n:u16 { node:u64 asks:u8 spans:u8 { from:u64 to:u64 } }
-//! Answer: 1 1 request_id:u32 more:u8 n:u16 { node:u64 end:u64 sum:u64 }
+//! SyncRequest:  1 0 request_id:u32 n:u16 { node:u64 asks:u8 spans:u8 { from:u64 to:u64 } }
+//! SyncResponse: 1 1 request_id:u32 more:u8 n:u16 { node:u64 end:u64 sum:u64 }
 //!         n:u16 { node:u64 from:u64 to:u64 n:u16 { stamp:u64 time:u64 key value over:u8 { node:u64 stamp:u64 } } }
 //! key: length:u16 bytes    value: 0, or 1 length:u16 bytes
 //! ```
@@ -17,34 +17,34 @@ use crate::{Entry, KEY_BYTES_MAX, NodeId, Spans, Stamp, VALUE_BYTES_MAX};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
     /// Requests the writes that the sender has not seen.
-    Hello(Hello),
+    SyncRequest(SyncRequest),
     /// Carries the requested writes.
-    Answer(Answer),
+    SyncResponse(SyncResponse),
 }
 
 /// A sync request, containing the sender's causal context.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hello {
+pub struct SyncRequest {
     /// The request ID, echoed in the response. Never 0.
     pub request_id: u32,
     /// The causal context, per writer.
-    pub seen: Vec<Wanted>,
+    pub seen: Vec<NodeContext>,
 }
 
 /// The writes of one node that the sender has seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct NodeContext {
     /// The node.
     pub node: NodeId,
     /// Whether the recipient should relay this node's writes. It always sends its own.
-    pub source: Told,
+    pub source: Source,
     /// The ranges that the sender has already seen.
     pub spans: Spans,
 }
 
 /// Selects the replica that should send a node's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
+pub enum Source {
     /// Only the node itself.
     Writer,
     /// The recipient of the request.
@@ -53,7 +53,7 @@ pub enum Told {
 
 /// A sync response, containing the deltas that the requester is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct SyncResponse {
     /// The request ID, or 0 if the message is unsolicited.
     pub request_id: u32,
     /// The response is truncated, and the requester should ask again.
@@ -93,8 +93,8 @@ impl Message {
     /// The highest timestamp in the message.
     pub(crate) fn end(&self) -> Stamp {
         let end = match self {
-            Self::Hello(hello) => hello.seen.iter().map(|wanted| wanted.spans.end()).max(),
-            Self::Answer(answer) => {
+            Self::SyncRequest(hello) => hello.seen.iter().map(|wanted| wanted.spans.end()).max(),
+            Self::SyncResponse(answer) => {
                 let offers = answer.offers.iter().map(|offer| offer.end);
                 let sections = answer.sections.iter().map(|section| section.end());
                 offers.chain(sections).max()
@@ -109,13 +109,13 @@ impl Message {
         let mut out = Vec::with_capacity(256);
         out.push(VERSION);
         match self {
-            Self::Hello(hello) => {
+            Self::SyncRequest(hello) => {
                 out.push(HELLO);
                 out.extend(hello.request_id.to_le_bytes());
                 count(&mut out, hello.seen.len());
                 for wanted in &hello.seen {
                     word(&mut out, wanted.node.0);
-                    out.push(u8::from(wanted.source == Told::Recipient));
+                    out.push(u8::from(wanted.source == Source::Recipient));
                     out.push(wanted.spans.pairs().len() as u8);
                     wanted.spans.pairs().iter().for_each(|(from, to)| {
                         word(&mut out, from.0);
@@ -123,7 +123,7 @@ impl Message {
                     });
                 }
             }
-            Self::Answer(answer) => {
+            Self::SyncResponse(answer) => {
                 out.push(ANSWER);
                 out.extend(answer.request_id.to_le_bytes());
                 out.push(u8::from(answer.more));
@@ -152,8 +152,8 @@ impl Message {
         let message = match reader.u8()? {
             HELLO => {
                 let request_id = reader.u32()?;
-                let seen = list(&mut reader, "nodes", NODES_MAX, Wanted::read)?;
-                Self::Hello(Hello { request_id, seen })
+                let seen = list(&mut reader, "nodes", NODES_MAX, NodeContext::read)?;
+                Self::SyncRequest(SyncRequest { request_id, seen })
             }
             ANSWER => {
                 let request_id = reader.u32()?;
@@ -162,7 +162,7 @@ impl Message {
                     Ok(Offer { node: NodeId(reader.u64()?), end: Stamp(reader.u64()?), sum: reader.u64()? })
                 })?;
                 let sections = list(&mut reader, "sections", SECTIONS_MAX, Section::read)?;
-                Self::Answer(Answer { request_id, more, offers, sections })
+                Self::SyncResponse(SyncResponse { request_id, more, offers, sections })
             }
             kind => return Err(CodecError::Unknown { field: "kind", value: kind.into() }),
         };
@@ -171,10 +171,10 @@ impl Message {
     }
 }
 
-impl Wanted {
+impl NodeContext {
     fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let node = NodeId(reader.u64()?);
-        let source = if flag(reader, "asks")? { Told::Recipient } else { Told::Writer };
+        let source = if flag(reader, "asks")? { Source::Recipient } else { Source::Writer };
         let length = usize::from(reader.u8()?);
         bounded("spans", length, Spans::MAX)?;
         let pairs = (0..length).map(|_| Ok((Stamp(reader.u64()?), Stamp(reader.u64()?))));
@@ -312,7 +312,7 @@ mod tests {
         let mut spans = Spans::default();
         spans.insert(Stamp(2), Stamp(5));
         spans.insert(Stamp(7), Stamp(9));
-        let seen = vec![Wanted { node: NodeId(3), source: Told::Recipient, spans }];
+        let seen = vec![NodeContext { node: NodeId(3), source: Source::Recipient, spans }];
         let entry = Entry {
             time: Stamp(6),
             key: b"k".to_vec(),
@@ -324,8 +324,8 @@ mod tests {
         let sections = vec![Section { node: NodeId(3), from: Stamp(2), to: Stamp(6), entries }];
         let offers = vec![Offer { node: NodeId(3), end: Stamp(6), sum: 8 }];
         [
-            Message::Hello(Hello { request_id: 1, seen }),
-            Message::Answer(Answer { request_id: 1, more: true, offers, sections }),
+            Message::SyncRequest(SyncRequest { request_id: 1, seen }),
+            Message::SyncResponse(SyncResponse { request_id: 1, more: true, offers, sections }),
         ]
     }
 

@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use crate::message::{NODES_MAX, SECTIONS_MAX};
 use crate::store::{counter_key, read_part};
 use crate::{
-    Answer, Clock, Dot, Figures, Full, Hello, Input, Message, NodeId, Now, Offer, Output, Refusal, Section,
-    Settings, Spans, Stamp, Store, Told, Wanted, mutant,
+    Clock, Dot, Full, Input, Message, NodeContext, NodeId, Now, Offer, Output, RejectReason, Section,
+    Settings, Source, Spans, Stamp, Stats, Store, SyncRequest, SyncResponse, mutant,
 };
 
 /// One node's replica. After each input or write, drain [`Self::poll_output`].
@@ -34,7 +34,7 @@ pub struct Replica {
     next_ns: u64,
     /// The ID of the last request, or 0 if there was none.
     question: u32,
-    stats: Figures,
+    stats: Stats,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -73,7 +73,7 @@ impl Replica {
             outputs: VecDeque::new(),
             next_ns: now.monotonic_ns,
             question: 0,
-            stats: Figures::default(),
+            stats: Stats::default(),
             settings,
         }
     }
@@ -86,7 +86,7 @@ impl Replica {
 
     /// Counters.
     #[must_use]
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> Stats {
         self.stats
     }
 
@@ -142,8 +142,8 @@ impl Replica {
     /// Handles one input.
     ///
     /// # Errors
-    /// [`Refusal`] if a message is rejected. Its valid parts may have been merged, and a later round fetches the rest.
-    pub fn handle(&mut self, now: Now, input: Input<'_>) -> Result<(), Refusal> {
+    /// [`RejectReason`] if a message is rejected. Its valid parts may have been merged, and a later round fetches the rest.
+    pub fn handle(&mut self, now: Now, input: Input<'_>) -> Result<(), RejectReason> {
         let done = match input {
             Input::Members(members) => {
                 self.members(now, members);
@@ -215,28 +215,28 @@ impl Replica {
             let full_sync = peer.full_syncs.get(&node);
             // Only peers have the writes of this node's earlier incarnations.
             let relay = node == me || full_sync.is_some() || peer.relays.contains(&node);
-            Wanted {
+            NodeContext {
                 node,
-                source: if relay { Told::Recipient } else { Told::Writer },
+                source: if relay { Source::Recipient } else { Source::Writer },
                 spans: full_sync.cloned().unwrap_or_else(|| self.store.seen_of(node)),
             }
         };
         let seen = core::iter::once(me).chain(self.peers.keys().copied()).map(wanted).collect();
-        let hello = Message::Hello(Hello { request_id: self.question, seen });
+        let hello = Message::SyncRequest(SyncRequest { request_id: self.question, seen });
         self.outputs.push_back(Output::Send { to, bytes: hello.encoded() });
     }
 
-    fn message(&mut self, now: Now, from: NodeId, bytes: &[u8]) -> Result<(), Refusal> {
+    fn message(&mut self, now: Now, from: NodeId, bytes: &[u8]) -> Result<(), RejectReason> {
         if !self.peers.contains_key(&from) {
-            return Err(Refusal::NotMember);
+            return Err(RejectReason::NotMember);
         }
-        let message = Message::decode(bytes).map_err(Refusal::Malformed)?;
+        let message = Message::decode(bytes).map_err(RejectReason::Malformed)?;
         let latest = Stamp::of_ms(now.wall_ms.saturating_add(self.settings.skew_max_ms + 1));
         if message.end() >= latest && !mutant!(self.settings.mutation, FutureTaken) {
-            return Err(Refusal::Future);
+            return Err(RejectReason::Future);
         }
         match message {
-            Message::Hello(hello) => {
+            Message::SyncRequest(hello) => {
                 let me = hello.seen.iter().find(|wanted| wanted.node == self.settings.node);
                 if let Some(me) = me {
                     self.handle_clock_regression(now, &me.spans);
@@ -244,7 +244,7 @@ impl Replica {
                 self.respond(from, &hello);
                 Ok(())
             }
-            Message::Answer(answer) => self.handle_response(now, from, answer),
+            Message::SyncResponse(answer) => self.handle_response(now, from, answer),
         }
     }
 
@@ -267,13 +267,13 @@ impl Replica {
         }
     }
 
-    fn respond(&mut self, to: NodeId, hello: &Hello) {
+    fn respond(&mut self, to: NodeId, hello: &SyncRequest) {
         let me = self.settings.node;
         let mut left = self.settings.response_bytes;
         let (mut sections, mut more) = (Vec::new(), false);
         let asked = hello.seen.iter().filter(|wanted| {
             wanted.node == me
-                || wanted.source == Told::Recipient && !mutant!(self.settings.mutation, NeverRelays)
+                || wanted.source == Source::Recipient && !mutant!(self.settings.mutation, NeverRelays)
         });
         let missing = asked.flat_map(|wanted| {
             let spans = self.store.seen_of(wanted.node).without(&wanted.spans);
@@ -297,11 +297,12 @@ impl Replica {
         let offer =
             |(node, spans): (NodeId, &Spans)| Offer { node, end: spans.end(), sum: self.store.sum(node) };
         let offers = self.store.seen().map(offer).collect();
-        let answer = Message::Answer(Answer { request_id: hello.request_id, more, offers, sections });
+        let answer =
+            Message::SyncResponse(SyncResponse { request_id: hello.request_id, more, offers, sections });
         self.outputs.push_back(Output::Send { to, bytes: answer.encoded() });
     }
 
-    fn handle_response(&mut self, now: Now, from: NodeId, answer: Answer) -> Result<(), Refusal> {
+    fn handle_response(&mut self, now: Now, from: NodeId, answer: SyncResponse) -> Result<(), RejectReason> {
         let me = self.settings.node;
         let mut is_full = false;
         for section in answer.sections {
@@ -330,7 +331,7 @@ impl Replica {
             }
         }
         if is_full {
-            return Err(Refusal::LimitExceeded);
+            return Err(RejectReason::LimitExceeded);
         }
         let Some(peer) = self.peers.get_mut(&from) else { return Ok(()) };
         // Merge a duplicate or late response, but do not continue the round from it.
@@ -373,9 +374,13 @@ impl Replica {
             while from < end {
                 let section = self.store.section(node, (from, end), self.settings.response_bytes);
                 from = section.to;
-                let answer =
-                    Answer { request_id: 0, more: false, offers: Vec::new(), sections: alloc::vec![section] };
-                self.outputs.push_back(Output::Send { to, bytes: Message::Answer(answer).encoded() });
+                let answer = SyncResponse {
+                    request_id: 0,
+                    more: false,
+                    offers: Vec::new(),
+                    sections: alloc::vec![section],
+                };
+                self.outputs.push_back(Output::Send { to, bytes: Message::SyncResponse(answer).encoded() });
             }
         }
     }

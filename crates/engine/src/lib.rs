@@ -1,5 +1,5 @@
 //! The core of AMST, the Adaptive Multi-Stream Transport. It decides which bytes travel on which lane, and when a job
-//! is done. Each worker has one [`Engine`], and the workers of a node cooperate through [`Tell`] messages.
+//! is done. Each worker has one [`Engine`], and the workers of a node cooperate through [`WorkerMessage`] messages.
 //!
 //! The crate is sans-io: it uses no clock, socket, file, thread or random source. The driver (the dataplane or the
 //! simulator) feeds [`Input`]s and executes [`Output`]s. The engine never touches payload, and refers to buffers by
@@ -20,11 +20,11 @@ mod tunnel;
 pub use digest::{SubtreeDigests, ZERO_CHUNK, is_piece};
 pub use engine::{BURST_BYTES_PER_S, Config, Engine, LONG_RTT_NS};
 pub use io::{
-    Asked, BufferId, Digest, FileId, Files, FinalCheck, FoundObject, Hash, Input, JobKey, Lack, LaneEnd,
-    LaneId, Leftovers, Offered, Offers, OpenedObject, Output, Owner, PackId, PeerId, Place, Source, TaskId,
-    Tell, Time,
+    BufferId, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input, JobKey, LaneEnd,
+    LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy, PeerId, SendSpec,
+    Source, TargetState, TaskId, Time, WorkerMessage,
 };
-pub use path::{Congestion, Demand, Guidance, PathControl, PathMode, PathSample, PathWish, Reason};
+pub use path::{Congestion, Demand, PathConfig, PathMode, PathSample, RateController, RateDecision, Reason};
 pub use range::RangeSet;
 pub use trouble::ErrorCounters;
 pub use tunnel::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Ack, CHUNK_BYTES, ChunkRanges, FRAME_HEADER_BYTES, FrameHeader, FrameKind, Held, JobAccept, JobShare,
-    ObjectOpened, TreeOptions, checksum,
+    Ack, BaselineRef, CHUNK_BYTES, ChunkRanges, FRAME_HEADER_BYTES, FrameHeader, FrameKind, JobAccept,
+    JobShare, ObjectOpened, TreeOptions, checksum,
 };
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, FoundObject, Input, JobKey, LaneEnd, LaneId, Output, Owner, PackId,
@@ -61,7 +61,7 @@ impl World {
                 packs_max: 4,
                 objects_max: 4,
                 jobs_max: 8,
-                patience: 60_000 * MS,
+                timeout: 60_000 * MS,
             })
         };
         let mut world = Self {
@@ -92,8 +92,12 @@ impl World {
         let extents = vec![(0, size)];
         let found = FoundObject { object: 1, file: FileId(id), size, extents, ahead: None, whole: false };
         self.fill(job, 0, vec![found]);
-        let opened =
-            ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: Held::NOTHING };
+        let opened = ObjectOpened {
+            object: 1,
+            held: false,
+            chunks: ChunkRanges::NONE,
+            baseline: BaselineRef::NOTHING,
+        };
         self.inject(home, (FrameKind::ObjectOpened, id), &opened);
         self.settle();
         job
@@ -181,8 +185,8 @@ impl World {
                 assert!(length >= FRAME_HEADER_BYTES);
                 self.engines[worker].handle(now, Input::Sent { lane, bytes: length as u64 });
             }
-            Output::Tell { worker: to, tell } => {
-                self.engines[usize::from(to)].handle(now, Input::Told { worker: worker as u16, tell });
+            Output::ToWorker { worker: to, tell } => {
+                self.engines[usize::from(to)].handle(now, Input::FromWorker { worker: worker as u16, tell });
             }
             _ => {}
         }

@@ -48,7 +48,7 @@ impl<'a> MemoryBaseline<'a> {
 
     /// Wraps bytes whose content ID is already known.
     #[must_use]
-    pub const fn named(id: ContentId, bytes: &'a [u8]) -> Self {
+    pub const fn with_id(id: ContentId, bytes: &'a [u8]) -> Self {
         Self { id, bytes }
     }
 }

@@ -1,5 +1,5 @@
-//! Per-block codec selection. Before it encodes a block, the dataplane calls a [`Chooser`] with the object's
-//! [`ObjectMemory`] and the current [`Conditions`]. A [`Selector`] maps features to a choice, and the [`CostModel`] is
+//! Per-block codec selection. Before it encodes a block, the dataplane calls a [`CodecSelector`] with the object's
+//! [`ProbeBackoff`] and the current [`Conditions`]. A [`Selector`] maps features to a choice, and the [`CostModel`] is
 //! the fallback. This module reads no clock and never blocks; the caller supplies all measurements.
 use dwcp_abi::wire::BlockCodec;
 
@@ -55,13 +55,13 @@ impl Selector for CostModelOnly {
 }
 
 /// Selects a codec for each block.
-pub struct Chooser<S = CostModelOnly> {
+pub struct CodecSelector<S = CostModelOnly> {
     probe: Probe,
     selector: S,
     model: CostModel,
 }
 
-impl Chooser<CostModelOnly> {
+impl CodecSelector<CostModelOnly> {
     /// Uses only the cost model.
     #[must_use]
     pub fn new() -> Self {
@@ -69,13 +69,13 @@ impl Chooser<CostModelOnly> {
     }
 }
 
-impl Default for Chooser<CostModelOnly> {
+impl Default for CodecSelector<CostModelOnly> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<S: Selector> Chooser<S> {
+impl<S: Selector> CodecSelector<S> {
     /// Consults `selector` before the cost model.
     #[must_use]
     pub fn with_selector(selector: S) -> Self {
@@ -99,8 +99,8 @@ impl<S: Selector> Chooser<S> {
     }
 
     /// Selects the codec for a block of the object that `memory` tracks. Returns raw without probing while `memory` is
-    /// backing off. Report the result to [`ObjectMemory::record`].
-    pub fn choose(&mut self, plain: &[u8], conditions: &Conditions, memory: &mut ObjectMemory) -> Choice {
+    /// backing off. Report the result to [`ProbeBackoff::record`].
+    pub fn choose(&mut self, plain: &[u8], conditions: &Conditions, memory: &mut ProbeBackoff) -> Choice {
         if conditions.configured == Configured::Fixed(Choice::RAW) || memory.skips() {
             return Choice::RAW;
         }
@@ -146,7 +146,7 @@ fn is_worthwhile(codec: BlockCodec, estimate: Estimate) -> bool {
 /// Per-object exponential backoff for incompressible data. After one incompressible block the next is not probed. Each
 /// further one in a row doubles the number skipped, up to a limit that depends on the link rate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ObjectMemory {
+pub struct ProbeBackoff {
     skips_left: u8,
     skips_next: u8,
 }
@@ -154,7 +154,7 @@ pub struct ObjectMemory {
 /// Maximum number of consecutive blocks that are not probed.
 pub const SKIP_BLOCKS_MAX: u8 = 32;
 
-impl ObjectMemory {
+impl ProbeBackoff {
     /// Records the result of encoding a block with `choice`.
     pub fn record(&mut self, choice: Choice, encoded: Encoded) {
         match (choice.codec(), encoded.codec) {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     fn choose(conditions: Conditions) -> Choice {
-        Chooser::new().choose(TEXT, &conditions, &mut ObjectMemory::default())
+        CodecSelector::new().choose(TEXT, &conditions, &mut ProbeBackoff::default())
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
 
     /// Returns the indices of the blocks that are probed, out of `count`. Only the block `compressed` gets smaller.
     fn probed(count: usize, compressed: Option<usize>) -> Vec<usize> {
-        let (mut chooser, mut memory) = (Chooser::new(), ObjectMemory::default());
+        let (mut chooser, mut memory) = (CodecSelector::new(), ProbeBackoff::default());
         let mut probed = Vec::new();
         for block in 0..count {
             let choice = chooser.choose(TEXT, &conditions(100, 1000), &mut memory);
@@ -250,7 +250,7 @@ mod tests {
         let noise = crate::noise(64 * 1024, 1);
         let skipped = |link_bytes_per_s| {
             let conditions = Conditions { link_bytes_per_s, ..conditions(1, 1000) };
-            let (mut chooser, mut memory) = (Chooser::new(), ObjectMemory::default());
+            let (mut chooser, mut memory) = (CodecSelector::new(), ProbeBackoff::default());
             for _ in 0..100 {
                 assert_eq!(chooser.choose(&noise, &conditions, &mut memory), Choice::RAW);
             }
@@ -271,19 +271,19 @@ mod tests {
 
     #[test]
     fn selector_can_defer_to_cost_model() {
-        let mut chooser = Chooser::with_selector(Learned(None));
+        let mut chooser = CodecSelector::with_selector(Learned(None));
         for mbit_per_s in [1, 100, 1000, 100_000] {
             let conditions = conditions(mbit_per_s, 1000);
             let expected = CostModel::new().select(&chooser.features(TEXT, &conditions));
-            let choice = chooser.choose(TEXT, &conditions, &mut ObjectMemory::default());
+            let choice = chooser.choose(TEXT, &conditions, &mut ProbeBackoff::default());
             assert_eq!(choice, expected, "{mbit_per_s} Mbit/s");
         }
     }
 
     #[test]
     fn selector_overrides_cost_model() {
-        let mut chooser = Chooser::with_selector(Learned(None));
+        let mut chooser = CodecSelector::with_selector(Learned(None));
         chooser.selector_mut().0 = Some(Choice::SNAPPY);
-        assert_eq!(chooser.choose(TEXT, &conditions(1, 1), &mut ObjectMemory::default()), Choice::SNAPPY);
+        assert_eq!(chooser.choose(TEXT, &conditions(1, 1), &mut ProbeBackoff::default()), Choice::SNAPPY);
     }
 }

@@ -20,7 +20,7 @@ pub struct Decoder {
 }
 
 /// Resolves the content IDs that a block references.
-pub trait Known {
+pub trait Resolver {
     /// Returns a baseline that has been verified against its ID.
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline>;
 
@@ -37,7 +37,7 @@ pub trait Known {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct EmptyResolver;
 
-impl Known for EmptyResolver {
+impl Resolver for EmptyResolver {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         None
     }
@@ -134,7 +134,7 @@ impl Decoder {
         &mut self,
         block: &[u8],
         plain_length_expected: u32,
-        resolver: &dyn Known,
+        resolver: &dyn Resolver,
         out: &mut [u8],
     ) -> Result<usize, DecodeError> {
         let (header, rest) = self.open(block, plain_length_expected)?;

@@ -8,8 +8,8 @@ use zstd_safe::CCtx;
 use crate::archive::block::ArchiveCodec;
 use crate::codec::{lz4, reference, snappy, zstd};
 use crate::delta::encode::{Coded, DeltaEncoder};
-use crate::delta::{Against, Own, Segment};
-use crate::{ArchiveMap, Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
+use crate::delta::{MatchContext, ObjectHistory, Segment};
+use crate::{ArchiveIndex, Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
 
 /// Encodes blocks sequentially. Holds the tables of every codec: about 1.2 times the longest block, plus zstd's memory
 /// for the levels used.
@@ -128,7 +128,7 @@ impl Encoder {
     pub fn encode_delta(
         &mut self,
         plain: &[u8],
-        against: &Against<'_>,
+        against: &MatchContext<'_>,
         hint: u64,
         level: u8,
         out: &mut [u8],
@@ -143,8 +143,8 @@ impl Encoder {
     /// As [`Self::encode`].
     pub fn encode_delta_in(
         &mut self,
-        (plain, own): (&[u8], Option<&mut Own<'_>>),
-        against: &Against<'_>,
+        (plain, own): (&[u8], Option<&mut ObjectHistory<'_>>),
+        against: &MatchContext<'_>,
         hint: u64,
         level: u8,
         out: &mut [u8],
@@ -173,7 +173,7 @@ impl Encoder {
     /// As [`Self::encode`].
     pub fn encode_repeats(
         &mut self,
-        (plain, own): (&[u8], &mut Own<'_>),
+        (plain, own): (&[u8], &mut ObjectHistory<'_>),
         baseline: ContentId,
         level: u8,
         out: &mut [u8],
@@ -196,7 +196,7 @@ impl Encoder {
     pub fn encode_archive(
         &mut self,
         (plain, before): (&[u8], Option<&dyn Baseline>),
-        against: (&dyn Baseline, &ArchiveMap),
+        against: (&dyn Baseline, &ArchiveIndex),
         (level, below): (u8, usize),
         out: &mut [u8],
     ) -> Result<Option<Encoded>, EncodeError> {
@@ -246,7 +246,7 @@ impl Encoder {
     pub fn encode_copies(
         &mut self,
         (offset, plain): (u64, &[u8]),
-        own: Option<&mut Own<'_>>,
+        own: Option<&mut ObjectHistory<'_>>,
         (baseline, copied): (ContentId, &[Copied]),
         level: u8,
         out: &mut [u8],

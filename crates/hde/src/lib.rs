@@ -1,6 +1,6 @@
 //! Compression and delta encoding as pure functions over bytes.
 //!
-//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and [`Chooser`]. A block is
+//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and [`CodecSelector`]. A block is
 //! self-describing: its header (`dwcp_abi::wire::BlockHeader`) holds the codec, both lengths and the checksum of the
 //! plain bytes. This crate does no I/O, never blocks and reads no clock. Memory is allocated when a codec is created or
 //! first used, not per block.
@@ -21,18 +21,18 @@ mod probe;
 mod signature;
 mod versions;
 
-pub use archive::ArchiveMap;
+pub use archive::ArchiveIndex;
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
 pub use choice::{Choice, ChoiceError};
 pub use chooser::{
-    Chooser, Conditions, Configured, CostModelOnly, Features, ObjectMemory, SKIP_BLOCKS_MAX, Selector,
+    CodecSelector, Conditions, Configured, CostModelOnly, Features, ProbeBackoff, SKIP_BLOCKS_MAX, Selector,
 };
 pub use compound::{PARTS_MAX, compound, parts_of};
 pub use cost::{CostModel, Outcome};
-pub use decode::{DecodeError, Decoder, EmptyResolver, Known};
+pub use decode::{DecodeError, Decoder, EmptyResolver, Resolver};
 pub use delta::{
-    Against, Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, Method, Own, Repeats, SEGMENT_BYTES_MAX, Span,
-    WINDOW_BYTES, Window, features,
+    Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, MatchContext, Method, ObjectHistory, Repeats,
+    SEGMENT_BYTES_MAX, Span, WINDOW_BYTES, Window, features,
 };
 pub use dictionary::{
     DICTIONARY_BYTES_MAX, Dictionary, DictionaryError, PreparedDictionary, SAMPLE_BYTES_MAX, train,
@@ -42,8 +42,8 @@ pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, encoded_length_max
 pub use limits::{Limits, LimitsError};
 pub use patch::{apply_patch, block_sums, block_sums_bytes, make_patch};
 pub use probe::{Estimate, Probe};
-pub use signature::{Copied, Copies, Cutter, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
-pub use versions::{ChainError, Discard, ObjectFigures, Relief, VersionRecord, VersionRules, Versions};
+pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
+pub use versions::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 
 /// Incompressible test data. Different seeds share no anchors.
 #[cfg(test)]

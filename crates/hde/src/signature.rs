@@ -27,14 +27,14 @@ impl SignedChunk {
 
 /// Splits a file into content-defined chunks (FastCDC, Xia et al. 2020) and hashes them, incrementally.
 #[derive(Debug)]
-pub struct Cutter {
+pub struct Chunker {
     mean: usize,
     seed: u64,
     offset: u64,
     pending: Vec<u8>,
 }
 
-impl Cutter {
+impl Chunker {
     /// Creates a chunker for a signed file of `signed_length` bytes, or for a file that is compared with it. The
     /// requester picks a new `seed` for each request, so hash collisions cannot be prepared.
     #[must_use]

@@ -1,7 +1,7 @@
 //! Retention policy of the baseline store: which versions to keep, and in what form. It does no I/O. The driver asks
 //! for the next step, performs it and reports the result. Records read from disk are untrusted.
 //!
-//! Within the size limit, every version is stored in full. Above it, [`Versions::relief`] first deletes versions that
+//! Within the size limit, every version is stored in full. Above it, [`Versions::next_eviction`] first deletes versions that
 //! were quickly superseded, then converts older versions to deltas against the newest of the same object, and finally
 //! evicts the least recently used.
 //!
@@ -45,7 +45,7 @@ pub struct VersionRecord {
 
 /// A step that shrinks the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Relief {
+pub enum Eviction {
     /// Delete these versions. Their records have already been removed.
     Delete(Vec<ContentId>),
     /// Store `version` as a delta against `newest`, then call [`Versions::insert`]. If the delta is no smaller, call
@@ -71,7 +71,7 @@ pub struct Discard<'a> {
 
 /// Totals over all versions of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ObjectFigures {
+pub struct ObjectStats {
     /// The object; empty for versions whose object is unknown.
     pub object: Arc<[u8]>,
     /// Number of versions.
@@ -220,7 +220,7 @@ impl Versions {
 
     /// Returns the next step to shrink the store, or `None` if it is within its limits. Never deletes a version that
     /// others depend on.
-    pub fn relief(&mut self) -> Option<Relief> {
+    pub fn next_eviction(&mut self) -> Option<Eviction> {
         if !self.is_too_large() {
             return None;
         }
@@ -232,14 +232,14 @@ impl Versions {
         }
         let removed =
             if superseded.is_empty() { self.evict(&older) } else { self.evict_superseded(superseded) };
-        (!removed.is_empty()).then_some(Relief::Delete(removed))
+        (!removed.is_empty()).then_some(Eviction::Delete(removed))
     }
 
     /// Picks the least recently used older version that can become a delta.
-    fn next_pack(&self, older: &DeltaCandidates) -> Option<Relief> {
+    fn next_pack(&self, older: &DeltaCandidates) -> Option<Eviction> {
         let packable = older.iter().filter(|(version, _)| self.may_pack(**version));
         let (version, newest) = packable.min_by_key(|(version, _)| self.records.get(*version).map(by_use))?;
-        Some(Relief::Pack { version: *version, newest: *newest })
+        Some(Eviction::Pack { version: *version, newest: *newest })
     }
 
     /// Converting to a delta lengthens chains and does not reduce the number of versions.
@@ -299,10 +299,10 @@ impl Versions {
 
     /// Returns totals per object, most recently used first.
     #[must_use]
-    pub fn figures(&self) -> Vec<ObjectFigures> {
-        let mut all: HashMap<&Arc<[u8]>, ObjectFigures> = HashMap::new();
+    pub fn stats(&self) -> Vec<ObjectStats> {
+        let mut all: HashMap<&Arc<[u8]>, ObjectStats> = HashMap::new();
         for record in self.records.values() {
-            let figures = all.entry(&record.object).or_insert_with(|| ObjectFigures {
+            let stats = all.entry(&record.object).or_insert_with(|| ObjectStats {
                 object: Arc::clone(&record.object),
                 versions: 0,
                 packed: 0,
@@ -310,11 +310,11 @@ impl Versions {
                 kept_at: Duration::ZERO,
                 used_at: Duration::ZERO,
             });
-            figures.versions += 1;
-            figures.packed += u32::from(record.parent.is_some());
-            figures.stored_bytes = figures.stored_bytes.saturating_add(record.stored_bytes);
-            figures.kept_at = figures.kept_at.max(record.kept_at);
-            figures.used_at = figures.used_at.max(record.used_at);
+            stats.versions += 1;
+            stats.packed += u32::from(record.parent.is_some());
+            stats.stored_bytes = stats.stored_bytes.saturating_add(record.stored_bytes);
+            stats.kept_at = stats.kept_at.max(record.kept_at);
+            stats.used_at = stats.used_at.max(record.used_at);
         }
         let mut all: Vec<_> = all.into_values().collect();
         all.sort_by(|a, b| b.used_at.cmp(&a.used_at).then_with(|| a.object.cmp(&b.object)));
@@ -440,15 +440,17 @@ mod tests {
             versions.insert(record(number, parent, 10));
         }
         assert_eq!(
-            versions.relief(),
-            Some(Relief::Delete((0..1000).map(id).collect())),
+            versions.next_eviction(),
+            Some(Eviction::Delete((0..1000).map(id).collect())),
             "over the version limit"
         );
-        assert_eq!(versions.relief(), None);
+        assert_eq!(versions.next_eviction(), None);
         versions.set_rules(VersionRules { bytes_max: 400_000, ..EVERYTHING });
-        let Some(Relief::Delete(removed)) = versions.relief() else { panic!("expected eviction by size") };
+        let Some(Eviction::Delete(removed)) = versions.next_eviction() else {
+            panic!("expected eviction by size")
+        };
         assert_eq!((removed.len(), versions.count()), (VERSIONS_MAX - 40_000, 40_000));
-        assert_eq!(versions.relief(), None);
+        assert_eq!(versions.next_eviction(), None);
         let removed = versions.discard(Discard { object: b"", unused_since: Duration::MAX, keep_bytes: 100 });
         assert_eq!((removed.len(), versions.count(), versions.stored_bytes()), (39_990, 10, 100));
     }

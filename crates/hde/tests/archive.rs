@@ -3,8 +3,8 @@ mod data;
 
 use data::{limits, mixed, next, text};
 use dwcp_hde::{
-    ArchiveMap, BLOCK_HEADER_BYTES, Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder, Known,
-    MemoryBaseline, encoded_length_max,
+    ArchiveIndex, BLOCK_HEADER_BYTES, Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder,
+    MemoryBaseline, Resolver, encoded_length_max,
 };
 use miniz_oxide::deflate::compress_to_vec;
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ const CHUNK: usize = 128 << 10;
 
 struct Only<'a>(MemoryBaseline<'a>);
 
-impl Known for Only<'_> {
+impl Resolver for Only<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.0)
     }
@@ -24,16 +24,17 @@ impl Known for Only<'_> {
 }
 
 fn decode(block: &[u8], baseline: &[u8], length: usize) -> Result<Vec<u8>, DecodeError> {
-    let (known, mut plain) = (Only(MemoryBaseline::named(ContentId([0; 16]), baseline)), vec![0xcd; length]);
+    let (known, mut plain) =
+        (Only(MemoryBaseline::with_id(ContentId([0; 16]), baseline)), vec![0xcd; length]);
     Decoder::new(limits()).decode_with(block, length as u32, &known, &mut plain).map(|_| plain)
 }
 
 /// Encodes `target` in chunks and checks that each round-trips. A chunk that gains nothing yields `None`.
 fn blocks(target: &[u8], baseline: &[u8], chunk: usize) -> Vec<Option<Vec<u8>>> {
     let known = MemoryBaseline::new(baseline);
-    let (map, mut encoder) = (ArchiveMap::draw(&known).unwrap(), Encoder::new(limits()));
+    let (map, mut encoder) = (ArchiveIndex::build(&known).unwrap(), Encoder::new(limits()));
     let code = |(number, plain): (usize, &[u8])| {
-        let before = MemoryBaseline::named(known.id(), &target[..number * chunk]);
+        let before = MemoryBaseline::with_id(known.id(), &target[..number * chunk]);
         let mut block = vec![0; encoded_length_max(plain.len())];
         let encoded =
             encoder.encode_archive((plain, Some(&before)), (&known, &map), (3, usize::MAX), &mut block);
@@ -93,7 +94,7 @@ fn members_are_found_in_any_order() {
 
 #[test]
 fn archives_are_detected_by_magic() {
-    let is = |bytes: &[u8]| ArchiveMap::is_for(&MemoryBaseline::new(bytes));
+    let is = |bytes: &[u8]| ArchiveIndex::is_archive(&MemoryBaseline::new(bytes));
     assert!(is(b"PK\x03\x04...") && is(&[0x1f, 0x8b, 8, 0, 0]));
     assert!(!is(b"PK") && !is(b"\x7fELF...") && !is(b""));
 }

@@ -6,8 +6,8 @@ use std::cell::Cell;
 use data::{limits, mixed, next, text};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CONTENT_ID_BYTES, Names, checksum};
 use dwcp_hde::{
-    Against, Auto, Baseline, BaselineError, CoarseIndex, ContentId, Copied, DecodeError, Decoder, Dictionary,
-    Encoder, Index, Known, Limits, MemoryBaseline, Window, encoded_length_max,
+    Auto, Baseline, BaselineError, CoarseIndex, ContentId, Copied, DecodeError, Decoder, Dictionary, Encoder,
+    Index, Limits, MatchContext, MemoryBaseline, Resolver, Window, encoded_length_max,
 };
 use proptest::prelude::*;
 
@@ -17,7 +17,7 @@ struct One<'a> {
     baseline: &'a dyn Baseline,
 }
 
-impl Known for One<'_> {
+impl Resolver for One<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
         (self.id == id).then_some(self.baseline)
     }
@@ -31,7 +31,7 @@ fn encode(plain: &[u8], baseline: &[u8], hint: u64) -> (BlockCodec, Vec<u8>) {
     let mut encoder = Encoder::new(limits());
     let known = MemoryBaseline::new(baseline);
     let index = Index::new(baseline);
-    let against = Against::whole(&known, &index).unwrap();
+    let against = MatchContext::whole(&known, &index).unwrap();
     let mut block = vec![0xee; encoded_length_max(plain.len())];
     let delta = encoder.encode_delta(plain, &against, hint, 3, &mut block).unwrap();
     block.truncate(delta.encoded.length);
@@ -56,7 +56,7 @@ fn decode_named(
     id: ContentId,
     baseline: &[u8],
 ) -> Result<Vec<u8>, DecodeError> {
-    let baseline = MemoryBaseline::named(id, baseline);
+    let baseline = MemoryBaseline::with_id(id, baseline);
     let mut out = vec![0xcd; expected + 64];
     let known = One { id, baseline: &baseline };
     let result = Decoder::new(limits()).decode_with(block, expected as u32, &known, &mut out);
@@ -392,7 +392,7 @@ fn new_content_that_repeats_itself_far_away_becomes_one_frame() {
     let target = [&fresh[..], &mixed(6 << 20, 62), &fresh, &mixed(2 << 20, 63), &fresh].concat();
     let whole = MemoryBaseline::new(&baseline);
     let index = Index::new(&baseline);
-    let against = Against::whole(&whole, &index).unwrap();
+    let against = MatchContext::whole(&whole, &index).unwrap();
     let limits = Limits::new(8 << 20, 1000).unwrap();
     let (mut out, mut spans) = (Vec::new(), Vec::new());
     let mut auto = Auto::new(3);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use data::{limits, mixed, next, text};
 use dwcp_hde::{
-    Baseline, ChainError, ContentId, Copies, Cutter, DICTIONARY_BYTES_MAX, DecodeError, Decoder, Dictionary,
-    DictionaryError, Discard, Encoder, Known, MemoryBaseline, PreparedDictionary, Relief, VersionRecord,
+    Baseline, ChainError, Chunker, ContentId, Copies, DICTIONARY_BYTES_MAX, DecodeError, Decoder, Dictionary,
+    DictionaryError, Discard, Encoder, Eviction, MemoryBaseline, PreparedDictionary, Resolver, VersionRecord,
     VersionRules, Versions, encoded_length_max, train,
 };
 use proptest::prelude::*;
@@ -20,13 +20,13 @@ fn noise(length: usize, seed: u64) -> Vec<u8> {
 /// Signs `old`, matches `new` against the signature and encodes it. Returns the sizes of the signature and the blocks.
 fn by_signature(old: &[u8], new: &[u8], block_bytes: usize) -> (usize, usize) {
     let (seed, mut signature) = (new.len() as u64, Vec::new());
-    let mut cutter = Cutter::new(old.len() as u64, seed);
+    let mut cutter = Chunker::new(old.len() as u64, seed);
     old.chunks(700_001).for_each(|part| {
         cutter.push(part, |chunk| signature.extend_from_slice(&chunk.entry.to_le_bytes()));
     });
     cutter.finish(|chunk| signature.extend_from_slice(&chunk.entry.to_le_bytes()));
     let mut copies = Copies::new(&signature);
-    let mut cutter = Cutter::new(old.len() as u64, seed);
+    let mut cutter = Chunker::new(old.len() as u64, seed);
     cutter.push(new, |chunk| copies.look_up(chunk));
     cutter.finish(|chunk| copies.look_up(chunk));
     let copied = copies.take_copied();
@@ -50,7 +50,7 @@ fn by_signature(old: &[u8], new: &[u8], block_bytes: usize) -> (usize, usize) {
 
 struct Baselines<'a>(&'a dyn Baseline);
 
-impl Known for Baselines<'_> {
+impl Resolver for Baselines<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
         Some(self.0).filter(|baseline| baseline.id() == id)
     }
@@ -103,10 +103,10 @@ fn versions(chain_max: u32, bytes_max: u64, records: &[VersionRecord]) -> Versio
 }
 
 /// Performs all eviction steps. A delta takes a tenth of the full size.
-fn relieve(versions: &mut Versions) -> Vec<Relief> {
+fn relieve(versions: &mut Versions) -> Vec<Eviction> {
     let mut steps = Vec::new();
-    while let Some(step) = versions.relief() {
-        if let Relief::Pack { version, newest } = step {
+    while let Some(step) = versions.next_eviction() {
+        if let Eviction::Pack { version, newest } = step {
             let record = versions.record(version).unwrap().clone();
             versions.insert(VersionRecord { parent: Some(newest), stored_bytes: 10, ..record });
         }
@@ -122,14 +122,18 @@ fn old_versions_become_deltas_before_eviction() {
     store.insert(version_of("/a", 2, 2000));
     assert_eq!(relieve(&mut store), []);
     store.insert(version_of("/a", 3, 3000));
-    assert_eq!(relieve(&mut store), [Relief::Pack { version: id(1), newest: id(3) }]);
+    assert_eq!(relieve(&mut store), [Eviction::Pack { version: id(1), newest: id(3) }]);
     store.insert(version_of("/b", 4, 4000));
-    assert_eq!(relieve(&mut store), [Relief::Pack { version: id(2), newest: id(3) }]);
+    assert_eq!(relieve(&mut store), [Eviction::Pack { version: id(2), newest: id(3) }]);
     store.insert(version_of("/b", 5, 5000));
-    assert_eq!(relieve(&mut store), [Relief::Pack { version: id(4), newest: id(5) }]);
+    assert_eq!(relieve(&mut store), [Eviction::Pack { version: id(4), newest: id(5) }]);
     store.insert(version_of("/c", 6, 6000));
     let last = relieve(&mut store);
-    assert_eq!(last, [Relief::Delete([1, 2, 3].map(id).to_vec())], "deltas are evicted before their parent");
+    assert_eq!(
+        last,
+        [Eviction::Delete([1, 2, 3].map(id).to_vec())],
+        "deltas are evicted before their parent"
+    );
 }
 
 #[test]
@@ -138,12 +142,12 @@ fn quickly_superseded_versions_are_evicted_first() {
     for (n, kept_s) in [(1, 0), (2, 100), (3, 200), (4, 400), (5, 450)] {
         store.insert(version_of("/a", n, kept_s));
     }
-    assert_eq!(relieve(&mut store), [Relief::Delete(vec![id(2)])]);
+    assert_eq!(relieve(&mut store), [Eviction::Delete(vec![id(2)])]);
     let rules = VersionRules { bytes_max: 350, ..store.rules() };
     store.set_rules(rules);
-    assert_eq!(relieve(&mut store), [Relief::Delete(vec![id(3)])]);
+    assert_eq!(relieve(&mut store), [Eviction::Delete(vec![id(3)])]);
     store.set_rules(VersionRules { bytes_max: 250, ..rules });
-    let step = Relief::Pack { version: id(1), newest: id(5) };
+    let step = Eviction::Pack { version: id(1), newest: id(5) };
     assert_eq!(relieve(&mut store), [step], "versions 1 and 4 are 400 s apart");
 }
 
@@ -201,7 +205,7 @@ fn prune_removes_only_selected_versions() {
     let mut store = versions(10, 10_000, &all);
     store.touch(id(6), at(60));
     assert_eq!(store.discard(Discard { unused_since: at(20), ..request }), [id(2)], "6 is a delta against 1");
-    let figures = store.figures();
+    let figures = store.stats();
     let seen: Vec<_> =
         figures.iter().map(|figures| (&figures.object[..], figures.versions, figures.packed)).collect();
     assert_eq!(seen, [(&b"/srv/a"[..], 2, 1), (b"", 1, 0), (b"/srvx", 1, 0), (b"/srv/b/c", 1, 0)]);
@@ -260,7 +264,7 @@ fn history_shrinks_similar_messages() {
 
 struct Dictionaries(Option<Dictionary>);
 
-impl Known for Dictionaries {
+impl Resolver for Dictionaries {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         None
     }

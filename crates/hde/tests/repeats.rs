@@ -4,8 +4,8 @@ mod data;
 
 use data::{limits, next};
 use dwcp_hde::{
-    Against, Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder, Index, Known, MemoryBaseline,
-    Own, Repeats, encoded_length_max,
+    Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder, Index, MatchContext, MemoryBaseline,
+    ObjectHistory, Repeats, Resolver, encoded_length_max,
 };
 
 const CHUNK: usize = 64 << 10;
@@ -13,7 +13,7 @@ const UNNAMED: ContentId = ContentId([0; 16]);
 
 struct FixedResolver<'a>(MemoryBaseline<'a>, Option<MemoryBaseline<'a>>);
 
-impl Known for FixedResolver<'_> {
+impl Resolver for FixedResolver<'_> {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         Some(&self.0)
     }
@@ -34,11 +34,12 @@ fn noise(length: usize, mut seed: u64) -> Vec<u8> {
 /// Encodes the chunks with these numbers, in that order.
 fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
     let (known, index) = (MemoryBaseline::new(baseline), Index::new(baseline));
-    let against = Against::whole(&known, &index).unwrap();
+    let against = MatchContext::whole(&known, &index).unwrap();
     let (mut encoder, mut repeats) = (Encoder::new(limits()), Repeats::default());
     let code = |number: &usize| {
         let (before, plain) = object[..(number + 1) * CHUNK].split_at(number * CHUNK);
-        let mut own = Own { before: &MemoryBaseline::named(UNNAMED, before), repeats: &mut repeats };
+        let mut own =
+            ObjectHistory { before: &MemoryBaseline::with_id(UNNAMED, before), repeats: &mut repeats };
         let mut block = vec![0; encoded_length_max(CHUNK)];
         let encoded = encoder.encode_delta_in((plain, Some(&mut own)), &against, 0, 3, &mut block);
         block.truncate(encoded.unwrap().encoded.length);
@@ -48,7 +49,7 @@ fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
 }
 
 fn decode(block: &[u8], baseline: &[u8], before: Option<&[u8]>) -> Result<Vec<u8>, DecodeError> {
-    let named = |bytes| MemoryBaseline::named(UNNAMED, bytes);
+    let named = |bytes| MemoryBaseline::with_id(UNNAMED, bytes);
     let (resolver, mut plain) = (FixedResolver(named(baseline), before.map(named)), vec![0; CHUNK]);
     Decoder::new(limits()).decode_with(block, CHUNK as u32, &resolver, &mut plain).map(|_| plain)
 }

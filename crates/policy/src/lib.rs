@@ -20,6 +20,6 @@ pub use backoff::Backoff;
 pub use breaker::{Breaker, BreakerLimits, BreakerState};
 pub use breakers::{Breakers, Permit, Unproven};
 pub use health::{Component, ComponentState, Overall, Report, overall};
-pub use protocol::{ClusterSight, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
+pub use protocol::{ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
 pub use rate_limit::{RateLimitDecision, RateLimiter};
 pub use recovery::{Recovery, RecoveryLimits, RecoveryState};

@@ -31,7 +31,7 @@ pub enum FaultAssumption {
 
 /// A sample of the cluster's state.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct ClusterSight {
+pub struct ClusterSample {
     /// The fault model.
     pub faults: FaultAssumption,
     /// Number of members.
@@ -97,7 +97,7 @@ impl ProtocolSelector {
     }
 
     /// Processes a sample. Returns a protocol if the cluster should switch to it now.
-    pub fn handle_sight(&mut self, sample: &ClusterSight, now: Duration) -> Option<ProtocolChoice> {
+    pub fn handle_sample(&mut self, sample: &ClusterSample, now: Duration) -> Option<ProtocolChoice> {
         let best = self.best(sample);
         if best == self.present {
             self.wanted = None;
@@ -118,7 +118,7 @@ impl ProtocolSelector {
         Some(best)
     }
 
-    fn best(&self, sample: &ClusterSight) -> ProtocolChoice {
+    fn best(&self, sample: &ClusterSample) -> ProtocolChoice {
         let limits = &self.limits;
         let held =
             |choice, bound: f64| if self.present == choice { bound * limits.leave_below } else { bound };
@@ -144,8 +144,8 @@ impl ProtocolSelector {
 mod tests {
     use super::*;
 
-    fn sample(members: usize, commands_per_s: f64) -> ClusterSight {
-        ClusterSight { faults: FaultAssumption::Byzantine, members, commands_per_s }
+    fn sample(members: usize, commands_per_s: f64) -> ClusterSample {
+        ClusterSample { faults: FaultAssumption::Byzantine, members, commands_per_s }
     }
 
     fn selector() -> ProtocolSelector {
@@ -154,13 +154,13 @@ mod tests {
 
     fn choices(
         selector: &mut ProtocolSelector,
-        sample: &ClusterSight,
+        sample: &ClusterSample,
         seconds: core::ops::Range<u64>,
     ) -> usize {
         let mut changes = 0;
         for second in seconds {
             let now = Duration::from_secs(second);
-            if let Some(choice) = selector.handle_sight(sample, now) {
+            if let Some(choice) = selector.handle_sample(sample, now) {
                 selector.handle_present(choice, now);
                 changes += 1;
             }
@@ -175,15 +175,18 @@ mod tests {
             (sample(4, 5000.0), Some(ProtocolChoice::Bullshark)),
             (sample(30, 10.0), Some(ProtocolChoice::TPbft)),
             (sample(60, 10.0), Some(ProtocolChoice::ProBft)),
-            (ClusterSight { faults: FaultAssumption::Crash, ..sample(30, 10.0) }, Some(ProtocolChoice::Raft)),
             (
-                ClusterSight { faults: FaultAssumption::Crash, ..sample(3, 9e3) },
+                ClusterSample { faults: FaultAssumption::Crash, ..sample(30, 10.0) },
+                Some(ProtocolChoice::Raft),
+            ),
+            (
+                ClusterSample { faults: FaultAssumption::Crash, ..sample(3, 9e3) },
                 Some(ProtocolChoice::Bullshark),
             ),
         ] {
             let mut selector = selector();
             let last =
-                (0..3).map(|second| selector.handle_sight(&sample, Duration::from_secs(second))).last();
+                (0..3).map(|second| selector.handle_sample(&sample, Duration::from_secs(second))).last();
             assert_eq!(last, Some(wanted), "{sample:?}");
         }
     }
@@ -193,7 +196,7 @@ mod tests {
         let mut selector = selector();
         for second in 0..100 {
             let load = if second % 3 == 2 { 0.0 } else { 5000.0 };
-            assert_eq!(selector.handle_sight(&sample(4, load), Duration::from_secs(second)), None);
+            assert_eq!(selector.handle_sample(&sample(4, load), Duration::from_secs(second)), None);
         }
     }
 

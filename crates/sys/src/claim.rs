@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 /// A directory lock, held until it is dropped or the process exits (flock(2)).
 #[derive(Debug)]
-pub struct Claim {
+pub struct DirLock {
     _directory: File,
 }
 
-impl Claim {
+impl DirLock {
     /// Locks `directory`, waiting up to `timeout` because a killed holder needs a moment to exit. Returns `None` if the
     /// directory stays locked.
     ///
     /// # Errors
     /// The system's error. Some network file systems cannot lock directories.
-    pub fn take(directory: &Path, timeout: Duration) -> io::Result<Option<Self>> {
+    pub fn acquire(directory: &Path, timeout: Duration) -> io::Result<Option<Self>> {
         let opened = File::open(directory)?;
         let until = Instant::now() + timeout;
         loop {
@@ -41,11 +41,11 @@ mod tests {
     #[test]
     fn lock_is_exclusive_until_dropped() {
         let directory = tempfile::TempDir::new().unwrap();
-        let take = || Claim::take(directory.path(), Duration::ZERO).unwrap();
-        let first = take();
-        assert!(first.is_some() && take().is_none());
+        let acquire = || DirLock::acquire(directory.path(), Duration::ZERO).unwrap();
+        let first = acquire();
+        assert!(first.is_some() && acquire().is_none());
         drop(first);
-        assert!(take().is_some());
-        assert!(Claim::take(&directory.path().join("missing"), Duration::ZERO).is_err());
+        assert!(acquire().is_some());
+        assert!(DirLock::acquire(&directory.path().join("missing"), Duration::ZERO).is_err());
     }
 }

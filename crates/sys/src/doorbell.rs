@@ -69,7 +69,7 @@ impl Doorbell {
     ///
     /// # Errors
     /// [`DoorbellError::System`].
-    pub fn answer(&self) -> Result<bool, DoorbellError> {
+    pub fn reset(&self) -> Result<bool, DoorbellError> {
         match nix::unistd::read(&self.descriptor, &mut [0; 8]) {
             Ok(_) => Ok(true),
             Err(Errno::EAGAIN) => Ok(false),
@@ -98,11 +98,11 @@ mod tests {
     fn rings_once_until_answered() {
         let doorbell = Doorbell::create().unwrap();
         let other = Doorbell::open(doorbell.as_fd().try_clone_to_owned().unwrap()).unwrap();
-        assert!(!doorbell.answer().unwrap());
+        assert!(!doorbell.reset().unwrap());
         other.ring().unwrap();
         other.ring().unwrap();
-        assert!(doorbell.answer().unwrap());
-        assert!(!doorbell.answer().unwrap());
+        assert!(doorbell.reset().unwrap());
+        assert!(!doorbell.reset().unwrap());
     }
 
     #[test]
@@ -110,7 +110,7 @@ mod tests {
         let doorbell = Doorbell::create().unwrap();
         nix::unistd::write(&doorbell, &(u64::MAX - 1).to_ne_bytes()).unwrap();
         doorbell.ring().unwrap();
-        assert!(doorbell.answer().unwrap());
+        assert!(doorbell.reset().unwrap());
     }
 
     #[test]

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::link::{
-    Attach, Attached, ENVELOPE_MAX, LINK_VERSION, Setup, UNABLE_TEXT_MAX, Unable, envelope,
+    ATTACH_ERROR_TEXT_MAX, Attach, AttachError, Attached, ENVELOPE_MAX, LINK_VERSION, Setup, envelope,
 };
 use dwcp_abi::shm::{
     COMMAND_RING, Consumer, EVENT_RING, Features, FeaturesWriter, Flows, FlowsWriter, NODE_FEATURES,
-    NODE_FLOWS, NODE_KERNEL, NODE_STALLS, NODE_STATS, NodeFigures, NodeStatsWriter, PageError, Producer,
+    NODE_FLOWS, NODE_KERNEL, NODE_STALLS, NODE_STATS, NodeStats, NodeStatsWriter, PageError, Producer,
     RegionError, RegionKind, RingError, Section, Traces, TracesWriter, WORKER_STATS, WORKER_TRACES,
     WORKERS_MAX, WorkerSnapshot, WorkerStatsWriter, check_header, write_header,
 };
@@ -124,8 +124,8 @@ impl Link {
     /// # Errors
     /// [`LinkError::Socket`].
     pub fn decline(socket: &UnixStream, why: &str) -> Result<(), LinkError> {
-        let text = &why.as_bytes()[..why.floor_char_boundary(UNABLE_TEXT_MAX)];
-        send_message(socket, &Unable { version: 0, text })
+        let text = &why.as_bytes()[..why.floor_char_boundary(ATTACH_ERROR_TEXT_MAX)];
+        send_message(socket, &AttachError { version: 0, text })
     }
 
     /// Control side: sends `attach`, receives the response and maps the regions. Blocks; the caller sets the socket's
@@ -149,7 +149,7 @@ impl Link {
             length += read_some(socket, unfilled)?;
         }
         let response = &buffer[4..length];
-        if let Ok(Unable { version: 0, text }) = Unable::decode(response) {
+        if let Ok(AttachError { version: 0, text }) = AttachError::decode(response) {
             return Err(LinkError::Unable(String::from_utf8_lossy(text).into_owned()));
         }
         let attached = Attached::decode(response)?;
@@ -329,8 +329,8 @@ impl NodeRegion {
     ///
     /// # Errors
     /// [`PageError::Torn`] if the dataplane died while writing or misbehaves.
-    pub fn figures(&self) -> Result<NodeFigures, PageError> {
-        NodeFigures::read(Part::new(&self.memory, &NODE_STATS))
+    pub fn stats(&self) -> Result<NodeStats, PageError> {
+        NodeStats::read(Part::new(&self.memory, &NODE_STATS))
     }
 
     /// A consistent copy of the feature report.

@@ -7,7 +7,7 @@ use std::io;
 ///
 /// # Errors
 /// The system's error; `EPERM` without CAP_SYS_NICE.
-pub fn run_ahead() -> io::Result<()> {
+pub fn raise_priority() -> io::Result<()> {
     let mut attributes = read()?;
     (attributes.sched_policy, attributes.sched_priority) = (libc::SCHED_FIFO as u32, 1);
     (attributes.sched_nice, attributes.sched_runtime) = (0, 0);
@@ -20,7 +20,7 @@ pub fn run_ahead() -> io::Result<()> {
 ///
 /// # Errors
 /// The system's error.
-pub fn run_behind() -> io::Result<()> {
+pub fn lower_priority() -> io::Result<()> {
     let mut attributes = read()?;
     (attributes.sched_nice, attributes.sched_runtime) = (attributes.sched_nice.max(NICE_LOW), 0);
     write(&attributes)
@@ -63,7 +63,7 @@ mod tests {
     fn lowering_priority_keeps_the_scheduling_policy() {
         let (before, after) = std::thread::spawn(|| {
             let before = read().unwrap();
-            run_behind().unwrap();
+            lower_priority().unwrap();
             (before, read().unwrap())
         })
         .join()

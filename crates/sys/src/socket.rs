@@ -170,7 +170,7 @@ pub fn listen_shared(address: SocketAddr, backlog: u16) -> io::Result<TcpListene
 
 /// Statistics of a connection (TCP_INFO, include/uapi/linux/tcp.h). Fields that an older kernel lacks are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TcpFigures {
+pub struct TcpStats {
     /// Smoothed round-trip time in microseconds.
     pub rtt_us: u32,
     /// Its mean deviation in microseconds.
@@ -209,7 +209,7 @@ pub struct TcpFigures {
     pub buffer_limited_us: u64,
 }
 
-impl TcpFigures {
+impl TcpStats {
     /// Bytes that have reached the peer's kernel, including selectively acknowledged ones.
     #[must_use]
     pub fn arrived_bytes(&self) -> u64 {
@@ -228,16 +228,16 @@ pub fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
 ///
 /// # Errors
 /// The system's error.
-pub fn tcp_figures(socket: &impl AsFd) -> io::Result<TcpFigures> {
+pub fn tcp_stats(socket: &impl AsFd) -> io::Result<TcpStats> {
     let mut bytes = [0; TCP_INFO_BYTES];
     get_option(socket, libc::IPPROTO_TCP, libc::TCP_INFO, &mut bytes)?;
     Ok(parse_tcp_info(&bytes))
 }
 
-fn parse_tcp_info(bytes: &[u8; TCP_INFO_BYTES]) -> TcpFigures {
+fn parse_tcp_info(bytes: &[u8; TCP_INFO_BYTES]) -> TcpStats {
     let small = |at: usize| bytes[at..].first_chunk().map_or(0, |chunk| u32::from_ne_bytes(*chunk));
     let large = |at: usize| bytes[at..].first_chunk().map_or(0, |chunk| u64::from_ne_bytes(*chunk));
-    TcpFigures {
+    TcpStats {
         segment_bytes: small(16),
         sacked_segments: small(28),
         rtt_us: small(68),
@@ -364,7 +364,7 @@ mod tests {
         peer.read_exact(&mut [0; 5_000]).unwrap();
         peer.write_all(&[1]).unwrap();
         socket.read_exact(&mut [0]).unwrap();
-        let stats = tcp_figures(&socket).unwrap();
+        let stats = tcp_stats(&socket).unwrap();
         assert!(stats.rtt_us > 0 && stats.rtt_us < 10_000_000, "{stats:?}");
         assert!(stats.segment_bytes >= 500 && stats.window_segments > 0, "{stats:?}");
         // The SYN counts as one.
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn a_socket_that_is_not_tcp_is_an_error() {
         let (left, _right) = std::os::unix::net::UnixStream::pair().unwrap();
-        assert!(tcp_figures(&left).is_err());
+        assert!(tcp_stats(&left).is_err());
         assert!(set_unsent_low_water(&left, 1).is_err());
     }
 }

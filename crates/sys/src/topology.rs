@@ -98,7 +98,7 @@ impl Topology {
     /// The CPUs not in `workers` (a result of [`Topology::choose_cores`]), for control and the dataplane's other
     /// threads. Returns all CPUs if the workers use every one.
     #[must_use]
-    pub fn cores_beside(&self, workers: &[usize]) -> Vec<usize> {
+    pub fn unused_cores(&self, workers: &[usize]) -> Vec<usize> {
         let all = self.processors.iter().map(|processor| processor.core);
         let unused: Vec<usize> = all.clone().filter(|core| !workers.contains(core)).collect();
         if unused.is_empty() { all.collect() } else { unused }

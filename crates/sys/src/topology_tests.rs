@@ -65,11 +65,11 @@ fn small_machines_still_get_a_worker() {
     let one = Topology::read(sysfs(&["0"], &["0"]).path(), &all());
     assert_eq!(one.choose_cores(0, 1), [0]);
     assert_eq!(one.choose_cores(3, 1), [0]);
-    assert_eq!(one.cores_beside(&[0]), [0]);
+    assert_eq!(one.unused_cores(&[0]), [0]);
     let two = Topology::read(sysfs(&["0-1"], &["0", "1"]).path(), &all());
     assert_eq!(two.choose_cores(0, 1), [1]);
     assert_eq!(two.choose_cores(2, 1), [1, 0]);
-    assert_eq!(two.cores_beside(&[1]), [0]);
+    assert_eq!(two.unused_cores(&[1]), [0]);
     let two_threads = Topology::read(sysfs(&["0-1"], &["0-1"]).path(), &all());
     assert_eq!(two_threads.physical_cores(), 1);
     assert_eq!(two_threads.choose_cores(0, 1), [0]);

@@ -8,8 +8,8 @@ use std::thread;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::link::{Attach, Attached, LINK_VERSION, Setup};
 use dwcp_abi::shm::{
-    COMMAND_RING, NodeCounter, NodeFigures, Ordering, RECORD_BYTES_MAX, RING_TAIL_WORD, RegionKind,
-    WorkerCounter, WorkerFigures,
+    COMMAND_RING, NodeCounter, NodeStats, Ordering, RECORD_BYTES_MAX, RING_TAIL_WORD, RegionKind,
+    WorkerCounter, WorkerStats,
 };
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::fds;
@@ -55,7 +55,7 @@ fn request_from(link: &Link) -> Link {
 fn wait(doorbell: &Doorbell) {
     let mut polled = [PollFd::new(doorbell.as_fd(), PollFlags::POLLIN)];
     assert_eq!(poll(&mut polled, PollTimeout::from(20_000_u16)).unwrap(), 1, "the doorbell never rang");
-    doorbell.answer().unwrap();
+    doorbell.reset().unwrap();
 }
 
 #[test]
@@ -155,16 +155,16 @@ fn a_control_that_restarts_finds_the_rings_as_they_were() {
 fn statistics_and_features_reach_control() {
     let dataplane = Link::create(2, INSTANCE).unwrap();
     let control = request_from(&dataplane);
-    let mut stats = WorkerFigures::default();
+    let mut stats = WorkerStats::default();
     stats.add(WorkerCounter::BytesSent, 42);
     dataplane.workers[1].region.stats_writer().publish(&stats);
     assert_eq!(control.workers[1].region.stats().unwrap().value(WorkerCounter::BytesSent), 42);
     assert_eq!(control.workers[0].region.stats().unwrap().value(WorkerCounter::BytesSent), 0);
-    let mut node = NodeFigures::default();
+    let mut node = NodeStats::default();
     node.set(NodeCounter::Workers, 2);
     dataplane.node.stats_writer().publish(&node);
     dataplane.node.features_writer().publish("io_uring\ton\t");
-    assert_eq!(control.node.figures().unwrap(), node);
+    assert_eq!(control.node.stats().unwrap(), node);
     assert_eq!(control.node.features().unwrap().text(), "io_uring\ton\t");
 }
 
@@ -176,7 +176,7 @@ fn a_reader_of_busy_statistics_gets_consistent_copies_only() {
     thread::scope(|scope| {
         let region = &dataplane.workers[0].region;
         scope.spawn(move || {
-            let (mut writer, mut stats) = (region.stats_writer(), WorkerFigures::default());
+            let (mut writer, mut stats) = (region.stats_writer(), WorkerStats::default());
             while stopped.try_recv() == Err(mpsc::TryRecvError::Empty) {
                 WorkerCounter::ALL.iter().for_each(|counter| stats.add(*counter, 1));
                 writer.publish(&stats);

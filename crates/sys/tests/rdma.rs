@@ -71,7 +71,7 @@ impl Side {
     }
 
     fn trouble(&self) -> &str {
-        self.proactor.pair_trouble(self.handle).unwrap_or("none")
+        self.proactor.pair_error(self.handle).unwrap_or("none")
     }
 }
 
@@ -160,7 +160,7 @@ fn pairs_of_a_peer_share_their_receives() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let line = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (far_line, _) = listener.accept().unwrap();
-        assert!(shared.has_room(&devices[0]));
+        assert!(shared.has_capacity(&devices[0]));
         let first = devices[0].prepare(near, None, Some(Arc::clone(&shared))).unwrap();
         let second = devices[1].prepare(near, Some(first.end()), None).unwrap();
         let (first_end, second_end) = (*first.end(), *second.end());

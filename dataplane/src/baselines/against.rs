@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use dwcp_engine::ZERO_CHUNK;
 use dwcp_hde::{
     Baseline, BaselineError, Choice, CoarseIndex, ContentId, EncodedDelta, Encoder, Index, MemoryBaseline,
-    Own, Window,
+    ObjectHistory, Window,
 };
 
 use super::archive::LazyArchiveIndex;
@@ -15,7 +15,7 @@ use super::notes::name;
 use super::{CommonRanges, FileBaseline, shelf};
 
 /// The baseline that one file's chunks are delta-encoded against. Shared by all workers.
-pub struct Against {
+pub struct PreparedBaseline {
     kind: Kind,
     is_disabled: AtomicBool,
     pub(super) unpacked: LazyArchiveIndex,
@@ -41,19 +41,19 @@ enum Kind {
 
 /// The match index of a baseline. It is built once and shared by all searches.
 #[derive(Clone)]
-pub enum Map {
+pub enum BaselineIndex {
     /// The full index of a baseline that is searched in memory.
     Whole(Arc<Index>),
     /// The coarse index of a large baseline, and its full index if that is small enough.
     Large(Arc<CoarseIndex>, Option<Arc<Index>>),
 }
 
-impl Map {
+impl BaselineIndex {
     /// Reads and indexes a baseline. Returns `None` if its content does not match its content ID.
     ///
     /// # Errors
     /// Fails if the baseline cannot be read.
-    pub fn draw(baseline: &FileBaseline) -> io::Result<Option<Self>> {
+    pub fn build(baseline: &FileBaseline) -> io::Result<Option<Self>> {
         if baseline.length() <= WHOLE_BYTES_MAX {
             let bytes = baseline.load()?;
             return Ok(baseline.is(&bytes).then(|| Self::Whole(Arc::new(Index::new(&bytes)))));
@@ -123,7 +123,7 @@ impl SearchCursor {
     }
 
     /// Frees the window but keeps the position.
-    pub fn rest(&mut self, window_bytes: u64) {
+    pub fn release_window(&mut self, window_bytes: u64) {
         self.window = Window::of(window_bytes);
     }
 }
@@ -169,15 +169,15 @@ pub const WHOLE_BYTES_MAX: u64 = 30 << 20;
 /// Largest baseline that gets a full index although it is read in regions. The index is an eighth of its size.
 const INDEXED_BYTES_MAX: u64 = 96 << 20;
 
-impl Against {
+impl PreparedBaseline {
     /// Combines a baseline with its index.
     #[must_use]
-    pub fn new(baseline: FileBaseline, map: Map) -> Self {
+    pub fn new(baseline: FileBaseline, map: BaselineIndex) -> Self {
         let kind = match map {
-            Map::Whole(index) => {
+            BaselineIndex::Whole(index) => {
                 Kind::Whole { baseline, index: Arc::downgrade(&index), coarse: OnceLock::new() }
             }
-            Map::Large(coarse, index) => {
+            BaselineIndex::Large(coarse, index) => {
                 let index = index.as_ref().map_or_else(Weak::new, Arc::downgrade);
                 Kind::Large { baseline, coarse, index }
             }
@@ -217,13 +217,13 @@ impl Against {
     }
 
     /// Disables this baseline, for example because the receiver cannot use it.
-    pub fn give_up(&self) {
+    pub fn disable(&self) {
         self.is_disabled.store(true, Ordering::Relaxed);
     }
 
     /// Whether deltas against this baseline may still be sent.
     #[must_use]
-    pub fn is_of_use(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.is_disabled.load(Ordering::Relaxed)
     }
 
@@ -245,7 +245,7 @@ impl Against {
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
         (offset, plain): (u64, &[u8]),
-        mut own: Option<&mut Own<'_>>,
+        mut own: Option<&mut ObjectHistory<'_>>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -323,7 +323,7 @@ impl Against {
         &self,
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
-        (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
+        (hint, plain, own): (u64, &[u8], Option<&mut ObjectHistory<'_>>),
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -332,8 +332,8 @@ impl Against {
                 let draw = |bytes: &[u8]| index.upgrade().unwrap_or_else(|| Arc::new(Index::new(bytes)));
                 if let Some(book) = shelf::take(baseline, draw) {
                     let (bytes, index) = book.content()?;
-                    let whole = MemoryBaseline::named(baseline.id(), bytes);
-                    let against = dwcp_hde::Against::whole(&whole, index)?;
+                    let whole = MemoryBaseline::with_id(baseline.id(), bytes);
+                    let against = dwcp_hde::MatchContext::whole(&whole, index)?;
                     return encoder.encode_delta_in((plain, own), &against, hint, level, out).ok();
                 }
                 let draw = || {
@@ -359,7 +359,7 @@ impl Against {
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
         (baseline, coarse, index): (&FileBaseline, &CoarseIndex, &Weak<Index>),
-        (hint, plain, own): (u64, &[u8], Option<&mut Own<'_>>),
+        (hint, plain, own): (u64, &[u8], Option<&mut ObjectHistory<'_>>),
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -391,11 +391,11 @@ impl Against {
     pub(super) fn on_read_error(&self, baseline: &FileBaseline, error: &BaselineError) {
         let content = name(baseline.id());
         tracing::warn!(%content, %error, "cannot search a stored baseline; no more deltas are sent against it");
-        self.give_up();
+        self.disable();
     }
 }
 
-impl Drop for Against {
+impl Drop for PreparedBaseline {
     fn drop(&mut self) {
         if let Kind::Whole { baseline, .. } = &self.kind {
             shelf::evict(baseline.id());
@@ -412,15 +412,20 @@ mod tests {
     const CHUNK: usize = 512 << 10;
 
     /// Returns a baseline and its index, which the caller must keep alive.
-    fn against(bytes: &[u8]) -> (Against, Map) {
+    fn against(bytes: &[u8]) -> (PreparedBaseline, BaselineIndex) {
         let file = tempfile::tempfile().unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, bytes, 0).unwrap();
         let baseline = FileBaseline::new(file.into(), dwcp_hde::content_id(bytes), bytes.len() as u64);
-        let map = Map::draw(&baseline).unwrap().unwrap();
-        (Against::new(baseline, map.clone()), map)
+        let map = BaselineIndex::build(&baseline).unwrap().unwrap();
+        (PreparedBaseline::new(baseline, map.clone()), map)
     }
 
-    fn encode(against: &Against, cursor: &mut SearchCursor, offset: usize, plain: &[u8]) -> EncodedDelta {
+    fn encode(
+        against: &PreparedBaseline,
+        cursor: &mut SearchCursor,
+        offset: usize,
+        plain: &[u8],
+    ) -> EncodedDelta {
         let mut encoder = Encoder::new(dwcp_hde::Limits::new(CHUNK as u32, 1000).unwrap());
         let mut out = vec![0; dwcp_hde::encoded_length_max(CHUNK)];
         against.encode(&mut encoder, cursor, (offset as u64, plain), 3, &mut out).unwrap()
@@ -429,7 +434,7 @@ mod tests {
     /// A chunk of a disk image is mostly zeros, and its other data occurs in many places.
     #[test]
     fn chunk_at_its_old_offset_needs_no_search() {
-        let mark = crate::node::noise(20_000, 5);
+        let mark = crate::node::random_bytes(20_000, 5);
         let mut bytes = vec![0; 40 << 20];
         for start in (0..bytes.len()).step_by(1 << 20).chain((30 << 20..31 << 20).step_by(64 << 10)) {
             bytes[start..start + mark.len()].copy_from_slice(&mark);
@@ -441,7 +446,7 @@ mod tests {
 
     #[test]
     fn zeros_are_not_searched_and_new_content_is_searched_once() {
-        let bytes = crate::node::noise(40 << 20, 5);
+        let bytes = crate::node::random_bytes(40 << 20, 5);
         let (against, _map) = against(&bytes);
         let mut cursor = SearchCursor::new(4 << 20);
         let zeros = encode(&against, &mut cursor, 0, &[0; CHUNK]).encoded;
@@ -450,7 +455,7 @@ mod tests {
         let changed = [&b"changed"[..], &bytes[..CHUNK - 7]].concat();
         encode(&against, &mut cursor, 0, &changed);
         let is_elsewhere = |plain: &[u8]| against.is_elsewhere(&cursor.window, (CHUNK as u64, plain));
-        assert!(!is_elsewhere(&crate::node::noise(CHUNK, 6)), "no other region matches better");
+        assert!(!is_elsewhere(&crate::node::random_bytes(CHUNK, 6)), "no other region matches better");
         assert!(!is_elsewhere(&bytes[CHUNK..2 * CHUNK]) && is_elsewhere(&bytes[30 << 20..][..CHUNK]));
     }
 

@@ -4,27 +4,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
-use dwcp_hde::{ArchiveMap, Baseline};
+use dwcp_hde::{ArchiveIndex, Baseline};
 
-use super::Against;
+use super::PreparedBaseline;
 
 /// The lazily built archive index.
 #[derive(Default)]
 pub(super) struct LazyArchiveIndex {
     is_begun: AtomicBool,
-    map: OnceLock<ArchiveMap>,
+    map: OnceLock<ArchiveIndex>,
 }
 
-impl Against {
+impl PreparedBaseline {
     /// Whether the baseline is a local archive, whose compressed bytes say little about similarity.
     #[must_use]
     pub fn is_archive(&self) -> bool {
-        self.baseline().is_some_and(|baseline| ArchiveMap::is_for(baseline))
+        self.baseline().is_some_and(|baseline| ArchiveIndex::is_archive(baseline))
     }
 
     /// Returns the archive with its index. Returns `None` for other baselines, and while a background thread is still
     /// indexing a large archive.
-    pub(super) fn archive(self: &Arc<Self>) -> Option<(&dyn Baseline, &ArchiveMap)> {
+    pub(super) fn archive(self: &Arc<Self>) -> Option<(&dyn Baseline, &ArchiveIndex)> {
         let baseline = self.baseline()?;
         if !self.unpacked.is_begun.swap(true, Ordering::Relaxed) && self.is_archive() {
             if baseline.length() <= INLINE_BYTES_MAX {
@@ -44,7 +44,7 @@ impl Against {
 
     fn build_archive_index(&self) {
         let Some(baseline) = self.baseline() else { return };
-        match ArchiveMap::draw(baseline) {
+        match ArchiveIndex::build(baseline) {
             Ok(map) => drop(self.unpacked.map.get_or_init(|| map)),
             Err(error) => self.on_read_error(baseline, &error),
         }

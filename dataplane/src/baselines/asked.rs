@@ -2,7 +2,7 @@
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::Receiver;
-use dwcp_hde::{Discard, ObjectFigures};
+use dwcp_hde::{Discard, ObjectStats};
 
 use super::notes::since_epoch;
 use super::store::Store;
@@ -10,7 +10,7 @@ use super::store::Store;
 /// Selects versions to delete before the rest are listed. A version must meet all three conditions; the least recently
 /// used goes first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wish {
+pub struct PruneRequest {
     /// Stop deleting once all versions together take at most this many bytes.
     pub keep_bytes: u64,
     /// Delete only versions that have been unused for this long.
@@ -21,26 +21,26 @@ pub struct Wish {
 
 /// The result of a prune request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Answer {
+pub struct PruneResult {
     /// Number of deleted versions.
     pub deleted: u32,
     /// Their total size in bytes.
     pub deleted_bytes: u64,
     /// The remaining objects, most recently used first.
-    pub objects: Vec<ObjectFigures>,
+    pub objects: Vec<ObjectStats>,
 }
 
 /// A request and the callback for its result.
-pub(super) type PendingPrune = (Wish, Box<dyn FnOnce(Answer) + Send>);
+pub(super) type PendingPrune = (PruneRequest, Box<dyn FnOnce(PruneResult) + Send>);
 
 /// Serves requests until the channel closes.
 pub(super) fn answer(store: &Store, requests: &Receiver<PendingPrune>) {
     while let Ok((request, answer)) = requests.recv() {
         let unused_since = since_epoch(SystemTime::now()).saturating_sub(request.unused);
-        let Wish { keep_bytes, path, .. } = request;
+        let PruneRequest { keep_bytes, path, .. } = request;
         store.forget_lost();
         let (deleted, deleted_bytes) = store.discard(Discard { object: &path, unused_since, keep_bytes });
-        let objects = store.lock().figures();
-        answer(Answer { deleted, deleted_bytes, objects });
+        let objects = store.lock().stats();
+        answer(PruneResult { deleted, deleted_bytes, objects });
     }
 }

@@ -7,17 +7,17 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Mutex, PoisonError};
 
-use dwcp_abi::wire::{ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::id_of_digest;
 
 use super::FileBaseline;
 use super::file::ReadCursor;
-use crate::tree::Fingerprint;
+use crate::tree::FileStamp;
 
 /// Content IDs by file stamp. The cache is cleared when it is full.
 #[derive(Debug, Default)]
-pub struct Contents {
-    names: Mutex<HashMap<Fingerprint, ContentId>>,
+pub struct HashCache {
+    names: Mutex<HashMap<FileStamp, ContentId>>,
 }
 
 /// Maximum number of entries, at about 100 bytes each.
@@ -30,7 +30,7 @@ const HASHED_BYTES_MAX: u64 = 128 << 30;
 #[derive(Debug)]
 pub struct PendingHash {
     file: File,
-    seen: Fingerprint,
+    seen: FileStamp,
     walk: ReadCursor,
     hasher: Box<blake3::Hasher>,
     /// If set, the only content ID that may be revealed to the peer.
@@ -43,7 +43,7 @@ impl PendingHash {
     /// # Errors
     /// Fails if `fstat` fails.
     pub fn new(file: OwnedFd) -> io::Result<Self> {
-        let seen = Fingerprint::of_file(&file)?;
+        let seen = FileStamp::of_file(&file)?;
         let walk = ReadCursor { at: 0, length: seen.size.unsigned_abs() };
         Ok(Self { file: File::from(file), seen, walk, hasher: Box::new(blake3::Hasher::new()), only: None })
     }
@@ -70,7 +70,7 @@ impl PendingHash {
 
     /// Returns the file as a baseline, or `None` if it got no content ID or its content may not be revealed.
     #[must_use]
-    pub fn into_baseline(self, held: Held) -> Option<FileBaseline> {
+    pub fn into_baseline(self, held: BaselineRef) -> Option<FileBaseline> {
         let baseline = FileBaseline::new(self.file.into(), held.content, held.length);
         match self.only {
             _ if held.length == 0 => None,
@@ -106,7 +106,7 @@ impl BaselineParts {
     }
 }
 
-impl Contents {
+impl HashCache {
     /// Drops the files that exceed a read budget of `bytes`. Cached files cost nothing, and earlier files take
     /// precedence.
     pub fn apply_read_budget(&self, parts: &mut BaselineParts, mut bytes: u64) {
@@ -124,7 +124,7 @@ impl Contents {
         while let Some(mut pending) = parts.unhashed.pop_front() {
             let held = self.hash(&mut pending).unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot read a baseline candidate");
-                Some(Held::NOTHING)
+                Some(BaselineRef::NOTHING)
             });
             let Some(held) = held else {
                 parts.unhashed.push_front(pending);
@@ -136,18 +136,18 @@ impl Contents {
     }
 
     /// Hashes a file for a few milliseconds, unless its content ID is cached. Returns `None` until the ID is known, and
-    /// [`Held::NOTHING`] if the file is too large or changes while it is read.
+    /// [`BaselineRef::NOTHING`] if the file is too large or changes while it is read.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn hash(&self, pending: &mut PendingHash) -> io::Result<Option<Held>> {
+    pub fn hash(&self, pending: &mut PendingHash) -> io::Result<Option<BaselineRef>> {
         let PendingHash { file, seen, walk, hasher, .. } = pending;
         let (seen, length) = (*seen, walk.length);
         if let Some(&content) = self.lock().get(&seen) {
-            return Ok(Some(Held { content, length }));
+            return Ok(Some(BaselineRef { content, length }));
         }
         if length > HASHED_BYTES_MAX {
-            return Ok(Some(Held::NOTHING));
+            return Ok(Some(BaselineRef::NOTHING));
         }
         let read_at = |out: &mut [u8], at| file.read_at(out, at);
         let is_more = walk.advance(read_at, ReadCursor::PART_BYTES, |bytes| {
@@ -156,22 +156,22 @@ impl Contents {
         if is_more {
             return Ok(None);
         }
-        if walk.at != length || Fingerprint::of_file(&*file).ok() != Some(seen) {
-            return Ok(Some(Held::NOTHING));
+        if walk.at != length || FileStamp::of_file(&*file).ok() != Some(seen) {
+            return Ok(Some(BaselineRef::NOTHING));
         }
         let content = id_of_digest(hasher.finalize().as_bytes());
         self.remember(seen, content);
-        Ok(Some(Held { content, length }))
+        Ok(Some(BaselineRef { content, length }))
     }
 
     /// Records the content ID of a file that was verified and committed.
     pub fn note(&self, file: &OwnedFd, content: ContentId) {
-        if let Ok(fingerprint) = Fingerprint::of_file(file) {
+        if let Ok(fingerprint) = FileStamp::of_file(file) {
             self.remember(fingerprint, content);
         }
     }
 
-    fn remember(&self, fingerprint: Fingerprint, content: ContentId) {
+    fn remember(&self, fingerprint: FileStamp, content: ContentId) {
         let mut names = self.lock();
         if names.len() >= FILES_MAX {
             names.clear();
@@ -179,7 +179,7 @@ impl Contents {
         names.insert(fingerprint, content);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Fingerprint, ContentId>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<FileStamp, ContentId>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -197,11 +197,11 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("f");
         let open = || OwnedFd::from(File::open(&path).unwrap());
-        let contents = Contents::default();
+        let contents = HashCache::default();
         let name = || contents.hash(&mut PendingHash::new(open()).unwrap()).unwrap().unwrap();
         std::fs::write(&path, b"content").unwrap();
         let held = name();
-        assert_eq!(held, Held { content: dwcp_hde::content_id(b"content"), length: 7 });
+        assert_eq!(held, BaselineRef { content: dwcp_hde::content_id(b"content"), length: 7 });
         assert_eq!(contents.lock().len(), 1);
         assert_eq!(name(), held);
         std::fs::write(&path, b"changed").unwrap();
@@ -218,7 +218,7 @@ mod tests {
         let known = dwcp_hde::content_id(b"content");
         let baseline = |content| {
             let mut pending = PendingHash::new(File::open(&path).unwrap().into()).unwrap().only(content);
-            let held = Contents::default().hash(&mut pending).unwrap().unwrap();
+            let held = HashCache::default().hash(&mut pending).unwrap().unwrap();
             pending.into_baseline(held)
         };
         assert!(baseline(ContentId([1; 16])).is_none());
@@ -244,9 +244,10 @@ mod tests {
         };
         let files: [(&str, &[u8]); 3] = [("a", b"first "), ("empty", b""), ("b", b"second")];
         let mut parts = BaselineParts::new(files.map(open));
-        assert!(parts.left() == 12 && Contents::default().hash_all(&mut parts));
+        assert!(parts.left() == 12 && HashCache::default().hash_all(&mut parts));
         let baseline = parts.into_baseline().unwrap();
-        let held = |bytes: &[u8]| Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
+        let held =
+            |bytes: &[u8]| BaselineRef { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
         assert_eq!(baseline.held(), dwcp_hde::compound(&[held(b"first "), held(b"second")]));
         assert!(baseline.verify().unwrap() && baseline.load_verified().unwrap() == b"first second");
         assert!(!baseline.is(b"first second and more"));
@@ -265,15 +266,17 @@ mod tests {
         }
         let open =
             |text: &str| PendingHash::new(File::open(space.path().join(text)).unwrap().into()).unwrap();
-        let held =
-            |text: &&str| Held { content: dwcp_hde::content_id(text.as_bytes()), length: text.len() as u64 };
+        let held = |text: &&str| BaselineRef {
+            content: dwcp_hde::content_id(text.as_bytes()),
+            length: text.len() as u64,
+        };
         for (bytes, expected) in [(12, &files[1..3]), (4, &files[1..2]), (100, &files[..])] {
-            let contents = Contents::default();
+            let contents = HashCache::default();
             assert_eq!(contents.hash(&mut open(files[1])).unwrap(), Some(held(&files[1])));
             let mut parts = BaselineParts::new(files.map(open));
             contents.apply_read_budget(&mut parts, bytes);
             assert!(contents.hash_all(&mut parts));
-            let expected: Vec<Held> = expected.iter().map(held).collect();
+            let expected: Vec<BaselineRef> = expected.iter().map(held).collect();
             assert_eq!(parts.into_baseline().unwrap().held(), dwcp_hde::compound(&expected), "{bytes}");
         }
     }
@@ -285,7 +288,7 @@ mod tests {
         let bytes: Vec<u8> = (0..2 * ReadCursor::PART_BYTES + 5).map(|at| (at / 999) as u8).collect();
         std::fs::write(&path, &bytes).unwrap();
         for changes in [false, true] {
-            let contents = Contents::default();
+            let contents = HashCache::default();
             let mut pending = PendingHash::new(File::open(&path).unwrap().into()).unwrap();
             assert_eq!(contents.hash(&mut pending).unwrap(), None);
             assert_eq!(pending.left(), ReadCursor::PART_BYTES + 5);
@@ -294,8 +297,8 @@ mod tests {
                 File::options().append(true).open(&path).unwrap().write_all(b"more").unwrap();
             }
             let named = dwcp_hde::content_id(&bytes);
-            let held = Held { content: named, length: bytes.len() as u64 };
-            let expected = if changes { Held::NOTHING } else { held };
+            let held = BaselineRef { content: named, length: bytes.len() as u64 };
+            let expected = if changes { BaselineRef::NOTHING } else { held };
             assert_eq!(contents.hash(&mut pending).unwrap(), Some(expected));
         }
     }

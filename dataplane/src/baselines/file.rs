@@ -4,33 +4,33 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 
-use dwcp_abi::wire::{ContentId, Held};
-use dwcp_hde::{Baseline, BaselineError, Dictionary, Known, compound, id_of_digest};
+use dwcp_abi::wire::{BaselineRef, ContentId};
+use dwcp_hde::{Baseline, BaselineError, Dictionary, Resolver, compound, id_of_digest};
 use nix::sys::uio::pread;
 
-use crate::tree::Fingerprint;
+use crate::tree::FileStamp;
 
 /// A file with its content ID, or a concatenation of such files. Other processes may write to them at any time, so
 /// callers must verify whatever they decode.
 #[derive(Debug)]
 pub struct FileBaseline {
     parts: Vec<Part>,
-    held: Held,
+    held: BaselineRef,
 }
 
 #[derive(Debug)]
 struct Part {
     file: File,
-    held: Held,
+    held: BaselineRef,
     /// If set, the file is usable only while it has this stamp.
-    seen: Option<Fingerprint>,
+    seen: Option<FileStamp>,
 }
 
 impl FileBaseline {
     /// Wraps a file whose content ID is known.
     #[must_use]
     pub fn new(file: OwnedFd, id: ContentId, length: u64) -> Self {
-        let held = Held { content: id, length };
+        let held = BaselineRef { content: id, length };
         Self { parts: vec![Part { file: File::from(file), held, seen: None }], held }
     }
 
@@ -47,7 +47,7 @@ impl FileBaseline {
     /// Concatenates baselines. Returns `None` if the list is empty.
     #[must_use]
     pub fn compound(baselines: Vec<Self>) -> Option<Self> {
-        let held: Vec<Held> = baselines.iter().map(Self::held).collect();
+        let held: Vec<BaselineRef> = baselines.iter().map(Self::held).collect();
         let parts: Vec<Part> = baselines.into_iter().flat_map(|baseline| baseline.parts).collect();
         (!parts.is_empty()).then(|| Self { parts, held: compound(&held) })
     }
@@ -55,7 +55,7 @@ impl FileBaseline {
     /// Makes reads fail once the file is modified. A write-only peer knows only the old content; otherwise it could
     /// confirm guesses about the new content by checking whether its deltas decode.
     #[must_use]
-    pub fn while_unmodified(mut self, seen: Fingerprint) -> Self {
+    pub fn while_unmodified(mut self, seen: FileStamp) -> Self {
         self.parts.iter_mut().for_each(|part| part.seen = Some(seen));
         self
     }
@@ -67,7 +67,7 @@ impl FileBaseline {
 
     /// The content ID and length that are reported to the sender.
     #[must_use]
-    pub const fn held(&self) -> Held {
+    pub const fn held(&self) -> BaselineRef {
         self.held
     }
 
@@ -85,8 +85,8 @@ impl FileBaseline {
     }
 
     /// The current stamps of the files.
-    pub(super) fn fingerprints(&self) -> io::Result<Vec<Fingerprint>> {
-        self.parts.iter().map(|part| Fingerprint::of_file(&part.file)).collect()
+    pub(super) fn fingerprints(&self) -> io::Result<Vec<FileStamp>> {
+        self.parts.iter().map(|part| FileStamp::of_file(&part.file)).collect()
     }
 
     /// Reads bytes at `offset` without verifying them. Returns 0 at the end.
@@ -143,7 +143,7 @@ impl FileBaseline {
 
 impl Part {
     fn is_usable(&self) -> bool {
-        self.seen.is_none_or(|seen| Fingerprint::of_file(&self.file).is_ok_and(|now| now == seen))
+        self.seen.is_none_or(|seen| FileStamp::of_file(&self.file).is_ok_and(|now| now == seen))
     }
 }
 
@@ -172,16 +172,16 @@ impl Baseline for FileBaseline {
 }
 
 /// The part of a file that precedes a chunk. It has no content ID.
-pub struct Front<'a> {
+pub struct FilePrefix<'a> {
     /// The file.
     pub file: &'a OwnedFd,
     /// The offset of the chunk.
     pub length: u64,
 }
 
-impl Baseline for Front<'_> {
+impl Baseline for FilePrefix<'_> {
     fn id(&self) -> ContentId {
-        Held::NOTHING.content
+        BaselineRef::NOTHING.content
     }
 
     fn length(&self) -> u64 {
@@ -196,9 +196,9 @@ impl Baseline for Front<'_> {
 }
 
 /// The only baseline that a block may reference, and the file prefix before the block.
-pub struct Only<'a>(pub Option<&'a FileBaseline>, pub Option<Front<'a>>);
+pub struct SingleBaseline<'a>(pub Option<&'a FileBaseline>, pub Option<FilePrefix<'a>>);
 
-impl Known for Only<'_> {
+impl Resolver for SingleBaseline<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
         self.0.filter(|baseline| baseline.id() == id).map(|baseline| baseline as &dyn Baseline)
     }

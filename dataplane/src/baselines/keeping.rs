@@ -12,7 +12,7 @@ use dwcp_abi::wire::ContentId;
 use super::kept::KEPT_BYTES_MIN;
 use super::sent::{SentCatalog, Tag};
 use super::store::Store;
-use crate::tree::Fingerprint;
+use crate::tree::FileStamp;
 
 /// A handle to the writer thread.
 pub(super) struct BaselineWriter {
@@ -34,7 +34,7 @@ pub(super) struct DeliveredFile {
     pub(super) file: Arc<OwnedFd>,
     /// The file's path at delivery, since it may be gone by the time it is copied. Empty if unknown.
     pub(super) path: Arc<[u8]>,
-    pub(super) seen: Fingerprint,
+    pub(super) seen: FileStamp,
     pub(super) content: ContentId,
 }
 

@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use crossbeam_channel::{Sender, bounded};
-use dwcp_abi::wire::{CHUNK_BYTES, ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ContentId};
 use dwcp_hde::{Index, VersionRules};
 
-use super::asked::{Answer, PendingPrune, Wish, answer};
+use super::asked::{PendingPrune, PruneRequest, PruneResult, answer};
 use super::keeping::{BaselineWriter, DeliveredFile, WriterCommand};
 use super::notes::{name, path_of};
 use super::sent::{SentCatalog, SentTo, Tag};
 use super::store::Store;
-use super::{Against, FileBaseline, Map};
+use super::{BaselineIndex, FileBaseline, PreparedBaseline};
 use crate::identity;
-use crate::tree::Fingerprint;
+use crate::tree::FileStamp;
 
 /// Stored versions of sent files. The default value has no directory and stores nothing.
 #[derive(Default)]
-pub struct Kept {
+pub struct SenderCache {
     store: Option<Arc<Store>>,
     /// The directory of versions that are stored in full.
     directory: PathBuf,
@@ -52,7 +52,7 @@ const PRUNE_QUEUE_MAX: usize = 16;
 /// Smallest file that is stored. Smaller ones save too little to justify a copy.
 pub(super) const KEPT_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 
-impl Kept {
+impl SenderCache {
     /// Opens the cache in the state directory and loads the existing versions.
     ///
     /// # Errors
@@ -76,13 +76,7 @@ impl Kept {
     }
 
     /// Queues a delivered file to be stored, provided that it still has the content that was sent.
-    pub fn keep(
-        &self,
-        peer: identity::Fingerprint,
-        file: Arc<OwnedFd>,
-        seen: Fingerprint,
-        content: ContentId,
-    ) {
+    pub fn keep(&self, peer: identity::Fingerprint, file: Arc<OwnedFd>, seen: FileStamp, content: ContentId) {
         let (peer, path) = (Tag::of(&peer.0), path_of(&file));
         self.order(WriterCommand::Keep(DeliveredFile { peer, file, path, seen, content }));
     }
@@ -107,22 +101,22 @@ impl Kept {
     }
 
     /// Deletes the selected versions and lists the rest. If the queue is full, `answer` is never called.
-    pub fn ask(&self, request: Wish, answer: Box<dyn FnOnce(Answer) + Send>) {
+    pub fn prune(&self, request: PruneRequest, answer: Box<dyn FnOnce(PruneResult) + Send>) {
         match &self.prune_requests {
             Some(prune_requests) => drop(prune_requests.try_send((request, answer))),
-            None => answer(Answer::default()),
+            None => answer(PruneResult::default()),
         }
     }
 
     /// Prepares a stored version for delta encoding. Returns `None` if it is not stored.
     #[must_use]
-    pub fn find(&self, held: Held) -> Option<Against> {
+    pub fn find(&self, held: BaselineRef) -> Option<PreparedBaseline> {
         self.find_all(&[held])
     }
 
     /// Like [`Self::find`], for versions that the receiver has concatenated into one baseline.
     #[must_use]
-    pub fn find_all(&self, parts: &[Held]) -> Option<Against> {
+    pub fn find_all(&self, parts: &[BaselineRef]) -> Option<PreparedBaseline> {
         self.named.fetch_add(1, Ordering::Relaxed);
         let against = match parts {
             [only] => self.prepare(*only),
@@ -135,18 +129,18 @@ impl Kept {
     /// Like [`Self::find`], for a version that the receiver probably has. A miss is not counted, because the receiver
     /// will report its baseline later.
     #[must_use]
-    pub fn find_expected(&self, held: Held) -> Option<Against> {
+    pub fn find_expected(&self, held: BaselineRef) -> Option<PreparedBaseline> {
         let against = self.prepare(held)?;
         self.named.fetch_add(1, Ordering::Relaxed);
         self.found.fetch_add(1, Ordering::Relaxed);
         Some(against)
     }
 
-    fn prepare(&self, held: Held) -> Option<Against> {
-        self.open_version(held).map(|(baseline, map)| Against::new(baseline, map))
+    fn prepare(&self, held: BaselineRef) -> Option<PreparedBaseline> {
+        self.open_version(held).map(|(baseline, map)| PreparedBaseline::new(baseline, map))
     }
 
-    fn prepare_all(&self, parts: &[Held]) -> Option<Against> {
+    fn prepare_all(&self, parts: &[BaselineRef]) -> Option<PreparedBaseline> {
         let versions = parts.iter().map(|part| self.open_part(*part));
         let compound = FileBaseline::compound(versions.collect::<Option<Vec<_>>>()?)?;
         let maps = &self.store.as_ref()?.maps;
@@ -161,12 +155,12 @@ impl Kept {
                 drop(self.open_version(*part));
             }
         }
-        Some(Against::new(compound, map?))
+        Some(PreparedBaseline::new(compound, map?))
     }
 
     /// Opens one part of a concatenated baseline without indexing it. Indexing the concatenation verifies every part,
     /// so a separate index would read the file twice.
-    fn open_part(&self, held: Held) -> Option<FileBaseline> {
+    fn open_part(&self, held: BaselineRef) -> Option<FileBaseline> {
         let file = File::open(self.directory.join(name(held.content))).ok();
         match file.filter(|file| file.metadata().is_ok_and(|found| found.len() == held.length)) {
             Some(file) => {
@@ -180,7 +174,7 @@ impl Kept {
 
     /// Forces verification before the next use, because a receiver could not decode a delta. Bit rot does not change a
     /// file's timestamps.
-    pub fn distrust(&self, against: &Against) {
+    pub fn distrust(&self, against: &PreparedBaseline) {
         if let (Some(store), Some(content)) = (&self.store, against.content()) {
             store.maps.forget(content);
         }
@@ -188,14 +182,14 @@ impl Kept {
 
     /// Loads a version and its index into memory. Returns `None` if it is not stored or is too large.
     #[must_use]
-    pub fn load(&self, held: Held) -> Option<(Vec<u8>, Arc<Index>)> {
+    pub fn load(&self, held: BaselineRef) -> Option<(Vec<u8>, Arc<Index>)> {
         match self.open_version(held)? {
-            (baseline, Map::Whole(index)) => Some((baseline.load_verified()?, index)),
-            (_, Map::Large(..)) => None,
+            (baseline, BaselineIndex::Whole(index)) => Some((baseline.load_verified()?, index)),
+            (_, BaselineIndex::Large(..)) => None,
         }
     }
 
-    fn open_version(&self, held: Held) -> Option<(FileBaseline, Map)> {
+    fn open_version(&self, held: BaselineRef) -> Option<(FileBaseline, BaselineIndex)> {
         let store = self.store.as_ref()?;
         match store.open_version(held) {
             Ok(Some(version)) => {
@@ -243,20 +237,20 @@ mod tests {
         VersionRules { chain_max, interval: Duration::ZERO, bytes_max }
     }
 
-    fn send(kept: &Kept, path: &Path, bytes: &[u8]) -> Held {
+    fn send(kept: &SenderCache, path: &Path, bytes: &[u8]) -> BaselineRef {
         fs::write(path, bytes).unwrap();
         let file = Arc::new(OwnedFd::from(File::open(path).unwrap()));
-        let seen = Fingerprint::of_file(&file).unwrap();
+        let seen = FileStamp::of_file(&file).unwrap();
         let content = dwcp_hde::content_id(bytes);
         kept.keep(PEER, file, seen, content);
-        Held { content, length: bytes.len() as u64 }
+        BaselineRef { content, length: bytes.len() as u64 }
     }
 
-    fn wait_for(kept: &Kept, versions: u64) {
+    fn wait_for(kept: &SenderCache, versions: u64) {
         wait_until(kept, |figures| figures.kept == versions);
     }
 
-    fn wait_until(kept: &Kept, is_so: impl Fn(&SenderCacheStats) -> bool) {
+    fn wait_until(kept: &SenderCache, is_so: impl Fn(&SenderCacheStats) -> bool) {
         let start = Instant::now();
         while !is_so(&kept.figures()) {
             assert!(start.elapsed() < Duration::from_secs(20), "{:?}", kept.figures());
@@ -264,7 +258,7 @@ mod tests {
         }
     }
 
-    fn wait_to_find(kept: &Kept, held: Held) {
+    fn wait_to_find(kept: &SenderCache, held: BaselineRef) {
         let start = Instant::now();
         while kept.find(held).is_none() {
             assert!(start.elapsed() < Duration::from_secs(20), "{held:?}");
@@ -277,16 +271,16 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().join("source");
         let first = {
-            let kept = Kept::open(space.path()).unwrap();
+            let kept = SenderCache::open(space.path()).unwrap();
             let first = send(&kept, &path, &[7; 300_000]);
             wait_for(&kept, 1);
             assert!(kept.find(first).is_some());
             assert_eq!(kept.load(first).unwrap().0, [7; 300_000]);
             assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "it was indexed once");
-            assert!(kept.find(Held { length: 5, ..first }).is_none(), "the length differs");
+            assert!(kept.find(BaselineRef { length: 5, ..first }).is_none(), "the length differs");
             first
         };
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let against = kept.find(first).expect("it survives a restart");
         kept.distrust(&against);
         assert_eq!(kept.store.as_ref().unwrap().maps.count(), 0, "it is hashed again before it is used");
@@ -304,17 +298,17 @@ mod tests {
     #[test]
     fn sent_catalog_survives_a_restart() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         send(&kept, &space.path().join("source"), &[7; 300_000]);
         kept.stop();
-        assert!(Kept::open(space.path()).unwrap().sent_to(PEER).is_some());
+        assert!(SenderCache::open(space.path()).unwrap().sent_to(PEER).is_some());
     }
 
     /// The machine may be powered off right after a backup.
     #[test]
     fn sent_catalog_is_saved_when_idle() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         send(&kept, &space.path().join("source"), &[7; 300_000]);
         let start = Instant::now();
         while !space.path().join("sent").exists() {
@@ -326,11 +320,11 @@ mod tests {
     #[test]
     fn concatenated_baseline_needs_all_its_parts() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let parts = [7_u8, 8].map(|byte| send(&kept, &space.path().join(byte.to_string()), &[byte; 300_000]));
         wait_for(&kept, 2);
         drop(kept);
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let against = kept.find_all(&parts).unwrap();
         assert_eq!(against.content(), Some(dwcp_hde::compound(&parts).content));
         assert_eq!((kept.figures().named, kept.figures().found), (1, 1));
@@ -345,7 +339,7 @@ mod tests {
     #[test]
     fn store_enforces_its_limit_and_skips_changed_files() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         kept.limit(rules(0, 1_000_000));
         for number in 0..5u8 {
             let bytes = vec![number; 300_000 + usize::from(number)];
@@ -362,26 +356,27 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.set_len(300_000).unwrap();
         let file = Arc::new(OwnedFd::from(File::open(&path).unwrap()));
-        let seen = Fingerprint { size: 300_000, ..Fingerprint::of_file(&file).unwrap() };
+        let seen = FileStamp { size: 300_000, ..FileStamp::of_file(&file).unwrap() };
         fs::write(&path, [3; 300_000]).unwrap();
         kept.keep(PEER, file, seen, ContentId([4; 16]));
         thread::sleep(Duration::from_millis(2));
         let after = send(&kept, &space.path().join("after"), &[5; 300_000]);
         wait_to_find(&kept, after);
-        assert!(kept.find(Held { content: ContentId([4; 16]), length: 300_000 }).is_none());
+        assert!(kept.find(BaselineRef { content: ContentId([4; 16]), length: 300_000 }).is_none());
     }
 
-    fn ask(kept: &Kept, request: &Wish) -> Answer {
+    fn ask(kept: &SenderCache, request: &PruneRequest) -> PruneResult {
         let (sender, answer) = std::sync::mpsc::channel();
-        kept.ask(request.clone(), Box::new(move |answer| sender.send(answer).unwrap()));
+        kept.prune(request.clone(), Box::new(move |answer| sender.send(answer).unwrap()));
         answer.recv_timeout(Duration::from_secs(20)).unwrap()
     }
 
-    const LIST: Wish = Wish { keep_bytes: u64::MAX, unused: Duration::ZERO, path: Vec::new() };
+    const LIST: PruneRequest =
+        PruneRequest { keep_bytes: u64::MAX, unused: Duration::ZERO, path: Vec::new() };
 
     /// Sends slightly different versions of a file to a store that has space for three full ones.
-    fn send_versions(kept: &Kept, path: &Path, count: usize) -> Vec<Held> {
-        let mut bytes = crate::node::noise(1_200_000, 1);
+    fn send_versions(kept: &SenderCache, path: &Path, count: usize) -> Vec<BaselineRef> {
+        let mut bytes = crate::node::random_bytes(1_200_000, 1);
         kept.limit(rules(2, 3_900_000));
         let versions = (0..count).map(|number| {
             bytes[100_000 * number] ^= 1;
@@ -398,30 +393,31 @@ mod tests {
     fn old_versions_are_stored_as_deltas_and_expanded_on_use() {
         let space = tempfile::tempdir().unwrap();
         let path = space.path().canonicalize().unwrap().join("source");
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let versions = send_versions(&kept, &path, 8);
         let listed = ask(&kept, &LIST).objects;
         assert_eq!((listed.len(), listed[0].versions), (1, 8));
         assert!(listed[0].packed >= 5 && listed[0].stored_bytes <= 3_900_000, "{listed:?}");
         assert_eq!(&listed[0].object[..], path.as_os_str().as_encoded_bytes());
         drop(kept);
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         assert_eq!(ask(&kept, &LIST).objects, listed, "it survives a restart");
         for held in &versions {
             assert!(kept.find(*held).is_some(), "{held:?}");
             let whole = fs::read(space.path().join("baselines").join(name(held.content))).unwrap();
             assert_eq!(dwcp_hde::content_id(&whole), held.content);
         }
-        assert!(kept.find(Held { length: 7, ..versions[0] }).is_none());
+        assert!(kept.find(BaselineRef { length: 7, ..versions[0] }).is_none());
         assert_eq!(kept.figures().kept, 8);
     }
 
     #[test]
     fn corrupt_deltas_are_not_used() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let versions = send_versions(&kept, &space.path().join("source"), 6);
-        let is_packed = |held: &&Held| !space.path().join("baselines").join(name(held.content)).exists();
+        let is_packed =
+            |held: &&BaselineRef| !space.path().join("baselines").join(name(held.content)).exists();
         let packed: Vec<_> = versions.iter().filter(is_packed).collect();
         assert!(packed.len() >= 3, "{packed:?}");
         for (number, held) in packed.iter().enumerate() {
@@ -437,9 +433,10 @@ mod tests {
     #[test]
     fn version_over_the_chain_limit_is_deleted_on_lookup() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let versions = send_versions(&kept, &space.path().join("source"), 6);
-        let is_packed = |held: &&Held| !space.path().join("baselines").join(name(held.content)).exists();
+        let is_packed =
+            |held: &&BaselineRef| !space.path().join("baselines").join(name(held.content)).exists();
         let packed = versions.iter().find(is_packed).unwrap();
         let note = space.path().join("versions").join(name(packed.content));
         assert!(note.exists());
@@ -451,21 +448,25 @@ mod tests {
     #[test]
     fn prune_deletes_the_selected_versions() {
         let space = tempfile::tempdir().unwrap();
-        let kept = Kept::open(space.path()).unwrap();
+        let kept = SenderCache::open(space.path()).unwrap();
         let directory = space.path().canonicalize().unwrap();
         for name in ["a", "b", "c"] {
             send(&kept, &directory.join(name), &[name.as_bytes()[0]; 300_000]);
         }
         wait_for(&kept, 3);
-        let unused = Wish { keep_bytes: 0, unused: Duration::from_secs(3600), path: Vec::new() };
+        let unused = PruneRequest { keep_bytes: 0, unused: Duration::from_secs(3600), path: Vec::new() };
         assert_eq!(ask(&kept, &unused).deleted, 0);
-        let of_b = Wish { path: directory.join("b").into_os_string().into_encoded_bytes(), ..LIST };
-        let answer = ask(&kept, &Wish { keep_bytes: 0, ..of_b });
+        let of_b = PruneRequest { path: directory.join("b").into_os_string().into_encoded_bytes(), ..LIST };
+        let answer = ask(&kept, &PruneRequest { keep_bytes: 0, ..of_b });
         assert_eq!((answer.deleted, answer.deleted_bytes, answer.objects.len()), (1, 300_000, 2));
-        let answer = ask(&kept, &Wish { keep_bytes: 300_000, ..LIST });
+        let answer = ask(&kept, &PruneRequest { keep_bytes: 300_000, ..LIST });
         assert_eq!((answer.deleted, answer.objects.len()), (1, 1));
         assert_eq!(fs::read_dir(space.path().join("baselines")).unwrap().count(), 1);
         assert_eq!(fs::read_dir(space.path().join("versions")).unwrap().count(), 1);
-        assert_eq!(ask(&Kept::default(), &LIST), Answer::default(), "nothing is kept without a directory");
+        assert_eq!(
+            ask(&SenderCache::default(), &LIST),
+            PruneResult::default(),
+            "nothing is kept without a directory"
+        );
     }
 }

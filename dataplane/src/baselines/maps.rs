@@ -8,8 +8,8 @@ use std::sync::{Mutex, PoisonError};
 
 use dwcp_abi::wire::ContentId;
 
-use super::{FileBaseline, Map};
-use crate::tree::Fingerprint;
+use super::{BaselineIndex, FileBaseline};
+use crate::tree::FileStamp;
 
 /// The most recently built indexes.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(super) struct IndexCache {
 }
 
 /// A content ID, the stamps of its files, and their index.
-type CacheEntry = (ContentId, Vec<Fingerprint>, Map);
+type CacheEntry = (ContentId, Vec<FileStamp>, BaselineIndex);
 
 /// Memory limit for all indexes: enough for 200 MB of in-memory baselines or 12 GB of large ones.
 const MAPS_BYTES_MAX: usize = 24 << 20;
@@ -33,26 +33,26 @@ impl IndexCache {
         content: ContentId,
         file: impl AsFd,
         baseline: &FileBaseline,
-    ) -> io::Result<Option<Map>> {
-        self.of_files(content, vec![Fingerprint::of_file(file)?], baseline)
+    ) -> io::Result<Option<BaselineIndex>> {
+        self.of_files(content, vec![FileStamp::of_file(file)?], baseline)
     }
 
     /// Like [`Self::of`], for a concatenated baseline.
-    pub(super) fn of_all(&self, compound: &FileBaseline) -> io::Result<Option<Map>> {
+    pub(super) fn of_all(&self, compound: &FileBaseline) -> io::Result<Option<BaselineIndex>> {
         self.of_files(compound.held().content, compound.fingerprints()?, compound)
     }
 
     fn of_files(
         &self,
         content: ContentId,
-        seen: Vec<Fingerprint>,
+        seen: Vec<FileStamp>,
         baseline: &FileBaseline,
-    ) -> io::Result<Option<Map>> {
+    ) -> io::Result<Option<BaselineIndex>> {
         let known = |(other, fingerprints, _): &&CacheEntry| *other == content && *fingerprints == seen;
         if let Some((_, _, map)) = self.lock().iter().find(known) {
             return Ok(Some(map.clone()));
         }
-        let Some(map) = Map::draw(baseline)? else { return Ok(None) };
+        let Some(map) = BaselineIndex::build(baseline)? else { return Ok(None) };
         let mut entries = self.lock();
         // Replace any entry that is stale or that another thread added meanwhile.
         entries.retain(|(other, ..)| *other != content);

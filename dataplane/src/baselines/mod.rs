@@ -33,19 +33,19 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-pub use against::{Against, Map, SearchCursor, WHOLE_BYTES_MAX};
-pub use asked::{Answer, Wish};
-pub use contents::{BaselineParts, Contents, PendingHash};
-pub use file::{FileBaseline, Front, Only};
-pub use kept::{Kept, SenderCacheStats};
-pub use received::Received;
+pub use against::{BaselineIndex, PreparedBaseline, SearchCursor, WHOLE_BYTES_MAX};
+pub use asked::{PruneRequest, PruneResult};
+pub use contents::{BaselineParts, HashCache, PendingHash};
+pub use file::{FileBaseline, FilePrefix, SingleBaseline};
+pub use kept::{SenderCache, SenderCacheStats};
+pub use received::ReceivedFeatures;
 pub use sample::{DeltaEstimate, estimate_delta};
-pub use search::{Search, Ways};
-pub use sent::{Before, Features, LIKE_MAX, SentTo};
+pub use search::{DeltaOptions, Search};
+pub use sent::{Features, LIKE_MAX, SentTo, SimilarFiles};
 pub use signing::{
     CommonRanges, RemoteSignature, SignatureAssembler, SignatureBuilder, SignatureProgress, SignatureRequest,
 };
-pub use stock::{Candidate, Coming, MatchKind, Stock};
+pub use stock::{Candidate, IncomingFile, MatchKind, ReceivedCatalog};
 pub(crate) use store::has_room;
 
 /// Replaces a catalog file atomically. It reveals what was transferred and where, so only the owner may read it.

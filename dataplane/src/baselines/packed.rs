@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_hde::{Baseline, Choice, Decoder, Encoder, Limits, WINDOW_BYTES, encoded_length_max};
 
-use super::{Against, FileBaseline, Only, SearchCursor};
+use super::{FileBaseline, PreparedBaseline, SearchCursor, SingleBaseline};
 
 /// A delta larger than 1/N of its version is not worthwhile.
 const PART_MAX: u64 = 2;
@@ -16,7 +16,11 @@ const BLOCK_BYTES_MAX: usize = encoded_length_max(CHUNK_BYTES as usize);
 ///
 /// # Errors
 /// Fails if the version cannot be read or the delta cannot be written.
-pub(super) fn pack(version: &FileBaseline, newest: &Against, out: &mut impl Write) -> io::Result<bool> {
+pub(super) fn pack(
+    version: &FileBaseline,
+    newest: &PreparedBaseline,
+    out: &mut impl Write,
+) -> io::Result<bool> {
     let (mut encoder, mut cursor) = (Encoder::new(limits()), SearchCursor::new(WINDOW_BYTES));
     let mut block = vec![0; BLOCK_BYTES_MAX];
     let mut written = 0;
@@ -56,7 +60,9 @@ pub(super) fn unpack(
         let block = block.get_mut(..length).ok_or(io::ErrorKind::InvalidData)?;
         delta.read_exact(block)?;
         let expected = plain.len() as u32;
-        decoder.decode_with(block, expected, &Only(Some(parent), None), plain).map_err(io::Error::other)?;
+        decoder
+            .decode_with(block, expected, &SingleBaseline(Some(parent), None), plain)
+            .map_err(io::Error::other)?;
         out.write_all(plain)?;
         Ok(true)
     })?;
@@ -87,7 +93,7 @@ fn limits() -> Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::baselines::Map;
+    use crate::baselines::BaselineIndex;
     use crate::baselines::damage::each_damaged;
 
     fn baseline(bytes: &[u8]) -> FileBaseline {
@@ -98,12 +104,12 @@ mod tests {
 
     #[test]
     fn corrupt_delta_fails_or_decodes_correctly() {
-        let newest = crate::node::noise(20_000, 1);
+        let newest = crate::node::random_bytes(20_000, 1);
         let mut version = newest.clone();
         version.splice(5000..5100, *b"what it was before");
         let (parent, length) = (baseline(&newest), version.len() as u64);
-        let map = Map::draw(&parent).unwrap().unwrap();
-        let against = Against::new(baseline(&newest), map);
+        let map = BaselineIndex::build(&parent).unwrap().unwrap();
+        let against = PreparedBaseline::new(baseline(&newest), map);
         let mut delta = Vec::new();
         assert!(pack(&baseline(&version), &against, &mut delta).unwrap());
         let unpacked = |mut delta: &[u8], length: u64| {

@@ -1,16 +1,16 @@
 //! A similarity index of files received from peers. The peer may have stored a file that it sent, so tunnel data to
 //! that peer can be encoded against it. Files are read on demand, because [`super::stock`] records only their metadata.
-use dwcp_abi::wire::Held;
+use dwcp_abi::wire::BaselineRef;
 
 use super::kept::KEPT_BYTES_MIN;
 use super::notes::path_of;
 use super::sent::{Features, SentCatalog, Tag};
-use super::{Stock, WHOLE_BYTES_MAX};
+use super::{ReceivedCatalog, WHOLE_BYTES_MAX};
 use crate::identity;
 
 /// Sketches of the received files that have been read so far, for all peers.
 #[derive(Default)]
-pub struct Received {
+pub struct ReceivedFeatures {
     /// Reuses the sent catalog's structure; here a file's peer is its sender.
     seen: SentCatalog,
 }
@@ -18,14 +18,19 @@ pub struct Received {
 /// Read budget of one query, which bounds its latency. Later queries read the remaining files.
 const READ_BYTES_MAX: u64 = 128 << 20;
 
-impl Received {
+impl ReceivedFeatures {
     /// Returns the peer's unmodified files that resemble `features`, best first, each with the estimated bytes in
     /// common.
     #[must_use]
-    pub fn like(&self, stock: &Stock, peer: identity::Fingerprint, features: &Features) -> Vec<(u64, Held)> {
+    pub fn like(
+        &self,
+        stock: &ReceivedCatalog,
+        peer: identity::Fingerprint,
+        features: &Features,
+    ) -> Vec<(u64, BaselineRef)> {
         let (tag, mut read_bytes, mut present) = (Tag::of(&peer.0), 0, Vec::new());
         // The sender does not store smaller files, and larger ones are not loaded into memory.
-        let is_eligible = |held: Held| (KEPT_BYTES_MIN..=WHOLE_BYTES_MAX).contains(&held.length);
+        let is_eligible = |held: BaselineRef| (KEPT_BYTES_MIN..=WHOLE_BYTES_MAX).contains(&held.length);
         for (held, file) in stock.from_peer(peer, is_eligible) {
             if read_bytes < READ_BYTES_MAX && !self.seen.knows(tag, held.content) {
                 read_bytes += held.length;
@@ -49,14 +54,19 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::node::noise;
+    use crate::node::random_bytes;
 
     const PEER: identity::Fingerprint = identity::Fingerprint([1; 32]);
     const OTHER: identity::Fingerprint = identity::Fingerprint([2; 32]);
 
-    fn receive(stock: &Stock, peer: identity::Fingerprint, path: &Path, bytes: &[u8]) -> Held {
+    fn receive(
+        stock: &ReceivedCatalog,
+        peer: identity::Fingerprint,
+        path: &Path,
+        bytes: &[u8],
+    ) -> BaselineRef {
         fs::write(path, bytes).unwrap();
-        let held = Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
+        let held = BaselineRef { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
         stock.note(peer, &OwnedFd::from(File::open(path).unwrap()), Some(held.content));
         held
     }
@@ -66,8 +76,8 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let path = directory.join("file");
-        let (stock, received) = (Stock::open(&directory), Received::default());
-        let (first, second) = (noise(900_000, 1), noise(1_200_000, 2));
+        let (stock, received) = (ReceivedCatalog::open(&directory), ReceivedFeatures::default());
+        let (first, second) = (random_bytes(900_000, 1), random_bytes(1_200_000, 2));
         let one = receive(&stock, PEER, &path, &first);
         let other = receive(&stock, OTHER, &directory.join("other"), &second);
         let like = |peer, bytes: &[u8]| {
@@ -79,7 +89,7 @@ mod tests {
         assert_eq!(like(PEER, &first[200_000..]), [one]);
         assert_eq!(like(PEER, &second), [], "another peer sent that");
         assert_eq!(like(OTHER, &second), [other]);
-        let next = [&first[..500_000], &noise(300_000, 3)].concat();
+        let next = [&first[..500_000], &random_bytes(300_000, 3)].concat();
         let next = receive(&stock, PEER, &path, &next);
         assert_eq!(like(PEER, &first), [next], "the old file was replaced");
         fs::remove_file(&path).unwrap();

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use dwcp_abi::wire::BlockCodec;
 use dwcp_hde::{Encoder, Limits};
 
-use super::{Against, SearchCursor};
+use super::{PreparedBaseline, SearchCursor};
 
 /// How much of a file delta encoding is expected to save.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ const WINDOW_BYTES: u64 = 2 << 20;
 const LENGTH_MIN: u64 = 2 * SAMPLED_BYTES;
 
 /// Encodes samples of a file of `length` bytes against the baseline and estimates the saving.
-pub fn estimate_delta(file: &OwnedFd, length: u64, against: &Against) -> DeltaEstimate {
+pub fn estimate_delta(file: &OwnedFd, length: u64, against: &PreparedBaseline) -> DeltaEstimate {
     let (file, limits) = (file.try_clone(), Limits::new(SAMPLE_BYTES, 1000));
     let (Ok(file), Ok(limits), true) = (file.map(File::from), limits, length >= LENGTH_MIN) else {
         return DeltaEstimate::Most;
@@ -79,8 +79,8 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::baselines::{FileBaseline, Map};
-    use crate::node::noise;
+    use crate::baselines::{BaselineIndex, FileBaseline};
+    use crate::node::random_bytes;
 
     #[test]
     fn early_exit_agrees_with_the_full_estimate() {
@@ -105,18 +105,18 @@ mod tests {
             OwnedFd::from(File::open(path).unwrap())
         };
         for length in [2 << 20, 12 << 20] {
-            let former = noise(length, 1);
+            let former = random_bytes(length, 1);
             let baseline =
                 || FileBaseline::new(open("former", &former), dwcp_hde::content_id(&former), length as u64);
-            let map = Map::draw(&baseline()).unwrap().unwrap();
-            let against = Against::new(baseline(), map.clone());
+            let map = BaselineIndex::build(&baseline()).unwrap().unwrap();
+            let against = PreparedBaseline::new(baseline(), map.clone());
             let mut next = former.clone();
             next[100..200].fill(7);
             let worth = |bytes: &[u8]| estimate_delta(&open("next", bytes), length as u64, &against);
             assert_eq!(worth(&next), DeltaEstimate::Most, "{length}");
-            next[..length / 2].copy_from_slice(&noise(length / 2, 2));
+            next[..length / 2].copy_from_slice(&random_bytes(length / 2, 2));
             assert_eq!(worth(&next), DeltaEstimate::Some, "{length}");
-            assert_eq!(worth(&noise(length, 3)), DeltaEstimate::Nothing, "{length}");
+            assert_eq!(worth(&random_bytes(length, 3)), DeltaEstimate::Nothing, "{length}");
         }
     }
 }

@@ -1,19 +1,19 @@
 //! One worker's delta search in one file, which chooses an `hde` encoding for each chunk. It matches against the
-//! baseline first ([`Against`]), then against earlier parts of the file itself. Archives are decompressed if the
+//! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Archives are decompressed if the
 //! network path is slow enough.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::RangeSet;
-use dwcp_hde::{Encoded, Encoder, Own, Repeats};
+use dwcp_hde::{Encoded, Encoder, ObjectHistory, Repeats};
 
-use super::{Against, Front, SearchCursor};
+use super::{FilePrefix, PreparedBaseline, SearchCursor};
 
 /// Search state carried from chunk to chunk.
 pub struct Search {
     /// The position in the baseline.
-    pub ground: SearchCursor,
+    pub cursor: SearchCursor,
     /// The file being sent, or `None` for a stream.
     source: Option<Arc<OwnedFd>>,
     /// The self-match index and the ranges encoded so far, or `None` if chunks must not depend on each other.
@@ -25,7 +25,7 @@ pub struct Search {
 
 /// The encodings that the network path and the peer allow for a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ways {
+pub struct DeltaOptions {
     /// Zstandard level for literals.
     pub level: u8,
     /// The chunk may copy from chunks that were sent before it.
@@ -40,7 +40,7 @@ impl Search {
     pub fn new(window_bytes: u64, source: Option<Arc<OwnedFd>>) -> Self {
         let repeats = source.as_ref().map(|_| (Repeats::default(), RangeSet::new()));
         Self {
-            ground: SearchCursor::new(window_bytes),
+            cursor: SearchCursor::new(window_bytes),
             source,
             repeats,
             failed_unpacks: 0,
@@ -57,19 +57,20 @@ impl Search {
     /// Encodes the chunk at `offset` as a delta block. Returns `None` if it is better sent without one.
     pub fn encode(
         &mut self,
-        (against, encoder): (&Arc<Against>, &mut Encoder),
+        (against, encoder): (&Arc<PreparedBaseline>, &mut Encoder),
         (offset, plain): (u64, &[u8]),
-        options: Ways,
+        options: DeltaOptions,
         out: &mut [u8],
     ) -> Option<Encoded> {
         self.note(offset, plain.len() as u64);
         let source = self.source.clone();
-        let front = source.as_deref().map(|file| Front { file, length: offset });
+        let front = source.as_deref().map(|file| FilePrefix { file, length: offset });
         let is_alone = offset == 0 && plain.len() < CHUNK_BYTES as usize;
         let repeats = self.repeats.as_mut().filter(|_| options.repeats && !is_alone);
-        let mut own = front.as_ref().zip(repeats).map(|(before, (repeats, _))| Own { before, repeats });
+        let mut own =
+            front.as_ref().zip(repeats).map(|(before, (repeats, _))| ObjectHistory { before, repeats });
         let found =
-            against.encode_in(encoder, &mut self.ground, (offset, plain), own.as_mut(), options.level, out);
+            against.encode_in(encoder, &mut self.cursor, (offset, plain), own.as_mut(), options.level, out);
         let found = found.map(|found| found.encoded).or_else(|| {
             encoder
                 .encode_repeats((plain, own.as_mut()?), against.referenced_id(), options.level, out)

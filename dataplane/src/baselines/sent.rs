@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use dwcp_abi::wire::{ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::features;
 
 use super::file::each_part;
@@ -53,19 +53,20 @@ pub struct SentTo {
 
 /// Files sent to a peer that may serve as baselines for a new file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Before {
+pub struct SimilarFiles {
     /// The version that the peer probably has under this name, or `None` if only the peer knows which baseline it will
     /// use.
-    pub former: Option<Held>,
+    pub former: Option<BaselineRef>,
     /// Content IDs to list in the announcement, best first.
     pub like: Vec<ContentId>,
     /// Files that each contain part of the new one, largest share first. Empty if they add nothing to `like`.
-    pub parts: Vec<Held>,
+    pub parts: Vec<BaselineRef>,
 }
 
-impl Before {
+impl SimilarFiles {
     /// No similar file is known.
-    pub const NOTHING: Self = Self { former: Some(Held::NOTHING), like: Vec::new(), parts: Vec::new() };
+    pub const NOTHING: Self =
+        Self { former: Some(BaselineRef::NOTHING), like: Vec::new(), parts: Vec::new() };
 }
 
 /// A similarity sketch, computed incrementally.
@@ -139,7 +140,7 @@ impl SentCatalog {
     }
 
     /// Returns the peer's files that share enough features, best first, each with the estimated bytes in common.
-    pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, Held)> {
+    pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, BaselineRef)> {
         self.lock().like(peer, features)
     }
 
@@ -194,12 +195,12 @@ impl SentTo {
     /// newest. If the path is new, or the file was moved there as in log rotation, the catalog is searched by content,
     /// which reads part of the file.
     #[must_use]
-    pub fn before(&self, file: &OwnedFd, length: u64) -> Before {
+    pub fn similar_files(&self, file: &OwnedFd, length: u64) -> SimilarFiles {
         let (versions, is_moved) = self.versions_of(file);
         let latest = versions.first().copied();
         let mut like: Vec<ContentId> = versions.iter().map(|held| held.content).collect();
         if latest.is_some() && !is_moved {
-            return Before { former: latest, like, parts: Vec::new() };
+            return SimilarFiles { former: latest, like, parts: Vec::new() };
         }
         // The worker that reads the chunks will report the error.
         let features = read_pieces(file, length).unwrap_or_default();
@@ -215,14 +216,14 @@ impl SentTo {
         }
         let former = match latest {
             _ if !parts.is_empty() => None,
-            None if like.is_empty() => Some(Held::NOTHING),
+            None if like.is_empty() => Some(BaselineRef::NOTHING),
             latest => latest,
         };
-        Before { former, like, parts }
+        SimilarFiles { former, like, parts }
     }
 
     /// Returns the versions sent from the file's path, newest first, and whether this inode was sent from another path.
-    fn versions_of(&self, file: &OwnedFd) -> (Vec<Held>, bool) {
+    fn versions_of(&self, file: &OwnedFd) -> (Vec<BaselineRef>, bool) {
         let path = path_of(file);
         if path.is_empty() {
             return (Vec::new(), false);
@@ -232,7 +233,7 @@ impl SentTo {
         let got = || state.files.values().rev().filter(move |sent| sent.peer == peer);
         let versions = |sent: &SentFile| {
             let former = sent.history.iter().rev().copied();
-            std::iter::once(sent.held()).chain(former).take(LIKE_MAX).collect::<Vec<Held>>()
+            std::iter::once(sent.held()).chain(former).take(LIKE_MAX).collect::<Vec<BaselineRef>>()
         };
         let latest = got().find(|sent| sent.source == source);
         let is_moved =
@@ -242,13 +243,13 @@ impl SentTo {
 
     /// Returns the files that resemble `features`, best first, each with the estimated bytes in common.
     #[must_use]
-    pub fn like_bytes(&self, features: &Features) -> Vec<(u64, Held)> {
+    pub fn like_bytes(&self, features: &Features) -> Vec<(u64, BaselineRef)> {
         self.sent.like(self.peer, features)
     }
 
     /// Whether this content was sent to the peer, even if a later version has replaced it.
     #[must_use]
-    pub fn includes(&self, held: Held) -> bool {
+    pub fn includes(&self, held: BaselineRef) -> bool {
         let is_it = |sent: &SentFile| sent.held() == held || sent.history.contains(&held);
         self.sent.lock().files.values().any(|sent| sent.peer == self.peer && is_it(sent))
     }
@@ -284,7 +285,7 @@ fn read_pieces(file: &OwnedFd, length: u64) -> io::Result<Features> {
 mod tests {
     use super::*;
     use crate::baselines::damage::each_damaged;
-    use crate::node::noise;
+    use crate::node::random_bytes;
 
     struct Space {
         directory: tempfile::TempDir,
@@ -313,29 +314,30 @@ mod tests {
         fn like(&self, peer: &[u8], bytes: &[u8]) -> Vec<ContentId> {
             let file = self.file("new", bytes);
             let to = self.sent.to(Tag::of(peer));
-            to.map(|to| to.before(&file, bytes.len() as u64).like).unwrap_or_default()
+            to.map(|to| to.similar_files(&file, bytes.len() as u64).like).unwrap_or_default()
         }
     }
 
     #[test]
     fn copies_parts_and_archives_match_and_unrelated_files_do_not() {
         let space = Space::new();
-        let (small, large) = (noise(300_000, 1), noise(12_000_000, 2));
+        let (small, large) = (random_bytes(300_000, 1), random_bytes(12_000_000, 2));
         let (one, other) = (space.note(b"a", "one", &small), space.note(b"a", "other", &large));
         let mut changed = small.clone();
         changed.splice(1000..1000, *b"inserted");
         assert_eq!(space.like(b"a", &changed), [one]);
         assert_eq!(space.like(b"a", &large[5_000_001..7_000_000]), [other]);
         assert_eq!(
-            space.like(b"a", &[&noise(9_000_000, 3)[..], &large, &noise(9_000_000, 4)].concat()),
+            space
+                .like(b"a", &[&random_bytes(9_000_000, 3)[..], &large, &random_bytes(9_000_000, 4)].concat()),
             [other]
         );
-        assert_eq!(space.like(b"a", &noise(3_000_000, 5)), []);
+        assert_eq!(space.like(b"a", &random_bytes(3_000_000, 5)), []);
         assert_eq!(space.like(b"a", &vec![0; 3_000_000]), []);
         assert_eq!(space.like(b"b", &changed), [], "another peer must not learn of it");
         let mut passing = Features::default();
         large[7_000_000..7_600_000].chunks(16_000).for_each(|frame| passing.add(frame));
-        let held = Held { content: other, length: large.len() as u64 };
+        let held = BaselineRef { content: other, length: large.len() as u64 };
         let like = space.sent.to(Tag::of(b"a")).unwrap().like_bytes(&passing);
         let [(common_bytes, found)] = like[..] else { panic!("{like:?}") };
         assert!(found == held && common_bytes > 200_000, "{like:?}");
@@ -344,16 +346,16 @@ mod tests {
     #[test]
     fn latest_version_wins_and_survives_a_restart() {
         let mut space = Space::new();
-        let mut bytes = noise(1_000_000, 1);
+        let mut bytes = random_bytes(1_000_000, 1);
         let versions = [1, 2, 3].map(|number| {
             bytes[500_000] = number;
             space.note(b"a", "file", &bytes)
         });
         assert_eq!(space.like(b"a", &bytes), [versions[2]]);
         let includes = |space: &Space, content| {
-            let held = Held { content, length: bytes.len() as u64 };
+            let held = BaselineRef { content, length: bytes.len() as u64 };
             let to = |peer: &[u8]| space.sent.to(Tag::of(peer));
-            assert!(to(b"b").is_none() && !to(b"a").unwrap().includes(Held { length: 7, ..held }));
+            assert!(to(b"b").is_none() && !to(b"a").unwrap().includes(BaselineRef { length: 7, ..held }));
             to(b"a").unwrap().includes(held)
         };
         assert!(versions.iter().all(|version| includes(&space, *version)), "it may have them all");
@@ -379,16 +381,19 @@ mod tests {
     #[test]
     fn previous_versions_take_precedence_over_similar_files() {
         let space = Space::new();
-        let (bytes, mut versions) = (noise(600_000, 1), Vec::new());
+        let (bytes, mut versions) = (random_bytes(600_000, 1), Vec::new());
         let before = |name: &str, bytes: &[u8]| {
             let file = space.file(name, bytes);
-            space.sent.to(Tag::of(b"a")).unwrap().before(&file, bytes.len() as u64)
+            space.sent.to(Tag::of(b"a")).unwrap().similar_files(&file, bytes.len() as u64)
         };
         let copy = space.note(b"a", "copy", &[&bytes[..], b"copied"].concat());
-        assert_eq!(before("file", &bytes), Before { former: None, like: vec![copy], parts: Vec::new() });
+        assert_eq!(
+            before("file", &bytes),
+            SimilarFiles { former: None, like: vec![copy], parts: Vec::new() }
+        );
         for number in 0..4 {
             versions.insert(0, space.note(b"a", "file", &[&bytes[..], &[number]].concat()));
-            let Before { former, like, parts } = before("file", &bytes);
+            let SimilarFiles { former, like, parts } = before("file", &bytes);
             assert_eq!(former.map(|held| held.content), versions.first().copied());
             let expected: Vec<_> = versions.iter().copied().take(LIKE_MAX).collect();
             assert_eq!((like, parts), (expected, Vec::new()));
@@ -398,16 +403,17 @@ mod tests {
     #[test]
     fn archive_members_and_moved_files_are_listed_as_parts() {
         let space = Space::new();
-        let contents = [1, 2, 3].map(|seed| noise(1_000_000, seed));
+        let contents = [1, 2, 3].map(|seed| random_bytes(1_000_000, seed));
         let [first, second, third] = &contents;
         let noted = [("first", first), ("second", second), ("third", third)]
             .map(|(name, bytes)| space.note(b"a", name, bytes));
         let before = |file: &OwnedFd, length| {
-            let Before { former, parts, .. } = space.sent.to(Tag::of(b"a")).unwrap().before(file, length);
+            let SimilarFiles { former, parts, .. } =
+                space.sent.to(Tag::of(b"a")).unwrap().similar_files(file, length);
             assert_eq!(former, None, "only the peer knows which of them it has");
             parts.iter().map(|part| part.content).collect::<BTreeSet<_>>()
         };
-        let archive = [&noise(500_000, 4)[..], first, third, &noise(500_000, 5)].concat();
+        let archive = [&random_bytes(500_000, 4)[..], first, third, &random_bytes(500_000, 5)].concat();
         let file = space.file("archive", &archive);
         assert_eq!(before(&file, archive.len() as u64), BTreeSet::from([noted[0], noted[2]]));
         let path = |name: &str| space.directory.path().join(name);
@@ -430,7 +436,8 @@ mod tests {
                 .map(|(number, content)| (File::open(path(number)).unwrap().into(), *content))
                 .collect();
             for (file, content) in &rotated {
-                let Before { like, parts, .. } = space.sent.to(Tag::of(b"a")).unwrap().before(file, length);
+                let SimilarFiles { like, parts, .. } =
+                    space.sent.to(Tag::of(b"a")).unwrap().similar_files(file, length);
                 // The receiver looks for parts first.
                 let named = parts.first().map(|part| part.content).or(like.first().copied());
                 assert_eq!(named, Some(*content), "night {night}");
@@ -439,23 +446,23 @@ mod tests {
                 space.sent.note(Tag::of(b"a"), (file, &path_of(file), length), *content).unwrap();
             }
             if let Some(latest) = contents.first() {
-                let again = noise(length as usize, night as u8 - 1);
+                let again = random_bytes(length as usize, night as u8 - 1);
                 assert_eq!(space.like(b"a", &again), [*latest], "it has two names, and is named once");
             }
-            contents.insert(0, space.note(b"a", "log.0", &noise(length as usize, night as u8)));
+            contents.insert(0, space.note(b"a", "log.0", &random_bytes(length as usize, night as u8)));
         }
     }
 
     /// The shorter version has denser features.
     #[test]
     fn older_version_is_not_listed_as_a_part_with_the_latest() {
-        let (space, bytes) = (Space::new(), noise(16_000_000, 1));
+        let (space, bytes) = (Space::new(), random_bytes(16_000_000, 1));
         space.note(b"a", "dump-1", &bytes[..10_000_000]);
         let latest = space.note(b"a", "dump-2", &bytes);
         let next = [&bytes[..], b"one line more"].concat();
         let file = space.file("dump-3", &next);
         let to = space.sent.to(Tag::of(b"a")).unwrap();
-        let Before { like, parts, .. } = to.before(&file, next.len() as u64);
+        let SimilarFiles { like, parts, .. } = to.similar_files(&file, next.len() as u64);
         assert_eq!((like[0], parts), (latest, Vec::new()));
     }
 }

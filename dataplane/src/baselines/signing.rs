@@ -7,8 +7,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{ContentId, Held, SIGNATURE_PART_BYTES, Signature};
-use dwcp_hde::{Baseline as _, Copied, Copies, Cutter, SIGNATURE_BYTES_MAX, SignedChunk};
+use dwcp_abi::wire::{BaselineRef, ContentId, SIGNATURE_PART_BYTES, Signature};
+use dwcp_hde::{Baseline as _, Chunker, Copied, Copies, SIGNATURE_BYTES_MAX, SignedChunk};
 
 use super::FileBaseline;
 use super::file::{ReadCursor, each_part};
@@ -27,7 +27,7 @@ pub struct CommonRanges {
 pub struct SignatureBuilder {
     baseline: Arc<FileBaseline>,
     walk: ReadCursor,
-    cutter: Cutter,
+    cutter: Chunker,
     signature: Vec<u8>,
 }
 
@@ -36,7 +36,7 @@ impl SignatureBuilder {
     #[must_use]
     pub fn new(baseline: Arc<FileBaseline>, seed: u64) -> Self {
         let length = baseline.length();
-        let (walk, cutter) = (ReadCursor { at: 0, length }, Cutter::new(length, seed));
+        let (walk, cutter) = (ReadCursor { at: 0, length }, Chunker::new(length, seed));
         Self { baseline, walk, cutter, signature: Vec::new() }
     }
 
@@ -72,7 +72,7 @@ impl SignatureBuilder {
 /// Reassembles a requested signature. Its parts may arrive in any order and more than once.
 #[derive(Debug)]
 pub struct SignatureAssembler {
-    held: Held,
+    held: BaselineRef,
     seed: u64,
     signature: Vec<u8>,
     /// Which parts have arrived.
@@ -92,7 +92,7 @@ pub struct SignatureRequest {
 /// A complete signature of the receiver's baseline.
 #[derive(Debug)]
 pub struct RemoteSignature {
-    held: Held,
+    held: BaselineRef,
     seed: u64,
     copies: Copies,
 }
@@ -117,7 +117,7 @@ const SHARED_PART_MIN: u64 = 50;
 impl SignatureAssembler {
     /// Expects a signature of the baseline `held`.
     #[must_use]
-    pub fn new(held: Held) -> Self {
+    pub fn new(held: BaselineRef) -> Self {
         // `RandomState` combines random keys from the OS with a counter.
         let seed = RandomState::new().build_hasher().finish();
         Self { held, seed, signature: Vec::new(), arrived: Vec::new() }
@@ -164,7 +164,7 @@ impl SignatureAssembler {
 impl SignatureRequest {
     /// Creates a request for a file of `size` bytes whose receiver has `held`.
     #[must_use]
-    pub fn new(file: Arc<OwnedFd>, size: u64, held: Held) -> Self {
+    pub fn new(file: Arc<OwnedFd>, size: u64, held: BaselineRef) -> Self {
         Self { file, size, own: None, assembler: SignatureAssembler::new(held) }
     }
 
@@ -179,7 +179,7 @@ impl SignatureRequest {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn read_ahead(&mut self) -> io::Result<()> {
-        if self.size / Cutter::mean_bytes(self.assembler.held.length) <= OWN_CHUNKS_MAX {
+        if self.size / Chunker::mean_bytes(self.assembler.held.length) <= OWN_CHUNKS_MAX {
             let mut own = Vec::new();
             self.cut(|chunk| own.push(chunk))?;
             self.own = Some(own);
@@ -206,7 +206,7 @@ impl SignatureRequest {
     }
 
     fn cut(&self, mut found: impl FnMut(SignedChunk)) -> io::Result<()> {
-        let mut cutter = Cutter::new(self.assembler.held.length, self.assembler.seed);
+        let mut cutter = Chunker::new(self.assembler.held.length, self.assembler.seed);
         let file = File::from(self.file.try_clone()?);
         each_part(&file, self.size, |bytes| cutter.push(bytes, &mut found))?;
         cutter.finish(found);
@@ -217,7 +217,7 @@ impl SignatureRequest {
 impl RemoteSignature {
     /// Returns the ranges of a stream part that the receiver has, or `None` if they are too small to be worthwhile.
     pub fn shared(&mut self, part: &[u8]) -> Option<CommonRanges> {
-        let mut cutter = Cutter::new(self.held.length, self.seed);
+        let mut cutter = Chunker::new(self.held.length, self.seed);
         cutter.push(part, |chunk| self.copies.look_up(chunk));
         cutter.finish(|chunk| self.copies.look_up(chunk));
         CommonRanges::worth(self.held, self.copies.take_copied(), part.len() as u64)
@@ -226,7 +226,7 @@ impl RemoteSignature {
 
 impl CommonRanges {
     /// Returns the matches if they cover enough of `size` bytes.
-    fn worth(held: Held, copied: Vec<Copied>, size: u64) -> Option<Self> {
+    fn worth(held: BaselineRef, copied: Vec<Copied>, size: u64) -> Option<Self> {
         let shared = Self { content: held.content, copied };
         let bytes = shared.bytes();
         tracing::debug!(
@@ -248,9 +248,9 @@ impl CommonRanges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::noise;
+    use crate::node::random_bytes;
 
-    fn request(space: &std::path::Path, bytes: &[u8], held: Held) -> SignatureRequest {
+    fn request(space: &std::path::Path, bytes: &[u8], held: BaselineRef) -> SignatureRequest {
         let path = space.join("own");
         std::fs::write(&path, bytes).unwrap();
         SignatureRequest::new(Arc::new(File::open(path).unwrap().into()), bytes.len() as u64, held)
@@ -259,10 +259,10 @@ mod tests {
     #[test]
     fn signature_parts_may_arrive_in_any_order() {
         let space = tempfile::tempdir().unwrap();
-        let remote = noise(6_000_000, 1);
+        let remote = random_bytes(6_000_000, 1);
         let path = space.path().join("there");
         std::fs::write(&path, &remote).unwrap();
-        let held = Held { content: dwcp_hde::content_id(&remote), length: remote.len() as u64 };
+        let held = BaselineRef { content: dwcp_hde::content_id(&remote), length: remote.len() as u64 };
         let baseline = FileBaseline::new(File::open(path).unwrap().into(), held.content, held.length);
         let baseline = Arc::new(baseline);
         let own = [&remote[3_000_000..], &remote[..2_000_000]].concat();
@@ -297,10 +297,10 @@ mod tests {
 
     #[test]
     fn parts_of_a_stream_are_compared_one_by_one() {
-        let (remote, mut signature) = (noise(6_000_000, 1), Vec::new());
-        let held = Held { content: ContentId([0; 16]), length: remote.len() as u64 };
+        let (remote, mut signature) = (random_bytes(6_000_000, 1), Vec::new());
+        let held = BaselineRef { content: ContentId([0; 16]), length: remote.len() as u64 };
         let mut assembler = SignatureAssembler::new(held);
-        let mut cutter = Cutter::new(held.length, assembler.seed());
+        let mut cutter = Chunker::new(held.length, assembler.seed());
         let mut add = |chunk: SignedChunk| signature.extend_from_slice(&chunk.entry.to_le_bytes());
         cutter.push(&remote, &mut add);
         cutter.finish(&mut add);
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn invalid_signature_parts_are_rejected() {
         let space = tempfile::tempdir().unwrap();
-        let held = Held { content: ContentId([7; 16]), length: 5_000_000 };
+        let held = BaselineRef { content: ContentId([7; 16]), length: 5_000_000 };
         let total = (SIGNATURE_PART_BYTES + 8) as u32;
         let right =
             Signature { object: 1, baseline: held, offset: 0, total, bytes: &[1; SIGNATURE_PART_BYTES] };
@@ -337,6 +337,9 @@ mod tests {
         assert_eq!(add_part(Signature { offset: u32::MAX, ..right }), SignatureProgress::Unavailable);
         assert_eq!(add_part(Signature { bytes: &[1; 8], ..right }), SignatureProgress::Unavailable);
         assert_eq!(add_part(Signature { bytes: b"", ..last }), SignatureProgress::Unavailable);
-        assert_eq!(add_part(Signature { baseline: Held::NOTHING, ..right }), SignatureProgress::Unavailable);
+        assert_eq!(
+            add_part(Signature { baseline: BaselineRef::NOTHING, ..right }),
+            SignatureProgress::Unavailable
+        );
     }
 }

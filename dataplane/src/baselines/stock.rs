@@ -16,18 +16,18 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dwcp_abi::wire::{ContentId, Extra, Held, extras};
+use dwcp_abi::wire::{BaselineRef, ContentId, EntryExtension, extras};
 use dwcp_hde::PARTS_MAX;
 
 use super::sent::Tag;
 use super::{PendingHash, replace};
 use crate::identity;
-use crate::tree::Fingerprint;
+use crate::tree::FileStamp;
 use stored::{FileIdentity, ReceivedFile, read, write};
 
 /// The most recently received files, newest last.
 #[derive(Debug, Default)]
-pub struct Stock {
+pub struct ReceivedCatalog {
     file: Option<PathBuf>,
     state: Mutex<State>,
 }
@@ -40,7 +40,7 @@ struct State {
 
 /// The metadata of an announced file.
 #[derive(Debug, Clone, Copy)]
-pub struct Coming<'a> {
+pub struct IncomingFile<'a> {
     /// Its name, with or without directories.
     pub name: &'a [u8],
     /// Its size in bytes.
@@ -83,7 +83,7 @@ const CANDIDATES_MAX: usize = 4;
 /// Maximum number of one peer's files that a query opens.
 const FROM_PEER_MAX: usize = 256;
 
-impl Stock {
+impl ReceivedCatalog {
     /// Loads the catalog from the state directory. A corrupt catalog is discarded.
     #[must_use]
     pub fn open(state: &Path) -> Self {
@@ -128,7 +128,7 @@ impl Stock {
     /// Returns baseline candidates for an incoming file, best first. Other peers' files never displace the peer's own,
     /// because that would reveal their existence.
     #[must_use]
-    pub fn like(&self, peer: identity::Fingerprint, incoming: Coming<'_>) -> Vec<Candidate> {
+    pub fn like(&self, peer: identity::Fingerprint, incoming: IncomingFile<'_>) -> Vec<Candidate> {
         let (peer, state) = (Tag::of(&peer.0), self.lock());
         let series: Vec<u8> = series(incoming.name).collect();
         let (like, _) = incoming.named();
@@ -160,7 +160,7 @@ impl Stock {
 
     /// Returns the candidates for each part that the sender listed, the peer's own file first.
     #[must_use]
-    pub fn parts(&self, peer: identity::Fingerprint, incoming: Coming<'_>) -> Vec<Vec<Candidate>> {
+    pub fn parts(&self, peer: identity::Fingerprint, incoming: IncomingFile<'_>) -> Vec<Vec<Candidate>> {
         let (peer, state, (_, parts)) = (Tag::of(&peer.0), self.lock(), incoming.named());
         let find = |content: ContentId, is_own: bool| {
             let stored = state.with(content).find(|stored| (stored.peer == peer) == is_own)?.clone();
@@ -179,8 +179,8 @@ impl Stock {
 
     /// Returns the stamp of a file that this peer sent, if its metadata alone proves that it is unmodified.
     #[must_use]
-    pub fn untouched_from(&self, peer: identity::Fingerprint, file: &OwnedFd) -> Option<Fingerprint> {
-        let seen = Fingerprint::of_file(file).ok()?;
+    pub fn untouched_from(&self, peer: identity::Fingerprint, file: &OwnedFd) -> Option<FileStamp> {
+        let seen = FileStamp::of_file(file).ok()?;
         let found = (Tag::of(&peer.0), FileIdentity::of(file)?.0, seen.ctime);
         let is_it = |stored: &ReceivedFile| (stored.peer, stored.mark, stored.changed) == found;
         self.lock().latest().any(is_it).then_some(seen)
@@ -196,8 +196,8 @@ impl Stock {
     pub fn from_peer(
         &self,
         peer: identity::Fingerprint,
-        is_eligible: impl Fn(Held) -> bool,
-    ) -> impl Iterator<Item = (Held, OwnedFd)> {
+        is_eligible: impl Fn(BaselineRef) -> bool,
+    ) -> impl Iterator<Item = (BaselineRef, OwnedFd)> {
         let (peer, state) = (Tag::of(&peer.0), self.lock());
         let eligible =
             |stored: &&ReceivedFile| stored.peer == peer && stored.held().is_some_and(&is_eligible);
@@ -234,22 +234,22 @@ impl Stock {
     }
 }
 
-impl Coming<'_> {
+impl IncomingFile<'_> {
     /// Returns the content IDs that the sender listed: similar files, and files that contain parts.
     fn named(&self) -> (Vec<ContentId>, Vec<ContentId>) {
         let (mut like, mut parts) = (Vec::new(), Vec::new());
         for extra in extras(self.extra).map_while(Result::ok) {
             match extra {
-                Extra::Like(content) if like.len() < CANDIDATES_MAX => like.push(content),
-                Extra::Part(content) if parts.len() < PARTS_MAX => parts.push(content),
-                Extra::Like(_)
-                | Extra::Part(_)
-                | Extra::Digest(_)
-                | Extra::Attribute(_)
-                | Extra::User(_)
-                | Extra::Group(_)
-                | Extra::Node(_)
-                | Extra::Allocated(_) => {}
+                EntryExtension::Like(content) if like.len() < CANDIDATES_MAX => like.push(content),
+                EntryExtension::Part(content) if parts.len() < PARTS_MAX => parts.push(content),
+                EntryExtension::Like(_)
+                | EntryExtension::Part(_)
+                | EntryExtension::Digest(_)
+                | EntryExtension::Attribute(_)
+                | EntryExtension::User(_)
+                | EntryExtension::Group(_)
+                | EntryExtension::Node(_)
+                | EntryExtension::Allocated(_) => {}
             }
         }
         (like, parts)
@@ -315,11 +315,11 @@ mod tests {
 
     const PEER: identity::Fingerprint = identity::Fingerprint([1; 32]);
 
-    fn note(stock: &Stock, path: &Path, bytes: &[u8]) -> (i64, i64) {
+    fn note(stock: &ReceivedCatalog, path: &Path, bytes: &[u8]) -> (i64, i64) {
         fs::write(path, bytes).unwrap();
         let file = OwnedFd::from(File::open(path).unwrap());
         stock.note(PEER, &file, Some(dwcp_hde::content_id(bytes)));
-        Fingerprint::of_file(&file).unwrap().mtime
+        FileStamp::of_file(&file).unwrap().mtime
     }
 
     #[test]
@@ -327,14 +327,16 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let path = |name: &str| directory.join(name);
-        let found_with = |stock: &Stock, name: &str, size, modified, extra: &[u8]| {
-            let like = stock.like(PEER, Coming { name: name.as_bytes(), size, modified, extra });
+        let found_with = |stock: &ReceivedCatalog, name: &str, size, modified, extra: &[u8]| {
+            let like = stock.like(PEER, IncomingFile { name: name.as_bytes(), size, modified, extra });
             let name =
                 |path: &[u8]| String::from_utf8_lossy(&path[directory.as_os_str().len() + 1..]).into_owned();
             like.iter().map(|found| (found.match_kind, name(found.path()))).collect::<Vec<_>>()
         };
-        let found = |stock: &Stock, name: &str, size, modified| found_with(stock, name, size, modified, b"");
-        let stock = Stock::open(&directory);
+        let found = |stock: &ReceivedCatalog, name: &str, size, modified| {
+            found_with(stock, name, size, modified, b"")
+        };
+        let stock = ReceivedCatalog::open(&directory);
         let modified = note(&stock, &path("db-2024-01-31.dump"), &[1; 1000]);
         note(&stock, &path("db-2024-02-01.dump"), &[1; 1100]);
         note(&stock, &path("photo"), &[1; 1000]);
@@ -348,11 +350,11 @@ mod tests {
         assert_eq!(found(&stock, "renamed", 1000, other), []);
         assert!(found(&stock, "renamed", 1000, modified).contains(&(MatchKind::Same, series[1].1.clone())));
         stock.save();
-        let again = Stock::open(&directory);
+        let again = ReceivedCatalog::open(&directory);
         assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it survives a restart");
         let mut listed = [0; 34];
         for (record, like) in listed.chunks_exact_mut(17).zip([&[9][..], &[1; 1100]]) {
-            Extra::Like(dwcp_hde::content_id(like)).encode(record).unwrap();
+            EntryExtension::Like(dwcp_hde::content_id(like)).encode(record).unwrap();
         }
         let listed = found_with(&again, "renamed", 7, other, &listed);
         assert_eq!(listed, [(MatchKind::Listed, series[0].1.clone())]);
@@ -372,12 +374,12 @@ mod tests {
     fn peer_owns_its_files_until_they_are_modified() {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
-        let stock = Stock::open(&directory);
+        let stock = ReceivedCatalog::open(&directory);
         for (name, bytes) in [("first", &b"1"[..]), ("second", b"two"), ("third", b"three")] {
             note(&stock, &directory.join(name), bytes);
         }
         stock.save();
-        let stock = Stock::open(&directory);
+        let stock = ReceivedCatalog::open(&directory);
         let lengths = |peer, least| {
             let files = stock.from_peer(peer, |held| held.length > least);
             files.map(|(held, _)| held.length).collect::<Vec<_>>()
@@ -395,7 +397,7 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let (path, moved) = (directory.join("file"), directory.join("file.1"));
-        let (stock, other) = (Stock::open(&directory), identity::Fingerprint([2; 32]));
+        let (stock, other) = (ReceivedCatalog::open(&directory), identity::Fingerprint([2; 32]));
         let modified = note(&stock, &path, b"content");
         let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
         let content = dwcp_hde::content_id(b"content");
@@ -404,9 +406,9 @@ mod tests {
         assert!(stock.untouched_from(PEER, &open(&path)).is_some());
         assert!(stock.untouched_from(other, &open(&path)).is_none());
         let mut listed = [0; 17];
-        Extra::Like(content).encode(&mut listed).unwrap();
+        EntryExtension::Like(content).encode(&mut listed).unwrap();
         let own = |peer, is_searched| {
-            let incoming = Coming { name: b"new", size: 9, modified: (7, 7), extra: &listed };
+            let incoming = IncomingFile { name: b"new", size: 9, modified: (7, 7), extra: &listed };
             let found = stock.like(peer, incoming);
             assert_eq!(found.len(), 1);
             found[0].open_own(is_searched).is_some()
@@ -427,7 +429,7 @@ mod tests {
     #[test]
     fn oldest_entries_are_evicted() {
         let space = tempfile::tempdir().unwrap();
-        let stock = Stock::default();
+        let stock = ReceivedCatalog::default();
         for number in 0..FILES_MAX + 3 {
             let path = number.to_string().into_bytes();
             let mark = FileIdentity { inode: 1, born: 1, size: 1, modified: (0, 0) };

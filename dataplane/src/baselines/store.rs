@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use dwcp_abi::wire::{ContentId, Held};
-use dwcp_hde::{ChainError, Discard, Relief, VersionRecord, VersionRules, Versions};
+use dwcp_abi::wire::{BaselineRef, ContentId};
+use dwcp_hde::{ChainError, Discard, Eviction, VersionRecord, VersionRules, Versions};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::maps::IndexCache;
 use super::notes::{Note, Notes, content_of, name, since_epoch};
-use super::{FileBaseline, Map};
-use crate::tree::Fingerprint;
+use super::{BaselineIndex, FileBaseline};
+use crate::tree::FileStamp;
 
 pub(super) struct Store {
     directory: PathBuf,
@@ -123,7 +123,7 @@ impl Store {
     pub(super) fn keep(
         &self,
         (file, object): (&OwnedFd, &Arc<[u8]>),
-        seen: &Fingerprint,
+        seen: &FileStamp,
         content: ContentId,
     ) -> io::Result<()> {
         let chain = self.lock().chain(content);
@@ -135,7 +135,7 @@ impl Store {
         self.enforce_limits();
         let (is_here, length) = (self.lock().record(content).is_some(), seen.size.unsigned_abs());
         // Index the version now, so that the next transfer need not wait for that.
-        let is_other = is_here && self.open_version(Held { content, length })?.is_none();
+        let is_other = is_here && self.open_version(BaselineRef { content, length })?.is_none();
         if is_other {
             self.remove(content);
         }
@@ -150,7 +150,7 @@ impl Store {
     fn copy(
         &self,
         file: &OwnedFd,
-        seen: &Fingerprint,
+        seen: &FileStamp,
         content: ContentId,
         object: Arc<[u8]>,
     ) -> io::Result<bool> {
@@ -196,7 +196,10 @@ impl Store {
     }
 
     /// Opens a version with its index. Returns `None` if the file does not match its content ID.
-    pub(super) fn open_version(&self, held: Held) -> io::Result<Option<(FileBaseline, Map)>> {
+    pub(super) fn open_version(
+        &self,
+        held: BaselineRef,
+    ) -> io::Result<Option<(FileBaseline, BaselineIndex)>> {
         let was_whole = self.is_whole(held.content);
         if was_whole == Some(false) && !self.unpack(held)? {
             return Ok(None);
@@ -254,11 +257,13 @@ impl Store {
     /// Deletes versions or converts them to deltas until the store is within its limits.
     pub(super) fn enforce_limits(&self) {
         loop {
-            let step = self.lock().relief();
+            let step = self.lock().next_eviction();
             match step {
                 None => return,
-                Some(Relief::Delete(removed)) => removed.into_iter().for_each(|content| self.delete(content)),
-                Some(Relief::Pack { version, newest }) => {
+                Some(Eviction::Delete(removed)) => {
+                    removed.into_iter().for_each(|content| self.delete(content))
+                }
+                Some(Eviction::Pack { version, newest }) => {
                     let packed = self.pack(version, newest).unwrap_or_else(|error| {
                         tracing::debug!(%error, "cannot convert an old baseline to a delta; deleting it");
                         false
@@ -335,9 +340,9 @@ impl Store {
 
 /// Whether a file may still begin with the bytes that were sent. It may have been renamed, unlinked or appended to
 /// since. The copy is verified against its content ID when it is opened.
-fn may_begin_as(file: &OwnedFd, seen: &Fingerprint) -> bool {
-    let is_it = |now: Fingerprint| now.size > seen.size || (now.size, now.mtime) == (seen.size, seen.mtime);
-    Fingerprint::of_file(file).is_ok_and(is_it)
+fn may_begin_as(file: &OwnedFd, seen: &FileStamp) -> bool {
+    let is_it = |now: FileStamp| now.size > seen.size || (now.size, now.mtime) == (seen.size, seen.mtime);
+    FileStamp::of_file(file).is_ok_and(is_it)
 }
 
 #[cfg(test)]
@@ -350,7 +355,7 @@ mod tests {
         let (path, bytes) = (space.join("source"), [7_u8; 1000]);
         fs::write(&path, bytes)?;
         let (file, content) = (OwnedFd::from(File::open(path)?), dwcp_hde::content_id(&bytes));
-        store.keep((&file, &Arc::from(&b"/source"[..])), &Fingerprint::of_file(&file)?, content)?;
+        store.keep((&file, &Arc::from(&b"/source"[..])), &FileStamp::of_file(&file)?, content)?;
         Ok(content)
     }
 
@@ -387,11 +392,11 @@ mod tests {
             fs::write(&path, [7; 1000]).unwrap();
             let file = OwnedFd::from(File::open(&path).unwrap());
             let content = dwcp_hde::content_id(&[7; 1000]);
-            let seen = Fingerprint::of_file(&file).unwrap();
+            let seen = FileStamp::of_file(&file).unwrap();
             act(&path);
             store.keep((&file, &Arc::from(&b"/source"[..])), &seen, content).unwrap();
             assert_eq!((files(space.path()), store.lock().count()), (kept, kept));
-            assert_eq!(store.open_version(Held { content, length: 1000 }).is_ok(), kept == 1);
+            assert_eq!(store.open_version(BaselineRef { content, length: 1000 }).is_ok(), kept == 1);
         }
     }
 

@@ -111,7 +111,7 @@ impl Unavailable {
 }
 
 /// Removes the pins and filters of this node's previous process, which disables its policy.
-pub fn forget((root, node): &(PathBuf, String)) {
+pub fn unpin_all((root, node): &(PathBuf, String)) {
     let Ok(pins) = pins::Pins::new(root, node) else { return };
     // Filters persist only together with pins. If this node has no pins, any filters belong to another node.
     if pins.remove() {

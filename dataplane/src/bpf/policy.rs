@@ -28,7 +28,7 @@ pub struct Policy {
 impl Policy {
     /// Whether the policy has settings that must outlive this process.
     #[must_use]
-    pub fn is_lasting(&self) -> bool {
+    pub fn is_persistent(&self) -> bool {
         !self.is_off
             && (self.classes.iter().any(|class| !class.is_empty()) || self.guard.mode != GuardMode::Off)
     }

@@ -122,7 +122,7 @@ impl Programs {
         self.policy = policy.effective();
         self.write_tables()?;
         self.set_guard(self.policy.guard)?;
-        self.wants_persistent = self.policy.is_lasting();
+        self.wants_persistent = self.policy.is_persistent();
         self.set_persistent(self.wants_persistent);
         self.attach_socket();
         self.refresh();
@@ -148,7 +148,7 @@ impl Programs {
     ///
     /// # Errors
     /// [`Unavailable::Map`].
-    pub fn held(&self) -> Result<usize, Unavailable> {
+    pub fn rate_limited_flows(&self) -> Result<usize, Unavailable> {
         let flows = flows::read(self.ebpf.map(dwcp_abi::bpf::FLOWS_MAP))?;
         let is_limited =
             |flow: &Flow| FlowState::from_number(flow.state) == FlowState::Open && flow.rate_bytes_per_s != 0;

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use crossbeam_channel::Receiver;
 use dwcp_abi::wire::PACK_DIGEST_BYTES;
 use dwcp_hde::{Dictionary, SAMPLE_BYTES_MAX, train};
-use dwcp_sys::scheduling::run_behind;
+use dwcp_sys::scheduling::lower_priority;
 
 use super::files::Files;
 use super::kind::DictionaryKey;
@@ -117,7 +117,7 @@ impl Trainer {
 fn train_at_low_priority(samples: &[Vec<u8>], previous: Option<&Dictionary>) -> Option<Dictionary> {
     let samples: Vec<&[u8]> = samples.iter().map(Vec::as_slice).collect();
     let learn = || {
-        if let Err(error) = run_behind() {
+        if let Err(error) = lower_priority() {
             tracing::debug!(%error, "cannot lower the priority of dictionary training");
         }
         train(&samples, previous).inspect_err(|error| tracing::debug!(%error, "no better dictionary")).ok()

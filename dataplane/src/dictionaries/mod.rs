@@ -49,7 +49,7 @@ pub struct SelectedDictionary {
     /// The dictionary.
     pub learned: Arc<TrainedDictionary>,
     /// Whether the peer has it.
-    pub is_there: bool,
+    pub peer_has_it: bool,
     kind: DictionaryKey,
 }
 
@@ -131,7 +131,7 @@ impl Dictionaries {
     }
 
     /// Discards a peer's acknowledgements, because a pack did not arrive.
-    pub fn doubt(&self, holder: Holder) {
+    pub fn reset_peer(&self, holder: Holder) {
         self.shared.reset_peer(holder);
     }
 

@@ -97,7 +97,7 @@ impl Shared {
         let given = table.given.get(&holder.peer).filter(|given| given.instance == holder.instance);
         let suited = found.learned.as_ref().map(|learned| SelectedDictionary {
             kind,
-            is_there: given.is_some_and(|given| given.latest.contains(&learned.dictionary.id())),
+            peer_has_it: given.is_some_and(|given| given.latest.contains(&learned.dictionary.id())),
             learned: Arc::clone(learned),
         });
         (suited, !is_new)

@@ -65,7 +65,7 @@ fn dictionary_survives_a_restart_and_serves_only_its_peer() {
     let dictionaries = Dictionaries::open(space.path()).unwrap();
     let suited = |holder, name| dictionaries.suited(holder, &pack(name, b"{}"), DAY);
     let found = suited(paris(1), "b.json").expect("it is for documents like this");
-    assert_eq!((found.learned.dictionary().id(), found.is_there), (id, false));
+    assert_eq!((found.learned.dictionary().id(), found.peer_has_it), (id, false));
     assert!(suited(paris(1), "b.log").is_none(), "another kind of files");
     let rome = Holder::new(Fingerprint([2; 32]), 1);
     assert!(suited(rome, "b.json").is_none(), "it contains data that was sent to paris");
@@ -116,16 +116,16 @@ fn dictionary_is_sent_when_worthwhile_and_lost_when_the_peer_restarts() {
     assert!(matches!(peer.receive(berlin, &none), Err(RefusedDictionary::Invalid(_))));
 
     dictionaries.confirm(paris(1), id);
-    assert!(suited(1).is_there);
-    assert!(!suited(2).is_there, "another process of the peer");
+    assert!(suited(1).peer_has_it);
+    assert!(!suited(2).peer_has_it, "another process of the peer");
     for other in 0..DICTIONARIES_KEPT_MAX as u8 / 2 {
-        assert!(suited(1).is_there);
+        assert!(suited(1).peer_has_it);
         dictionaries.confirm(paris(1), ContentId([other; 16]));
     }
-    assert!(!suited(1).is_there, "it may have made room for later ones");
+    assert!(!suited(1).peer_has_it, "it may have made room for later ones");
     dictionaries.confirm(paris(1), id);
-    dictionaries.doubt(paris(1));
-    assert!(!suited(1).is_there, "a pack did not arrive");
+    dictionaries.reset_peer(paris(1));
+    assert!(!suited(1).peer_has_it, "a pack did not arrive");
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub struct Counters {
     failed: AtomicU64,
     timed_out: AtomicU64,
     refused: AtomicU64,
-    turned_away: AtomicU64,
+    over_limit: AtomicU64,
     pauses: AtomicU64,
     paused_ns: AtomicU64,
     half_open: AtomicU64,
@@ -20,7 +20,7 @@ pub struct Counters {
 
 /// A copy of the [`Counters`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Figures {
+pub struct ConnectorStats {
     /// Handshakes that established a lane.
     pub succeeded: u64,
     /// Connections that failed for a reason not counted below.
@@ -30,7 +30,7 @@ pub struct Figures {
     /// Connections that either side refused, for an unknown identity or incompatible versions.
     pub refused: u64,
     /// Connections closed immediately because of the per-source limit.
-    pub turned_away: u64,
+    pub over_limit: u64,
     /// Times that a listener paused, because the process had no descriptors or memory left.
     pub pauses: u64,
     /// Monotonic time of the latest pause; 0 means never.
@@ -50,13 +50,13 @@ pub(super) enum FailureKind {
 impl Counters {
     /// Reads all counters.
     #[must_use]
-    pub fn figures(&self) -> Figures {
-        Figures {
+    pub fn stats(&self) -> ConnectorStats {
+        ConnectorStats {
             succeeded: self.succeeded.load(Relaxed),
             failed: self.failed.load(Relaxed),
             timed_out: self.timed_out.load(Relaxed),
             refused: self.refused.load(Relaxed),
-            turned_away: self.turned_away.load(Relaxed),
+            over_limit: self.over_limit.load(Relaxed),
             pauses: self.pauses.load(Relaxed),
             paused_ns: self.paused_ns.load(Relaxed),
             half_open: self.half_open.load(Relaxed),
@@ -87,7 +87,7 @@ impl Counters {
     }
 
     pub(super) fn count_over_limit(&self) {
-        self.turned_away.fetch_add(1, Relaxed);
+        self.over_limit.fetch_add(1, Relaxed);
     }
 
     pub(super) fn count_pause(&self) {

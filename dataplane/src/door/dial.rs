@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::Purpose;
-use super::plan::{PeerName, PlanPeer};
+use super::plan::{PeerEntry, PeerName};
 use super::resolve::{Resolved, Resolver};
 
 /// A request with lanes that have not been started.
 #[derive(Debug)]
 pub(super) struct QueuedDial {
     id: u64,
-    pub(super) peer: Arc<PlanPeer>,
+    pub(super) peer: Arc<PeerEntry>,
     pub(super) token: u64,
     pub(super) purpose: Purpose,
     pub(super) lanes: u16,
@@ -33,7 +33,7 @@ enum Resolution {
 /// One lane that is being dialled.
 #[derive(Debug)]
 pub(super) struct Dial {
-    pub(super) peer: Arc<PlanPeer>,
+    pub(super) peer: Arc<PeerEntry>,
     pub(super) token: u64,
     pub(super) purpose: Purpose,
     /// Addresses not yet tried.
@@ -56,7 +56,7 @@ impl DialQueue {
         self.waiting.len()
     }
 
-    pub(super) fn push(&mut self, peer: PlanPeer, lanes: u16, order: (u64, Purpose), resolve_by: Instant) {
+    pub(super) fn push(&mut self, peer: PeerEntry, lanes: u16, order: (u64, Purpose), resolve_by: Instant) {
         let (token, purpose) = order;
         let id = self.next_id;
         self.next_id += 1;
@@ -179,7 +179,7 @@ mod tests {
     fn the_address_that_worked_last_is_tried_first() {
         let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let (name, fingerprint) = (PeerName::from("peer"), Fingerprint([0; 32]));
-        let peer = PlanPeer { name, fingerprint, address: "a.name:1".to_owned() };
+        let peer = PeerEntry { name, fingerprint, address: "a.name:1".to_owned() };
         let mut queue = DialQueue::default();
         queue.prefer(&peer.name, addresses[1]);
         queue.push(peer, 1, (0, Purpose::Jobs), Instant::now());

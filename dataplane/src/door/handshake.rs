@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::hello::{
-    FEATURE_RDMA, GREETING_MAX, Greeting, Hello, REFUSE_COPY, REFUSE_FORMER, REFUSE_VERSION, Refuse,
-    VersionRange, Welcome,
+    FEATURE_RDMA, HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, REFUSE_CLONE, REFUSE_STALE_INCARNATION,
+    REFUSE_VERSION, Refuse, VersionRange, Welcome,
 };
 use dwcp_sys::rdma::{Prepared, QueuePair};
 use rustls::Connection;
@@ -35,7 +35,7 @@ use super::exact::{RecordReadError, RecordReader, Step};
 use super::failure::HandshakeError;
 use super::lives::{Incarnations, Process, StaleIncarnation};
 use super::pairing::{Connected, Connecting, RdmaSetup, log_unpaired};
-use super::plan::{Payload, Plan, PlanPeer};
+use super::plan::{Payload, PeerConfig, PeerEntry};
 use super::tls::{ALPN, Tls};
 use super::verify::{Verifier, presented};
 use crate::identity::Fingerprint;
@@ -44,7 +44,7 @@ use crate::record::LaneSecrets;
 /// The current state that decides which peers are admitted. A peer removed during its handshake gets no `Welcome`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Admission<'a> {
-    pub(super) plan: &'a Plan,
+    pub(super) plan: &'a PeerConfig,
     pub(super) incarnations: &'a Incarnations,
     /// The start of the connection and the current time.
     pub(super) times: (Instant, Instant),
@@ -167,7 +167,7 @@ impl Handshake {
     pub(super) fn accept(
         tls: &Tls,
         stream: &TcpStream,
-        plan: Arc<Plan>,
+        plan: Arc<PeerConfig>,
         params: LocalParams,
         pairing: RdmaSetup,
     ) -> Result<Self, HandshakeError> {
@@ -265,10 +265,10 @@ impl Handshake {
             features: self.params.features,
             instance: self.params.instance,
             token,
-            clear: self.params.payload == Payload::ClearIfBoth,
+            clear: self.params.payload == Payload::PlaintextIfBoth,
             chunk_length_max: self.params.chunk_length_max,
         };
-        self.send(&Greeting::Hello(hello))?;
+        self.send(&HandshakeMessage::Hello(hello))?;
         self.state = State::AwaitingWelcome { token, purpose };
         Ok(())
     }
@@ -285,8 +285,8 @@ impl Handshake {
         if self.connection.alpn_protocol() == Some(ALPN) { Ok(()) } else { Err(HandshakeError::Alpn) }
     }
 
-    fn send(&mut self, greeting: &Greeting<'_>) -> Result<(), HandshakeError> {
-        let mut bytes = [0; GREETING_MAX];
+    fn send(&mut self, greeting: &HandshakeMessage<'_>) -> Result<(), HandshakeError> {
+        let mut bytes = [0; HANDSHAKE_MESSAGE_MAX];
         let length = greeting.encode_framed(&mut bytes)?;
         Ok(self.connection.writer().write_all(&bytes[..length])?)
     }
@@ -307,7 +307,7 @@ impl Handshake {
     /// Reads decrypted data, which may hold at most one message and no trailing bytes.
     fn read_plaintext(&mut self, known: Admission<'_>) -> Result<(), HandshakeError> {
         let had = self.received.len();
-        self.received.resize(had + GREETING_MAX, 0);
+        self.received.resize(had + HANDSHAKE_MESSAGE_MAX, 0);
         let read = io::Read::read(&mut self.connection.reader(), &mut self.received[had..]);
         self.received.truncate(had + *read.as_ref().unwrap_or(&0));
         match read {
@@ -317,7 +317,7 @@ impl Handshake {
             Err(error) => return Err(error.into()),
         }
         let received = std::mem::take(&mut self.received);
-        let Some((greeting, taken)) = Greeting::decode_framed(&received)? else {
+        let Some((greeting, taken)) = HandshakeMessage::decode_framed(&received)? else {
             self.received = received;
             return Ok(());
         };
@@ -327,34 +327,43 @@ impl Handshake {
         self.handle_message(greeting, known)
     }
 
-    fn handle_message(&mut self, greeting: Greeting<'_>, known: Admission<'_>) -> Result<(), HandshakeError> {
+    fn handle_message(
+        &mut self,
+        greeting: HandshakeMessage<'_>,
+        known: Admission<'_>,
+    ) -> Result<(), HandshakeError> {
         match (&self.state, greeting) {
-            (State::Accepting, Greeting::Hello(hello)) => self.handle_hello(hello, known),
-            (State::AwaitingWelcome { token, purpose }, Greeting::Welcome(welcome)) => {
+            (State::Accepting, HandshakeMessage::Hello(hello)) => self.handle_hello(hello, known),
+            (State::AwaitingWelcome { token, purpose }, HandshakeMessage::Welcome(welcome)) => {
                 let agreement = self.accept_welcome(welcome, *token, *purpose)?;
                 known.check_incarnation(presented(&self.verifier), agreement.instance)?;
                 self.agree_as_dialler(agreement)
             }
-            (State::AwaitingPair(agreement), Greeting::Pair(theirs)) => {
+            (State::AwaitingPair(agreement), HandshakeMessage::Pair(theirs)) => {
                 let task = self.pairing.accept(self.local, theirs, self.peer(known.plan)?)?;
                 self.state = State::Connecting(*agreement, task);
                 Ok(())
             }
-            (&State::Paired(agreement, _), Greeting::Pair(theirs)) => {
+            (&State::Paired(agreement, _), HandshakeMessage::Pair(theirs)) => {
                 if let State::Paired(_, ours) = std::mem::replace(&mut self.state, State::Refusing(None)) {
                     self.state = State::Connecting(agreement, self.pairing.connect(ours, theirs)?);
                 }
                 Ok(())
             }
-            (State::AwaitingPair(agreement) | State::Paired(agreement, _), Greeting::Unpaired(unpaired)) => {
+            (
+                State::AwaitingPair(agreement) | State::Paired(agreement, _),
+                HandshakeMessage::Unpaired(unpaired),
+            ) => {
                 log_unpaired(&unpaired);
                 self.state = State::Agreed(*agreement);
                 Ok(())
             }
-            (State::AwaitingWelcome { .. }, Greeting::Refuse(refuse)) => Err(HandshakeError::Refused {
-                code: refuse.code,
-                text: String::from_utf8_lossy(refuse.text).into_owned(),
-            }),
+            (State::AwaitingWelcome { .. }, HandshakeMessage::Refuse(refuse)) => {
+                Err(HandshakeError::Refused {
+                    code: refuse.code,
+                    text: String::from_utf8_lossy(refuse.text).into_owned(),
+                })
+            }
             (
                 State::Dialling { .. }
                 | State::AwaitingWelcome { .. }
@@ -370,7 +379,7 @@ impl Handshake {
     }
 
     /// The authenticated peer. It may have been removed from the configuration since the TLS handshake.
-    fn peer<'a>(&self, plan: &'a Plan) -> Result<&'a PlanPeer, HandshakeError> {
+    fn peer<'a>(&self, plan: &'a PeerConfig) -> Result<&'a PeerEntry, HandshakeError> {
         let presented =
             presented(&self.verifier).ok_or(HandshakeError::Protocol("the peer is not authenticated"))?;
         plan.by_fingerprint(&presented).ok_or(HandshakeError::Identity { presented })
@@ -392,10 +401,10 @@ impl Handshake {
         };
         if let Err(stale) = known.check_incarnation(Some(peer.fingerprint), hello.instance) {
             let text = format!("another process uses this node's identity, from {}", stale.other);
-            let code = if stale.is_clone() { REFUSE_COPY } else { REFUSE_FORMER };
+            let code = if stale.is_clone() { REFUSE_CLONE } else { REFUSE_STALE_INCARNATION };
             return self.refuse(code, &text, stale.into());
         }
-        let clear = hello.clear && known.plan.payload == Payload::ClearIfBoth;
+        let clear = hello.clear && known.plan.payload == Payload::PlaintextIfBoth;
         let welcome = Welcome {
             version,
             features: self.params.features & hello.features,
@@ -403,7 +412,7 @@ impl Handshake {
             clear,
             chunk_length_max: self.params.chunk_length_max,
         };
-        self.send(&Greeting::Welcome(welcome))?;
+        self.send(&HandshakeMessage::Welcome(welcome))?;
         let agreement = Negotiated {
             version,
             features: welcome.features,
@@ -433,7 +442,7 @@ impl Handshake {
     /// Sends `Refuse`. `text` is shown to the dialler's operator.
     fn refuse(&mut self, code: u16, text: &str, why: HandshakeError) -> Result<(), HandshakeError> {
         let refuse = Refuse { code, versions: self.params.versions, text: text.as_bytes() };
-        self.send(&Greeting::Refuse(refuse))?;
+        self.send(&HandshakeMessage::Refuse(refuse))?;
         self.connection.send_close_notify();
         self.state = State::Refusing(Some(why));
         Ok(())
@@ -456,7 +465,7 @@ impl Handshake {
         }
         let payload = match (welcome.clear, self.params.payload) {
             (false, _) => LanePayload::Encrypted,
-            (true, Payload::ClearIfBoth) => LanePayload::Plaintext,
+            (true, Payload::PlaintextIfBoth) => LanePayload::Plaintext,
             (true, Payload::Encrypted) => {
                 return Err(HandshakeError::Protocol(
                     "the peer chose plaintext, which this node does not allow",

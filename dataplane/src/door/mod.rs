@@ -34,17 +34,17 @@ use std::{fmt, io};
 use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
-    FEATURE_AHEAD, FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_LASTING, FEATURE_OFFERS,
-    FEATURE_PAST, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SEEK, FEATURE_TUNNEL,
-    FEATURE_URGENT, VERSIONS, VersionRange,
+    FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY, FEATURE_OFFERS,
+    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SEEK, FEATURE_SPECULATION,
+    FEATURE_STREAM_RESUME, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub(crate) use accept::is_resource_exhaustion;
-pub use counters::{Counters, Figures};
+pub use counters::{ConnectorStats, Counters};
 pub use lives::Incarnation;
-pub use plan::{Payload, PeerName, Plan, PlanPeer, SocketOptions};
+pub use plan::{Payload, PeerConfig, PeerEntry, PeerName, SocketOptions};
 pub(crate) use report::{no_address, no_peer};
 
 use crate::identity::{Fingerprint, Identity};
@@ -55,7 +55,7 @@ use accept::Acceptor;
 
 /// The connector's fixed settings. Those in [`PeerConfig`] can change at run time.
 #[derive(Debug, Clone)]
-pub struct DoorConfig {
+pub struct ConnectorConfig {
     /// Addresses to listen on; may be empty. Port 0 selects any free port.
     pub listen: Vec<SocketAddr>,
     /// Provides the listening sockets.
@@ -69,14 +69,14 @@ pub struct DoorConfig {
     /// The largest chunk payload that this node accepts, in bytes.
     pub chunk_length_max: u32,
     /// Resource limits.
-    pub limits: DoorLimits,
+    pub limits: ConnectorLimits,
     /// Whether lanes may go over RDMA.
     pub rdma: Arc<Rdma>,
 }
 
 /// Resource limits of the connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DoorLimits {
+pub struct ConnectorLimits {
     /// Incomplete incoming handshakes. Further connections wait in the listen backlog.
     pub accepting_max: usize,
     /// Incomplete incoming handshakes per source (an IPv4 address or an IPv6 /64). A further connection replaces a slow
@@ -149,7 +149,7 @@ impl Purpose {
     const fn features(self) -> u64 {
         match self {
             Self::Jobs => 0,
-            Self::Tunnels => FEATURE_TUNNEL | FEATURE_PAST | FEATURE_SEEK,
+            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_SEEK,
         }
     }
 
@@ -229,7 +229,7 @@ impl DialFailure {
 
 /// A request to dial lanes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DialOrder {
+pub struct DialRequest {
     /// The peer to dial.
     pub peer: PeerName,
     /// How many lanes.
@@ -256,7 +256,7 @@ pub trait LaneSink: Send {
 
 /// A running connector. Dropping it stops the thread.
 #[derive(Debug)]
-pub struct Door {
+pub struct Connector {
     handle: ConnectorHandle,
     addresses: Vec<SocketAddr>,
     counters: Arc<Counters>,
@@ -293,16 +293,16 @@ pub struct ConnectorBusy;
 
 #[derive(Debug)]
 enum Command {
-    SetConfig(Arc<Plan>),
-    Dial(DialOrder),
+    SetConfig(Arc<PeerConfig>),
+    Dial(DialRequest),
     Stop,
 }
 
-impl DoorConfig {
+impl ConnectorConfig {
     /// Uses this build's protocol versions and job features, and the default limits.
     #[must_use]
     pub fn new(listen: Vec<SocketAddr>, instance: u64, chunk_length_max: u32) -> Self {
-        let limits = DoorLimits::default();
+        let limits = ConnectorLimits::default();
         Self {
             listen,
             listeners: Arc::default(),
@@ -311,10 +311,10 @@ impl DoorConfig {
             features: FEATURE_OFFERS
                 | FEATURE_URGENT
                 | FEATURE_DICTIONARIES
-                | FEATURE_AHEAD
+                | FEATURE_SPECULATION
                 | FEATURE_DEFERRAL
                 | FEATURE_PATCHES
-                | FEATURE_LASTING
+                | FEATURE_STREAM_RESUME
                 | FEATURE_REPEATS
                 | FEATURE_SAFEGUARDS
                 | FEATURE_ARCHIVES,
@@ -326,7 +326,7 @@ impl DoorConfig {
 }
 
 /// The per-source limit keeps a few unauthenticated clients from occupying all handshake slots.
-impl Default for DoorLimits {
+impl Default for ConnectorLimits {
     fn default() -> Self {
         Self {
             accepting_max: 256,
@@ -339,13 +339,13 @@ impl Default for DoorLimits {
     }
 }
 
-impl Door {
+impl Connector {
     /// Listens and starts the thread. Incoming connections wait in the backlog until the first [`PeerConfig`] is set.
     ///
     /// # Errors
     /// [`ConnectorError`].
     pub fn open(
-        config: DoorConfig,
+        config: ConnectorConfig,
         identity: &Identity,
         sink: Box<dyn LaneSink>,
     ) -> Result<Self, ConnectorError> {
@@ -397,7 +397,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for Connector {
     fn drop(&mut self) {
         self.handle.stop();
         if let Some(thread) = self.thread.take()
@@ -410,7 +410,7 @@ impl Drop for Door {
 
 impl ConnectorHandle {
     /// Replaces the configuration. It also applies to handshakes in progress, which fail if their peer was removed.
-    pub fn set_plan(&self, config: Arc<Plan>) {
+    pub fn set_config(&self, config: Arc<PeerConfig>) {
         // Sending fails only if the connector has stopped.
         if self.commands.send(Command::SetConfig(config)).is_ok() {
             self.wake_loop();
@@ -421,7 +421,7 @@ impl ConnectorHandle {
     ///
     /// # Errors
     /// [`ConnectorBusy`] if the request was not queued.
-    pub fn dial(&self, request: DialOrder) -> Result<(), ConnectorBusy> {
+    pub fn dial(&self, request: DialRequest) -> Result<(), ConnectorBusy> {
         match self.commands.try_send(Command::Dial(request)) {
             Ok(()) => {
                 self.wake_loop();

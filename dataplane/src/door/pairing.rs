@@ -10,13 +10,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dwcp_abi::wire::hello::Greeting;
+use dwcp_abi::wire::hello::HandshakeMessage;
 use dwcp_abi::wire::rdma::{PairEnd, UNPAIRED_TEXT_MAX, Unpaired};
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Prepared, QueuePair, RdmaError};
 use nix::sys::eventfd::EventFd;
 
-use super::plan::{PeerName, PlanPeer};
+use super::plan::{PeerEntry, PeerName};
 use super::task::Task;
 use crate::rdma::Rdma;
 
@@ -71,7 +71,7 @@ impl RdmaSetup {
 
     /// Creates and connects the acceptor's queue pair. If that fails, the lane uses TCP, and the failure is recorded so
     /// that the peer's next lanes do not wait for the same timeout.
-    pub(super) fn accept(&self, local: IpAddr, theirs: PairEnd, peer: &PlanPeer) -> io::Result<Connecting> {
+    pub(super) fn accept(&self, local: IpAddr, theirs: PairEnd, peer: &PeerEntry) -> io::Result<Connecting> {
         let (rdma, name, fingerprint) = (Arc::clone(&self.rdma), peer.name.clone(), peer.fingerprint);
         Task::start(THREAD_NAME, &self.wake, move || {
             let checked = theirs.check().map_err(|error| RdmaError::End(error.to_string()));
@@ -97,12 +97,12 @@ impl RdmaSetup {
 
 impl PairMessage {
     /// The wire message.
-    pub(super) fn to_wire(&self) -> Greeting<'_> {
+    pub(super) fn to_wire(&self) -> HandshakeMessage<'_> {
         match self {
-            Self::Pair(end) => Greeting::Pair(*end),
+            Self::Pair(end) => HandshakeMessage::Pair(*end),
             Self::None(text) => {
                 let end = text.floor_char_boundary(UNPAIRED_TEXT_MAX);
-                Greeting::Unpaired(Unpaired { text: &text.as_bytes()[..end] })
+                HandshakeMessage::Unpaired(Unpaired { text: &text.as_bytes()[..end] })
             }
         }
     }

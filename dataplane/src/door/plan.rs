@@ -11,9 +11,9 @@ pub struct PeerName(pub Arc<[u8]>);
 
 /// The settings that can change while the connector runs.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct PeerConfig {
     /// Peers that may connect or be dialled. Names and fingerprints should be unique; the first match is used.
-    pub peers: Vec<PlanPeer>,
+    pub peers: Vec<PeerEntry>,
     /// Whether lanes may switch to plaintext after the authenticated handshake. Both sides must allow it.
     pub payload: Payload,
     /// Timeout for connecting and the handshake together.
@@ -24,7 +24,7 @@ pub struct Plan {
 
 /// One peer.
 #[derive(Debug, Clone)]
-pub struct PlanPeer {
+pub struct PeerEntry {
     /// Its name.
     pub name: PeerName,
     /// Its certificate's fingerprint.
@@ -39,7 +39,7 @@ pub enum Payload {
     /// Always TLS.
     Encrypted,
     /// Plaintext if the peer also allows it, otherwise TLS.
-    ClearIfBoth,
+    PlaintextIfBoth,
 }
 
 /// Options of a lane's socket. `TCP_NODELAY` is always set.
@@ -55,22 +55,22 @@ pub struct SocketOptions {
     pub dscp: u8,
 }
 
-impl Plan {
+impl PeerConfig {
     /// The peer of that name.
     #[must_use]
-    pub fn by_name(&self, name: &PeerName) -> Option<&PlanPeer> {
+    pub fn by_name(&self, name: &PeerName) -> Option<&PeerEntry> {
         self.peers.iter().find(|peer| peer.name == *name)
     }
 
     /// The peer with that certificate.
     #[must_use]
-    pub fn by_fingerprint(&self, fingerprint: &Fingerprint) -> Option<&PlanPeer> {
+    pub fn by_fingerprint(&self, fingerprint: &Fingerprint) -> Option<&PeerEntry> {
         self.peers.iter().find(|peer| peer.fingerprint == *fingerprint)
     }
 }
 
 /// Applies until control sends a configuration: no peers, encryption on, and the default timeout.
-impl Default for Plan {
+impl Default for PeerConfig {
     fn default() -> Self {
         Self {
             peers: Vec::new(),

@@ -2,20 +2,20 @@
 //! the fix. These are pure functions, used by [`super::turn`].
 use std::net::{IpAddr, SocketAddr};
 
-use dwcp_abi::wire::hello::{REFUSE_COPY, REFUSE_VERSION};
+use dwcp_abi::wire::hello::{REFUSE_CLONE, REFUSE_VERSION};
 use rustls::{AlertDescription, Error as TlsError};
 
 use super::counters::FailureKind;
 use super::exact::RecordReadError;
 use super::failure::HandshakeError;
-use super::plan::PlanPeer;
+use super::plan::PeerEntry;
 use super::{DialFailure, PeerName};
 use crate::identity::Fingerprint;
 
 /// The context of a failed dial.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Dialled<'a> {
-    pub(super) peer: &'a PlanPeer,
+    pub(super) peer: &'a PeerEntry,
     pub(super) remote: SocketAddr,
     pub(super) own: Fingerprint,
 }
@@ -103,7 +103,7 @@ pub(super) fn unreachable(name: &PeerName, failures: &str) -> String {
 }
 
 /// Message for a failed DNS lookup.
-pub(super) fn unresolved(peer: &PlanPeer, why: &str) -> String {
+pub(super) fn unresolved(peer: &PeerEntry, why: &str) -> String {
     format!(
         "the address `{}` of the peer `{}` cannot be resolved: {why}. It must be host:port; check the name and this \
          host's resolver",
@@ -141,7 +141,7 @@ fn kind(error: &HandshakeError) -> DialFailure {
         HandshakeError::Identity { .. } => DialFailure::WrongIdentity,
         HandshakeError::Version { .. } | HandshakeError::NoTunnels => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_VERSION => DialFailure::Version,
-        HandshakeError::Refused { code, .. } if *code == REFUSE_COPY => DialFailure::Cloned,
+        HandshakeError::Refused { code, .. } if *code == REFUSE_CLONE => DialFailure::Cloned,
         HandshakeError::StaleIncarnation(stale) if stale.is_clone() => DialFailure::Cloned,
         HandshakeError::Tls(TlsError::AlertReceived(alert)) if REFUSALS.contains(alert) => {
             DialFailure::NotAccepted

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
 use dwcp_abi::wire::hello::{
-    GREETING_MAX, Greeting, Hello, REFUSE_COPY, REFUSE_FORMER, REFUSE_VERSION, Refuse, Welcome,
+    HANDSHAKE_MESSAGE_MAX, HandshakeMessage, Hello, REFUSE_CLONE, REFUSE_STALE_INCARNATION, REFUSE_VERSION,
+    Refuse, Welcome,
 };
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 use rustls::Connection;
@@ -46,7 +47,7 @@ impl LaneSink for Forward {
 }
 
 struct Node {
-    connector: Door,
+    connector: Connector,
     identity: Identity,
     events: Receiver<Event>,
 }
@@ -57,22 +58,22 @@ impl Node {
         Self::configured(peer, address, |_| ())
     }
 
-    fn configured(peer: &Identity, address: &str, adjust: impl FnOnce(&mut DoorConfig)) -> Self {
+    fn configured(peer: &Identity, address: &str, adjust: impl FnOnce(&mut ConnectorConfig)) -> Self {
         let identity = Identity::generate().expect("identity");
         let (sender, events) = unbounded();
-        let mut config = DoorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 1, 1 << 20);
+        let mut config = ConnectorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 1, 1 << 20);
         adjust(&mut config);
-        let connector = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
+        let connector = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
         let (name, address) = (PeerName::from("peer"), address.to_owned());
-        let peers = vec![PlanPeer { name, fingerprint: peer.fingerprint(), address }];
-        connector.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
+        let peers = vec![PeerEntry { name, fingerprint: peer.fingerprint(), address }];
+        connector.handle().set_config(Arc::new(PeerConfig { peers, ..PeerConfig::default() }));
         Self { connector, identity, events }
     }
 
-    fn until(&self, condition: impl Fn(Figures) -> bool) {
+    fn until(&self, condition: impl Fn(ConnectorStats) -> bool) {
         let started = Instant::now();
-        while !condition(self.connector.counters().figures()) {
-            assert!(started.elapsed() < TIMEOUT, "{:?}", self.connector.counters().figures());
+        while !condition(self.connector.counters().stats()) {
+            assert!(started.elapsed() < TIMEOUT, "{:?}", self.connector.counters().stats());
             thread::yield_now();
         }
     }
@@ -142,8 +143,8 @@ fn welcome() -> Welcome {
     Welcome { version: 1, features: 0, instance: 2, clear: false, chunk_length_max: 4096 }
 }
 
-fn framed(greeting: &Greeting<'_>) -> Vec<u8> {
-    let mut bytes = [0; GREETING_MAX];
+fn framed(greeting: &HandshakeMessage<'_>) -> Vec<u8> {
+    let mut bytes = [0; HANDSHAKE_MESSAGE_MAX];
     let length = greeting.encode_framed(&mut bytes).expect("fits");
     bytes[..length].to_vec()
 }
@@ -159,7 +160,7 @@ fn a_known_certificate_without_its_key_is_rejected() {
     assert!(node.events.is_empty());
     // The same certificate with the right key is accepted.
     let mut client = node.dialled_by(&Tls::new(&known));
-    client.send(&framed(&Greeting::Hello(hello())));
+    client.send(&framed(&HandshakeMessage::Hello(hello())));
     assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(_))));
 }
 
@@ -169,7 +170,7 @@ fn a_cloned_peer_is_refused_with_the_reason() {
     let node = Node::with_peer(&known, "");
     let greet = |instance| {
         let mut client = node.dialled_by(&Tls::new(&known));
-        client.send(&framed(&Greeting::Hello(Hello { instance, ..hello() })));
+        client.send(&framed(&HandshakeMessage::Hello(Hello { instance, ..hello() })));
         client.receive(1)
     };
     let lanes = [7, 5].map(|instance| {
@@ -177,9 +178,10 @@ fn a_cloned_peer_is_refused_with_the_reason() {
         node.events.recv_timeout(TIMEOUT).expect("a lane")
     });
     // Until it has retried several times, this could be a late handshake of a dead process.
-    for code in [REFUSE_FORMER, REFUSE_FORMER, REFUSE_COPY, REFUSE_COPY] {
+    for code in [REFUSE_STALE_INCARNATION, REFUSE_STALE_INCARNATION, REFUSE_CLONE, REFUSE_CLONE] {
         let received = greet(7);
-        let Ok(Some((Greeting::Refuse(refuse), _))) = Greeting::decode_framed(&received) else {
+        let Ok(Some((HandshakeMessage::Refuse(refuse), _))) = HandshakeMessage::decode_framed(&received)
+        else {
             panic!("{received:?}")
         };
         assert_eq!(refuse.code, code);
@@ -203,11 +205,14 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
         config.rdma = Arc::clone(&rdma);
     });
     let mut client = node.dialled_by(&Tls::new(&known));
-    client.send(&framed(&Greeting::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
-    assert!(matches!(Greeting::decode_framed(&client.receive(1)), Ok(Some((Greeting::Welcome(_), _)))));
+    client.send(&framed(&HandshakeMessage::Hello(Hello { features: FEATURE_RDMA, ..hello() })));
+    assert!(matches!(
+        HandshakeMessage::decode_framed(&client.receive(1)),
+        Ok(Some((HandshakeMessage::Welcome(_), _)))
+    ));
     let (peer, much_later) = (PeerName::from("peer"), Instant::now() + Duration::from_secs(3600));
     assert!(!rdma.is_retry_due(&peer, much_later));
-    client.send(&framed(&Greeting::Pair(PairEnd {
+    client.send(&framed(&HandshakeMessage::Pair(PairEnd {
         queue_pair: 1,
         packet_sequence: 0,
         gid: [0; 16],
@@ -218,7 +223,10 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
         slots: 32,
         slot_bytes: 1 << 16,
     })));
-    assert!(matches!(Greeting::decode_framed(&client.receive(1)), Ok(Some((Greeting::Unpaired(_), _)))));
+    assert!(matches!(
+        HandshakeMessage::decode_framed(&client.receive(1)),
+        Ok(Some((HandshakeMessage::Unpaired(_), _)))
+    ));
     assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(lane)) if lane.pair.is_none()));
     assert!(rdma.is_retry_due(&peer, much_later), "RDMA is retried after a pause");
 }
@@ -227,10 +235,10 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
 fn invalid_handshakes_are_rejected() {
     let known = Identity::generate().expect("identity");
     let node = Node::with_peer(&known, "");
-    let hello = framed(&Greeting::Hello(hello()));
+    let hello = framed(&HandshakeMessage::Hello(hello()));
     let followed = [&hello[..], b"frame"].concat();
     let long = [&hello[..], &[0; 3000]].concat();
-    let welcome = framed(&Greeting::Welcome(welcome()));
+    let welcome = framed(&HandshakeMessage::Welcome(welcome()));
     let broken = [
         &b"GET / HTTP/1.1\r\n\r\n"[..],
         &followed,
@@ -254,7 +262,7 @@ fn invalid_handshakes_are_rejected() {
 fn a_truncated_hello_is_rejected() {
     let known = Identity::generate().expect("identity");
     let node = Node::with_peer(&known, "");
-    let hello = framed(&Greeting::Hello(hello()));
+    let hello = framed(&HandshakeMessage::Hello(hello()));
     for (before, end) in (0..hello.len()).step_by(9).enumerate() {
         let mut client = node.dialled_by(&Tls::new(&known));
         client.send(&hello[..end]);
@@ -271,13 +279,16 @@ fn a_hello_split_across_records_is_accepted() {
     let known = Identity::generate().expect("identity");
     let node = Node::with_peer(&known, "");
     let mut client = node.dialled_by(&Tls::new(&known));
-    for byte in framed(&Greeting::Hello(hello())) {
+    for byte in framed(&HandshakeMessage::Hello(hello())) {
         client.send(&[byte]);
     }
     let Ok(Event::Lane(lane)) = node.events.recv_timeout(TIMEOUT) else { panic!("no lane") };
     assert_eq!((lane.instance, lane.token, lane.chunk_length_max), (2, 3, 4096));
-    let received = client.receive(framed(&Greeting::Welcome(welcome())).len());
-    assert!(matches!(Greeting::decode_framed(&received), Ok(Some((Greeting::Welcome(_), _)))));
+    let received = client.receive(framed(&HandshakeMessage::Welcome(welcome())).len());
+    assert!(matches!(
+        HandshakeMessage::decode_framed(&received),
+        Ok(Some((HandshakeMessage::Welcome(_), _)))
+    ));
 }
 
 /// Answers one dial with this plaintext, or closes the connection if it is empty.
@@ -285,8 +296,8 @@ fn acceptor(tls: Tls, knows: &Identity, answer: Vec<u8>) -> (String, thread::Joi
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     let address = listener.local_addr().expect("address").to_string();
     let (name, fingerprint) = (PeerName::from("dialler"), knows.fingerprint());
-    let peers = vec![PlanPeer { name, fingerprint, address: String::new() }];
-    let plan = Arc::new(Plan { peers, ..Plan::default() });
+    let peers = vec![PeerEntry { name, fingerprint, address: String::new() }];
+    let plan = Arc::new(PeerConfig { peers, ..PeerConfig::default() });
     let thread = thread::spawn(move || {
         let (connection, _) = tls.accept(plan).expect("connection");
         let stream = listener.accept().expect("a dial").0;
@@ -298,7 +309,7 @@ fn acceptor(tls: Tls, knows: &Identity, answer: Vec<u8>) -> (String, thread::Joi
             }
         }
         if !answer.is_empty() {
-            client.receive(framed(&Greeting::Hello(hello())).len());
+            client.receive(framed(&HandshakeMessage::Hello(hello())).len());
             client.send(&answer);
         }
     });
@@ -312,11 +323,11 @@ fn dial_answered_with(answer: Vec<u8>, tls: impl FnOnce(&Identity) -> Tls) -> Di
     let node = Node::with_peer(&peer, "");
     let (address, thread) = acceptor(tls(&peer), &node.identity, answer);
     let (name, fingerprint) = (PeerName::from("peer"), peer.fingerprint());
-    let peers = vec![PlanPeer { name: name.clone(), fingerprint, address: address.clone() }];
-    node.connector.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
+    let peers = vec![PeerEntry { name: name.clone(), fingerprint, address: address.clone() }];
+    node.connector.handle().set_config(Arc::new(PeerConfig { peers, ..PeerConfig::default() }));
     node.connector
         .handle()
-        .dial(DialOrder { peer: name, lanes: 1, token: 0, purpose: Purpose::Jobs })
+        .dial(DialRequest { peer: name, lanes: 1, token: 0, purpose: Purpose::Jobs })
         .expect("queue capacity");
     let failed = node.failure();
     assert!(failed.reason.contains(&address), "{}", failed.reason);
@@ -329,12 +340,12 @@ fn an_acceptor_that_breaks_the_rules_gets_no_lane() {
     let answer = |change: fn(&mut Welcome)| {
         let mut changed = welcome();
         change(&mut changed);
-        framed(&Greeting::Welcome(changed))
+        framed(&HandshakeMessage::Welcome(changed))
     };
     let followed = [answer(|_| {}), b"frame".to_vec()].concat();
     for bytes in [
         answer(|welcome| welcome.clear = true),
-        framed(&Greeting::Hello(hello())),
+        framed(&HandshakeMessage::Hello(hello())),
         followed,
         vec![0; 50],
         Vec::new(),
@@ -343,18 +354,21 @@ fn an_acceptor_that_breaks_the_rules_gets_no_lane() {
         assert_eq!(failed.failure, DialFailure::Broken, "{bytes:?}: {}", failed.reason);
     }
     for version in [0, 2, u16::MAX] {
-        let failed =
-            dial_answered_with(framed(&Greeting::Welcome(Welcome { version, ..welcome() })), Tls::new);
+        let failed = dial_answered_with(
+            framed(&HandshakeMessage::Welcome(Welcome { version, ..welcome() })),
+            Tls::new,
+        );
         assert_eq!(failed.failure, DialFailure::Version, "{}", failed.reason);
     }
 }
 
 #[test]
 fn a_refusal_is_passed_on() {
-    let refuse = |code| Greeting::Refuse(Refuse { code, versions: VERSIONS, text: b"not at this hour" });
+    let refuse =
+        |code| HandshakeMessage::Refuse(Refuse { code, versions: VERSIONS, text: b"not at this hour" });
     for (code, expected) in [
         (REFUSE_VERSION, DialFailure::Version),
-        (REFUSE_COPY, DialFailure::Cloned),
+        (REFUSE_CLONE, DialFailure::Cloned),
         (77, DialFailure::Broken),
     ] {
         let failed = dial_answered_with(framed(&refuse(code)), Tls::new);
@@ -376,10 +390,10 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
         let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
         let (counters, sink) = (Arc::default(), Box::new(Forward(sender)));
         let parts = Parts { acceptors: Vec::new(), commands: taken, wake: Arc::clone(&wake), counters, sink };
-        let mut event_loop = EventLoop::new(DoorConfig::new(Vec::new(), 1, 1 << 20), &identity, parts);
+        let mut event_loop = EventLoop::new(ConnectorConfig::new(Vec::new(), 1, 1 << 20), &identity, parts);
         let (name, fingerprint) = (PeerName::from("peer"), peer.identity.fingerprint());
-        let known = PlanPeer { name, fingerprint, address: String::new() };
-        event_loop.peer_config = Arc::new(Plan { peers: vec![known.clone()], ..Plan::default() });
+        let known = PeerEntry { name, fingerprint, address: String::new() };
+        event_loop.peer_config = Arc::new(PeerConfig { peers: vec![known.clone()], ..PeerConfig::default() });
         let (addresses, failures) = (addresses.into(), Vec::new());
         let dial = Dial { peer: Arc::new(known), token: 0, purpose: Purpose::Jobs, addresses, failures };
         let now = Instant::now();
@@ -398,18 +412,18 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
 fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let identity = Identity::generate().expect("identity");
     let (sender, _lanes) = unbounded();
-    let config = DoorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 2, 1 << 20);
+    let config = ConnectorConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], 2, 1 << 20);
     // Without a configuration it accepts no connections.
-    let peer = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
+    let peer = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
     let address = peer.addresses()[0].to_string();
     let node = Node::with_peer(&identity, &address);
-    let order = DialOrder { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
+    let order = DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
     node.connector.handle().dial(order).expect("queue capacity");
     let event = node.events.recv_timeout(TIMEOUT);
     assert!(matches!(&event, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{event:?}");
     let (name, fingerprint) = (PeerName::from("dialler"), node.identity.fingerprint());
-    let peers = vec![PlanPeer { name, fingerprint, address: String::new() }];
-    peer.handle().set_plan(Arc::new(Plan { peers, ..Plan::default() }));
+    let peers = vec![PeerEntry { name, fingerprint, address: String::new() }];
+    peer.handle().set_config(Arc::new(PeerConfig { peers, ..PeerConfig::default() }));
     for _ in 0..3 {
         let next = node.events.recv_timeout(TIMEOUT);
         assert!(matches!(next, Ok(Event::Lane(_))), "{next:?}");
@@ -424,8 +438,8 @@ fn idle_connections_do_not_block_others_from_the_same_source() {
     let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
     let (counters, sink) = (Arc::<Counters>::default(), Box::new(Forward(sender)));
     let parts = Parts { acceptors: Vec::new(), commands: taken, wake, counters: Arc::clone(&counters), sink };
-    let limits = DoorLimits { accepting_per_source_max: 2, ..DoorLimits::default() };
-    let config = DoorConfig { limits, ..DoorConfig::new(Vec::new(), 1, 1 << 20) };
+    let limits = ConnectorLimits { accepting_per_source_max: 2, ..ConnectorLimits::default() };
+    let config = ConnectorConfig { limits, ..ConnectorConfig::new(Vec::new(), 1, 1 << 20) };
     let mut event_loop = EventLoop::new(config, &identity, parts);
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     let address = listener.local_addr().expect("port");
@@ -433,7 +447,7 @@ fn idle_connections_do_not_block_others_from_the_same_source() {
         let stream = TcpStream::connect(address).expect("connection");
         event_loop.admit(stream, SocketAddr::from(([192, 0, 2, 1], 1)), at);
         let in_progress: Vec<u64> = event_loop.attempts.keys().copied().collect();
-        (in_progress, counters.figures().turned_away)
+        (in_progress, counters.stats().over_limit)
     };
     let now = Instant::now();
     let later = now + Duration::from_secs(10);
@@ -447,7 +461,7 @@ fn idle_connections_do_not_block_others_from_the_same_source() {
 
 #[test]
 fn an_impostor_at_the_address_gets_no_lane() {
-    let failed = dial_answered_with(framed(&Greeting::Welcome(welcome())), |peer| {
+    let failed = dial_answered_with(framed(&HandshakeMessage::Welcome(welcome())), |peer| {
         impostor(peer, &Identity::generate().expect("identity"))
     });
     assert_eq!(failed.failure, DialFailure::Broken, "{}", failed.reason);

@@ -12,7 +12,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
 
-use super::plan::Plan;
+use super::plan::PeerConfig;
 use super::verify::{Trusted, Verifier, verifier};
 use crate::identity::{Fingerprint, Identity};
 
@@ -70,7 +70,7 @@ impl Tls {
     }
 
     /// Creates the acceptor's side of a connection from any configured peer.
-    pub(super) fn accept(&self, plan: Arc<Plan>) -> Result<(ServerConnection, Arc<Verifier>), Error> {
+    pub(super) fn accept(&self, plan: Arc<PeerConfig>) -> Result<(ServerConnection, Arc<Verifier>), Error> {
         let verifier = Arc::new(self.verifier(Trusted::Configured(plan)));
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
@@ -122,7 +122,7 @@ pub(crate) mod testing {
     use rustls::{CipherSuite, Connection};
 
     use super::*;
-    use crate::door::PlanPeer;
+    use crate::door::PeerEntry;
 
     /// A dialler and an acceptor whose handshake is complete, with the given suite.
     pub(crate) fn connected(suite: CipherSuite) -> (Connection, Connection) {
@@ -142,8 +142,8 @@ pub(crate) mod testing {
         acceptor: impl Fn(&Identity) -> Tls,
     ) -> (Connection, Connection) {
         let (near, far) = (Identity::generate().expect("identity"), Identity::generate().expect("identity"));
-        let peer = PlanPeer { name: "peer".into(), fingerprint: near.fingerprint(), address: String::new() };
-        let plan = Arc::new(Plan { peers: vec![peer], ..Plan::default() });
+        let peer = PeerEntry { name: "peer".into(), fingerprint: near.fingerprint(), address: String::new() };
+        let plan = Arc::new(PeerConfig { peers: vec![peer], ..PeerConfig::default() });
         let (dialler, _) = dialler(&near).dial(far.fingerprint(), [127, 0, 0, 1].into()).expect("dialler");
         let (acceptor, _) = acceptor(&far).accept(plan).expect("acceptor");
         let (mut dialler, mut acceptor) = (Connection::from(dialler), Connection::from(acceptor));

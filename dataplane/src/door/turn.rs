@@ -20,11 +20,13 @@ use super::dial::{Dial, DialQueue};
 use super::handshake::{Admission, Handshake, LocalParams, Progress};
 use super::lives::Incarnations;
 use super::pairing::RdmaSetup;
-use super::plan::{PeerName, Plan, SocketOptions};
+use super::plan::{PeerConfig, PeerName, SocketOptions};
 use super::report;
 use super::resolve::Resolver;
 use super::tls::Tls;
-use super::{Command, DialFailed, DialFailure, DialOrder, Direction, DoorConfig, LaneSink, Purpose, socket};
+use super::{
+    Command, ConnectorConfig, DialFailed, DialFailure, DialRequest, Direction, LaneSink, Purpose, socket,
+};
 use crate::identity::{Fingerprint, Identity};
 use crate::rdma::Rdma;
 
@@ -39,11 +41,11 @@ pub(super) struct Parts {
 
 /// The thread's state.
 pub(super) struct EventLoop {
-    config: DoorConfig,
+    config: ConnectorConfig,
     pub(super) parts: Parts,
     tls: Tls,
     pub(super) own: Fingerprint,
-    pub(super) peer_config: Arc<Plan>,
+    pub(super) peer_config: Arc<PeerConfig>,
     is_configured: bool,
     pub(super) incarnations: Incarnations,
     pub(super) queue: DialQueue,
@@ -66,7 +68,7 @@ enum Flow {
 }
 
 impl EventLoop {
-    pub(super) fn new(config: DoorConfig, identity: &Identity, parts: Parts) -> Self {
+    pub(super) fn new(config: ConnectorConfig, identity: &Identity, parts: Parts) -> Self {
         let resolver = Resolver::new(config.limits.resolvers_max, Arc::clone(&parts.wake));
         Self {
             config,
@@ -133,7 +135,7 @@ impl EventLoop {
         }
     }
 
-    fn set_config(&mut self, peer_config: Arc<Plan>) {
+    fn set_config(&mut self, peer_config: Arc<PeerConfig>) {
         if peer_config.socket != self.peer_config.socket {
             socket::warn_of_capped_buffers(&peer_config.socket);
         }
@@ -144,8 +146,8 @@ impl EventLoop {
         self.is_configured = true;
     }
 
-    fn queue_dial(&mut self, request: DialOrder) {
-        let DialOrder { peer, lanes, token, purpose } = request;
+    fn queue_dial(&mut self, request: DialRequest) {
+        let DialRequest { peer, lanes, token, purpose } = request;
         let refuse =
             |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };
         let failed = match self.peer_config.by_name(&peer) {

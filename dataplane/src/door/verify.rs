@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use dwcp_sys::pinned::{Accept, PinnedVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 
-use super::plan::Plan;
+use super::plan::PeerConfig;
 use crate::identity::Fingerprint;
 
 /// The certificates to accept.
@@ -14,7 +14,7 @@ pub(super) enum Trusted {
     /// The one peer that was dialled.
     One(Fingerprint),
     /// Any configured peer.
-    Configured(Arc<Plan>),
+    Configured(Arc<PeerConfig>),
 }
 
 /// The accepted certificates, and the one presented on this connection.

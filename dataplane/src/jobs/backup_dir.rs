@@ -11,9 +11,9 @@ use dwcp_sys::roots::JobRoot;
 
 use super::Refusal;
 use super::pins::destination_root;
-use crate::node::Node;
-use crate::plan::Plan;
-use crate::tree::{BackupDir, Root, Shown};
+use crate::node::SharedState;
+use crate::plan::RuntimeConfig;
+use crate::tree::{BackupDir, Escaped, Root};
 
 /// The request of one job.
 pub(super) struct BackupRequest<'a> {
@@ -27,7 +27,7 @@ pub(super) struct BackupRequest<'a> {
 }
 
 impl BackupRequest<'_> {
-    pub(super) fn resolve(self, node: &Node) -> Result<BackupDir, Refusal> {
+    pub(super) fn resolve(self, node: &SharedState) -> Result<BackupDir, Refusal> {
         let root = match self.destination.export {
             Some(_) => self.in_export(node)?,
             None => Root::Local { destination: bytes(self.joined_to(&self.destination.path)) },
@@ -43,7 +43,7 @@ impl BackupRequest<'_> {
             );
         }
         // Backups would take on the access rules of the export that they land in. A symbolic link may lead into one.
-        let plan = node.plan();
+        let plan = node.config();
         let mut exports =
             plan.exports.iter().flat_map(|export| self.canonical_if_nested(&plan, &export.path));
         let is_entered = |export: &Path| export.starts_with(&backups) || backups.starts_with(export);
@@ -57,7 +57,7 @@ impl BackupRequest<'_> {
     }
 
     /// Unrelated exports are not examined: their storage may hang.
-    fn canonical_if_nested(&self, plan: &Plan, export: &[u8]) -> Option<PathBuf> {
+    fn canonical_if_nested(&self, plan: &RuntimeConfig, export: &[u8]) -> Option<PathBuf> {
         let own = plan.export_name(&self.destination.name)?;
         let own = plan.exports.iter().find(|export| export.name == own)?;
         let export = as_path(export);
@@ -66,7 +66,7 @@ impl BackupRequest<'_> {
             .then(|| export.canonicalize().unwrap_or_else(|_| export.to_owned()))
     }
 
-    fn in_export(&self, node: &Node) -> Result<Root, Refusal> {
+    fn in_export(&self, node: &SharedState) -> Result<Root, Refusal> {
         let outside = || self.refused("it lies outside the export of the destination");
         let JobRoot { name, path: below, .. } = self.destination;
         let path = if self.path.starts_with(b"/") {
@@ -76,7 +76,7 @@ impl BackupRequest<'_> {
             let below = normalized(&bytes(self.joined_to(below))).ok_or_else(outside)?;
             [export.strip_suffix(b"/").unwrap_or(export), b"/", &below].concat()
         };
-        let (plan, peer) = (node.plan(), node.peer_name(self.job.peer));
+        let (plan, peer) = (node.config(), node.peer_name(self.job.peer));
         match plan.directories(&peer, &[name.clone(), path.clone()], Access::Write).as_deref() {
             Ok([of_destination, of_backups]) if of_destination == of_backups => {
                 Ok(plan.destination(&peer, &path)?.0)
@@ -94,11 +94,11 @@ impl BackupRequest<'_> {
     }
 
     fn canonical(&self, root: &JobRoot) -> Result<PathBuf, Refusal> {
-        root.canonical().map_err(|error| (Code::Io, format!("--backup-dir {}: {error}", Shown(self.path))))
+        root.canonical().map_err(|error| (Code::Io, format!("--backup-dir {}: {error}", Escaped(self.path))))
     }
 
     fn refused(&self, why: &str) -> Refusal {
-        (Code::Forbidden, format!("--backup-dir {}: {why}", Shown(self.path)))
+        (Code::Forbidden, format!("--backup-dir {}: {why}", Escaped(self.path)))
     }
 }
 

@@ -5,8 +5,8 @@ use std::os::fd::OwnedFd;
 
 use dwcp_engine::JobKey;
 
-use crate::baselines::{Candidate, Coming, FileBaseline, MatchKind, PendingHash};
-use crate::node::Node;
+use crate::baselines::{Candidate, FileBaseline, IncomingFile, MatchKind, PendingHash};
+use crate::node::SharedState;
 
 /// One job's access to baselines, and its budgets for guesses and searches.
 #[derive(Debug)]
@@ -32,28 +32,32 @@ impl BaselineAccess {
     }
 
     /// Returns the file that an object will replace, if the peer may use it.
-    pub(super) fn replaced(&self, node: &Node, file: &OwnedFd) -> Option<PendingHash> {
+    pub(super) fn replaced(&self, node: &SharedState, file: &OwnedFd) -> Option<PendingHash> {
         let pending = PendingHash::new(file.try_clone().ok()?).ok()?;
         if self.may_read {
             return Some(pending);
         }
-        let content = node.stock.content_from(node.identity(self.job.peer)?, file)?;
+        let content = node.received_catalog.content_from(node.identity(self.job.peer)?, file)?;
         Some(pending.only(content))
     }
 
     /// Returns the file that a stream will replace, if the peer may use it. The file is not hashed, so for a write-only
     /// peer its metadata must prove that it is unmodified.
-    pub(super) fn replaced_by_stream(&self, node: &Node, file: OwnedFd) -> Option<FileBaseline> {
+    pub(super) fn replaced_by_stream(&self, node: &SharedState, file: OwnedFd) -> Option<FileBaseline> {
         if self.may_read {
             return FileBaseline::unhashed(file).ok();
         }
-        let seen = node.stock.untouched_from(node.identity(self.job.peer)?, &file)?;
+        let seen = node.received_catalog.untouched_from(node.identity(self.job.peer)?, &file)?;
         Some(FileBaseline::unhashed(file).ok()?.while_unmodified(seen))
     }
 
     /// Finds a similar file for an object that replaces none.
-    pub(super) fn find_similar(&mut self, node: &Node, incoming: Coming<'_>) -> Option<PendingHash> {
-        for candidate in node.stock.like(node.identity(self.job.peer)?, incoming) {
+    pub(super) fn find_similar(
+        &mut self,
+        node: &SharedState,
+        incoming: IncomingFile<'_>,
+    ) -> Option<PendingHash> {
+        for candidate in node.received_catalog.like(node.identity(self.job.peer)?, incoming) {
             let is_guess = candidate.match_kind == MatchKind::Series;
             if is_guess && self.guesses >= GUESSES_MAX {
                 return None;
@@ -69,10 +73,10 @@ impl BaselineAccess {
 
     /// Opens the files that the sender listed as containing parts of an object. A different file at the same path is
     /// not used, because the sender could not identify the resulting concatenation.
-    pub(super) fn parts(&mut self, node: &Node, incoming: Coming<'_>) -> Vec<PendingHash> {
+    pub(super) fn parts(&mut self, node: &SharedState, incoming: IncomingFile<'_>) -> Vec<PendingHash> {
         let Some(peer) = node.identity(self.job.peer) else { return Vec::new() };
         let mut parts = Vec::new();
-        for candidates in node.stock.parts(peer, incoming) {
+        for candidates in node.received_catalog.parts(peer, incoming) {
             let open = |candidate: &Candidate| self.open(node, candidate, |file| candidate.is(file));
             parts.extend(candidates.iter().find_map(open));
         }
@@ -82,11 +86,11 @@ impl BaselineAccess {
     /// Opens a candidate, or the file now at its path if `accepts` allows that.
     fn open(
         &mut self,
-        node: &Node,
+        node: &SharedState,
         candidate: &Candidate,
         accepts: impl Fn(&OwnedFd) -> bool,
     ) -> Option<PendingHash> {
-        let (plan, peer) = (node.plan(), node.peer_name(self.job.peer));
+        let (plan, peer) = (node.config(), node.peer_name(self.job.peer));
         let is_listed = candidate.is_own && candidate.match_kind == MatchKind::Listed;
         let is_searched = is_listed && self.searches < SEARCHES_MAX;
         let may_read_it = || plan.source(&peer, candidate.path()).is_ok();

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, after, never, select, unbounded};
-use dwcp_abi::wire::{Code, EntryHeader, Held, Pack, STREAM_THERE, StreamPart, open_pack};
-use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, Place, TaskId};
+use dwcp_abi::wire::{BaselineRef, Code, EntryHeader, Pack, STREAM_CHECKPOINT, StreamPart, open_pack};
+use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use nix::errno::Errno;
 use nix::sys::uio::pread;
 
@@ -19,11 +19,11 @@ use super::own_log::FailureLog;
 use super::parts::Parts;
 use super::sink::Sink;
 use super::there::{CheckpointVerifier, CommittedParts, StreamCheckpoint};
-use super::{ArrivedPack, Destination, ReceiveOrder, Refusal, TreeReply, nothing_unpacked};
+use super::{ArrivedPack, Destination, ReceiveCommand, Refusal, TreeReply, nothing_unpacked};
 use crate::baselines::{FileBaseline, SignatureBuilder};
-use crate::node::{Inbox, Node};
+use crate::node::{Inbox, SharedState};
 use crate::streams::WriteEvent;
-use crate::tree::{Changes, Notes, Proof, Zeros, refusal};
+use crate::tree::{Changes, DigestKind, Notes, Zeros, refusal};
 use crate::worker::part_of;
 
 /// Starts and registers the thread of a job that receives a stream. A pushed stream goes to the file that the peer
@@ -33,7 +33,7 @@ use crate::worker::part_of;
 /// # Errors
 /// Fails if the thread cannot be spawned.
 pub fn start_joiner(
-    node: &Arc<Node>,
+    node: &Arc<SharedState>,
     worker: u16,
     (job, attempt): (JobKey, u32),
     (destination, baselines): (Destination, bool),
@@ -63,7 +63,7 @@ pub fn start_joiner(
         reply(Ok(()));
         let (may_read_replaced, replaced) = (replaced.is_some(), replaced.filter(|_| baselines));
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
-        let target = (Arc::clone(&file), Proof::Blake3, Zeros::Written);
+        let target = (Arc::clone(&file), DigestKind::Blake3, Zeros::Written);
         let id = node.files.insert_target(target, b"stream", None, replaced.clone());
         let (parts, replaced) =
             (Parts::new(sink.parts_max()), replaced.map_or(ReplacedFile::None, ReplacedFile::Unsigned));
@@ -94,9 +94,9 @@ pub fn start_joiner(
 
 /// Answers packs that were sent before the sender learned of the refusal, so that their buffers are freed. Returns when
 /// the job ends.
-fn answer_early_packs(node: &Node, serial: u64, commands: &Receiver<ReceiveOrder>) {
+fn answer_early_packs(node: &SharedState, serial: u64, commands: &Receiver<ReceiveCommand>) {
     for command in commands {
-        if let ReceiveOrder::Unpack { worker, task, pack, .. } = command {
+        if let ReceiveCommand::Unpack { worker, task, pack, .. } = command {
             drop(pack);
             node.post(worker, Inbox::Tree { serial, reply: nothing_unpacked(task) });
         }
@@ -108,15 +108,15 @@ enum ReplacedFile {
     None,
     Unsigned(Arc<FileBaseline>),
     /// The signature is computed between commands.
-    Signing(Held, SignatureBuilder),
+    Signing(BaselineRef, SignatureBuilder),
     /// The signature is kept, because a sender that timed out will request it again.
-    Signed(Held, Vec<u8>),
+    Signed(BaselineRef, Vec<u8>),
 }
 
 impl ReplacedFile {
-    fn held(&self) -> Held {
+    fn held(&self) -> BaselineRef {
         match self {
-            Self::None => Held::NOTHING,
+            Self::None => BaselineRef::NOTHING,
             Self::Unsigned(file) => file.held(),
             Self::Signing(held, _) | Self::Signed(held, _) => *held,
         }
@@ -134,7 +134,7 @@ enum ResumeState {
 }
 
 struct StreamReceiver {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     worker: u16,
     job: JobKey,
     attempt: u32,
@@ -158,7 +158,7 @@ struct StreamReceiver {
 }
 
 impl StreamReceiver {
-    fn run(&mut self, commands: &Receiver<ReceiveOrder>) {
+    fn run(&mut self, commands: &Receiver<ReceiveCommand>) {
         loop {
             let (write_event, settled) = match &self.sink {
                 Some(Sink::Program { outlet, .. }) => (outlet.events.clone(), never()),
@@ -170,7 +170,7 @@ impl StreamReceiver {
             let at_once = if reads { after(Duration::ZERO) } else { never() };
             select! {
                 recv(commands) -> command => match command {
-                    Ok(ReceiveOrder::Abandon) => return,
+                    Ok(ReceiveCommand::Abandon) => return,
                     Ok(command) => self.handle(command),
                     Err(_) => return self.leave(),
                 },
@@ -220,14 +220,14 @@ impl StreamReceiver {
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
-    fn handle(&mut self, command: ReceiveOrder) {
+    fn handle(&mut self, command: ReceiveCommand) {
         match command {
-            ReceiveOrder::Unpack { worker, task, attempt, pack } => {
+            ReceiveCommand::Unpack { worker, task, attempt, pack } => {
                 let pack = Some(pack).filter(|_| attempt == self.attempt);
                 let reply = pack.map_or_else(|| nothing_unpacked(task), |pack| self.unpack(task, pack));
                 self.reply(worker, reply);
             }
-            ReceiveOrder::Commit { object, digest, verify } => {
+            ReceiveCommand::Commit { object, digest, verify } => {
                 match (self.verify(object, digest, verify), StreamPart::new(object)) {
                     (Ok(()), Some(part)) => self.complete(part),
                     // If the destination is a file, the sender still has the part and can retry.
@@ -235,11 +235,11 @@ impl StreamReceiver {
                     (Ok(()), None) => {}
                 }
             }
-            ReceiveOrder::Discard { text, .. } => {
+            ReceiveCommand::Discard { text, .. } => {
                 self.give_up((Code::Io, format!("a part of the stream is lost: {text}")));
             }
-            ReceiveOrder::Finish => self.finish(),
-            ReceiveOrder::Sign { object, seed } => {
+            ReceiveCommand::Finish => self.finish(),
+            ReceiveCommand::Sign { object, seed } => {
                 self.signature_waiter = Some(object);
                 if let ReplacedFile::Unsigned(file) = &self.replaced {
                     self.replaced =
@@ -247,7 +247,7 @@ impl StreamReceiver {
                 }
                 self.send_signature();
             }
-            ReceiveOrder::Abandon => {}
+            ReceiveCommand::Abandon => {}
         }
     }
 
@@ -312,7 +312,7 @@ impl StreamReceiver {
             // The pack is a duplicate, or the sink is a process, which gets the whole stream from one attempt.
             return Ok(());
         };
-        let file = if joined.is_left() {
+        let file = if joined.is_resumed() {
             Arc::clone(&self.file)
         } else {
             // The previous attempt may have renamed the file and been killed before it reported success.
@@ -340,13 +340,15 @@ impl StreamReceiver {
             for entry in Pack::new(entries) {
                 let entry = entry.map_err(damaged)?;
                 let (size, held) = (entry.header.size, Vec::new());
-                if entry.header.object == STREAM_THERE {
+                if entry.header.object == STREAM_CHECKPOINT {
                     checkpoint = StreamCheckpoint::of(&entry);
-                    let (object, place, baseline) = (STREAM_THERE, Place::Held, Held::NOTHING);
+                    let (object, place, baseline) =
+                        (STREAM_CHECKPOINT, TargetState::Held, BaselineRef::NOTHING);
                     opened.push(OpenedObject { object, place, size, held, baseline });
                 } else if let Some((part, is_wanted)) = self.parts.announce(&entry)? {
                     again.insert(part);
-                    let place = if is_wanted { Place::Open(part_of(self.id, part)) } else { Place::Held };
+                    let place =
+                        if is_wanted { TargetState::Open(part_of(self.id, part)) } else { TargetState::Held };
                     opened.push(OpenedObject { object: part.number(), place, size, held, baseline });
                 }
             }
@@ -426,8 +428,8 @@ impl StreamReceiver {
     fn note(&self, end: &EntryHeader) {
         if let Some(peer) = self.node.identity(self.job.peer) {
             let came = (end.size, (end.mtime_s, i64::from(end.mtime_ns)));
-            self.node.stock.note_unhashed(peer, &self.file, came);
-            self.node.stock.save();
+            self.node.received_catalog.note_unhashed(peer, &self.file, came);
+            self.node.received_catalog.save();
         }
     }
 
@@ -446,7 +448,7 @@ impl StreamReceiver {
 
 impl Drop for StreamReceiver {
     fn drop(&mut self) {
-        if let Some(reason) = self.node.files.lacks_room(self.id) {
+        if let Some(reason) = self.node.files.no_space_error(self.id) {
             self.log.ends(Code::NoSpace, &reason);
         }
         self.node.files.remove(self.id);
@@ -480,7 +482,7 @@ fn damaged(error: dwcp_abi::codec::CodecError) -> Refusal {
 mod tests {
     use std::time::Instant;
 
-    use dwcp_engine::{Leftovers, Owner, PeerId};
+    use dwcp_engine::{Owner, PartialFilePolicy, PeerId};
     use dwcp_sys::proactor::{BufferId, Options, Proactor, Span};
 
     use super::*;
@@ -490,14 +492,14 @@ mod tests {
     #[test]
     fn packs_received_before_a_refusal_are_answered() {
         let space = tempfile::tempdir().unwrap();
-        let node = Node::alone(space.path());
+        let node = SharedState::for_tests(space.path());
         let proactor = Proactor::open(&Options { large_count: 1, ..Options::default() }).unwrap();
         let (inbox, replies) = unbounded();
         node.add_worker(inbox, proactor.waker());
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
         let pack = ArrivedPack { bytes, checksum: None };
-        let command = ReceiveOrder::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
+        let command = ReceiveCommand::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
         assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), Taken::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());
         start_joiner(&node, 0, (job, 1), (nowhere, false)).unwrap();
@@ -507,6 +509,6 @@ mod tests {
         };
         assert!(matches!(next(), TreeReply::ReceiverOpened { result: Err(_), .. }));
         assert!(matches!(next(), TreeReply::Unpacked { task: TaskId(7), .. }));
-        node.receive_trees.remove(job, Leftovers::Remove);
+        node.receive_trees.remove(job, PartialFilePolicy::Remove);
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, SendError, Sender, unbounded};
 
-use super::ScanOrder;
+use super::ScanCommand;
 
 /// The parameters of one attempt.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) worker: u16,
     pub(super) serial: u64,
-    pub(super) commands: Receiver<ScanOrder>,
+    pub(super) commands: Receiver<ScanCommand>,
 }
 
 /// Channels to the stream threads, by local job ID.

@@ -26,9 +26,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use dwcp_abi::wire::{Code, Held};
+use dwcp_abi::wire::{BaselineRef, Code};
 use dwcp_engine::{
-    FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Leftovers, Offers, OpenedObject, TaskId,
+    FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject, PartialFilePolicy, TaskId,
 };
 use dwcp_sys::proactor::SharedBytes;
 
@@ -44,7 +44,7 @@ pub use streaming::start_streamer;
 /// A command to the thread of a sending job.
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
-pub enum ScanOrder {
+pub enum ScanCommand {
     /// Fill the buffer `room` with the next pack. With `compare`, deltas are worthwhile: large files are compared with
     /// those sent earlier, and small files with the receiver's checksums.
     Fill { room: Vec<u8>, compare: bool },
@@ -53,11 +53,11 @@ pub enum ScanOrder {
     /// Check whether an object's source has changed since content with this digest was read from it.
     Check { object: u64, digest: Hash },
     /// Look for the receiver's baseline locally, so that the file's chunks can be sent as deltas.
-    Prepare { object: u64, file: FileId, baseline: Held },
+    Prepare { object: u64, file: FileId, baseline: BaselineRef },
     /// A part of a requested [`dwcp_abi::wire::Signature`] has arrived.
-    HearSignature { object: u64, part: Vec<u8> },
+    OnSignature { object: u64, part: Vec<u8> },
     /// The receiver has replied to an offer with the files that it wants.
-    HearWanted { question: u64, missing: Vec<u8> },
+    OnOfferReply { question: u64, missing: Vec<u8> },
     /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
     /// belongs to a stream.
     Forget { object: u64, keep: Option<Hash> },
@@ -66,7 +66,7 @@ pub enum ScanOrder {
 /// A command to the thread of a receiving job.
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
-pub enum ReceiveOrder {
+pub enum ReceiveCommand {
     /// Unpack a pack if it belongs to the current attempt, and reply to this worker.
     Unpack { worker: u16, task: TaskId, attempt: u32, pack: ArrivedPack },
     /// Make an object durable under its final name. With `verify`, first read it back and compare it with `digest`.
@@ -162,7 +162,7 @@ pub enum Taken {
 pub struct ReceiveTrees {
     trees: Mutex<HashMap<JobKey, ReceiverThread>>,
     /// Packs that arrived before their job, with their arrival times.
-    early: Mutex<Vec<(JobKey, Instant, ReceiveOrder)>>,
+    early: Mutex<Vec<(JobKey, Instant, ReceiveCommand)>>,
     /// Recently ended jobs, whose packs are not queued as early.
     over: Mutex<VecDeque<JobKey>>,
     /// Threads of ended jobs that may still be removing partial files.
@@ -172,13 +172,13 @@ pub struct ReceiveTrees {
 #[derive(Debug)]
 struct ReceiverThread {
     serial: u64,
-    orders: Sender<ReceiveOrder>,
+    orders: Sender<ReceiveCommand>,
     thread: JoinHandle<()>,
 }
 
 impl ReceiveTrees {
     /// Registers a job's thread for all workers.
-    pub fn insert(&self, job: JobKey, serial: u64, orders: Sender<ReceiveOrder>, thread: JoinHandle<()>) {
+    pub fn insert(&self, job: JobKey, serial: u64, orders: Sender<ReceiveCommand>, thread: JoinHandle<()>) {
         // Hold both locks, so that each pack either finds the thread or is drained here.
         let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
@@ -192,7 +192,7 @@ impl ReceiveTrees {
 
     /// Passes a pack to its job's thread. If the job has not started and `early` gives the arrival time, the pack is
     /// queued.
-    pub fn unpack(&self, job: JobKey, order: ReceiveOrder, early: Option<Instant>) -> Taken {
+    pub fn unpack(&self, job: JobKey, order: ReceiveCommand, early: Option<Instant>) -> Taken {
         let trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(running) = trees.get(&job) {
             return running.orders.send(order).map_or(Taken::NoJob, |()| Taken::Yes);
@@ -216,7 +216,7 @@ impl ReceiveTrees {
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         let due = early.extract_if(.., |(job, since, _)| is_due(*job, *since));
         let task = |(_, _, order)| match order {
-            ReceiveOrder::Unpack { worker, task, .. } => Some((worker, task)),
+            ReceiveCommand::Unpack { worker, task, .. } => Some((worker, task)),
             _ => None,
         };
         due.filter_map(task).collect()
@@ -233,7 +233,7 @@ impl ReceiveTrees {
     }
 
     /// The channel to a job's thread.
-    pub fn get(&self, job: JobKey) -> Option<Sender<ReceiveOrder>> {
+    pub fn get(&self, job: JobKey) -> Option<Sender<ReceiveCommand>> {
         self.trees
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -243,7 +243,7 @@ impl ReceiveTrees {
 
     /// Ends a job; its thread exits after the queued commands. Returns the workers and tasks of any early packs that
     /// were still waiting for the job.
-    pub fn remove(&self, job: JobKey, leftovers: Leftovers) -> Vec<(u16, TaskId)> {
+    pub fn remove(&self, job: JobKey, leftovers: PartialFilePolicy) -> Vec<(u16, TaskId)> {
         // Hold the lock throughout, so that no pack starts waiting for an ended job.
         let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         let unclaimed = self.take_early(|other, _| other == job);
@@ -254,9 +254,9 @@ impl ReceiveTrees {
         let running = trees.remove(&job);
         drop(trees);
         let Some(running) = running else { return unclaimed };
-        if leftovers == Leftovers::Remove {
+        if leftovers == PartialFilePolicy::Remove {
             // A thread that has already exited has left nothing to remove.
-            drop(running.orders.send(ReceiveOrder::Abandon));
+            drop(running.orders.send(ReceiveCommand::Abandon));
         }
         let mut ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         ending.retain(|_, thread| !thread.is_finished());
@@ -306,13 +306,13 @@ mod tests {
         let unpack = |job, task| {
             let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
             let pack = ArrivedPack { bytes, checksum: None };
-            let order = ReceiveOrder::Unpack { worker: 3, task: TaskId(task), attempt: 1, pack };
+            let order = ReceiveCommand::Unpack { worker: 3, task: TaskId(task), attempt: 1, pack };
             trees.unpack(job, order, Some(Instant::now()))
         };
         for (task, job) in [(10, refused), (11, other), (12, refused)] {
             assert_eq!(unpack(job, task), Taken::Yes);
         }
-        assert_eq!(trees.remove(refused, Leftovers::Keep), [(3, TaskId(10)), (3, TaskId(12))]);
+        assert_eq!(trees.remove(refused, PartialFilePolicy::Keep), [(3, TaskId(10)), (3, TaskId(12))]);
         assert_eq!(unpack(refused, 13), Taken::NoJob);
         assert_eq!(unpack(other, 14), Taken::Yes);
     }

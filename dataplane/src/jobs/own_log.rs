@@ -7,7 +7,7 @@ use dwcp_engine::{JobKey, Owner};
 
 use super::TreeReply;
 use crate::door::PeerName;
-use crate::node::Node;
+use crate::node::SharedState;
 
 /// Logs at most one line per attempt, with the peer and its destination.
 pub(super) struct FailureLog(Cell<Option<(PeerName, String)>>);
@@ -15,7 +15,7 @@ pub(super) struct FailureLog(Cell<Option<(PeerName, String)>>);
 impl FailureLog {
     /// Creates the log for a job that receives at `path`. Local jobs are not logged, since they report their errors
     /// here anyway.
-    pub(super) fn new(node: &Node, job: JobKey, path: &[u8]) -> Self {
+    pub(super) fn new(node: &SharedState, job: JobKey, path: &[u8]) -> Self {
         let is_theirs = job.owner == Owner::Remote;
         let named = || (node.peer_name(job.peer), String::from_utf8_lossy(path).into_owned());
         Self(Cell::new(is_theirs.then(named)))

@@ -12,8 +12,8 @@ use dwcp_engine::{JobKey, Owner};
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
 use super::{Refusal, job_files};
-use crate::node::Node;
-use crate::tree::{Base, ExportDirectory, Filters, Root, Shown, Source, refusal};
+use crate::node::SharedState;
+use crate::tree::{Base, Escaped, ExportDirectory, Filters, Root, Source, refusal};
 
 /// One attempt of a job at this node.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,7 @@ pub(super) struct SourcePins {
 }
 
 impl Attempt {
-    pub(super) fn files(self, node: &Node) -> JobFiles {
+    pub(super) fn files(self, node: &SharedState) -> JobFiles {
         let state = node.streams.state();
         match self.job.owner {
             Owner::Local => JobFiles::local(state, self.job.id),
@@ -41,7 +41,11 @@ impl Attempt {
 
     /// Pins and verifies the destination. Returns the mount points below it that are missing: they matter only if an entry
     /// arrives for one of them.
-    pub(super) fn verify_destination(self, node: &Node, root: &JobRoot) -> Result<Vec<Vec<u8>>, Refusal> {
+    pub(super) fn verify_destination(
+        self,
+        node: &SharedState,
+        root: &JobRoot,
+    ) -> Result<Vec<Vec<u8>>, Refusal> {
         let (Pinned { pins, stored }, table) = self.pin(node, std::slice::from_ref(root))?;
         if let Err(error) = stored {
             // The state directory may share a full disk with the destination, which this job may be about to free.
@@ -52,7 +56,7 @@ impl Attempt {
         Ok(missing.into_iter().map(|mount| mount.point.into_os_string().into_encoded_bytes()).collect())
     }
 
-    fn pin(self, node: &Node, roots: &[JobRoot]) -> Result<(Pinned, MountTable), Refusal> {
+    fn pin(self, node: &SharedState, roots: &[JobRoot]) -> Result<(Pinned, MountTable), Refusal> {
         let files = self.files(node);
         if self.job.owner == Owner::Remote && self.number <= 1 {
             // A peer that has lost its state reuses job ids.
@@ -67,7 +71,7 @@ impl Attempt {
 impl SourcePins {
     /// Pins the sources that have no pin yet.
     pub(super) fn take(
-        node: &Node,
+        node: &SharedState,
         attempt: Attempt,
         sources: &[Source],
         tree: TreeOptions,
@@ -95,7 +99,7 @@ impl SourcePins {
             let missing =
                 pin.verify(root, &table).map_err(|mismatch| changed(root, &mismatch.to_string()))?;
             if let Some(mount) = missing.iter().find(|mount| self.needs(root, mount, filters)) {
-                let point = Shown(mount.point.as_os_str().as_bytes());
+                let point = Escaped(mount.point.as_os_str().as_bytes());
                 return Err(changed(
                     root,
                     &format!("the file system that was mounted at {point} inside it is gone"),
@@ -121,7 +125,7 @@ impl SourcePins {
 }
 
 /// Removes the pins of a peer's job that has ended at its receiver, unless the job deletes.
-pub(super) fn release_destination(node: &Node, job: JobKey) {
+pub(super) fn release_destination(node: &SharedState, job: JobKey) {
     if job.owner == Owner::Remote
         && let Err(error) = job_files::of_peer(node.streams.state(), node.job_tag(job), false).remove_pins()
     {
@@ -175,7 +179,7 @@ fn source_root((index, source): (usize, &Source)) -> JobRoot {
 
 /// [`Code::Draining`] makes the job's owner retry without blaming the peer, and the receiver keep its partial files.
 fn changed(root: &JobRoot, why: &str) -> Refusal {
-    let name = Shown(&root.name);
+    let name = Escaped(&root.name);
     (
         Code::Draining,
         format!("{ROOT_CHANGED}{name}: {why}; restore it, or cancel the transfer and start a new one"),

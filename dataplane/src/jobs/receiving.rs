@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, TryRecvError, unbounded};
-use dwcp_abi::wire::{Code, Held};
-use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, Place, TaskId};
+use dwcp_abi::wire::{BaselineRef, Code};
+use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 
 use super::backup_dir::BackupRequest;
 use super::here::BaselineAccess;
 use super::own_log::FailureLog;
 use super::pins::{Attempt, destination_root, release_destination};
-use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveOrder, Refusal, TreeReply, add_line};
-use crate::node::{Inbox, Node};
+use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveCommand, Refusal, TreeReply, add_line};
+use crate::node::{Inbox, SharedState};
 use crate::stalls::ThreadWatch;
 use crate::tree::{
-    AskedNames, BYTES_PER_FLUSH_MAX, Failure, Filters, Offered, Options, Proof, Receiver, Root, TreeError,
-    Unpacked, failure_line, line_of,
+    BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Filters, Offered, Options, Receiver, Root,
+    TreeError, Unpacked, failure_line, line_of,
 };
 use objects::PendingRead;
 
@@ -44,7 +44,7 @@ pub struct ReceiveTree {
     /// Where the entries go.
     pub destination: Destination,
     /// The names that the sender may send.
-    pub asked: AskedNames,
+    pub asked: FetchScope,
     /// Filters that protect entries from deletion.
     pub filters: Filters,
     /// The value of `--backup-dir`; empty = none.
@@ -57,11 +57,11 @@ pub struct ReceiveTree {
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
+pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
     let (commands, received) = unbounded();
     let (job, attempt, reports_changes) =
         (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
-    let (serial, proof) = (node.next_serial(), tree.options.proof);
+    let (serial, proof) = (node.next_serial(), tree.options.digest_kind);
     let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
@@ -100,14 +100,14 @@ pub fn start_receiver(node: &Arc<Node>, worker: u16, tree: ReceiveTree) -> std::
 }
 
 /// Opens the receiver, and returns whether the peer may read the destination.
-fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
+fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
     // A fetch must ask for owners to get file capabilities, as it must to get set-user-ID bits.
     let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
     let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
     let name = name.clone();
     let (root, may_read, privileged) = match tree.destination {
         Destination::Exported(path) => {
-            let (plan, peer) = (node.plan(), node.peer_name(tree.job.peer));
+            let (plan, peer) = (node.config(), node.peer_name(tree.job.peer));
             let (root, privileged) = plan.destination(&peer, &path)?;
             (root, plan.source(&peer, &path).is_ok(), privileged)
         }
@@ -132,7 +132,7 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
     let placed_since = node.first_seen.attempt(tag, tree.attempt);
     let patches = options.baselines
         && node.first_seen.takes_patches(tag, tree.attempt)
-        && node.takes_patches(tree.job.peer);
+        && node.accepts_patches(tree.job.peer);
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
     let mut receiver =
         Receiver::open(root, tag, options).map_err(|error| (error.code(), error.to_string()))?;
@@ -158,11 +158,11 @@ fn open(node: &Node, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
     if options.delete {
         receiver.count_changes(node.first_seen.changes_path(tag));
     }
-    Ok((receiver.taking(tree.asked).sparing(tree.filters).spilling_to(&node.streams), may_read))
+    Ok((receiver.with_scope(tree.asked).with_filters(tree.filters).spilling_to(&node.streams), may_read))
 }
 
 struct Store {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     worker: u16,
     job: JobKey,
     attempt: u32,
@@ -171,7 +171,7 @@ struct Store {
     baseline_access: BaselineAccess,
     /// The final reply includes the changes.
     reports_changes: bool,
-    proof: Proof,
+    proof: DigestKind,
     files: HashMap<u64, (FileId, Arc<OwnedFd>, u64)>,
     /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
     /// on open objects.
@@ -183,18 +183,18 @@ struct Store {
 }
 
 impl Store {
-    fn run(&mut self, commands: &Orders<ReceiveOrder>) {
+    fn run(&mut self, commands: &Orders<ReceiveCommand>) {
         let mut next = self.watch.idle(|| commands.recv().ok());
         while let Some(command) = next.take() {
             match command {
-                ReceiveOrder::Unpack { worker, task, attempt, pack } => {
+                ReceiveCommand::Unpack { worker, task, attempt, pack } => {
                     next = self.unpack_many((worker, task, attempt, pack), commands);
                 }
-                ReceiveOrder::Commit { object, digest, verify } => self.commit(object, digest, verify),
-                ReceiveOrder::Sign { object, seed } => self.sign(object, seed),
-                ReceiveOrder::Discard { object, text, left_out } => self.discard(object, &text, left_out),
-                ReceiveOrder::Finish => self.finish(),
-                ReceiveOrder::Abandon => {
+                ReceiveCommand::Commit { object, digest, verify } => self.commit(object, digest, verify),
+                ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
+                ReceiveCommand::Discard { object, text, left_out } => self.discard(object, &text, left_out),
+                ReceiveCommand::Finish => self.finish(),
+                ReceiveCommand::Abandon => {
                     self.readings.clear();
                     if let Some(receiver) = self.receiver.take() {
                         if self.attempt > 1 {
@@ -211,7 +211,7 @@ impl Store {
             }
         }
         for (file, _, _) in self.files.values() {
-            if let Some(reason) = self.node.files.lacks_room(*file) {
+            if let Some(reason) = self.node.files.no_space_error(*file) {
                 self.log.ends(Code::NoSpace, &reason);
             }
             self.node.files.remove(*file);
@@ -227,7 +227,7 @@ impl Store {
 
     /// Returns the next command. One read step runs before each command, so that a busy queue cannot starve the reads.
     /// While the queue is empty, all reads proceed.
-    fn next(&mut self, commands: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
+    fn next(&mut self, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
         while !self.readings.is_empty() {
             self.advance_reads();
             match commands.try_recv() {
@@ -246,14 +246,14 @@ impl Store {
 
     /// Unpacks a pack and those queued behind it with a single flush, up to a limit on packs and bytes. Returns the
     /// first other command that it dequeued.
-    fn unpack_many(&mut self, first: Pack, commands: &Orders<ReceiveOrder>) -> Option<ReceiveOrder> {
+    fn unpack_many(&mut self, first: Pack, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
         let mut staged = Vec::with_capacity(PACKS_PER_FLUSH_MAX);
         let mut other = None;
         staged.push(self.stage(first));
         while staged.len() < PACKS_PER_FLUSH_MAX && bytes_of(&staged) < BYTES_PER_FLUSH_MAX && other.is_none()
         {
             match commands.try_recv() {
-                Ok(ReceiveOrder::Unpack { worker, task, attempt, pack }) => {
+                Ok(ReceiveCommand::Unpack { worker, task, attempt, pack }) => {
                     staged.push(self.stage((worker, task, attempt, pack)));
                 }
                 Ok(command) => other = Some(command),
@@ -299,7 +299,7 @@ impl Store {
                 if question != 0 {
                     self.reply(self.worker, TreeReply::Wanted { job: self.job, question, missing, held });
                 }
-                let in_vain = unpacked.sent_in_vain;
+                let in_vain = unpacked.sent_needlessly;
                 let entries = unpacked.entries + unpacked.lost + in_vain.files;
                 let bytes = unpacked.bytes + in_vain.bytes;
                 TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal: None }
@@ -321,13 +321,13 @@ impl Store {
     fn failed(&mut self, failure: Failure) -> Option<OpenedObject> {
         self.failures += 1;
         add_line(&mut self.lines, failure.line());
-        let place = Place::Refused(failure.code);
+        let place = TargetState::Refused(failure.code);
         failure.object.map(|object| OpenedObject {
             object,
             place,
             size: 0,
             held: Vec::new(),
-            baseline: Held::NOTHING,
+            baseline: BaselineRef::NOTHING,
         })
     }
 
@@ -351,12 +351,12 @@ impl Store {
         if let Some((file, descriptor, _)) = known {
             self.node.files.remove(file);
             if result.is_ok() {
-                let content = (self.proof == Proof::Blake3).then(|| id_of_digest(&digest));
+                let content = (self.proof == DigestKind::Blake3).then(|| id_of_digest(&digest));
                 if let Some(content) = content {
-                    self.node.contents.note(&descriptor, content);
+                    self.node.hash_cache.note(&descriptor, content);
                 }
                 if let Some(peer) = self.node.identity(self.job.peer) {
-                    self.node.stock.note(peer, &descriptor, content);
+                    self.node.received_catalog.note(peer, &descriptor, content);
                 }
             }
         }
@@ -399,7 +399,7 @@ impl Store {
         };
         let (job, failures, text) = (self.job, self.failures + failed, self.lines.join("\n"));
         self.reply(self.worker, TreeReply::Finished { job, result, failures, text, changes });
-        self.node.stock.save();
+        self.node.received_catalog.save();
     }
 }
 
@@ -425,7 +425,7 @@ pub fn nothing_unpacked(task: TaskId) -> TreeReply {
 }
 
 /// Reads a file back and compares it with the digest computed while it was written.
-fn verify_file(file: &Arc<OwnedFd>, size: u64, (proof, expected): (Proof, Hash)) -> Result<(), Refusal> {
+fn verify_file(file: &Arc<OwnedFd>, size: u64, (proof, expected): (DigestKind, Hash)) -> Result<(), Refusal> {
     let digest = proof
         .of_file(file, size)
         .map_err(|errno| (Code::Io, format!("cannot read back a partial file: {}", errno.desc())))?;

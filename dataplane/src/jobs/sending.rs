@@ -6,28 +6,30 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{CHUNK_BYTES, Held, Signature, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, Signature, TreeOptions};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
 use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
-use super::{ScanOrder, SourcePaths, TreeReply, add_line};
-use crate::baselines::{Against, DeltaEstimate, SignatureProgress, SignatureRequest, estimate_delta};
-use crate::node::{Inbox, Node};
+use super::{ScanCommand, SourcePaths, TreeReply, add_line};
+use crate::baselines::{
+    DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta,
+};
+use crate::node::{Inbox, SharedState};
 use crate::stalls::ThreadWatch;
-use crate::tree::{Filled, Filters, Limits, OpenedVersion, Proof, Scanner, holes};
+use crate::tree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, holes};
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct SendTree {
     /// Distinguishes this thread's replies from those of an earlier attempt.
     pub serial: u64,
-    pub(super) orders: Sender<ScanOrder>,
+    pub(super) orders: Sender<ScanCommand>,
 }
 
 impl SendTree {
     /// Sends a command. If the thread has exited, the job has ended and the command is dropped.
-    pub fn order(&self, order: ScanOrder) {
+    pub fn order(&self, order: ScanCommand) {
         // The thread exits only when this sender is dropped, or after a logged panic.
         drop(self.orders.send(order));
     }
@@ -38,7 +40,7 @@ impl SendTree {
 /// # Errors
 /// Fails if the thread cannot be spawned.
 pub fn start_scanner(
-    node: &Arc<Node>,
+    node: &Arc<SharedState>,
     worker: u16,
     job: JobKey,
     (sources, filters, tree): (SourcePaths, Filters, TreeOptions),
@@ -74,11 +76,11 @@ pub fn start_scanner(
             parts: HashMap::new(),
             signature_requests: HashMap::new(),
             queued_requests: VecDeque::new(),
-            proof: Proof::of(tree),
+            proof: DigestKind::of(tree),
             is_speculative: attempt == 1
                 && !tree.has(TreeOptions::SKIP_UNCHANGED)
                 && !tree.has(TreeOptions::CHECKSUM),
-            scanner: scanner.treating(tree).at_attempt(attempt),
+            scanner: scanner.with_options(tree).at_attempt(attempt),
             pins,
             buffer: None,
         };
@@ -89,7 +91,7 @@ pub fn start_scanner(
 }
 
 struct Scan {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     worker: u16,
     job: JobKey,
     serial: u64,
@@ -97,17 +99,17 @@ struct Scan {
     pins: SourcePins,
     /// The buffer of a pack that waits for an offer reply.
     buffer: Option<Vec<u8>>,
-    proof: Proof,
+    proof: DigestKind,
     /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
     is_speculative: bool,
     /// Objects that were found and have not ended.
     sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
     /// For some objects, the sent files that contain parts of them.
-    parts: HashMap<u64, Vec<Held>>,
+    parts: HashMap<u64, Vec<BaselineRef>>,
     /// Objects with a signature request in flight.
     signature_requests: HashMap<u64, (FileId, SignatureRequest)>,
     /// Objects that wait for a free request slot.
-    queued_requests: VecDeque<(u64, FileId, Held)>,
+    queued_requests: VecDeque<(u64, FileId, BaselineRef)>,
 }
 
 /// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
@@ -115,25 +117,25 @@ struct Scan {
 const QUESTIONS_MAX: usize = 32;
 
 impl Scan {
-    fn run(&mut self, commands: &Receiver<ScanOrder>, watch: &ThreadWatch) {
+    fn run(&mut self, commands: &Receiver<ScanCommand>, watch: &ThreadWatch) {
         while let Ok(command) = watch.idle(|| commands.recv()) {
             match command {
-                ScanOrder::Fill { room: buffer, compare } => {
+                ScanCommand::Fill { room: buffer, compare } => {
                     let peer = self.node.identity(self.job.peer).filter(|_| compare);
-                    self.scanner.compare_with(peer.and_then(|peer| self.node.kept.sent_to(peer)));
-                    self.scanner.hurry(!compare);
+                    self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
+                    self.scanner.set_fast_path(!compare);
                     self.buffer = Some(buffer);
                     self.fill_if_ready();
                 }
-                ScanOrder::HearWanted { question, missing } => {
-                    self.scanner.hear(question, &missing);
+                ScanCommand::OnOfferReply { question, missing } => {
+                    self.scanner.on_offer_reply(question, &missing);
                     self.fill_if_ready();
                 }
-                ScanOrder::Finals(buffer) => self.finals(buffer),
-                ScanOrder::Check { object, digest } => self.check(object, digest),
-                ScanOrder::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
-                ScanOrder::HearSignature { object, part } => self.on_signature(object, &part),
-                ScanOrder::Forget { object, keep } => self.forget(object, keep),
+                ScanCommand::Finals(buffer) => self.finals(buffer),
+                ScanCommand::Check { object, digest } => self.check(object, digest),
+                ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
+                ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
+                ScanCommand::Forget { object, keep } => self.forget(object, keep),
             }
         }
     }
@@ -187,11 +189,13 @@ impl Scan {
         let id = self.node.files.insert_source(Arc::clone(&file), self.proof);
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
-        let may_take = |expected: &Held| expected.length == 0 || self.node.takes_ahead(self.job.peer);
-        let mut ahead = found.former.filter(|expected| self.is_speculative && may_take(expected));
+        let may_take = |expected: &BaselineRef| {
+            expected.length == 0 || self.node.accepts_speculative_chunks(self.job.peer)
+        };
+        let mut ahead = found.old_version.filter(|expected| self.is_speculative && may_take(expected));
         let mut whole = false;
         if let Some(expected) = ahead.filter(|expected| expected.length > 0) {
-            match self.node.kept.find_expected(expected) {
+            match self.node.sender_cache.find_expected(expected) {
                 Some(against) => {
                     whole = self.use_against(id, &file, found.size, against) == DeltaEstimate::Most
                 }
@@ -203,7 +207,7 @@ impl Scan {
     }
 
     /// Enables delta encoding for a file if that is worthwhile.
-    fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: Against) -> DeltaEstimate {
+    fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: PreparedBaseline) -> DeltaEstimate {
         let worth = estimate_delta(file, size, &against);
         if worth != DeltaEstimate::Nothing {
             self.node.files.set_against(id, Arc::new(against));
@@ -220,9 +224,9 @@ impl Scan {
     }
 
     /// Looks up the receiver's baseline among the stored versions, and requests its signature on a miss.
-    fn prepare(&mut self, object: u64, file: FileId, baseline: Held) {
+    fn prepare(&mut self, object: u64, file: FileId, baseline: BaselineRef) {
         let parts = self.parts.get(&object).and_then(|parts| parts_of(baseline, parts));
-        if let Some(against) = self.node.kept.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
+        if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
             return self.prepared(object, Some((file, against)));
         }
         if self.signature_requests.len() >= QUESTIONS_MAX {
@@ -238,7 +242,7 @@ impl Scan {
         }
     }
 
-    fn prepared(&mut self, object: u64, found: Option<(FileId, Against)>) {
+    fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
         let mut whole = false;
         if let Some((file, against)) = found
             && let Some((source, seen)) = self.sources.get(&object)
@@ -258,7 +262,7 @@ impl Scan {
         let Some((file, request)) = self.signature_requests.remove(&object) else { return };
         let shared =
             if progress == SignatureProgress::Complete { request.shared().ok().flatten() } else { None };
-        self.prepared(object, shared.map(|shared| (file, Against::remote(shared))));
+        self.prepared(object, shared.map(|shared| (file, PreparedBaseline::remote(shared))));
         self.request_next_signatures();
     }
 
@@ -277,10 +281,10 @@ impl Scan {
         }
         self.parts.remove(&object);
         let Some((file, seen)) = self.sources.remove(&object) else { return };
-        if let Some(digest) = keep.filter(|_| self.proof == Proof::Blake3)
+        if let Some(digest) = keep.filter(|_| self.proof == DigestKind::Blake3)
             && let Some(peer) = self.node.identity(self.job.peer)
         {
-            self.node.kept.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
+            self.node.sender_cache.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
         }
     }
 

@@ -11,26 +11,26 @@ use super::pins::{Attempt, destination_root};
 use super::settling::FsyncThread;
 use super::{Destination, Refusal};
 use crate::baselines::FileBaseline;
-use crate::node::Node;
+use crate::node::SharedState;
 use crate::streams::{Outlet, Spool};
-use crate::tree::{Joined, StreamOptions};
+use crate::tree::{StreamFile, StreamOptions};
 
 /// The destination of one stream.
 pub(super) enum Sink {
-    File(Joined, FsyncThread),
+    File(StreamFile, FsyncThread),
     Program { spool: Spool, outlet: Outlet },
 }
 
 impl Sink {
     /// Opens the sink for an attempt, and returns the file that the stream will replace as a baseline.
     pub(super) fn open(
-        node: &Arc<Node>,
+        node: &Arc<SharedState>,
         (job, attempt): (JobKey, u32),
         destination: Destination,
     ) -> Result<(Self, Option<Arc<FileBaseline>>), Refusal> {
         match destination {
             Destination::Exported(path) => {
-                let (plan, peer) = (node.plan(), node.peer_name(job.peer));
+                let (plan, peer) = (node.config(), node.peer_name(job.peer));
                 let (root, is_privileged) = plan.destination(&peer, &path)?;
                 let pinning = Attempt { job, number: attempt, deletes: false };
                 pinning.verify_destination(node, &destination_root(&path, &root)?)?;
@@ -43,7 +43,7 @@ impl Sink {
                     abandoned_before: node.clock.abandoned_before(),
                     state: node.streams.state(),
                 };
-                let joined = Joined::open(root, &path, options);
+                let joined = StreamFile::open(root, &path, options);
                 let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
                 let fsync = FsyncThread::start(job.id, joined.file()).map_err(|error| {
                     (Code::Busy, format!("cannot start a thread for the stream: {error}"))

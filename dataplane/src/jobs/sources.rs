@@ -5,7 +5,7 @@ use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 
 use super::Refusal;
-use crate::node::Node;
+use crate::node::SharedState;
 use crate::tree::{Base, Source};
 
 /// The paths that a job sends.
@@ -19,14 +19,14 @@ pub enum SourcePaths {
 
 impl SourcePaths {
     /// Checks a peer's permission and opens the directories of its exports.
-    pub(super) fn open(self, node: &Node, job: JobKey) -> Result<Vec<Source>, Refusal> {
+    pub(super) fn open(self, node: &SharedState, job: JobKey) -> Result<Vec<Source>, Refusal> {
         let list = match self {
             Self::Local(paths) => {
                 return Ok(paths.into_iter().map(|path| Source { base: Base::Local, path }).collect());
             }
             Self::Exported(list) => list,
         };
-        let (plan, peer) = (node.plan(), node.peer_name(job.peer));
+        let (plan, peer) = (node.config(), node.peer_name(job.peer));
         plan.admit_job()?;
         let mut sources = Vec::new();
         for path in strings(&list) {

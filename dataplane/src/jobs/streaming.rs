@@ -11,19 +11,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, never, select, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    Code, EntryHeader, EntryKind, FLAG_SOLE, Held, PART_BYTES, PackWriter, STREAM_THERE, Signature,
-    StreamPart,
+    BaselineRef, Code, EntryHeader, EntryKind, FLAG_SOLE, PART_BYTES, PackWriter, STREAM_CHECKPOINT,
+    Signature, StreamPart,
 };
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
 use super::joining::read_at;
 use super::lasting::Attempt;
 use super::there::StreamCheckpoint;
-use super::{Refusal, ScanOrder, SendTree, SourcePaths, TreeReply};
-use crate::baselines::{Against, RemoteSignature, SignatureAssembler, SignatureProgress};
-use crate::node::{Inbox, Node};
+use super::{Refusal, ScanCommand, SendTree, SourcePaths, TreeReply};
+use crate::baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
+use crate::node::{Inbox, SharedState};
 use crate::streams::{Intake, ReadEvent};
-use crate::tree::{Proof, Source, StreamedVersion};
+use crate::tree::{DigestKind, Source, StreamedVersion};
 use crate::worker::part_of;
 
 /// Starts the thread of a job that sends a program's output or the file that a peer fetches, or gives a running thread
@@ -32,7 +32,7 @@ use crate::worker::part_of;
 /// # Errors
 /// If the system gives no thread.
 pub fn start_streamer(
-    node: &Arc<Node>,
+    node: &Arc<SharedState>,
     worker: u16,
     job: JobKey,
     sources: SourcePaths,
@@ -58,7 +58,7 @@ pub fn start_streamer(
                 return node.post(worker, Inbox::Tree { serial, reply });
             }
         };
-        let id = node.files.insert_source(Arc::clone(&file), Proof::Blake3);
+        let id = node.files.insert_source(Arc::clone(&file), DigestKind::Blake3);
         // From here on the thread also waits for its program, which is no stall.
         drop(watch);
         let thread = StreamSender {
@@ -84,7 +84,7 @@ pub fn start_streamer(
 
 /// Opens the file that a peer fetches, or the spool for a local program.
 fn open(
-    node: &Node,
+    node: &SharedState,
     job: JobKey,
     sources: SourcePaths,
 ) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
@@ -131,7 +131,7 @@ enum SignatureState {
 }
 
 struct StreamSender {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     worker: u16,
     job: JobKey,
     serial: u64,
@@ -155,7 +155,7 @@ struct StreamSender {
 
 impl StreamSender {
     /// Serves attempts until no further one can come.
-    fn serve(mut self, first: &Receiver<ScanOrder>, next: Option<&Receiver<Attempt>>) {
+    fn serve(mut self, first: &Receiver<ScanCommand>, next: Option<&Receiver<Attempt>>) {
         self.reply(TreeReply::ScannerOpened { job: self.job, result: Ok(()) });
         self.run(first);
         while let Some(attempt) = next.and_then(|next| self.node.streamers.next(self.job.id, next)) {
@@ -167,12 +167,12 @@ impl StreamSender {
     fn begin_again(&mut self, attempt: &Attempt) {
         (self.worker, self.serial) = (attempt.worker, attempt.serial);
         (self.signature, self.buffer, self.is_resuming) = (SignatureState::Unknown, None, true);
-        let can_resume = self.checkpoint.bytes == 0 || self.node.goes_on_with_streams(self.job.peer);
+        let can_resume = self.checkpoint.bytes == 0 || self.node.resumes_streams(self.job.peer);
         let result = if can_resume { Ok(()) } else { Err((Code::Io, CANNOT_RESUME.to_owned())) };
         self.reply(TreeReply::ScannerOpened { job: self.job, result });
     }
 
-    fn run(&mut self, commands: &Receiver<ScanOrder>) {
+    fn run(&mut self, commands: &Receiver<ScanCommand>) {
         loop {
             let event = match &self.origin {
                 Origin::Program(intake) if self.buffer.is_some() => intake.events.clone(),
@@ -189,20 +189,20 @@ impl StreamSender {
         }
     }
 
-    fn handle(&mut self, command: ScanOrder) {
+    fn handle(&mut self, command: ScanCommand) {
         let job = self.job;
         match command {
-            ScanOrder::Fill { room: buffer, .. } => {
+            ScanCommand::Fill { room: buffer, .. } => {
                 self.buffer = Some(buffer);
                 if std::mem::take(&mut self.is_resuming) && (self.header.size > 0 || self.has_ended) {
                     let parts: Vec<StreamPart> = self.open.iter().copied().collect();
                     self.fill(self.checkpoint, &parts, self.has_ended);
                 }
             }
-            ScanOrder::Finals(_) => {
+            ScanCommand::Finals(_) => {
                 self.reply(TreeReply::FinalsFilled { job, pack: Vec::new(), entries: 0, end: true });
             }
-            ScanOrder::Check { object, digest } => {
+            ScanCommand::Check { object, digest } => {
                 let check = match &mut self.origin {
                     Origin::Program(_) => FinalCheck::Unchanged,
                     Origin::File { seen, .. } => seen.check_part(&self.file, object, digest),
@@ -210,14 +210,14 @@ impl StreamSender {
                 self.reply(TreeReply::Checked { job, object, check });
             }
             // Parts are not offered.
-            ScanOrder::HearWanted { .. } => {}
-            ScanOrder::HearSignature { part, .. } => self.on_signature(&part),
-            ScanOrder::Prepare { object, baseline, .. } => {
+            ScanCommand::OnOfferReply { .. } => {}
+            ScanCommand::OnSignature { part, .. } => self.on_signature(&part),
+            ScanCommand::Prepare { object, baseline, .. } => {
                 if let Some(part) = StreamPart::new(object) {
                     self.prepare(part, baseline);
                 }
             }
-            ScanOrder::Forget { object, keep } => {
+            ScanCommand::Forget { object, keep } => {
                 if let Some(part) = StreamPart::new(object) {
                     self.forget(part, keep);
                 }
@@ -226,7 +226,7 @@ impl StreamSender {
     }
 
     /// Finds the ranges of a part that the receiver already has.
-    fn prepare(&mut self, part: StreamPart, baseline: Held) {
+    fn prepare(&mut self, part: StreamPart, baseline: BaselineRef) {
         let (assembler, was_late) = match std::mem::replace(&mut self.signature, SignatureState::Unavailable)
         {
             SignatureState::Unknown => (SignatureAssembler::new(baseline), false),
@@ -285,7 +285,7 @@ impl StreamSender {
         // Nearly all of the part matches.
         let whole = shared.as_ref().is_some_and(|shared| shared.bytes() * 16 >= bytes.len() as u64 * 15);
         if let Some(shared) = shared {
-            self.node.files.set_against(part_of(self.id, part), Arc::new(Against::remote(shared)));
+            self.node.files.set_against(part_of(self.id, part), Arc::new(PreparedBaseline::remote(shared)));
         }
         self.reply(TreeReply::Prepared { job: self.job, object: part.number(), whole });
     }
@@ -358,7 +358,7 @@ impl StreamSender {
         let mut objects = Vec::new();
         let whole = self.header;
         if checkpoint.bytes > 0 {
-            let (object, size) = (STREAM_THERE, checkpoint.bytes);
+            let (object, size) = (STREAM_CHECKPOINT, checkpoint.bytes);
             let header = EntryHeader { kind: EntryKind::Object, object, size, ..whole };
             let appended = pack.append_with(header, (NAME, &checkpoint.records()[..]), &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the checkpoint");

@@ -1,12 +1,12 @@
 //! The checkpoint of a stream: a combined digest of the parts that are durable at the receiver. The sender accumulates
 //! it from acknowledgements. On resume, the receiver reads its partial file back and must compute the same value.
-//! `dwcp_abi::wire::STREAM_THERE` describes the wire format.
+//! `dwcp_abi::wire::STREAM_CHECKPOINT` describes the wire format.
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{ContentDigest, Entry, Extra, PART_BYTES, StreamPart, extras};
+use dwcp_abi::wire::{ContentDigest, Entry, EntryExtension, PART_BYTES, StreamPart, extras};
 use dwcp_engine::Hash;
 
 use super::joining::read_at;
@@ -23,7 +23,7 @@ impl StreamCheckpoint {
     /// Parses the checkpoint in an entry, if it has one.
     pub(super) fn of(entry: &Entry<'_>) -> Option<Self> {
         let digest = extras(entry.extra).find_map(|extra| match extra {
-            Ok(Extra::Digest(ContentDigest { digest })) => Some(digest),
+            Ok(EntryExtension::Digest(ContentDigest { digest })) => Some(digest),
             _ => None,
         });
         digest.map(|digest| Self { bytes: entry.header.size, digest })
@@ -32,7 +32,7 @@ impl StreamCheckpoint {
     /// Encodes the digest as the entry's extension records.
     pub(super) fn records(&self) -> Vec<u8> {
         let mut bytes = vec![0; 64];
-        let length = Extra::Digest(ContentDigest { digest: self.digest }).encode(&mut bytes);
+        let length = EntryExtension::Digest(ContentDigest { digest: self.digest }).encode(&mut bytes);
         debug_assert!(length.is_ok(), "a digest has 32 bytes");
         bytes.truncate(length.unwrap_or(0));
         bytes
@@ -111,7 +111,7 @@ impl CheckpointVerifier {
 mod tests {
     use std::os::unix::fs::FileExt;
 
-    use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_EXTRA, STREAM_THERE};
+    use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_EXTRA, STREAM_CHECKPOINT};
 
     use super::*;
 
@@ -137,7 +137,7 @@ mod tests {
         let header = EntryHeader {
             flags: FLAG_EXTRA,
             size: checkpoint.bytes,
-            object: STREAM_THERE,
+            object: STREAM_CHECKPOINT,
             ..EntryHeader::bare(EntryKind::Object)
         };
         let entry = Entry { header, name: b"stream", extra: &checkpoint.records(), content: &[] };

@@ -5,9 +5,9 @@ use std::time::Duration;
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::link::{CONGESTION_AUTO, Setup};
 
-use crate::door::{Payload, PeerName, PlanPeer, SocketOptions};
+use crate::door::{Payload, PeerEntry, PeerName, SocketOptions};
 use crate::identity::Fingerprint;
-use crate::plan::{Export, Peer, Plan, Tunnel, TunnelAllow};
+use crate::plan::{Export, Peer, RuntimeConfig, Tunnel, TunnelAllow};
 use crate::rdma::RdmaConfig;
 
 /// Maximum length of each list in a configuration.
@@ -16,7 +16,7 @@ const PEERS_MAX: usize = 4096;
 /// Collects the messages of one configuration.
 #[derive(Debug, Default)]
 pub(super) struct Builder {
-    config: Plan,
+    config: RuntimeConfig,
 }
 
 impl Builder {
@@ -24,7 +24,7 @@ impl Builder {
     ///
     /// # Errors
     /// Fails if a list is malformed or too long.
-    pub(super) fn take(&mut self, message: &Setup<'_>) -> Result<Option<Plan>, CodecError> {
+    pub(super) fn take(&mut self, message: &Setup<'_>) -> Result<Option<RuntimeConfig>, CodecError> {
         match message {
             Setup::Attach(_) => return Err(CodecError::Unknown { field: "second attach", value: 0 }),
             Setup::Transport(transport) => self.config.transport = *transport,
@@ -90,16 +90,16 @@ fn check(field: &'static str, count: usize) -> Result<(), CodecError> {
 }
 
 /// Extracts the connector's part of a configuration.
-pub(super) fn for_connector(config: &Plan) -> crate::door::Plan {
+pub(super) fn for_connector(config: &RuntimeConfig) -> crate::door::PeerConfig {
     let transport = &config.transport;
-    let peers = config.peers.iter().map(|peer| PlanPeer {
+    let peers = config.peers.iter().map(|peer| PeerEntry {
         name: peer.name.clone(),
         fingerprint: peer.fingerprint,
         address: peer.address.clone(),
     });
-    crate::door::Plan {
+    crate::door::PeerConfig {
         peers: peers.collect(),
-        payload: if transport.encrypt { Payload::Encrypted } else { Payload::ClearIfBoth },
+        payload: if transport.encrypt { Payload::Encrypted } else { Payload::PlaintextIfBoth },
         connect_timeout: Duration::from_millis(u64::from(transport.connect_timeout_ms.clamp(100, 600_000))),
         socket: SocketOptions {
             congestion: match transport.congestion {

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::link::{Attached, LINK_VERSION, STREAM_SOCKET, Setup};
-use dwcp_abi::shm::{NodeCounter, NodeFigures};
-use dwcp_sys::claim::Claim;
+use dwcp_abi::shm::{NodeCounter, NodeStats};
+use dwcp_sys::claim::DirLock;
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::directory::{self, RUNTIME_MODE};
 use dwcp_sys::fds::peer_credentials;
@@ -299,7 +299,7 @@ impl Server {
                 );
                 crate::logging::set_level(plan.transport.log_level);
                 running.node.rdma.configure(plan.rdma.clone());
-                running.connector.handle().set_plan(Arc::new(for_connector(&plan)));
+                running.connector.handle().set_config(Arc::new(for_connector(&plan)));
                 let plan = Arc::new(plan);
                 running.node.set_config(Arc::clone(&plan));
                 running.tunnels.post(crate::tunnel::Message::Config(Arc::clone(&plan)));
@@ -340,17 +340,17 @@ impl Server {
         }
         self.publish_features();
         let Some(running) = &self.running else { return Ok(()) };
-        let mut stats = NodeFigures::default();
-        let connector = running.connector.counters().figures();
-        let baselines = running.node.kept.figures();
+        let mut stats = NodeStats::default();
+        let connector = running.connector.counters().stats();
+        let baselines = running.node.sender_cache.figures();
         let counted = [
             (NodeCounter::StartUnixNs, start_unix_ns()),
             (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),
-            (NodeCounter::PlanGeneration, running.node.plan().generation),
+            (NodeCounter::PlanGeneration, running.node.config().generation),
             (NodeCounter::HandshakesOk, connector.succeeded),
             (NodeCounter::HandshakesFailed, connector.failed),
             (NodeCounter::HandshakesTimedOut, connector.timed_out),
-            (NodeCounter::HandshakesRefused, connector.refused + connector.turned_away),
+            (NodeCounter::HandshakesRefused, connector.refused + connector.over_limit),
             (NodeCounter::HalfOpen, connector.half_open),
             (NodeCounter::AcceptFailedNs, connector.paused_ns),
             (NodeCounter::Workers, running.link.workers.len() as u64),
@@ -374,12 +374,12 @@ impl Server {
 }
 
 /// Locks the runtime directory against other dataplanes. Returns `None` if it cannot be locked.
-fn lock_runtime_dir(runtime: &Path) -> Result<Option<Claim>, ServeError> {
+fn lock_runtime_dir(runtime: &Path) -> Result<Option<DirLock>, ServeError> {
     let failed = |source| ServeError::Socket { path: runtime.to_owned(), source };
     if let Some(warning) = directory::make(runtime, RUNTIME_MODE).map_err(failed)? {
         tracing::warn!(directory = %runtime.display(), "{warning}");
     }
-    match Claim::take(runtime, LOCK_TIMEOUT) {
+    match DirLock::acquire(runtime, LOCK_TIMEOUT) {
         Ok(None) => Err(ServeError::Taken(runtime.to_owned())),
         Ok(lock_runtime_dir) => Ok(lock_runtime_dir),
         Err(error) => {

@@ -8,20 +8,22 @@ use std::time::Instant;
 
 use dwcp_abi::link::Attach;
 use dwcp_abi::wire::CHUNK_BYTES;
-use dwcp_sys::buffers::Wish;
+use dwcp_sys::buffers::Preference;
 use dwcp_sys::link::Link;
 use dwcp_sys::proactor::{BackendChoice, Options};
 use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::serve::ServeError;
-use crate::baselines::{Kept, Stock};
+use crate::baselines::{ReceivedCatalog, SenderCache};
 use crate::dictionaries::Dictionaries;
-use crate::door::{DialFailed, Direction, Door, DoorConfig, LaneReady, LaneSink, PeerName, Purpose};
+use crate::door::{
+    Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, PeerName, Purpose,
+};
 use crate::identity::Identity;
 use crate::jobs::FirstSeen;
 use crate::listeners::Listeners;
-use crate::node::{Inbox, Node, RoundRobin};
+use crate::node::{Inbox, RoundRobin, SharedState};
 use crate::streams::Streams;
 use crate::tunnel::{self, Message, Tunnels};
 use crate::ways::RecvMode;
@@ -29,9 +31,9 @@ use crate::worker::{WorkerConfig, WorkerUp, start};
 
 /// A running dataplane.
 pub(super) struct Running {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<SharedState>,
     pub(super) link: Link,
-    pub(super) connector: Door,
+    pub(super) connector: Connector,
     pub(super) workers: Vec<WorkerUp>,
     pub(super) tunnels: Tunnels,
     pub(super) recv_mode: RecvMode,
@@ -60,10 +62,15 @@ impl Running {
         let topology = Topology::of_this_process()?;
         let cores = cores(attach, &topology);
         let count = cores.len() as u16;
-        let stores = (Kept::open(state)?, Stock::open(state), Dictionaries::open(state)?);
+        let stores = (SenderCache::open(state)?, ReceivedCatalog::open(state), Dictionaries::open(state)?);
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(listeners));
-        let node =
-            Arc::new(Node::new((instance, identity.fingerprint()), seen, stores, kept, Arc::clone(streams)));
+        let node = Arc::new(SharedState::new(
+            (instance, identity.fingerprint()),
+            seen,
+            stores,
+            kept,
+            Arc::clone(streams),
+        ));
         node.rdma.set_numa_nodes(memory_nodes(&topology, &cores));
         let link = Link::create(count, instance)?;
         let (tunnels, tunnel_inbox) = Tunnels::channel()?;
@@ -71,10 +78,10 @@ impl Running {
         let new_address = Arc::new(new_address.map_err(io::Error::from)?);
         let (round_robin, bell) = (RoundRobin::default(), Arc::clone(&new_address));
         let sink = Sink { node: Arc::clone(&node), round_robin, tunnels: tunnels.clone(), new_address: bell };
-        let mut config = DoorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
+        let mut config = ConnectorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
         config.listeners = Arc::clone(listeners);
         config.rdma = Arc::clone(&node.rdma);
-        let connector = Door::open(config, identity, Box::new(sink))?;
+        let connector = Connector::open(config, identity, Box::new(sink))?;
         let recv_mode = RecvMode::open(state);
         let (workers, threads) = (Vec::new(), Vec::new());
         let mut running = Self { node, link, connector, workers, tunnels, recv_mode, new_address, threads };
@@ -120,7 +127,7 @@ impl Running {
                 tracing::error!("a worker or the tunnel thread panicked");
             }
         }
-        self.node.kept.stop();
+        self.node.sender_cache.stop();
     }
 }
 
@@ -131,7 +138,7 @@ fn proactor(attach: &Attach<'_>) -> Options {
             2 => BackendChoice::Epoll,
             _ => BackendChoice::Auto,
         },
-        hugepages: if attach.hugepages { Wish::Wanted } else { Wish::Never },
+        hugepages: if attach.hugepages { Preference::Wanted } else { Preference::Never },
         ..Options::default()
     }
 }
@@ -173,7 +180,7 @@ fn listen(attach: &Attach<'_>) -> Result<Vec<SocketAddr>, ServeError> {
 
 /// Passes lanes from the connector to the workers.
 struct Sink {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     round_robin: RoundRobin,
     tunnels: Tunnels,
     new_address: Arc<EventFd>,

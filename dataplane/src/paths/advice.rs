@@ -1,7 +1,7 @@
 //! The results of rate control for a path: pacing decisions for workers, and events for control.
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::{PathDecision, PathFigures};
+use dwcp_abi::link::{PathDecision, PathStats};
 use dwcp_engine::{Congestion, PathMode, Reason};
 
 use super::verdict::{self, Evidence};
@@ -136,8 +136,8 @@ pub struct PathStatus {
 impl PathStatus {
     /// Converts to an event. `congestion` is the kernel's name of the algorithm in use.
     #[must_use]
-    pub fn to_event<'a>(&self, peer: &'a [u8], congestion: &'a [u8]) -> PathFigures<'a> {
-        PathFigures {
+    pub fn to_event<'a>(&self, peer: &'a [u8], congestion: &'a [u8]) -> PathStats<'a> {
+        PathStats {
             peer,
             internet: self.mode == PathMode::Internet,
             limit: self.evidence.limit(congestion),

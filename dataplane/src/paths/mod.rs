@@ -1,5 +1,5 @@
 //! Pacing state of the network paths to all peers. Workers report their measurements about once per RTT, never per
-//! chunk, and get back pacing rates and a lane count. The engine's [`PathControl`] does the rate control; this module
+//! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control; this module
 //! divides the configured rate limits among lanes.
 mod advice;
 mod measured;
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use dwcp_abi::link::Fairness;
 use dwcp_abi::wire::PIECE_BYTES;
 use dwcp_engine::{
-    Congestion, Demand, Guidance, LONG_RTT_NS, PathControl, PathMode, PathSample, PathWish, PeerId, Reason,
+    Congestion, Demand, LONG_RTT_NS, PathConfig, PathMode, PathSample, PeerId, RateController, RateDecision,
+    Reason,
 };
 
 use advice::ReportedRate;
@@ -32,7 +33,7 @@ pub struct Paths {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct PathLimits {
     /// The path mode and the minimum and maximum number of lanes.
-    pub config: PathWish,
+    pub config: PathConfig,
     /// Limit for all lanes to all peers.
     pub total: Option<u64>,
     /// Limit for all lanes to this peer.
@@ -51,7 +52,7 @@ impl PathLimits {
 
 #[derive(Debug)]
 struct Path {
-    control: PathControl,
+    control: RateController,
     /// Totals for the next status report.
     totals: ReportTotals,
     since: Instant,
@@ -112,15 +113,15 @@ impl Paths {
         let Measurement { busy, spare_thousandths, sharing, established, .. } = *measured;
         path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
         path.limits = *limits;
-        path.control.wish(limits.config);
+        path.control.configure(limits.config);
         path.sample.add(measured);
-        path.control.meet(measured.rtt_min_ns);
+        path.control.set_initial_rtt(measured.rtt_min_ns);
         if measured.rtt_min_ns > 0 {
             path.rtt_min_ns = measured.rtt_min_ns;
         }
         let span = now.saturating_duration_since(path.since).as_nanos() as u64;
         // The workers' timers are not aligned, so accept an interval that is slightly too short.
-        if span + span / 8 >= path.control.span_ns() {
+        if span + span / 8 >= path.control.interval_ns() {
             path.step(peer, span, now);
         }
         let share = self.share(peer, now);
@@ -209,8 +210,8 @@ const SILENCE: Duration = Duration::from_secs(2);
 
 impl Path {
     fn new(now: Instant) -> Self {
-        let control = PathControl::default();
-        let reported = (control.guidance().mode, None, control.reason(), control.guidance().congestion);
+        let control = RateController::default();
+        let reported = (control.decision().mode, None, control.reason(), control.decision().congestion);
         Self {
             control,
             totals: ReportTotals::new(now),
@@ -244,7 +245,7 @@ impl Path {
 
     /// The path's demand on a shared limit.
     fn claim(&self, now: Instant) -> Claim {
-        let caps = [self.limits.peer, self.control.guidance().rate_bytes_per_s];
+        let caps = [self.limits.peer, self.control.decision().rate_bytes_per_s];
         let lanes = self.lanes(now).map(|lanes| u64::from(lanes.sharing)).sum();
         Claim { lanes, most: caps.into_iter().flatten().min() }
     }
@@ -272,15 +273,15 @@ impl Path {
         self.peak.add(arrived, now);
         self.totals.add(&sample, rtt_ns);
         self.control.handle(&PathSample {
-            span_ns: interval_ns,
+            interval_ns,
             delivered_bytes: sample.delivered_bytes,
             sent_bytes: sample.sent_bytes,
             resent_bytes: sample.resent_bytes,
             rtt_ns: if rtt_ns == 0 { sample.rtt_min_ns } else { rtt_ns },
             rtt_min_ns: sample.rtt_min_ns,
-            demand: if is_busy { Demand::Enough } else { Demand::Little },
+            demand: if is_busy { Demand::Backlogged } else { Demand::AppLimited },
         });
-        let Guidance { rate_bytes_per_s, lanes, mode, congestion } = self.control.guidance();
+        let RateDecision { rate_bytes_per_s, lanes, mode, congestion } = self.control.decision();
         tracing::trace!(
             peer = peer.0,
             delivered_bytes_per_s = sample.delivered_bytes * 1000 / (interval_ns / 1_000_000).max(1),
@@ -297,7 +298,7 @@ impl Path {
     /// The bottleneck rate in bytes per second, if it was found by saturating the path.
     fn bottleneck_rate(&self) -> Option<u64> {
         let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Searching);
-        self.control.guidance().rate_bytes_per_s.filter(|_| is_found)
+        self.control.decision().rate_bytes_per_s.filter(|_| is_found)
     }
 
     fn report_changes(
@@ -350,7 +351,7 @@ impl Path {
         }
         self.has_reported |= is_use;
         let sent = (totals.delivered_bytes + totals.resent_bytes).max(1);
-        let Guidance { rate_bytes_per_s, mode, .. } = self.control.guidance();
+        let RateDecision { rate_bytes_per_s, mode, .. } = self.control.decision();
         Some(PathStatus {
             mode,
             evidence: Evidence {
@@ -373,7 +374,7 @@ impl Path {
     }
 
     fn decision(&self, share: &Share) -> PacingDecision {
-        let Guidance { rate_bytes_per_s, lanes, congestion, .. } = self.control.guidance();
+        let RateDecision { rate_bytes_per_s, lanes, congestion, .. } = self.control.decision();
         let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
         // Share unused by window-limited lanes goes to the others, which get at most twice their equal share.
         let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
@@ -396,7 +397,7 @@ impl Path {
             peak_bytes_per_s: peak,
             bottleneck_bytes_per_s: self.bottleneck_rate(),
             window_bytes: u64::try_from(window).unwrap_or(u64::MAX),
-            interval_ns: self.control.span_ns(),
+            interval_ns: self.control.interval_ns(),
             status: None,
             change: None,
         }

@@ -131,7 +131,7 @@ fn a_binding_rate_limit_is_reported() {
 
 #[test]
 fn a_decision_reports_only_the_congestion_control_in_use() {
-    let (mode, reason) = (PathMode::Internet, PathControl::default().reason());
+    let (mode, reason) = (PathMode::Internet, RateController::default().reason());
     for (congestion, expected) in [(Congestion::Bbr, [1, 0, 0, 0]), (Congestion::Cubic, [0, 2, 0, 0])] {
         let decided =
             PathChange { mode, active: 2, target: None, reason, congestion, rtt_min_us: 7, rate: 0 };

@@ -54,7 +54,7 @@ impl Opener {
     /// The output length that [`Self::open`] needs for a record of this length. It includes the content type and
     /// padding after the plaintext, which the next record may overwrite.
     #[must_use]
-    pub const fn room_for(record_length: usize) -> usize {
+    pub const fn output_length(record_length: usize) -> usize {
         record_length.saturating_sub(HEADER_LENGTH + TAG_LENGTH)
     }
 
@@ -72,7 +72,7 @@ impl Opener {
         if expected != found {
             return Err(RecordError::Length { expected, found });
         }
-        let (needed, available) = (Self::room_for(found), out.len());
+        let (needed, available) = (Self::output_length(found), out.len());
         let inner = out.get_mut(..needed).ok_or(RecordError::OutputTooShort { needed, available })?;
         self.key.open((self.sequence.nonce()?, *header), body, inner)?;
         self.sequence.advance();

@@ -53,7 +53,7 @@ fn records(mut bytes: &[u8]) -> Vec<&[u8]> {
 fn open_all(opener: &mut Opener, bytes: &[u8]) -> Result<Vec<u8>, RecordError> {
     let mut plain = Vec::new();
     for record in records(bytes) {
-        let mut out = vec![0; Opener::room_for(record.len())];
+        let mut out = vec![0; Opener::output_length(record.len())];
         match opener.open(&mut record.to_vec(), &mut out)? {
             Opened::Data(length) => plain.extend_from_slice(&out[..length]),
             Opened::CloseNotify => break,
@@ -205,7 +205,7 @@ fn truncated_and_misfit_records_are_refused() {
     }
     let longer = [&sealed[..], &[0]].concat();
     assert!(matches!(opener.open(&mut longer.to_vec(), &mut [0; 64]), Err(RecordError::Length { .. })));
-    let room = Opener::room_for(sealed.len());
+    let room = Opener::output_length(sealed.len());
     let failed = opener.open(&mut sealed.to_vec(), &mut vec![0; room - 1]);
     assert_eq!(failed, Err(RecordError::OutputTooShort { needed: room, available: room - 1 }));
     assert_eq!(opener.open(&mut sealed.to_vec(), &mut vec![0; room]), Ok(Opened::Data(5)));
@@ -238,7 +238,7 @@ fn alerts_and_handshake_messages_end_the_lane() {
         // The sealer appends one content type byte, which is taken from the end of `content`.
         let (kind, plain) = content.split_last().expect("not empty");
         sealer.seal_record(*kind, plain, &mut record).expect("large enough");
-        let mut out = vec![0; Opener::room_for(record.len())];
+        let mut out = vec![0; Opener::output_length(record.len())];
         opener.open(&mut record.to_vec(), &mut out)
     };
     assert_eq!(inner(&[1, 0, TYPE_ALERT]), Ok(Opened::CloseNotify));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
-use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, StreamWay};
+use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, StreamDirection};
 use dwcp_abi::wire::{PART_BYTES, PARTS_MAX, StreamPart};
 
 use super::spool::{Spool, write_at};
@@ -78,7 +78,7 @@ struct ReaderThread {
 
 impl ReaderThread {
     fn run(&self, streams: &Streams, job: u64) {
-        let taken = match streams.wait_for_client(job, StreamWay::In, &self.is_over) {
+        let taken = match streams.wait_for_client(job, StreamDirection::In, &self.is_over) {
             Some(connection) => self.take(Frames { connection, left: 0, is_over: &self.is_over }),
             None => Err(io::Error::other(NO_CLIENT)),
         };

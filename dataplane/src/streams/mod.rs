@@ -18,7 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
+use dwcp_abi::link::{STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 pub use intake::{Intake, ReadEvent};
@@ -28,7 +28,7 @@ pub use spool::Spool;
 /// Pairs client connections with their jobs.
 #[derive(Debug)]
 pub struct Streams {
-    waiting: Mutex<HashMap<(u64, StreamWay), UnixStream>>,
+    waiting: Mutex<HashMap<(u64, StreamDirection), UnixStream>>,
     connected: Condvar,
     /// The state directory, which holds the spools.
     state: PathBuf,
@@ -112,7 +112,7 @@ impl Streams {
     }
 
     /// Waits for the job's client to connect. Returns `None` on timeout or if the job ends.
-    fn wait_for_client(&self, job: u64, way: StreamWay, is_over: &AtomicBool) -> Option<UnixStream> {
+    fn wait_for_client(&self, job: u64, way: StreamDirection, is_over: &AtomicBool) -> Option<UnixStream> {
         let deadline = Instant::now() + PROGRAM_TIMEOUT;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         while !is_over.load(Ordering::Relaxed) && Instant::now() < deadline {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, StreamWay};
+use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, StreamDirection};
 use dwcp_abi::wire::StreamPart;
 
 use super::{NO_CLIENT, Spool, Streams, retry_until_over};
@@ -78,7 +78,7 @@ struct WriterThread {
 
 impl WriterThread {
     fn run(&self, streams: &Streams, job: u64) {
-        let given = match streams.wait_for_client(job, StreamWay::Out, &self.is_over) {
+        let given = match streams.wait_for_client(job, StreamDirection::Out, &self.is_over) {
             Some(connection) => self.give(&connection),
             None => Err(io::Error::other(NO_CLIENT)),
         };

@@ -3,7 +3,9 @@
 use super::existing::SmallFile;
 use super::store::Done;
 use dwcp_abi::codec::{Encoded, Reader};
-use dwcp_abi::wire::{FORMER_FILE_BYTES, FORMER_HEAD_BYTES, FormerFile, FormerHead};
+use dwcp_abi::wire::{
+    OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature, OldVersionsHead,
+};
 use dwcp_engine::Files;
 use dwcp_hde::{block_sums, make_patch};
 use std::collections::HashMap;
@@ -66,7 +68,7 @@ impl Offered {
         if !self.is_full {
             let Some(bytes) = old.read() else { return };
             let (length, sums) = (bytes.len() as u32, block_sums(&bytes, self.factor));
-            if self.signatures.len() + FORMER_FILE_BYTES + sums.len() <= SIGNATURE_BYTES_MAX {
+            if self.signatures.len() + OLD_VERSION_SIGNATURE_BYTES + sums.len() <= SIGNATURE_BYTES_MAX {
                 return self.push_file(place, length, &sums);
             }
             self.is_full = true;
@@ -95,12 +97,15 @@ impl Offered {
     fn begin(&mut self) {
         if self.signatures.is_empty() {
             self.factor = RandomState::new().build_hasher().finish();
-            self.push(&FormerHead { factor: self.factor }, FORMER_HEAD_BYTES);
+            self.push(&OldVersionsHead { factor: self.factor }, OLD_VERSIONS_HEAD_BYTES);
         }
     }
 
     fn push_file(&mut self, place: usize, length: u32, sums: &[u8]) {
-        self.push(&FormerFile { place: place as u16, length, sums }, FORMER_FILE_BYTES + sums.len());
+        self.push(
+            &OldVersionSignature { place: place as u16, length, sums },
+            OLD_VERSION_SIGNATURE_BYTES + sums.len(),
+        );
     }
 
     fn push<'a>(&mut self, record: &impl Encoded<'a>, length: usize) {
@@ -125,8 +130,8 @@ impl OldVersion {
 /// silently at a malformed record.
 pub(super) fn parse_signatures(signatures: &[u8], files: usize) -> HashMap<usize, OldVersion> {
     let (mut reader, mut found) = (Reader::new(signatures), HashMap::new());
-    let Ok(FormerHead { factor }) = FormerHead::read(&mut reader) else { return found };
-    while let Ok(FormerFile { place, length, sums }) = FormerFile::read(&mut reader) {
+    let Ok(OldVersionsHead { factor }) = OldVersionsHead::read(&mut reader) else { return found };
+    while let Ok(OldVersionSignature { place, length, sums }) = OldVersionSignature::read(&mut reader) {
         let place = usize::from(place);
         if length > 0 {
             found.insert(place, OldVersion::Signature { length, sums: sums.to_vec(), factor });

@@ -6,9 +6,9 @@ use std::collections::HashSet;
 
 /// The names that may arrive in the destination. The default allows any name.
 #[derive(Debug, Default)]
-pub struct AskedNames(Option<HashSet<Vec<u8>>>);
+pub struct FetchScope(Option<HashSet<Vec<u8>>>);
 
-impl AskedNames {
+impl FetchScope {
     /// The names for these source paths. If a source means a directory's contents, the names are unknown and any is
     /// allowed.
     #[must_use]
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn requested_name_covers_its_subtree_and_contents_allow_any_name() {
         let asked = |sources: &[&str]| {
-            AskedNames::of(&sources.iter().map(|source| source.as_bytes().to_vec()).collect::<Vec<_>>())
+            FetchScope::of(&sources.iter().map(|source| source.as_bytes().to_vec()).collect::<Vec<_>>())
         };
         let two = asked(&["data/report", "data/deep/tree"]);
         for path in ["report", "tree", "tree/a/b"] {
@@ -50,6 +50,6 @@ mod tests {
         for any in ["data", "data/", "data/tree/", "data/tree/.", "/srv/tree"] {
             assert!(asked(&["data/report", any]).covers(b"other"), "{any}");
         }
-        assert!(AskedNames::default().covers(b"other"));
+        assert!(FetchScope::default().covers(b"other"));
     }
 }

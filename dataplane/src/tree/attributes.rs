@@ -7,12 +7,12 @@
 use super::capabilities::Capability;
 use super::extra::ExtraList;
 use super::failure::{EntryError, Failures};
-use super::name::Shown;
+use super::name::Escaped;
 use super::notes::Notes;
 use super::options::Options;
 use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::wire::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Code, Entry, EntryKind, Extra, TreeOptions, extras,
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Code, Entry, EntryExtension, EntryKind, TreeOptions, extras,
 };
 use dwcp_sys::attributes;
 use nix::errno::Errno;
@@ -83,7 +83,7 @@ impl AttributeReader {
         if self.kinds.capability {
             let name =
                 if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
-            list.push(&Extra::Attribute(Attribute { name, value: b"" }));
+            list.push(&EntryExtension::Attribute(Attribute { name, value: b"" }));
         }
         let (mut names, mut buffer) = (vec![0; NAMES_BYTES_MAX], Vec::new());
         let listed = match attributes::list(&file, &mut names) {
@@ -101,7 +101,7 @@ impl AttributeReader {
                 Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
                 other => other?,
             };
-            if !list.push(&Extra::Attribute(Attribute { name: bytes, value })) {
+            if !list.push(&EntryExtension::Attribute(Attribute { name: bytes, value })) {
                 return Err(Errno::ERANGE);
             }
             self.has_sent_privileged |= Kinds::PRIVILEGED.has(bytes);
@@ -193,7 +193,7 @@ impl Attributes {
         if let Err(errno) = apply_all(&file, Kinds { capability: false, trusted: false, ..kinds }, extra) {
             let mut lacking = self.lacking.borrow_mut();
             if lacking.0 == 0 {
-                lacking.1 = format!("{}: {}", Shown(path), errno.desc());
+                lacking.1 = format!("{}: {}", Escaped(path), errno.desc());
             }
             lacking.0 += 1;
         }
@@ -286,14 +286,14 @@ impl Kinds {
 
 fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
     extras(extra).map_while(Result::ok).filter_map(|extra| match extra {
-        Extra::Attribute(attribute) => Some(attribute),
-        Extra::Digest(_)
-        | Extra::User(_)
-        | Extra::Group(_)
-        | Extra::Node(_)
-        | Extra::Like(_)
-        | Extra::Allocated(_)
-        | Extra::Part(_) => None,
+        EntryExtension::Attribute(attribute) => Some(attribute),
+        EntryExtension::Digest(_)
+        | EntryExtension::User(_)
+        | EntryExtension::Group(_)
+        | EntryExtension::Node(_)
+        | EntryExtension::Like(_)
+        | EntryExtension::Allocated(_)
+        | EntryExtension::Part(_) => None,
     })
 }
 

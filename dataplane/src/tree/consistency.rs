@@ -8,8 +8,8 @@
 //! - a process has it open for writing, because stores to dirty pages of a shared mapping update no timestamp.
 //!
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
-use super::digest::Proof;
-use super::found::{Fingerprint, stat_file};
+use super::digest::DigestKind;
+use super::found::{FileStamp, stat_file};
 use dwcp_abi::wire::{PART_BYTES, StreamPart};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;
@@ -28,7 +28,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[derive(Debug, Clone, Copy)]
 pub struct OpenedVersion {
     /// Size and timestamps.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: FileStamp,
     /// A writer may have had the file open. It may be gone by the time of the check.
     had_writer: bool,
 }
@@ -36,7 +36,7 @@ pub struct OpenedVersion {
 impl OpenedVersion {
     /// Must be called before the file is read.
     #[must_use]
-    pub fn new(file: &OwnedFd, fingerprint: Fingerprint) -> Self {
+    pub fn new(file: &OwnedFd, fingerprint: FileStamp) -> Self {
         Self { fingerprint, had_writer: may_have_writer(file, &fingerprint) }
     }
 
@@ -48,7 +48,7 @@ impl OpenedVersion {
 
     /// Checks a file that was read to its end and had this digest. May read all of it again.
     #[must_use]
-    pub fn check(&self, file: &OwnedFd, proof: Proof, digest: Hash) -> FinalCheck {
+    pub fn check(&self, file: &OwnedFd, proof: DigestKind, digest: Hash) -> FinalCheck {
         self.check_with(file, || proof.of_file(file, self.size()) == Ok(Some(digest)))
     }
 
@@ -79,7 +79,7 @@ pub struct StreamedVersion {
 impl StreamedVersion {
     /// Must be called before the file is read.
     #[must_use]
-    pub fn new(file: &OwnedFd, fingerprint: Fingerprint) -> Self {
+    pub fn new(file: &OwnedFd, fingerprint: FileStamp) -> Self {
         Self { version: OpenedVersion::new(file, fingerprint), digests: BTreeMap::new() }
     }
 
@@ -112,7 +112,7 @@ pub(super) enum Timestamps {
 }
 
 impl Timestamps {
-    pub(super) fn between(before: &Fingerprint, after: &Fingerprint) -> Self {
+    pub(super) fn between(before: &FileStamp, after: &FileStamp) -> Self {
         if after == before {
             Self::Same
         } else if after.size > before.size || (after.size, after.mtime) == (before.size, before.mtime) {
@@ -124,12 +124,12 @@ impl Timestamps {
 }
 
 /// Compares the current size and timestamps of a file with earlier ones.
-pub(super) fn compare(file: &OwnedFd, before: &Fingerprint) -> Timestamps {
-    stat_file(file).map_or(Timestamps::Modified, |stat| Timestamps::between(before, &Fingerprint::of(&stat)))
+pub(super) fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
+    stat_file(file).map_or(Timestamps::Modified, |stat| Timestamps::between(before, &FileStamp::of(&stat)))
 }
 
 /// Whether a small file is to be read twice even if its timestamps do not change. Must be called before the first read.
-pub(super) fn needs_second_read(file: &OwnedFd, fingerprint: &Fingerprint) -> bool {
+pub(super) fn needs_second_read(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     // One more read of so few bytes costs less than the three system calls of a lease.
     fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer(file, fingerprint)
 }
@@ -154,7 +154,7 @@ fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u6
 }
 
 /// Whether a process may be able to change the file without updating its timestamps.
-fn may_have_writer(file: &OwnedFd, fingerprint: &Fingerprint) -> bool {
+fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
     let lease = lease::has_writer(file);
     if lease == Ok(false) {
         return false;

@@ -9,7 +9,7 @@ use dwcp_sys::checksum::crc32c;
 
 /// The kind of digest that protects a job's objects and packs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Proof {
+pub enum DigestKind {
     /// BLAKE3 of all bytes. It also serves as the content ID.
     #[default]
     Blake3,
@@ -17,7 +17,7 @@ pub enum Proof {
     Crc32c,
 }
 
-impl Proof {
+impl DigestKind {
     /// The kind that a job's options select.
     #[must_use]
     pub fn of(tree: TreeOptions) -> Self {
@@ -106,10 +106,13 @@ mod tests {
     #[test]
     fn pack_check_gives_same_result_with_and_without_known_crc() {
         let entries: Vec<u8> = (0..70_000).map(|at| (at / 7) as u8).collect();
-        for proof in [Proof::Blake3, Proof::Crc32c] {
+        for proof in [DigestKind::Blake3, DigestKind::Crc32c] {
             let digest = proof.of_pack(&entries);
             let mut pack = [digest.as_slice(), entries.as_slice()].concat();
-            assert_eq!(Proof::checksum_in(&pack), (proof == Proof::Crc32c).then(|| crc32c(&entries)));
+            assert_eq!(
+                DigestKind::checksum_in(&pack),
+                (proof == DigestKind::Crc32c).then(|| crc32c(&entries))
+            );
             for damaged in [false, true] {
                 pack[40_000] ^= u8::from(damaged);
                 for of_all in [None, Some(crc32c(&pack))] {
@@ -130,13 +133,16 @@ mod tests {
                 OwnedFd::from(file)
             };
             let file = written(&bytes);
-            assert_eq!(Proof::Blake3.of_file(&file, size as u64), Ok(Some(*blake3::hash(&bytes).as_bytes())));
-            let intact = Proof::Crc32c.of_file(&file, size as u64).unwrap();
+            assert_eq!(
+                DigestKind::Blake3.of_file(&file, size as u64),
+                Ok(Some(*blake3::hash(&bytes).as_bytes()))
+            );
+            let intact = DigestKind::Crc32c.of_file(&file, size as u64).unwrap();
             assert!(intact.is_some());
-            assert_eq!(Proof::Crc32c.of_file(&file, size as u64 + 1), Ok(None));
+            assert_eq!(DigestKind::Crc32c.of_file(&file, size as u64 + 1), Ok(None));
             if let Some(last) = bytes.last_mut() {
                 *last ^= 1;
-                assert_ne!(Proof::Crc32c.of_file(&written(&bytes), size as u64), Ok(intact));
+                assert_ne!(DigestKind::Crc32c.of_file(&written(&bytes), size as u64), Ok(intact));
             }
         }
     }

@@ -271,7 +271,7 @@ mod tests {
     use super::super::directories::Directories;
     use super::super::extra::ExtraList;
     use super::*;
-    use dwcp_abi::wire::{ContentDigest, EntryHeader, EntryKind, Extra};
+    use dwcp_abi::wire::{ContentDigest, EntryExtension, EntryHeader, EntryKind};
     use std::fs::{self, File};
     use std::sync::Arc;
     use std::time::SystemTime;
@@ -350,7 +350,7 @@ mod tests {
         assert!(!detector.has_budget());
         // The second offer of a candidate, which has the digest.
         let digest = *blake3::hash(&[7; SIZE]).as_bytes();
-        assert!(space.extra.push(&Extra::Digest(ContentDigest { digest })));
+        assert!(space.extra.push(&EntryExtension::Digest(ContentDigest { digest })));
         assert_eq!(space.find(&mut detector, "new", TIME), Some(Candidate::Content(vec![7; SIZE])));
         assert!(detector.has_budget());
     }

@@ -1,15 +1,15 @@
 //! The quick check: whether the file that already has an entry's name matches the entry.
 use super::attributes::Attributes;
-use super::digest::Proof;
+use super::digest::DigestKind;
 use super::directories::Directory;
 use super::forecast::Existing;
 use super::found::read_from_start;
 use super::metadata::{self, Policy};
-use super::name::Shown;
+use super::name::Escaped;
 use super::options::Options;
 use super::refused::Unset;
 use super::shared_inodes::SharedInodes;
-use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Extra, PATCHED_BYTES_MAX, extras};
+use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extras};
 use dwcp_sys::attributes;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
@@ -97,7 +97,7 @@ impl Same {
                         fchmodat(parent, leaf, metadata::mode(wanted), FchmodatFlags::NoFollowSymlink)
                 {
                     // Usually the file belongs to another user. A new copy would change its owner.
-                    tracing::debug!(path = %Shown(entry.name), %errno, "a file keeps its mode");
+                    tracing::debug!(path = %Escaped(entry.name), %errno, "a file keeps its mode");
                     return Some(Unset { is_refused: true, mode: true, ..Unset::default() });
                 }
                 Some(Unset::default())
@@ -198,7 +198,7 @@ fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Own
     let is_equal = match (entry.header.kind, digest(entry)) {
         (EntryKind::InlineFile, _) => holds(&file, entry.content),
         (_, Some(wanted)) => {
-            Proof::Blake3.of_file(&file, entry.header.size).map(|found| found == Some(wanted))
+            DigestKind::Blake3.of_file(&file, entry.header.size).map(|found| found == Some(wanted))
         }
         (_, None) => Ok(false),
     };
@@ -208,14 +208,14 @@ fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Own
 /// The content digest in an entry's records, if there is one.
 pub(super) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
     extras(entry.extra).map_while(Result::ok).find_map(|extra| match extra {
-        Extra::Digest(digest) => Some(digest.digest),
-        Extra::Attribute(_)
-        | Extra::User(_)
-        | Extra::Group(_)
-        | Extra::Node(_)
-        | Extra::Like(_)
-        | Extra::Allocated(_)
-        | Extra::Part(_) => None,
+        EntryExtension::Digest(digest) => Some(digest.digest),
+        EntryExtension::Attribute(_)
+        | EntryExtension::User(_)
+        | EntryExtension::Group(_)
+        | EntryExtension::Node(_)
+        | EntryExtension::Like(_)
+        | EntryExtension::Allocated(_)
+        | EntryExtension::Part(_) => None,
     })
 }
 

@@ -1,6 +1,6 @@
 //! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
 use super::room::CHECKED_BYTES_MIN;
-use dwcp_abi::wire::{Extra, extras};
+use dwcp_abi::wire::{EntryExtension, extras};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{FileStat, fstat};
@@ -54,14 +54,15 @@ pub enum Zeros {
     /// They are written like any other data.
     Written,
     /// They are skipped. The range already reads as zeros, because the file is new or the range was punched out.
-    LeftOut,
+    Skipped,
 }
 
 impl Zeros {
     /// The treatment that the records of an object of `size` bytes select.
     pub(super) fn of(size: u64, extra: &[u8]) -> Self {
-        let is_sparse = |extra: Extra<'_>| matches!(extra, Extra::Allocated(bytes) if bytes < size);
-        if extras(extra).map_while(Result::ok).any(is_sparse) { Self::LeftOut } else { Self::Written }
+        let is_sparse =
+            |extra: EntryExtension<'_>| matches!(extra, EntryExtension::Allocated(bytes) if bytes < size);
+        if extras(extra).map_while(Result::ok).any(is_sparse) { Self::Skipped } else { Self::Written }
     }
 }
 
@@ -181,8 +182,8 @@ mod tests {
         assert!((4096..size).contains(&taken), "{taken}");
         let mut records = ExtraList::default();
         assert_eq!(Zeros::of(size, records.as_bytes()), Zeros::Written);
-        records.push(&Extra::Allocated(taken));
-        assert_eq!(Zeros::of(size, records.as_bytes()), Zeros::LeftOut);
+        records.push(&EntryExtension::Allocated(taken));
+        assert_eq!(Zeros::of(size, records.as_bytes()), Zeros::Skipped);
         assert_eq!(Zeros::of(taken, records.as_bytes()), Zeros::Written);
     }
 
@@ -199,7 +200,7 @@ mod tests {
         }
         let taken = allocated(&file, &fstat(&file).unwrap()).unwrap();
         let mut records = ExtraList::default();
-        records.push(&Extra::Allocated(taken));
+        records.push(&EntryExtension::Allocated(taken));
         assert!(taken >= size);
         assert_eq!(Zeros::of(size, records.as_bytes()), Zeros::Written);
     }

@@ -1,6 +1,6 @@
 //! Builds the list of optional records that follows an entry's name.
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
-use dwcp_abi::wire::{EXTRA_BYTES_MAX, Extra};
+use dwcp_abi::wire::{EXTRA_BYTES_MAX, EntryExtension};
 
 /// A list in the format that [`dwcp_abi::wire::extras`] parses.
 #[derive(Debug, Default)]
@@ -8,7 +8,7 @@ pub(super) struct ExtraList(Vec<u8>);
 
 impl ExtraList {
     /// Appends a record. Returns false if it does not fit.
-    pub(super) fn push(&mut self, extra: &Extra<'_>) -> bool {
+    pub(super) fn push(&mut self, extra: &EntryExtension<'_>) -> bool {
         let start = self.0.len();
         self.0.resize(start + RECORD_BYTES_MAX, 0);
         let length = extra.encode(&mut self.0[start..]).unwrap_or(EXTRA_BYTES_MAX);

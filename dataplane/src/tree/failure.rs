@@ -1,5 +1,5 @@
 //! Errors of single entries and of whole trees. Their messages name the path, the cause and the fix.
-use super::name::Shown;
+use super::name::Escaped;
 use super::volumes::VolumeIndex;
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{Code, FailedEntry};
@@ -31,7 +31,7 @@ impl Failure {
 /// The report line for an entry. If `text` starts with the path, the line has the [`FailedEntry`] format.
 pub(crate) fn failure_line(path: &[u8], text: &str, is_left_out: bool) -> String {
     let shortened = shortened(path);
-    let path = Shown(path).to_string();
+    let path = Escaped(path).to_string();
     let begins = [&path, &shortened].into_iter().find_map(|path| text.strip_prefix(path.as_str()));
     match begins.and_then(|rest| rest.strip_prefix(": ")).filter(|_| !path.is_empty()) {
         Some(why) => FailedEntry { path: &path, is_left_out, why }.to_string(),
@@ -41,13 +41,13 @@ pub(crate) fn failure_line(path: &[u8], text: &str, is_left_out: bool) -> String
 
 /// As [`failure_line`], for a message that does not contain the path.
 pub(crate) fn line_of(path: &[u8], why: &str, is_left_out: bool) -> String {
-    FailedEntry { path: &Shown(path).to_string(), is_left_out, why }.to_string()
+    FailedEntry { path: &Escaped(path).to_string(), is_left_out, why }.to_string()
 }
 
 /// A path for the start of a message. Long messages are truncated and the cause follows the path, so the middle of a
 /// long path is elided.
 pub(super) fn shortened(path: &[u8]) -> String {
-    let mut shown = Shown(path).to_string();
+    let mut shown = Escaped(path).to_string();
     if shown.len() > PATH_BYTES_MAX {
         let (from, to) = (PATH_BYTES_MAX / 4, shown.len() - PATH_BYTES_MAX / 4 * 3);
         shown.replace_range(shown.floor_char_boundary(from)..shown.ceil_char_boundary(to), "…");

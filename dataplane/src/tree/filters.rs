@@ -1,6 +1,6 @@
 //! Include and exclude rules. As in rsync, the first matching rule decides. The scanner checks each name and never
 //! enters an excluded directory.
-use super::name::Shown;
+use super::name::Escaped;
 use super::pattern::Pattern;
 use dwcp_abi::wire::{FilterAction, filter_rules};
 use std::cell::LazyCell;
@@ -22,8 +22,9 @@ impl Filters {
         let mut rules = Vec::new();
         for rule in filter_rules(list) {
             let rule = rule.map_err(|error| format!("the job's filters cannot be used: {error}"))?;
-            let pattern = Pattern::parse(rule.pattern)
-                .map_err(|error| format!("the pattern '{}' cannot be used: {error}", Shown(rule.pattern)))?;
+            let pattern = Pattern::parse(rule.pattern).map_err(|error| {
+                format!("the pattern '{}' cannot be used: {error}", Escaped(rule.pattern))
+            })?;
             rules.push((rule.action, pattern));
         }
         Ok(Self(rules))

@@ -3,7 +3,7 @@
 use super::answers::OldVersion;
 use super::consistency::{Timestamps, needs_second_read, starts_with};
 use super::metadata::{self, kind_of};
-use dwcp_abi::wire::{EntryHeader, EntryKind, Held, PackWriter};
+use dwcp_abi::wire::{BaselineRef, EntryHeader, EntryKind, PackWriter};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 /// The file status that must not change while a file is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Fingerprint {
+pub struct FileStamp {
     /// Device.
     pub device: u64,
     /// Inode.
@@ -27,7 +27,7 @@ pub struct Fingerprint {
     pub ctime: (i64, i64),
 }
 
-impl Fingerprint {
+impl FileStamp {
     /// The current status of an open file.
     ///
     /// # Errors
@@ -57,17 +57,17 @@ pub struct FoundObject {
     /// Size in bytes.
     pub size: u64,
     /// Size and timestamps when the file was opened.
-    pub fingerprint: Fingerprint,
+    pub fingerprint: FileStamp,
     /// The baseline that the receiver most likely has under this name. `None` if only the receiver knows.
-    pub former: Option<Held>,
+    pub old_version: Option<BaselineRef>,
     /// Files that contain parts of this one. The receiver may have combined those that it has into one baseline.
-    pub parts: Vec<Held>,
+    pub parts: Vec<BaselineRef>,
 }
 
 /// Whether a file is unchanged since the scanner found it. A file whose status cannot be read counts as changed.
 #[must_use]
-pub fn verify_unchanged(file: &OwnedFd, fingerprint: &Fingerprint) -> bool {
-    stat_file(file).is_ok_and(|stat| Fingerprint::of(&stat) == *fingerprint)
+pub fn verify_unchanged(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
+    stat_file(file).is_ok_and(|stat| FileStamp::of(&stat) == *fingerprint)
 }
 
 /// As fstat(2), but also fills in the size of a block device. Moves a device's offset.
@@ -145,12 +145,12 @@ pub(super) fn read_whole(
         let Some(buffer) = buffer else {
             return Ok(if empty { Read::Large } else { Read::PackFull });
         };
-        let found = Fingerprint::of(before);
+        let found = FileStamp::of(before);
         let is_doubtful = needs_second_read(file, &found);
         settle();
         let length = read_from_start(file, buffer, size as usize)?;
         let after = fstat(file)?;
-        let timestamps = Timestamps::between(&found, &Fingerprint::of(&after));
+        let timestamps = Timestamps::between(&found, &FileStamp::of(&after));
         inconclusive += usize::from(timestamps == Timestamps::Inconclusive);
         let is_confirmed = || starts_with(file, &buffer[..size as usize]);
         let is_consistent = match timestamps {

@@ -43,7 +43,7 @@ pub struct StreamOptions<'a> {
 
 /// The file that a stream is being written to.
 #[derive(Debug)]
-pub struct Joined {
+pub struct StreamFile {
     file: Arc<OwnedFd>,
     directories: Box<Directories>,
     directory: Arc<Directory>,
@@ -56,12 +56,12 @@ pub struct Joined {
     destination: Vec<u8>,
     is_privileged: bool,
     /// An earlier attempt created the file.
-    is_left: bool,
+    is_resumed: bool,
     /// The file must not be removed on drop: it has its final name, or the next attempt will resume it.
     stays: bool,
 }
 
-impl Joined {
+impl StreamFile {
     /// Creates the file and its parent directories, or opens the file that an earlier attempt left. `destination` is
     /// the path as the sender wrote it, for messages.
     ///
@@ -93,7 +93,7 @@ impl Joined {
             .map_err(|errno| refuse(EntryError::system(errno, "open the spool directory", destination)))?;
         let holder = spool.as_ref().unwrap_or(&directory);
         let left = if attempt > 1 { find(holder, name) } else { None };
-        let (is_left, volume) = (left.is_some(), directory.volume);
+        let (is_resumed, volume) = (left.is_some(), directory.volume);
         let file = left.map_or_else(|| create_exclusive(holder, name, private, Access::ReadWrite), Ok);
         let file =
             file.map_err(|errno| refuse(EntryError::storage(errno, "create it", destination, volume)))?;
@@ -112,7 +112,7 @@ impl Joined {
             leaf,
             destination: destination.to_vec(),
             is_privileged,
-            is_left,
+            is_resumed,
             stays: false,
         })
     }
@@ -125,8 +125,8 @@ impl Joined {
 
     /// Whether an earlier attempt created the file.
     #[must_use]
-    pub fn is_left(&self) -> bool {
-        self.is_left
+    pub fn is_resumed(&self) -> bool {
+        self.is_resumed
     }
 
     /// The file under the final name, if its size and mtime match `end`, which means that an earlier attempt completed
@@ -259,7 +259,7 @@ impl Preserved {
     }
 }
 
-impl Drop for Joined {
+impl Drop for StreamFile {
     fn drop(&mut self) {
         if !self.stays {
             let holder = self.spool.as_ref().unwrap_or(&self.directory);
@@ -286,7 +286,7 @@ mod tests {
         let path = space.path().join("stream");
         let destination = path.clone().into_os_string().into_encoded_bytes();
         let root = Root::Local { destination: destination.clone() };
-        let joined = Joined::open(root, &destination, options(1)).unwrap();
+        let joined = StreamFile::open(root, &destination, options(1)).unwrap();
         let file = Arc::clone(joined.file());
         Orphans::half_a_day_later().visit(&joined.directory, &TemporaryNames::new([2; 8]));
         joined.finish(&EntryHeader { mode: 0o644, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
@@ -301,24 +301,24 @@ mod tests {
         let destination = path.clone().into_os_string().into_encoded_bytes();
         let open = |attempt| {
             let root = Root::Local { destination: destination.clone() };
-            Joined::open(root, &destination, options(attempt)).unwrap()
+            StreamFile::open(root, &destination, options(attempt)).unwrap()
         };
         open(1).leave();
-        assert!(!open(2).is_left(), "an empty file is not kept");
+        assert!(!open(2).is_resumed(), "an empty file is not kept");
         let first = open(1);
         File::from(first.file().try_clone().unwrap()).write_all_at(b"abc", 0).unwrap();
         first.leave();
         let next = open(2);
-        assert!(next.is_left());
+        assert!(next.is_resumed());
         let end = EntryHeader { mode: 0o644, size: 3, mtime_s: 5, ..EntryHeader::bare(EntryKind::StreamEnd) };
         next.finish(&end).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"abc");
         let mut late = open(3);
-        assert!(!late.is_left() && late.placed(&end).is_some());
+        assert!(!late.is_resumed() && late.placed(&end).is_some());
         assert!(late.placed(&EntryHeader { mtime_s: 6, ..end }).is_none(), "the mtime differs");
         File::from(late.file().try_clone().unwrap()).write_all_at(b"abc", 0).unwrap();
         late.leave();
-        assert!(!open(1).is_left(), "a first attempt never resumes");
+        assert!(!open(1).is_resumed(), "a first attempt never resumes");
         assert_eq!(fs::read_dir(space.path()).unwrap().count(), 1);
     }
 
@@ -329,7 +329,7 @@ mod tests {
         let destination = path.clone().into_os_string().into_encoded_bytes();
         let send = || {
             let root = Root::Local { destination: destination.clone() };
-            let joined = Joined::open(root, &destination, options(1)).unwrap();
+            let joined = StreamFile::open(root, &destination, options(1)).unwrap();
             joined.finish(&EntryHeader { mode: 0o644, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
             let found = fs::metadata(&path).unwrap();
             (found.mode() & 0o7777, found.uid())
@@ -371,7 +371,7 @@ mod tests {
         // `setfsuid` drops root's file privileges for this thread only.
         let receiving = std::thread::spawn(move || {
             nix::unistd::setfsuid(Uid::from_raw(1));
-            let joined = Joined::open(root, b"tool", options(1)).unwrap();
+            let joined = StreamFile::open(root, b"tool", options(1)).unwrap();
             joined.finish(&EntryHeader { mode: 0o755, ..EntryHeader::bare(EntryKind::StreamEnd) }).unwrap();
         });
         receiving.join().unwrap();

@@ -135,9 +135,9 @@ pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Displays arbitrary bytes as text, escaping control characters and invalid UTF-8.
-pub(crate) struct Shown<'a>(pub(crate) &'a [u8]);
+pub(crate) struct Escaped<'a>(pub(crate) &'a [u8]);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.0.utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -194,6 +194,6 @@ mod tests {
 
     #[test]
     fn names_are_shown_without_control_characters() {
-        assert_eq!(Shown(b"gr\xc3\xbcn\n\xff\x1b").to_string(), "gr\u{fc}n\\n\\xff\\u{1b}");
+        assert_eq!(Escaped(b"gr\xc3\xbcn\n\xff\x1b").to_string(), "gr\u{fc}n\\n\\xff\\u{1b}");
     }
 }

@@ -8,12 +8,12 @@ use super::extents::{Zeros, clear_outside};
 use super::failure::EntryError;
 use super::leftovers::{Orphans, lock, unlock};
 use super::metadata::Policy;
-use super::name::{NameBuffer, Shown, TemporaryNames};
+use super::name::{Escaped, NameBuffer, TemporaryNames};
 use super::partial::{self, Partial, ResumeRejected, Resumed};
 use super::replacing::Replacing;
 use super::room::FreeSpaceCheck;
 use super::staged::remove;
-use crate::baselines::Coming;
+use crate::baselines::IncomingFile;
 use dwcp_abi::wire::{Code, Entry, EntryHeader};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -39,7 +39,7 @@ pub struct OpenedObject {
 #[derive(Debug)]
 pub enum Opening {
     /// A partial file that can be written at any offset in any order. [`super::Receiver::commit`] completes it.
-    Write(Partly),
+    Write(OpenPartial),
     /// The destination already has a matching file, so no data is needed.
     Unchanged,
     /// The object was already committed; the pack is a duplicate.
@@ -48,7 +48,7 @@ pub enum Opening {
 
 /// An open partial file.
 #[derive(Debug, Clone)]
-pub struct Partly {
+pub struct OpenPartial {
     /// The file. Everything outside `held` is a hole.
     pub file: Arc<OwnedFd>,
     /// The ordered ranges of whole chunks that an earlier attempt has written.
@@ -56,9 +56,9 @@ pub struct Partly {
     /// The resume map in which writes are recorded. `None` if the file cannot be resumed.
     pub partial: Option<Arc<Partial>>,
     /// Whether its file system survives a power loss.
-    pub keeps: bool,
+    pub is_persistent: bool,
     /// The regular file that it will replace, if that is wanted as a baseline.
-    pub former: Option<Arc<OwnedFd>>,
+    pub old_version: Option<Arc<OwnedFd>>,
     /// Whether pages of zeros are written or skipped.
     pub zeros: Zeros,
 }
@@ -100,7 +100,7 @@ pub(super) struct OpenObject {
     directory: Arc<Directory>,
     spool: Option<Arc<Directory>>,
     mode: Mode,
-    open_partial: Partly,
+    open_partial: OpenPartial,
     temporary: Temporary,
     header: EntryHeader,
     pub(super) path: Vec<u8>,
@@ -179,12 +179,19 @@ impl Objects {
                 // Data that was written but not recorded in the map would show through skipped pages of zeros.
                 let is_clear = clear_outside(&file, &held, header.size).is_ok();
                 let zeros = if is_clear { zeros } else { Zeros::Written };
-                Partly { file, held, partial: Some(Arc::new(partial)), keeps, former: None, zeros }
+                OpenPartial {
+                    file,
+                    held,
+                    partial: Some(Arc::new(partial)),
+                    is_persistent: keeps,
+                    old_version: None,
+                    zeros,
+                }
             }
-            None => Partly { zeros, ..make(holder, name, mode, &header, hash)? },
+            None => OpenPartial { zeros, ..make(holder, name, mode, &header, hash)? },
         };
-        open_partial.keeps = keeps;
-        open_partial.former =
+        open_partial.is_persistent = keeps;
+        open_partial.old_version =
             if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
         if keyed {
             self.keys.insert(key);
@@ -204,10 +211,10 @@ impl Objects {
     }
 
     /// Describes an open object for the baseline search.
-    pub(super) fn incoming(&self, object: u64) -> Option<Coming<'_>> {
+    pub(super) fn incoming(&self, object: u64) -> Option<IncomingFile<'_>> {
         let OpenObject { header, leaf, extra, .. } = self.open.get(&object)?;
         let modified = (header.mtime_s, i64::from(header.mtime_ns));
-        Some(Coming { name: leaf, size: header.size, modified, extra })
+        Some(IncomingFile { name: leaf, size: header.size, modified, extra })
     }
 
     /// Removes an open object from the table and returns it.
@@ -274,16 +281,16 @@ fn find(
     match found {
         Ok(found) => {
             let held: u64 = found.held.iter().map(|(start, end)| end - start).sum();
-            tracing::info!(path = %Shown(path), held, size = header.size, "resuming a partial file");
+            tracing::info!(path = %Escaped(path), held, size = header.size, "resuming a partial file");
             Ok(Some(found))
         }
         Err(ResumeRejected::Changed) => {
-            tracing::info!(path = %Shown(path), "the source has changed since an earlier attempt; restarting the file");
+            tracing::info!(path = %Escaped(path), "the source has changed since an earlier attempt; restarting the file");
             *changed += 1;
             Ok(None)
         }
         Err(ResumeRejected::Unreadable) => {
-            tracing::warn!(path = %Shown(path), "cannot resume the partial file; restarting it");
+            tracing::warn!(path = %Escaped(path), "cannot resume the partial file; restarting it");
             Ok(None)
         }
         Err(ResumeRejected::NoSpace(errno)) => Err(errno),
@@ -302,7 +309,7 @@ fn make(
     mode: Mode,
     header: &EntryHeader,
     hash: [u8; 32],
-) -> Result<Partly, Errno> {
+) -> Result<OpenPartial, Errno> {
     let file = create_exclusive(directory, name, mode, Access::ReadWrite)?;
     let file = Arc::new(file);
     let partial = match Partial::create(&file, header, hash, partial::boot()) {
@@ -317,7 +324,7 @@ fn make(
         size.and_then(|size| ftruncate(&file, size)).inspect_err(|_| remove(directory, name))?;
     }
     let (held, partial, zeros) = (Vec::new(), partial.map(Arc::new), Zeros::Written);
-    Ok(Partly { file, held, partial, keeps: false, former: None, zeros })
+    Ok(OpenPartial { file, held, partial, is_persistent: false, old_version: None, zeros })
 }
 
 impl OpenObject {

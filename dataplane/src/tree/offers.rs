@@ -9,7 +9,7 @@ use super::answers::{OldVersion, SIGNATURE_BYTES_NEARLY_FULL, parse_signatures};
 use super::beneath::{self, Links};
 use super::links::Linked;
 use super::name::split;
-use dwcp_abi::wire::FORMER_FILE_BYTES;
+use dwcp_abi::wire::OLD_VERSION_SIGNATURE_BYTES;
 use dwcp_engine::Offers;
 use dwcp_hde::block_sums_bytes;
 use nix::errno::Errno;
@@ -109,7 +109,7 @@ impl Offering {
         let reoffering = self.reoffering.take();
         let is_again = reoffering.is_some();
         if let Some((.., true)) = reoffering {
-            self.signature_bytes += FORMER_FILE_BYTES + block_sums_bytes(size as usize);
+            self.signature_bytes += OLD_VERSION_SIGNATURE_BYTES + block_sums_bytes(size as usize);
         }
         let found = reoffering.map(|(root, root_length, _)| (root, root_length));
         let Some((root, root_length)) = found.or_else(|| self.root.clone()) else { return };

@@ -3,7 +3,7 @@ use std::time::SystemTime;
 
 use dwcp_abi::wire::TreeOptions;
 
-use super::digest::Proof;
+use super::digest::DigestKind;
 
 /// The receiver's options and limits.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub struct Options {
     /// Replaced and deleted entries are kept; [`super::Receiver::backing_up`] sets this.
     pub backs_up: bool,
     /// The digest that verifies packs and objects.
-    pub proof: Proof,
+    pub digest_kind: DigestKind,
     /// Look for baselines that the sender can use for deltas.
     pub baselines: bool,
     /// Send signatures of the old versions of requested small files, so that the sender can send deltas. This applies
@@ -75,7 +75,7 @@ impl Default for Options {
             delete: false,
             max_delete: None,
             backs_up: false,
-            proof: Proof::Blake3,
+            digest_kind: DigestKind::Blake3,
             baselines: false,
             patches: false,
             placed_since: None,
@@ -106,7 +106,7 @@ impl Options {
             // `--checksum` means that timestamps are not trusted.
             skip_unchanged: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
             checksum: tree.has(TreeOptions::CHECKSUM),
-            proof: Proof::of(tree),
+            digest_kind: DigestKind::of(tree),
             dry_run: tree.has(TreeOptions::DRY_RUN),
             delete: tree.has(TreeOptions::DELETE),
             // Under a different owner, set-ID bits would run a program as an unintended user.

@@ -1,7 +1,9 @@
 //! Maps owners by name: the sender attaches user and group names, and the receiver looks up its own IDs. Root is always
 //! 0.
 use super::extra::ExtraList;
-use dwcp_abi::wire::{Entry, EntryHeader, Extra, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extras};
+use dwcp_abi::wire::{
+    Entry, EntryExtension, EntryHeader, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extras,
+};
 use nix::sys::stat::FileStat;
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::HashMap;
@@ -26,7 +28,7 @@ impl OwnerNames {
                 User::from_uid(Uid::from_raw(*uid)).ok()?.map(|user| user.name.into_bytes())
             })
         {
-            list.push(&Extra::User(OwnerName { name }));
+            list.push(&EntryExtension::User(OwnerName { name }));
         }
         if tree.has(TreeOptions::GROUP)
             && stat.st_gid != 0
@@ -34,7 +36,7 @@ impl OwnerNames {
                 Group::from_gid(Gid::from_raw(*gid)).ok()?.map(|group| group.name.into_bytes())
             })
         {
-            list.push(&Extra::Group(OwnerName { name }));
+            list.push(&EntryExtension::Group(OwnerName { name }));
         }
     }
 }
@@ -52,20 +54,20 @@ impl OwnerIds {
         let mut header = entry.header;
         for extra in extras(entry.extra).map_while(Result::ok) {
             match extra {
-                Extra::User(OwnerName { name }) => {
+                EntryExtension::User(OwnerName { name }) => {
                     let found = self.user(name);
                     header.uid = found.unwrap_or(header.uid);
                 }
-                Extra::Group(OwnerName { name }) => {
+                EntryExtension::Group(OwnerName { name }) => {
                     let found = self.group(name);
                     header.gid = found.unwrap_or(header.gid);
                 }
-                Extra::Digest(_)
-                | Extra::Attribute(_)
-                | Extra::Node(_)
-                | Extra::Like(_)
-                | Extra::Allocated(_)
-                | Extra::Part(_) => {}
+                EntryExtension::Digest(_)
+                | EntryExtension::Attribute(_)
+                | EntryExtension::Node(_)
+                | EntryExtension::Like(_)
+                | EntryExtension::Allocated(_)
+                | EntryExtension::Part(_) => {}
             }
         }
         header

@@ -3,7 +3,7 @@
 mod entries;
 
 use super::answers::Offered;
-use super::asked::AskedNames;
+use super::asked::FetchScope;
 use super::assembly::SpoolDirectory;
 use super::attributes::Attributes;
 use super::backups::Backups;
@@ -28,7 +28,7 @@ use super::spellings::CaseCollisions;
 use super::staged::Staged;
 use super::tally::Tally;
 use super::waiting::Waiting;
-use crate::baselines::Coming;
+use crate::baselines::IncomingFile;
 use crate::streams::Streams;
 use dwcp_abi::wire::{Code, EntryHeader, open_pack};
 use dwcp_engine::Files;
@@ -44,7 +44,7 @@ pub struct Unpacked {
     /// Entries that were skipped because the destination already had them.
     pub skipped: u64,
     /// The skipped files whose content was in the pack.
-    pub sent_in_vain: Files,
+    pub sent_needlessly: Files,
     /// Announced objects, including repeated announcements.
     pub opened: Vec<OpenedObject>,
     /// Entries that failed here or at the sender.
@@ -101,7 +101,7 @@ pub struct Receiver {
     /// Finds missing files under other names.
     renames: RenameDetector,
     /// The names that the peer may send.
-    scope: AskedNames,
+    scope: FetchScope,
     /// The job's filters. Excluded names are not deleted.
     pub(super) filters: Filters,
     pub(super) sent: Sent,
@@ -164,7 +164,7 @@ impl Receiver {
             root_entry: None,
             case_collisions: CaseCollisions::default(),
             renames,
-            scope: AskedNames::default(),
+            scope: FetchScope::default(),
             filters: Filters::default(),
             // Counting hard links takes a second record for each file that is written.
             sent: Sent::new(options.names_max << u32::from(marks_replacements)),
@@ -192,7 +192,7 @@ impl Receiver {
 
     /// Rejects entries outside the requested names.
     #[must_use]
-    pub fn taking(mut self, scope: AskedNames) -> Self {
+    pub fn with_scope(mut self, scope: FetchScope) -> Self {
         self.scope = scope;
         self
     }
@@ -206,7 +206,7 @@ impl Receiver {
 
     /// Protects names that the job's filters exclude from deletion.
     #[must_use]
-    pub fn sparing(mut self, filters: Filters) -> Self {
+    pub fn with_filters(mut self, filters: Filters) -> Self {
         self.filters = filters;
         self
     }
@@ -242,7 +242,7 @@ impl Receiver {
     /// published.
     pub fn stage(&mut self, pack: &[u8], checksum: Option<u32>) -> Result<Unpacked, TreeError> {
         let (digest, entries) = open_pack(pack)?;
-        if digest.is_some_and(|digest| !self.options.proof.is_of_pack(digest, entries, checksum)) {
+        if digest.is_some_and(|digest| !self.options.digest_kind.is_of_pack(digest, entries, checksum)) {
             return Err(TreeError::Damaged);
         }
         let mut unpacked = Unpacked::default();
@@ -339,7 +339,7 @@ impl Receiver {
     }
 
     /// Describes an open object for the baseline search, if the job uses baselines.
-    pub fn coming(&self, object: u64) -> Option<Coming<'_>> {
+    pub fn coming(&self, object: u64) -> Option<IncomingFile<'_>> {
         if self.options.baselines { self.objects.incoming(object) } else { None }
     }
 

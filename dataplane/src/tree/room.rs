@@ -1,7 +1,7 @@
 //! Checks that a disk has space for a large file, or for the rest of it, so that an attempt fails before its first byte
 //! and not hours later. The check runs only if its result is reliable: a file system that compresses or shares blocks
 //! can hold more than it reports.
-use dwcp_abi::wire::{Extra, extras};
+use dwcp_abi::wire::{EntryExtension, extras};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use nix::sys::statvfs::fstatvfs;
 use std::os::fd::OwnedFd;
@@ -66,7 +66,7 @@ impl FreeSpaceCheck {
 /// no space here.
 pub(super) fn needed(size: u64, extra: &[u8]) -> Option<u64> {
     let allocated = extras(extra).map_while(Result::ok).find_map(|extra| match extra {
-        Extra::Allocated(bytes) => Some(bytes),
+        EntryExtension::Allocated(bytes) => Some(bytes),
         _ => None,
     });
     allocated.map_or(Some(size), |bytes| (bytes < size).then_some(bytes))
@@ -98,7 +98,7 @@ mod tests {
     fn holes_need_no_space() {
         let needed_with = |allocated| {
             let mut records = ExtraList::default();
-            records.push(&Extra::Allocated(allocated));
+            records.push(&EntryExtension::Allocated(allocated));
             needed(1000, records.as_bytes())
         };
         assert_eq!(needed(1000, b""), Some(1000));

@@ -10,7 +10,7 @@
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
 use super::attributes::AttributeReader;
-use super::digest::Proof;
+use super::digest::DigestKind;
 use super::extra::ExtraList;
 use super::failure::{EntryError, Failure};
 use super::filters::Filters;
@@ -160,7 +160,7 @@ impl Scanner {
 
     /// Applies a job's options.
     #[must_use]
-    pub fn treating(mut self, tree: TreeOptions) -> Self {
+    pub fn with_options(mut self, tree: TreeOptions) -> Self {
         self.tree = tree;
         self.attributes.select(tree);
         self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
@@ -203,7 +203,7 @@ impl Scanner {
 
     /// On a fast network path, small files are sent whole and signatures are ignored, because a single thread would
     /// have to compute all deltas.
-    pub fn hurry(&mut self, is_fast: bool) {
+    pub fn set_fast_path(&mut self, is_fast: bool) {
         self.offering.is_fast = is_fast;
     }
 
@@ -213,7 +213,7 @@ impl Scanner {
     }
 
     /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
-    pub fn hear(&mut self, question: u64, missing: &[u8]) {
+    pub fn on_offer_reply(&mut self, question: u64, missing: &[u8]) {
         self.offering.on_reply(question, missing);
     }
 
@@ -262,7 +262,7 @@ impl Scanner {
             }
         }
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.seal(|entries| Proof::of(self.tree).of_pack(entries));
+        filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
         filled.offers = self.offering.close();
         if filled.offers != Offers::default() {
             filled.offers.pack_bytes = filled.length as u64;
@@ -289,7 +289,7 @@ impl Scanner {
             self.finals.pop();
         };
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.seal(|entries| Proof::of(self.tree).of_pack(entries));
+        filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
         filled
     }
 
@@ -426,7 +426,8 @@ mod tests {
         fs::write(&path, [1; 1000]).unwrap();
         let writer = File::options().write(true).open(&path).unwrap();
         let source = Source { base: Base::Local, path: path.as_os_str().as_bytes().to_vec() };
-        let mut scanner = Scanner::new(vec![source], Filters::default(), Limits::default()).treating(tree);
+        let mut scanner =
+            Scanner::new(vec![source], Filters::default(), Limits::default()).with_options(tree);
         let calls = AtomicU32::new(0);
         scanner.settle = Some(Settle(Box::new(move || act(calls.fetch_add(1, Ordering::Relaxed), &writer))));
         let mut bytes = vec![0; 256 << 10];
@@ -483,7 +484,7 @@ mod tests {
         let contents = [space.path().as_os_str().as_bytes(), b"/"].concat();
         let sources = vec![Source { base: Base::Local, path: contents }];
         let scanner = Scanner::new(sources, Filters::default(), Limits::default());
-        let mut scanner = scanner.treating(TreeOptions::HARD_LINKS);
+        let mut scanner = scanner.with_options(TreeOptions::HARD_LINKS);
         let calls = AtomicU32::new(0);
         scanner.settle = Some(Settle(Box::new(move || {
             if calls.fetch_add(1, Ordering::Relaxed) == 0 {

@@ -2,9 +2,9 @@
 use super::beneath::{self, Links};
 use super::export::{Cursor, ExportDirectory};
 use super::failure::EntryError;
-use super::found::{self, Fingerprint, NoAtime, SIZELESS};
+use super::found::{self, FileStamp, NoAtime, SIZELESS};
 use super::metadata::{header, kind_of};
-use super::name::{Shown, split};
+use super::name::{Escaped, split};
 use super::objects::regular_file;
 use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
 use nix::dir::Type;
@@ -86,7 +86,7 @@ impl Source {
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, Fingerprint), (Code, String)> {
+    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), (Code, String)> {
         let refuse = |problem: EntryError| (problem.code, problem.text);
         let not_a_file = || {
             let text = "is not a regular file: only one file at a time can be written to a stream";
@@ -112,7 +112,7 @@ impl Source {
         }
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let header = EntryHeader { size, ..header(EntryKind::StreamEnd, &stat) };
-        Ok((file, header, Fingerprint::of(&stat)))
+        Ok((file, header, FileStamp::of(&stat)))
     }
 
     /// Whether attributes that only root can read may be sent.
@@ -135,7 +135,7 @@ impl Source {
     }
 
     fn problem(&self, errno: Errno) -> EntryError {
-        tracing::debug!(path = %Shown(&self.path), %errno, "source cannot be opened");
+        tracing::debug!(path = %Escaped(&self.path), %errno, "source cannot be opened");
         self.refused(errno, "open it to read")
     }
 

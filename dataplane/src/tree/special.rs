@@ -4,21 +4,21 @@ use super::failure::EntryError;
 use super::metadata::{self, Policy};
 use super::options::Options;
 use super::refused::Unset;
-use dwcp_abi::wire::{Code, Entry, EntryHeader, Extra, Node, NodeKind, extras};
+use dwcp_abi::wire::{Code, Entry, EntryExtension, EntryHeader, Node, NodeKind, extras};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag, makedev, mknodat};
 
 /// The node type and device number in an entry's records.
 pub(super) fn node(extra: &[u8]) -> Option<Node> {
     extras(extra).map_while(Result::ok).find_map(|extra| match extra {
-        Extra::Node(node) => Some(node),
-        Extra::Digest(_)
-        | Extra::Attribute(_)
-        | Extra::User(_)
-        | Extra::Group(_)
-        | Extra::Like(_)
-        | Extra::Allocated(_)
-        | Extra::Part(_) => None,
+        EntryExtension::Node(node) => Some(node),
+        EntryExtension::Digest(_)
+        | EntryExtension::Attribute(_)
+        | EntryExtension::User(_)
+        | EntryExtension::Group(_)
+        | EntryExtension::Like(_)
+        | EntryExtension::Allocated(_)
+        | EntryExtension::Part(_) => None,
     })
 }
 

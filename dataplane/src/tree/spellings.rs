@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::failure::EntryError;
-use super::name::Shown;
+use super::name::Escaped;
 use dwcp_abi::wire::Code;
 
 /// The received paths, keyed by their case-folded form.
@@ -25,7 +25,7 @@ impl CaseCollisions {
             Some(first) => {
                 let text = format!(
                     "on this file system it is the same name as {}, which stays: rename one of them at the source",
-                    Shown(first)
+                    Escaped(first)
                 );
                 Err(EntryError::new(Code::Io, path, &text))
             }

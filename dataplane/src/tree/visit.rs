@@ -1,18 +1,18 @@
 //! Adds one item of the scanner's walk to a pack.
 use super::consistency::{Timestamps, compare};
-use super::digest::Proof;
+use super::digest::DigestKind;
 use super::extents::allocated;
 use super::extra::ExtraList;
 use super::failure::EntryError;
-use super::found::{self, Fingerprint, FoundObject, Read, SIZELESS};
+use super::found::{self, FileStamp, FoundObject, Read, SIZELESS};
 use super::links::Linked;
 use super::metadata::{header, kind_of};
 use super::scanner::Scanner;
 use super::walk::Item;
-use crate::baselines::{Before, LIKE_MAX};
+use crate::baselines::{LIKE_MAX, SimilarFiles};
 use dwcp_abi::wire::{
-    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, Code, ContentDigest, EntryHeader, EntryKind,
-    Extra, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
+    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, Code, ContentDigest, EntryExtension, EntryHeader,
+    EntryKind, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
 };
 use dwcp_hde::PARTS_MAX;
 use nix::dir::Type;
@@ -181,7 +181,7 @@ impl Scanner {
             }
             let digest = self.digest(file, stat).ok()?;
             // If the digest does not fit next to the other records, the receiver requests the file.
-            extra.push(&Extra::Digest(ContentDigest { digest }));
+            extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
         push_allocated(file, stat, extra);
         let object = self.offering.question();
@@ -214,17 +214,18 @@ impl Scanner {
         if self.tree.has(TreeOptions::CHECKSUM) {
             let digest = self.digest(&file, stat)?;
             // If the digest does not fit next to the other records, the file is sent.
-            extra.push(&Extra::Digest(ContentDigest { digest }));
+            extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
         let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
         let sent = self.sent.as_ref().filter(|_| !self.tree.has(TreeOptions::DRY_RUN));
-        let Before { former, like, parts } = sent.map_or(Before::NOTHING, |sent| sent.before(&file, size));
+        let SimilarFiles { former, like, parts } =
+            sent.map_or(SimilarFiles::NOTHING, |sent| sent.similar_files(&file, size));
         for content in like {
-            extra.push(&Extra::Like(content));
+            extra.push(&EntryExtension::Like(content));
         }
         push_allocated(&file, stat, &mut extra);
         for part in &parts {
-            extra.push(&Extra::Part(part.content));
+            extra.push(&EntryExtension::Part(part.content));
         }
         let flags = self.walk.sole_flag();
         let header = EntryHeader { flags, size, object, ..header(EntryKind::Object, stat) };
@@ -235,17 +236,17 @@ impl Scanner {
         if self.tree.has(TreeOptions::DRY_RUN) {
             return Ok(Visited::Packed(0));
         }
-        let fingerprint = Fingerprint::of(stat);
-        Ok(Visited::Object(FoundObject { object, file, size, fingerprint, former, parts }))
+        let fingerprint = FileStamp::of(stat);
+        Ok(Visited::Object(FoundObject { object, file, size, fingerprint, old_version: former, parts }))
     }
 
     /// The digest of a file's content, for a receiver that compares content before it requests the file.
     fn digest(&self, file: &OwnedFd, stat: &FileStat) -> Result<[u8; 32], EntryError> {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         self.settle();
-        let read = || Proof::Blake3.of_file(file, size);
+        let read = || DigestKind::Blake3.of_file(file, size);
         let digest = read().map_err(|errno| self.walk.problem(errno))?;
-        let is_consistent = match compare(file, &Fingerprint::of(stat)) {
+        let is_consistent = match compare(file, &FileStamp::of(stat)) {
             Timestamps::Same => true,
             Timestamps::Inconclusive => read() == Ok(digest),
             Timestamps::Modified => false,
@@ -359,7 +360,7 @@ impl Scanner {
             return Err(self.special());
         }
         let mut extra = ExtraList::default();
-        extra.push(&Extra::Node(Node { kind, major, minor }));
+        extra.push(&EntryExtension::Node(Node { kind, major, minor }));
         self.owners.push(&stat, self.tree, &mut extra);
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Special, &stat) };
         match pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]) {
@@ -388,7 +389,7 @@ impl Scanner {
 /// Records the allocated size of a file with holes, so that it stays as sparse at the destination.
 fn push_allocated(file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
     if let Some(bytes) = allocated(file, stat) {
-        extra.push(&Extra::Allocated(bytes));
+        extra.push(&EntryExtension::Allocated(bytes));
     }
 }
 

@@ -3,7 +3,7 @@
 //! However often a peer asks, one query is processed at a time, followed by the latest.
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Held, TunnelKind, tunnel_frame};
+use dwcp_abi::wire::{BaselineRef, TunnelKind, tunnel_frame};
 use dwcp_hde::MemoryBaseline;
 
 use super::reading::{Content, LoadRequest};
@@ -14,14 +14,14 @@ pub(super) struct BaselineReplies {
     /// The number of the latest query.
     number: u64,
     /// The queried file, until loading starts.
-    query: Option<Held>,
+    query: Option<BaselineRef>,
     is_reading: bool,
-    reply: Option<Held>,
+    reply: Option<BaselineRef>,
     content: Option<Arc<Content>>,
 }
 
 impl BaselineReplies {
-    pub(super) fn handle_query(&mut self, number: u64, baseline: Held) {
+    pub(super) fn handle_query(&mut self, number: u64, baseline: BaselineRef) {
         if number > self.number {
             let query = Some(baseline).filter(|baseline| baseline.length > 0);
             *self = Self { number, query, is_reading: self.is_reading, reply: None, content: None };
@@ -31,7 +31,7 @@ impl BaselineReplies {
     pub(super) fn handle_found(&mut self, number: u64, content: Option<Arc<Content>>) {
         self.is_reading = false;
         if number == self.number {
-            self.reply = Some(content.as_ref().map_or(Held::NOTHING, |content| content.baseline));
+            self.reply = Some(content.as_ref().map_or(BaselineRef::NOTHING, |content| content.baseline));
             self.content = content;
         }
     }
@@ -55,7 +55,7 @@ impl BaselineReplies {
     /// The baseline that delta frames may reference.
     pub(super) fn baseline(&self) -> Option<MemoryBaseline<'_>> {
         let Content { baseline, bytes } = &**self.content.as_ref()?;
-        Some(MemoryBaseline::named(baseline.content, bytes))
+        Some(MemoryBaseline::with_id(baseline.content, bytes))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn only_the_first_and_last_of_many_queries_are_loaded() {
-        let baseline = |length| Held { length, ..Held::NOTHING };
+        let baseline = |length| BaselineRef { length, ..BaselineRef::NOTHING };
         let content =
             |length| Some(Arc::new(Content { baseline: baseline(length), bytes: vec![0; length as usize] }));
         let (mut replies, mut bytes) = (BaselineReplies::default(), [0; 100]);
@@ -89,7 +89,7 @@ mod tests {
         replies.handle_found(1000, content(1000));
         assert!(replies.poll_frame(&mut bytes).is_some() && replies.poll_frame(&mut bytes).is_none());
         assert_eq!(replies.memory_bytes(), 1000);
-        replies.handle_query(1001, Held::NOTHING);
+        replies.handle_query(1001, BaselineRef::NOTHING);
         assert!(replies.poll_request().is_none() && replies.baseline().is_none());
     }
 }

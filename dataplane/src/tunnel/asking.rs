@@ -8,8 +8,8 @@
 //! connection.
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::{ContentId, Held, TunnelKind, tunnel_frame};
-use dwcp_hde::{Against, Encoded, Encoder, MemoryBaseline};
+use dwcp_abi::wire::{BaselineRef, ContentId, TunnelKind, tunnel_frame};
+use dwcp_hde::{Encoded, Encoder, MatchContext, MemoryBaseline};
 
 use super::past::Key;
 use super::reading::{IndexedFile, LoadRequest};
@@ -34,7 +34,7 @@ pub(super) struct BaselineQueries {
     /// The number of the latest query. Replies to older ones are ignored.
     number: u64,
     request: Option<LoadRequest>,
-    query: Option<(u64, Held)>,
+    query: Option<(u64, BaselineRef)>,
 }
 
 /// A file that resembles the connection's data.
@@ -98,7 +98,7 @@ impl BaselineQueries {
     fn release(&mut self) {
         self.number += 1;
         if self.file.take().is_some() {
-            self.query = Some((self.number, Held::NOTHING));
+            self.query = Some((self.number, BaselineRef::NOTHING));
         }
     }
 
@@ -124,7 +124,7 @@ impl BaselineQueries {
     }
 
     /// Handles the peer's reply.
-    pub(super) fn handle_reply(&mut self, number: u64, baseline: Held) {
+    pub(super) fn handle_reply(&mut self, number: u64, baseline: BaselineRef) {
         match &mut self.file {
             Some(file) if number == self.number && baseline == file.version.content.baseline => {
                 (file.is_confirmed, self.is_waiting) = (true, false);
@@ -171,8 +171,8 @@ impl File {
         if !self.is_confirmed || (self.is_diverged && !index.has_any_of(&content.bytes, 0, plain)) {
             return None;
         }
-        let baseline = MemoryBaseline::named(content.baseline.content, &content.bytes);
-        let against = Against::whole(&baseline, index)?;
+        let baseline = MemoryBaseline::with_id(content.baseline.content, &content.bytes);
+        let against = MatchContext::whole(&baseline, index)?;
         let found = encoder.encode_delta(plain, &against, self.hint, LEVEL, out).ok()?;
         self.hint = found.hint_next;
         self.is_diverged = found.literals * 2 > plain.len();

@@ -11,7 +11,7 @@ use dwcp_abi::wire::{
     TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelHeader, TunnelKind, tunnel_seal,
 };
 use dwcp_hde::{
-    Baseline, Choice, DecodeError, Decoder, Dictionary, Encoded, Encoder, Known, Limits, MemoryBaseline,
+    Baseline, Choice, DecodeError, Decoder, Dictionary, Encoded, Encoder, Limits, MemoryBaseline, Resolver,
     encoded_length_max,
 };
 
@@ -172,7 +172,7 @@ impl Compressor {
 /// The one baseline that a frame may reference.
 struct SingleBaseline<'a>(Option<MemoryBaseline<'a>>);
 
-impl Known for SingleBaseline<'_> {
+impl Resolver for SingleBaseline<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
         self.0.as_ref().filter(|history| history.id() == id).map(|history| history as &dyn Baseline)
     }
@@ -195,7 +195,7 @@ const CONNECTIONS_MAX: usize = 4096;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
+    use crate::plan::RuntimeConfig;
 
     fn frame(payload: &[u8]) -> Vec<u8> {
         let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
@@ -207,7 +207,7 @@ mod tests {
 
     fn compressor(codec: u8) -> Compressor {
         let mut compressor = Compressor::new();
-        compressor.configure(&Transport { codec, ..Plan::default().transport });
+        compressor.configure(&Transport { codec, ..RuntimeConfig::default().transport });
         compressor
     }
 

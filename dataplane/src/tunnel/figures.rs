@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::{Event, TunnelFigures, TunnelPeerFigures, TunnelState};
+use dwcp_abi::link::{Event, TunnelPeerStats, TunnelState, TunnelStats};
 
 use super::listener::{Listener, ListenerStats};
 use crate::door::PeerName;
@@ -43,7 +43,7 @@ impl Report {
     pub(crate) fn events(&self, mut emit: impl FnMut(&Event<'_>)) {
         for ListenerReport { listen, peer, target, failure, stats } in &self.listeners {
             let text = failure.as_deref().unwrap_or(&stats.last_refusal);
-            emit(&Event::Tunnel(TunnelFigures {
+            emit(&Event::Tunnel(TunnelStats {
                 listen: listen.as_bytes(),
                 peer: &peer.0,
                 target: target.as_bytes(),
@@ -57,7 +57,7 @@ impl Report {
             }));
         }
         for (peer, stats) in &self.peers {
-            emit(&Event::TunnelPeer(TunnelPeerFigures {
+            emit(&Event::TunnelPeer(TunnelPeerStats {
                 peer: &peer.0,
                 lanes: stats.lanes,
                 rtt_us: stats.rtt_us,

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use dwcp_abi::codec::{CodecError, Encoded as _};
-use dwcp_abi::wire::hello::{FEATURE_PAST, FEATURE_SEEK};
-use dwcp_abi::wire::{BlockCodec, Held, TunnelFrame, TunnelKind};
+use dwcp_abi::wire::hello::{FEATURE_HISTORY, FEATURE_SEEK};
+use dwcp_abi::wire::{BaselineRef, BlockCodec, TunnelFrame, TunnelKind};
 use dwcp_hde::{Encoded, Encoder, MemoryBaseline};
 
 use super::answering::BaselineReplies;
@@ -37,7 +37,7 @@ impl LaneContext {
     /// Creates the context for the negotiated features. Returns `None` if the peer keeps no history.
     pub(super) fn of(features: u64) -> Option<Self> {
         let files = (features & FEATURE_SEEK != 0).then(Files::default);
-        (features & FEATURE_PAST != 0).then(|| Self { files, ..Self::default() })
+        (features & FEATURE_HISTORY != 0).then(|| Self { files, ..Self::default() })
     }
 
     /// Delta-encodes a frame. Returns `None` if there is no baseline or it does not help.
@@ -73,8 +73,8 @@ impl LaneContext {
     pub(super) fn handle_frame(&mut self, frame: &TunnelFrame<'_>) -> Result<bool, CodecError> {
         let (Some(files), number) = (&mut self.files, frame.header.offset) else { return Ok(false) };
         match frame.header.kind {
-            TunnelKind::Seek => files.replies.handle_query(number, Held::decode(frame.payload)?),
-            TunnelKind::Found => files.queries.handle_reply(number, Held::decode(frame.payload)?),
+            TunnelKind::Seek => files.replies.handle_query(number, BaselineRef::decode(frame.payload)?),
+            TunnelKind::Found => files.queries.handle_reply(number, BaselineRef::decode(frame.payload)?),
             TunnelKind::Open
             | TunnelKind::Accept
             | TunnelKind::Data
@@ -137,8 +137,8 @@ mod tests {
     use super::super::coding::{Compressor, DecompressError};
     use super::super::reading::{Content, IndexedFile};
     use super::*;
-    use crate::node::noise;
-    use crate::plan::Plan;
+    use crate::node::random_bytes;
+    use crate::plan::RuntimeConfig;
 
     /// One side of a lane, with an optional file.
     struct End {
@@ -152,7 +152,7 @@ mod tests {
     impl End {
         fn new(features: u64, file: Option<&[u8]>) -> Self {
             let mut compressor = Compressor::new();
-            compressor.configure(&Transport { codec: 3, deltas: true, ..Plan::default().transport });
+            compressor.configure(&Transport { codec: 3, deltas: true, ..RuntimeConfig::default().transport });
             let (context, file) = (LaneContext::of(features).unwrap(), file.map(<[u8]>::to_vec));
             Self { compressor, context, file, absent: Vec::new() }
         }
@@ -163,7 +163,7 @@ mod tests {
             let mut requests = 0;
             while let Some(request) = self.context.poll_request() {
                 let content = self.file.as_ref().map(|bytes| {
-                    let baseline = Held { content: content_id(bytes), length: bytes.len() as u64 };
+                    let baseline = BaselineRef { content: content_id(bytes), length: bytes.len() as u64 };
                     Arc::new(Content { baseline, bytes: bytes.clone() })
                 });
                 let version = |content: Arc<Content>| IndexedFile {
@@ -216,11 +216,11 @@ mod tests {
         }
     }
 
-    const KNOWS_FILES: u64 = FEATURE_PAST | FEATURE_SEEK;
+    const KNOWS_FILES: u64 = FEATURE_HISTORY | FEATURE_SEEK;
 
     #[test]
     fn a_shared_file_is_the_baseline_from_confirmation_until_the_connection_idles() {
-        let file = noise(2_000_000, 1);
+        let file = random_bytes(2_000_000, 1);
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&file)), End::new(KNOWS_FILES, Some(&file)));
         let mut changed = file.clone();
         changed[1_500_000] ^= 1;
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_connection_that_switches_files_is_sampled_again() {
-        let (first, second) = (noise(1_500_000, 1), noise(3_000_000, 2));
+        let (first, second) = (random_bytes(1_500_000, 1), random_bytes(3_000_000, 2));
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&first)), End::new(KNOWS_FILES, Some(&first)));
         for file in [&first, &second] {
             (near.file, far.file) = (Some(file.clone()), Some(file.clone()));
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn sampling_pauses_after_the_peer_lacks_the_file() {
-        let file = noise(6_000_000, 1);
+        let file = random_bytes(6_000_000, 1);
         let (mut near, mut far) = (End::new(KNOWS_FILES, Some(&file)), End::new(KNOWS_FILES, None));
         near.send(7, &file[..600_000], &mut far);
         near.read();
@@ -290,12 +290,14 @@ mod tests {
 
     #[test]
     fn an_older_peer_gets_no_baseline_queries() {
-        let file = noise(1_500_000, 1);
-        let (mut near, mut far) = (End::new(FEATURE_PAST, Some(&file)), End::new(FEATURE_PAST, Some(&file)));
+        let file = random_bytes(1_500_000, 1);
+        let (mut near, mut far) =
+            (End::new(FEATURE_HISTORY, Some(&file)), End::new(FEATURE_HISTORY, Some(&file)));
         assert!(near.send(7, &file, &mut far) > file.len());
         assert_eq!((near.read(), near.context.poll_frame(&mut [0; 100])), (0, None));
         let mut bytes = [0; 100];
-        let length = dwcp_abi::wire::tunnel_frame(TunnelKind::Seek, 0, 0, 1, &Held::NOTHING, &mut bytes);
+        let length =
+            dwcp_abi::wire::tunnel_frame(TunnelKind::Seek, 0, 0, 1, &BaselineRef::NOTHING, &mut bytes);
         let frame = TunnelFrame::decode_front(&bytes[..length.unwrap()]).unwrap().unwrap();
         assert!(!far.context.handle_frame(&frame).unwrap(), "the core refuses it");
         assert!(LaneContext::of(0).is_none());

@@ -29,8 +29,8 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::door::{ConnectorHandle, DialFailed, LaneReady, PeerName};
-use crate::node::Node;
-use crate::plan::Plan;
+use crate::node::SharedState;
+use crate::plan::RuntimeConfig;
 
 pub use figures::Report;
 
@@ -47,7 +47,7 @@ pub struct Tunnels {
 #[derive(Debug)]
 pub enum Message {
     /// A new runtime configuration.
-    Config(Arc<Plan>),
+    Config(Arc<RuntimeConfig>),
     /// A tunnel lane was established.
     Lane(Box<LaneReady>),
     /// A dial for tunnel lanes failed.
@@ -118,7 +118,11 @@ impl Tunnels {
 ///
 /// # Errors
 /// Fails if the thread or its epoll instance cannot be created.
-pub fn start(inbox: TunnelInbox, connector: ConnectorHandle, node: Arc<Node>) -> io::Result<JoinHandle<()>> {
+pub fn start(
+    inbox: TunnelInbox,
+    connector: ConnectorHandle,
+    node: Arc<SharedState>,
+) -> io::Result<JoinHandle<()>> {
     let event_loop = turn::EventLoop::new(inbox, connector, node)?;
     thread::Builder::new().name("dwcp-tunnel".to_owned()).spawn(move || event_loop.run())
 }

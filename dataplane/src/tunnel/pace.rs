@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use dwcp_sys::socket::{set_pacing_rate, tcp_figures};
+use dwcp_sys::socket::{set_pacing_rate, tcp_stats};
 
 use super::lane::Lane;
 use super::peer::Peer;
 use crate::door::PeerName;
-use crate::node::Node;
-use crate::plan::Plan;
+use crate::node::SharedState;
+use crate::plan::RuntimeConfig;
 
 /// Tracks when the lanes were last measured.
 pub(super) struct Pacer {
@@ -31,8 +31,8 @@ impl Pacer {
     /// Measures the tunnels' rates and updates their pacing, about ten times a second if there is a limit.
     pub(super) fn update(
         &mut self,
-        node: &Node,
-        config: &Plan,
+        node: &SharedState,
+        config: &RuntimeConfig,
         peers: &mut HashMap<PeerName, Peer>,
         now: Instant,
     ) {
@@ -66,7 +66,7 @@ struct Measured {
 
 fn measure(lane: &mut Lane) -> Measured {
     // Ignore a dead socket here; the lane's next operation reports the error.
-    let Ok(info) = tcp_figures(lane.stream()) else {
+    let Ok(info) = tcp_stats(lane.stream()) else {
         return Measured { delivered_bytes: 0, is_busy: false };
     };
     let before = std::mem::replace(&mut lane.paced.arrived_bytes, info.arrived_bytes());

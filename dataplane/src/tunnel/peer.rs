@@ -258,7 +258,7 @@ impl Peer {
     fn take_events(&mut self, cx: &mut LoopContext<'_>) {
         while let Some(event) = self.mux.poll_event() {
             match event {
-                TunnelEvent::Asked { key, target } => {
+                TunnelEvent::Requested { key, target } => {
                     self.last_used = cx.now;
                     self.stats.accepted += 1;
                     cx.requested.push((self.name.clone(), key, target));
@@ -346,7 +346,7 @@ impl Peer {
 
     /// Whether delayed acknowledgements are pending.
     pub(super) fn has_delayed_acks(&self) -> bool {
-        self.mux.is_hasty()
+        self.mux.has_delayed_acks()
     }
 
     pub(super) fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> {
@@ -360,7 +360,7 @@ impl Peer {
 
     /// Leaves pending connection requests unanswered, so that the peer repeats them after this node restarts.
     pub(super) fn leave_unanswered(&mut self) {
-        self.mux.leave_unanswered();
+        self.mux.drop_unanswered();
     }
 
     /// Resets all connections and closes all lanes.

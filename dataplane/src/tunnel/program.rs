@@ -94,7 +94,7 @@ impl LocalSocket {
         moved: &mut Moved,
     ) -> io::Result<Progress> {
         for _ in 0..READS_PER_ITERATION {
-            let capacity = mux.room(key).min(scratch.len());
+            let capacity = mux.send_capacity(key).min(scratch.len());
             if self.has_finished || !self.readable || capacity == 0 {
                 return Ok(Progress::Done);
             }

@@ -8,15 +8,15 @@ use std::sync::{Arc, Weak};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use dwcp_abi::wire::{ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_engine::TunnelLane;
 use dwcp_hde::Index;
 use nix::sys::eventfd::EventFd;
 
-use crate::baselines::{Features, FileBaseline, Received, Stock, WHOLE_BYTES_MAX};
+use crate::baselines::{Features, FileBaseline, ReceivedCatalog, ReceivedFeatures, WHOLE_BYTES_MAX};
 use crate::door::PeerName;
 use crate::identity::Fingerprint;
-use crate::node::Node;
+use crate::node::SharedState;
 
 /// A handle to the loader thread. Dropping it stops the thread.
 pub(super) struct BaselineLoader {
@@ -29,7 +29,7 @@ pub(super) enum LoadRequest {
     /// Find a similar file that was exchanged with the peer, except for the listed ones that it lacks.
     Similar(u64, Features, Vec<ContentId>),
     /// Load the file that the peer queried.
-    Queried(u64, Held),
+    Queried(u64, BaselineRef),
 }
 
 /// The result of a request.
@@ -40,7 +40,7 @@ pub(super) enum LoadResult {
 
 /// A file's complete contents.
 pub(super) struct Content {
-    pub(super) baseline: Held,
+    pub(super) baseline: BaselineRef,
     pub(super) bytes: Vec<u8>,
 }
 
@@ -55,11 +55,12 @@ pub(super) struct IndexedFile {
 
 impl BaselineLoader {
     /// Starts the thread. `wake` is signalled whenever a result is available.
-    pub(super) fn start(node: Arc<Node>, wake: Arc<EventFd>) -> io::Result<Self> {
+    pub(super) fn start(node: Arc<SharedState>, wake: Arc<EventFd>) -> io::Result<Self> {
         // A lane sends its next request only after a result or a second later, so the queue stays short.
         let (requests, queued) = unbounded::<QueuedRequest>();
         let (answers, found) = unbounded();
-        let mut files = Files { node, received: Received::default(), budget: MemoryBudget::default() };
+        let mut files =
+            Files { node, received: ReceivedFeatures::default(), budget: MemoryBudget::default() };
         thread::Builder::new().name("tunnel-files".to_owned()).spawn(move || {
             while let Ok((peer, lane, liveness, request)) = queued.recv() {
                 // A peer can open lanes, query and close them faster than files are read.
@@ -96,8 +97,8 @@ impl BaselineLoader {
 
 /// The loader thread's state.
 struct Files {
-    node: Arc<Node>,
-    received: Received,
+    node: Arc<SharedState>,
+    received: ReceivedFeatures,
     budget: MemoryBudget,
 }
 
@@ -120,17 +121,18 @@ impl Files {
         absent: &[ContentId],
     ) -> Option<IndexedFile> {
         let Self { node, received, budget } = self;
-        let identity = node.plan().peer(peer)?.fingerprint;
-        let mut find_similar = received.like(&node.stock, identity, features);
-        find_similar
-            .extend(node.kept.sent_to(identity).into_iter().flat_map(|sent| sent.like_bytes(features)));
+        let identity = node.config().peer(peer)?.fingerprint;
+        let mut find_similar = received.like(&node.received_catalog, identity, features);
+        find_similar.extend(
+            node.sender_cache.sent_to(identity).into_iter().flat_map(|sent| sent.like_bytes(features)),
+        );
         find_similar.retain(|(_, baseline)| {
             !absent.contains(&baseline.content) && budget.has_capacity(peer, baseline.length)
         });
         find_similar.sort_by_key(|(common_bytes, _)| Reverse(*common_bytes));
         find_similar.into_iter().find_map(|(_, baseline)| {
-            let (bytes, index) = node.kept.load(baseline).or_else(|| {
-                let bytes = load_received(&node.stock, identity, baseline)?;
+            let (bytes, index) = node.sender_cache.load(baseline).or_else(|| {
+                let bytes = load_received(&node.received_catalog, identity, baseline)?;
                 let index = Arc::new(Index::new(&bytes));
                 Some((bytes, index))
             })?;
@@ -139,30 +141,31 @@ impl Files {
     }
 
     /// Loads a file only if the peer has exchanged it with this node or may read it, so that the reply leaks nothing.
-    fn load_queried(&mut self, peer: &PeerName, baseline: Held) -> Option<Arc<Content>> {
+    fn load_queried(&mut self, peer: &PeerName, baseline: BaselineRef) -> Option<Arc<Content>> {
         let Self { node, budget, .. } = self;
-        let plan = node.plan();
+        let plan = node.config();
         if !plan.transport.deltas || !budget.has_capacity(peer, baseline.length) {
             return None;
         }
         let identity = plan.peer(peer)?.fingerprint;
-        let sent = node.kept.sent_to(identity).filter(|sent| sent.includes(baseline));
-        let sent = sent.and_then(|_| node.kept.load(baseline)).map(|(bytes, _)| bytes);
-        let bytes = sent.or_else(|| load_received(&node.stock, identity, baseline)).or_else(|| {
-            // Ignore copies that the peer may not read: it must not learn that they exist.
-            let paths = node.stock.find(baseline.content);
-            load(paths.iter().filter_map(|path| plan.source(peer, path).ok()?.open_if_file()), baseline)
-        })?;
+        let sent = node.sender_cache.sent_to(identity).filter(|sent| sent.includes(baseline));
+        let sent = sent.and_then(|_| node.sender_cache.load(baseline)).map(|(bytes, _)| bytes);
+        let bytes =
+            sent.or_else(|| load_received(&node.received_catalog, identity, baseline)).or_else(|| {
+                // Ignore copies that the peer may not read: it must not learn that they exist.
+                let paths = node.received_catalog.find(baseline.content);
+                load(paths.iter().filter_map(|path| plan.source(peer, path).ok()?.open_if_file()), baseline)
+            })?;
         Some(budget.charge(peer, baseline, bytes))
     }
 }
 
 /// Loads a file that a peer sent, if it still exists.
-fn load_received(stock: &Stock, peer: Fingerprint, baseline: Held) -> Option<Vec<u8>> {
+fn load_received(stock: &ReceivedCatalog, peer: Fingerprint, baseline: BaselineRef) -> Option<Vec<u8>> {
     load(stock.from_peer(peer, |known| known == baseline).map(|(_, file)| file), baseline)
 }
 
-fn load(files: impl Iterator<Item = OwnedFd>, baseline: Held) -> Option<Vec<u8>> {
+fn load(files: impl Iterator<Item = OwnedFd>, baseline: BaselineRef) -> Option<Vec<u8>> {
     let read = |file| FileBaseline::new(file, baseline.content, baseline.length).load_verified();
     files.take(COPIES_MAX).find_map(read)
 }
@@ -180,7 +183,7 @@ impl MemoryBudget {
         own.saturating_add(length) <= PEER_BYTES_MAX && all.saturating_add(length) <= BYTES_MAX
     }
 
-    fn charge(&mut self, peer: &PeerName, baseline: Held, bytes: Vec<u8>) -> Arc<Content> {
+    fn charge(&mut self, peer: &PeerName, baseline: BaselineRef, bytes: Vec<u8>) -> Arc<Content> {
         let content = Arc::new(Content { baseline, bytes });
         self.0.push((peer.clone(), baseline.length, Arc::downgrade(&content)));
         content
@@ -203,19 +206,23 @@ mod tests {
     use dwcp_abi::link::{Access, Transport};
 
     use super::*;
-    use crate::node::noise;
-    use crate::plan::{Export, Peer, Plan};
+    use crate::node::random_bytes;
+    use crate::plan::{Export, Peer, RuntimeConfig};
     use crate::tree;
 
     const PEER: Fingerprint = Fingerprint([1; 32]);
     const OTHER: Fingerprint = Fingerprint([2; 32]);
 
     fn files(directory: &Path) -> Files {
-        Files { node: Node::alone(directory), received: Received::default(), budget: MemoryBudget::default() }
+        Files {
+            node: SharedState::for_tests(directory),
+            received: ReceivedFeatures::default(),
+            budget: MemoryBudget::default(),
+        }
     }
 
     /// A configuration with two peers that have access to the directory.
-    fn plan(directory: &Path, access: Access, deltas: bool) -> Arc<Plan> {
+    fn plan(directory: &Path, access: Access, deltas: bool) -> Arc<RuntimeConfig> {
         let (name, path) = (b"data".to_vec(), directory.as_os_str().as_encoded_bytes().to_vec());
         let export = Export { name, path, access, peers: Vec::new(), privileged: false };
         let peers = [("peer", PEER), ("other", OTHER)].map(|(name, fingerprint)| Peer {
@@ -225,13 +232,19 @@ mod tests {
             pacing_bytes_per_s: 0,
             stay_connected: false,
         });
-        let transport = Transport { deltas, baseline_store_bytes: 1 << 30, ..Plan::default().transport };
-        Arc::new(Plan { exports: vec![export], peers: peers.into(), transport, ..Plan::default() })
+        let transport =
+            Transport { deltas, baseline_store_bytes: 1 << 30, ..RuntimeConfig::default().transport };
+        Arc::new(RuntimeConfig {
+            exports: vec![export],
+            peers: peers.into(),
+            transport,
+            ..RuntimeConfig::default()
+        })
     }
 
-    fn put(path: &Path, bytes: &[u8]) -> (OwnedFd, Held) {
+    fn put(path: &Path, bytes: &[u8]) -> (OwnedFd, BaselineRef) {
         fs::write(path, bytes).unwrap();
-        let baseline = Held { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
+        let baseline = BaselineRef { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
         (File::open(path).unwrap().into(), baseline)
     }
 
@@ -240,11 +253,11 @@ mod tests {
         let (space, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let directory = space.path().canonicalize().unwrap();
         let (mut files, path) = (files(&directory), directory.join("file"));
-        let mut baseline = Held::NOTHING;
+        let mut baseline = BaselineRef::NOTHING;
         // The peer may not read the latest copy, which must not hide the other one.
         for path in [&path, &elsewhere.path().join("copy")] {
             let (file, content) = put(path, b"content");
-            files.node.stock.note(OTHER, &file, Some(content.content));
+            files.node.received_catalog.note(OTHER, &file, Some(content.content));
             baseline = content;
         }
         let mut ask = |access, deltas| {
@@ -265,14 +278,14 @@ mod tests {
         let (mut files, [peer, other]) = (files(&directory), ["peer", "other"].map(PeerName::from));
         // No peer has read access.
         files.node.set_config(plan(&directory, Access::Write, true));
-        let (sent, received_bytes) = (noise(700_000, 1), noise(900_000, 2));
+        let (sent, received_bytes) = (random_bytes(700_000, 1), random_bytes(900_000, 2));
         let (file, sent_ref) = put(&directory.join("went"), &sent);
-        let seen = tree::Fingerprint::of_file(&file).unwrap();
-        files.node.kept.keep(PEER, Arc::new(file), seen, sent_ref.content);
+        let seen = tree::FileStamp::of_file(&file).unwrap();
+        files.node.sender_cache.keep(PEER, Arc::new(file), seen, sent_ref.content);
         let (file, received_ref) = put(&directory.join("came"), &received_bytes);
-        files.node.stock.note(PEER, &file, Some(received_ref.content));
+        files.node.received_catalog.note(PEER, &file, Some(received_ref.content));
         let start = Instant::now();
-        while files.node.kept.figures().kept == 0 {
+        while files.node.sender_cache.figures().kept == 0 {
             assert!(start.elapsed() < Duration::from_secs(20), "the baseline was not stored");
             thread::sleep(Duration::from_millis(5));
         }
@@ -305,14 +318,15 @@ mod tests {
     fn nothing_is_read_for_a_lane_that_is_gone() {
         let space = tempfile::tempdir().unwrap();
         let reader =
-            BaselineLoader::start(Node::alone(space.path()), Arc::new(EventFd::new().unwrap())).unwrap();
+            BaselineLoader::start(SharedState::for_tests(space.path()), Arc::new(EventFd::new().unwrap()))
+                .unwrap();
         let (peer, liveness) = (PeerName::from("peer"), Arc::new(()));
-        reader.request(&peer, TunnelLane(1), Weak::new(), LoadRequest::Queried(1, Held::NOTHING));
+        reader.request(&peer, TunnelLane(1), Weak::new(), LoadRequest::Queried(1, BaselineRef::NOTHING));
         reader.request(
             &peer,
             TunnelLane(2),
             Arc::downgrade(&liveness),
-            LoadRequest::Queried(2, Held::NOTHING),
+            LoadRequest::Queried(2, BaselineRef::NOTHING),
         );
         let (_, lane, found) = reader.found.recv().unwrap();
         assert!(lane == TunnelLane(2) && matches!(found, LoadResult::Queried(2, None)));
@@ -321,7 +335,7 @@ mod tests {
     #[test]
     fn memory_is_limited_per_peer_and_in_total() {
         let (mut budget, [a, b, c]) = (MemoryBudget::default(), ["a", "b", "c"].map(PeerName::from));
-        let baseline = Held { length: PEER_BYTES_MAX, ..Held::NOTHING };
+        let baseline = BaselineRef { length: PEER_BYTES_MAX, ..BaselineRef::NOTHING };
         assert!(!budget.has_capacity(&a, PEER_BYTES_MAX + 1) && !budget.has_capacity(&a, u64::MAX));
         let first = budget.charge(&a, baseline, Vec::new());
         assert!(!budget.has_capacity(&a, 1) && budget.has_capacity(&b, PEER_BYTES_MAX));

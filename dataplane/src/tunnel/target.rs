@@ -11,7 +11,7 @@ use dwcp_engine::ConnectionKey;
 
 use super::program::reset_on_close;
 use crate::door::{PeerName, SocketOptions, socket};
-use crate::plan::Plan;
+use crate::plan::RuntimeConfig;
 
 /// A target that is being connected.
 pub(super) struct Target {
@@ -44,7 +44,11 @@ pub(super) enum TargetAddress {
 ///
 /// # Errors
 /// The refusal to send to the peer.
-pub(super) fn check_target(config: &Plan, peer: &PeerName, target: &[u8]) -> Result<TargetAddress, Refusal> {
+pub(super) fn check_target(
+    config: &RuntimeConfig,
+    peer: &PeerName,
+    target: &[u8],
+) -> Result<TargetAddress, Refusal> {
     let shown = String::from_utf8_lossy(target).into_owned();
     let malformed = || (Code::Protocol, format!("{shown}: expected host:port such as db.example:5432"));
     let text = std::str::from_utf8(target).map_err(|_| malformed())?;
@@ -187,7 +191,7 @@ mod tests {
     fn requested_targets_are_validated_before_connecting() {
         let allow = TunnelAllow { peer: Vec::new(), host: "::1".into(), ports: 80..=80 };
         let named = TunnelAllow { peer: b"west".to_vec(), host: "db".into(), ports: 1..=9 };
-        let config = Plan { tunnel_allow: vec![allow, named], ..Plan::default() };
+        let config = RuntimeConfig { tunnel_allow: vec![allow, named], ..RuntimeConfig::default() };
         let west = PeerName::from("west");
         assert!(
             matches!(check_target(&config, &west, b"[::1]:80"), Ok(TargetAddress::Address(address)) if address.port() == 80)

@@ -22,16 +22,16 @@ use super::sources::{Poller, Ready, Source};
 use super::target::Target;
 use super::{Message, TunnelInbox};
 use crate::door::resolve::Resolver;
-use crate::door::{ConnectorHandle, DialFailure, DialOrder, PeerName, Purpose, no_address, no_peer};
-use crate::node::{Inbox, Node};
-use crate::plan::Plan;
+use crate::door::{ConnectorHandle, DialFailure, DialRequest, PeerName, Purpose, no_address, no_peer};
+use crate::node::{Inbox, SharedState};
+use crate::plan::RuntimeConfig;
 
 /// The thread's state.
 pub(super) struct EventLoop {
     inbox: TunnelInbox,
     connector: ConnectorHandle,
-    node: Arc<Node>,
-    config: Arc<Plan>,
+    node: Arc<SharedState>,
+    config: Arc<RuntimeConfig>,
     poller: Poller,
     resolver: Resolver,
     listeners: BTreeMap<u64, Listener>,
@@ -60,7 +60,7 @@ pub(super) struct LoopContext<'a> {
     pub(super) listeners: &'a mut BTreeMap<u64, Listener>,
     pub(super) compressor: &'a mut Compressor,
     pub(super) loader: &'a BaselineLoader,
-    pub(super) config: &'a Plan,
+    pub(super) config: &'a RuntimeConfig,
     pub(super) scratch: &'a mut [u8],
     /// Newly requested targets.
     pub(super) requested: &'a mut Vec<(PeerName, ConnectionKey, Vec<u8>)>,
@@ -74,7 +74,11 @@ pub(super) struct LoopContext<'a> {
 }
 
 impl EventLoop {
-    pub(super) fn new(inbox: TunnelInbox, connector: ConnectorHandle, node: Arc<Node>) -> io::Result<Self> {
+    pub(super) fn new(
+        inbox: TunnelInbox,
+        connector: ConnectorHandle,
+        node: Arc<SharedState>,
+    ) -> io::Result<Self> {
         let mut poller = Poller::new()?;
         poller.add(&*inbox.wake, Source::Wake)?;
         let resolver = Resolver::new(RESOLVERS_MAX, Arc::clone(&inbox.wake));
@@ -239,7 +243,7 @@ impl EventLoop {
 
     /// Applies a new configuration, adding and removing listeners and peers. Connections of a removed listener stay
     /// open.
-    fn apply_config(&mut self, config: Arc<Plan>) {
+    fn apply_config(&mut self, config: Arc<RuntimeConfig>) {
         let previous = std::mem::replace(&mut self.config, Arc::clone(&config));
         self.compressor.configure(&config.transport);
         let (poller, node) = (&mut self.poller, &self.node);
@@ -263,7 +267,7 @@ impl EventLoop {
         }
         // A name may have been assigned to another node.
         let stays = |name: &PeerName| {
-            let named = |config: &Plan| config.peer(name).map(|peer| peer.fingerprint);
+            let named = |config: &RuntimeConfig| config.peer(name).map(|peer| peer.fingerprint);
             named(&config).is_some() && named(&config) == named(&previous)
         };
         let gone: Vec<PeerName> = self.peers.keys().filter(|name| !stays(name)).cloned().collect();
@@ -366,7 +370,7 @@ impl EventLoop {
             }
             let Some(state) = self.peers.get_mut(&peer.name) else { continue };
             let lanes = state.lanes_to_dial(wanted(&peer.name), now);
-            let request = DialOrder { peer: peer.name.clone(), lanes, token: 0, purpose: Purpose::Tunnels };
+            let request = DialRequest { peer: peer.name.clone(), lanes, token: 0, purpose: Purpose::Tunnels };
             if lanes > 0 && self.connector.dial(request).is_err() {
                 let reason = "the connector is busy".to_owned();
                 self.with_peer(&peer.name, |peer, cx| peer.dial_failed(lanes, reason, cx));

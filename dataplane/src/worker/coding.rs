@@ -9,20 +9,20 @@ use dwcp_abi::shm::Algorithm;
 use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_abi::wire::{BlockCodec, CHUNK_BYTES};
 use dwcp_hde::{
-    Choice, Chooser, Conditions, Configured, Decoder, Encoded, Encoder, Known, Limits, ObjectMemory, Outcome,
-    PreparedDictionary,
+    Choice, CodecSelector, Conditions, Configured, Decoder, Encoded, Encoder, Limits, Outcome,
+    PreparedDictionary, ProbeBackoff, Resolver,
 };
 
-use crate::baselines::Ways;
+use crate::baselines::DeltaOptions;
 
 /// A worker's codecs.
 pub(super) struct Compressor {
     pub(super) limits: Limits,
     encoder: Encoder,
     decoder: Decoder,
-    selector: Chooser,
+    selector: CodecSelector,
     /// The compressibility of objects in flight. It is cleared when it grows too large.
-    memories: HashMap<(u64, u64), ObjectMemory>,
+    memories: HashMap<(u64, u64), ProbeBackoff>,
     configured: Option<Choice>,
     adaptive: bool,
     has_portfolio: bool,
@@ -106,7 +106,7 @@ impl Compressor {
             limits,
             encoder: Encoder::new(limits),
             decoder: Decoder::new(limits),
-            selector: Chooser::new(),
+            selector: CodecSelector::new(),
             memories: HashMap::new(),
             configured,
             adaptive: transport.codec_adaptive,
@@ -129,7 +129,7 @@ impl Compressor {
     }
 
     /// The delta methods that are allowed for a chunk on a lane with these features.
-    pub(super) fn delta_options(&self, path: PathEstimate, features: u64) -> Ways {
+    pub(super) fn delta_options(&self, path: PathEstimate, features: u64) -> DeltaOptions {
         let level = match self.configured {
             Some(choice) if !self.adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
             _ if path.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) => 9,
@@ -140,7 +140,7 @@ impl Compressor {
             may(FEATURE_REPEATS),
             may(FEATURE_ARCHIVES) && path.unpacking_is_worthwhile(self.unpacked_bytes < OPTIMISTIC_BYTES),
         );
-        Ways { level, repeats, archives }
+        DeltaOptions { level, repeats, archives }
     }
 
     /// Compresses a chunk of an object into `out`. Returns `None` if it is better sent uncompressed.
@@ -205,7 +205,7 @@ impl Compressor {
         &mut self,
         block: &[u8],
         plain_length: u32,
-        known: &dyn Known,
+        known: &dyn Resolver,
         out: &mut [u8],
     ) -> Result<usize, dwcp_hde::DecodeError> {
         self.decoder.decode_with(block, plain_length, known, out)
@@ -239,7 +239,7 @@ const fn rate_cutoff(choice: Choice) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
+    use crate::plan::RuntimeConfig;
 
     const FAST: PathEstimate = PathEstimate { bytes_per_s: Some(2_000_000_000), ..UNKNOWN_SHORT };
     const SLOW: PathEstimate = PathEstimate { bytes_per_s: Some(10_000_000), ..UNKNOWN_LONG };
@@ -248,7 +248,7 @@ mod tests {
     const UNKNOWN_LONG: PathEstimate = PathEstimate { is_long: true, ..UNKNOWN_SHORT };
 
     fn compressor(codec: u8, codec_adaptive: bool) -> Compressor {
-        let plan = Plan::default();
+        let plan = RuntimeConfig::default();
         Compressor::new(&Transport { codec, codec_level: 3, codec_adaptive, ..plan.transport }, 2)
     }
 
@@ -272,7 +272,7 @@ mod tests {
     fn archives_are_unpacked_below_a_limit_and_for_peers_that_can() {
         let limited = |rate| PathEstimate { limit_bytes_per_s: Some(rate), ..SLOW };
         let options = |compressor: &mut Compressor, path, features| {
-            let Ways { repeats, archives, .. } = compressor.delta_options(path, features);
+            let DeltaOptions { repeats, archives, .. } = compressor.delta_options(path, features);
             (repeats, archives)
         };
         let (auto, all) = (&mut compressor(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
@@ -282,8 +282,10 @@ mod tests {
         auto.unpacked_bytes = OPTIMISTIC_BYTES;
         assert_eq!(options(auto, SLOW, all), (true, false), "the path may be app-limited");
         assert_eq!(options(auto, limited(10_000_000), 0), (false, false), "an older peer");
-        let anchors =
-            &mut Compressor::new(&Transport { delta_portfolio: false, ..Plan::default().transport }, 1);
+        let anchors = &mut Compressor::new(
+            &Transport { delta_portfolio: false, ..RuntimeConfig::default().transport },
+            1,
+        );
         assert_eq!(options(anchors, limited(10_000_000), all), (false, false));
     }
 
@@ -305,7 +307,7 @@ mod tests {
             let number = (u64::from(noise[0]) << 8 | u64::from(noise[1])) % 3000;
             format!("{:x} ", number * number * 7_919).into_bytes()
         };
-        let text: Vec<u8> = crate::node::noise(120_000, 7).chunks(2).flat_map(word).collect();
+        let text: Vec<u8> = crate::node::random_bytes(120_000, 7).chunks(2).flat_map(word).collect();
         let plain = &text[..CHUNK_BYTES as usize / 2];
         let fast = PathEstimate { bytes_per_s: Some(500_000_000), ..SLOW };
         let slow = length(&mut compressor, SLOW, plain).expect("text gets smaller");

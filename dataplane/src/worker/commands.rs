@@ -3,12 +3,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::link::{AskBaselines, Command, Counts, FetchJob, Outcome, Ping, SendJob, strings};
+use dwcp_abi::link::{BaselinesQuery, Command, Counts, FetchJob, Outcome, Ping, SendJob, strings};
 use dwcp_abi::wire::{Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
 use super::{LocalJob, Worker};
-use crate::baselines::Wish;
+use crate::baselines::PruneRequest;
 use crate::door::PeerName;
 use crate::node::Inbox;
 use crate::tunnel::Message;
@@ -63,18 +63,18 @@ impl Worker {
     }
 
     /// Forwards the query to the baseline thread.
-    fn baselines(&self, ask: &AskBaselines<'_>) {
+    fn baselines(&self, ask: &BaselinesQuery<'_>) {
         let (node, worker, token) = (Arc::clone(&self.node), self.index, ask.token);
         let unused = Duration::from_secs(ask.unused_s);
-        let request = Wish { keep_bytes: ask.keep_bytes, unused, path: ask.path.to_vec() };
+        let request = PruneRequest { keep_bytes: ask.keep_bytes, unused, path: ask.path.to_vec() };
         let respond = move |answer| node.post(worker, Inbox::Baselines { token, answer: Box::new(answer) });
-        self.node.kept.ask(request, Box::new(respond));
+        self.node.sender_cache.prune(request, Box::new(respond));
     }
 
     /// Pings use tunnel lanes, which do not queue behind bulk data.
     fn ping(&mut self, ping: &Ping<'_>) {
         let (peer, token) = (PeerName(ping.peer.into()), ping.token);
-        let is_known = self.node.plan().peer(&peer).is_some();
+        let is_known = self.node.config().peer(&peer).is_some();
         match self.node.tunnels.get().filter(|_| is_known) {
             Some(tunnels) => tunnels.post(Message::Ping { peer, token }),
             None => {
@@ -132,7 +132,7 @@ impl Worker {
     /// delta baseline needs its content ID, and a path that is slow enough for deltas leaves time to compute it. A
     /// stream's parts are verified by rereading them if they may have been written twice.
     fn tree_options(&self, peer: PeerId, tree: TreeOptions) -> TreeOptions {
-        let transport = &self.node.plan().transport;
+        let transport = &self.node.config().transport;
         let uses_deltas = || {
             self.path_estimates
                 .get(&peer)
@@ -166,7 +166,7 @@ impl Worker {
             );
         };
         let name = PeerName(peer.into());
-        if self.node.plan().peer(&name).is_none() {
+        if self.node.config().peer(&name).is_none() {
             // Control knows the peer, so a newer configuration is about to arrive.
             return refuse(
                 self,

@@ -9,7 +9,7 @@ use std::time::Instant;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockHeader, FLAG_OWNER, Names};
-use dwcp_engine::{FileId, JobKey, Lack, LaneId, Owner};
+use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
 use dwcp_hde::{DecodeError, Decoder, Limits};
 
 use super::delta_encoding::UNUSED_MAX;
@@ -17,7 +17,7 @@ use super::delta_queue::{DeltaQueue, Request};
 use super::io_threads::Operation;
 use super::receive::IncomingChunk;
 use super::{Worker, layout};
-use crate::baselines::{FileBaseline, Front, Only};
+use crate::baselines::{FileBaseline, FilePrefix, SingleBaseline};
 
 /// A worker's baselines for the files that it receives.
 pub(super) struct DeltaDecoding {
@@ -60,7 +60,10 @@ pub(super) struct Decode {
 impl Decode {
     pub(super) fn run(&mut self) {
         let (baseline, own) = (self.baseline.take(), self.own.take());
-        let known = Only(baseline.as_deref(), own.as_deref().map(|file| Front { file, length: self.offset }));
+        let known = SingleBaseline(
+            baseline.as_deref(),
+            own.as_deref().map(|file| FilePrefix { file, length: self.offset }),
+        );
         let Codec { decoder, block, plain, .. } = &mut self.codec;
         self.result = decoder.decode_with(block, plain.len() as u32, &known, plain).map(drop);
     }
@@ -91,7 +94,7 @@ impl Worker {
         while let Some(Request { lane, chunk, .. }) = self.decoding.queue.pop_stalled(|lane| {
             self.lanes.get(lane).is_some_and(|lane| lane.features & FEATURE_DEFERRAL != 0)
         }) {
-            self.chunk_undecodable(lane, chunk, Lack::Stalled);
+            self.chunk_undecodable(lane, chunk, MissingInput::Stalled);
             has_deferred = true;
             self.resume_receiving(lane);
         }
@@ -143,7 +146,7 @@ impl Worker {
                     self.chunk_decoded(lane, chunk);
                 }
                 Err(DecodeError::Early) if self.may_wait(request) => {}
-                Err(DecodeError::Early) => self.chunk_undecodable(lane, chunk, Lack::Parts),
+                Err(DecodeError::Early) => self.chunk_undecodable(lane, chunk, MissingInput::Parts),
                 Err(error) => {
                     self.log_undecodable(file, chunk.head.offset, &error);
                     self.delta_failed(lane, chunk, &error);
@@ -158,7 +161,11 @@ impl Worker {
     pub(super) fn delta_failed(&mut self, lane: LaneId, chunk: IncomingChunk, error: &DecodeError) {
         self.stats.add(Counter::DeltaChunksUnmade, 1);
         let is_missing = matches!(error, DecodeError::BaselineMissing(_));
-        self.chunk_undecodable(lane, chunk, if is_missing { Lack::Baseline } else { Lack::Changed });
+        self.chunk_undecodable(
+            lane,
+            chunk,
+            if is_missing { MissingInput::Baseline } else { MissingInput::Changed },
+        );
     }
 
     fn log_undecodable(&mut self, file: FileId, offset: u64, error: &DecodeError) {

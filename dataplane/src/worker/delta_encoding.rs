@@ -12,7 +12,7 @@ use super::delta_queue::{DeltaQueue, Request};
 use super::io_threads::Operation;
 use super::transmit::{HEAD_BYTES, OutgoingChunk};
 use super::{SCRATCH_BYTES, Worker, layout};
-use crate::baselines::{Against, Search, Ways};
+use crate::baselines::{DeltaOptions, PreparedBaseline, Search};
 
 /// A worker's baselines for the files that it sends.
 pub(super) struct DeltaEncoding {
@@ -27,7 +27,7 @@ pub(super) struct DeltaEncoding {
 }
 
 struct Sent {
-    baseline: Option<Arc<Against>>,
+    baseline: Option<Arc<PreparedBaseline>>,
     /// None while a thread has it.
     search: Option<Search>,
     device: u64,
@@ -46,11 +46,11 @@ struct Codec {
 /// The self-contained work of encoding one chunk.
 pub(super) struct Encode {
     file: FileId,
-    baseline: Arc<Against>,
+    baseline: Arc<PreparedBaseline>,
     search: Search,
     codec: Codec,
     offset: u64,
-    options: Ways,
+    options: DeltaOptions,
     result: Option<Encoded>,
     took: Duration,
 }
@@ -76,7 +76,7 @@ impl DeltaEncoding {
     /// Frees the least recently used windows until that of `file` fits.
     fn evict_windows(&mut self, file: FileId) {
         let needed = self.window_bytes as usize / 8 * 9;
-        let window = |sent: &Sent| sent.search.as_ref().map_or(0, |search| search.ground.memory_bytes());
+        let window = |sent: &Sent| sent.search.as_ref().map_or(0, |search| search.cursor.memory_bytes());
         loop {
             let others = self.files.iter().filter(|(other, _)| **other != file);
             if others.map(|(_, sent)| window(sent)).sum::<usize>() + needed <= self.windows_bytes_max {
@@ -85,14 +85,14 @@ impl DeltaEncoding {
             let others = self.files.iter_mut().filter(|(other, sent)| **other != file && window(sent) > 0);
             let oldest = others.map(|(_, sent)| sent).min_by_key(|sent| sent.used);
             let Some(search) = oldest.and_then(|sent| sent.search.as_mut()) else { return };
-            search.ground.rest(self.window_bytes);
+            search.cursor.release_window(self.window_bytes);
         }
     }
 }
 
 impl Sent {
     fn has_baseline(&self) -> bool {
-        self.baseline.as_ref().is_some_and(|baseline| baseline.is_of_use())
+        self.baseline.as_ref().is_some_and(|baseline| baseline.is_enabled())
     }
 }
 
@@ -212,8 +212,8 @@ impl Worker {
     /// Sends no more deltas of a file, because the receiver cannot decode them.
     pub(super) fn stop_deltas(&mut self, file: FileId) {
         let Some(baseline) = self.node.files.against(file) else { return };
-        baseline.give_up();
-        self.node.kept.distrust(&baseline);
+        baseline.disable();
+        self.node.sender_cache.distrust(&baseline);
         self.io.close(self.node.files.device(file).unwrap_or(0), baseline, self.now);
     }
 

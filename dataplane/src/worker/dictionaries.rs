@@ -5,14 +5,14 @@ use std::sync::Arc;
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, FrameKind, GivenDictionary};
 use dwcp_engine::{Input, LaneId};
-use dwcp_hde::{Baseline, Dictionary, Known};
+use dwcp_hde::{Baseline, Dictionary, Resolver};
 use dwcp_sys::proactor::Span;
 
 use super::Worker;
 use super::coding::Compressed;
 use super::transmit::PACK_START;
 use crate::dictionaries::{Holder, PACK_BYTES_MAX};
-use crate::node::Node;
+use crate::node::SharedState;
 
 /// Offset in the scratch buffer for a small pack's second encoding.
 const SECOND_START: usize = PACK_START + 2 * PACK_BYTES_MAX;
@@ -35,7 +35,7 @@ impl Worker {
         }
         if was_sent {
             // The pack may be retransmitted because the peer has lost a dictionary.
-            self.node.dictionaries.doubt(holder);
+            self.node.dictionaries.reset_peer(holder);
             return coded;
         }
         let Some(suited) = self.node.dictionaries.suited(holder, pack, interval) else { return coded };
@@ -47,13 +47,13 @@ impl Worker {
         if saved == 0 {
             return coded;
         }
-        if suited.is_there {
+        if suited.peer_has_it {
             self.scratch.copy_within(SECOND_START..SECOND_START + shorter.length, PACK_START);
             return Some(shorter);
         }
         if self.node.dictionaries.miss(&suited, saved) {
             let (kind, payload) = (FrameKind::Dictionary, suited.learned.message());
-            self.engine_input(Input::Say { lane: id, kind, payload });
+            self.engine_input(Input::SendFrame { lane: id, kind, payload });
         }
         coded
     }
@@ -75,7 +75,7 @@ impl Worker {
         let mut payload = [0; CONTENT_ID_BYTES + 2];
         let written = answer.encode(&mut payload);
         debug_assert!(written.is_ok(), "the buffer fits an ID and a length");
-        self.engine_input(Input::Say { lane: id, kind: FrameKind::Dictionary, payload: &payload });
+        self.engine_input(Input::SendFrame { lane: id, kind: FrameKind::Dictionary, payload: &payload });
     }
 
     /// The dictionaries that packs on a lane may reference.
@@ -87,12 +87,12 @@ impl Worker {
 
 /// A peer's dictionaries, looked up only if a block references one.
 pub(super) struct PeerDictionaries {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     holder: Option<Holder>,
     found: OnceCell<Option<Arc<Dictionary>>>,
 }
 
-impl Known for PeerDictionaries {
+impl Resolver for PeerDictionaries {
     fn baseline(&self, _id: ContentId) -> Option<&dyn Baseline> {
         None
     }

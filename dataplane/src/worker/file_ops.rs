@@ -12,7 +12,7 @@ use nix::sys::statfs::{
 };
 use nix::sys::uio::{pread, pwrite};
 
-use crate::tree::{Partial, Proof, Zeros, next_data};
+use crate::tree::{DigestKind, Partial, Zeros, next_data};
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
 pub(super) struct OpenFile {
@@ -20,7 +20,7 @@ pub(super) struct OpenFile {
     pub(super) medium: Medium,
     /// `st_dev`: files of one file system stall together.
     pub(super) device: u64,
-    pub(super) proof: Proof,
+    pub(super) proof: DigestKind,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
 }
@@ -57,7 +57,12 @@ pub(super) enum WriteError {
 
 impl OpenFile {
     /// Queries the file system, which can block.
-    pub(super) fn new(fd: Arc<OwnedFd>, proof: Proof, zeros: Zeros, partial: Option<Arc<Partial>>) -> Self {
+    pub(super) fn new(
+        fd: Arc<OwnedFd>,
+        proof: DigestKind,
+        zeros: Zeros,
+        partial: Option<Arc<Partial>>,
+    ) -> Self {
         let stat = fstat(&*fd).ok();
         let kind = stat.map(|stat| SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits()));
         let system = fstatfs(&*fd).map(|system| system.filesystem_type());
@@ -108,7 +113,7 @@ impl OpenFile {
 
     /// Leaves out the zero pages of a sparse file.
     fn write_data(&self, bytes: &[u8], offset: u64) -> Result<(), Errno> {
-        if self.zeros != Zeros::LeftOut {
+        if self.zeros != Zeros::Skipped {
             return self.write_all(bytes, offset);
         }
         let mut end = 0;

@@ -8,8 +8,8 @@ use dwcp_abi::wire::{PARTS_MAX, StreamPart};
 use dwcp_engine::FileId;
 
 use super::file_ops::OpenFile;
-use crate::baselines::{Against, FileBaseline};
-use crate::tree::{Partial, Proof, Zeros};
+use crate::baselines::{FileBaseline, PreparedBaseline};
+use crate::tree::{DigestKind, Partial, Zeros};
 
 /// The table.
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct Entry {
     pub(super) file: Arc<OpenFile>,
     path: Box<[u8]>,
     former: Option<Arc<FileBaseline>>,
-    against: Option<Arc<Against>>,
+    against: Option<Arc<PreparedBaseline>>,
     /// The message of a write that failed for lack of space.
     no_space_error: Option<Box<str>>,
 }
@@ -41,7 +41,7 @@ impl Entry {
 
 impl FileTable {
     /// Adds a file that is read. This queries its file system, so a worker must not call it.
-    pub fn insert_source(&self, file: Arc<OwnedFd>, proof: Proof) -> FileId {
+    pub fn insert_source(&self, file: Arc<OwnedFd>, proof: DigestKind) -> FileId {
         self.insert(Entry::new(Arc::new(OpenFile::new(file, proof, Zeros::Written, None))))
     }
 
@@ -49,7 +49,7 @@ impl FileTable {
     /// chunks are written, and `former` is the file that it will replace.
     pub fn insert_target(
         &self,
-        (file, proof, zeros): (Arc<OwnedFd>, Proof, Zeros),
+        (file, proof, zeros): (Arc<OwnedFd>, DigestKind, Zeros),
         path: &[u8],
         partial: Option<Arc<Partial>>,
         former: Option<Arc<FileBaseline>>,
@@ -68,7 +68,7 @@ impl FileTable {
 
     /// Sets the baseline for the deltas of a file. For a part of a stream this adds an entry, which stays until it is
     /// [removed](Self::remove).
-    pub fn set_against(&self, id: FileId, against: Arc<Against>) {
+    pub fn set_against(&self, id: FileId, against: Arc<PreparedBaseline>) {
         let mut state = self.lock();
         let Some(file) = state.entries.get(&split_id(id).0.0).map(|entry| Arc::clone(&entry.file)) else {
             return;
@@ -79,7 +79,7 @@ impl FileTable {
     }
 
     /// The baseline for the deltas of a file that is sent.
-    pub fn against(&self, id: FileId) -> Option<Arc<Against>> {
+    pub fn against(&self, id: FileId) -> Option<Arc<PreparedBaseline>> {
         self.lock().entries.get(&id.0)?.against.clone()
     }
 
@@ -104,7 +104,7 @@ impl FileTable {
     }
 
     /// The message of a write to the file that failed for lack of space.
-    pub fn lacks_room(&self, id: FileId) -> Option<Box<str>> {
+    pub fn no_space_error(&self, id: FileId) -> Option<Box<str>> {
         self.lock().entries.get(&id.0)?.no_space_error.clone()
     }
 

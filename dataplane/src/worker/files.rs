@@ -22,7 +22,7 @@ use super::io_threads::{Operation, Outcome, ThreadId};
 use super::layout;
 use super::timing::Stage;
 use super::token::Token;
-use crate::tree::Proof;
+use crate::tree::DigestKind;
 
 /// The files that a worker has used lately.
 #[derive(Default)]
@@ -50,7 +50,7 @@ pub(super) struct FileTask {
     offset: u64,
     buffer: BufferId,
     object_size: u64,
-    proof: Proof,
+    proof: DigestKind,
     hash: [u8; 32],
 }
 
@@ -197,10 +197,10 @@ impl Worker {
     }
 
     /// The digest of a chunk in its buffer. Its checksum is computed at most once.
-    fn hash_chunk(&mut self, proof: Proof, data: Span, (offset, object_size): (u64, u64)) -> [u8; 32] {
+    fn hash_chunk(&mut self, proof: DigestKind, data: Span, (offset, object_size): (u64, u64)) -> [u8; 32] {
         match proof {
-            Proof::Blake3 => proof.of_chunk(self.proactor.bytes(data), offset, object_size),
-            Proof::Crc32c => {
+            DigestKind::Blake3 => proof.of_chunk(self.proactor.bytes(data), offset, object_size),
+            DigestKind::Crc32c => {
                 SubtreeDigests::leaf_of_checksum(self.checksums.of(data, self.proactor.bytes(data)))
             }
         }

@@ -5,7 +5,7 @@ use dwcp_engine::{Input, JobKey};
 
 use super::Worker;
 use crate::jobs::Refusal;
-use crate::plan::Plan;
+use crate::plan::RuntimeConfig;
 
 /// The permissions of one incoming job.
 pub(super) struct Grant {
@@ -26,14 +26,14 @@ impl Grant {
 impl Worker {
     /// Records the exports that a peer's job is about to use. If access is denied, opening its tree fails later.
     pub(super) fn record_grant(&mut self, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {
-        let directories = self.node.plan().directories(&self.node.peer_name(job.peer), &paths, access);
+        let directories = self.node.config().directories(&self.node.peer_name(job.peer), &paths, access);
         if let Ok(directories) = directories {
             self.grants.insert(job, Grant { access, paths, directories });
         }
     }
 
     /// Stops the jobs that the configuration no longer allows.
-    pub(super) fn review_grants(&mut self, plan: &Plan) {
+    pub(super) fn review_grants(&mut self, plan: &RuntimeConfig) {
         let refusal = |job: &JobKey, grant: &Grant| -> Option<Refusal> {
             let name = self.node.peer_name(job.peer);
             if plan.peer(&name).is_none() {

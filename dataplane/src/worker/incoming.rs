@@ -84,7 +84,7 @@ impl Worker {
     }
 
     fn incoming_request(&self, job: JobKey, attempt: u32, options: TreeOptions, paths: &[&[u8]]) -> Request {
-        let plan = self.node.plan();
+        let plan = self.node.config();
         let export = paths.first().and_then(|path| plan.export_name(path)).unwrap_or_default();
         Request {
             serial: self.node.next_serial(),
@@ -101,7 +101,7 @@ impl Worker {
 
     fn start_incoming(&mut self, job: JobKey, request: Request) {
         // A draining node postpones every new job, and the peer retries for a day. None of those attempts does anything.
-        if self.node.plan().admit_job().is_ok() {
+        if self.node.config().admit_job().is_ok() {
             self.control.incoming.start(job, request, self.now);
         }
     }

@@ -15,7 +15,7 @@ use super::receive::CIPHER;
 use super::staying::is_replaceable;
 use crate::dictionaries::Holder;
 use crate::door::{Direction, LaneReady};
-use crate::plan::{Peer, Plan};
+use crate::plan::{Peer, RuntimeConfig};
 use crate::record::{Opener, Sealer};
 
 /// An unused lane is closed after this much idle time.
@@ -71,7 +71,7 @@ impl Worker {
         let peer = self.node.peer_id(&ready.peer);
         let encrypted = keys.is_some();
         let dialled = match ready.direction {
-            Direction::Dialled => self.node.plan().peer(&peer_name).map(|peer| peer.address.clone()),
+            Direction::Dialled => self.node.config().peer(&peer_name).map(|peer| peer.address.clone()),
             Direction::Accepted => None,
         };
         let incarnation = ready.incarnation.number();
@@ -114,7 +114,7 @@ impl Worker {
         self.node.set_peer_features(peer, ready.features);
         self.refuse_unsupported_jobs(peer);
         let accepts_urgent = ready.features & dwcp_abi::wire::hello::FEATURE_URGENT != 0;
-        self.engine_input(Input::Greeted { peer, accepts_urgent });
+        self.engine_input(Input::PeerFeatures { peer, accepts_urgent });
         self.expect_lane(peer);
         self.engine_input(Input::LaneUp { lane: id, peer, instance: incarnation, end });
         if ready.features & FEATURE_DEFERRAL != 0 {
@@ -171,7 +171,7 @@ impl Worker {
         if !self.control.needs_lane_resync {
             return;
         }
-        let plan = self.node.plan();
+        let plan = self.node.config();
         for peer in &plan.peers {
             let id = self.node.peer_id(&peer.name);
             let encrypted = self.lanes.values().any(|lane| lane.peer == id && lane.keys.is_some());
@@ -229,7 +229,7 @@ impl Worker {
     /// Records the end of an RDMA lane as a success or failure of RDMA to its peer.
     fn record_rdma_result(&mut self, socket: Handle, peer: dwcp_engine::PeerId, code: Code, why: &str) {
         let name = self.node.peer_name(peer);
-        match self.proactor.pair_trouble(socket) {
+        match self.proactor.pair_error(socket) {
             Some(error) => self.node.rdma.record_failure(&name, error, self.now),
             None if code == Code::Ok => return self.node.rdma.record_success(&name),
             // The peer went away, which is not a failure of RDMA.
@@ -262,7 +262,7 @@ impl Worker {
     }
 
     /// Closes the lanes of peers that were removed, or whose identity or address has changed.
-    pub(super) fn review_lanes(&mut self, plan: &Plan) {
+    pub(super) fn review_lanes(&mut self, plan: &RuntimeConfig) {
         let why = |lane: &Lane| match plan.peer(&self.node.peer_name(lane.peer)) {
             None => Some((Code::Forbidden, "the peer was removed from the configuration")),
             Some(peer) if peer.fingerprint != lane.fingerprint => {
@@ -284,7 +284,7 @@ impl Worker {
     /// Closes lanes on a read, write or idle timeout.
     pub(super) fn check_lane_timeouts(&mut self) {
         self.apply_config();
-        let plan = self.node.plan();
+        let plan = self.node.config();
         // The connector may have established a lane under the previous configuration.
         self.review_lanes(&plan);
         let read_timeout = Duration::from_millis(u64::from(plan.transport.read_timeout_ms));

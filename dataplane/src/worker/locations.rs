@@ -16,7 +16,7 @@ impl Worker {
                 summary(local.sources.iter().map(|path| String::from_utf8_lossy(path).into_owned()))
             }
             None => {
-                let (plan, Some(grant)) = (self.node.plan(), self.grants.get(&job)) else { return };
+                let (plan, Some(grant)) = (self.node.config(), self.grants.get(&job)) else { return };
                 let exports = plan.exports.iter().filter(|export| grant.uses(&export.path));
                 summary(exports.map(|export| format!("export {}", String::from_utf8_lossy(&export.name))))
             }

@@ -37,7 +37,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, unbounded};
-use dwcp_abi::shm::{WorkerCounter as Counter, WorkerFigures};
+use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_engine::{BufferId as Large, Config, Engine, Input, JobKey, LaneId, PeerId, TaskId, Time};
 use dwcp_sys::link::WorkerLink;
 use dwcp_sys::proactor::{BufferId, Completion, Features, OpenError, Options, Proactor};
@@ -52,8 +52,8 @@ use token::Token;
 
 use crate::door::ConnectorHandle;
 use crate::jobs::SendTree;
-use crate::node::{Inbox, Node};
-use crate::plan::Plan;
+use crate::node::{Inbox, SharedState};
+use crate::plan::RuntimeConfig;
 
 /// A worker's start-up settings.
 pub struct WorkerConfig {
@@ -112,7 +112,7 @@ fn hint(error: &OpenError) -> &'static str {
 
 /// The state of one worker's thread.
 pub(crate) struct Worker {
-    node: Arc<Node>,
+    node: Arc<SharedState>,
     connector: ConnectorHandle,
     index: u16,
     proactor: Proactor,
@@ -128,7 +128,7 @@ pub(crate) struct Worker {
     file_tasks: HashMap<TaskId, FileTask>,
     handles: Handles,
     io: io_threads::IoThreads,
-    /// Whether the last report to `Node::stalls` listed a job.
+    /// Whether the last report to `SharedState::stalls` listed a job.
     has_stalls: bool,
     /// The driver's state of local jobs.
     local: HashMap<JobKey, LocalJob>,
@@ -146,7 +146,7 @@ pub(crate) struct Worker {
     path_estimates: HashMap<PeerId, coding::PathEstimate>,
     /// Bytes exchanged with each peer since the last liveness signal to the engine.
     moved: HashMap<PeerId, u64>,
-    stats: WorkerFigures,
+    stats: WorkerStats,
     tracer: timing::LatencyTracer,
     control: ControlChannel,
     scratch: Vec<u8>,
@@ -192,7 +192,7 @@ impl Clock {
 /// [`WorkerError`].
 pub fn start(
     config: WorkerConfig,
-    node: &Arc<Node>,
+    node: &Arc<SharedState>,
     connector: ConnectorHandle,
     link: &WorkerLink,
 ) -> Result<(WorkerUp, JoinHandle<()>), WorkerError> {
@@ -226,7 +226,7 @@ pub fn start(
 impl Worker {
     fn new(
         config: WorkerConfig,
-        node: Arc<Node>,
+        node: Arc<SharedState>,
         connector: ConnectorHandle,
         control: ControlChannel,
         cpus: Vec<usize>,
@@ -256,12 +256,12 @@ impl Worker {
             workers: config.workers,
             send_buffers: named(send),
             receive_buffers: named(receive),
-            initial_streams: node.plan().transport.initial_streams,
-            max_streams: node.plan().transport.max_streams,
+            initial_streams: node.config().transport.initial_streams,
+            max_streams: node.config().transport.max_streams,
             packs_max: PACKS_MAX,
             objects_max: OBJECTS_MAX,
             jobs_max: JOBS_MAX,
-            patience: PEER_TIMEOUT_NS,
+            timeout: PEER_TIMEOUT_NS,
         });
         let (sender, inbox) = unbounded();
         node.add_worker(sender, proactor.waker());
@@ -288,13 +288,13 @@ impl Worker {
             grants: HashMap::new(),
             failures: HashMap::new(),
             checksums: checksums::Checksums::new(large.len()),
-            compressor: coding::Compressor::new(&Plan::default().transport, config.workers),
+            compressor: coding::Compressor::new(&RuntimeConfig::default().transport, config.workers),
             encoding: delta_encoding::DeltaEncoding::new(config.workers),
             decoding: delta_decoding::DeltaDecoding::new(),
             deferred: waiting::DeferredChunks::new(receive.len()),
             path_estimates: HashMap::new(),
             moved: HashMap::new(),
-            stats: WorkerFigures::default(),
+            stats: WorkerStats::default(),
             tracer: timing::LatencyTracer::default(),
             control,
             scratch: vec![0; SCRATCH_BYTES],
@@ -320,7 +320,7 @@ impl Worker {
         if self.node.config_generation() == self.config_generation {
             return;
         }
-        let plan = self.node.plan();
+        let plan = self.node.config();
         self.config_generation = plan.generation;
         let transport = &plan.transport;
         self.compressor = coding::Compressor::new(transport, self.node.worker_count());
@@ -329,7 +329,7 @@ impl Worker {
         self.engine_input(Input::Settings {
             initial_streams: transport.initial_streams,
             max_streams: transport.max_streams,
-            patience: Time::from(transport.connect_timeout_ms.clamp(100, 600_000)) * 1_000_000,
+            timeout: Time::from(transport.connect_timeout_ms.clamp(100, 600_000)) * 1_000_000,
         });
         self.review_grants(&plan);
         self.review_lanes(&plan);
@@ -344,7 +344,7 @@ impl Worker {
         self.stats.set(Counter::JobsActive, self.engine.jobs() as u64);
         self.stats.set(Counter::JobsOfPeers, self.engine.jobs_of_peers() as u64);
         self.stats.set(Counter::BuffersFree, (send + receive + self.staging.len()) as u64);
-        let errors = self.engine.troubles();
+        let errors = self.engine.error_counters();
         self.stats.set(Counter::ChunksResent, errors.tasks_resent);
         self.stats.set(Counter::BytesResent, errors.bytes_resent);
         self.stats.set(Counter::IntegrityFailures, errors.refused);

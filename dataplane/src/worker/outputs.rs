@@ -2,19 +2,21 @@
 use dwcp_abi::link::{Access, Outcome, strings};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{CHUNK_BYTES, Code, Safeguards, TreeOptions};
-use dwcp_engine::{Asked, Input, JobKey, Leftovers, Offered, Output, Owner, PackId, PeerId, TaskId};
+use dwcp_engine::{
+    FetchSpec, Input, JobKey, Output, Owner, PackId, PartialFilePolicy, PeerId, SendSpec, TaskId,
+};
 use dwcp_sys::proactor::Span;
 
 use super::features::NO_SAFEGUARDS;
 use super::layout;
 use super::{PACKS_MAX, Worker};
-use crate::door::{DialOrder, PeerName, Purpose};
+use crate::door::{DialRequest, PeerName, Purpose};
 use crate::jobs::{
-    ArrivedPack, Destination, ReceiveOrder, ReceiveTree, ScanOrder, SourcePaths, Taken, TreeReply,
+    ArrivedPack, Destination, ReceiveCommand, ReceiveTree, ScanCommand, SourcePaths, Taken, TreeReply,
     nothing_unpacked, start_joiner, start_receiver, start_scanner, start_streamer,
 };
 use crate::node::Inbox;
-use crate::tree::{AskedNames, Filters, Options};
+use crate::tree::{FetchScope, Filters, Options};
 
 impl Worker {
     /// Dispatches up to `outputs_max` outputs. It stops after compressing a chunk or two, so that they are sent before
@@ -62,34 +64,34 @@ impl Worker {
             }
             Output::Fill { job } => {
                 let compare = self.compares_files(job.peer);
-                self.command_scanner(job, |room| ScanOrder::Fill { room, compare });
+                self.command_scanner(job, |room| ScanCommand::Fill { room, compare });
             }
-            Output::FillFinals { job } => self.command_scanner(job, ScanOrder::Finals),
+            Output::FillDirMetadata { job } => self.command_scanner(job, ScanCommand::Finals),
             Output::DropPack { pack } => self.drop_pack(pack),
             Output::Prepare { job, object, file, baseline } => {
                 if let Some(tree) = self.send_trees.get(&job) {
-                    tree.order(ScanOrder::Prepare { object, file, baseline });
+                    tree.order(ScanCommand::Prepare { object, file, baseline });
                 }
             }
-            Output::HearSignature { job, object, part } => {
+            Output::OnSignature { job, object, part } => {
                 if let Some(tree) = self.send_trees.get(&job) {
-                    tree.order(ScanOrder::HearSignature { object, part });
+                    tree.order(ScanCommand::OnSignature { object, part });
                 }
             }
-            Output::HearWanted { job, question, missing } => {
+            Output::OnOfferReply { job, question, missing } => {
                 if let Some(tree) = self.send_trees.get(&job) {
-                    tree.order(ScanOrder::HearWanted { question, missing });
+                    tree.order(ScanCommand::OnOfferReply { question, missing });
                 }
             }
             Output::SendPlain { file } => self.stop_deltas(file),
             Output::CheckSource { job, object, digest, .. } => {
-                self.command_scanner(job, |_| ScanOrder::Check { object, digest });
+                self.command_scanner(job, |_| ScanCommand::Check { object, digest });
             }
             Output::CloseFile { job, object, file, keep } => {
                 self.close_file(file);
                 self.stats.add(Counter::ObjectsSent, 1);
                 if let Some(tree) = self.send_trees.get(&job) {
-                    tree.order(ScanOrder::Forget { object, keep });
+                    tree.order(ScanCommand::Forget { object, keep });
                 }
             }
             Output::CloseScanner { job } => {
@@ -102,7 +104,7 @@ impl Worker {
                 }
             }
             Output::OpenReceiver { job, attempt, offered, options: tree, baselines } => {
-                let baselines = baselines && self.node.plan().transport.deltas;
+                let baselines = baselines && self.node.config().transport.deltas;
                 let options = Options { baselines, ..Options::of(tree) };
                 self.open_receiver((job, attempt), offered, tree, options);
             }
@@ -110,15 +112,15 @@ impl Worker {
                 self.unpack(task, (job, attempt, early), layout::data(buffer, length));
             }
             Output::Commit { job, object, digest, verify } => {
-                self.command_receiver(job, ReceiveOrder::Commit { object, digest, verify });
+                self.command_receiver(job, ReceiveCommand::Commit { object, digest, verify });
             }
             Output::Sign { job, object, seed } => {
-                self.command_receiver(job, ReceiveOrder::Sign { object, seed })
+                self.command_receiver(job, ReceiveCommand::Sign { object, seed })
             }
             Output::Discard { job, object, text, left_out } => {
-                self.command_receiver(job, ReceiveOrder::Discard { object, text, left_out });
+                self.command_receiver(job, ReceiveCommand::Discard { object, text, left_out });
             }
-            Output::Finish { job } => self.command_receiver(job, ReceiveOrder::Finish),
+            Output::Finish { job } => self.command_receiver(job, ReceiveCommand::Finish),
             Output::CloseReceiver { job, leftovers } => self.close_receiver(job, leftovers),
             Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}
             Output::Progress { job, attempt, state, scanned, lanes, counts } => {
@@ -136,7 +138,9 @@ impl Worker {
                 }
                 self.control.finished(job.id, attempt, outcome, lanes, counts, elapsed_ns, (&text, &changes));
             }
-            Output::Tell { worker, tell } => self.node.post(worker, Inbox::Tell { worker: self.index, tell }),
+            Output::ToWorker { worker, tell } => {
+                self.node.post(worker, Inbox::Tell { worker: self.index, tell })
+            }
         }
     }
 
@@ -156,7 +160,7 @@ impl Worker {
         let name = self.node.peer_name(peer);
         let now = self.now;
         // A peer without an address opens the lanes itself. That is an error only while it has none.
-        let has_no_address = self.node.plan().peer(&name).is_some_and(|peer| peer.address.is_empty());
+        let has_no_address = self.node.config().peer(&name).is_some_and(|peer| peer.address.is_empty());
         if lanes > 0 && has_no_address && self.with_lane_pool(|keeper| keeper.lanes(&name).0) > 0 {
             return;
         }
@@ -169,7 +173,7 @@ impl Worker {
         if lanes == 0 {
             return;
         }
-        let order = DialOrder { peer: peer.clone(), lanes, token: 0, purpose: Purpose::Jobs };
+        let order = DialRequest { peer: peer.clone(), lanes, token: 0, purpose: Purpose::Jobs };
         if self.connector.dial(order).is_err() {
             for _ in 0..lanes {
                 self.with_lane_pool(|keeper| keeper.failed(peer, self.now));
@@ -177,7 +181,7 @@ impl Worker {
         }
     }
 
-    fn open_scanner(&mut self, (job, attempt): (JobKey, u32), asked: Option<Asked>, tree: TreeOptions) {
+    fn open_scanner(&mut self, (job, attempt): (JobKey, u32), asked: Option<FetchSpec>, tree: TreeOptions) {
         if let Some(asked) = &asked {
             let paths = strings(&asked.sources).filter_map(Result::ok).map(<[u8]>::to_vec);
             self.record_grant(job, Access::Read, paths.collect());
@@ -203,7 +207,7 @@ impl Worker {
         }
     }
 
-    fn command_scanner(&mut self, job: JobKey, order: impl FnOnce(Vec<u8>) -> ScanOrder) {
+    fn command_scanner(&mut self, job: JobKey, order: impl FnOnce(Vec<u8>) -> ScanCommand) {
         let room = self.pack_buffers.pop().unwrap_or_default();
         if let Some(tree) = self.send_trees.get(&job) {
             tree.order(order(room));
@@ -214,7 +218,7 @@ impl Worker {
     /// path must be slow enough for a single core to keep up. For a peer without an estimate, this relies on what it
     /// was sent before.
     fn compares_files(&self, peer: PeerId) -> bool {
-        self.node.plan().transport.deltas
+        self.node.config().transport.deltas
             && self.path_estimates.get(&peer).is_none_or(|link| link.delta_is_worthwhile(1))
     }
 
@@ -230,7 +234,7 @@ impl Worker {
     fn open_receiver(
         &mut self,
         (job, attempt): (JobKey, u32),
-        offered: Option<Offered>,
+        offered: Option<SendSpec>,
         tree: TreeOptions,
         options: Options,
     ) {
@@ -243,7 +247,7 @@ impl Worker {
                 .map(|(safeguards, filters)| {
                     (
                         Destination::Exported(offered.destination.clone()),
-                        AskedNames::default(),
+                        FetchScope::default(),
                         safeguards,
                         filters,
                     )
@@ -252,7 +256,7 @@ impl Worker {
             (None, Some(local)) => {
                 let destination = Destination::Local(local.destination.clone());
                 let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
-                Ok((destination, AskedNames::of(&local.sources), safeguards, &local.filters[..]))
+                Ok((destination, FetchScope::of(&local.sources), safeguards, &local.filters[..]))
             }
             (None, None) => Err((Code::NotFound, "the job's destination is gone".to_owned())),
         };
@@ -279,7 +283,7 @@ impl Worker {
 
     fn unpack(&mut self, task: TaskId, (job, attempt, early): (JobKey, u32, bool), span: Span) {
         let pack = ArrivedPack { bytes: self.proactor.share(span), checksum: self.checksums.cached(span) };
-        let (order, now) = (ReceiveOrder::Unpack { worker: self.index, task, attempt, pack }, self.now);
+        let (order, now) = (ReceiveCommand::Unpack { worker: self.index, task, attempt, pack }, self.now);
         match self.node.receive_trees.unpack(job, order, early.then_some(now)) {
             Taken::Yes => {}
             // The job has ended, and its final message gives the outcome.
@@ -289,7 +293,7 @@ impl Worker {
     }
 
     /// Closes a receiving job, including one that was refused, and completes the packs that wait for its tree.
-    fn close_receiver(&mut self, job: JobKey, leftovers: Leftovers) {
+    fn close_receiver(&mut self, job: JobKey, leftovers: PartialFilePolicy) {
         self.grants.remove(&job);
         self.node.stalls.remove_job(job);
         for (worker, task) in self.node.receive_trees.remove(job, leftovers) {
@@ -304,7 +308,7 @@ impl Worker {
         }
     }
 
-    fn command_receiver(&mut self, job: JobKey, order: ReceiveOrder) {
+    fn command_receiver(&mut self, job: JobKey, order: ReceiveCommand) {
         if let Some(orders) = self.node.receive_trees.get(job) {
             // If the thread has exited, it has already reported why.
             drop(orders.send(order));
@@ -372,13 +376,13 @@ impl Worker {
             }
             TreeReply::FinalsFilled { job, pack, entries, end } => {
                 let pack = self.store_pack(pack);
-                self.engine_input(Input::FinalsFilled { job, pack, entries, end });
+                self.engine_input(Input::DirMetadataFilled { job, pack, entries, end });
             }
             TreeReply::Prepared { job, object, whole } => {
                 self.engine_input(Input::Prepared { job, object, whole });
             }
             TreeReply::Unknown { job, object, seed } => {
-                self.engine_input(Input::AskSignature { job, object, seed });
+                self.engine_input(Input::RequestSignature { job, object, seed });
             }
             TreeReply::Signed { job, object, signature } => {
                 self.engine_input(Input::Signed { job, object, signature });
@@ -388,7 +392,7 @@ impl Worker {
             }
             TreeReply::ReceiverOpened { job, result } => {
                 if result.is_err() {
-                    self.close_receiver(job, Leftovers::Keep);
+                    self.close_receiver(job, PartialFilePolicy::Keep);
                 }
                 let result = result.as_ref().map(|_| ()).map_err(|(code, text)| (*code, text.as_str()));
                 self.engine_input(Input::ReceiverOpened { job, result });
@@ -406,7 +410,7 @@ impl Worker {
                 self.engine_input(Input::Committed { job, object, result });
             }
             TreeReply::Finished { job, result, failures, text, changes } => {
-                self.close_receiver(job, Leftovers::Keep);
+                self.close_receiver(job, PartialFilePolicy::Keep);
                 let result = result.as_ref().map(|_| ()).map_err(|(code, text)| (*code, text.as_str()));
                 self.engine_input(Input::Finished { job, result, failures, text: &text, changes: &changes });
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dwcp_abi::link::CONGESTION_AUTO;
 use dwcp_engine::{Input, LaneId, PeerId};
 use dwcp_sys::socket::{
-    TcpFigures, congestion_control, set_pacing_rate, set_unsent_bound, set_user_timeout, tcp_figures,
+    TcpStats, congestion_control, set_pacing_rate, set_unsent_bound, set_user_timeout, tcp_stats,
 };
 
 use super::Worker;
@@ -44,7 +44,7 @@ pub(super) struct TcpCounters {
 }
 
 impl TcpCounters {
-    fn of(info: &TcpFigures) -> Self {
+    fn of(info: &TcpStats) -> Self {
         Self {
             arrived_bytes: info.arrived_bytes(),
             sent_bytes: info.sent_bytes,
@@ -65,7 +65,7 @@ fn user_timeout(before: &TcpCounters, now: &TcpCounters, write_timeout: Duration
 
 /// The fraction of its rate that a lane cannot use in the next RTT even if its window doubles, because it is new or has
 /// had heavy loss.
-fn spare_thousandths(info: &TcpFigures, rate_bytes_per_s: u64) -> u32 {
+fn spare_thousandths(info: &TcpStats, rate_bytes_per_s: u64) -> u32 {
     let window = f64::from(info.window_segments) * f64::from(info.segment_bytes);
     let most_bytes_per_s = 2.0 * window * 1e6 / f64::from(info.rtt_us.max(1));
     (1000.0 * (1.0 - most_bytes_per_s / rate_bytes_per_s as f64)).max(0.0) as u32
@@ -114,9 +114,9 @@ impl Worker {
             self.engine_input(Input::Alive { peer });
         }
         let name = self.node.peer_name(peer);
-        let limits = self.node.plan().path_limits(&name);
+        let limits = self.node.config().path_limits(&name);
         let mut paths = self.node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        paths.set_fairness(peer, self.node.plan().transport.fairness);
+        paths.set_fairness(peer, self.node.config().transport.fairness);
         let decision = paths.report(peer, self.index, &measured, &limits, self.now);
         drop(paths);
         if let Some(known) = &decision.status {
@@ -133,10 +133,12 @@ impl Worker {
         let estimate =
             PathEstimate { is_long: decision.is_long, bytes_per_s: carried, limit_bytes_per_s, at_home };
         self.path_estimates.insert(peer, estimate);
-        let pay = self.node.plan().transport.deltas && estimate.delta_is_worthwhile(self.node.worker_count());
-        self.engine_input(Input::Deltas { peer, pay });
+        let pay =
+            self.node.config().transport.deltas && estimate.delta_is_worthwhile(self.node.worker_count());
+        self.engine_input(Input::Deltas { peer, worthwhile: pay });
         if let Some(lanes) = decision.lanes {
-            let window_bytes = if self.node.takes_ahead(peer) { decision.window_bytes } else { 0 };
+            let window_bytes =
+                if self.node.accepts_speculative_chunks(peer) { decision.window_bytes } else { 0 };
             self.engine_input(Input::PathLanes { peer, lanes, window_bytes });
         }
         let lanes: Vec<(LaneId, Option<u64>)> = (self.lanes.iter())
@@ -144,7 +146,7 @@ impl Worker {
             .map(|(id, lane)| (id, decision.rates(lane.rdma).of(lane.shares > 0)))
             .collect();
         let are_several = lanes.len() > 1;
-        let is_chosen = self.node.plan().transport.congestion == CONGESTION_AUTO;
+        let is_chosen = self.node.config().transport.congestion == CONGESTION_AUTO;
         for (id, rate) in lanes {
             self.pace_lane(id, rate);
             if is_chosen {
@@ -177,7 +179,7 @@ impl Worker {
     /// On this worker's first lane to a peer, gives the engine the configured rate before it assigns tasks.
     pub(super) fn expect_lane(&mut self, peer: PeerId) {
         if self.lanes.values().filter(|lane| lane.peer == peer).count() == 1 {
-            let limits = self.node.plan().path_limits(&self.node.peer_name(peer));
+            let limits = self.node.config().path_limits(&self.node.peer_name(peer));
             self.report_path_rate(peer, &limits, (None, 0));
         }
     }
@@ -192,20 +194,20 @@ impl Worker {
     /// Takes a lane's first sample, so that the handshake is excluded from measurements.
     pub(super) fn take_first_sample(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
-        let info = self.proactor.fd(lane.socket).and_then(|fd| tcp_figures(&fd).ok());
+        let info = self.proactor.fd(lane.socket).and_then(|fd| tcp_stats(&fd).ok());
         lane.tcp_counters = info.as_ref().map_or(TcpCounters::default(), TcpCounters::of);
     }
 
     /// Returns the measurement of a peer's lanes, and the bytes received on them.
     fn measure(&mut self, peer: PeerId) -> (Measurement, u64) {
-        let write_timeout = Duration::from_millis(u64::from(self.node.plan().transport.write_timeout_ms));
+        let write_timeout = Duration::from_millis(u64::from(self.node.config().transport.write_timeout_ms));
         let mut received = 0;
         let mut measured = Measurement::default();
         let (mut weighted, mut weight) = (0u128, 0u128);
         for lane in self.lanes.values_mut().filter(|lane| lane.peer == peer && !lane.closing) {
             let Some(fd) = self.proactor.fd(lane.socket) else { continue };
             // Ignore a dead socket here; the lane's next operation reports the error.
-            let Ok(info) = tcp_figures(&fd) else { continue };
+            let Ok(info) = tcp_stats(&fd) else { continue };
             let (before, mut seen) = (lane.tcp_counters, TcpCounters::of(&info));
             // During a sequence gap the acknowledged count stalls and then jumps, so keep the estimate monotonic.
             seen.arrived_bytes = seen.arrived_bytes.max(before.arrived_bytes);
@@ -304,10 +306,10 @@ mod tests {
         let _unread = listener.accept().unwrap();
         let write_timeout = Duration::from_secs(600);
         let measure = |stream: &TcpStream| {
-            let before = TcpCounters::of(&tcp_figures(stream).unwrap());
+            let before = TcpCounters::of(&tcp_stats(stream).unwrap());
             // Longer than a tick of the kernel's clock.
             std::thread::sleep(Duration::from_millis(30));
-            user_timeout(&before, &TcpCounters::of(&tcp_figures(stream).unwrap()), write_timeout)
+            user_timeout(&before, &TcpCounters::of(&tcp_stats(stream).unwrap()), write_timeout)
         };
         assert_eq!(measure(&stream), USER_TIMEOUT);
         stream.set_nonblocking(true).unwrap();
@@ -316,10 +318,9 @@ mod tests {
         let mut unchanged = 0;
         while unchanged < 5 {
             assert!(Instant::now() < deadline, "the closed window is not noticed");
-            let sent = tcp_figures(&stream).unwrap().sent_bytes;
+            let sent = tcp_stats(&stream).unwrap().sent_bytes;
             while stream.write(&[0; 1 << 16]).is_ok() {}
-            let applies =
-                measure(&stream) == write_timeout && tcp_figures(&stream).unwrap().sent_bytes == sent;
+            let applies = measure(&stream) == write_timeout && tcp_stats(&stream).unwrap().sent_bytes == sent;
             unchanged = if applies { unchanged + 1 } else { 0 };
         }
     }

@@ -9,8 +9,8 @@ use dwcp_abi::wire::{
     CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Code, Codec, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
 };
-use dwcp_engine::{BufferId as Large, Input, Lack, LaneId};
-use dwcp_hde::{DecodeError, Known};
+use dwcp_engine::{BufferId as Large, Input, LaneId, MissingInput};
+use dwcp_hde::{DecodeError, Resolver};
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 use std::time::Instant;
 
@@ -20,7 +20,7 @@ use super::lane::{Integrity, Keys, Lane, ReceiveState};
 use super::layout::{self, SMALL_BYTES};
 use super::timing::{ChunkInfo, Stage};
 use super::token::Token;
-use crate::baselines::Only;
+use crate::baselines::SingleBaseline;
 use crate::record::{HEADER_LENGTH, Opened, Opener};
 
 const HEADER: u32 = FRAME_HEADER_BYTES as u32;
@@ -125,7 +125,7 @@ impl Worker {
             };
             let record = Span { length: length as u32, ..held };
             keys.start += length as u32;
-            let opened = if Opener::room_for(length) <= destination.length as usize {
+            let opened = if Opener::output_length(length) <= destination.length as usize {
                 let out =
                     Span { buffer: destination.buffer, start: destination.start, length: destination.length };
                 if destination.buffer == inbound {
@@ -253,12 +253,12 @@ impl Worker {
         if header.kind == FrameKind::Ack {
             self.tracer.acknowledged(id, payload);
         }
-        let (now, passed_on) = (self.clock.nanoseconds(Instant::now()), self.engine.passed_on());
+        let (now, passed_on) = (self.clock.nanoseconds(Instant::now()), self.engine.forwarded_bytes());
         self.engine.handle(now, Input::Frame { lane: id, header, payload });
         if header.kind == FrameKind::Dictionary {
             self.handle_dictionary(id, span);
         }
-        let passed_on = self.engine.passed_on() - passed_on;
+        let passed_on = self.engine.forwarded_bytes() - passed_on;
         // The frame is still delivered, but a peer that sends faster than other workers consume loses the lane.
         if passed_on > 0 && !self.node.queue_frame(peer, passed_on) {
             self.lose_lane(id, Code::Busy, "the peer sends frames faster than the workers can process them");
@@ -322,7 +322,7 @@ impl Worker {
             chunk.buffer,
             chunk.payload().length,
             head.length as u32,
-            &Only(None, None),
+            &SingleBaseline(None, None),
         ) {
             Ok(()) => self.chunk_decoded(id, chunk),
             Err(error) if is_delta => self.delta_failed(id, chunk, &error),
@@ -352,10 +352,10 @@ impl Worker {
         &mut self,
         id: LaneId,
         IncomingChunk { header, head, buffer }: IncomingChunk,
-        lack: Lack,
+        lack: MissingInput,
     ) {
         if self.end_chunk(id).is_some() {
-            self.engine_input(Input::Unmade { lane: id, header, head, buffer, lack });
+            self.engine_input(Input::DecodeFailed { lane: id, header, head, buffer, lack });
         }
     }
 
@@ -388,7 +388,7 @@ impl Worker {
         buffer: Large,
         coded: u32,
         length: u32,
-        known: &dyn Known,
+        known: &dyn Resolver,
     ) -> Result<(), DecodeError> {
         self.checksums.invalidate(buffer);
         let block = &mut self.scratch[..coded as usize];
@@ -456,7 +456,7 @@ fn advance(lane: &mut Lane, count: u32) {
 /// Decrypts a record into the spill buffer. Returns `None` at the end of the stream, otherwise the bytes delivered,
 /// which is 0.
 fn open_into_spill(keys: &mut Keys, record: &mut [u8]) -> Result<Option<u32>, crate::record::RecordError> {
-    keys.spill.resize(Opener::room_for(record.len()), 0);
+    keys.spill.resize(Opener::output_length(record.len()), 0);
     keys.taken = 0;
     match keys.opener.open(record, &mut keys.spill)? {
         Opened::Data(count) => {

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::link::{
     BaselineObject, Baselines, Command, Counts, Event, JobFinished, JobProgress, JobState, LaneChange,
-    Outcome, PathDecision, PathFigures, Pong, RingReset, SnapshotEnd,
+    Outcome, PathDecision, PathStats, Pong, RingReset, SnapshotEnd,
 };
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX};
-use dwcp_abi::shm::{TraceFigures, TracesWriter, WorkerCounter as Counter, WorkerFigures, WorkerStatsWriter};
+use dwcp_abi::shm::{TraceBuffer, TracesWriter, WorkerCounter as Counter, WorkerStats, WorkerStatsWriter};
 use dwcp_abi::wire::JOB_CHANGES_BYTES_MAX;
 use dwcp_engine::JobKey;
-use dwcp_hde::ObjectFigures;
+use dwcp_hde::ObjectStats;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::link::WorkerLink;
 use dwcp_sys::proactor::Proactor;
@@ -21,7 +21,7 @@ use dwcp_sys::shm::Part;
 
 use super::incoming::IncomingJobs;
 use super::{Token, Worker, WorkerError};
-use crate::baselines::Answer;
+use crate::baselines::PruneResult;
 
 /// The worker's side of the shared-memory channel.
 pub(super) struct ControlChannel {
@@ -96,13 +96,13 @@ impl ControlChannel {
         self.commands.wake();
     }
 
-    pub(super) fn publish(&mut self, stats: &WorkerFigures) {
+    pub(super) fn publish(&mut self, stats: &WorkerStats) {
         self.stats.publish(stats);
         self.retry();
         self.send_incoming_ends();
     }
 
-    pub(super) fn publish_traces(&mut self, traces: &TraceFigures) {
+    pub(super) fn publish_traces(&mut self, traces: &TraceBuffer) {
         self.traces.publish(traces);
     }
 
@@ -185,7 +185,7 @@ impl ControlChannel {
         self.needs_lane_resync |= !is_sent;
     }
 
-    pub(super) fn path(&mut self, stats: &PathFigures<'_>) {
+    pub(super) fn path(&mut self, stats: &PathStats<'_>) {
         self.send_or_drop(&Event::Path(*stats));
     }
 
@@ -203,7 +203,7 @@ impl ControlChannel {
         self.encode_and_send(&Event::Pong(Pong { token, rtt_ns, text }));
     }
 
-    pub(super) fn baselines(&mut self, token: u64, answer: &Answer) {
+    pub(super) fn baselines(&mut self, token: u64, answer: &PruneResult) {
         let parts = parts_of(&answer.objects);
         let (deleted, deleted_bytes) = (answer.deleted, answer.deleted_bytes);
         for (parts_left, objects) in (0..parts.len() as u32).rev().zip(&parts) {
@@ -309,7 +309,7 @@ impl ControlChannel {
 
 /// Encodes objects into parts that each fit an event. There is at least one part. An object whose path is too long is
 /// skipped.
-fn parts_of(objects: &[ObjectFigures]) -> Vec<Vec<u8>> {
+fn parts_of(objects: &[ObjectStats]) -> Vec<Vec<u8>> {
     let (mut parts, mut record) = (vec![Vec::new()], vec![0; SHORT_BYTES_MAX]);
     for stats in objects {
         let object = BaselineObject {

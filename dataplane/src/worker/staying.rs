@@ -15,7 +15,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 impl Worker {
     /// Dials missing lanes, and sends keepalives on one lane per peer unless another worker does.
     pub(super) fn stay_connected(&mut self) {
-        let plan = self.node.plan();
+        let plan = self.node.config();
         for peer in plan.peers.iter().filter(|peer| peer.stay_connected) {
             let id = self.node.peer_id(&peer.name);
             // The peer cannot dial more lanes for a job that it has started here.
@@ -34,7 +34,7 @@ impl Worker {
         let Some((id, lane)) = first.filter(|_| is_kept) else { return };
         let idle = self.now.saturating_duration_since(lane.last_used);
         if is_due(idle, lane.sending.is_some()) {
-            self.engine_input(Input::Say { lane: id, kind: FrameKind::Ping, payload: &[0; 8] });
+            self.engine_input(Input::SendFrame { lane: id, kind: FrameKind::Ping, payload: &[0; 8] });
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::shm::{RECEIVED_STAGES, SENT_STAGES, TraceFigures, TraceRecord};
+use dwcp_abi::shm::{RECEIVED_STAGES, SENT_STAGES, TraceBuffer, TraceRecord};
 use dwcp_abi::wire::{Ack, FLAG_OWNER};
 use dwcp_engine::{BufferId, LaneId};
 use dwcp_sys::clock::monotonic_ns;
@@ -68,7 +68,7 @@ pub(super) struct LatencyTracer {
     open: Vec<Open>,
     reads: u32,
     receptions: u32,
-    stats: TraceFigures,
+    stats: TraceBuffer,
     changed: bool,
 }
 
@@ -85,7 +85,7 @@ struct Open {
 impl Default for LatencyTracer {
     fn default() -> Self {
         let open = Vec::with_capacity(OPEN_MAX);
-        Self { open, reads: 0, receptions: 0, stats: TraceFigures::default(), changed: false }
+        Self { open, reads: 0, receptions: 0, stats: TraceBuffer::default(), changed: false }
     }
 }
 
@@ -207,7 +207,7 @@ impl LatencyTracer {
     }
 
     /// Returns the statistics if a trace has completed since the last call.
-    pub(super) fn take_updated(&mut self) -> Option<&TraceFigures> {
+    pub(super) fn take_updated(&mut self) -> Option<&TraceBuffer> {
         std::mem::take(&mut self.changed).then_some(&self.stats)
     }
 

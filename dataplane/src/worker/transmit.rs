@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::shm::{Algorithm, AlgorithmFigures, WorkerCounter as Counter};
+use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
 use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Code, Codec, FRAME_HEADER_BYTES, FrameHeader, FrameKind, PACK_DIGEST_BYTES,
     PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
@@ -21,7 +21,7 @@ use super::layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
 use super::timing::ChunkInfo;
 use super::token::Token;
 use crate::record::sealed_length;
-use crate::tree::Proof;
+use crate::tree::DigestKind;
 
 /// Where a chunk's data starts in its frame.
 pub(super) const HEAD_BYTES: usize = FRAME_HEADER_BYTES + CHUNK_HEAD_BYTES;
@@ -202,7 +202,7 @@ impl Worker {
         let (algorithm, bytes_out) =
             coded.map_or((Algorithm::Raw, plain), |coded| (coded.algorithm, coded.length as u64));
         let ns = took.as_nanos() as u64;
-        self.stats.compressed(algorithm, AlgorithmFigures { blocks: 1, bytes_in: plain, bytes_out, ns });
+        self.stats.compressed(algorithm, AlgorithmStats { blocks: 1, bytes_in: plain, bytes_out, ns });
         coded.map(|coded| coded.length)
     }
 
@@ -291,7 +291,7 @@ impl Worker {
                 frame[PACK_START..].copy_from_slice(&bytes);
                 // Recompute the checksum of a retransmitted pack. If it was corrupted in memory, its digest then
                 // reveals that.
-                let of_entries = if was_sent { None } else { Proof::checksum_in(&bytes) };
+                let of_entries = if was_sent { None } else { DigestKind::checksum_in(&bytes) };
                 write_head(frame, FrameKind::Pack, about, &head, |payload| {
                     let Some(of_entries) = of_entries else { return crc32c(payload) };
                     let (front, entries) = payload.split_at(PACK_HEAD_BYTES + PACK_DIGEST_BYTES);

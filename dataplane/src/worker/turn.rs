@@ -93,7 +93,7 @@ impl Worker {
                     if let Some((peer, bytes)) = tell.frame_of() {
                         self.node.dequeue_frame(peer, bytes);
                     }
-                    self.engine_input(Input::Told { worker, tell });
+                    self.engine_input(Input::FromWorker { worker, tell });
                 }
                 Inbox::Tree { serial, reply } => self.tree_reply(serial, reply),
                 Inbox::Lane(lane) => self.lane_ready(*lane),

@@ -160,7 +160,7 @@ fn filters_stay_and_are_taken_over() {
     end(&pair.near, next);
     assert_eq!(filters(&pair), after);
     let place = bpffs.pins().unwrap();
-    inside(&pair.near, move || dwcp_dataplane::bpf::forget(&place)).join().unwrap();
+    inside(&pair.near, move || dwcp_dataplane::bpf::unpin_all(&place)).join().unwrap();
     assert!(filters(&pair).is_empty(), "switched off");
     end(&pair.near, life(&pair.near, &options, &Policy::default()));
     assert!(filters(&pair).is_empty(), "nothing asked for, nothing left");
@@ -252,7 +252,7 @@ fn pins_of_another_version_are_removed_with_their_objects() {
         fs::rename(bpffs.layout(), &old).unwrap();
         let mut programs = Programs::load(options.clone()).unwrap();
         programs.apply(&next).unwrap();
-        assert!(!old.exists() && bpffs.links().join("socket").exists() == next.is_lasting());
+        assert!(!old.exists() && bpffs.links().join("socket").exists() == next.is_persistent());
         assert!(is_unloaded(left) && !maps.is_empty() && maps.iter().all(is_gone), "{left} {maps:?}");
     }
 }

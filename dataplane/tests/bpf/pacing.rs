@@ -14,7 +14,7 @@ use std::{
 use aya::maps::{HashMap, Map, MapData};
 use dwcp_abi::bpf::{Class, ClassPolicy, FlowKeyWords, FlowState, FlowWords};
 use dwcp_dataplane::bpf::{Interfaces, Options, Policy, Programs, Selector};
-use dwcp_sys::socket::{pacing_rate, set_pacing_rate, tcp_figures};
+use dwcp_sys::socket::{pacing_rate, set_pacing_rate, tcp_stats};
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrIn, connect, getsockopt, setsockopt, socket, sockopt,
 };
@@ -66,7 +66,7 @@ impl Stream {
     /// Payload bytes that the peer's kernel has acknowledged. Unlike a count of bytes read, this does not depend on
     /// when a thread of the test is scheduled.
     pub(crate) fn delivered(&self) -> u64 {
-        tcp_figures(self.socket()).unwrap().acked_bytes
+        tcp_stats(self.socket()).unwrap().acked_bytes
     }
 
     fn socket(&self) -> &TcpStream {
@@ -88,7 +88,7 @@ impl Stream {
         until(&format!("the socket is limited to {bits_per_s} bit/s"), || {
             pacing_rate(self.socket()).unwrap() == Some(limit)
         });
-        let sent = || tcp_figures(self.socket()).unwrap().sent_bytes;
+        let sent = || tcp_stats(self.socket()).unwrap().sent_bytes;
         let start = Instant::now();
         let before = sent();
         until("half a second of data is sent", || sent() - before >= limit / 2);
@@ -209,7 +209,7 @@ fn own_pacing_rate_is_restored_after_flow_eviction() {
     stream.assert_capped_at(10_000_000);
     forget_flows(&programs);
     stream.assert_capped_at(10_000_000);
-    assert!(programs.held().unwrap() > 0);
+    assert!(programs.rate_limited_flows().unwrap() > 0);
     programs.apply(&policy(port, 0)).unwrap();
     stream.assert_capped_at(OWN);
     // The socket's own rate is also restored if its entry is evicted and pacing is switched off.

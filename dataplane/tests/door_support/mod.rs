@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_dataplane::door::{
-    DialFailed, DialOrder, Door, DoorConfig, Figures, LaneReady, LaneSink, Payload, PeerName, Plan, PlanPeer,
-    Purpose,
+    Connector, ConnectorConfig, ConnectorStats, DialFailed, DialRequest, LaneReady, LaneSink, Payload,
+    PeerConfig, PeerEntry, PeerName, Purpose,
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, socket};
@@ -37,11 +37,11 @@ impl LaneSink for Forward {
 
 /// A snapshot of the counters.
 pub(crate) struct Seen {
-    pub(crate) figures: Figures,
+    pub(crate) figures: ConnectorStats,
 }
 
 pub(crate) struct Node {
-    pub(crate) door: Door,
+    pub(crate) door: Connector,
     pub(crate) instance: u64,
     identity: Identity,
     events: Receiver<Event>,
@@ -53,14 +53,14 @@ impl Node {
         Self::open_with(|_| {})
     }
 
-    pub(crate) fn open_with(change: impl FnOnce(&mut DoorConfig)) -> Self {
+    pub(crate) fn open_with(change: impl FnOnce(&mut ConnectorConfig)) -> Self {
         let identity = Identity::generate().expect("identity");
         let instance = u64::from_le_bytes(*identity.fingerprint().0.first_chunk().expect("32 bytes"));
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut config = DoorConfig::new(vec![any_port], instance, 1 << 20);
+        let mut config = ConnectorConfig::new(vec![any_port], instance, 1 << 20);
         change(&mut config);
         let (sender, events) = unbounded();
-        let door = Door::open(config, &identity, Box::new(Forward(sender))).expect("open");
+        let door = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
         Self { door, instance, identity, events, lanes: RefCell::new(0) }
     }
 
@@ -72,19 +72,19 @@ impl Node {
         self.door.addresses()[0]
     }
 
-    pub(crate) fn set_plan(&self, plan: Plan) {
-        self.door.handle().set_plan(Arc::new(plan));
+    pub(crate) fn set_plan(&self, plan: PeerConfig) {
+        self.door.handle().set_config(Arc::new(plan));
     }
 
     /// Configures `other` as this node's peer `name`.
     pub(crate) fn knows(&self, name: &str, other: &Self, payload: Payload) {
         let plan = plan(&[(name, other.fingerprint(), &other.address().to_string())]);
-        self.set_plan(Plan { payload, ..plan });
+        self.set_plan(PeerConfig { payload, ..plan });
     }
 
     pub(crate) fn dial(&self, peer: &str, lanes: u16, token: u64) {
         let purpose = Purpose::Jobs;
-        let order = DialOrder { peer: PeerName::from(peer), lanes, token, purpose };
+        let order = DialRequest { peer: PeerName::from(peer), lanes, token, purpose };
         self.door.handle().dial(order).expect("room for an order");
     }
 
@@ -114,8 +114,8 @@ impl Node {
     pub(crate) fn until(&self, condition: impl Fn(Seen) -> bool) {
         let started = Instant::now();
         let counters = self.door.counters();
-        while !condition(Seen { figures: counters.figures() }) {
-            assert!(started.elapsed() < PATIENCE, "{:?}", counters.figures());
+        while !condition(Seen { figures: counters.stats() }) {
+            assert!(started.elapsed() < PATIENCE, "{:?}", counters.stats());
             std::thread::yield_now();
         }
     }
@@ -154,13 +154,13 @@ pub(crate) fn connect(socket: OwnedFd, address: SocketAddr) -> TcpStream {
 }
 
 /// A configuration with these peers, each given as name, fingerprint and address.
-pub(crate) fn plan(peers: &[(&str, Fingerprint, &str)]) -> Plan {
-    let peer = |(name, fingerprint, address): &(&str, Fingerprint, &str)| PlanPeer {
+pub(crate) fn plan(peers: &[(&str, Fingerprint, &str)]) -> PeerConfig {
+    let peer = |(name, fingerprint, address): &(&str, Fingerprint, &str)| PeerEntry {
         name: PeerName::from(*name),
         fingerprint: *fingerprint,
         address: (*address).to_owned(),
     };
-    Plan { peers: peers.iter().map(peer).collect(), ..Plan::default() }
+    PeerConfig { peers: peers.iter().map(peer).collect(), ..PeerConfig::default() }
 }
 
 /// An address that refuses connections while the returned socket is open, because it is bound but not listening.

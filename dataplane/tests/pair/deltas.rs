@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dwcp_abi::link::{AskBaselines, Command};
+use dwcp_abi::link::{BaselinesQuery, Command};
 use dwcp_abi::shm::WorkerCounter;
 use tempfile::TempDir;
 
@@ -313,7 +313,7 @@ fn control_lists_and_prunes_baselines() {
     scene.wait_for_kept(3);
     let mut ask = |token, path: &Path, keep_bytes| {
         let path = path.as_os_str().as_encoded_bytes();
-        let order = Command::Baselines(AskBaselines { token, keep_bytes, unused_s: 0, path });
+        let order = Command::Baselines(BaselinesQuery { token, keep_bytes, unused_s: 0, path });
         scene.sender.order(0, &order);
         match scene
             .sender

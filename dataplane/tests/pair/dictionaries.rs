@@ -72,7 +72,7 @@ fn documents_get_short_once_the_receiver_has_their_dictionary() {
         figures.algorithm(Algorithm::Zstd).blocks > 0 && figures.algorithm(Algorithm::Dictionary).blocks > 0
     });
     receiver.until("it is there", |receiver| {
-        let figures = whole(|| receiver.control().link.node.figures());
+        let figures = whole(|| receiver.control().link.node.stats());
         figures.value(NodeCounter::DictionaryBytes) > 0
     });
 }
@@ -85,7 +85,7 @@ fn a_pack_that_has_to_be_sent_again_goes_without_a_dictionary() {
     begin_with(&mut sender, &stranger.named(""), &dictionary);
     (sender.transport.initial_streams, sender.transport.max_streams) = (1, 1);
     let address = stranger.address();
-    stranger.know(&sender, Payload::ClearIfBoth);
+    stranger.know(&sender, Payload::PlaintextIfBoth);
     sender.know(&[Named { name: "peer", ..stranger.named(&address) }]);
     let source = directory.path().join("a.json");
     fs::write(&source, document(1)).unwrap();
@@ -118,7 +118,7 @@ fn reassigned_peer_name_does_not_inherit_dictionaries() {
     let source = directory.path().join("a.json");
     fs::write(&source, document(1)).unwrap();
     let first_pack = |sender: &mut Node, job, party: &Stranger| {
-        party.know(sender, Payload::ClearIfBoth);
+        party.know(sender, Payload::PlaintextIfBoth);
         let mut line = party.dial();
         line.say(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
         line.say(&frame(FrameKind::Ping, 0, 0, &[0; 8]));

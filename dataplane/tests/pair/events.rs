@@ -166,7 +166,7 @@ impl Control {
         }
         for (worker, events) in self.link.workers.iter().zip(&self.events) {
             events.wake();
-            worker.event_doorbell.answer().unwrap();
+            worker.event_doorbell.reset().unwrap();
         }
     }
 }

@@ -44,7 +44,7 @@ impl Scene {
         victim.transport.read_timeout_ms = read_timeout_ms;
         honest.know(&[victim.named("peer", &listen)]);
         victim.know(&[honest.named("peer", ""), stranger.named("")]);
-        let payload = if shape.encrypt { Payload::Encrypted } else { Payload::ClearIfBoth };
+        let payload = if shape.encrypt { Payload::Encrypted } else { Payload::PlaintextIfBoth };
         stranger.know(&victim, payload);
         Self { directory, victim, honest, stranger }
     }
@@ -379,7 +379,7 @@ fn a_peer_that_takes_lanes_and_reads_nothing_interrupts_its_job_only() {
     let deaf_peer = Named { name: "peer", ..scene.stranger.named(&deaf) };
     let peers = [deaf_peer, scene.victim.named("other", &listen)];
     scene.honest.know(&peers);
-    scene.stranger.know(&scene.honest, Payload::ClearIfBoth);
+    scene.stranger.know(&scene.honest, Payload::PlaintextIfBoth);
     let source = scene.directory.path().join("source");
     tree(&source, &[300_000]);
     scene.honest.send(1, &[&source], "data/");

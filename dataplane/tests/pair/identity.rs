@@ -20,7 +20,7 @@ fn end_of_job(listen: &str, dial: &str, plans: impl FnOnce(&mut Node, &Node) -> 
     std::fs::write(&source, b"never to arrive").unwrap();
     sender.send(1, &[&source], "data/");
     sender.until("a connection has come to nothing", |sender| {
-        let figures = whole(|| sender.control().link.node.figures());
+        let figures = whole(|| sender.control().link.node.stats());
         figures.value(NodeCounter::HandshakesFailed) + figures.value(NodeCounter::HandshakesRefused) > 0
     });
     // Shorten the timeout only after the cause of the failure is known.

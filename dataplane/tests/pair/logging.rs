@@ -32,7 +32,7 @@ fn log_level_follows_the_configuration() {
         send_message(&socket, &Setup::PlanEnd(PlanEnd { generation })).unwrap();
     }
     let begin = std::time::Instant::now();
-    let generation = || link.node.figures().map_or(0, |figures| figures.value(NodeCounter::PlanGeneration));
+    let generation = || link.node.stats().map_or(0, |figures| figures.value(NodeCounter::PlanGeneration));
     while generation() != levels.len() as u64 {
         assert!(begin.elapsed() < PATIENCE, "the plan is not in force");
         std::thread::yield_now();

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::link::{Outcome, StreamWay};
+use dwcp_abi::link::{Outcome, StreamDirection};
 use dwcp_abi::wire::{JobChanges, PART_BYTES, TreeOptions};
 use nix::errno::Errno;
 
@@ -17,7 +17,7 @@ use crate::streams::{connect, say};
 fn stream(sender: &mut Node, job: u64, destination: &str, data: &[u8]) -> End {
     sender.tree = TreeOptions::STREAM;
     sender.send(job, &[Path::new("-")], destination);
-    let mut program = connect(sender, StreamWay::In, job);
+    let mut program = connect(sender, StreamDirection::In, job);
     say(&mut program, data);
     program.write_all(&[0; 4]).unwrap();
     sender.end_of(job)

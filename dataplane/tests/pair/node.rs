@@ -342,7 +342,7 @@ impl Node {
             send_message(&self.control().socket, &message).unwrap();
         }
         self.until("the plan is in force", |node| {
-            let figures = node.control().link.node.figures();
+            let figures = node.control().link.node.stats();
             figures.is_ok_and(|figures| figures.value(NodeCounter::PlanGeneration) == generation)
         });
     }

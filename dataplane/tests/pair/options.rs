@@ -123,7 +123,7 @@ fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
     let directory = tempfile::tempdir().unwrap();
     let mut sender = Node::start(directory.path(), CLEAR, "");
     let old = Stranger::lacking(FEATURE_SAFEGUARDS);
-    old.know(&sender, Payload::ClearIfBoth);
+    old.know(&sender, Payload::PlaintextIfBoth);
     let address = old.address();
     sender.know(&[Named { name: "peer", ..old.named(&address) }]);
     sender.filters = vec![0; 10];

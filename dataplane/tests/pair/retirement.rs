@@ -101,7 +101,7 @@ fn a_tunnelled_connection_crosses_retired_lanes_without_a_warning() {
     });
     assert!(echoed == sent);
     scene.near.until("lanes are replaced", |node| {
-        whole(|| node.control().link.node.figures()).value(NodeCounter::HandshakesOk) >= 4
+        whole(|| node.control().link.node.stats()).value(NodeCounter::HandshakesOk) >= 4
     });
     scene.assert_no_lane_was_lost();
 }

@@ -9,7 +9,8 @@ use dwcp_abi::wire::{
     CHUNK_BYTES, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, JobOpen, TreeOptions, checksum,
 };
 use dwcp_dataplane::door::{
-    DialFailed, DialOrder, Door, DoorConfig, LaneReady, LaneSink, Payload, PeerName, Plan, PlanPeer, Purpose,
+    Connector, ConnectorConfig, DialFailed, DialRequest, LaneReady, LaneSink, Payload, PeerConfig, PeerEntry,
+    PeerName, Purpose,
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
 
@@ -18,7 +19,7 @@ use crate::node::{Named, Node, PATIENCE};
 /// The malicious peer.
 pub(crate) struct Stranger {
     identity: Identity,
-    door: Door,
+    door: Connector,
     lanes: Receiver<LaneReady>,
 }
 
@@ -50,9 +51,9 @@ impl Stranger {
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let (sender, lanes) = unbounded();
         let instance = u64::from_le_bytes(*identity.fingerprint().0.first_chunk().unwrap());
-        let mut config = DoorConfig::new(vec![any_port], instance, CHUNK_BYTES);
+        let mut config = ConnectorConfig::new(vec![any_port], instance, CHUNK_BYTES);
         config.features &= !features;
-        let door = Door::open(config, &identity, Box::new(Sink(sender))).unwrap();
+        let door = Connector::open(config, &identity, Box::new(Sink(sender))).unwrap();
         Self { identity, door, lanes }
     }
 
@@ -66,17 +67,22 @@ impl Stranger {
 
     /// Configures a node as this peer's peer, for dialling and accepting.
     pub(crate) fn know(&self, node: &Node, payload: Payload) {
-        let peer = PlanPeer {
+        let peer = PeerEntry {
             name: PeerName::from("victim"),
             fingerprint: Fingerprint(node.attached().fingerprint),
             address: node.address().to_owned(),
         };
-        self.door.handle().set_plan(Arc::new(Plan { peers: vec![peer], payload, ..Plan::default() }));
+        self.door.handle().set_config(Arc::new(PeerConfig {
+            peers: vec![peer],
+            payload,
+            ..PeerConfig::default()
+        }));
     }
 
     /// Dials a new lane to the victim.
     pub(crate) fn dial(&self) -> Line {
-        let order = DialOrder { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose: Purpose::Jobs };
+        let order =
+            DialRequest { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose: Purpose::Jobs };
         self.door.handle().dial(order).unwrap();
         self.line()
     }

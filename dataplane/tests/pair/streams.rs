@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Access, Outcome, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
+use dwcp_abi::link::{Access, Outcome, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_abi::wire::{PART_BYTES, TreeOptions};
 
@@ -17,7 +17,7 @@ use crate::valve::Valve;
 
 const PART: usize = PART_BYTES as usize;
 
-pub(crate) fn connect(node: &Node, way: StreamWay, job: u64) -> UnixStream {
+pub(crate) fn connect(node: &Node, way: StreamDirection, job: u64) -> UnixStream {
     let mut program = UnixStream::connect(node.root.join("run").join(STREAM_SOCKET)).unwrap();
     let mut hello = [0; STREAM_HELLO_BYTES];
     StreamHello { magic: StreamHello::MAGIC, way, job }.encode(&mut hello).unwrap();
@@ -71,7 +71,7 @@ fn client_data_becomes_a_file() {
     for (job, size) in [(1, 0), (2, 1), (3, PART), (4, 9 * PART + 12_345)] {
         let data = bytes(size, job);
         sender.send(job, &[Path::new("-")], "data/deep/stream");
-        let mut program = connect(&sender, StreamWay::In, job);
+        let mut program = connect(&sender, StreamDirection::In, job);
         say(&mut program, &data);
         program.write_all(&[0; 4]).unwrap();
         let end = sender.end_of(job);
@@ -93,7 +93,7 @@ fn sends_what_is_new(access: Access) {
     receiver.know(&[sender.named("peer", "")]);
     let mut send = |job, data: &[u8]| {
         sender.send(job, &[Path::new("-")], "data/dump");
-        let mut program = connect(&sender, StreamWay::In, job);
+        let mut program = connect(&sender, StreamDirection::In, job);
         say(&mut program, data);
         program.write_all(&[0; 4]).unwrap();
         let end = sender.end_of(job);
@@ -134,7 +134,7 @@ fn client_reads_a_fetched_file_in_order() {
         let data = bytes(size, job);
         fs::write(holder.export().join("file"), &data).unwrap();
         fetcher.fetch(job, &["data/file"], Path::new("-"));
-        let (got, whole) = hear(&mut connect(&fetcher, StreamWay::Out, job));
+        let (got, whole) = hear(&mut connect(&fetcher, StreamDirection::Out, job));
         assert!(whole && got == data, "{size}: {} bytes", got.len());
         fetcher.end_of(job).assert_done();
     }
@@ -144,7 +144,7 @@ fn client_reads_a_fetched_file_in_order() {
 fn a_program_that_dies_leaves_nothing() {
     let (_directory, mut sender, mut receiver) = streams(CLEAR);
     sender.send(1, &[Path::new("-")], "data/stream");
-    let mut program = connect(&sender, StreamWay::In, 1);
+    let mut program = connect(&sender, StreamDirection::In, 1);
     say(&mut program, &bytes(3 * PART, 1));
     receiver
         .until("parts arrive", |receiver| files(&receiver.export()).iter().any(|name| is_temporary(name)));
@@ -158,7 +158,7 @@ fn transfer_fails_if_the_reader_disconnects() {
     let (_directory, mut fetcher, holder) = streams(CLEAR);
     fs::write(holder.export().join("file"), bytes(20 * PART, 1)).unwrap();
     fetcher.fetch(1, &["data/file"], Path::new("-"));
-    let mut program = connect(&fetcher, StreamWay::Out, 1);
+    let mut program = connect(&fetcher, StreamDirection::Out, 1);
     program.read_exact(&mut [0; 1000]).unwrap();
     drop(program);
     fetcher.end_of(1).assert_says(Outcome::Failed, &["was not read to its end"]);
@@ -170,7 +170,7 @@ fn idle_reader_applies_backpressure() {
     let data = bytes(40 * PART, 1);
     fs::write(holder.export().join("file"), &data).unwrap();
     fetcher.fetch(1, &["data/file"], Path::new("-"));
-    let mut program = connect(&fetcher, StreamWay::Out, 1);
+    let mut program = connect(&fetcher, StreamDirection::Out, 1);
     fetcher.until("all that may be under way has come", |fetcher| {
         fetcher.counter(WorkerCounter::PlainBytesReceived) >= 30 * PART_BYTES
     });
@@ -191,7 +191,7 @@ fn a_stream_outlives_its_lanes() {
     sender.tree = TreeOptions::STREAM;
     let data = bytes(12 * PART, 1);
     sender.send(1, &[Path::new("-")], "data/stream");
-    let mut program = connect(&sender, StreamWay::In, 1);
+    let mut program = connect(&sender, StreamDirection::In, 1);
     say(&mut program, &data);
     program.write_all(&[0; 4]).unwrap();
     let end = sender.end_of(1);
@@ -211,7 +211,7 @@ fn spooled_data_waits_for_an_unreachable_receiver() {
     receiver.kill();
     sender.transport.connect_timeout_ms = 500;
     sender.know(&[peer]);
-    let mut program = connect(&sender, StreamWay::In, 1);
+    let mut program = connect(&sender, StreamDirection::In, 1);
     say(&mut program, b"all");
     program.write_all(&[0; 4]).unwrap();
     sender.send(1, &[Path::new("-")], "data/stream");
@@ -238,7 +238,7 @@ fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8
     let data = bytes(14 * PART + 12_345, 1);
     let (before, after) = data.split_at(11 * PART + 99);
     sender.send(1, &[Path::new("-")], "data/stream");
-    let mut program = connect(&sender, StreamWay::In, 1);
+    let mut program = connect(&sender, StreamDirection::In, 1);
     say(&mut program, before);
     sender.until("parts are done", |sender| sender.counter(WorkerCounter::ObjectsSent) >= 3);
     receiver.kill();
@@ -296,7 +296,7 @@ fn invalid_stream_paths_are_reported() {
     let (_directory, mut node, other) = streams(CLEAR);
     fs::create_dir(other.export().join("directory")).unwrap();
     node.send(1, &[Path::new("-")], "data/directory");
-    let program = connect(&node, StreamWay::In, 1);
+    let program = connect(&node, StreamDirection::In, 1);
     node.end_of(1).assert_says(Outcome::Failed, &["data/directory", "is a directory", "add the name"]);
     drop(program);
     node.fetch(2, &["data/directory"], Path::new("-"));

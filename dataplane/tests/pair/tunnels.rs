@@ -265,7 +265,7 @@ fn tunnel_data_is_compressed_on_a_slow_network() {
         assert!(share.contains(&found), "codec {codec}: {found}");
     }
     scene.near.until("the memory for that is shown, and not as dictionaries", |near| {
-        let figures = whole(|| near.control().link.node.figures());
+        let figures = whole(|| near.control().link.node.stats());
         figures.value(NodeCounter::TunnelMemoryBytes) > 0 && figures.value(NodeCounter::DictionaryBytes) == 0
     });
 }

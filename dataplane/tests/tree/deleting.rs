@@ -139,7 +139,7 @@ fn orphans_are_removed_and_do_not_keep_their_directory() {
         let [gone, others] = [own, other].map(|name| format!("gone/{name}"));
         fill(&to, &[own, &format!("sub/{own}"), &gone, &others]);
         let scanner = Scanner::new(source(from.join("")), Filters::default(), Limits::default());
-        let report = deliver(scanner.treating(tree), receiver_with(&to, options).unwrap());
+        let report = deliver(scanner.with_options(tree), receiver_with(&to, options).unwrap());
         assert_eq!((report.failures.len(), report.totals.failed), (0, 0), "{:?}", report.totals);
         let names = names(&to).into_iter().filter(|name| !name.starts_with("sub"));
         assert_eq!(fs::read_dir(to.join("sub")).unwrap().count(), 1, "{tree:?}");

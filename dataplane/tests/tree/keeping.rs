@@ -7,7 +7,8 @@ use crate::support::{
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Attribute, EntryHeader, EntryKind, Extra, FLAG_SOLE, Node, NodeKind, OwnerName, PackWriter, TreeOptions,
+    Attribute, EntryExtension, EntryHeader, EntryKind, FLAG_SOLE, Node, NodeKind, OwnerName, PackWriter,
+    TreeOptions,
 };
 use dwcp_dataplane::tree::{Filters, Limits, Opening, Options, Receiver, Root, Scanner};
 use dwcp_sys::attributes;
@@ -32,7 +33,7 @@ fn inode(path: impl AsRef<Path>) -> u64 {
 }
 
 /// A pack of one entry with records.
-fn pack_with_records(header: EntryHeader, name: &[u8], extra: &[Extra<'_>]) -> Vec<u8> {
+fn pack_with_records(header: EntryHeader, name: &[u8], extra: &[EntryExtension<'_>]) -> Vec<u8> {
     let mut records = Vec::new();
     for extra in extra {
         let mut bytes = vec![0; 1024];
@@ -95,7 +96,7 @@ fn file_modified_between_its_names_stays_linked() {
     // A pack ends after the first name, whichever that is.
     let limits = Limits { inline_bytes_max: 10, objects_per_pack_max: 1, ..Limits::default() };
     let tree = TreeOptions::HARD_LINKS;
-    let mut scanner = Scanner::new(source(from.join("")), Filters::default(), limits).treating(tree);
+    let mut scanner = Scanner::new(source(from.join("")), Filters::default(), limits).with_options(tree);
     let mut receiver = receiver_with(&to, Options::of(tree)).unwrap();
     let (mut bytes, mut objects, mut end) = (vec![0; 512 << 10], 0, false);
     while !end {
@@ -244,7 +245,7 @@ fn attributes_are_bounded_and_never_trusted() {
     }
     let mut receiver =
         receiver_with(&to, Options::of(TreeOptions::XATTRS.with(TreeOptions::ACLS, true))).unwrap();
-    let attribute = |name: &'static [u8]| Extra::Attribute(Attribute { name, value: b"v" });
+    let attribute = |name: &'static [u8]| EntryExtension::Attribute(Attribute { name, value: b"v" });
     let names: [&[u8]; 4] = [b"security.capability", b"trusted.x", b"user.", b"user.good"];
     receiver
         .unpack(&pack_with_records(header(EntryKind::InlineFile), b"evil", &names.map(attribute)))
@@ -308,7 +309,7 @@ fn unprivileged_peer_gets_no_devices_owners_or_set_id_bits() {
     let mut receiver = Receiver::open(root, TAG, options.unprivileged()).unwrap();
     let program = EntryHeader { mode: 0o6755, uid: 1234, gid: 1234, ..header(EntryKind::InlineFile) };
     receiver.unpack(&pack(&[(program, b"program", b"#!")])).unwrap();
-    let node = |kind| [Extra::Node(Node { kind, major: 1, minor: 3 })];
+    let node = |kind| [EntryExtension::Node(Node { kind, major: 1, minor: 3 })];
     let special = header(EntryKind::Special);
     for kind in [NodeKind::Block, NodeKind::Character] {
         let failures = receiver.unpack(&pack_with_records(special, b"device", &node(kind))).unwrap().failures;
@@ -364,7 +365,7 @@ fn owners_are_mapped_by_name_or_number() {
     let known = nix::unistd::User::from_name("daemon").unwrap().expect("the user daemon exists");
     let mut receiver = receiver_with(&to, Options::of(both)).unwrap();
     let foreign = EntryHeader { uid: 54_321, gid: 54_321, ..header(EntryKind::InlineFile) };
-    let user = |name: &'static [u8]| [Extra::User(OwnerName { name })];
+    let user = |name: &'static [u8]| [EntryExtension::User(OwnerName { name })];
     receiver.unpack(&pack_with_records(foreign, b"known", &user(b"daemon"))).unwrap();
     receiver.unpack(&pack_with_records(foreign, b"unknown", &user(b"nobody-of-that-name"))).unwrap();
     receiver.finish().unwrap();

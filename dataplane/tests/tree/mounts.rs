@@ -7,7 +7,9 @@ use crate::support::{
 };
 use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind, TreeOptions};
 use dwcp_dataplane::streams::Streams;
-use dwcp_dataplane::tree::{Joined, Limits, Opening, Options, Partly, Receiver, Root, StreamOptions};
+use dwcp_dataplane::tree::{
+    Limits, OpenPartial, Opening, Options, Receiver, Root, StreamFile, StreamOptions,
+};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File, Permissions};
@@ -62,7 +64,7 @@ impl Site {
         receiver(&self.to).spilling_to(&Arc::new(Streams::new(self.space.path())))
     }
 
-    fn stream(&self, attempt: u32) -> Joined {
+    fn stream(&self, attempt: u32) -> StreamFile {
         let destination = self.to.join("stream").into_os_string().into_encoded_bytes();
         let state = self.space.path();
         let options = StreamOptions {
@@ -73,7 +75,7 @@ impl Site {
             abandoned_before: None,
             state,
         };
-        Joined::open(Root::Local { destination: destination.clone() }, &destination, options).unwrap()
+        StreamFile::open(Root::Local { destination: destination.clone() }, &destination, options).unwrap()
     }
 
     fn spooled(&self) -> usize {
@@ -87,14 +89,14 @@ fn content(length: usize) -> Vec<u8> {
     (0..length).map(|at| b'a' + (at % 23) as u8).collect()
 }
 
-fn open(receiver: &mut Receiver, size: usize) -> Partly {
+fn open(receiver: &mut Receiver, size: usize) -> OpenPartial {
     match receiver.unpack(&pack(&[object(1, b"large", size as u64)])).unwrap().opened.remove(0).opening {
         Opening::Write(partly) => partly,
         other => panic!("{other:?}"),
     }
 }
 
-fn write(joined: &Joined, bytes: &[u8], offset: u64) {
+fn write(joined: &StreamFile, bytes: &[u8], offset: u64) {
     File::from(joined.file().try_clone().unwrap()).write_all_at(bytes, offset).unwrap();
 }
 
@@ -274,7 +276,7 @@ fn transfers_resume_on_mounts_that_decide_the_owner_or_need_the_spool() {
         write(&joined, b"def", 3);
         joined.leave();
         let joined = site.stream(2);
-        assert!(joined.is_left(), "{quirks:?}");
+        assert!(joined.is_resumed(), "{quirks:?}");
         write(&joined, b"abc", 0);
         joined.finish(&stream_end(6)).unwrap();
         assert_eq!(fs::read(site.to.join("stream")).unwrap(), b"abcdef");

@@ -28,7 +28,7 @@ fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<
         assert!(unpacked.failures.is_empty(), "{:?}", unpacked.failures);
         assert_eq!(unpacked.offered.question, filled.offers.question);
         if filled.offers.question != 0 {
-            scanner.hear(unpacked.offered.question, &unpacked.offered.missing);
+            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
         }
         end = filled.end;
     }
@@ -123,7 +123,7 @@ fn a_linked_file_that_is_written_to_before_it_is_sent_keeps_its_names() {
             break;
         }
         write(&from.join("one"), seconds);
-        scanner.hear(unpacked.offered.question, &unpacked.offered.missing);
+        scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
     }
     assert_eq!(receiver.finish().unwrap().failures, []);
     let arrived = to.join("from");
@@ -163,7 +163,7 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
                     fs::remove_file(first).unwrap();
                 }
             }
-            scanner.hear(unpacked.offered.question, &unpacked.offered.missing);
+            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
         }
         let failures = receiver.finish().unwrap().failures;
         assert_eq!((failures.len(), failures[0].code), (1, Code::Changed), "{failures:?}");
@@ -187,7 +187,7 @@ fn repeated_offers_are_pipelined() {
     }
     questions.retain(|question| *question != 0);
     assert_eq!(questions, [1, 2]);
-    questions.iter().for_each(|question| scanner.hear(*question, &[1]));
+    questions.iter().for_each(|question| scanner.on_offer_reply(*question, &[1]));
     assert_eq!(scanner.fill(&mut bytes).offers.question, 3);
     assert!(!scanner.must_wait(), "the second file is offered without waiting for a reply");
 }

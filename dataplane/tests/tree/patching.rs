@@ -64,7 +64,7 @@ fn deliver(
         assert!(receiver.unpack(pack)?.failures.is_empty());
         if unpacked.offered.question != 0 {
             assert!(unpacked.offered.missing.len() < 16_000, "it fits a frame");
-            scanner.hear(unpacked.offered.question, &unpacked.offered.missing);
+            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
             act();
         }
         end = filled.end;
@@ -192,7 +192,7 @@ fn on_a_fast_path_all_files_are_sent_whole() {
     let (_space, from, to, arrived) = directories();
     write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
     let mut scanner = scanner(&from);
-    scanner.hurry(true);
+    scanner.set_fast_path(true);
     assert_eq!(deliver(scanner, &to, with_patches(), || ()).unwrap(), [1, 1, 0]);
     assert_arrived(&from, &arrived);
 }

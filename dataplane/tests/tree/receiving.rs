@@ -1,7 +1,7 @@
 //! The receiver on failing file systems and in jobs that end early.
 use crate::support::{handle, header, inline, link, names, object, pack, receiver, receiver_with, seal};
 use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind};
-use dwcp_dataplane::tree::{BYTES_PER_FLUSH_MAX, Opening, Options, Partly, TreeError, Unpacked};
+use dwcp_dataplane::tree::{BYTES_PER_FLUSH_MAX, OpenPartial, Opening, Options, TreeError, Unpacked};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -233,7 +233,7 @@ fn complete_file_is_not_resent_and_needs_no_space_for_its_map() {
 }
 
 /// Runs an attempt that is interrupted after a first chunk with this content. Its partial file stays.
-fn interrupt(at: &Path, sent: &[u8], content: &[u8]) -> Partly {
+fn interrupt(at: &Path, sent: &[u8], content: &[u8]) -> OpenPartial {
     let mut receiver = receiver(at);
     let begun = partly(receiver.unpack(sent).unwrap());
     let partial = begun.partial.as_ref().unwrap();
@@ -244,7 +244,7 @@ fn interrupt(at: &Path, sent: &[u8], content: &[u8]) -> Partly {
 }
 
 /// The partial file of the first object that a pack has announced.
-fn partly(unpacked: Unpacked) -> Partly {
+fn partly(unpacked: Unpacked) -> OpenPartial {
     match unpacked.opened.into_iter().next().unwrap().opening {
         Opening::Write(partly) => partly,
         other => panic!("{other:?}"),

@@ -169,7 +169,7 @@ fn name_limit_is_the_same_as_in_a_real_run() {
     for tree in [tree.with(TreeOptions::DRY_RUN, true), tree] {
         let options = Options { names_max: 5, ..Options::of(tree) };
         let scanner =
-            Scanner::new(source(from.join("")), Filters::default(), Limits::default()).treating(tree);
+            Scanner::new(source(from.join("")), Filters::default(), Limits::default()).with_options(tree);
         let totals = deliver(scanner, receiver_with(&to, options).unwrap()).totals;
         assert!(totals.failures.is_empty(), "{:?}", totals.failures);
     }

@@ -1,7 +1,7 @@
 //! The partial files that a receiver leaves, and how the next attempt resumes them.
 use crate::support::{handle, header, inline, names, object, pack, receiver, receiver_with};
 use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind};
-use dwcp_dataplane::tree::{Opening, Options, Partly};
+use dwcp_dataplane::tree::{OpenPartial, Opening, Options};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -15,7 +15,7 @@ fn content() -> Vec<u8> {
     (0..SIZE).map(|at| (at % 251) as u8).collect()
 }
 
-fn open(receiver: &mut dwcp_dataplane::tree::Receiver, number: u64, mtime_s: i64) -> Partly {
+fn open(receiver: &mut dwcp_dataplane::tree::Receiver, number: u64, mtime_s: i64) -> OpenPartial {
     let header = EntryHeader { object: number, size: SIZE, mtime_s, ..header(EntryKind::Object) };
     let mut opened = receiver.unpack(&pack(&[(header, b"d/large", b"")])).unwrap().opened;
     match opened.remove(0).opening {
@@ -24,7 +24,7 @@ fn open(receiver: &mut dwcp_dataplane::tree::Receiver, number: u64, mtime_s: i64
     }
 }
 
-fn write(partly: &Partly, chunk: u64) {
+fn write(partly: &OpenPartial, chunk: u64) {
     let (start, end) = (chunk * CHUNK, ((chunk + 1) * CHUNK).min(SIZE));
     let partial = partly.partial.as_ref().unwrap();
     assert!(partial.begin());

@@ -34,7 +34,7 @@ impl Mirror {
 
     fn send(&self, tree: TreeOptions, receiver: Receiver) -> Report {
         let scanner = Scanner::new(source(self.from.join("")), Filters::default(), Limits::default());
-        deliver(scanner.treating(tree), receiver)
+        deliver(scanner.with_options(tree), receiver)
     }
 
     fn send_limited(&self, tree: TreeOptions, max_delete: u64) -> Report {
@@ -154,7 +154,7 @@ fn a_directory_that_fails_at_the_end_prevents_all_deletions() {
 fn a_file_that_cannot_replace_its_directory_prevents_all_deletions() {
     let mirror = Mirror::new(&["a", "z"], &["a/stale", "z/spared.o", "stale"]);
     let filters = Filters::parse(&crate::filtering::list(&["- *.o"])).unwrap();
-    let receiver = receiver_with(&mirror.to, Options::of(DELETE)).unwrap().sparing(filters);
+    let receiver = receiver_with(&mirror.to, Options::of(DELETE)).unwrap().with_filters(filters);
     assert_eq!(mirror.send(DELETE, receiver).totals.changes.deleted, 0);
     assert_eq!(names(&mirror.to), ["a", "a/stale", "stale", "z", "z/spared.o"]);
 }

@@ -100,7 +100,7 @@ fn one_file_system_skips_the_contents_of_mounts() {
     for (sources, inside) in [(&["/dev/"][..], false), (&["/dev/", "/dev/shm"][..], true)] {
         let sources = sources.iter().flat_map(source).collect();
         let scanner = Scanner::new(sources, Filters::parse(&rules).unwrap(), Limits::default());
-        let (packs, finals) = drain(scanner.treating(TreeOptions::ONE_FILE_SYSTEM));
+        let (packs, finals) = drain(scanner.with_options(TreeOptions::ONE_FILE_SYSTEM));
         let packed: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
         let has = |name: &str| packed.iter().any(|entry| entry.name == name.as_bytes());
         assert_eq!((has("shm"), has(&format!("shm/{name}/file"))), (true, inside));

@@ -1,7 +1,7 @@
 //! Shared test helpers: a single-threaded transfer, hand-made entries, and snapshots of trees for comparison.
 use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, Pack, PackWriter, TreeOptions, open_pack};
 use dwcp_dataplane::tree::{
-    Base, Failure, Filled, Filters, Limits, Opening, Options, Partly, Receiver, Root, Scanner, Source,
+    Base, Failure, Filled, Filters, Limits, OpenPartial, Opening, Options, Receiver, Root, Scanner, Source,
     Totals, TreeError, holes, verify_unchanged,
 };
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(crate) fn source(path: impl AsRef<Path>) -> Vec<Source> {
 
 /// A scanner that offers files, as for a receiver that replies to offers.
 pub(crate) fn offering_scanner(from: &Path, tree: TreeOptions, limits: Limits) -> Scanner {
-    let mut scanner = Scanner::new(source(from), Filters::default(), limits).treating(tree).at_attempt(1);
+    let mut scanner = Scanner::new(source(from), Filters::default(), limits).with_options(tree).at_attempt(1);
     scanner.may_offer(true);
     scanner
 }
@@ -91,8 +91,8 @@ pub(crate) fn send_with(
     to: impl AsRef<Path>,
 ) -> Report {
     let filters = || Filters::parse(rules).unwrap();
-    let scanner = Scanner::new(source(from), filters(), Limits::default()).treating(tree);
-    deliver(scanner, receiver_with(to, Options::of(tree)).unwrap().sparing(filters()))
+    let scanner = Scanner::new(source(from), filters(), Limits::default()).with_options(tree);
+    deliver(scanner, receiver_with(to, Options::of(tree)).unwrap().with_filters(filters()))
 }
 
 /// Delivers all packs and objects of a scanner to a receiver.
@@ -134,7 +134,7 @@ pub(crate) fn deliver_with_replies(mut scanner: Scanner, mut receiver: Receiver)
                 other => other.unwrap(),
             }
         }
-        scanner.hear(unpacked.offered.question, &unpacked.offered.missing);
+        scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
         end = filled.end;
     }
     let finals = scanner.fill_finals(&mut space);
@@ -144,7 +144,7 @@ pub(crate) fn deliver_with_replies(mut scanner: Scanner, mut receiver: Receiver)
 }
 
 /// A handle of a partial file.
-pub(crate) fn handle(partly: &Partly) -> File {
+pub(crate) fn handle(partly: &OpenPartial) -> File {
     File::from(partly.file.try_clone().unwrap())
 }
 

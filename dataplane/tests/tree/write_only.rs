@@ -16,7 +16,8 @@ fn pair() -> (tempfile::TempDir, PathBuf, PathBuf) {
 }
 
 fn sent(tree: TreeOptions, from: &Path, to: &Path) -> Report {
-    let scanner = Scanner::new(source(from.join("")), Filters::default(), Limits::default()).treating(tree);
+    let scanner =
+        Scanner::new(source(from.join("")), Filters::default(), Limits::default()).with_options(tree);
     let options = Options { write_only: true, ..Options::of(tree) };
     deliver(scanner, receiver_with(to, options).unwrap())
 }

@@ -1,7 +1,7 @@
 //! The simulated disk: executes a worker's operations when they are due, including chunk reads and writes. The sender's
 //! tree operations are in `scanner`, and the receiver's in `tree`.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{Code, ContentId, EARLY_PACKS_MAX, Held, PACK_HEAD_BYTES, PackHead};
+use dwcp_abi::wire::{BaselineRef, Code, ContentId, EARLY_PACKS_MAX, PACK_HEAD_BYTES, PackHead};
 use dwcp_engine::{Hash, Source, SubtreeDigests, Time, ZERO_CHUNK};
 
 use super::node::File;
@@ -162,6 +162,6 @@ impl World {
 }
 
 /// Callers use only a few lengths, so a sender's guess of the baseline is often right.
-pub(super) fn baseline(length: u64) -> Held {
-    Held { content: ContentId([7; 16]), length }
+pub(super) fn baseline(length: u64) -> BaselineRef {
+    BaselineRef { content: ContentId([7; 16]), length }
 }

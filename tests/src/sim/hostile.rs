@@ -1,9 +1,10 @@
 //! A hostile peer. It sends frames with valid checksums and invalid contents, in any order and beyond its credit.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Ack, CHUNK_BYTES, ChunkRanges, Close, Code, ContentId, FLAG_AHEAD, FLAG_OWNER, FetchRequest, FrameHeader,
-    FrameKind, GivenDictionary, Held, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone,
-    ObjectEnd, ObjectOpened, ObjectPlain, Signature, SignatureRequest, TreeOptions, Wanted, checksum,
+    Ack, BaselineRef, CHUNK_BYTES, ChunkRanges, Close, Code, ContentId, FLAG_OWNER, FLAG_SPECULATIVE,
+    FetchRequest, FrameHeader, FrameKind, GivenDictionary, JobAbort, JobAccept, JobDone, JobEnd, JobOpen,
+    JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature, SignatureRequest,
+    TreeOptions, checksum,
 };
 use dwcp_engine::{LaneId, PeerId};
 
@@ -137,7 +138,7 @@ impl World {
             sequence = self.some_number();
         }
         let job = self.some_job();
-        let flags = self.rng.pick(&[0, FLAG_OWNER, FLAG_AHEAD, FLAG_OWNER | FLAG_AHEAD]);
+        let flags = self.rng.pick(&[0, FLAG_OWNER, FLAG_SPECULATIVE, FLAG_OWNER | FLAG_SPECULATIVE]);
         let attempt = self.rng.between(1, 2) as u32;
         if self.rng.chance(500) {
             let pack = self.pack();
@@ -214,7 +215,7 @@ impl World {
             .encode(&mut bytes),
             FrameKind::ObjectOpened => {
                 let chunks = ChunkRanges::of_bytes([(a.min(b), b)], c);
-                let baseline = Held { content: ContentId([1; 16]), length: if flag { 0 } else { a } };
+                let baseline = BaselineRef { content: ContentId([1; 16]), length: if flag { 0 } else { a } };
                 ObjectOpened { object, held: flag, chunks, baseline }.encode(&mut bytes)
             }
             FrameKind::ObjectPlain => {
@@ -223,11 +224,11 @@ impl World {
             }
             FrameKind::SignatureRequest => SignatureRequest { object, seed: a }.encode(&mut bytes),
             FrameKind::Signature => {
-                let baseline = Held { content: ContentId([1; 16]), length: b };
+                let baseline = BaselineRef { content: ContentId([1; 16]), length: b };
                 let (offset, total) = (a as u32, c as u32);
                 Signature { object, baseline, offset, total, bytes: text }.encode(&mut bytes)
             }
-            FrameKind::Wanted => Wanted { question: a, missing: text }.encode(&mut bytes),
+            FrameKind::Wanted => OfferReply { question: a, missing: text }.encode(&mut bytes),
             FrameKind::TaskBack => {
                 bytes[..8].copy_from_slice(&(a >> self.rng.below(60)).to_le_bytes());
                 Ok(8)

@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use dwcp_abi::wire::{FrameHeader, TASK_PAYLOAD_MAX, TreeOptions};
 use dwcp_engine::{
-    BufferId, Config, Engine, FileId, JobKey, LaneId, Leftovers, Offers, PackId, PeerId, Tell, Time,
+    BufferId, Config, Engine, FileId, JobKey, LaneId, Offers, PackId, PartialFilePolicy, PeerId, Time,
+    WorkerMessage,
 };
 
 use super::op::Completion;
@@ -42,7 +43,7 @@ pub(super) struct Worker {
     pub(super) busy: BTreeSet<BufferId>,
     pub(super) lanes: Vec<Option<Lane>>,
     pub(super) completions: Vec<Completion>,
-    pub(super) tells: VecDeque<(u16, Tell)>,
+    pub(super) tells: VecDeque<(u16, WorkerMessage)>,
     pub(super) turn_at: Option<Time>,
 }
 
@@ -134,7 +135,7 @@ pub(super) struct Tree {
 pub(super) struct TreeObject {
     pub(super) entry: usize,
     pub(super) file: Option<FileId>,
-    pub(super) place: dwcp_engine::Place,
+    pub(super) place: dwcp_engine::TargetState,
 }
 
 impl Node {
@@ -201,7 +202,7 @@ impl Worker {
             packs_max: scenario.packs_max,
             objects_max: scenario.objects_max,
             jobs_max: JOBS_MAX,
-            patience: JOB_TIMEOUT,
+            timeout: JOB_TIMEOUT,
         };
         Self {
             engine: Engine::new(config),
@@ -236,12 +237,12 @@ pub(super) const JOB_TIMEOUT: Time = 10 * SECOND;
 
 impl Node {
     /// Closes a tree, and keeps or removes its partial files.
-    pub(super) fn close_tree(&mut self, key: JobKey, leftovers: Leftovers) {
+    pub(super) fn close_tree(&mut self, key: JobKey, leftovers: PartialFilePolicy) {
         let tree = self.trees.remove(&key);
         self.over.insert(key);
         match leftovers {
-            Leftovers::Keep => self.leave(|tree| tree == key),
-            Leftovers::Remove => {
+            PartialFilePolicy::Keep => self.leave(|tree| tree == key),
+            PartialFilePolicy::Remove => {
                 self.files.retain(|_, file| !matches!(file, File::Partial { tree, .. } if *tree == key));
                 let job = tree.and_then(|tree| tree.job);
                 self.leftovers.retain(|&(other, _), _| Some(other) != job);

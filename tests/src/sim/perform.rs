@@ -50,7 +50,7 @@ impl World {
                 self.start_scanner(node, worker, job, (asked.map(|asked| asked.sources), offers));
             }
             Output::Fill { job } => self.on_scanner(node, worker, job, |serial| Op::Fill { job, serial }),
-            Output::FillFinals { job } => {
+            Output::FillDirMetadata { job } => {
                 self.on_scanner(node, worker, job, |serial| Op::FillFinals { job, serial });
             }
             Output::DropPack { pack } => {
@@ -67,7 +67,7 @@ impl World {
                 let serial = serial.expect("an object is prepared while its scanner is open");
                 self.start(node, worker, Op::Prepare { job, serial, object, file });
             }
-            Output::HearSignature { job, object, part } => {
+            Output::OnSignature { job, object, part } => {
                 let part = Signature::decode(&part).expect("the engine has read it");
                 let serial = self.nodes[node].scanners.get(&job).map(|scanner| scanner.serial);
                 // The last part completes the preparation, even if earlier parts were lost.
@@ -76,7 +76,7 @@ impl World {
                     self.complete(node, worker, Completion::Prepared { job, serial, object });
                 }
             }
-            Output::HearWanted { job, question, missing } => {
+            Output::OnOfferReply { job, question, missing } => {
                 self.hear_wanted(node, worker, job, question, &missing);
             }
             Output::Sign { job, object, .. } => {
@@ -125,7 +125,7 @@ impl World {
             Output::Ended { job, attempt, outcome, counts, text, .. } => {
                 self.ended(node, job, attempt, (outcome, counts), text);
             }
-            Output::Tell { worker: to, tell } => {
+            Output::ToWorker { worker: to, tell } => {
                 assert_ne!(usize::from(to), worker, "a worker sends a message to itself");
                 self.nodes[node].workers[usize::from(to)].tells.push_back((worker as u16, tell));
                 self.wake(node, usize::from(to));

@@ -2,7 +2,7 @@
 //! changed. Called by the fake driver's operations.
 use std::rc::Rc;
 
-use dwcp_abi::wire::{Code, Held, TASK_PAYLOAD_MAX};
+use dwcp_abi::wire::{BaselineRef, Code, TASK_PAYLOAD_MAX};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, JobKey, Offers, PackId};
 
 use super::disk::{FAILED, FINAL, LARGE, OFFERED, SMALL, baseline, job_of};
@@ -114,7 +114,7 @@ impl World {
             let ahead = match self.rng.below(4) {
                 0 => None,
                 1 => Some(baseline(self.rng.between(1, 2))),
-                _ => Some(Held::NOTHING),
+                _ => Some(BaselineRef::NOTHING),
             };
             let differs = ahead.is_some_and(|guess| guess.length > 0);
             let against = if differs { Against::Baseline } else { Against::Nothing };

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{Code, Held, PACK_HEAD_BYTES, PackHead, TreeOptions};
-use dwcp_engine::{FileId, Files, Hash, JobKey, Leftovers, OpenedObject, Place, TaskId};
+use dwcp_abi::wire::{BaselineRef, Code, PACK_HEAD_BYTES, PackHead, TreeOptions};
+use dwcp_engine::{FileId, Files, Hash, JobKey, OpenedObject, PartialFilePolicy, TargetState, TaskId};
 
 use super::disk::{FAILED, FINAL, LARGE, OFFERED, SMALL, baseline, job_of};
 use super::node::{File, TreeObject};
@@ -116,7 +116,7 @@ impl World {
                     let stamp = u64::from_le_bytes(*stamp);
                     entries += 1;
                     let (place, held) = self.place(node, key, entry, object, (size, stamp));
-                    failures += u64::from(matches!(place, Place::Refused(_)));
+                    failures += u64::from(matches!(place, TargetState::Refused(_)));
                     let baseline = self.baseline(node, key, place);
                     let placed = OpenedObject { object, place, size, held, baseline };
                     if baseline.length > 0 && placed.held.is_empty() && self.rng.chance(READ_PER_MILLE) {
@@ -145,10 +145,10 @@ impl World {
     }
 
     /// The existing file's baseline, if the sender has asked for baselines.
-    fn baseline(&mut self, node: usize, key: JobKey, place: Place) -> Held {
+    fn baseline(&mut self, node: usize, key: JobKey, place: TargetState) -> BaselineRef {
         let asked = self.nodes[node].trees.get(&key).is_some_and(|tree| tree.baselines);
-        if !asked || !matches!(place, Place::Open(_)) || self.rng.chance(300) {
-            return Held::NOTHING;
+        if !asked || !matches!(place, TargetState::Open(_)) || self.rng.chance(300) {
+            return BaselineRef::NOTHING;
         }
         baseline(self.rng.between(1, 2))
     }
@@ -169,10 +169,10 @@ impl World {
         entry: usize,
         object: u64,
         (size, stamp): (u64, u64),
-    ) -> (Place, Vec<(u64, u64)>) {
+    ) -> (TargetState, Vec<(u64, u64)>) {
         let file = FileId(self.nodes[node].number());
         let node = &mut self.nodes[node];
-        let no_target = (Place::Refused(Code::Io), Vec::new());
+        let no_target = (TargetState::Refused(Code::Io), Vec::new());
         let Some(tree) = node.trees.get_mut(&key) else { return no_target };
         if let Some(known) = tree.objects.get(&object) {
             return (known.place, Vec::new());
@@ -185,16 +185,16 @@ impl World {
             && node.visible.contains_key(&(job, entry));
         let refused = source.is_none_or(|entry| entry.refused) || size > OBJECT_MAX;
         let place = match (held, refused) {
-            (true, _) => Place::Held,
+            (true, _) => TargetState::Held,
             (false, true) => {
                 tree.failures += 1;
                 tree.text = format!("entry {entry}: not allowed");
-                Place::Refused(Code::Forbidden)
+                TargetState::Refused(Code::Forbidden)
             }
-            (false, false) => Place::Open(file),
+            (false, false) => TargetState::Open(file),
         };
         let (mut object_file, mut held) = (None, Vec::new());
-        if place == Place::Open(file) {
+        if place == TargetState::Open(file) {
             let partial = Partial::open(node.leftovers.remove(&(job, entry)), (job, entry), (size, stamp));
             held = partial.held();
             self.resumed += u64::from(!held.is_empty());
@@ -259,7 +259,7 @@ impl World {
         let node = &mut self.nodes[node];
         let tree = node.trees.get(&key).filter(|tree| tree.serial == serial)?;
         let (failures, text) = (tree.failures, tree.text.clone());
-        node.close_tree(key, Leftovers::Remove);
+        node.close_tree(key, PartialFilePolicy::Remove);
         Some(Completion::Finished { job: key, serial, failures, text })
     }
 }

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{
     CHUNK_HEAD_BYTES, ChunkHead, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind, ObjectEnd,
     PACK_HEAD_BYTES, PackHead, checksum,
 };
-use dwcp_engine::{BufferId, Input, JobKey, Lack, LaneId, Output, Owner, PeerId};
+use dwcp_engine::{BufferId, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
 
 use super::node::{Against, File};
 use super::op::Completion;
@@ -33,7 +33,7 @@ impl World {
         let completions = std::mem::take(&mut state.completions);
         let tells = std::mem::take(&mut state.tells);
         for (from, tell) in tells {
-            state.engine.handle(self.now, Input::Told { worker: from, tell });
+            state.engine.handle(self.now, Input::FromWorker { worker: from, tell });
         }
         for completion in completions {
             self.feed(node, worker, completion);
@@ -78,7 +78,7 @@ impl World {
                 let (lane, peer, instance, end) = (*lane, *peer, *instance, *end);
                 let pay = self.rng.chance(DELTAS_WORTHWHILE_PER_MILLE);
                 let state = &mut self.nodes[node].workers[worker];
-                state.engine.handle(now, Input::Deltas { peer, pay });
+                state.engine.handle(now, Input::Deltas { peer, worthwhile: pay });
                 state.completions.push(Completion::Arrived { lane });
                 self.wake(node, worker);
                 let up = Input::LaneUp { lane, peer, instance, end };
@@ -147,7 +147,7 @@ impl World {
                 end: *end,
             },
             Completion::FinalsFilled { job, pack, entries, end, .. } => {
-                Input::FinalsFilled { job: *job, pack: *pack, entries: *entries, end: *end }
+                Input::DirMetadataFilled { job: *job, pack: *pack, entries: *entries, end: *end }
             }
             Completion::Offers { job, offers, .. } => Input::Offers { job: *job, offers: *offers },
             Completion::Wanted { job, question, missing, held, .. } => {
@@ -157,7 +157,7 @@ impl World {
                 Input::Prepared { job: *job, object: *object, whole: object.is_multiple_of(2) }
             }
             Completion::Unknown { job, object, .. } => {
-                Input::AskSignature { job: *job, object: *object, seed: 5 }
+                Input::RequestSignature { job: *job, object: *object, seed: 5 }
             }
             Completion::Signed { job, object, signature, .. } => {
                 Input::Signed { job: *job, object: *object, signature: signature.clone() }
@@ -263,8 +263,9 @@ impl World {
             self.check_not_held(node, worker, lane, &header, &head);
             if head.codec == Codec::Block && self.rng.chance(DECODE_FAILURE_PER_MILLE) {
                 self.unmade += 1;
-                let lack = self.rng.pick(&[Lack::Baseline, Lack::Changed, Lack::Parts]);
-                Input::Unmade { lane, header, head, buffer, lack }
+                let lack =
+                    self.rng.pick(&[MissingInput::Baseline, MissingInput::Changed, MissingInput::Parts]);
+                Input::DecodeFailed { lane, header, head, buffer, lack }
             } else {
                 Input::Chunk { lane, header, head, buffer }
             }

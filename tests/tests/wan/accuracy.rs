@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use dwcp_sys::socket::tcp_figures;
+use dwcp_sys::socket::tcp_stats;
 use dwcp_wan::Emulator;
 
 use crate::{both_ways, start};
@@ -23,7 +23,7 @@ fn no_round_trip_is_shorter_than_configured() {
         let target = listener.local_addr().unwrap();
         for _ in 0..3 {
             let client = emulator.first().run(|| TcpStream::connect(target)).unwrap();
-            let rtt = Duration::from_micros(u64::from(tcp_figures(&client).unwrap().rtt_min_us));
+            let rtt = Duration::from_micros(u64::from(tcp_stats(&client).unwrap().rtt_min_us));
             assert!(
                 rtt + ROUNDING >= Duration::from_millis(round_trip_ms),
                 "{round_trip_ms} ms took {rtt:?}"

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use dwcp_consensus::{
-    Anchor, Batch, Buffers, Bytes, Config, Crypto, Digest, Ed25519, EpochParts, Epochs, Input, Maker, Output,
-    Plan, Replica as _, ReplicaId, Start, TransactionId,
+    Anchor, Batch, Buffers, Bytes, Config, Crypto, Digest, Ed25519, EpochConfig, EpochParts, Epochs, Input,
+    Output, Replica as _, ReplicaFactory, ReplicaId, Start, TransactionId,
 };
 
 use super::row::{Durability, Row, Signed, random, signing};
@@ -35,9 +35,9 @@ struct Keys {
     row: Row,
 }
 
-impl Maker for Keys {
-    fn config(&self, plan: &Plan, binding: Digest) -> Option<Config> {
-        let config = Config::of_plan(ReplicaId(self.me), plan, binding, Digest([1; 32]))?;
+impl ReplicaFactory for Keys {
+    fn config(&self, plan: &EpochConfig, binding: Digest) -> Option<Config> {
+        let config = Config::for_epoch(ReplicaId(self.me), plan, binding, Digest([1; 32]))?;
         let Row { batch_bytes, block_batches, .. } = self.row;
         Some(Config {
             batch_bytes_max: batch_bytes,
@@ -49,7 +49,7 @@ impl Maker for Keys {
         })
     }
 
-    fn crypto(&self, plan: &Plan) -> Box<dyn Crypto> {
+    fn crypto(&self, plan: &EpochConfig) -> Box<dyn Crypto> {
         let admission = match self.row.signed {
             Signed::Nothing => |_: &Batch| true,
             Signed::Frames => signatures::admits_frames,
@@ -179,7 +179,7 @@ fn run_replica(
     let start = Instant::now();
     let now = || start.elapsed().as_nanos() as u64 + 1;
     let me = keys.me;
-    let anchor = Anchor { plan: keys.row.plan()?, position: 0, origin: Digest::default() };
+    let anchor = Anchor { epoch_config: keys.row.plan()?, position: 0, origin: Digest::default() };
     let parts = EpochParts { me: ReplicaId(me), maker: Box::new(keys), anchor, start: Start::Fresh };
     let Ok(mut replica) = Epochs::start(parts, now()) else { bail!("cannot start a fresh replica") };
     let mut counts = [0_u64; 4];

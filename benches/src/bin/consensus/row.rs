@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use dwcp_consensus::{Ed25519, Member, Plan, ProtocolKind, ReplicaId, Rotation};
+use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, ReplicaId, Rotation};
 use dwcp_wan::Emulator;
 
 use super::signatures;
@@ -174,9 +174,10 @@ impl Row {
     }
 
     /// The epoch of all replicas. A fixed PBFT committee is the control experiment for one that is selected by trust.
-    pub(super) fn plan(&self) -> Result<Plan> {
+    pub(super) fn plan(&self) -> Result<EpochConfig> {
         let rotation = self.seats.map(|seats| Rotation { positions: 1 << 40, seats });
-        let mut plan = Plan::composed(0, self.protocol, members(self.replicas), rotation).context("plan")?;
+        let mut plan =
+            EpochConfig::new(0, self.protocol, members(self.replicas), rotation).context("plan")?;
         if plan.rotation.is_none() {
             plan.committee.truncate(self.seats.unwrap_or(self.replicas).into());
         }

@@ -95,7 +95,7 @@ impl Read for TlsReader {
             return Ok(count);
         }
         let record = self.next_record()?;
-        let fits = Opener::room_for(record.len()) <= bytes.len();
+        let fits = Opener::output_length(record.len()) <= bytes.len();
         let room = if fits { &mut *bytes } else { &mut self.plain[..] };
         let opened = self.opener.open(&mut self.sealed[record], room).map_err(io::Error::other)?;
         match opened {

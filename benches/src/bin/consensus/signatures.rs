@@ -1,7 +1,7 @@
 //! Client signatures, per transaction or per frame, for the rows that measure the cost of verification.
 use std::sync::LazyLock;
 
-use dwcp_consensus::{Batch, SignedBytes, TransactionId, all_signed};
+use dwcp_consensus::{Batch, SignedBytes, TransactionId, verify_batch};
 use ed25519_zebra::{SigningKey, VerificationKey};
 
 use super::PAYLOAD_BYTES;
@@ -36,7 +36,7 @@ pub(super) fn are_signed<'a>(transactions: impl Iterator<Item = (TransactionId, 
         let (statement, signature) = payload.split_last_chunk()?;
         Some(SignedBytes { key: keys(transaction).1, statement, signature: *signature })
     });
-    signed.collect::<Option<Vec<_>>>().is_some_and(|signed| all_signed(&signed))
+    signed.collect::<Option<Vec<_>>>().is_some_and(|signed| verify_batch(&signed))
 }
 
 /// The admission check for another replica's batch.
@@ -78,7 +78,7 @@ pub(super) fn are_signed_frames(entries: &[u8]) -> bool {
         statement: digest.as_bytes(),
         signature: *signature,
     });
-    all_signed(&signed.collect::<Vec<_>>())
+    verify_batch(&signed.collect::<Vec<_>>())
 }
 
 /// The admission check for another replica's batch.

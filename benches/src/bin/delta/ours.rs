@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_hde::{
-    Against, Auto, BLOCK_PLAIN_MAX, Baseline, ContentId, Decoder, Dictionary, Encoder, Index, Known, Limits,
-    MemoryBaseline, SEGMENT_BYTES_MAX,
+    Auto, BLOCK_PLAIN_MAX, Baseline, ContentId, Decoder, Dictionary, Encoder, Index, Limits, MatchContext,
+    MemoryBaseline, Resolver, SEGMENT_BYTES_MAX,
 };
 
 use crate::Row;
@@ -15,7 +15,7 @@ use dwcp_benches::measure::thread_cpu_s;
 /// A resolver with one baseline.
 struct One<'a>(MemoryBaseline<'a>);
 
-impl Known for One<'_> {
+impl Resolver for One<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
         (self.0.id() == id).then_some(&self.0)
     }
@@ -30,7 +30,7 @@ pub(crate) fn of_two_threads(pair: &Pair, level: u8) -> Result<f64> {
     let known = MemoryBaseline::new(&pair.baseline);
     let index = Index::new(&pair.baseline);
     let encode = |first: usize| -> Result<()> {
-        let against = Against::whole(&known, &index).context("the baseline is in memory")?;
+        let against = MatchContext::whole(&known, &index).context("the baseline is in memory")?;
         let mut encoder = Encoder::new(Limits::new(BLOCK_PLAIN_MAX, 1000)?);
         let (mut auto, mut blocks, mut spans) = (Auto::new(level), Vec::new(), Vec::new());
         for part in pair.target.chunks(PART_BYTES).skip(first).step_by(2) {
@@ -63,7 +63,7 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<(Row, String)> {
     let start = thread_cpu_s()?;
     let index = Index::new(&pair.baseline);
     let index_s = thread_cpu_s()? - start;
-    let against = Against::whole(&known.0, &index).context("the baseline is in memory")?;
+    let against = MatchContext::whole(&known.0, &index).context("the baseline is in memory")?;
     let (mut blocks, mut spans) = (Vec::new(), Vec::new());
     let mut auto = Auto::new(level);
     let start = thread_cpu_s()?;

@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
-use dwcp_dataplane::baselines::{Against, FileBaseline, Front, Map, Only, Search, Ways};
+use dwcp_dataplane::baselines::{
+    BaselineIndex, DeltaOptions, FileBaseline, FilePrefix, PreparedBaseline, Search, SingleBaseline,
+};
 use dwcp_hde::{
-    BlockCodec, Choice, Chooser, Conditions, Configured, Decoder, Encoded, Encoder, Limits, ObjectMemory,
-    WINDOW_BYTES, content_id, encoded_length_max,
+    BlockCodec, Choice, CodecSelector, Conditions, Configured, Decoder, Encoded, Encoder, Limits,
+    ProbeBackoff, WINDOW_BYTES, content_id, encoded_length_max,
 };
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
@@ -26,11 +28,11 @@ const RATIO_MIN_THOUSANDTHS: u32 = 1100;
 /// A worker's encoding state for one object.
 struct Sender {
     encoder: Encoder,
-    chooser: Chooser,
-    memory: ObjectMemory,
+    chooser: CodecSelector,
+    memory: ProbeBackoff,
     conditions: Conditions,
-    ways: Ways,
-    baseline: Option<(Arc<Against>, Search)>,
+    ways: DeltaOptions,
+    baseline: Option<(Arc<PreparedBaseline>, Search)>,
     scratch: Vec<u8>,
 }
 
@@ -51,11 +53,12 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
     let target = Arc::new(OwnedFd::from(file(&pair.target)?));
     let start = thread_cpu_s()?;
     // Cached during the search, as the indexes of stored versions are.
-    let map = Map::draw(&at_sender)?.context("the baseline does not match its content ID")?;
+    let map = BaselineIndex::build(&at_sender)?.context("the baseline does not match its content ID")?;
     let index_s = thread_cpu_s()? - start;
     // With more than five workers, the windows would be smaller.
     let search = Search::new(WINDOW_BYTES, Some(Arc::clone(&target)));
-    let mut sender = Sender::new(level, Some((Arc::new(Against::new(at_sender, map.clone())), search)))?;
+    let mut sender =
+        Sender::new(level, Some((Arc::new(PreparedBaseline::new(at_sender, map.clone())), search)))?;
     let start = thread_cpu_s()?;
     let sent = sender.send(&pair.target);
     let encode_s = thread_cpu_s()? - start;
@@ -85,14 +88,14 @@ fn file(bytes: &[u8]) -> Result<File> {
 }
 
 impl Sender {
-    fn new(level: u8, baseline: Option<(Arc<Against>, Search)>) -> Result<Self> {
+    fn new(level: u8, baseline: Option<(Arc<PreparedBaseline>, Search)>) -> Result<Self> {
         let configured = Configured::Fixed(Choice::new(BlockCodec::Zstd, level)?);
         Ok(Self {
             encoder: Encoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?),
-            chooser: Chooser::new(),
-            memory: ObjectMemory::default(),
+            chooser: CodecSelector::new(),
+            memory: ProbeBackoff::default(),
             conditions: Conditions { link_bytes_per_s: None, cores_thousandths: 1000, configured },
-            ways: Ways { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
+            ways: DeltaOptions { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
             baseline,
             scratch: vec![1; encoded_length_max(CHUNK)],
         })
@@ -145,7 +148,7 @@ impl Sent {
             let (bytes, rest) = data.split_at(chunk.length);
             data = rest;
             if chunk.is_block {
-                let known = Only(Some(baseline), Some(Front { file: target, length }));
+                let known = SingleBaseline(Some(baseline), Some(FilePrefix { file: target, length }));
                 decoder.decode_with(bytes, plain.len() as u32, &known, plain)?;
             } else {
                 plain.copy_from_slice(bytes);

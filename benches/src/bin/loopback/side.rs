@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, FRAME_HEADER_BYTES, FrameHeader, FrameKind, Held,
+    BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
     PACK_HEAD_BYTES, PackHead, TreeOptions, checksum,
 };
 use dwcp_benches::setting;
 use dwcp_dataplane::worker::UNSENT_BYTES;
 use dwcp_engine::{
     BufferId as Large, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId,
-    OpenedObject, Output, Owner, PackId, PeerId, Place,
+    OpenedObject, Output, Owner, PackId, PeerId, TargetState,
 };
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BackendChoice, BufferId, Completion, Handle, Options, Proactor, Span, Wait};
@@ -89,7 +89,7 @@ impl<'a> Side<'a> {
             packs_max: 32,
             objects_max: 128,
             jobs_max: 1,
-            patience: 30_000_000_000,
+            timeout: 30_000_000_000,
         });
         let mut small: Vec<BufferId> = proactor.small().collect();
         let mut lanes = Vec::new();
@@ -208,8 +208,8 @@ impl<'a> Side<'a> {
         match output {
             Output::OpenScanner { job, .. } => self.input(Input::ScannerOpened { job, result: Ok(()) }),
             Output::Fill { job } => self.fill(job),
-            Output::FillFinals { job } => {
-                self.input(Input::FinalsFilled { job, pack: PackId(2), entries: 0, end: true });
+            Output::FillDirMetadata { job } => {
+                self.input(Input::DirMetadataFilled { job, pack: PackId(2), entries: 0, end: true });
             }
             Output::CheckSource { job, object, .. } => {
                 self.input(Input::SourceChecked { job, object, check: FinalCheck::Unchanged });
@@ -238,10 +238,10 @@ impl<'a> Side<'a> {
     fn unpack(&mut self, task: dwcp_engine::TaskId) {
         let opened = vec![OpenedObject {
             object: 0,
-            place: Place::Open(FileId(0)),
+            place: TargetState::Open(FileId(0)),
             size: self.bytes,
             held: Vec::new(),
-            baseline: Held::NOTHING,
+            baseline: BaselineRef::NOTHING,
         }];
         self.input(Input::Unpacked { task, entries: 1, bytes: 0, opened, failures: 0, fatal: None });
     }

@@ -61,7 +61,7 @@ fn move_all(
         proactor.turn(Wait::Until(Duration::from_secs(30)), &mut completions)?;
         ensure!(!completions.is_empty(), "the stream is stalled");
         for completion in completions.drain(..) {
-            let error = proactor.pair_trouble(handle).unwrap_or("unknown error");
+            let error = proactor.pair_error(handle).unwrap_or("unknown error");
             let moved = completion.result.with_context(|| error.to_owned())?;
             ensure!(moved == SEND_BYTES, "short transfer");
             done += 1;

@@ -227,8 +227,8 @@ fn waiting_job_shows_the_connection_error() {
         JobProgress { job: id, attempt: 1, state: JobState::Connecting, scanned: false, lanes: 0, counts };
     let event = Event::Progress(connecting);
     bench.jobs.handle_event(0, &event, bench.now).unwrap();
-    bench.jobs.handle_trouble(b"another", "no route");
-    bench.jobs.handle_trouble(bench.jobs.live[&id].record.request.peer.clone().as_bytes(), "refused");
+    bench.jobs.handle_peer_error(b"another", "no route");
+    bench.jobs.handle_peer_error(bench.jobs.live[&id].record.request.peer.clone().as_bytes(), "refused");
     bench.jobs.handle_event(0, &event, bench.now).unwrap();
     assert_eq!(bench.jobs.show(id).unwrap().0.error.as_deref(), Some("refused"));
     bench.progress(id, 1);

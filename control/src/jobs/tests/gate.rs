@@ -10,7 +10,7 @@ use crate::store::Recovered;
 
 /// The state of the breaker for paris.
 fn state(bench: &mut Bench) -> dwcp_policy::BreakerState {
-    bench.jobs.gate.peer_figures(bench.now)["paris"].state
+    bench.jobs.gate.peer_stats(bench.now)["paris"].state
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn simultaneous_interruptions_count_as_one_failure() {
     for id in ids {
         bench.finish(id, 1, Outcome::Interrupted);
     }
-    let stats = &bench.jobs.gate.peer_figures(bench.now)["paris"];
+    let stats = &bench.jobs.gate.peer_stats(bench.now)["paris"];
     assert_eq!((stats.state, stats.failures_total), (dwcp_policy::BreakerState::Closed, 1));
 }
 
@@ -94,7 +94,7 @@ fn a_job_waits_for_a_peer_that_has_failed_before() {
     }
     bench.finish(id, 5, Outcome::Interrupted);
     assert_eq!(bench.stored[&id].state, TransferState::Interrupted);
-    let stats = &bench.jobs.gate.peer_figures(bench.now)["paris"];
+    let stats = &bench.jobs.gate.peer_stats(bench.now)["paris"];
     assert_eq!(stats.state, dwcp_policy::BreakerState::Open);
 }
 
@@ -167,7 +167,7 @@ fn local_refusals_do_not_affect_the_peer_breaker() {
         let id = bench.create_job();
         bench.finish(id, 1, Outcome::Interrupted);
     }
-    let state = bench.jobs.gate.peer_figures(bench.now)["paris"].state;
+    let state = bench.jobs.gate.peer_stats(bench.now)["paris"].state;
     assert_eq!(state, dwcp_policy::BreakerState::Closed);
 }
 
@@ -184,7 +184,7 @@ fn job_waits_for_a_draining_peer_and_shows_why() {
         assert_eq!((shown.state, shown.error.as_deref()), (TransferState::Queued, waits));
         bench.advance(15);
     }
-    assert_eq!(bench.jobs.gate.peer_figures(bench.now)["paris"].state, dwcp_policy::BreakerState::Closed);
+    assert_eq!(bench.jobs.gate.peer_stats(bench.now)["paris"].state, dwcp_policy::BreakerState::Closed);
     bench.finish(id, 501, Outcome::Done);
     assert_eq!(bench.stored[&id].state, TransferState::Done);
 }

@@ -3,7 +3,7 @@ use dwcp_abi::link::Outcome;
 use dwcp_api::TransferState;
 
 use super::{Bench, state};
-use crate::jobs::{Order, Pace};
+use crate::jobs::{CommandResult, Pace};
 
 #[test]
 fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
@@ -12,19 +12,19 @@ fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
     let id = bench.create_job();
     bench.progress(id, 1);
     bench.commands();
-    assert!(matches!(bench.jobs.pause(id), Order::Accepted(_)));
-    assert!(matches!(bench.jobs.pause(id), Order::Already));
+    assert!(matches!(bench.jobs.pause(id), CommandResult::Accepted(_)));
+    assert!(matches!(bench.jobs.pause(id), CommandResult::Already));
     bench.settle();
     assert_eq!(bench.commands(), ["pause"]);
     bench.finish(id, 1, Outcome::Interrupted);
     assert_eq!((bench.commands(), state(&bench, id)), (vec!["forget".to_owned()], TransferState::Paused));
     bench.advance(3600);
     assert_eq!(bench.commands(), Vec::<String>::new());
-    assert!(matches!(bench.jobs.resume(id), Order::Accepted(_)));
+    assert!(matches!(bench.jobs.resume(id), CommandResult::Accepted(_)));
     bench.settle();
     assert_eq!(bench.commands(), ["forget", "start 2"]);
-    assert!(matches!(bench.jobs.resume(id), Order::Already));
-    assert!(matches!(bench.jobs.pause(99), Order::Unknown));
+    assert!(matches!(bench.jobs.resume(id), CommandResult::Already));
+    assert!(matches!(bench.jobs.pause(99), CommandResult::Unknown));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn waiting_job_pauses_immediately_and_can_be_cancelled() {
     bench.jobs.cancel(id, bench.now);
     bench.settle();
     assert_eq!(state(&bench, id), TransferState::Cancelled);
-    assert!(matches!(bench.jobs.resume(id), Order::Unknown));
+    assert!(matches!(bench.jobs.resume(id), CommandResult::Unknown));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn cancel_between_attempts_cleans_up_the_receiver() {
         bench.bytes_done = 40;
         bench.finish(id, 1, Outcome::Interrupted);
         bench.commands();
-        assert!(matches!(bench.jobs.cancel(id, bench.now), Order::Accepted(_)));
+        assert!(matches!(bench.jobs.cancel(id, bench.now), CommandResult::Accepted(_)));
         bench.settle();
         assert_eq!(bench.commands(), ["forget", "start 2", "cancel"]);
         bench.bytes_done = 0;
@@ -140,7 +140,7 @@ fn cancel_while_a_dataplane_is_down_cleans_up_the_receiver() {
         if is_own {
             bench.jobs.handle_detached();
         }
-        assert!(matches!(bench.jobs.cancel(id, bench.now), Order::Accepted(_)));
+        assert!(matches!(bench.jobs.cancel(id, bench.now), CommandResult::Accepted(_)));
         bench.settle();
         if is_own {
             bench.attach(8);
@@ -173,7 +173,9 @@ fn cancel_is_acknowledged_only_once_durable() {
     let mut bench = Bench::new();
     let id = bench.create_job();
     bench.store_works = false;
-    let Order::Accepted(mut durable) = bench.jobs.cancel(id, bench.now) else { panic!("it was refused") };
+    let CommandResult::Accepted(mut durable) = bench.jobs.cancel(id, bench.now) else {
+        panic!("it was refused")
+    };
     assert!(durable.try_recv().is_err(), "nothing is written yet");
     bench.settle();
     assert_eq!((durable.try_recv(), bench.jobs.active()), (Ok(false), 1));

@@ -5,7 +5,7 @@ use dwcp_abi::link::Outcome;
 use dwcp_api::TransferState;
 
 use super::Bench;
-use crate::jobs::Order;
+use crate::jobs::CommandResult;
 
 /// Fails an attempt for lack of space, and returns the seconds until the retry.
 fn seconds_to_next(bench: &mut Bench, id: u64, attempt: u32) -> u64 {
@@ -68,7 +68,7 @@ fn resume_skips_the_full_disk_backoff() {
     let id = bench.create_job();
     bench.finish(id, 1, Outcome::NoSpace);
     bench.commands();
-    assert!(matches!(bench.jobs.resume(id), Order::Already));
+    assert!(matches!(bench.jobs.resume(id), CommandResult::Already));
     bench.advance(1);
     assert_eq!(bench.commands(), ["forget", "start 2"]);
 }

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use super::job;
 use crate::store::database::{Database, Fault, Row, Value};
 use crate::store::doubts::InDoubt;
-use crate::store::opening::{Opening, Place};
+use crate::store::opening::{Location, Opening};
 use crate::store::sqlite::Sqlite;
 use crate::store::{Change, PageQuery, Store, thread};
 
@@ -65,7 +65,7 @@ impl Database for LostAcks {
 
 /// A store on such a database.
 fn store(directory: &Path, answers: Vec<bool>) -> Store {
-    let (mut opening, _) = Opening::new(Place::File(directory.join("control.db"))).unwrap();
+    let (mut opening, _) = Opening::new(Location::File(directory.join("control.db"))).unwrap();
     let database = Sqlite::open(&directory.join("server.db")).unwrap();
     opening.database = Box::new(LostAcks { database, answers: answers.into_iter() });
     let (requests, inbox) = mpsc::channel();
@@ -138,7 +138,7 @@ fn in_doubt_job_is_not_recovered_at_start() {
     let url = format!("postgres://dwcp@127.0.0.1:{}/postgres", server.port);
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
     let copies = server.path("control.db");
-    let place = Place::Server { server: crate::store::Server::new(&state).unwrap(), copies };
+    let place = Location::Server { server: crate::store::Server::new(&state).unwrap(), copies };
     let (mut opening, _) = Opening::new(place.clone()).unwrap();
     super::insert(&mut *opening.database, 1..3).unwrap();
     opening.doubts().handle_refused(&[(job(2, None), Change::Insert)], &Fault::Unreachable("".into()));

@@ -21,7 +21,7 @@ messages! {
         /// Stop a job's attempt and keep its partial files. Results in a `Finished` event with `Outcome::Interrupted`.
         Pause(PauseJob) = 7,
         /// Prune the stored baselines and list the rest. Results in `Baselines` events.
-        Baselines(AskBaselines<'a>) = 8,
+        Baselines(BaselinesQuery<'a>) = 8,
         /// Set a job's weight and rate limit, replacing the default [`JobShare`].
         Share(ShareJob) = 9,
         /// Control has stored the end of a job that a peer started.
@@ -112,7 +112,7 @@ records! {
 
     /// Prune and list the stored baselines. Versions that match `unused_s` and `path` are deleted, least recently used
     /// first, until the store holds at most `keep_bytes`.
-    pub struct AskBaselines<'a> {
+    pub struct BaselinesQuery<'a> {
         /// Echoed in `Baselines`.
         pub token: u64,
         /// The target size of the store; `u64::MAX` = delete nothing.

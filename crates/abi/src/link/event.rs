@@ -16,11 +16,11 @@ messages! {
         /// The command ring was corrupt and has been emptied. Control must take a snapshot and repeat its commands.
         RingReset(RingReset) = 5,
         /// Statistics of the path to a peer, about once a second while there is traffic. May be dropped.
-        Path(PathFigures<'a>) = 6,
+        Path(PathStats<'a>) = 6,
         /// Statistics of a tunnel's listener, about once a second while they change. May be dropped.
-        Tunnel(TunnelFigures<'a>) = 7,
+        Tunnel(TunnelStats<'a>) = 7,
         /// Statistics of all tunnelled connections with a peer, sent like `Tunnel`.
-        TunnelPeer(TunnelPeerFigures<'a>) = 8,
+        TunnelPeer(TunnelPeerStats<'a>) = 8,
         /// The result of a `Ping`. It is not sent if the peer never replies, so control applies a timeout.
         Pong(Pong<'a>) = 9,
         /// A part of the list of stored baselines. The parts of one reply arrive in order.
@@ -106,7 +106,7 @@ codes! {
 
 records! {
     /// Statistics of a tunnel's listener. Totals count from the start of the dataplane or the creation of the tunnel.
-    pub struct TunnelFigures<'a> {
+    pub struct TunnelStats<'a> {
         /// The configured `address:port`.
         pub listen: &'a [u8],
         /// Name of the peer.
@@ -130,7 +130,7 @@ records! {
     }
 
     /// Tunnelled connections with a peer. Totals since the dataplane started.
-    pub struct TunnelPeerFigures<'a> {
+    pub struct TunnelPeerStats<'a> {
         /// Name of the peer.
         pub peer: &'a [u8],
         /// Established tunnel lanes.
@@ -194,7 +194,7 @@ records! {
     }
 
     /// Statistics of a network path.
-    pub struct PathFigures<'a> {
+    pub struct PathStats<'a> {
         /// The peer's configured name.
         pub peer: &'a [u8],
         /// 1 = a long path, whose lanes are paced at a common rate.

@@ -12,24 +12,24 @@ mod setup;
 mod stream;
 
 pub use command::{
-    AskBaselines, CancelJob, Command, FetchJob, ForgetJob, JobOptions, PauseJob, Ping, SendJob, ShareJob,
+    BaselinesQuery, CancelJob, Command, FetchJob, ForgetJob, JobOptions, PauseJob, Ping, SendJob, ShareJob,
     Snapshot,
 };
 pub use event::{
     BaselineObject, Baselines, Counts, Event, JobFinished, JobProgress, JobState, LaneChange, Outcome,
-    PathDecision, PathFigures, PathLimit, Pong, RingReset, SnapshotEnd, TunnelFigures, TunnelPeerFigures,
-    TunnelState,
+    PathDecision, PathLimit, PathStats, Pong, RingReset, SnapshotEnd, TunnelPeerStats, TunnelState,
+    TunnelStats,
 };
 pub use incoming::{ForgetIncoming, IncomingEnded, IncomingJob};
 pub use paths::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
 };
 pub use setup::{
-    Access, Admission, Attach, Attached, CONGESTION_AUTO, Class, ENVELOPE_MAX, Export, Fairness, GuardMode,
-    Kernel, Links, LogLevel, Peer, PlanEnd, Rdma, Selector, SelectorKind, Setup, Transport, Tunnel,
-    TunnelAllow, UNABLE_TEXT_MAX, Unable, envelope, strings,
+    ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO, Class,
+    ENVELOPE_MAX, Export, Fairness, GuardMode, Kernel, Links, LogLevel, Peer, PlanEnd, Rdma, Selector,
+    SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
 };
-pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
+pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
 pub const LINK_VERSION: u32 = 17;

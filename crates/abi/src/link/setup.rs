@@ -154,10 +154,10 @@ records! {
     }
 
     /// Sent instead of [`Attached`] by a dataplane that cannot start. It then exits.
-    pub struct Unable<'a> {
+    pub struct AttachError<'a> {
         /// Always 0, which is never a [`super::LINK_VERSION`] and so distinguishes this from [`Attached`].
         pub version: u32,
-        /// The reason, for the user. UTF-8, at most [`UNABLE_TEXT_MAX`] bytes.
+        /// The reason, for the user. UTF-8, at most [`ATTACH_ERROR_TEXT_MAX`] bytes.
         pub text: &'a [u8],
     }
 
@@ -349,8 +349,8 @@ records! {
 
 /// [`Transport::congestion`]: start with bbr, and use cubic while there is no loss.
 pub const CONGESTION_AUTO: u8 = 4;
-/// Longest text of an [`Unable`].
-pub const UNABLE_TEXT_MAX: usize = 768;
+/// Longest text of an [`AttachError`].
+pub const ATTACH_ERROR_TEXT_MAX: usize = 768;
 /// Maximum size of an envelope's body.
 pub const ENVELOPE_MAX: usize = 32 * 1024;
 

@@ -11,7 +11,7 @@ use crate::codec::{codes, records};
 
 codes! {
     /// The direction of a stream.
-    pub enum StreamWay: u8 {
+    pub enum StreamDirection: u8 {
         /// From the client, to be sent to a peer.
         In = 1,
         /// To the client, fetched from a peer.
@@ -25,7 +25,7 @@ records! {
         /// [`StreamHello::MAGIC`].
         pub magic: u32,
         /// The direction.
-        pub way: StreamWay,
+        pub way: StreamDirection,
         /// The job ID.
         pub job: u64,
     }

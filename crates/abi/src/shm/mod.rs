@@ -29,7 +29,7 @@ pub use counters::CounterKind;
 pub use flows::{FLOWS_PAGE_BYTES, FLOWS_SHOWN_MAX, FlowRecord, Flows, FlowsWriter};
 pub use node::{
     FEATURES_BYTES_MAX, FEATURES_PAGE_BYTES, FLOW_CORES_MAX, Feature, Features, FeaturesWriter,
-    NODE_COUNTERS_MAX, NODE_PAGE_BYTES, NodeCounter, NodeFigures, NodeStatsWriter, ProgramFlag,
+    NODE_COUNTERS_MAX, NODE_PAGE_BYTES, NodeCounter, NodeStats, NodeStatsWriter, ProgramFlag,
 };
 pub use page::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
 pub use region::{
@@ -42,10 +42,10 @@ pub use ring::{
     SLEEPING as RING_SLEEPING_WORD, TAIL as RING_TAIL_WORD,
 };
 pub use stats::{
-    Algorithm, AlgorithmFigures, LATENCY_BOUNDS_US, LATENCY_BUCKETS, Latency, WORKER_COUNTERS_MAX,
-    WORKER_PAGE_BYTES, WorkerCounter, WorkerFigures, WorkerSnapshot, WorkerStatsWriter,
+    Algorithm, AlgorithmStats, LATENCY_BOUNDS_US, LATENCY_BUCKETS, Latency, WORKER_COUNTERS_MAX,
+    WORKER_PAGE_BYTES, WorkerCounter, WorkerSnapshot, WorkerStats, WorkerStatsWriter,
 };
 pub use traces::{
-    RECEIVED_STAGES, SENT_STAGES, TRACE_STAGES_MAX, TRACES_MAX, TRACES_PAGE_BYTES, TraceFigures, TraceRecord,
+    RECEIVED_STAGES, SENT_STAGES, TRACE_STAGES_MAX, TRACES_MAX, TRACES_PAGE_BYTES, TraceBuffer, TraceRecord,
     Traces, TracesWriter,
 };

@@ -103,17 +103,17 @@ impl ProgramFlag {
 
 /// The node's statistics, used both as the dataplane's working copy and as a reader's snapshot. 10 KiB.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeFigures {
+pub struct NodeStats {
     values: [u64; VALUES],
 }
 
-impl Default for NodeFigures {
+impl Default for NodeStats {
     fn default() -> Self {
         Self { values: [0; VALUES] }
     }
 }
 
-impl NodeFigures {
+impl NodeStats {
     /// Reads the node's page.
     ///
     /// # Errors
@@ -181,7 +181,7 @@ impl<M: Memory> NodeStatsWriter<M> {
     }
 
     /// Publishes the statistics atomically.
-    pub fn publish(&mut self, stats: &NodeFigures) {
+    pub fn publish(&mut self, stats: &NodeStats) {
         self.page.publish(&stats.values);
     }
 }
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn every_flow_counter_has_its_own_slot() {
         let words = words(NODE_PAGE_BYTES);
-        let mut stats = NodeFigures::default();
+        let mut stats = NodeStats::default();
         let mut next = 1;
         let mut each = Vec::new();
         for core in 0..FLOW_CORES_MAX {
@@ -327,7 +327,7 @@ mod tests {
         stats.set(NodeCounter::Programs, ProgramFlag::ClassifyEgress.bit());
         NodeStatsWriter::attach(&words[..]).publish(&stats);
 
-        let read = NodeFigures::read(&words[..]).unwrap();
+        let read = NodeStats::read(&words[..]).unwrap();
         assert_eq!(read, stats);
         for (core, direction, class, flow) in each {
             assert_eq!(read.flow(core, direction, class), flow);

@@ -1,4 +1,4 @@
-//! The statistics of one worker. The worker counts in its private [`WorkerFigures`] and publishes them once per loop
+//! The statistics of one worker. The worker counts in its private [`WorkerStats`] and publishes them once per loop
 //! iteration. Control reads a [`WorkerSnapshot`] on demand. The values are untrusted and are used only as numbers.
 //!
 //! ```text
@@ -159,7 +159,7 @@ impl Algorithm {
 
 /// The statistics of one algorithm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct AlgorithmFigures {
+pub struct AlgorithmStats {
     /// Chunks and packs.
     pub blocks: u64,
     /// Bytes before encoding.
@@ -172,17 +172,17 @@ pub struct AlgorithmFigures {
 
 /// A worker's private copy of its statistics.
 #[derive(Debug, Clone)]
-pub struct WorkerFigures {
+pub struct WorkerStats {
     values: [u64; VALUES],
 }
 
-impl Default for WorkerFigures {
+impl Default for WorkerStats {
     fn default() -> Self {
         Self { values: [0; VALUES] }
     }
 }
 
-impl WorkerFigures {
+impl WorkerStats {
     /// Adds to a counter, wrapping on overflow.
     #[inline]
     pub fn add(&mut self, counter: WorkerCounter, amount: u64) {
@@ -203,7 +203,7 @@ impl WorkerFigures {
     }
 
     /// Adds an encoding result to all counters that it affects.
-    pub fn compressed(&mut self, algorithm: Algorithm, result: AlgorithmFigures) {
+    pub fn compressed(&mut self, algorithm: Algorithm, result: AlgorithmStats) {
         self.add(WorkerCounter::CompressBytesIn, result.bytes_in);
         self.add(WorkerCounter::CompressBytesOut, result.bytes_out);
         if algorithm == Algorithm::Delta {
@@ -242,7 +242,7 @@ impl<M: Memory> WorkerStatsWriter<M> {
     }
 
     /// Publishes the statistics atomically.
-    pub fn publish(&mut self, stats: &WorkerFigures) {
+    pub fn publish(&mut self, stats: &WorkerStats) {
         self.page.publish(&stats.values);
     }
 }
@@ -280,9 +280,9 @@ impl WorkerSnapshot {
 
     /// The statistics of one algorithm.
     #[must_use]
-    pub fn algorithm(&self, algorithm: Algorithm) -> AlgorithmFigures {
+    pub fn algorithm(&self, algorithm: Algorithm) -> AlgorithmStats {
         let word = |offset| self.values[algorithm.first_word() + offset];
-        AlgorithmFigures { blocks: word(0), bytes_in: word(1), bytes_out: word(2), ns: word(3) }
+        AlgorithmStats { blocks: word(0), bytes_in: word(1), bytes_out: word(2), ns: word(3) }
     }
 }
 
@@ -354,7 +354,7 @@ mod tests {
     #[test]
     fn published_statistics_round_trip() {
         let words: Vec<_> = (0..WORKER_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-        let mut stats = WorkerFigures::default();
+        let mut stats = WorkerStats::default();
         stats.add(WorkerCounter::BytesSent, 5);
         stats.add(WorkerCounter::BytesSent, 6);
         stats.set(WorkerCounter::Lanes, 9);
@@ -364,13 +364,13 @@ mod tests {
         for &algorithm in Algorithm::ALL {
             let number = algorithm as u64;
             let (blocks, bytes_in, bytes_out, ns) = (1, 10 + number, number, 100 + number);
-            stats.compressed(algorithm, AlgorithmFigures { blocks, bytes_in, bytes_out, ns });
+            stats.compressed(algorithm, AlgorithmStats { blocks, bytes_in, bytes_out, ns });
         }
         WorkerStatsWriter::attach(&words[..]).publish(&stats);
 
         let snapshot = WorkerSnapshot::read(&words[..]).unwrap();
         for &algorithm in Algorithm::ALL {
-            let AlgorithmFigures { blocks, bytes_in, bytes_out, ns } = snapshot.algorithm(algorithm);
+            let AlgorithmStats { blocks, bytes_in, bytes_out, ns } = snapshot.algorithm(algorithm);
             let number = algorithm as u64;
             assert_eq!((blocks, bytes_in, bytes_out, ns), (1, 10 + number, number, 100 + number));
         }

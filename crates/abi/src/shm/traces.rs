@@ -45,17 +45,17 @@ pub struct TraceRecord {
 
 /// A worker's private copy of its traces.
 #[derive(Debug)]
-pub struct TraceFigures {
+pub struct TraceBuffer {
     words: [u64; WORDS],
 }
 
-impl Default for TraceFigures {
+impl Default for TraceBuffer {
     fn default() -> Self {
         Self { words: [0; WORDS] }
     }
 }
 
-impl TraceFigures {
+impl TraceBuffer {
     /// Adds a chunk in place of the oldest.
     pub fn add(&mut self, record: &TraceRecord) {
         let offset = HEAD_WORDS + self.words[0] as usize % TRACES_MAX * RECORD_WORDS;
@@ -82,7 +82,7 @@ impl<M: Memory> TracesWriter<M> {
     }
 
     /// Publishes the traces atomically.
-    pub fn publish(&mut self, traces: &TraceFigures) {
+    pub fn publish(&mut self, traces: &TraceBuffer) {
         self.page.publish(&traces.words);
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     fn the_newest_chunks_come_back() {
         let words: Vec<_> = (0..TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
         assert_eq!(Traces::read(&words[..]).unwrap().iter().count(), 0);
-        let mut traces = TraceFigures::default();
+        let mut traces = TraceBuffer::default();
         let count = TRACES_MAX as u64 + 5;
         (0..3).for_each(|number| traces.add(&record(number)));
         TracesWriter::attach(&words[..]).publish(&traces);

@@ -5,7 +5,7 @@ use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
 messages! {
     /// One extension record.
-    pub enum Extra<'a> {
+    pub enum EntryExtension<'a> {
         /// The file's digest, so that content which the receiver has is not sent.
         Digest(ContentDigest) = 1,
         /// An extended attribute.
@@ -103,13 +103,13 @@ pub const OWNER_NAME_BYTES_MAX: usize = 32;
 ///
 /// # Errors
 /// An item is a [`CodecError`] if the list is malformed.
-pub fn extras(list: &[u8]) -> impl Iterator<Item = Result<Extra<'_>, CodecError>> {
+pub fn extras(list: &[u8]) -> impl Iterator<Item = Result<EntryExtension<'_>, CodecError>> {
     let mut reader = Reader::new(list);
     core::iter::from_fn(move || {
         if reader.remaining() == 0 {
             return None;
         }
-        let extra = Extra::read(&mut reader);
+        let extra = EntryExtension::read(&mut reader);
         if extra.is_err() {
             reader = Reader::new(&[]);
         }

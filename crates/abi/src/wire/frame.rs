@@ -66,7 +66,7 @@ pub const FLAG_OWNER: u8 = 1;
 
 /// Marks a speculative chunk, sent before the receiver confirmed its object's target. Only for peers with
 /// [`super::hello::FEATURE_AHEAD`]. Any other chunk without a target belongs to a finished object.
-pub const FLAG_AHEAD: u8 = 2;
+pub const FLAG_SPECULATIVE: u8 = 2;
 
 /// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots. Sent only to peers
 /// with [`super::hello::FEATURE_URGENT`].
@@ -83,7 +83,7 @@ pub const CONTROL_PAYLOAD_MAX: usize = 16 * 1024;
 pub struct FrameHeader {
     /// The frame's type.
     pub kind: FrameKind,
-    /// Any of [`FLAG_OWNER`], [`FLAG_AHEAD`] and [`FLAG_URGENT`].
+    /// Any of [`FLAG_OWNER`], [`FLAG_SPECULATIVE`] and [`FLAG_URGENT`].
     pub flags: u8,
     /// Bytes of payload.
     pub length: u32,
@@ -132,7 +132,7 @@ impl FrameHeader {
         if reader.u32()? != checksum(&bytes[..28]) {
             return Err(CodecError::Checksum { what: "frame header" });
         }
-        if reserved != 0 || flags & !(FLAG_OWNER | FLAG_AHEAD | FLAG_URGENT) != 0 {
+        if reserved != 0 || flags & !(FLAG_OWNER | FLAG_SPECULATIVE | FLAG_URGENT) != 0 {
             return Err(CodecError::Unknown {
                 field: "frame flags",
                 value: u64::from(reserved) << 8 | u64::from(flags),

@@ -11,7 +11,7 @@ use crate::codec::{CodecError, Encoded, Reader, Writer, messages, records};
 
 messages! {
     /// A handshake message.
-    pub enum Greeting<'a> {
+    pub enum HandshakeMessage<'a> {
         /// From the dialler.
         Hello(Hello) = 1,
         /// From the acceptor: the lane is established.
@@ -66,7 +66,7 @@ records! {
 
     /// The acceptor's refusal.
     pub struct Refuse<'a> {
-        /// The reason code: [`REFUSE_VERSION`], [`REFUSE_COPY`], [`REFUSE_FORMER`], or one of a later version.
+        /// The reason code: [`REFUSE_VERSION`], [`REFUSE_CLONE`], [`REFUSE_STALE_INCARNATION`], or one of a later version.
         pub code: u16,
         /// Versions that the acceptor supports.
         pub versions: VersionRange,
@@ -90,7 +90,7 @@ pub const FEATURE_RDMA: u64 = 2;
 
 /// Feature bit of a tunnel lane: compressed frames may reference their connection's history by its BLAKE3 digest. The
 /// history is the most recent data that compressed frames have carried for the connection on this lane.
-pub const FEATURE_PAST: u64 = 4;
+pub const FEATURE_HISTORY: u64 = 4;
 
 /// Feature bit: packs may offer files, and this side replies with those that it needs ([`super::EntryKind::Offered`],
 /// [`super::Wanted`]).
@@ -101,10 +101,10 @@ pub const FEATURE_DICTIONARIES: u64 = 16;
 
 /// Feature bit: this side accepts speculative chunks, and returns those that arrive too early
 /// ([`super::FrameKind::TaskBack`]).
-pub const FEATURE_AHEAD: u64 = 32;
+pub const FEATURE_SPECULATION: u64 = 32;
 
 /// Feature bit of a tunnel lane: this side answers baseline queries ([`super::TunnelKind::Seek`]), and compressed
-/// frames may reference that baseline by its content ID. It requires [`FEATURE_PAST`].
+/// frames may reference that baseline by its content ID. It requires [`FEATURE_HISTORY`].
 pub const FEATURE_SEEK: u64 = 64;
 
 /// Feature bit: this side understands the signatures of old versions in replies to offers ([`super::FormerFile`]), and
@@ -113,7 +113,7 @@ pub const FEATURE_PATCHES: u64 = 128;
 
 /// Feature bit: this side confirms a stream part only once it is durable, and resumes streams from previous attempts
 /// ([`super::STREAM_THERE`]).
-pub const FEATURE_LASTING: u64 = 256;
+pub const FEATURE_STREAM_RESUME: u64 = 256;
 
 /// Feature bit: deltas may reference pages of their own object ([`super::PagesHead`]). Such a chunk waits for those
 /// pages, and is returned if they do not arrive ([`super::FrameKind::TaskBack`]).
@@ -136,13 +136,13 @@ pub const FEATURE_DEFERRAL: u64 = 1 << 16;
 pub const REFUSE_VERSION: u16 = 1;
 
 /// [`Refuse`] code: another process uses the dialler's identity, and both are known to be running.
-pub const REFUSE_COPY: u16 = 2;
+pub const REFUSE_CLONE: u16 = 2;
 
-/// [`Refuse`] code: as [`REFUSE_COPY`], but one of the two may be a previous incarnation that has exited.
-pub const REFUSE_FORMER: u16 = 3;
+/// [`Refuse`] code: as [`REFUSE_CLONE`], but one of the two may be a previous incarnation that has exited.
+pub const REFUSE_STALE_INCARNATION: u16 = 3;
 
 /// Maximum size of a handshake message, including its header.
-pub const GREETING_MAX: usize = 1024;
+pub const HANDSHAKE_MESSAGE_MAX: usize = 1024;
 
 /// The first bytes of every handshake message.
 pub const MAGIC: [u8; 4] = *b"DWCP";
@@ -164,16 +164,16 @@ impl core::fmt::Display for VersionRange {
     }
 }
 
-impl<'a> Greeting<'a> {
+impl<'a> HandshakeMessage<'a> {
     /// Writes the message with its header, and returns its length.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] above [`GREETING_MAX`].
+    /// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] above [`HANDSHAKE_MESSAGE_MAX`].
     pub fn encode_framed(&self, bytes: &mut [u8]) -> Result<usize, CodecError> {
         let (head, body) = bytes.split_at_mut_checked(HEAD_LENGTH).ok_or(CodecError::NoRoom)?;
         let length = self.encode(body)?;
         let framed = HEAD_LENGTH + length;
-        if framed > GREETING_MAX {
+        if framed > HANDSHAKE_MESSAGE_MAX {
             return Err(too_large(framed));
         }
         let mut writer = Writer::new(head);
@@ -195,7 +195,7 @@ impl<'a> Greeting<'a> {
         let mut reader = Reader::new(&bytes[known..]);
         let Ok(length) = reader.u16() else { return Ok(None) };
         let framed = HEAD_LENGTH + usize::from(length);
-        if framed > GREETING_MAX {
+        if framed > HANDSHAKE_MESSAGE_MAX {
             return Err(too_large(framed));
         }
         let Ok(body) = reader.bytes(usize::from(length)) else { return Ok(None) };
@@ -205,7 +205,11 @@ impl<'a> Greeting<'a> {
 }
 
 fn too_large(framed: usize) -> CodecError {
-    CodecError::TooLarge { field: "handshake message", value: framed as u64, max: GREETING_MAX as u64 }
+    CodecError::TooLarge {
+        field: "handshake message",
+        value: framed as u64,
+        max: HANDSHAKE_MESSAGE_MAX as u64,
+    }
 }
 
 fn magic_value(bytes: &[u8]) -> u64 {
@@ -239,24 +243,26 @@ pub(super) mod tests {
         slot_bytes: 4096,
     };
 
-    fn framed(greeting: &Greeting<'_>) -> Vec<u8> {
-        let mut bytes = [0; GREETING_MAX];
+    fn framed(greeting: &HandshakeMessage<'_>) -> Vec<u8> {
+        let mut bytes = [0; HANDSHAKE_MESSAGE_MAX];
         let length = greeting.encode_framed(&mut bytes).expect("fits");
         bytes[..length].to_vec()
     }
 
-    fn refuse() -> Greeting<'static> {
+    fn refuse() -> HandshakeMessage<'static> {
         let versions = VersionRange { min: 4, max: 5 };
-        Greeting::Refuse(Refuse { code: REFUSE_VERSION, versions, text: b"speaks 4..5, not 1..3" })
+        HandshakeMessage::Refuse(Refuse { code: REFUSE_VERSION, versions, text: b"speaks 4..5, not 1..3" })
     }
 
     #[test]
     fn handshake_messages_round_trip() {
-        let unpaired = Greeting::Unpaired(Unpaired { text: b"no device" });
-        let pair = Greeting::Pair(PAIR);
-        for greeting in [Greeting::Hello(HELLO), Greeting::Welcome(WELCOME), refuse(), pair, unpaired] {
+        let unpaired = HandshakeMessage::Unpaired(Unpaired { text: b"no device" });
+        let pair = HandshakeMessage::Pair(PAIR);
+        for greeting in
+            [HandshakeMessage::Hello(HELLO), HandshakeMessage::Welcome(WELCOME), refuse(), pair, unpaired]
+        {
             let bytes = framed(&greeting);
-            assert_eq!(Greeting::decode_framed(&bytes), Ok(Some((greeting, bytes.len()))));
+            assert_eq!(HandshakeMessage::decode_framed(&bytes), Ok(Some((greeting, bytes.len()))));
         }
     }
 
@@ -271,7 +277,7 @@ pub(super) mod tests {
             1, // clear
             0, 0, 0x10, 0, // chunk_length_max
         ];
-        assert_eq!(framed(&Greeting::Hello(HELLO)), golden);
+        assert_eq!(framed(&HandshakeMessage::Hello(HELLO)), golden);
     }
 
     #[test]
@@ -281,7 +287,7 @@ pub(super) mod tests {
             2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, // version, features, instance
             0, 0, 0, 8, 0, // clear, chunk_length_max
         ];
-        assert_eq!(framed(&Greeting::Welcome(WELCOME)), welcome);
+        assert_eq!(framed(&HandshakeMessage::Welcome(WELCOME)), welcome);
         let refused = framed(&refuse());
         assert_eq!(refused[..15], [b'D', b'W', b'C', b'P', 30, 0, 3, 1, 0, 4, 0, 5, 0, 21, 0]);
         assert_eq!(&refused[15..], b"speaks 4..5, not 1..3");
@@ -291,26 +297,29 @@ pub(super) mod tests {
     fn every_prefix_is_incomplete() {
         let bytes = framed(&refuse());
         for end in 0..bytes.len() {
-            assert_eq!(Greeting::decode_framed(&bytes[..end]), Ok(None), "first {end} bytes");
+            assert_eq!(HandshakeMessage::decode_framed(&bytes[..end]), Ok(None), "first {end} bytes");
         }
     }
 
     #[test]
     fn fields_of_a_later_version_are_skipped() {
-        let mut bytes = framed(&Greeting::Hello(HELLO));
+        let mut bytes = framed(&HandshakeMessage::Hello(HELLO));
         bytes.extend_from_slice(b"later");
         bytes[4] += 5;
-        assert_eq!(Greeting::decode_framed(&bytes), Ok(Some((Greeting::Hello(HELLO), bytes.len()))));
+        assert_eq!(
+            HandshakeMessage::decode_framed(&bytes),
+            Ok(Some((HandshakeMessage::Hello(HELLO), bytes.len())))
+        );
     }
 
     #[test]
     fn invalid_handshake_is_refused_early() {
-        assert!(Greeting::decode_framed(b"G").is_err());
-        assert!(Greeting::decode_framed(b"DWCQ").is_err());
+        assert!(HandshakeMessage::decode_framed(b"G").is_err());
+        assert!(HandshakeMessage::decode_framed(b"DWCQ").is_err());
         let oversized = [b'D', b'W', b'C', b'P', 0xff, 0xff];
-        assert!(matches!(Greeting::decode_framed(&oversized), Err(CodecError::TooLarge { .. })));
+        assert!(matches!(HandshakeMessage::decode_framed(&oversized), Err(CodecError::TooLarge { .. })));
         let unknown_kind = [b'D', b'W', b'C', b'P', 1, 0, 9];
-        assert!(matches!(Greeting::decode_framed(&unknown_kind), Err(CodecError::Unknown { .. })));
+        assert!(matches!(HandshakeMessage::decode_framed(&unknown_kind), Err(CodecError::Unknown { .. })));
     }
 
     #[test]
@@ -334,10 +343,10 @@ pub(super) mod tests {
     #[test]
     fn mutated_messages_never_panic_and_valid_ones_round_trip() {
         let originals = [
-            framed(&Greeting::Hello(HELLO)),
-            framed(&Greeting::Welcome(WELCOME)),
+            framed(&HandshakeMessage::Hello(HELLO)),
+            framed(&HandshakeMessage::Welcome(WELCOME)),
             framed(&refuse()),
-            framed(&Greeting::Pair(PAIR)),
+            framed(&HandshakeMessage::Pair(PAIR)),
         ];
         for seed in 1..=20_000_u64 {
             let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -351,10 +360,14 @@ pub(super) mod tests {
                     _ => bytes.insert(at, next(&mut state) as u8),
                 }
             }
-            let Ok(Some((greeting, taken))) = Greeting::decode_framed(&bytes) else { continue };
+            let Ok(Some((greeting, taken))) = HandshakeMessage::decode_framed(&bytes) else { continue };
             assert!(taken <= bytes.len(), "seed {seed}");
             let again = framed(&greeting);
-            assert_eq!(Greeting::decode_framed(&again), Ok(Some((greeting, again.len()))), "seed {seed}");
+            assert_eq!(
+                HandshakeMessage::decode_framed(&again),
+                Ok(Some((greeting, again.len()))),
+                "seed {seed}"
+            );
         }
     }
 }

@@ -89,11 +89,11 @@ records! {
         /// The chunks that the receiver already has. The sender reads them for the digest but does not send them.
         pub chunks: ChunkRanges,
         /// The existing content at the destination.
-        pub baseline: Held,
+        pub baseline: BaselineRef,
     }
 
     /// A reference to content that the receiver has in full.
-    pub struct Held {
+    pub struct BaselineRef {
         /// The content ID.
         pub content: ContentId,
         /// The size in bytes; 0 = there is no content.
@@ -132,7 +132,7 @@ records! {
         /// The object.
         pub object: u64,
         /// The baseline that the signature describes.
-        pub baseline: Held,
+        pub baseline: BaselineRef,
         /// The part's offset in the signature, a multiple of [`SIGNATURE_PART_BYTES`].
         pub offset: u32,
         /// Bytes of the whole signature; 0 = there is none.
@@ -153,7 +153,7 @@ records! {
     }
 
     /// The reply to a pack that offers files.
-    pub struct Wanted<'a> {
+    pub struct OfferReply<'a> {
         /// The offer number from the pack's entries.
         pub question: u64,
         /// One bit per offered file, in order from the lowest bit: 1 = the receiver needs the content. For peers that
@@ -208,7 +208,7 @@ records! {
 /// Bytes of a signature in one frame.
 pub const SIGNATURE_PART_BYTES: usize = 15 * 1024;
 
-impl Held {
+impl BaselineRef {
     /// No content.
     pub const NOTHING: Self = Self { content: ContentId([0; super::CONTENT_ID_BYTES]), length: 0 };
 }

@@ -63,7 +63,7 @@ pub use entry::{
     check_name,
 };
 pub use extra::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, ContentDigest, EXTRA_BYTES_MAX, Extra, Node, NodeKind,
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, ContentDigest, EXTRA_BYTES_MAX, EntryExtension, Node, NodeKind,
     OWNER_NAME_BYTES_MAX, OwnerName, extras,
 };
 pub use failed::FailedEntry;
@@ -71,28 +71,29 @@ pub use filter::{
     FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, FilterAction, FilterRule, filter_rules,
 };
 pub use frame::{
-    CONTROL_PAYLOAD_MAX, FLAG_AHEAD, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
-    checksum, frame, joined_checksum,
+    CONTROL_PAYLOAD_MAX, FLAG_OWNER, FLAG_SPECULATIVE, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader,
+    FrameKind, checksum, frame, joined_checksum,
 };
 pub use job::{
-    Close, Code, FetchRequest, Held, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone,
-    ObjectEnd, ObjectOpened, ObjectPlain, Ping, SIGNATURE_PART_BYTES, Signature, SignatureRequest, Wanted,
+    BaselineRef, Close, Code, FetchRequest, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare,
+    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Ping, SIGNATURE_PART_BYTES, Signature,
+    SignatureRequest,
 };
 pub use options::TreeOptions;
 pub use pack::{PACK_DIGEST_BYTES, Pack, PackWriter, open_pack};
 pub use patch::{
-    BLOCK_SUM_BYTES, FORMER_FILE_BYTES, FORMER_HEAD_BYTES, FormerFile, FormerHead, PATCH_HEAD_BYTES,
-    PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
+    BLOCK_SUM_BYTES, OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature,
+    OldVersionsHead, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
 };
 pub use pattern::{ByteClass, PatternError, PatternText, PatternToken};
 pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
 pub use replicated::{
     REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate, ReplicatedCommand,
-    ReplicatedFact, ReplicatedNamed, ReplicatedNode, ReplicatedProtocol, ReplicatedPut, ReplicatedSeat,
-    ReplicatedValue, ReplicatedWish,
+    ReplicatedFact, ReplicatedNamed, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
+    ReplicatedSeat, ReplicatedValue,
 };
 pub use safeguards::{ROOT_CHANGED, Safeguards};
-pub use stream::{PART_BYTES, PARTS_MAX, STREAM_THERE, StreamPart};
+pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
 pub use tunnel::{
     TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_CODED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX,
     TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TUNNEL_WINDOW_FIRST, TunnelAck, TunnelFrame, TunnelHeader,

@@ -14,14 +14,14 @@ use crate::codec::records;
 
 records! {
     /// The parameters of all block checksums in a reply.
-    pub struct FormerHead {
+    pub struct OldVersionsHead {
         /// A random multiplier for this reply. An attacker who could predict it could craft blocks with colliding
         /// checksums.
         pub factor: u64,
     }
 
     /// The signature of the receiver's old version of a requested file.
-    pub struct FormerFile<'a> {
+    pub struct OldVersionSignature<'a> {
         /// The file's index in the offer, from 0.
         pub place: u16,
         /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `place` on. A set bit means
@@ -53,11 +53,11 @@ records! {
     }
 }
 
-/// Bytes of a [`FormerHead`].
-pub const FORMER_HEAD_BYTES: usize = 8;
+/// Bytes of a [`OldVersionsHead`].
+pub const OLD_VERSIONS_HEAD_BYTES: usize = 8;
 
-/// Bytes of a [`FormerFile`] without its sums.
-pub const FORMER_FILE_BYTES: usize = 2 + 4 + 2;
+/// Bytes of a [`OldVersionSignature`] without its sums.
+pub const OLD_VERSION_SIGNATURE_BYTES: usize = 2 + 4 + 2;
 
 /// Bytes of a block's sum.
 pub const BLOCK_SUM_BYTES: usize = 5;
@@ -79,12 +79,12 @@ mod tests {
     #[test]
     fn layouts_are_pinned() {
         let mut bytes = [0xee; 64];
-        assert_eq!(FormerHead { factor: 0x0201 }.encode(&mut bytes), Ok(FORMER_HEAD_BYTES));
+        assert_eq!(OldVersionsHead { factor: 0x0201 }.encode(&mut bytes), Ok(OLD_VERSIONS_HEAD_BYTES));
         assert_eq!(bytes[..8], [1, 2, 0, 0, 0, 0, 0, 0]);
-        let former = FormerFile { place: 0x0201, length: 0x0403, sums: &[7; BLOCK_SUM_BYTES] };
+        let former = OldVersionSignature { place: 0x0201, length: 0x0403, sums: &[7; BLOCK_SUM_BYTES] };
         let length = former.encode(&mut bytes).unwrap();
         assert_eq!(bytes[..length], [1, 2, 3, 4, 0, 0, 5, 0, 7, 7, 7, 7, 7]);
-        assert_eq!(length, FORMER_FILE_BYTES + BLOCK_SUM_BYTES);
+        assert_eq!(length, OLD_VERSION_SIGNATURE_BYTES + BLOCK_SUM_BYTES);
         let head = PatchHead { content: ContentId([9; 16]), length: 0x0201, steps: 3 };
         assert_eq!(head.encode(&mut bytes), Ok(PATCH_HEAD_BYTES));
         assert_eq!(bytes[..16], [9; 16]);

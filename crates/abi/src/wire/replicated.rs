@@ -37,7 +37,7 @@ messages! {
         /// A value.
         Value(ReplicatedValue<'a>) = 2,
         /// A member's proposal that does not have enough approvals yet.
-        Wish(ReplicatedWish<'a>) = 3,
+        Proposal(ReplicatedProposal<'a>) = 3,
     }
 }
 
@@ -111,7 +111,7 @@ records! {
     }
 
     /// One member's proposal.
-    pub struct ReplicatedWish<'a> {
+    pub struct ReplicatedProposal<'a> {
         /// The member.
         pub replica: u16,
         /// The epoch of the proposal.

@@ -27,7 +27,7 @@ pub const PART_BYTES: u64 = 4 << 20;
 pub const PARTS_MAX: u64 = 1 << 24;
 
 /// The number of the object that represents all parts delivered by previous attempts.
-pub const STREAM_THERE: u64 = PARTS_MAX + 1;
+pub const STREAM_CHECKPOINT: u64 = PARTS_MAX + 1;
 
 /// A part by its number in the job, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +75,6 @@ mod tests {
             assert_eq!(at, size);
         }
         assert_eq!(StreamPart::new(0), None);
-        assert_eq!(StreamPart::new(STREAM_THERE), None, "the checkpoint object is not a part");
+        assert_eq!(StreamPart::new(STREAM_CHECKPOINT), None, "the checkpoint object is not a part");
     }
 }

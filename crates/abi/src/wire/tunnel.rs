@@ -33,12 +33,12 @@ codes! {
         Ping = 7,
         /// The reply to a ping, which echoes `offset`. It confirms that all frames before the ping were processed.
         Pong = 8,
-        /// Asks whether the peer has a baseline ([`super::Held`]) that frames on this lane could be encoded against.
+        /// Asks whether the peer has a baseline ([`super::BaselineRef`]) that frames on this lane could be encoded against.
         /// `offset` is the query number, which must increase. A query releases the baselines of earlier queries, and
-        /// one for [`super::Held::NOTHING`] does only that.
+        /// one for [`super::BaselineRef::NOTHING`] does only that.
         Seek = 9,
-        /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::Held`]), which stays available
-        /// until the next query, or [`super::Held::NOTHING`].
+        /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::BaselineRef`]), which stays available
+        /// until the next query, or [`super::BaselineRef::NOTHING`].
         Found = 10,
     }
 }
@@ -237,10 +237,10 @@ pub fn tunnel_frame<'a>(
 #[cfg(test)]
 mod tests {
     use super::super::hello::tests::next;
-    use super::super::{CONTENT_ID_BYTES, ContentId, Held};
+    use super::super::{BaselineRef, CONTENT_ID_BYTES, ContentId};
     use super::*;
 
-    const HELD: Held = Held { content: ContentId([7; CONTENT_ID_BYTES]), length: 1 << 20 };
+    const HELD: BaselineRef = BaselineRef { content: ContentId([7; CONTENT_ID_BYTES]), length: 1 << 20 };
 
     fn samples() -> Vec<Vec<u8>> {
         let mut all = Vec::new();
@@ -286,7 +286,7 @@ mod tests {
             TunnelReset::decode(payload(5)),
             Ok(TunnelReset { code: Code::Forbidden, text: b"see tunnels.allow" })
         );
-        assert_eq!(Held::decode(payload(7)), Ok(HELD));
+        assert_eq!(BaselineRef::decode(payload(7)), Ok(HELD));
     }
 
     #[test]

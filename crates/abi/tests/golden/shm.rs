@@ -49,7 +49,7 @@ fn worker_statistics() {
     }
     writeln!(text, "latency bounds in us {LATENCY_BOUNDS_US:?}").unwrap();
     let words: Vec<_> = (0..WORKER_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-    let mut stats = WorkerFigures::default();
+    let mut stats = WorkerStats::default();
     WorkerCounter::ALL.iter().for_each(|counter| stats.set(*counter, 0x100 + counter.index() as u64));
     LATENCY_BOUNDS_US.iter().for_each(|bound| stats.observe_send_latency_ns(bound * 1_000));
     stats.observe_send_latency_ns(11_000_000_000);
@@ -57,7 +57,7 @@ fn worker_statistics() {
         writeln!(text, "{} {}", algorithm as u8, algorithm.name()).unwrap();
         let number = 0x200 + algorithm as u64;
         let (blocks, bytes_in, bytes_out, ns) = (number, number + 8, number + 16, number + 24);
-        stats.compressed(algorithm, AlgorithmFigures { blocks, bytes_in, bytes_out, ns });
+        stats.compressed(algorithm, AlgorithmStats { blocks, bytes_in, bytes_out, ns });
     }
     WorkerStatsWriter::attach(&words[..]).publish(&stats);
     text += &dump(&words);
@@ -68,7 +68,7 @@ fn worker_statistics() {
 fn timed_chunks() {
     let mut text = format!("page {TRACES_PAGE_BYTES}\nsent {SENT_STAGES:?}\nreceived {RECEIVED_STAGES:?}\n");
     let words: Vec<_> = (0..TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-    let mut stats = TraceFigures::default();
+    let mut stats = TraceBuffer::default();
     stats.add(&TraceRecord {
         received: true,
         foreign: true,
@@ -94,7 +94,7 @@ fn node_statistics() {
         writeln!(text, "program {:#x} {}", program.bit(), program.name()).unwrap();
     }
     let words: Vec<_> = (0..NODE_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
-    let mut stats = NodeFigures::default();
+    let mut stats = NodeStats::default();
     NodeCounter::ALL.iter().for_each(|counter| stats.set(*counter, 0x100 + counter.index() as u64));
     for core in [0, 1, FLOW_CORES_MAX - 1] {
         for direction in Direction::ALL {

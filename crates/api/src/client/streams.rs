@@ -6,7 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamHello, StreamWay};
+use dwcp_abi::link::{
+    STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello,
+};
 use tokio::sync::oneshot;
 
 use super::{Client, ClientError, Endpoint};
@@ -99,7 +101,7 @@ impl Client {
             drop(give.send(writer));
             Ok(bytes)
         };
-        let (transfer, taken) = self.stream(&request, StreamWay::Out, work).await?;
+        let (transfer, taken) = self.stream(&request, StreamDirection::Out, work).await?;
         let transfer = match self.wait_for(transfer.id).await {
             Ok(transfer) => transfer,
             Err(error) => return Err(taken.reason(error)),
@@ -120,7 +122,7 @@ impl Client {
         request: &TransferRequest,
         reader: impl Read + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
-        self.stream(request, StreamWay::In, move |connection| feed(reader, connection)).await
+        self.stream(request, StreamDirection::In, move |connection| feed(reader, connection)).await
     }
 
     /// Creates a transfer whose destination is [`STREAM_PATH`], and consumes its data on a separate thread.
@@ -132,13 +134,13 @@ impl Client {
         request: &TransferRequest,
         writer: impl Write + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
-        self.stream(request, StreamWay::Out, move |connection| drain(connection, writer)).await
+        self.stream(request, StreamDirection::Out, move |connection| drain(connection, writer)).await
     }
 
     async fn stream(
         &self,
         request: &TransferRequest,
-        way: StreamWay,
+        way: StreamDirection,
         work: impl FnOnce(&UnixStream) -> Result<u64, Broken> + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
         let Endpoint::Unix(control) = &self.endpoint else { return Err(ClientError::NotLocal) };
@@ -160,7 +162,7 @@ impl Client {
 fn start(
     socket: &Path,
     id: TransferId,
-    way: StreamWay,
+    way: StreamDirection,
     work: impl FnOnce(&UnixStream) -> Result<u64, Broken> + Send + 'static,
 ) -> io::Result<Streaming> {
     let mut connection = UnixStream::connect(socket)?;

@@ -7,7 +7,7 @@ use crate::check::overlap;
 use crate::keys::KEYS;
 use crate::model::{Config, Cores, StateBackend, Workers};
 use crate::postgres::{PostgresUrl, SslMode};
-use crate::timetable::Timetable;
+use crate::timetable::Schedule;
 use crate::value::WORKERS_RUNNING_MAX;
 
 impl Loader {
@@ -24,7 +24,7 @@ impl Loader {
             self.warn_about(key.name, "is used literally: environment variables are not expanded");
         }
         for (number, peer) in config.peers.iter().enumerate() {
-            if !config.transport.enable_pacing && peer.bandwidth_limit != Timetable::default() {
+            if !config.transport.enable_pacing && peer.bandwidth_limit != Schedule::default() {
                 let key = format!("peers[{number}].bandwidth_limit");
                 self.warn_about(&key, format!("has no effect because {PACING_OFF}"));
             }

@@ -252,7 +252,7 @@ impl Bullshark {
                     self.dag.insert(vertex);
                     self.dag.note_complete(round, core.config.committee.quorum());
                 }
-                Key::Stable
+                Key::StableCheckpoint
                 | Key::Batch { .. }
                 | Key::Protocol { .. }
                 | Key::Epoch

@@ -10,9 +10,9 @@ use alloc::vec::Vec;
 
 use crate::core::{Core, CoreMessage, Kind, mutant};
 use crate::crypto::{Certificate, Signature};
-use crate::io::{Corrupt, Ended, Key, Output, Stable};
+use crate::io::{Corrupt, Ended, Key, Output, StableCheckpoint};
 use crate::ledger::Head;
-use crate::plan::Plan;
+use crate::plan::EpochConfig;
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::votes::Votes;
 use crate::wire::{Reader, Wire, WireError, wire_struct};
@@ -27,11 +27,11 @@ pub(crate) struct Checkpoints {
     /// Local snapshots that are not stable yet.
     own: BTreeMap<u64, (Digest, Arc<[u8]>)>,
     votes: BTreeMap<u64, Votes>,
-    stable: Option<(Stable, Arc<[u8]>)>,
+    stable: Option<(StableCheckpoint, Arc<[u8]>)>,
     /// The epoch's last position, and the next epoch's configuration.
-    last: Option<(u64, Plan)>,
+    last: Option<(u64, EpochConfig)>,
     /// The highest certified checkpoint above the local stable one.
-    known: Option<Stable>,
+    known: Option<StableCheckpoint>,
     /// While execution is behind `known`: its position, and when it reached that position.
     behind: Option<(u64, Time)>,
     transfer: Option<Transfer>,
@@ -60,7 +60,7 @@ wire_struct! {
     }
 }
 
-impl Wire for Stable {
+impl Wire for StableCheckpoint {
     fn write(&self, out: &mut Vec<u8>) {
         self.position.write(out);
         self.digest.write(out);
@@ -78,7 +78,7 @@ impl Wire for Stable {
     }
 }
 
-impl Stable {
+impl StableCheckpoint {
     /// The digest that the certificate signs.
     pub(crate) fn signed(&self) -> Digest {
         signed_digest(&self.digest, self.successor.as_ref())
@@ -87,7 +87,7 @@ impl Stable {
 
 /// The digest that a checkpoint vote signs: the snapshot digest, combined at the end of an epoch with the next epoch's
 /// configuration.
-fn signed_digest(digest: &Digest, successor: Option<&Plan>) -> Digest {
+fn signed_digest(digest: &Digest, successor: Option<&EpochConfig>) -> Digest {
     let Some(epoch_config) = successor else { return *digest };
     let mut bytes = digest.encoded();
     epoch_config.write(&mut bytes);
@@ -95,7 +95,7 @@ fn signed_digest(digest: &Digest, successor: Option<&Plan>) -> Digest {
 }
 
 impl Checkpoints {
-    pub(crate) fn stable(&self) -> Option<&Stable> {
+    pub(crate) fn stable(&self) -> Option<&StableCheckpoint> {
         self.stable.as_ref().map(|(stable, _)| stable)
     }
 
@@ -109,7 +109,7 @@ impl Checkpoints {
     }
 
     /// The next epoch's configuration, if the epoch ends at `position`.
-    fn successor_of(&self, position: u64) -> Option<&Plan> {
+    fn successor_of(&self, position: u64) -> Option<&EpochConfig> {
         self.last.as_ref().filter(|(last, _)| *last == position).map(|(_, epoch_config)| epoch_config)
     }
 
@@ -135,7 +135,7 @@ impl Core {
     }
 
     /// Starts the epoch's last checkpoint, which includes the next epoch's configuration.
-    pub(crate) fn begin_last_checkpoint(&mut self, order_state: &[u8], successor: Plan) {
+    pub(crate) fn begin_last_checkpoint(&mut self, order_state: &[u8], successor: EpochConfig) {
         self.checkpoints.last = Some((self.ledger.position(), successor));
         self.begin_checkpoint(order_state);
     }
@@ -225,11 +225,11 @@ impl Core {
             }
             (true, _) => return,
         };
-        self.record_stable(Stable { position, digest, successor, certificate });
+        self.record_stable(StableCheckpoint { position, digest, successor, certificate });
     }
 
     /// Handles a stable checkpoint reported by a peer.
-    pub(crate) fn handle_stable(&mut self, stable: Stable) {
+    pub(crate) fn handle_stable(&mut self, stable: StableCheckpoint) {
         let known = self.checkpoints.known.as_ref().map_or(0, |known| known.position);
         if stable.position <= self.checkpoints.stable_position().max(known) {
             return;
@@ -238,7 +238,7 @@ impl Core {
     }
 
     /// Whether a quorum signed a checkpoint.
-    pub(crate) fn is_stable(&self, stable: &Stable) -> bool {
+    pub(crate) fn is_stable(&self, stable: &StableCheckpoint) -> bool {
         let is_last = stable.successor.is_some();
         let statement = self.checkpoint_statement(stable.position, is_last, &stable.signed());
         let is_valid_position = match &stable.successor {
@@ -249,7 +249,7 @@ impl Core {
     }
 
     /// Records a checkpoint whose certificate has been verified.
-    pub(crate) fn record_stable(&mut self, stable: Stable) {
+    pub(crate) fn record_stable(&mut self, stable: StableCheckpoint) {
         let known = self.checkpoints.known.as_ref().map_or(0, |known| known.position);
         if stable.position > known.max(self.checkpoints.stable_position()) {
             self.checkpoints.known = Some(stable);
@@ -297,7 +297,7 @@ impl Core {
         }
     }
 
-    fn become_stable(&mut self, stable: Stable, snapshot: Arc<[u8]>) {
+    fn become_stable(&mut self, stable: StableCheckpoint, snapshot: Arc<[u8]>) {
         let position = stable.position;
         if stable.successor.is_some() {
             let (left, batches) = (self.take_unapplied(), self.mempool.batches());
@@ -306,7 +306,7 @@ impl Core {
         }
         let mut value = stable.encoded();
         value.extend_from_slice(&snapshot);
-        self.put(Output::Persist { key: Key::Stable, value: value.into() });
+        self.put(Output::Persist { key: Key::StableCheckpoint, value: value.into() });
         self.checkpoints.stable = Some((stable, snapshot));
         self.checkpoints.known = None;
         self.checkpoints.behind = None;
@@ -340,7 +340,7 @@ impl Core {
             return Ok(());
         };
         let mut input = Reader::new(record);
-        let stable = Stable::read(&mut input)?;
+        let stable = StableCheckpoint::read(&mut input)?;
         let snapshot: Arc<[u8]> = input.take(input.left())?.into();
         if Digest::of(domain::SNAPSHOT, &snapshot) != stable.digest {
             return Err(Corrupt);

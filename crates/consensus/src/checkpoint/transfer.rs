@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 use super::CheckpointEvent;
 use crate::batch::BatchId;
 use crate::core::{Core, CoreMessage, mutant};
-use crate::io::Stable;
+use crate::io::StableCheckpoint;
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::wire::wire_struct;
 
 /// A state transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
-    target: Stable,
+    target: StableCheckpoint,
     attempts: usize,
     bytes: Vec<u8>,
     requested_at: Time,
@@ -45,7 +45,7 @@ wire_struct! {
 pub(crate) const PART_BYTES: usize = 256 << 10;
 
 impl Core {
-    pub(super) fn begin_transfer(&mut self, target: Stable) {
+    pub(super) fn begin_transfer(&mut self, target: StableCheckpoint) {
         if self.checkpoints.transfer.as_ref().is_some_and(|transfer| transfer.target == target) {
             return;
         }

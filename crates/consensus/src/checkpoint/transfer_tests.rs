@@ -19,7 +19,7 @@ fn accepts(mutation: Option<Mutation>, change: fn(SnapshotPart) -> SnapshotPart)
     state.extend_from_slice(b"the application's");
     let digest = Digest::of(domain::SNAPSHOT, &state);
     let certificate = AcceptAllCrypto::certificate(1..4);
-    core.handle_stable(Stable { position, digest, successor: None, certificate });
+    core.handle_stable(StableCheckpoint { position, digest, successor: None, certificate });
     let server = core.server().expect("a state transfer has started");
     let total = state.len() as u32;
     core.handle_snapshot_part(
@@ -48,8 +48,12 @@ fn snapshot_larger_than_the_serve_budget_is_transferred() {
     let mut state = ahead.ledger.head(0).encoded();
     state.resize(3 * SERVED_BYTES_MAX, 0);
     let (position, digest) = (ahead.config.window(), Digest::of(domain::SNAPSHOT, &state));
-    let stable =
-        Stable { position, digest, successor: None, certificate: AcceptAllCrypto::certificate(1..4) };
+    let stable = StableCheckpoint {
+        position,
+        digest,
+        successor: None,
+        certificate: AcceptAllCrypto::certificate(1..4),
+    };
     ahead.checkpoints.stable = Some((stable.clone(), state.into()));
     behind.handle_stable(stable);
     // One replica responds immediately on behalf of all signers.

@@ -7,7 +7,7 @@ use super::Epochs;
 use super::messages::{Message, OriginPart, OriginRequest};
 use crate::checkpoint::{BACKOFF_DOUBLINGS_MAX, PART_BYTES};
 use crate::core::{Core, CoreMessage, SERVED_BYTES_MAX, mutant};
-use crate::io::{Input, Key, Output, Stable, Start};
+use crate::io::{Input, Key, Output, StableCheckpoint, Start};
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::wire::Wire;
 
@@ -76,11 +76,11 @@ impl Epochs {
     }
 
     /// Handles this epoch's last checkpoint, sent by a peer.
-    fn handle_link(&mut self, from: ReplicaId, link: Stable) {
+    fn handle_link(&mut self, from: ReplicaId, link: StableCheckpoint) {
         if self.behind.is_some() {
             return;
         }
-        let verifier = Core::new(self.config.clone(), self.maker.crypto(&self.anchor.plan), None);
+        let verifier = Core::new(self.config.clone(), self.maker.crypto(&self.anchor.epoch_config), None);
         let proven = verifier.is_stable(&link) || mutant!(self, EndUnproven);
         if link.successor.is_none() || !proven {
             self.refused += 1;
@@ -230,21 +230,21 @@ mod tests {
     use crate::config::Config;
     use crate::core::ENVELOPE_BYTES;
     use crate::crypto::{AcceptAllCrypto, Crypto};
-    use crate::epochs::{Anchor, EpochParts, Maker};
+    use crate::epochs::{Anchor, EpochParts, ReplicaFactory};
     use crate::io::Replica;
     use crate::mutation::Mutation;
-    use crate::plan::Plan;
+    use crate::plan::EpochConfig;
     use crate::types::TransactionId;
 
     #[derive(Debug)]
     struct TestMaker;
 
-    impl Maker for TestMaker {
-        fn config(&self, epoch_config: &Plan, binding: Digest) -> Option<Config> {
-            Config::of_plan(ReplicaId(0), epoch_config, binding, Digest::default())
+    impl ReplicaFactory for TestMaker {
+        fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
+            Config::for_epoch(ReplicaId(0), epoch_config, binding, Digest::default())
         }
 
-        fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
+        fn crypto(&self, _plan: &EpochConfig) -> Box<dyn Crypto> {
             Box::new(AcceptAllCrypto)
         }
     }
@@ -255,7 +255,7 @@ mod tests {
 
     /// A member that does not have its epoch's initial state.
     fn newcomer(origin: Digest) -> Epochs {
-        let anchor = Anchor { plan: settings().epoch_config, position: 0, origin };
+        let anchor = Anchor { epoch_config: settings().epoch_config, position: 0, origin };
         let parts = EpochParts { me: ReplicaId(0), maker: Box::new(TestMaker), anchor, start: Start::Fresh };
         Epochs::start(parts, 1).expect("nothing is on its disk")
     }
@@ -290,7 +290,7 @@ mod tests {
         let batch = builder.close(0, ReplicaId(2), 1);
         let wanted = batch.name().digest;
         let mut epochs = newcomer(Digest([1; 32]));
-        epochs.anchor.plan.epoch = 1;
+        epochs.anchor.epoch_config.epoch = 1;
         epochs.previous_batches.push(batch);
         let request = [&0_u64.encoded()[..], &[0], &CoreMessage::FetchBatch(wanted).encoded()].concat();
         epochs.handle(2, Input::Message { from: ReplicaId(3), bytes: &request.into() });

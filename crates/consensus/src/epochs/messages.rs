@@ -1,8 +1,8 @@
 //! Messages and on-disk records for epoch changes.
 use alloc::sync::Arc;
 
-use crate::io::Stable;
-use crate::plan::Plan;
+use crate::io::StableCheckpoint;
+use crate::plan::EpochConfig;
 use crate::types::Digest;
 use crate::wire::{wire_enum, wire_struct};
 
@@ -11,7 +11,7 @@ wire_enum! {
     #[derive(Debug, Clone)]
     pub(crate) enum Message {
         /// The last checkpoint of the epoch that the receiver is still in.
-        0 => Link(Stable),
+        0 => Link(StableCheckpoint),
         /// Requests a part of an epoch's initial state.
         1 => FetchOrigin(OriginRequest),
         /// The response to `FetchOrigin`.
@@ -44,7 +44,7 @@ wire_struct! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Anchor {
         /// The epoch's configuration.
-        pub plan: Plan,
+        pub epoch_config: EpochConfig,
         /// The last position of the previous epoch.
         pub position: u64,
         /// Digest of the initial state, or zero if that state is empty.
@@ -66,16 +66,21 @@ wire_struct! {
 pub(crate) fn forged_epoch_end(core: &crate::core::Core) -> crate::bytes::Bytes {
     use crate::crypto::{Certificate, Signature, Signed};
     use crate::wire::Wire;
-    let plan = &core.config.epoch_config;
-    let mut successor = Plan { epoch: plan.epoch + 1, ..plan.clone() };
+    let epoch_config = &core.config.epoch_config;
+    let mut successor = EpochConfig { epoch: epoch_config.epoch + 1, ..epoch_config.clone() };
     successor.committee.reverse();
-    let mut signers = plan.committee.clone();
+    let mut signers = epoch_config.committee.clone();
     signers.sort_unstable();
     let signatures = signers.into_iter().map(|signer| Signed { signer, signature: Signature([5; 64]) });
     let certificate = Certificate { signatures: signatures.collect() };
     let digest = Digest([6; 32]);
-    let link = Stable { position: core.ledger.position(), digest, successor: Some(successor), certificate };
-    let mut bytes = plan.epoch.encoded();
+    let link = StableCheckpoint {
+        position: core.ledger.position(),
+        digest,
+        successor: Some(successor),
+        certificate,
+    };
+    let mut bytes = epoch_config.epoch.encoded();
     bytes.push(super::PLANE);
     Message::Link(link).write(&mut bytes);
     bytes.into()

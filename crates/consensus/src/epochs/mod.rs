@@ -22,9 +22,11 @@ use crate::bytes::Bytes;
 use crate::config::Config;
 use crate::core::{ENVELOPE_BYTES, MESSAGE_BYTES_MAX, mutant};
 use crate::crypto::Crypto;
-use crate::io::{Began, Corrupt, Ended, Figures, Input, Key, Output, Refusal, Replica, Stable, Start};
+use crate::io::{
+    Began, Corrupt, Ended, Input, Key, Output, RejectReason, Replica, StableCheckpoint, Start, Stats,
+};
 use crate::ledger::Head;
-use crate::plan::{Plan, ProtocolKind};
+use crate::plan::{EpochConfig, ProtocolKind};
 use crate::start::Parts;
 use crate::types::{Digest, ReplicaId, Time, TransactionId};
 use crate::wire::{Reader, Wire};
@@ -38,13 +40,13 @@ pub use messages::falsify_origin;
 pub(crate) use messages::forged_epoch_end;
 
 /// The driver's factory for each epoch's settings, keys and replica.
-pub trait Maker: Debug {
+pub trait ReplicaFactory: Debug {
     /// Settings for an epoch: [`Config::of_plan`] plus the driver's overrides. Returns `None` if the epoch
     /// configuration is invalid.
-    fn config(&self, plan: &Plan, binding: Digest) -> Option<Config>;
+    fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config>;
 
     /// This replica's keys, and those of the members.
-    fn crypto(&self, plan: &Plan) -> Box<dyn Crypto>;
+    fn crypto(&self, epoch_config: &EpochConfig) -> Box<dyn Crypto>;
 
     /// Starts the epoch's replica.
     ///
@@ -61,7 +63,7 @@ pub struct EpochParts {
     /// This replica's ID in every epoch.
     pub me: ReplicaId,
     /// Settings and keys of each epoch.
-    pub maker: Box<dyn Maker>,
+    pub maker: Box<dyn ReplicaFactory>,
     /// The starting point if the replica is new or has lost its records.
     pub anchor: Anchor,
     /// The records found on disk.
@@ -72,7 +74,7 @@ pub struct EpochParts {
 #[derive(Debug)]
 pub struct Epochs {
     me: ReplicaId,
-    maker: Box<dyn Maker>,
+    maker: Box<dyn ReplicaFactory>,
     now: Time,
     outputs: VecDeque<Output>,
     anchor: Anchor,
@@ -83,10 +85,10 @@ pub struct Epochs {
     config: Config,
     crypto: Box<dyn Crypto>,
     /// The last checkpoint of each finished epoch.
-    links: BTreeMap<u64, Stable>,
+    links: BTreeMap<u64, StableCheckpoint>,
     transfer: Option<Transfer>,
     /// This epoch's last checkpoint and when it arrived, while the replica has not reached it.
-    behind: Option<(Stable, Time)>,
+    behind: Option<(StableCheckpoint, Time)>,
     /// Records of this epoch that are on disk.
     keys: BTreeSet<Key>,
     /// When each peer was last sent an epoch end or a request for one.
@@ -98,7 +100,7 @@ pub struct Epochs {
     /// Messages rejected by this layer.
     refused: u64,
     /// Counters accumulated in earlier epochs.
-    earlier: Figures,
+    earlier: Stats,
     /// Per peer: the start of the current retry interval, and the bytes served on request during it.
     served: BTreeMap<ReplicaId, (Time, usize)>,
     #[cfg(feature = "mutations")]
@@ -119,15 +121,15 @@ impl Epochs {
         let EpochParts { me, maker, anchor, start } = parts;
         let (stored, inner) = records::sort(start)?;
         let anchor = stored.record.map_or(anchor, |record| record.anchor);
-        let binding = anchor.plan.binding(&anchor.origin);
-        let config = maker.config(&anchor.plan, binding).ok_or(Corrupt)?;
+        let binding = anchor.epoch_config.binding(&anchor.origin);
+        let config = maker.config(&anchor.epoch_config, binding).ok_or(Corrupt)?;
         let mut epochs = Self {
             me,
             now,
             outputs: VecDeque::new(),
             origin: stored.origin,
             replica: None,
-            crypto: maker.crypto(&anchor.plan),
+            crypto: maker.crypto(&anchor.epoch_config),
             config,
             maker,
             anchor,
@@ -140,7 +142,7 @@ impl Epochs {
             previous_batches: Vec::new(),
             lost: stored.lost,
             refused: 0,
-            earlier: Figures::default(),
+            earlier: Stats::default(),
             served: BTreeMap::new(),
             #[cfg(feature = "mutations")]
             mutation: None,
@@ -161,8 +163,8 @@ impl Epochs {
 
     /// The current epoch's configuration.
     #[must_use]
-    pub fn plan(&self) -> &Plan {
-        &self.anchor.plan
+    pub fn epoch_config(&self) -> &EpochConfig {
+        &self.anchor.epoch_config
     }
 
     /// The current epoch's starting point, which a new member needs in order to join.
@@ -178,11 +180,11 @@ impl Epochs {
     }
 
     fn epoch(&self) -> u64 {
-        self.anchor.plan.epoch
+        self.anchor.epoch_config.epoch
     }
 
     fn is_member(&self) -> bool {
-        self.anchor.plan.contains(self.me)
+        self.anchor.epoch_config.contains(self.me)
     }
 
     fn check_origin(&mut self) -> Result<(), Corrupt> {
@@ -202,9 +204,9 @@ impl Epochs {
             return Ok(());
         }
         let start = if self.lost && !self.keys.contains(&crate::node::LOST) { Start::Lost } else { start };
-        let (config, crypto) = (self.config.clone(), self.maker.crypto(&self.anchor.plan));
+        let (config, crypto) = (self.config.clone(), self.maker.crypto(&self.anchor.epoch_config));
         let parts = Parts { config, crypto, start, origin: self.origin.clone() };
-        self.replica = Some(self.maker.replica(self.anchor.plan.protocol, parts, self.now)?);
+        self.replica = Some(self.maker.replica(self.anchor.epoch_config.protocol, parts, self.now)?);
         self.drain();
         for (transaction, payload) in core::mem::take(&mut self.left) {
             self.handle_inner(Input::Submit { transaction, payload: &payload });
@@ -213,15 +215,17 @@ impl Epochs {
     }
 
     fn emit_began(&mut self) {
-        let plan = self.anchor.plan.clone();
+        let epoch_config = self.anchor.epoch_config.clone();
         let head = self.origin.as_ref().and_then(|origin| Head::read(&mut Reader::new(origin)).ok());
-        let standing = head.filter(|_| plan.rotation.is_some()).map(|head| head.trust().standing(&plan));
+        let standing =
+            head.filter(|_| epoch_config.rotation.is_some()).map(|head| head.trust().standing(&epoch_config));
         let millionths = |trust: u64| (u128::from(trust) * 1_000_000 / u128::from(crate::trust::ONE)) as u32;
         let (trust, trust_rounds) = standing.map_or((Vec::new(), 0), |standing| {
             let trust = standing.members.iter().map(|(member, trust)| (*member, millionths(*trust)));
             (trust.collect(), standing.settled_after as u32)
         });
-        let began = Began { plan, position: self.anchor.position, trust, trust_rounds };
+        let began =
+            Began { epoch_config, position: self.anchor.position, trust, trust_iterations: trust_rounds };
         self.outputs.push_back(Output::Began(began));
     }
 
@@ -280,16 +284,16 @@ impl Epochs {
     }
 
     /// Enters the epoch that follows a certified last checkpoint.
-    fn enter(&mut self, last: Stable, origin: Option<Arc<[u8]>>) {
-        let Some(plan) = last.successor.clone() else { return };
-        let binding = plan.binding(&last.digest);
-        let Some(config) = self.maker.config(&plan, binding) else { return };
+    fn enter(&mut self, last: StableCheckpoint, origin: Option<Arc<[u8]>>) {
+        let Some(epoch_config) = last.successor.clone() else { return };
+        let binding = epoch_config.binding(&last.digest);
+        let Some(config) = self.maker.config(&epoch_config, binding) else { return };
         let (old, position) = (self.epoch(), self.anchor.position + last.position);
-        (self.earlier, self.refused) = (self.figures(), 0);
+        (self.earlier, self.refused) = (self.stats(), 0);
         self.replica = None;
         (self.behind, self.transfer) = (None, None);
-        self.anchor = Anchor { plan, position, origin: last.digest };
-        (self.config, self.crypto) = (config, self.maker.crypto(&self.anchor.plan));
+        self.anchor = Anchor { epoch_config, position, origin: last.digest };
+        (self.config, self.crypto) = (config, self.maker.crypto(&self.anchor.epoch_config));
         self.outputs
             .push_back(Output::Persist { key: Key::Link { epoch: old }, value: last.encoded().into() });
         self.links.insert(old, last);
@@ -347,14 +351,14 @@ impl Replica for Epochs {
         match input {
             Input::Message { from, bytes } => self.handle_bytes(from, bytes),
             Input::Submit { transaction, .. } if self.replica.is_none() => {
-                self.outputs.push_back(Output::Refused { transaction, refusal: Refusal::Busy });
+                self.outputs.push_back(Output::Refused { transaction, refusal: RejectReason::Busy });
             }
             // Ignore a snapshot requested by the previous epoch's replica.
             Input::Snapshot { position, .. } if position <= self.anchor.position => {}
             Input::Snapshot { position, state } => {
                 self.handle_inner(Input::Snapshot { position: position - self.anchor.position, state });
             }
-            other @ (Input::Submit { .. } | Input::Succeed(_) | Input::Tick) => self.handle_inner(other),
+            other @ (Input::Submit { .. } | Input::ProposeEpoch(_) | Input::Tick) => self.handle_inner(other),
         }
         self.catch_up();
     }
@@ -368,10 +372,10 @@ impl Replica for Epochs {
         inner.min(self.catch_up_at())
     }
 
-    fn figures(&self) -> Figures {
-        let inner = self.replica.as_ref().map(|replica| replica.figures()).unwrap_or_default();
+    fn stats(&self) -> Stats {
+        let inner = self.replica.as_ref().map(|replica| replica.stats()).unwrap_or_default();
         let (base, earlier) = (self.anchor.position, &self.earlier);
-        Figures {
+        Stats {
             epoch: self.epoch(),
             position: inner.position + base,
             stable: inner.stable + base,

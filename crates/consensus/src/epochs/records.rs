@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::messages::EpochRecord;
 use super::{Epochs, LINKS_MAX};
 use crate::bytes::Bytes;
-use crate::io::{Corrupt, Key, Output, Stable, Start};
+use crate::io::{Corrupt, Key, Output, StableCheckpoint, Start};
 use crate::wire::{Reader, Wire};
 
 /// The epoch layer's state, as loaded from disk.
@@ -15,7 +15,7 @@ use crate::wire::{Reader, Wire};
 pub(super) struct EpochRecords {
     pub(super) record: Option<EpochRecord>,
     pub(super) origin: Option<Arc<[u8]>>,
-    pub(super) links: BTreeMap<u64, Stable>,
+    pub(super) links: BTreeMap<u64, StableCheckpoint>,
     /// Keys of the inner replica's records.
     pub(super) keys: BTreeSet<Key>,
     pub(super) lost: bool,
@@ -40,7 +40,7 @@ pub(super) fn sort(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
         return if sound { Ok((stored, Start::Fresh)) } else { Err(Corrupt) };
     };
     let record = EpochRecord::decoded(record)?;
-    let epoch = record.anchor.plan.epoch;
+    let epoch = record.anchor.epoch_config.epoch;
     let mut stored = EpochRecords { lost: record.lost, record: Some(record), ..EpochRecords::default() };
     let mut inner = Vec::new();
     for (key, value) in records {
@@ -49,9 +49,9 @@ pub(super) fn sort(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
             Key::Origin { epoch: of } if of == epoch => stored.origin = Some(value.into()),
             Key::Origin { .. } => {}
             Key::Link { epoch: of } => {
-                stored.links.insert(of, Stable::decoded(&value)?);
+                stored.links.insert(of, StableCheckpoint::decoded(&value)?);
             }
-            Key::Stable | Key::Batch { .. } | Key::Protocol { .. } => {
+            Key::StableCheckpoint | Key::Batch { .. } | Key::Protocol { .. } => {
                 stored.keys.insert(key);
                 let mut input = Reader::new(&value);
                 if u64::read(&mut input)? == epoch {
@@ -70,11 +70,11 @@ impl Epochs {
             self.lost = true;
             self.persist_epoch();
         }
-        if key == Key::Stable {
+        if key == Key::StableCheckpoint {
             self.previous_batches.clear();
         }
         self.keys.insert(key);
-        let value = value.with_prefix(&self.anchor.plan.epoch.encoded());
+        let value = value.with_prefix(&self.anchor.epoch_config.epoch.encoded());
         self.outputs.push_back(Output::Persist { key, value });
     }
 

@@ -12,7 +12,7 @@ use crate::bullshark::Bullshark;
 use crate::bytes::Bytes;
 use crate::commands::client_of;
 use crate::core::{Core, CoreMessage, ENVELOPE_BYTES};
-use crate::io::{Corrupt, Figures, Input, Output, Replica};
+use crate::io::{Corrupt, Input, Output, Replica, Stats};
 use crate::node::{Node, Protocol};
 use crate::pbft::Pbft;
 use crate::plan::ProtocolKind;
@@ -24,7 +24,7 @@ use crate::wire::Wire;
 
 /// The behaviour of a Byzantine replica. Options can be combined.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lies {
+pub struct ByzantineBehaviour {
     /// Sends no messages.
     pub silent: bool,
     /// Bitmask of the peers to which it sends no messages.
@@ -44,7 +44,7 @@ pub struct Lies {
     /// Serves corrupted snapshots, batch certificates and checkpoints.
     pub poisons: bool,
     /// Replays old messages, sometimes corrupted.
-    pub babbles: bool,
+    pub replays: bool,
     /// Submits commands with other replicas' client IDs and the maximum sequence number.
     pub forges_commands: bool,
 }
@@ -67,7 +67,7 @@ pub(crate) trait ByzantineMessages: Protocol {
 #[derive(Debug)]
 struct ByzantineReplica<P> {
     node: Node<P>,
-    behaviour: Lies,
+    behaviour: ByzantineBehaviour,
     random: u64,
     outputs: VecDeque<Output>,
     received: VecDeque<Bytes>,
@@ -77,11 +77,11 @@ struct ByzantineReplica<P> {
 ///
 /// # Errors
 /// As [`start`](crate::start()).
-pub fn start_hostile(
+pub fn start_byzantine(
     kind: ProtocolKind,
     parts: Parts,
     now: Time,
-    behaviour: Lies,
+    behaviour: ByzantineBehaviour,
     seed: u64,
 ) -> Result<Box<dyn Replica>, Corrupt> {
     let core = Core::new(parts.config, parts.crypto, parts.origin);
@@ -132,7 +132,7 @@ pub fn term_voted_in(bytes: &[u8]) -> Option<u64> {
 }
 
 impl<P: ByzantineMessages> ByzantineReplica<P> {
-    fn new(node: Node<P>, behaviour: Lies, seed: u64) -> Self {
+    fn new(node: Node<P>, behaviour: ByzantineBehaviour, seed: u64) -> Self {
         Self { node, behaviour, random: seed, outputs: VecDeque::new(), received: VecDeque::new() }
     }
 
@@ -222,7 +222,7 @@ impl<P: ByzantineMessages> ByzantineReplica<P> {
             let bytes = [head, &message.encoded()].concat();
             self.outputs.push_back(Output::Send { to: from, bytes: bytes.into() });
         }
-        if self.behaviour.babbles {
+        if self.behaviour.replays {
             self.replay_garbage(from, bytes);
         }
     }
@@ -298,7 +298,7 @@ impl<P: ByzantineMessages> Replica for ByzantineReplica<P> {
         self.node.poll_timeout()
     }
 
-    fn figures(&self) -> Figures {
-        self.node.figures()
+    fn stats(&self) -> Stats {
+        self.node.stats()
     }
 }

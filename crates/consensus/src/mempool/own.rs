@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Own;
 use crate::batch::{Batch, BatchId, HEAD_BYTES, TRANSACTION_HEAD_BYTES};
 use crate::core::{Core, Kind, mutant};
-use crate::io::{Output, Refusal};
+use crate::io::{Output, RejectReason};
 use crate::types::{Time, TransactionId};
 use crate::votes::Votes;
 
@@ -15,14 +15,14 @@ impl Core {
     pub(crate) fn handle_submit(&mut self, transaction: TransactionId, payload: &[u8]) {
         let needed = TRANSACTION_HEAD_BYTES + payload.len();
         let refusal = if HEAD_BYTES + needed > self.config.batch_bytes_max || transaction.is_command() {
-            Some(Refusal::TooLarge)
+            Some(RejectReason::TooLarge)
         } else if self.ledger.is_repeated(transaction) || transaction.sequence == 0 {
-            Some(Refusal::Repeated)
+            Some(RejectReason::Repeated)
         } else {
             if self.mempool.open.len() + needed > self.config.batch_bytes_max {
                 self.close_batch();
             }
-            (self.mempool.open.len() + needed > self.config.batch_bytes_max).then_some(Refusal::Busy)
+            (self.mempool.open.len() + needed > self.config.batch_bytes_max).then_some(RejectReason::Busy)
         };
         if let Some(refusal) = refusal {
             return self.put(Output::Refused { transaction, refusal });

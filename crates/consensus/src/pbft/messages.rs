@@ -3,7 +3,7 @@ use alloc::vec::Vec;
 
 use crate::batch::BatchRef;
 use crate::crypto::{Certificate, Signature};
-use crate::io::Stable;
+use crate::io::StableCheckpoint;
 use crate::types::{Digest, ReplicaId, domain};
 use crate::wire::{Wire, wire_enum, wire_struct};
 
@@ -87,7 +87,7 @@ wire_struct! {
         pub(crate) sender: ReplicaId,
         /// The view to change to.
         pub(crate) view: u64,
-        pub(crate) stable: Option<Stable>,
+        pub(crate) stable: Option<StableCheckpoint>,
         /// For each prepared slot above the stable checkpoint, the certificate of the highest view. Sorted by slot.
         pub(crate) prepared: Vec<Prepared>,
         pub(crate) signature: Signature,

@@ -243,7 +243,7 @@ impl Pbft {
                     self.slots.insert(*number, slot);
                     self.next_slot = self.next_slot.max(number + 1);
                 }
-                Key::Stable
+                Key::StableCheckpoint
                 | Key::Batch { .. }
                 | Key::Protocol { .. }
                 | Key::Epoch

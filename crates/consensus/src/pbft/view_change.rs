@@ -6,7 +6,7 @@ use super::messages::{Block, Message, NewView, Prepared, ViewChange, ViewRecord,
 use super::{Pbft, RECORD_VIEW};
 use crate::core::{Core, Kind, mutant};
 use crate::crypto::Signature;
-use crate::io::{Key, Output, Stable};
+use crate::io::{Key, Output, StableCheckpoint};
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
 
@@ -234,7 +234,7 @@ impl Pbft {
 }
 
 /// The latest stable checkpoint of a quorum, and for each slot above it the digest prepared in the highest view.
-fn new_view_start(core: &Core, new_view: &NewView) -> (Option<Stable>, BTreeMap<u64, Digest>) {
+fn new_view_start(core: &Core, new_view: &NewView) -> (Option<StableCheckpoint>, BTreeMap<u64, Digest>) {
     let stable = new_view.changes.iter().filter_map(|change| change.stable.clone());
     let stable = stable.max_by_key(|stable| stable.position);
     let low = stable.as_ref().map_or(0, |stable| stable.position);

@@ -88,7 +88,7 @@ impl Protocol for Raft {
                 Key::Protocol { kind: RECORD_ENTRY, number } => {
                     entries.insert(*number, Entry::decoded(value)?);
                 }
-                Key::Stable
+                Key::StableCheckpoint
                 | Key::Batch { .. }
                 | Key::Protocol { .. }
                 | Key::Epoch

@@ -9,7 +9,7 @@ mod seats;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::plan::Plan;
+use crate::plan::EpochConfig;
 use crate::types::{Digest, ReplicaId};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
@@ -62,7 +62,7 @@ impl Trust {
     }
 
     /// Prepares for a new epoch: halves all counts so that old observations decay, and drops members that have left.
-    pub(crate) fn age(&mut self, epoch_config: &Plan) {
+    pub(crate) fn age(&mut self, epoch_config: &EpochConfig) {
         self.ratings.retain(|(rater, rated), opinion| {
             opinion.satisfied /= 2;
             opinion.unsatisfied /= 2;
@@ -72,7 +72,7 @@ impl Trust {
     }
 
     /// Global trust of each member.
-    pub(crate) fn standing(&self, epoch_config: &Plan) -> GlobalTrust {
+    pub(crate) fn standing(&self, epoch_config: &EpochConfig) -> GlobalTrust {
         let eligible: Vec<_> = epoch_config.members.iter().map(|member| member.replica).collect();
         let eligible: Vec<_> =
             eligible.into_iter().filter(|member| !self.excluded.contains(member)).collect();
@@ -80,7 +80,7 @@ impl Trust {
     }
 
     /// Draws the next committee, weighted by trust. No member may be able to choose `seed` freely.
-    pub(crate) fn next_committee(&self, epoch_config: &Plan, seed: &Digest) -> Vec<ReplicaId> {
+    pub(crate) fn next_committee(&self, epoch_config: &EpochConfig, seed: &Digest) -> Vec<ReplicaId> {
         let seats = epoch_config
             .rotation
             .map_or(epoch_config.committee.len(), |rotation| usize::from(rotation.seats));
@@ -99,7 +99,7 @@ impl Trust {
 
     /// Whether at least `f + 1` committee members rated this member negatively overall. EigenTrust alone does not
     /// distinguish a failing member from an unobserved one.
-    fn is_failing(&self, epoch_config: &Plan, member: ReplicaId) -> bool {
+    fn is_failing(&self, epoch_config: &EpochConfig, member: ReplicaId) -> bool {
         let complains = |rater: &&ReplicaId| {
             let opinion = self.ratings.get(&(**rater, member)).copied().unwrap_or_default();
             opinion.unsatisfied > opinion.satisfied

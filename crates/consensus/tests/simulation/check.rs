@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dwcp_consensus::{
-    Apply, BatchId, Began, Digest, Plan, Probable, ProtocolKind, ReplicaId, TransactionId, term_voted_in,
+    Apply, BatchId, Began, Digest, EpochConfig, Probable, ProtocolKind, ReplicaId, TransactionId,
+    term_voted_in,
 };
 
 use crate::history::{Registers, execute};
@@ -28,7 +29,7 @@ pub(crate) struct Check {
     pub(crate) forecasts: u64,
     pub(crate) false_forecasts: u64,
     /// The configuration and starting position of each epoch.
-    epochs: BTreeMap<u64, (Plan, u64)>,
+    epochs: BTreeMap<u64, (EpochConfig, u64)>,
 }
 
 /// The application state of one incarnation of a replica.
@@ -95,12 +96,12 @@ impl Check {
 
     /// Checks that all correct replicas start the same epoch at the same position.
     pub(crate) fn began(&mut self, began: &Began) {
-        let this = (began.plan.clone(), began.position);
-        let known = self.epochs.entry(began.plan.epoch).or_insert_with(|| this.clone());
-        assert_eq!(*known, this, "two epochs {}", began.plan.epoch);
+        let this = (began.epoch_config.clone(), began.position);
+        let known = self.epochs.entry(began.epoch_config.epoch).or_insert_with(|| this.clone());
+        assert_eq!(*known, this, "two epochs {}", began.epoch_config.epoch);
     }
 
-    pub(crate) fn epoch_configs(&self) -> Vec<Plan> {
+    pub(crate) fn epoch_configs(&self) -> Vec<EpochConfig> {
         self.epochs.values().map(|(epoch_config, _)| epoch_config.clone()).collect()
     }
 

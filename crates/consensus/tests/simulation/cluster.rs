@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use dwcp_consensus::{
-    Anchor, Apply, Batch, Began, Bytes, Check, Config, Corrupt, Crypto, Digest, EpochParts, Epochs, Figures,
-    Input, Key, Lies, MILLISECOND, Maker, Output, Parts, Plan, ProtocolKind, RandomProof, Reached, Refusal,
-    Replica, ReplicaId, Signature, Start, Time, TransactionId, start, start_hostile,
+    Anchor, Apply, Batch, Began, Bytes, ByzantineBehaviour, Check, Config, Corrupt, Crypto, Digest,
+    EpochConfig, EpochParts, Epochs, Input, Key, MILLISECOND, Output, Parts, ProtocolKind, RandomProof,
+    Reached, RejectReason, Replica, ReplicaFactory, ReplicaId, Signature, Start, Stats, Time, TransactionId,
+    start, start_byzantine,
 };
 
 use crate::keys::{SignedStatements, SimulatedKeys};
@@ -89,17 +90,17 @@ impl Crypto for CostlyKeys {
 struct SimMaker {
     config: Config,
     spent: Rc<Cell<Time>>,
-    behaviour: Option<Lies>,
+    behaviour: Option<ByzantineBehaviour>,
 }
 
-impl Maker for SimMaker {
-    fn config(&self, epoch_config: &Plan, binding: Digest) -> Option<Config> {
-        let of_plan = Config::of_plan(self.config.me, epoch_config, binding, self.config.cluster)?;
+impl ReplicaFactory for SimMaker {
+    fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
+        let of_plan = Config::for_epoch(self.config.me, epoch_config, binding, self.config.cluster)?;
         let Config { epoch_config, committee, binding, epoch, .. } = of_plan;
         Some(Config { epoch_config, committee, binding, epoch, ..self.config.clone() })
     }
 
-    fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
+    fn crypto(&self, _plan: &EpochConfig) -> Box<dyn Crypto> {
         let signed_statements = SignedStatements::default();
         let keys = SimulatedKeys::new(self.config.me, signed_statements.clone());
         Box::new(CostlyKeys { keys, signed_statements, spent: self.spent.clone() })
@@ -107,7 +108,7 @@ impl Maker for SimMaker {
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
         match self.behaviour {
-            Some(behaviour) => start_hostile(kind, parts, now, behaviour, 1),
+            Some(behaviour) => start_byzantine(kind, parts, now, behaviour, 1),
             None => start(kind, parts, now),
         }
     }
@@ -121,7 +122,7 @@ pub(crate) struct Conditions {
     /// One-way delay between a client and its machine.
     pub(crate) client_delay: Time,
     /// Bitmask of the Byzantine machines, and their behaviour.
-    pub(crate) byzantine: (u128, Lies),
+    pub(crate) byzantine: (u128, ByzantineBehaviour),
     /// Transactions in flight per machine. Each applied transaction is followed by a new one.
     pub(crate) in_flight: u64,
     pub(crate) payload_bytes: usize,
@@ -183,17 +184,22 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Creates a machine for each member. `adapt` overrides the default settings.
-    pub(crate) fn new(epoch_config: &Plan, conditions: Conditions, adapt: impl Fn(&mut Config)) -> Self {
+    pub(crate) fn new(
+        epoch_config: &EpochConfig,
+        conditions: Conditions,
+        adapt: impl Fn(&mut Config),
+    ) -> Self {
         let machine = |member: &dwcp_consensus::Member| {
             let me = member.replica;
             let mut config =
-                Config::of_plan(me, epoch_config, Digest::default(), Digest::default()).expect("valid");
+                Config::for_epoch(me, epoch_config, Digest::default(), Digest::default()).expect("valid");
             adapt(&mut config);
             let spent = Rc::new(Cell::new(0));
             let (byzantine, behaviour) = conditions.byzantine;
             let behaviour = (byzantine & (1 << me.0) != 0).then_some(behaviour);
             let maker = Box::new(SimMaker { config, spent: spent.clone(), behaviour });
-            let anchor = Anchor { plan: epoch_config.clone(), position: 0, origin: Digest::default() };
+            let anchor =
+                Anchor { epoch_config: epoch_config.clone(), position: 0, origin: Digest::default() };
             let parts = EpochParts { me, maker, anchor, start: Start::Fresh };
             Machine {
                 replica: Some(Epochs::start(parts, 1).expect("a fresh replica starts")),
@@ -252,8 +258,8 @@ impl Cluster {
         self.machines[at].replica = None;
     }
 
-    pub(crate) fn figures(&self, at: usize) -> Option<Figures> {
-        self.machines[at].replica.as_ref().map(Replica::figures)
+    pub(crate) fn figures(&self, at: usize) -> Option<Stats> {
+        self.machines[at].replica.as_ref().map(Replica::stats)
     }
 
     pub(crate) fn run(&mut self, until: Time) {
@@ -289,7 +295,7 @@ impl Cluster {
         match work {
             Work::Message { from, bytes } => {
                 let is_vote = bytes.get(8) == Some(&1);
-                let follows = !replica.plan().committee.contains(&ReplicaId(at as u16));
+                let follows = !replica.epoch_config().committee.contains(&ReplicaId(at as u16));
                 self.votes += u64::from(is_vote);
                 self.votes_to_followers += u64::from(is_vote && follows);
                 cost = message_cost(&bytes);
@@ -347,7 +353,7 @@ impl Cluster {
                 }
                 Output::Began(began) => machine.began.push(began),
                 // A replica rejects transactions between epochs, so retry.
-                Output::Refused { transaction, refusal: Refusal::Busy } => {
+                Output::Refused { transaction, refusal: RejectReason::Busy } => {
                     let work = Work::Submit { transaction };
                     self.events.push(end + 10 * MILLISECOND, 0, Event::Arrive { at, work });
                 }

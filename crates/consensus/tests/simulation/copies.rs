@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dwcp_consensus::{
-    Bytes, Config, Digest, Input, Key, MILLISECOND, Member, Mutation, Output, Parts, Plan, ProtocolKind,
-    Replica, ReplicaId, Start, Time, TransactionId, start_mutant,
+    Bytes, Config, Digest, EpochConfig, Input, Key, MILLISECOND, Member, Mutation, Output, Parts,
+    ProtocolKind, Replica, ReplicaId, Start, Time, TransactionId, start_mutant,
 };
 
 use crate::keys::{SignedStatements, SimulatedKeys, payload};
@@ -105,9 +105,9 @@ fn replica(
 ) -> Box<dyn Replica> {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
-    let epoch_config = Plan::composed(0, protocol, (0..4).map(member).collect(), None).expect("valid");
+    let epoch_config = EpochConfig::new(0, protocol, (0..4).map(member).collect(), None).expect("valid");
     let me = ReplicaId(number);
-    let config = Config::of_plan(me, &epoch_config, Digest::default(), Digest::default()).expect("valid");
+    let config = Config::for_epoch(me, &epoch_config, Digest::default(), Digest::default()).expect("valid");
     let crypto = Box::new(SimulatedKeys::new(me, SignedStatements::default()));
     let parts = Parts { config, crypto, start: found, origin: None };
     start_mutant(protocol, parts, now, mutation).expect("starts")

@@ -1,8 +1,8 @@
 //! Fuzzes real replicas with mutated messages and records. They must not panic or grow without bound, and every message
 //! that decodes must re-encode to the same bytes.
 use dwcp_consensus::{
-    Anchor, Bytes, Config, Digest, EpochParts, Epochs, Input, Key, Output, Plan, ProtocolKind, Replica,
-    ReplicaId, Start, Time, reencoded,
+    Anchor, Bytes, Config, Digest, EpochConfig, EpochParts, Epochs, Input, Key, Output, ProtocolKind,
+    Replica, ReplicaId, Start, Time, reencoded,
 };
 
 use crate::node::SimMaker;
@@ -55,7 +55,7 @@ fn sample(protocol: ProtocolKind) -> Sample {
     let mut scenario = Scenario::new(protocol, &mut rng);
     scenario.replicas = 4;
     let mut config =
-        Config::of_plan(ReplicaId(1), &scenario.epoch_config(), Digest::default(), Digest([9; 32]))
+        Config::for_epoch(ReplicaId(1), &scenario.epoch_config(), Digest::default(), Digest([9; 32]))
             .expect("a valid epoch configuration");
     config.checkpoint_interval = 4;
     config.sampling = scenario.with_few_samples(&mut rng).sampling;
@@ -63,8 +63,8 @@ fn sample(protocol: ProtocolKind) -> Sample {
 }
 
 fn replica(protocol: ProtocolKind, config: &Config, start_with: Start) -> Option<Box<dyn Replica>> {
-    let epoch_config = Plan { protocol, ..config.epoch_config.clone() };
-    let anchor = Anchor { plan: epoch_config, position: 0, origin: Digest::default() };
+    let epoch_config = EpochConfig { protocol, ..config.epoch_config.clone() };
+    let anchor = Anchor { epoch_config, position: 0, origin: Digest::default() };
     let maker = Box::new(SimMaker::honest(config.clone()));
     let parts = EpochParts { me: config.me, maker, anchor, start: start_with };
     let replica = Epochs::start(parts, 0).ok()?;
@@ -125,11 +125,11 @@ fn survives_changed_messages(protocol: ProtocolKind) {
         let from = ReplicaId(rng.pick(&[0, 2, 3, 1, 4, u16::MAX]));
         replica.handle(now, Input::Message { from, bytes: &bytes });
         drain(replica.as_mut(), now);
-        let stats = replica.figures();
+        let stats = replica.stats();
         assert!(stats.log_length <= 2000 && stats.deferred <= 2000 && stats.batches <= 1024, "{stats:?}");
     }
     assert!(decoded > changes / 20, "too few mutated messages decoded: {decoded}");
-    assert!(replica.figures().refused > changes / 4);
+    assert!(replica.stats().refused > changes / 4);
 }
 
 fn survives_changed_records(protocol: ProtocolKind) {

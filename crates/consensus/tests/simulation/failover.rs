@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dwcp_consensus::{
-    Bytes, Config, Digest, Input, MILLISECOND, Member, Mutation, Output, Parts, Plan, ProtocolKind, Replica,
-    ReplicaId, Start, Time, TransactionId, start, start_mutant, term_voted_in,
+    Bytes, Config, Digest, EpochConfig, Input, MILLISECOND, Member, Mutation, Output, Parts, ProtocolKind,
+    Replica, ReplicaId, Start, Time, TransactionId, start, start_mutant, term_voted_in,
 };
 
 use crate::keys::{SignedStatements, SimulatedKeys, payload};
@@ -15,9 +15,9 @@ fn parts(number: u16, start: Start) -> Parts {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: Arc::from([]) };
     let epoch_config =
-        Plan::composed(0, ProtocolKind::Raft, (0..3).map(member).collect(), None).expect("valid");
+        EpochConfig::new(0, ProtocolKind::Raft, (0..3).map(member).collect(), None).expect("valid");
     let me = ReplicaId(number);
-    let config = Config::of_plan(me, &epoch_config, Digest::default(), Digest::default()).expect("valid");
+    let config = Config::for_epoch(me, &epoch_config, Digest::default(), Digest::default()).expect("valid");
     Parts {
         config,
         crypto: Box::new(SimulatedKeys::new(me, SignedStatements::default())),

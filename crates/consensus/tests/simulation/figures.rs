@@ -2,17 +2,18 @@
 //! committee sizes, long RTTs, crashed and Byzantine leaders, and an hour of Bullshark. The tests run in virtual time,
 //! so they are deterministic.
 use dwcp_consensus::{
-    Began, Config, Key, Lies, MILLISECOND, Member, Plan, ProtocolKind, ReplicaId, Rotation, Stage, Time,
+    Began, ByzantineBehaviour, Config, EpochConfig, Key, MILLISECOND, Member, ProtocolKind, ReplicaId,
+    Rotation, Stage, Time,
 };
 
 use crate::cluster::{Cluster, Conditions, quantile};
 use crate::scenario::SECOND;
 
-fn epoch_config(protocol: ProtocolKind, members: u16, seats: Option<u16>) -> Plan {
+fn epoch_config(protocol: ProtocolKind, members: u16, seats: Option<u16>) -> EpochConfig {
     let member =
         |number| Member { replica: ReplicaId(number), keys: Default::default(), about: [][..].into() };
     let rotation = seats.map(|seats| Rotation { positions: 1 << 40, seats });
-    Plan::composed(0, protocol, (0..members).map(member).collect(), rotation).expect("valid")
+    EpochConfig::new(0, protocol, (0..members).map(member).collect(), rotation).expect("valid")
 }
 
 const QUIET: Conditions = Conditions {
@@ -22,7 +23,7 @@ const QUIET: Conditions = Conditions {
     in_flight: 0,
     payload_bytes: 512,
 };
-const HONEST: Lies = Lies {
+const HONEST: ByzantineBehaviour = ByzantineBehaviour {
     silent: false,
     withholds_from: 0,
     equivocates: false,
@@ -32,7 +33,7 @@ const HONEST: Lies = Lies {
     accomplices: 0,
     fabricates: false,
     poisons: false,
-    babbles: false,
+    replays: false,
     forges_commands: false,
 };
 
@@ -151,7 +152,7 @@ fn committee_rotation_does_not_stall_clients() {
 /// Protocol messages per position with a hundred members.
 #[test]
 fn a_committee_of_ten_sends_a_hundredth_of_the_messages() {
-    let count = |epoch_config: Plan| {
+    let count = |epoch_config: EpochConfig| {
         let mut cluster = Cluster::new(&epoch_config, QUIET, |_| {});
         for turn in 0..20 {
             cluster.submit(epoch_config.committee[turn % epoch_config.committee.len()].0.into());
@@ -202,7 +203,7 @@ fn probft_sends_fewer_messages_than_pbft_with_100_members() {
 /// control, a fixed committee, loses its quorum.
 #[test]
 fn trust_replaces_silent_members() {
-    let silent = Lies { silent: true, ..HONEST };
+    let silent = ByzantineBehaviour { silent: true, ..HONEST };
     let mut trusted = epoch_config(ProtocolKind::TPbft, 16, Some(10));
     trusted.rotation = Some(Rotation { positions: 128, seats: 10 });
     let mut fixed = epoch_config(ProtocolKind::Pbft, 16, None);
@@ -226,9 +227,11 @@ fn trust_replaces_silent_members() {
             cluster.stop(stops);
         }
         let began = &cluster.machines[submitter].began;
-        let sat = |began: &Began| away.iter().filter(|member| began.plan.committee.contains(member)).count();
+        let sat = |began: &Began| {
+            away.iter().filter(|member| began.epoch_config.committee.contains(member)).count()
+        };
         let sat: Vec<_> = began.iter().map(sat).collect();
-        let rounds = began.iter().map(|began| began.trust_rounds).max().unwrap_or(0);
+        let rounds = began.iter().map(|began| began.trust_iterations).max().unwrap_or(0);
         println!(
             "  {name}: {applied:?} of 400 ordered in 4 s before and after; silent members by epoch {sat:?}; {rounds} rounds to settle"
         );
@@ -252,7 +255,7 @@ fn probft_is_certain_within_a_second_over_50_ms() {
         let epoch_config = epoch_config(ProtocolKind::ProBft, members, None);
         // Spare the first leader, because another test measures leader failure.
         let byzantine = ((1_u128 << silent) - 1) << 1;
-        let behaviour = Lies { silent: true, ..HONEST };
+        let behaviour = ByzantineBehaviour { silent: true, ..HONEST };
         let conditions = Conditions { delay: 50 * MILLISECOND, byzantine: (byzantine, behaviour), ..QUIET };
         let mut cluster = Cluster::new(&epoch_config, conditions, |_| {});
         for turn in 0..turns {
@@ -287,7 +290,8 @@ fn a_bad_leader_is_replaced_within_30_seconds() {
         let seats = (protocol == ProtocolKind::TPbft).then_some(7);
         let epoch_config = epoch_config(protocol, 7, seats);
         let leader = epoch_config.committee[0];
-        let equivocating = Lies { equivocates: true, half: 0b010_1010, corrupts: true, ..HONEST };
+        let equivocating =
+            ByzantineBehaviour { equivocates: true, half: 0b010_1010, corrupts: true, ..HONEST };
         let gap = |byzantine: u128| {
             let conditions =
                 Conditions { delay: 10 * MILLISECOND, byzantine: (byzantine, equivocating), ..QUIET };

@@ -2,8 +2,8 @@
 use std::fmt;
 
 use dwcp_consensus::{
-    Anchor, Config, Corrupt, Crypto, Digest, EpochParts, Epochs, Maker, Mutation, Parts, Plan, ProtocolKind,
-    Replica, ReplicaId, Start, Time, start_hostile, start_mutant,
+    Anchor, Config, Corrupt, Crypto, Digest, EpochConfig, EpochParts, Epochs, Mutation, Parts, ProtocolKind,
+    Replica, ReplicaFactory, ReplicaId, Start, Time, start_byzantine, start_mutant,
 };
 
 use crate::check::Application;
@@ -69,20 +69,20 @@ impl fmt::Debug for SimMaker {
     }
 }
 
-impl Maker for SimMaker {
-    fn config(&self, epoch_config: &Plan, binding: Digest) -> Option<Config> {
-        let of_plan = Config::of_plan(self.config.me, epoch_config, binding, self.config.cluster)?;
+impl ReplicaFactory for SimMaker {
+    fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
+        let of_plan = Config::for_epoch(self.config.me, epoch_config, binding, self.config.cluster)?;
         let Config { epoch_config, committee, binding, epoch, .. } = of_plan;
         Some(Config { epoch_config, committee, binding, epoch, ..self.config.clone() })
     }
 
-    fn crypto(&self, _plan: &Plan) -> Box<dyn Crypto> {
+    fn crypto(&self, _plan: &EpochConfig) -> Box<dyn Crypto> {
         Box::new(SimulatedKeys::new(self.config.me, self.signed_statements.clone()))
     }
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
         match self.fault {
-            Some(Fault::Lies(behaviour)) => start_hostile(kind, parts, now, behaviour, self.seed),
+            Some(Fault::Lies(behaviour)) => start_byzantine(kind, parts, now, behaviour, self.seed),
             // Each twin sees the other's batches. With stale backup detection, it would stop voting.
             Some(Fault::Twins) => {
                 start_mutant(kind, parts, now, self.mutation.or(Some(Mutation::CopyUnnoticed)))
@@ -110,8 +110,8 @@ impl Node {
         }
         let skew = rng.below(2 * scenario.skew + 1) as i64 - scenario.skew as i64;
         let offset = rng.below(1000) * SECOND;
-        let first = Anchor { plan: scenario.epoch_config(), position: 0, origin: Digest::default() };
-        let anchor = first.plan.contains(id).then_some(first);
+        let first = Anchor { epoch_config: scenario.epoch_config(), position: 0, origin: Digest::default() };
+        let anchor = first.epoch_config.contains(id).then_some(first);
         Self { id, is_correct: fault.is_none(), instances, anchor, offset, skew, seed: rng.next_u64() }
     }
 

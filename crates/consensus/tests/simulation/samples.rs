@@ -1,6 +1,8 @@
 //! Compares ProBFT's sampling with the bounds in the paper (Avelãs et al., PODC 2024): how often replicas decide with
 //! silent or Byzantine members, and the message count relative to PBFT.
-use dwcp_consensus::{Committee, Crypto, Lies, MILLISECOND, ProtocolKind, ReplicaId, Sampling, SamplingRule};
+use dwcp_consensus::{
+    ByzantineBehaviour, Committee, Crypto, MILLISECOND, ProtocolKind, ReplicaId, Sampling, SamplingRule,
+};
 
 use crate::keys::{SignedStatements, SimulatedKeys};
 use crate::rng::Rng;
@@ -156,7 +158,7 @@ fn smaller_samples_are_not_enough_with_a_third_silent() {
 #[test]
 fn a_hundred_members_decide_by_samples_while_a_third_is_silent() {
     let mut scenario: Scenario = quiet(ProtocolKind::ProBft, 100, None);
-    let silent = Lies { silent: true, ..Lies::default() };
+    let silent = ByzantineBehaviour { silent: true, ..ByzantineBehaviour::default() };
     scenario.byzantine = (67..100).map(|fault| (fault, Fault::Lies(silent))).collect();
     (scenario.transactions, scenario.pause, scenario.block_batches) = (12, 5 * MILLISECOND, 64);
     scenario.delay_min = MILLISECOND;

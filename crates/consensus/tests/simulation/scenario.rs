@@ -1,7 +1,8 @@
 //! The parameters that a seed determines before a run: cluster size, delays, partitions, crashes and Byzantine
 //! behaviour.
 use dwcp_consensus::{
-    Lies, MILLISECOND, Member, Mutation, Plan, ProtocolKind, ReplicaId, Rotation, SamplingRule, Time,
+    ByzantineBehaviour, EpochConfig, MILLISECOND, Member, Mutation, ProtocolKind, ReplicaId, Rotation,
+    SamplingRule, Time,
 };
 
 use crate::rng::Rng;
@@ -67,19 +68,19 @@ pub(crate) fn plan_of(
     protocol: ProtocolKind,
     members: &[u16],
     rotation: Option<Rotation>,
-) -> Plan {
+) -> EpochConfig {
     let member = |number: &u16| Member {
         replica: ReplicaId(*number),
         keys: ([*number as u8; 32], [0; 32]),
         about: [*number as u8][..].into(),
     };
     let members = members.iter().map(member).collect();
-    Plan::composed(epoch, protocol, members, rotation).expect("a valid epoch configuration")
+    EpochConfig::new(epoch, protocol, members, rotation).expect("a valid epoch configuration")
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Fault {
-    Lies(Lies),
+    Lies(ByzantineBehaviour),
     /// Two correct instances with the same key, each connected to some of the peers (Bano et al., Twins, 2020).
     Twins,
 }
@@ -262,7 +263,7 @@ impl Scenario {
     }
 
     /// The first epoch's configuration.
-    pub(crate) fn epoch_config(&self) -> Plan {
+    pub(crate) fn epoch_config(&self) -> EpochConfig {
         let members: Vec<_> = (0..self.replicas - self.newcomers).collect();
         plan_of(0, self.protocol, &members, self.rotation)
     }
@@ -293,7 +294,7 @@ impl Scenario {
         }
         let everybody = (1_u128 << replicas) - 1;
         let some = |rng: &mut Rng| u128::from(rng.next_u64()) & everybody;
-        Fault::Lies(Lies {
+        Fault::Lies(ByzantineBehaviour {
             silent: rng.chance(100),
             withholds_from: if rng.chance(300) { some(rng) } else { 0 },
             equivocates: rng.chance(600),
@@ -303,7 +304,7 @@ impl Scenario {
             accomplices,
             fabricates: rng.chance(300),
             poisons: rng.chance(300),
-            babbles: rng.chance(200),
+            replays: rng.chance(200),
             forges_commands: false,
         })
     }

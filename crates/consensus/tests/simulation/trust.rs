@@ -1,6 +1,6 @@
 //! Tests that a T-PBFT committee sends fewer messages and soon drops failing members. The network has no faults, so the
 //! results reflect only the protocol.
-use dwcp_consensus::{Lies, MILLISECOND, Plan, ProtocolKind, ReplicaId, Rotation};
+use dwcp_consensus::{ByzantineBehaviour, EpochConfig, MILLISECOND, ProtocolKind, ReplicaId, Rotation};
 
 use crate::rng::Rng;
 use crate::scenario::{Fault, Scenario};
@@ -57,8 +57,13 @@ fn committee_sends_far_fewer_messages_than_100_voters() {
 /// ratings have decayed.
 #[test]
 fn failing_members_are_dropped_at_the_next_epoch() {
-    let silent = Lies { silent: true, ..Lies::default() };
-    let equivocating = Lies { equivocates: true, echoes: true, half: 0b0101_0101_0101, ..Lies::default() };
+    let silent = ByzantineBehaviour { silent: true, ..ByzantineBehaviour::default() };
+    let equivocating = ByzantineBehaviour {
+        equivocates: true,
+        echoes: true,
+        half: 0b0101_0101_0101,
+        ..ByzantineBehaviour::default()
+    };
     let mut seen = 0;
     for (name, behaviour) in [("silent", silent), ("equivocating", equivocating)] {
         for faulty in 0..4 {
@@ -66,7 +71,7 @@ fn failing_members_are_dropped_at_the_next_epoch() {
             scenario.byzantine = vec![(faulty, Fault::Lies(behaviour))];
             scenario.transactions = 60;
             let (summary, epoch_configs) = World::new(scenario, Rng::new(3)).run_and_list_plans();
-            let sits = |epoch_config: &&Plan| epoch_config.committee.contains(&ReplicaId(faulty));
+            let sits = |epoch_config: &&EpochConfig| epoch_config.committee.contains(&ReplicaId(faulty));
             let Some(first) = epoch_configs.iter().find(sits).map(|epoch_config| epoch_config.epoch) else {
                 continue;
             };
@@ -91,7 +96,7 @@ fn failing_members_are_dropped_at_the_next_epoch() {
 /// An inactive member must not cost a timeout in each round that it leads.
 #[test]
 fn bullshark_with_a_dead_member_does_not_wait_for_it() {
-    let silent = Lies { silent: true, ..Lies::default() };
+    let silent = ByzantineBehaviour { silent: true, ..ByzantineBehaviour::default() };
     let mut scenario = quiet(ProtocolKind::Bullshark, 4, None);
     scenario.byzantine = vec![(2, Fault::Lies(silent))];
     scenario.transactions = 60;

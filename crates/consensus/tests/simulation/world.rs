@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dwcp_consensus::{
-    Bytes, Config, Digest, Input, Key, MILLISECOND, Output, Plan, Probable, Replica, ReplicaId, Time,
+    Bytes, Config, Digest, EpochConfig, Input, Key, MILLISECOND, Output, Probable, Replica, ReplicaId, Time,
     falsify_origin, is_probable,
 };
 
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// Like [`run`](Self::run), but also returns the configurations of all epochs.
-    pub(crate) fn run_and_list_plans(mut self) -> (Summary, Vec<Plan>) {
+    pub(crate) fn run_and_list_plans(mut self) -> (Summary, Vec<EpochConfig>) {
         self.go();
         let epoch_configs = self.check.epoch_configs();
         (self.summarise(), epoch_configs)
@@ -199,7 +199,7 @@ impl World {
 
     fn config(&self, me: ReplicaId) -> Config {
         let scenario = &self.scenario;
-        let mut config = Config::of_plan(me, &scenario.epoch_config(), Digest::default(), Digest([9; 32]))
+        let mut config = Config::for_epoch(me, &scenario.epoch_config(), Digest::default(), Digest([9; 32]))
             .expect("a valid epoch configuration");
         config.checkpoint_interval = scenario.checkpoint_interval;
         config.leader_timeout = scenario.leader_timeout;
@@ -323,7 +323,7 @@ impl World {
             Output::Apply(_) | Output::Restore { .. } => {}
             Output::Began(began) => {
                 if correct {
-                    self.summary.epochs = self.summary.epochs.max(began.plan.epoch);
+                    self.summary.epochs = self.summary.epochs.max(began.epoch_config.epoch);
                     self.check.began(&began);
                     self.invite(at);
                 }
@@ -429,7 +429,7 @@ impl World {
     fn stuck(&self) -> String {
         let mut text = format!("highest {}", self.check.highest());
         for node in &self.nodes {
-            let stats = node.instances[0].replica.as_ref().map(|replica| replica.figures());
+            let stats = node.instances[0].replica.as_ref().map(|replica| replica.stats());
             text +=
                 &format!("\n  {} correct {} at {:?} {stats:?}", node.id.0, node.is_correct, node.position());
         }
@@ -449,7 +449,7 @@ impl World {
     /// Checks that memory use is within its limits.
     fn check_bounds(&self) {
         for replica in self.correct().filter_map(|node| node.instances[0].replica.as_ref()) {
-            let stats = replica.figures();
+            let stats = replica.stats();
             assert_eq!(stats.conflicts, 0, "conflicting certificates");
             assert!(stats.log_length <= self.scenario.log_max(), "log of {}", stats.log_length);
             assert!(stats.deferred <= 64 * self.nodes.len(), "{} deferred messages", stats.deferred);
@@ -477,7 +477,7 @@ impl World {
             self.stuck()
         );
         let stats: Vec<_> =
-            self.correct().filter_map(|node| Some(node.instances[0].replica.as_ref()?.figures())).collect();
+            self.correct().filter_map(|node| Some(node.instances[0].replica.as_ref()?.stats())).collect();
         for stats in stats {
             self.summary.transfers += stats.transfers;
             self.summary.leaders_given_up += stats.leaders_given_up;

@@ -1,6 +1,7 @@
 //! Malformed and malicious messages must not cause a panic, exceed a memory limit or block other members.
 use dwcp_crdt::{
-    Answer, Entry, Input, Message, NodeId, Now, Offer, Output, Refusal, Replica, Section, Settings, Stamp,
+    Entry, Input, Message, NodeId, Now, Offer, Output, RejectReason, Replica, Section, Settings, Stamp,
+    SyncResponse,
 };
 
 use crate::rng::Rng;
@@ -62,7 +63,7 @@ fn fuzzed_messages_stay_within_limits() {
 }
 
 fn answer(offers: Vec<Offer>, sections: Vec<Section>) -> Vec<u8> {
-    Message::Answer(Answer { request_id: 0, more: false, offers, sections }).encoded()
+    Message::SyncResponse(SyncResponse { request_id: 0, more: false, offers, sections }).encoded()
 }
 
 fn section(node: u64, entries: u64) -> Section {
@@ -83,16 +84,16 @@ fn section(node: u64, entries: u64) -> Section {
 fn non_members_future_timestamps_and_floods_are_rejected() {
     let mut one = replica(1);
     let mut receive = |from, bytes: &[u8]| one.handle(NOW, Input::Message { from: NodeId(from), bytes });
-    assert_eq!(receive(9, &answer(vec![], vec![section(9, 1)])), Err(Refusal::NotMember));
+    assert_eq!(receive(9, &answer(vec![], vec![section(9, 1)])), Err(RejectReason::NotMember));
     let end = Stamp::of_ms(NOW.wall_ms + 61_000);
     let future = answer(vec![Offer { node: NodeId(2), end, sum: 0 }], vec![]);
-    assert_eq!(receive(2, &future), Err(Refusal::Future));
-    assert_eq!(receive(2, &answer(vec![], vec![section(3, 2000)])), Err(Refusal::LimitExceeded));
-    assert!(matches!(receive(2, b"\x01\x07"), Err(Refusal::Malformed(_))));
+    assert_eq!(receive(2, &future), Err(RejectReason::Future));
+    assert_eq!(receive(2, &answer(vec![], vec![section(3, 2000)])), Err(RejectReason::LimitExceeded));
+    assert!(matches!(receive(2, b"\x01\x07"), Err(RejectReason::Malformed(_))));
     // Writes of a non-member are ignored, even if a member relays them.
     receive(2, &answer(vec![], vec![section(9, 1)])).expect("the message itself is accepted");
     assert_eq!(one.store().dots().filter(|dot| dot.node == NodeId(9)).count(), 0);
-    assert_eq!(one.figures().refused, 4);
+    assert_eq!(one.stats().refused, 4);
 }
 
 /// A node rewrites its entries if a peer claims to have seen later writes than it has made.

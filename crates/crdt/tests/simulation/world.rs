@@ -2,7 +2,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-use dwcp_crdt::{Dot, Input, Limits, Mutation, NodeId, Now, Output, Refusal, Replica, Settings, Stamp};
+use dwcp_crdt::{Dot, Input, Limits, Mutation, NodeId, Now, Output, RejectReason, Replica, Settings, Stamp};
 
 use crate::oracle::Oracle;
 use crate::rng::Rng;
@@ -108,7 +108,7 @@ impl World {
         self.check_equal();
         self.check_fresh();
         for node in &self.nodes {
-            self.summary.compared += node.replica.figures().compared;
+            self.summary.compared += node.replica.stats().compared;
         }
         self.summary
     }
@@ -176,7 +176,7 @@ impl World {
                 let now = self.now(to);
                 let input = Input::Message { from: NodeId(from as u64), bytes: &bytes };
                 let done = self.nodes[to].replica.handle(now, input);
-                assert!(matches!(done, Ok(()) | Err(Refusal::Future)), "{done:?}");
+                assert!(matches!(done, Ok(()) | Err(RejectReason::Future)), "{done:?}");
                 self.drain(to);
             }
             Event::Write if !self.is_calm => {

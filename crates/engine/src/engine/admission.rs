@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 
 use super::Engine;
-use crate::io::{JobKey, Owner, PeerId, Tell};
+use crate::io::{JobKey, Owner, PeerId, WorkerMessage};
 
 /// The jobs that one limit counts.
 #[derive(Debug, Clone, Copy)]
@@ -94,7 +94,7 @@ impl Engine {
     /// Records whether a peer accepts the urgent flag. All workers are notified, because a job's home may have no lane.
     pub(super) fn peer_greeted(&mut self, peer: PeerId, accepts_urgent: bool) {
         self.peers.entry(peer).or_default().accepts_urgent = accepts_urgent;
-        self.broadcast(&Tell::Greeted { peer, accepts_urgent });
+        self.broadcast(&WorkerMessage::Greeted { peer, accepts_urgent });
     }
 
     /// Whether the frame that opens this job at its peer carries the urgent flag.

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, ChunkHead, Code, EARLY_PACKS_MAX, EARLY_PACKS_MIN, FLAG_AHEAD, FrameHeader, FrameKind,
+    CHUNK_BYTES, ChunkHead, Code, EARLY_PACKS_MAX, EARLY_PACKS_MIN, FLAG_SPECULATIVE, FrameHeader, FrameKind,
 };
 
 use super::Engine;
@@ -20,7 +20,7 @@ use super::lanes::{Incoming, LaneRef, Sending};
 use super::objects::with_holes;
 use super::task::Task;
 use super::work::Extent;
-use crate::io::{JobKey, LaneId, Owner, PeerId, TaskId, Tell, Time};
+use crate::io::{JobKey, LaneId, Owner, PeerId, TaskId, Time, WorkerMessage};
 
 /// Maximum bytes of a job's objects that are sent speculatively in full.
 const SPECULATIVE_BYTES_MAX: u64 = 16 << 20;
@@ -169,7 +169,10 @@ impl Engine {
         if self.is_home(job) {
             self.part_back(job, attempt, (object, offset, length), source);
         } else {
-            self.tell(self.home(job), Tell::PartBack { job, attempt, object, offset, length, source });
+            self.tell(
+                self.home(job),
+                WorkerMessage::PartBack { job, attempt, object, offset, length, source },
+            );
         }
     }
 
@@ -219,7 +222,7 @@ impl Engine {
         head: &ChunkHead,
     ) {
         let sequence = header.sequence;
-        if header.flags & FLAG_AHEAD == 0 || !self.is_awaited(job, head) {
+        if header.flags & FLAG_SPECULATIVE == 0 || !self.is_awaited(job, head) {
             return self.acknowledge((lane, sequence));
         }
         self.give_back(lane, sequence);
@@ -299,7 +302,7 @@ impl Engine {
     /// Pauses the lane if the header announces a speculative chunk of a job that is still starting. Returns whether it
     /// did.
     pub(super) fn holds_back(&mut self, id: LaneId, header: &FrameHeader) -> bool {
-        let is_speculative = header.kind == FrameKind::Chunk && header.flags & FLAG_AHEAD != 0;
+        let is_speculative = header.kind == FrameKind::Chunk && header.flags & FLAG_SPECULATIVE != 0;
         let Some(job) = self.key_of(id, header).filter(|_| is_speculative) else { return false };
         let since = self.now;
         let is_early = self.is_starting(job);

@@ -39,7 +39,7 @@ impl Engine {
 
     /// Ends a cancelled job that the peer has not answered in time, even if the peer is otherwise active.
     pub(super) fn give_up_unanswered(&mut self, job: JobKey) {
-        let (now, timeout) = (self.now, self.config.patience);
+        let (now, timeout) = (self.now, self.config.timeout);
         let Some(send) = self.sends.get(&job) else { return };
         if send.is_cancelled && now.saturating_sub(send.last_seen) > timeout {
             self.stop(job, Code::Cancelled, CANCELLED);

@@ -4,7 +4,7 @@ use dwcp_abi::wire::Code;
 
 use super::Engine;
 use super::work::{DelegatedWork, Extent, FullPack, Piece, SendQueue};
-use crate::io::{Hash, JobKey, Output, PeerId, Tell};
+use crate::io::{Hash, JobKey, Output, PeerId, WorkerMessage};
 
 /// The work that this worker carries for a job with another home.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Engine {
         }
         let Some(send) = self.sends.get(&job) else { return };
         let (attempt, streams) = (send.attempt, send.streams);
-        self.broadcast(&Tell::Work { job, attempt, streams });
+        self.broadcast(&WorkerMessage::Work { job, attempt, streams });
     }
 
     /// Announces the remaining work of all jobs to a peer.
@@ -82,7 +82,7 @@ impl Engine {
         if !delegated.asked {
             delegated.asked = true;
             let attempt = delegated.attempt;
-            self.tell(home, Tell::Want { job, attempt });
+            self.tell(home, WorkerMessage::Want { job, attempt });
         }
     }
 
@@ -108,12 +108,12 @@ impl Engine {
         });
         let tell = match given {
             Some(DelegatedWork::Part(Extent { whole, ahead, object, file, size, start, end, source })) => {
-                Tell::Part { job, attempt, whole, ahead, object, file, size, start, end, source }
+                WorkerMessage::Part { job, attempt, whole, ahead, object, file, size, start, end, source }
             }
             Some(DelegatedWork::Pack(FullPack { pack, number, entries, bytes, weight })) => {
-                Tell::Pack { job, attempt, pack, number, entries, bytes, weight }
+                WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight }
             }
-            None => Tell::NoWork { job, attempt },
+            None => WorkerMessage::NoWork { job, attempt },
         };
         self.tell(worker, tell);
     }
@@ -182,14 +182,14 @@ impl Engine {
         let Some(delegated) = self.delegated.get_mut(&job) else { return };
         let (attempt, work) = (delegated.attempt, core::mem::take(&mut delegated.work));
         for Piece { object, offset, length, source, .. } in work.returned.into_iter().chain(work.hedged) {
-            self.tell(home, Tell::PartBack { job, attempt, object, offset, length, source });
+            self.tell(home, WorkerMessage::PartBack { job, attempt, object, offset, length, source });
         }
         for Extent { object, start, end, source, .. } in work.extents {
             let (offset, length) = (start, end - start);
-            self.tell(home, Tell::PartBack { job, attempt, object, offset, length, source });
+            self.tell(home, WorkerMessage::PartBack { job, attempt, object, offset, length, source });
         }
         for FullPack { pack, number, entries, bytes, weight } in work.packs {
-            self.tell(home, Tell::PackBack { job, attempt, pack, number, entries, bytes, weight });
+            self.tell(home, WorkerMessage::PackBack { job, attempt, pack, number, entries, bytes, weight });
         }
     }
 
@@ -221,16 +221,16 @@ impl Engine {
         if self.is_home(job) {
             self.part_read(job, attempt, object, part, result);
         } else {
-            self.tell(self.home(job), Tell::PartRead { job, attempt, object, part, result });
+            self.tell(self.home(job), WorkerMessage::PartRead { job, attempt, object, part, result });
         }
     }
 
     pub(super) fn resent_anywhere(&mut self, job: JobKey, attempt: u32, wire: u64) {
-        self.troubles.resent(wire);
+        self.error_counters.resent(wire);
         if self.is_home(job) {
             self.count_resent(job, attempt, wire);
         } else if wire > 0 {
-            self.tell(self.home(job), Tell::Resent { job, attempt, wire });
+            self.tell(self.home(job), WorkerMessage::Resent { job, attempt, wire });
         }
     }
 }

@@ -82,7 +82,7 @@ mod tests {
     use super::super::Config;
     use super::super::work::FullPack;
     use super::*;
-    use crate::io::{Input, LaneEnd, LaneId, Output, Owner, PackId, Tell};
+    use crate::io::{Input, LaneEnd, LaneId, Output, Owner, PackId, WorkerMessage};
 
     const MS: Time = 1_000_000;
     const PEER: PeerId = PeerId(1);
@@ -124,7 +124,8 @@ mod tests {
         engine.sends.get_mut(&job).unwrap().work.packs.push_back(pack);
         for (bytes_per_s, expected) in [(Some(1_000_000), 0), (None, 1), (Some(4_000_000), 1)] {
             engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: MS / 20 });
-            let is_work = |output: &Output| matches!(output, Output::Tell { tell: Tell::Work { .. }, .. });
+            let is_work =
+                |output: &Output| matches!(output, Output::ToWorker { tell: WorkerMessage::Work { .. }, .. });
             let announcements = core::iter::from_fn(|| engine.poll_output()).filter(is_work).count();
             assert_eq!(announcements, expected, "{bytes_per_s:?} bytes a second");
         }

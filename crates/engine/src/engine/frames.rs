@@ -3,15 +3,15 @@
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
     Ack, Close, Code, FLAG_OWNER, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept,
-    JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, Signature,
-    SignatureRequest, Wanted,
+    JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply,
+    Signature, SignatureRequest,
 };
 
 use alloc::string::String;
 
 use super::Engine;
 use super::receiving::outcome_of;
-use crate::io::{JobKey, LaneId, Owner, Tell};
+use crate::io::{JobKey, LaneId, Owner, WorkerMessage};
 
 impl Engine {
     pub(super) fn frame(&mut self, lane: LaneId, header: FrameHeader, payload: &[u8]) {
@@ -57,8 +57,8 @@ impl Engine {
                     if self.is_home(job) {
                         self.job_frame(job, header, payload);
                     } else {
-                        let tell = Tell::Frame { job, header, payload: payload.to_vec() };
-                        self.passed_on += tell.frame_of().map_or(0, |(_, bytes)| bytes);
+                        let tell = WorkerMessage::Frame { job, header, payload: payload.to_vec() };
+                        self.forwarded_bytes += tell.frame_of().map_or(0, |(_, bytes)| bytes);
                         self.tell(self.home(job), tell);
                     }
                 }
@@ -146,7 +146,7 @@ impl Engine {
                 let object = Signature::decode(payload)?.object;
                 self.signature_part(job, object, payload);
             }
-            FrameKind::Wanted => self.handle_wanted(job, &Wanted::decode(payload)?),
+            FrameKind::Wanted => self.handle_wanted(job, &OfferReply::decode(payload)?),
             FrameKind::JobEnd => self.job_ended(job, JobEnd::decode(payload)?),
             FrameKind::JobDone => self.job_done(job, JobDone::decode(payload)?),
             FrameKind::JobAbort => self.job_aborted(job, JobAbort::decode(payload)?),

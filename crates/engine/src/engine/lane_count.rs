@@ -153,7 +153,7 @@ mod tests {
 
     use super::super::Config;
     use super::*;
-    use crate::io::{Input, LaneEnd, Owner, Tell};
+    use crate::io::{Input, LaneEnd, Owner, WorkerMessage};
 
     const PEER: PeerId = PeerId(1);
 
@@ -190,7 +190,7 @@ mod tests {
             let job = JobKey { peer: PEER, owner: Owner::Local, id: 4 };
             let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);
             engine.handle(1, Input::Send { job, attempt: 1, destination, filters, streams, options });
-            engine.handle(1, Input::Settings { initial_streams: 1, max_streams, patience: 1 });
+            engine.handle(1, Input::Settings { initial_streams: 1, max_streams, timeout: 1 });
             assert_eq!(used(&engine), expected, "{target_lanes:?}, {streams} asked, {max_streams} allowed");
             assert_eq!(engine.lanes_for(PEER, 2), max_streams.min(2));
         }
@@ -200,9 +200,12 @@ mod tests {
     fn a_job_of_another_worker_uses_no_more_lanes_here_than_it_asks_for() {
         let mut engine = engine();
         let job = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
-        engine.handle(1, Input::Told { worker: 1, tell: Tell::Work { job, attempt: 1, streams: 2 } });
+        engine.handle(
+            1,
+            Input::FromWorker { worker: 1, tell: WorkerMessage::Work { job, attempt: 1, streams: 2 } },
+        );
         assert_eq!(used(&engine), 2);
-        engine.handle(1, Input::Told { worker: 1, tell: Tell::JobGone { job } });
+        engine.handle(1, Input::FromWorker { worker: 1, tell: WorkerMessage::JobGone { job } });
         assert_eq!(used(&engine), 4);
     }
 }

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::link::{JobState, Outcome};
-use dwcp_abi::wire::{ChunkRanges, FrameKind, Held, JobAccept, ObjectOpened, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, ChunkRanges, FrameKind, JobAccept, ObjectOpened, TreeOptions};
 
 use super::task::Task;
 use super::{Engine, receiving, sending};
@@ -92,7 +92,7 @@ impl Engine {
                 self.send_signature_request(job, object);
                 self.send_object_end(job, object);
             } else {
-                let (chunks, baseline) = (ChunkRanges::NONE, Held::NOTHING);
+                let (chunks, baseline) = (ChunkRanges::NONE, BaselineRef::NOTHING);
                 let question = ObjectOpened { object, held: false, chunks, baseline };
                 self.send_frame((job, attempt), FrameKind::ObjectOpened, &question);
             }
@@ -169,7 +169,7 @@ impl Engine {
             self.give_up_unanswered(job);
             self.expire_signature_requests(job);
             let lanes = self.lanes_of(job.peer);
-            let (now, timeout) = (self.now, self.config.patience);
+            let (now, timeout) = (self.now, self.config.timeout);
             let (alive, has_left) = (self.alive(job.peer), self.has_left(job.peer));
             let streams = self.sends.get(&job).map_or(0, |send| send.streams);
             let carrying = self.lanes_for(job.peer, streams);
@@ -213,7 +213,7 @@ impl Engine {
         let jobs: Vec<JobKey> = self.receives.keys().copied().collect();
         for job in jobs {
             let lanes = self.lanes_of(job.peer);
-            let (now, timeout) = (self.now, self.config.patience);
+            let (now, timeout) = (self.now, self.config.timeout);
             let (alive, has_left) = (self.alive(job.peer), self.has_left(job.peer));
             let Some(receive) = self.receives.get_mut(&job) else { continue };
             receive.lanes_most = receive.lanes_most.max(lanes);

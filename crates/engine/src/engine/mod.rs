@@ -55,7 +55,9 @@ use alloc::vec::Vec;
 
 use dwcp_abi::wire::Code;
 
-use crate::io::{Asked, BufferId, Input, JobKey, LaneId, Offered, Output, Owner, PackId, PeerId, Tell, Time};
+use crate::io::{
+    BufferId, FetchSpec, Input, JobKey, LaneId, Output, Owner, PackId, PeerId, SendSpec, Time, WorkerMessage,
+};
 use crate::slab::Slab;
 use crate::trouble::ErrorCounters;
 use carry::DelegatedJob;
@@ -93,7 +95,7 @@ pub struct Config {
     /// Slots for jobs of this worker, in both directions; `admission.rs` divides them.
     pub jobs_max: usize,
     /// How long a job waits for a lane or for the peer's reply, in nanoseconds.
-    pub patience: Time,
+    pub timeout: Time,
 }
 
 /// The transfer state machine of one worker.
@@ -142,8 +144,8 @@ pub struct Engine {
     answers: VecDeque<signatures::SignatureReply>,
     /// Counts retransmitted final frames, to rotate them among equally good lanes.
     resend_count: usize,
-    passed_on: u64,
-    troubles: ErrorCounters,
+    forwarded_bytes: u64,
+    error_counters: ErrorCounters,
 }
 
 impl Engine {
@@ -180,8 +182,8 @@ impl Engine {
             hashing: 0,
             answers: VecDeque::new(),
             resend_count: 0,
-            passed_on: 0,
-            troubles: ErrorCounters::default(),
+            forwarded_bytes: 0,
+            error_counters: ErrorCounters::default(),
         }
     }
 
@@ -191,21 +193,21 @@ impl Engine {
         self.now = self.now.max(now);
         match input {
             Input::Send { job, attempt, destination, filters, streams, options } => {
-                let offered = Offered { destination: destination.to_vec(), filters: filters.to_vec() };
+                let offered = SendSpec { destination: destination.to_vec(), filters: filters.to_vec() };
                 self.start_send(job, attempt, offered, streams, options);
             }
             Input::Fetch { job, attempt, sources, filters, streams, options } => {
-                let asked = Asked { sources: sources.to_vec(), filters: filters.to_vec() };
+                let asked = FetchSpec { sources: sources.to_vec(), filters: filters.to_vec() };
                 self.start_fetch(job, attempt, asked, streams, options);
             }
             Input::Priority { job, is_urgent } => self.set_urgent(job, is_urgent),
-            Input::Greeted { peer, accepts_urgent } => self.peer_greeted(peer, accepts_urgent),
+            Input::PeerFeatures { peer, accepts_urgent } => self.peer_greeted(peer, accepts_urgent),
             Input::Cancel { job } => self.cancel(job),
             // `Again` signals that another attempt follows, so peers of every version keep their partial files.
             Input::Pause { job } => self.stop(job, Code::Again, "paused by the operator"),
             Input::Share { job, share } => self.set_share(job, share),
-            Input::Settings { initial_streams, max_streams, patience } => {
-                self.config.patience = patience;
+            Input::Settings { initial_streams, max_streams, timeout: patience } => {
+                self.config.timeout = patience;
                 self.allow_streams(initial_streams, max_streams);
             }
             Input::PathLanes { peer, lanes, window_bytes } => self.path_lanes(peer, lanes, window_bytes),
@@ -214,7 +216,7 @@ impl Engine {
             }
             Input::LaneRate { peer, bytes_per_s } => self.lane_rate(peer, bytes_per_s),
             Input::Alive { peer } => self.peers.entry(peer).or_default().alive = self.now,
-            Input::Deltas { peer, pay } => self.peers.entry(peer).or_default().deltas = pay,
+            Input::Deltas { peer, worthwhile: pay } => self.peers.entry(peer).or_default().deltas = pay,
             Input::DialFailed { peer, text } => self.dial_failed(peer, text),
             Input::LaneUp { lane, peer, instance, end } => self.lane_up(lane, peer, instance, end),
             Input::TakesDeferrals { lane } => self.allow_deferrals(lane),
@@ -224,10 +226,10 @@ impl Engine {
             Input::LaneDown { lane } => self.lane_down(lane),
             Input::Sent { lane, bytes } => self.sent(lane, bytes),
             Input::Frame { lane, header, payload } => self.frame(lane, header, payload),
-            Input::Say { lane, kind, payload } => self.append_frame(lane, kind, 0, 0, payload),
+            Input::SendFrame { lane, kind, payload } => self.append_frame(lane, kind, 0, 0, payload),
             Input::TaskHeader { lane, header } => self.task_header(lane, header),
             Input::Chunk { lane, header, head, buffer } => self.chunk(lane, header, head, buffer),
-            Input::Unmade { lane, header, head, buffer, lack } => {
+            Input::DecodeFailed { lane, header, head, buffer, lack } => {
                 self.handle_undecodable(lane, header, head, buffer, lack);
             }
             Input::Pack { lane, header, head, buffer } => self.pack(lane, header, head, buffer),
@@ -239,9 +241,11 @@ impl Engine {
             }
             Input::Offers { job, offers } => self.offers(job, offers),
             Input::Wanted { job, question, missing, held } => self.wanted(job, question, missing, held),
-            Input::FinalsFilled { job, pack, entries, end } => self.finals_filled(job, pack, entries, end),
+            Input::DirMetadataFilled { job, pack, entries, end } => {
+                self.finals_filled(job, pack, entries, end)
+            }
             Input::Prepared { job, object, whole } => self.object_prepared(job, object, whole),
-            Input::AskSignature { job, object, seed } => self.request_signature(job, object, seed),
+            Input::RequestSignature { job, object, seed } => self.request_signature(job, object, seed),
             Input::Signed { job, object, signature } => self.signed(job, object, signature),
             Input::SourceChecked { job, object, check } => self.source_checked(job, object, check),
             Input::ReceiverOpened { job, result } => self.receiver_opened(job, result),
@@ -254,7 +258,7 @@ impl Engine {
             Input::Finished { job, result, failures, text, changes } => {
                 self.finished(job, result, (failures, text, changes));
             }
-            Input::Told { worker, tell } => self.handle_worker_message(worker, tell),
+            Input::FromWorker { worker, tell } => self.handle_worker_message(worker, tell),
             Input::Tick => self.tick(),
         }
     }
@@ -271,10 +275,10 @@ impl Engine {
         self.outputs.len() < OUTPUTS_MAX
     }
 
-    /// Total bytes of the frames forwarded to other workers, as counted by [`Tell::frame_of`].
+    /// Total bytes of the frames forwarded to other workers, as counted by [`ToWorker::frame_of`].
     #[must_use]
-    pub fn passed_on(&self) -> u64 {
-        self.passed_on
+    pub fn forwarded_bytes(&self) -> u64 {
+        self.forwarded_bytes
     }
 
     /// The deadline for the next `Tick`, or `None` while nothing can time out.
@@ -332,8 +336,8 @@ impl Engine {
 
     /// The retransmission and integrity counters.
     #[must_use]
-    pub fn troubles(&self) -> ErrorCounters {
-        self.troubles
+    pub fn error_counters(&self) -> ErrorCounters {
+        self.error_counters
     }
 
     /// Chunks and packs that are being read, sent, written or unpacked, or wait for an acknowledgement.
@@ -363,13 +367,13 @@ impl Engine {
         self.home(job) == self.config.worker
     }
 
-    fn tell(&mut self, worker: u16, tell: Tell) {
-        self.outputs.push_back(Output::Tell { worker, tell });
+    fn tell(&mut self, worker: u16, tell: WorkerMessage) {
+        self.outputs.push_back(Output::ToWorker { worker, tell });
     }
 
-    fn broadcast(&mut self, tell: &Tell) {
+    fn broadcast(&mut self, tell: &WorkerMessage) {
         for worker in (0..self.config.workers).filter(|&worker| worker != self.config.worker) {
-            self.outputs.push_back(Output::Tell { worker, tell: tell.clone() });
+            self.outputs.push_back(Output::ToWorker { worker, tell: tell.clone() });
         }
     }
 
@@ -410,7 +414,7 @@ impl Config {
             packs_max: 1,
             objects_max: 1,
             jobs_max: 8,
-            patience: 60_000_000_000,
+            timeout: 60_000_000_000,
         }
     }
 }

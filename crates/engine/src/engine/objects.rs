@@ -2,7 +2,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{Code, FrameKind, Held, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions};
+use dwcp_abi::wire::{
+    BaselineRef, Code, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
+};
 
 use super::Engine;
 use super::receiving::FRAGMENTS_MAX;
@@ -21,7 +23,7 @@ pub(super) struct SendObject {
     /// The size of the receiver's baseline, which it must read to compute a signature.
     pub(super) baseline_bytes: u64,
     /// The receiver's probable baseline, if the object may be sent speculatively.
-    pub(super) ahead: Option<Held>,
+    pub(super) ahead: Option<BaselineRef>,
     /// The offset up to which the object was queued speculatively.
     pub(super) begun: u64,
     /// The object is not split into pieces smaller than a chunk.

@@ -3,7 +3,7 @@
 //! retransmits lost requests and replies.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{Code, FrameKind, Wanted};
+use dwcp_abi::wire::{Code, FrameKind, OfferReply};
 
 use super::Engine;
 use super::receiving::FRAGMENTS_MAX;
@@ -31,14 +31,14 @@ impl Engine {
         }
     }
 
-    /// Handles a `Wanted` frame: the receiver's reply, or the sender's repeated request.
-    pub(super) fn handle_wanted(&mut self, job: JobKey, wanted: &Wanted<'_>) {
+    /// Handles a `OfferReply` frame: the receiver's reply, or the sender's repeated request.
+    pub(super) fn handle_wanted(&mut self, job: JobKey, wanted: &OfferReply<'_>) {
         let question = wanted.question;
         if let Some(send) = self.sends.get_mut(&job) {
             send.last_seen = self.now;
             if send.questions.remove(&question) {
                 let missing = wanted.missing.to_vec();
-                self.outputs.push_back(Output::HearWanted { job, question, missing });
+                self.outputs.push_back(Output::OnOfferReply { job, question, missing });
             }
         } else if let Some(receive) = self.receives.get_mut(&job) {
             receive.last_seen = self.now;
@@ -51,7 +51,7 @@ impl Engine {
         let Some(send) = self.sends.get(&job) else { return };
         let (attempt, questions) = (send.attempt, send.questions.iter().copied().collect::<Vec<u64>>());
         for question in questions {
-            self.send_frame((job, attempt), FrameKind::Wanted, &Wanted { question, missing: &[] });
+            self.send_frame((job, attempt), FrameKind::Wanted, &OfferReply { question, missing: &[] });
         }
     }
 
@@ -87,6 +87,6 @@ impl Engine {
         // The pack has not arrived yet, and will be answered when it does.
         let Some((_, missing)) = answer.cloned() else { return };
         let attempt = receive.attempt;
-        self.send_frame((job, attempt), FrameKind::Wanted, &Wanted { question, missing: &missing });
+        self.send_frame((job, attempt), FrameKind::Wanted, &OfferReply { question, missing: &missing });
     }
 }

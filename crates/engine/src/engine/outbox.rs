@@ -8,7 +8,7 @@ use super::Engine;
 use super::lanes::{LaneRef, Sending};
 use super::sending::SendJob;
 use super::stall::TAIL_PINGS;
-use crate::io::{JobKey, LaneId, Owner, PeerId, Tell, Time};
+use crate::io::{JobKey, LaneId, Owner, PeerId, Time, WorkerMessage};
 
 impl Engine {
     /// Moves a lane's queued small frames into `bytes` and returns their length. Call it in response to `SendOutbox`.
@@ -74,7 +74,7 @@ impl Engine {
             }
         }
         if let Some(worker) = elsewhere {
-            self.tell(worker, Tell::Send { peer, frame: frame.to_vec() });
+            self.tell(worker, WorkerMessage::Send { peer, frame: frame.to_vec() });
         }
         None
     }

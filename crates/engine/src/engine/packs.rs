@@ -37,9 +37,9 @@ impl Engine {
             Stage::Running if !send.scanned => self.outputs.push_back(Output::Fill { job }),
             Stage::Running if send.accepted || early => {
                 send.stage = Stage::Finals;
-                self.outputs.push_back(Output::FillFinals { job });
+                self.outputs.push_back(Output::FillDirMetadata { job });
             }
-            Stage::Finals => self.outputs.push_back(Output::FillFinals { job }),
+            Stage::Finals => self.outputs.push_back(Output::FillDirMetadata { job }),
             Stage::Running | Stage::Opening | Stage::Ending => return,
         }
         if let Some(send) = self.sends.get_mut(&job) {

@@ -10,7 +10,7 @@ use super::ceiling::PacingDelay;
 use super::lanes::Lane;
 use super::slow::InflightLimit;
 use super::stall::LatencyEstimator;
-use crate::io::{JobKey, LaneId, PeerId, Tell, Time};
+use crate::io::{JobKey, LaneId, PeerId, Time, WorkerMessage};
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
@@ -107,7 +107,7 @@ impl Engine {
         let Some(state) = self.peers.get(&peer) else { return };
         let (lanes, instance) = (state.lanes.len() as u16, state.instance.unwrap_or(0));
         let has_left = state.has_left;
-        self.broadcast(&Tell::Lanes { peer, instance, lanes, lost, has_left });
+        self.broadcast(&WorkerMessage::Lanes { peer, instance, lanes, lost, has_left });
     }
 
     /// Another worker's lanes changed.

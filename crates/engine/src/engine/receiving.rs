@@ -16,7 +16,8 @@ use super::sending::{UNNAMED_FAILURES, bounded};
 use super::storing::ReceiveObject;
 use super::task::Task;
 use crate::io::{
-    Asked, BufferId, JobKey, LaneId, Leftovers, Offered, OpenedObject, Output, Owner, TaskId, Tell, Time,
+    BufferId, FetchSpec, JobKey, LaneId, OpenedObject, Output, Owner, PartialFilePolicy, SendSpec, TaskId,
+    Time, WorkerMessage,
 };
 use crate::range::RangeSet;
 
@@ -33,7 +34,7 @@ pub(super) struct ReceiveJob {
     /// The weight and rate limit that the sender must apply.
     pub(super) share: Option<JobShare>,
     /// The parameters of a local fetch. They are empty if the peer started the job.
-    wanted: Asked,
+    wanted: FetchSpec,
     pub(super) packs: RangeSet,
     /// The most recent replies to offers.
     pub(super) answers: VecDeque<(u64, Vec<u8>)>,
@@ -85,7 +86,7 @@ impl Engine {
         &mut self,
         job: JobKey,
         attempt: u32,
-        request: Asked,
+        request: FetchSpec,
         streams: u16,
         options: TreeOptions,
     ) {
@@ -100,13 +101,20 @@ impl Engine {
 
     pub(super) fn send_fetch(&mut self, job: JobKey) {
         let Some(receive) = self.receives.get(&job) else { return };
-        let Asked { sources, filters } = receive.wanted.clone();
+        let FetchSpec { sources, filters } = receive.wanted.clone();
         let (attempt, options) = (receive.attempt, receive.options);
         let fetch = FetchRequest { attempt, options, sources: &sources, filters: &filters };
         self.send_frame((job, attempt), FrameKind::Fetch, &fetch);
     }
 
-    fn add_receive(&mut self, job: JobKey, attempt: u32, stage: Stage, options: TreeOptions, wanted: Asked) {
+    fn add_receive(
+        &mut self,
+        job: JobKey,
+        attempt: u32,
+        stage: Stage,
+        options: TreeOptions,
+        wanted: FetchSpec,
+    ) {
         let receive = ReceiveJob {
             attempt,
             stage,
@@ -157,9 +165,9 @@ impl Engine {
             return self.refuse_job((job, attempt), Code::Again, PACKS_LOST);
         }
         self.past.retain(|(past, _, _)| *past != job);
-        self.add_receive(job, attempt, Stage::Opening, open.options, Asked::default());
+        self.add_receive(job, attempt, Stage::Opening, open.options, FetchSpec::default());
         let (destination, filters) = (open.destination.to_vec(), open.filters.to_vec());
-        let (offered, options) = (Some(Offered { destination, filters }), open.options);
+        let (offered, options) = (Some(SendSpec { destination, filters }), open.options);
         let baselines = open.baselines;
         self.outputs.push_back(Output::OpenReceiver { job, attempt, offered, options, baselines });
     }
@@ -188,8 +196,8 @@ impl Engine {
     /// `JobOpen` must not start this attempt.
     pub(super) fn refuse_job(&mut self, (job, attempt): (JobKey, u32), code: Code, text: &str) {
         self.receive_gone(job);
-        self.broadcast(&Tell::JobGone { job });
-        self.outputs.push_back(Output::CloseReceiver { job, leftovers: Leftovers::Keep });
+        self.broadcast(&WorkerMessage::JobGone { job });
+        self.outputs.push_back(Output::CloseReceiver { job, leftovers: PartialFilePolicy::Keep });
         self.send_final((job, attempt), FrameKind::JobAbort, &JobAbort { code, text: text.as_bytes() });
     }
 
@@ -252,13 +260,13 @@ impl Engine {
         self.start_stores();
         self.release_receive(job.peer, buffer);
         self.acknowledge(from);
-        self.troubles.refused += u64::from(matches!(fatal, Some((Code::Integrity, _))));
+        self.error_counters.refused += u64::from(matches!(fatal, Some((Code::Integrity, _))));
         if self.is_home(job) {
             return self.pack_unpacked(job, head, wire, totals, opened, fatal);
         }
         let (entries, bytes, failures) = totals;
         let fatal = fatal.map(|(code, text)| (code, String::from(text)));
-        let tell = Tell::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal };
+        let tell = WorkerMessage::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal };
         self.tell(self.home(job), tell);
     }
 
@@ -377,8 +385,10 @@ impl Engine {
     /// Closes the destination tree. Partial files are kept if there will be another attempt.
     pub(super) fn close_receiver(&mut self, job: JobKey, outcome: Outcome) {
         let leftovers = match outcome {
-            Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => Leftovers::Keep,
-            Outcome::Done | Outcome::Partial | Outcome::Failed | Outcome::Cancelled => Leftovers::Remove,
+            Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => PartialFilePolicy::Keep,
+            Outcome::Done | Outcome::Partial | Outcome::Failed | Outcome::Cancelled => {
+                PartialFilePolicy::Remove
+            }
         };
         if self.receives.get(&job).is_some_and(|receive| receive.stage != Stage::Requesting) {
             self.outputs.push_back(Output::CloseReceiver { job, leftovers });
@@ -398,7 +408,7 @@ impl Engine {
     fn end_receive_with(&mut self, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
         let Some(receive) = self.receives.remove(&job) else { return };
         self.receive_gone(job);
-        self.broadcast(&Tell::JobGone { job });
+        self.broadcast(&WorkerMessage::JobGone { job });
         let lanes = receive.lanes_most.max(self.lanes_of(job.peer));
         let (attempt, counts, elapsed_ns) =
             (receive.attempt, receive.reported(job), self.now - receive.started);

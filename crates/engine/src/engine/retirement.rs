@@ -35,7 +35,7 @@ impl Engine {
     }
 
     pub(super) fn advance_retirement(&mut self, id: LaneId) {
-        let (now, timeout) = (self.now, self.config.patience);
+        let (now, timeout) = (self.now, self.config.timeout);
         let Some(lane) = self.lane_mut(id).filter(|lane| !lane.closing) else { return };
         if lane.retirement == Some(Retirement::Draining)
             && lane.assigned == 0

@@ -21,12 +21,12 @@ use super::objects::{End, SendObject};
 use super::receiving::outcome_of;
 use super::task::Task;
 use super::work::{Extent, SendQueue};
-use crate::io::{Asked, JobKey, Offered, Output, Owner, Tell, Time};
+use crate::io::{FetchSpec, JobKey, Output, Owner, SendSpec, Time, WorkerMessage};
 
 #[derive(Debug)]
 pub(super) struct SendJob {
     pub(super) attempt: u32,
-    offered: Offered,
+    offered: SendSpec,
     pub(super) options: TreeOptions,
     pub(super) streams: u16,
     started: Time,
@@ -86,7 +86,7 @@ impl Engine {
         &mut self,
         job: JobKey,
         attempt: u32,
-        offered: Offered,
+        offered: SendSpec,
         streams: u16,
         options: TreeOptions,
     ) {
@@ -124,12 +124,12 @@ impl Engine {
             let refusal = JobAbort { code: Code::Draining, text: limit.as_bytes() };
             return self.send_frame((job, attempt), FrameKind::JobAbort, &refusal);
         }
-        self.add_send(job, attempt, Offered::default(), 0, fetch.options);
-        let asked = Some(Asked { sources: fetch.sources.to_vec(), filters: fetch.filters.to_vec() });
+        self.add_send(job, attempt, SendSpec::default(), 0, fetch.options);
+        let asked = Some(FetchSpec { sources: fetch.sources.to_vec(), filters: fetch.filters.to_vec() });
         self.outputs.push_back(Output::OpenScanner { job, attempt, asked, options: fetch.options });
     }
 
-    fn add_send(&mut self, job: JobKey, attempt: u32, offered: Offered, streams: u16, options: TreeOptions) {
+    fn add_send(&mut self, job: JobKey, attempt: u32, offered: SendSpec, streams: u16, options: TreeOptions) {
         let send = SendJob {
             attempt,
             offered,
@@ -194,7 +194,7 @@ impl Engine {
 
     pub(super) fn send_job_open(&mut self, job: JobKey) {
         let Some(send) = self.sends.get(&job) else { return };
-        let Offered { destination, filters } = send.offered.clone();
+        let SendSpec { destination, filters } = send.offered.clone();
         let (attempt, options) = (send.attempt, send.options);
         let baselines = self.deltas_are_worthwhile(job.peer);
         // An acknowledged chunk implies that the pack which announced it has arrived.
@@ -320,7 +320,7 @@ impl Engine {
             // Frames may still be in flight, and a late `Fetch` must not restart this attempt.
             self.remember(job, send.attempt, Vec::new());
         }
-        self.broadcast(&Tell::JobGone { job });
+        self.broadcast(&WorkerMessage::JobGone { job });
         self.remove_from_run_queue(job);
         let elapsed_ns = self.now - send.started;
         let lanes = send.lanes_most.max(self.lanes_for(job.peer, send.streams));

@@ -10,7 +10,7 @@ use dwcp_abi::wire::{CHUNK_BYTES, FrameKind, JobShare};
 
 use super::backpressure::ProbeTimer;
 use super::{Engine, receiving};
-use crate::io::{JobKey, Owner, PeerId, Tell, Time};
+use crate::io::{JobKey, Owner, PeerId, Time, WorkerMessage};
 
 /// A job's fair-queueing and token bucket state.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl Engine {
         }
         if self.sends.contains_key(&job) {
             self.take_share(job, share);
-            self.broadcast(&Tell::Share { job, share });
+            self.broadcast(&WorkerMessage::Share { job, share });
             self.has_work(job);
             self.announce_work(job);
         }

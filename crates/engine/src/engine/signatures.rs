@@ -3,7 +3,7 @@
 //! content. The object's chunks wait for it, with a timeout.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{FrameKind, Held, SIGNATURE_PART_BYTES, Signature, SignatureRequest};
+use dwcp_abi::wire::{BaselineRef, FrameKind, SIGNATURE_PART_BYTES, Signature, SignatureRequest};
 
 use super::Engine;
 use crate::io::{JobKey, LaneId, Output, Time};
@@ -21,7 +21,7 @@ pub(super) struct SignatureReply {
     job: JobKey,
     attempt: u32,
     object: u64,
-    baseline: Held,
+    baseline: BaselineRef,
     signature: Vec<u8>,
     sent: usize,
 }
@@ -67,13 +67,13 @@ impl Engine {
         let Some(send) = self.sends.get_mut(&job) else { return };
         send.last_seen = self.now;
         if send.objects.get(&object).is_some_and(|state| state.question.is_some()) {
-            self.outputs.push_back(Output::HearSignature { job, object, part: part.to_vec() });
+            self.outputs.push_back(Output::OnSignature { job, object, part: part.to_vec() });
         }
     }
 
     /// Sends the objects whose signature request has timed out without a signature.
     pub(super) fn expire_signature_requests(&mut self, job: JobKey) {
-        let (now, timeout) = (self.now, self.config.patience / TIMEOUT_DIVISOR);
+        let (now, timeout) = (self.now, self.config.timeout / TIMEOUT_DIVISOR);
         let Some(send) = self.sends.get(&job) else { return };
         let objects = send.objects.iter().filter(|(_, state)| {
             let read = state.baseline_bytes.clamp(state.size, state.size.saturating_mul(BASELINE_RATIO_MAX));

@@ -90,7 +90,7 @@ mod tests {
     use super::super::carry::DelegatedJob;
     use super::super::work::{FullPack, SendQueue};
     use super::*;
-    use crate::io::{BufferId, Input, LaneEnd, Output, Owner, PackId, Tell};
+    use crate::io::{BufferId, Input, LaneEnd, Output, Owner, PackId, WorkerMessage};
 
     const MS: Time = 1_000_000;
     const PEER: PeerId = PeerId(1);
@@ -144,8 +144,9 @@ mod tests {
         for (workers, is_bounded) in [(1, false), (4, true)] {
             let mut engine = engine(1);
             for worker in 1..workers {
-                let tell = Tell::Lanes { peer: PEER, instance: 7, lanes: 1, lost: false, has_left: false };
-                engine.handle(MS, Input::Told { worker, tell });
+                let tell =
+                    WorkerMessage::Lanes { peer: PEER, instance: 7, lanes: 1, lost: false, has_left: false };
+                engine.handle(MS, Input::FromWorker { worker, tell });
             }
             let bytes_per_s = Some(1_000_000);
             engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: 80 * MS });

@@ -2,8 +2,8 @@
 use alloc::string::String;
 
 use dwcp_abi::wire::{
-    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, FLAG_AHEAD, FrameHeader, FrameKind,
-    Held, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain,
+    BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, FLAG_SPECULATIVE,
+    FrameHeader, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain,
 };
 
 use super::Engine;
@@ -13,7 +13,8 @@ use super::targets::Target;
 use super::task::Task;
 use crate::digest::{SubtreeDigests, is_piece};
 use crate::io::{
-    BufferId, Digest, Hash, JobKey, Lack, LaneId, OpenedObject, Output, Place, Source, TaskId, Tell,
+    BufferId, Digest, Hash, JobKey, LaneId, MissingInput, OpenedObject, Output, Source, TargetState, TaskId,
+    WorkerMessage,
 };
 use crate::range::RangeSet;
 
@@ -29,7 +30,7 @@ const TOO_FRAGMENTED: &str = "the received parts of an object have too many gaps
 pub(super) struct ReceiveObject {
     size: u64,
     /// The content at the destination when the object was announced.
-    pub(super) baseline: Held,
+    pub(super) baseline: BaselineRef,
     /// How often the baseline's signature has been computed.
     pub(super) signed: u8,
     /// A signature is being computed, and a repeated request shares its result.
@@ -49,7 +50,7 @@ pub(super) struct ReceiveObject {
 }
 
 impl ReceiveObject {
-    fn new(size: u64, held: &[(u64, u64)], baseline: Held) -> Self {
+    fn new(size: u64, held: &[(u64, u64)], baseline: BaselineRef) -> Self {
         let mut written = RangeSet::new();
         for &(start, end) in held {
             written.insert(start, end.min(size));
@@ -139,7 +140,7 @@ impl Engine {
         header: FrameHeader,
         head: ChunkHead,
         buffer: BufferId,
-        lack: Lack,
+        lack: MissingInput,
     ) {
         let Some(state) = self.lane_mut(lane) else { return };
         state.incoming = Incoming::Nothing;
@@ -153,10 +154,12 @@ impl Engine {
         if target.is_none_or(|target| target.attempt != attempt) {
             return self.handle_missing_target(from, job, &header, &head);
         }
-        if lack == Lack::Stalled {
+        if lack == MissingInput::Stalled {
             return self.defer(from, header.sequence);
         }
-        if lack == Lack::Parts || lack == Lack::Baseline && header.flags & FLAG_AHEAD != 0 {
+        if lack == MissingInput::Parts
+            || lack == MissingInput::Baseline && header.flags & FLAG_SPECULATIVE != 0
+        {
             // The sender retransmits it as a delta against the actual baseline.
             return self.give_back(from, header.sequence);
         }
@@ -164,7 +167,7 @@ impl Engine {
         if self.is_home(job) {
             self.chunk_undecodable(job, attempt, object, (offset, length));
         } else {
-            self.tell(self.home(job), Tell::DecodeFailed { job, attempt, object, offset, length });
+            self.tell(self.home(job), WorkerMessage::DecodeFailed { job, attempt, object, offset, length });
         }
     }
 
@@ -219,7 +222,10 @@ impl Engine {
         self.acknowledge(from);
         if !self.is_home(job) {
             let result = result.map_err(|code| (code, String::from(text)));
-            self.tell(self.home(job), Tell::Wrote { job, attempt, object, offset, length, wire, result });
+            self.tell(
+                self.home(job),
+                WorkerMessage::Wrote { job, attempt, object, offset, length, wire, result },
+            );
         } else {
             match result {
                 Ok(hash) => self.wrote(job, attempt, object, (offset, length), wire, hash),
@@ -374,7 +380,7 @@ impl Engine {
     }
 
     fn send_already_present(&mut self, job: (JobKey, u32), object: u64) {
-        let (chunks, baseline) = (ChunkRanges::NONE, Held::NOTHING);
+        let (chunks, baseline) = (ChunkRanges::NONE, BaselineRef::NOTHING);
         let opened = ObjectOpened { object, held: true, chunks, baseline };
         self.send_frame(job, FrameKind::ObjectOpened, &opened);
     }
@@ -402,12 +408,12 @@ impl Engine {
         }
         // A resumed object is verified by reading it back during the commit.
         if !state.resumed && state.digests.root() != Some(expected) {
-            self.troubles.refused += 1;
+            self.error_counters.refused += 1;
             let text = b"the received data differs from the source; send it again, and check for faulty memory or a changing source";
             return self.refuse_object(job, object, Code::Integrity, text);
         }
         state.committing = true;
-        self.broadcast(&Tell::ObjectGone { job, attempt, object });
+        self.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
         self.close_target(job, attempt, object);
     }
 
@@ -416,7 +422,7 @@ impl Engine {
             Ok(()) => (Code::Ok, ""),
             Err((code, text)) => (code, text),
         };
-        self.troubles.refused += u64::from(code == Code::Integrity);
+        self.error_counters.refused += u64::from(code == Code::Integrity);
         if code == Code::NoSpace {
             // The complete file keeps its temporary name, and the next attempt resumes from it.
             return self.abort_receive(job, code, text);
@@ -467,7 +473,7 @@ impl Engine {
             );
         }
         self.targets.remove(&(job, object));
-        self.broadcast(&Tell::ObjectGone { job, attempt, object });
+        self.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
         self.send_frame((job, attempt), FrameKind::ObjectDone, &ObjectDone { object, code, text });
         self.maybe_finish(job);
     }
@@ -480,18 +486,18 @@ impl Engine {
         }
         let attempt = receive.attempt;
         match place {
-            Place::Held => {
+            TargetState::Held => {
                 receive.finished_objects.insert(object, object.saturating_add(1));
                 receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
                 receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(size);
                 receive.counts.bytes_resumed = receive.counts.bytes_resumed.saturating_add(size);
-                self.broadcast(&Tell::ObjectGone { job, attempt, object });
+                self.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
                 self.send_already_present((job, attempt), object);
             }
-            Place::Refused(code) => {
+            TargetState::Refused(code) => {
                 self.finish_receive_object(job, object, code, b"it cannot be stored; see the job's result")
             }
-            Place::Open(file) => {
+            TargetState::Open(file) => {
                 if !receive.objects.contains_key(&object) {
                     if receive.objects.len() >= OBJECTS_OPEN_MAX {
                         let text = "the peer announces too many objects at once";
@@ -505,13 +511,13 @@ impl Engine {
                     receive.objects.insert(object, state);
                     let target = Target { attempt, file, size, writes: 0, closed: false };
                     self.targets.insert((job, object), target);
-                    self.broadcast(&Tell::Object { job, attempt, object, file, size });
+                    self.broadcast(&WorkerMessage::Object { job, attempt, object, file, size });
                 }
                 self.send_opened(job, object);
             }
         }
         let end = self.receives.get_mut(&job).and_then(|receive| receive.ends.remove(&object));
-        if let Some(end) = end.filter(|_| matches!(place, Place::Open(_))) {
+        if let Some(end) = end.filter(|_| matches!(place, TargetState::Open(_))) {
             self.object_ended(job, end);
         }
     }

@@ -3,7 +3,7 @@
 use dwcp_abi::wire::FrameHeader;
 
 use super::Engine;
-use crate::io::{FileId, JobKey, LaneId, Tell};
+use crate::io::{FileId, JobKey, LaneId, WorkerMessage};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target {
@@ -49,7 +49,7 @@ impl Engine {
         if self.is_home(job) {
             self.object_quiet(job, attempt, object);
         } else {
-            self.tell(self.home(job), Tell::ObjectQuiet { job, attempt, object });
+            self.tell(self.home(job), WorkerMessage::ObjectQuiet { job, attempt, object });
         }
     }
 }

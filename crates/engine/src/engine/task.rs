@@ -1,12 +1,12 @@
 //! Tasks in flight: outgoing chunks and packs from their assignment to a lane until their acknowledgement, and incoming
 //! ones until they are written or unpacked.
-use dwcp_abi::wire::{ChunkHead, Code, Codec, FLAG_AHEAD, PIECE_BYTES, PackHead};
+use dwcp_abi::wire::{ChunkHead, Code, Codec, FLAG_SPECULATIVE, PIECE_BYTES, PackHead};
 
 use super::Engine;
 use super::lanes::LaneRef;
 use super::outbox::flags_of;
 use super::work::{FullPack, Piece};
-use crate::io::{BufferId, Digest, Hash, JobKey, LaneId, Output, PeerId, Source, TaskId, Tell};
+use crate::io::{BufferId, Digest, Hash, JobKey, LaneId, Output, PeerId, Source, TaskId, WorkerMessage};
 
 #[derive(Debug)]
 pub(super) enum Task {
@@ -216,7 +216,7 @@ impl Engine {
                     attempt,
                 };
                 let buffer = buffer.unwrap_or(BufferId(u32::MAX));
-                let ahead = if piece.ahead { FLAG_AHEAD } else { 0 };
+                let ahead = if piece.ahead { FLAG_SPECULATIVE } else { 0 };
                 let (flags, file) = (flags_of(job) | ahead, piece.file);
                 Output::SendChunk { lane, job: job.id, flags, sequence, buffer, file, head }
             }
@@ -263,7 +263,7 @@ impl Engine {
                     self.refund(job, piece.bytes().saturating_sub(wire));
                     self.part_done(job, attempt, object, length, wire);
                 } else {
-                    self.tell(self.home(job), Tell::PartDone { job, attempt, object, length, wire });
+                    self.tell(self.home(job), WorkerMessage::PartDone { job, attempt, object, length, wire });
                 }
             }
             Some(Task::Pack { job, attempt, pack, wire, .. }) => {
@@ -281,7 +281,7 @@ impl Engine {
                     self.pack_counted(job, attempt, (pack.entries, pack.bytes), wire);
                 } else {
                     let FullPack { entries, bytes, .. } = pack;
-                    self.tell(self.home(job), Tell::PackDone { job, attempt, entries, bytes, wire });
+                    self.tell(self.home(job), WorkerMessage::PackDone { job, attempt, entries, bytes, wire });
                 }
             }
             Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}

@@ -5,7 +5,7 @@ use dwcp_abi::wire::{ChunkHead, Code, FrameHeader, FrameKind, JobShare, PackHead
 
 use super::{
     BufferId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers, OpenedObject, PackId,
-    PeerId, TaskId, Tell, Time,
+    PeerId, TaskId, Time, WorkerMessage,
 };
 
 /// An event for the engine to handle.
@@ -39,7 +39,7 @@ pub enum Input<'a> {
     Share { job: JobKey, share: JobShare },
     /// Applies the runtime configuration: the default lane count of a job, the lane limit of a session, and how long a
     /// job waits for an unreachable peer.
-    Settings { initial_streams: u16, max_streams: u16, patience: Time },
+    Settings { initial_streams: u16, max_streams: u16, timeout: Time },
     /// The lane count that fills the path to a peer, unless a job requests its own, and the estimated bandwidth-delay
     /// product.
     PathLanes { peer: PeerId, lanes: u16, window_bytes: u64 },
@@ -51,12 +51,12 @@ pub enum Input<'a> {
     /// a slow lane.
     Alive { peer: PeerId },
     /// Whether computing deltas for this peer saves more time than it costs.
-    Deltas { peer: PeerId, pay: bool },
+    Deltas { peer: PeerId, worthwhile: bool },
     /// Dialling a peer failed. Established lanes are not affected.
     DialFailed { peer: PeerId, text: &'a str },
 
     /// Whether a peer accepts [`dwcp_abi::wire::FLAG_URGENT`], according to the handshake. Precedes `LaneUp`.
-    Greeted { peer: PeerId, accepts_urgent: bool },
+    PeerFeatures { peer: PeerId, accepts_urgent: bool },
     /// A lane is established. `instance` identifies the peer's incarnation; later ones have higher numbers. The side
     /// that accepted the lane sends nothing until it has received a frame.
     LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },
@@ -75,13 +75,13 @@ pub enum Input<'a> {
     /// A small frame was received.
     Frame { lane: LaneId, header: FrameHeader, payload: &'a [u8] },
     /// Queues a small frame from the driver. It is sent after the current transmission.
-    Say { lane: LaneId, kind: FrameKind, payload: &'a [u8] },
+    SendFrame { lane: LaneId, kind: FrameKind, payload: &'a [u8] },
     /// A task header was received, and its payload needs a buffer.
     TaskHeader { lane: LaneId, header: FrameHeader },
     /// A chunk is in its buffer and its checksum matches.
     Chunk { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId },
     /// A chunk was received but cannot be decoded, because data that it references is missing.
-    Unmade { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId, lack: Lack },
+    DecodeFailed { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId, lack: MissingInput },
     /// A pack is in its buffer and its checksum matches.
     Pack { lane: LaneId, header: FrameHeader, head: PackHead, buffer: BufferId },
 
@@ -105,13 +105,13 @@ pub enum Input<'a> {
         end: bool,
     },
     /// The next pack of final directory metadata is filled.
-    FinalsFilled { job: JobKey, pack: PackId, entries: u64, end: bool },
+    DirMetadataFilled { job: JobKey, pack: PackId, entries: u64, end: bool },
     /// The local lookup of the receiver's baseline for an object has finished; the driver holds the result. `whole` is
     /// set if so little remains to be sent that splitting chunks across lanes is not worthwhile.
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored locally, so its signature must be requested from the receiver. The signature arrives
     /// as `HearSignature`. `Prepared` always follows, but the object may stop waiting before that.
-    AskSignature { job: JobKey, object: u64, seed: u64 },
+    RequestSignature { job: JobKey, object: u64, seed: u64 },
     /// The final check of an object's source file has finished.
     SourceChecked { job: JobKey, object: u64, check: FinalCheck },
 
@@ -149,14 +149,14 @@ pub enum Input<'a> {
     },
 
     /// A message from another worker of this node.
-    Told { worker: u16, tell: Tell },
+    FromWorker { worker: u16, tell: WorkerMessage },
     /// A timer tick.
     Tick,
 }
 
 /// The missing input that prevented a chunk from being decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lack {
+pub enum MissingInput {
     /// The baseline is not available locally.
     Baseline,
     /// The baseline has changed since this node advertised it.

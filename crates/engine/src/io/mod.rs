@@ -6,11 +6,11 @@ mod tell;
 
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{Code, Held};
+use dwcp_abi::wire::{BaselineRef, Code};
 
-pub use input::{Input, Lack};
+pub use input::{Input, MissingInput};
 pub use output::Output;
-pub use tell::Tell;
+pub use tell::WorkerMessage;
 
 /// Nanoseconds of a monotonic clock.
 pub type Time = u64;
@@ -99,7 +99,7 @@ pub struct FoundObject {
     pub extents: Vec<(u64, u64)>,
     /// The baseline that the receiver probably has, which lets the first parts be sent speculatively. The driver sends
     /// a delta against it, or the full content if it is empty. `None` if the receiver's reply must be awaited.
-    pub ahead: Option<Held>,
+    pub ahead: Option<BaselineRef>,
     /// So little will be sent that splitting chunks across lanes is not worthwhile.
     pub whole: bool,
 }
@@ -110,18 +110,18 @@ pub struct OpenedObject {
     /// The object number within the job.
     pub object: u64,
     /// The result of opening the target.
-    pub place: Place,
+    pub place: TargetState,
     /// Its size in bytes.
     pub size: u64,
     /// Data from a previous attempt that the open file contains, as sorted ranges of whole chunks.
     pub held: Vec<(u64, u64)>,
     /// The existing content at the destination, which can serve as the baseline of a delta.
-    pub baseline: Held,
+    pub baseline: BaselineRef,
 }
 
 /// What happens to partial files when a destination tree is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leftovers {
+pub enum PartialFilePolicy {
     /// They are kept for the next attempt.
     Keep,
     /// They are removed.
@@ -130,7 +130,7 @@ pub enum Leftovers {
 
 /// The receiver's result for an announced object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum TargetState {
     /// Its bytes go to this open partial file.
     Open(FileId),
     /// The receiver already has an up-to-date file.
@@ -185,7 +185,7 @@ pub struct Offers {
 
 /// The parameters of a fetch, in wire format. The peer's driver decodes them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct FetchSpec {
     /// Paths, each prefixed with a `u16` length.
     pub sources: Vec<u8>,
     /// Filter rules, as in [`dwcp_abi::wire::filter_rules`].
@@ -194,7 +194,7 @@ pub struct Asked {
 
 /// The parameters of a send, in wire format. The receiver's driver decodes them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Offered {
+pub struct SendSpec {
     /// The destination path.
     pub destination: Vec<u8>,
     /// Filter rules, as in [`dwcp_abi::wire::filter_rules`].

@@ -2,11 +2,11 @@
 use alloc::{string::String, vec::Vec};
 
 use dwcp_abi::link::{Counts, JobState, Outcome};
-use dwcp_abi::wire::{ChunkHead, Code, Held, PackHead, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, ChunkHead, Code, PackHead, TreeOptions};
 
 use super::{
-    Asked, BufferId, Digest, FileId, Hash, JobKey, LaneId, Leftovers, Offered, PackId, PeerId, Source,
-    TaskId, Tell,
+    BufferId, Digest, FetchSpec, FileId, Hash, JobKey, LaneId, PackId, PartialFilePolicy, PeerId, SendSpec,
+    Source, TaskId, WorkerMessage,
 };
 
 /// An action for the driver to perform.
@@ -55,20 +55,20 @@ pub enum Output {
     },
 
     /// Open a job's scanner. `asked` is set only for a peer's fetch. Completes with `ScannerOpened`.
-    OpenScanner { job: JobKey, attempt: u32, asked: Option<Asked>, options: TreeOptions },
+    OpenScanner { job: JobKey, attempt: u32, asked: Option<FetchSpec>, options: TreeOptions },
     /// Fill the next pack. Completes with `Filled`.
     Fill { job: JobKey },
     /// Fill the next pack of final directory metadata. Completes with `FinalsFilled`.
-    FillFinals { job: JobKey },
+    FillDirMetadata { job: JobKey },
     /// Free a pack that is acknowledged or no longer needed.
     DropPack { pack: PackId },
     /// Look up the receiver's baseline for an object, so that its chunks can be sent as deltas. Completes with
     /// `Prepared`.
-    Prepare { job: JobKey, object: u64, file: FileId, baseline: Held },
+    Prepare { job: JobKey, object: u64, file: FileId, baseline: BaselineRef },
     /// Process a part of a requested signature ([`dwcp_abi::wire::Signature`]).
-    HearSignature { job: JobKey, object: u64, part: Vec<u8> },
+    OnSignature { job: JobKey, object: u64, part: Vec<u8> },
     /// Process the receiver's reply to an offer, which lists the files that it needs.
-    HearWanted { job: JobKey, question: u64, missing: Vec<u8> },
+    OnOfferReply { job: JobKey, question: u64, missing: Vec<u8> },
     /// Stop sending deltas for this file, because the receiver cannot decode them.
     SendPlain { file: FileId },
     /// Check an object's source file again. `digest` is that of the content that was read. Completes with
@@ -85,7 +85,7 @@ pub enum Output {
     OpenReceiver {
         job: JobKey,
         attempt: u32,
-        offered: Option<Offered>,
+        offered: Option<SendSpec>,
         options: TreeOptions,
         baselines: bool,
     },
@@ -105,7 +105,7 @@ pub enum Output {
     Finish { job: JobKey },
     /// Abandon a job at the receiver. After this, the driver feeds only task completions for it. A refused job has no
     /// tree, so its early packs stop waiting and complete with an empty `Unpacked`.
-    CloseReceiver { job: JobKey, leftovers: Leftovers },
+    CloseReceiver { job: JobKey, leftovers: PartialFilePolicy },
 
     /// Progress of a job, whichever node started it.
     Progress { job: JobKey, attempt: u32, state: JobState, scanned: bool, lanes: u16, counts: Counts },
@@ -123,7 +123,7 @@ pub enum Output {
         changes: Vec<u8>,
     },
     /// Send a message to another worker of this node.
-    Tell { worker: u16, tell: Tell },
+    ToWorker { worker: u16, tell: WorkerMessage },
 }
 
 impl Output {
@@ -140,11 +140,11 @@ impl Output {
             | Self::Write { .. }
             | Self::OpenScanner { .. }
             | Self::Fill { .. }
-            | Self::FillFinals { .. }
+            | Self::FillDirMetadata { .. }
             | Self::DropPack { .. }
             | Self::Prepare { .. }
-            | Self::HearSignature { .. }
-            | Self::HearWanted { .. }
+            | Self::OnSignature { .. }
+            | Self::OnOfferReply { .. }
             | Self::Sign { .. }
             | Self::SendPlain { .. }
             | Self::CheckSource { .. }
@@ -158,7 +158,7 @@ impl Output {
             | Self::CloseReceiver { .. }
             | Self::Progress { .. }
             | Self::Ended { .. }
-            | Self::Tell { .. } => None,
+            | Self::ToWorker { .. } => None,
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{FileId, Hash, JobKey, OpenedObject, PackId, PeerId, Source};
 /// A message between workers. A job's state lives on its home worker, `id % workers`. The other workers, called
 /// carriers, transfer chunks for it on their lanes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tell {
+pub enum WorkerMessage {
     /// A frame of a job arrived on another worker's lane.
     Frame { job: JobKey, header: FrameHeader, payload: Vec<u8> },
     /// Send this whole frame on any lane to the peer.
@@ -90,7 +90,7 @@ pub enum Tell {
     },
 }
 
-impl Tell {
+impl WorkerMessage {
     /// For a forwarded frame, returns the peer and the memory that the message occupies while it is queued. A peer can
     /// send any number of frames, whereas the workers' own messages are bounded by their work.
     #[must_use]

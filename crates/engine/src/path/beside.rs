@@ -67,7 +67,7 @@ type Scenario = (f64, f64, f64);
 
 struct World {
     link: Link,
-    control: PathControl,
+    control: RateController,
     /// The rate at which our lanes' own congestion control would send.
     own: f64,
     smoothed: f64,
@@ -77,7 +77,7 @@ struct World {
 
 impl World {
     fn new((capacity, rtt, products): Scenario, fairness: Fairness) -> Self {
-        let mut control = PathControl::default();
+        let mut control = RateController::default();
         control.set_fairness(fairness);
         let link = Link { capacity, rtt, buffer: capacity * rtt * products, ours: 0.0, theirs: 0.0 };
         Self { link, control, own: 400_000.0 / rtt, smoothed: 0.0, competitor: None, arrived: [0.0; 2] }
@@ -85,9 +85,9 @@ impl World {
 
     /// Simulates one sample interval in small steps.
     fn interval(&mut self) -> f64 {
-        let span_ns = self.control.span_ns().max(1_000_000);
+        let span_ns = self.control.interval_ns().max(1_000_000);
         let seconds = span_ns as f64 / 1e9;
-        let cap = self.control.guidance().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
+        let cap = self.control.decision().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
         let rate = self.own.min(cap);
         let (mut delivered, mut resent) = (0.0, 0.0);
         let mut at = 0.0;
@@ -102,13 +102,13 @@ impl World {
         self.own = (self.own * (1.0 + seconds / self.link.rtt)).min(20.0 * self.link.capacity);
         let rtt_min_ns = (self.link.rtt * 1e9) as Time;
         self.control.handle(&PathSample {
-            span_ns,
+            interval_ns: span_ns,
             delivered_bytes: delivered as u64,
             sent_bytes: (rate * seconds) as u64,
             resent_bytes: resent as u64,
             rtt_ns: rtt_min_ns + (before * 1e9) as Time,
             rtt_min_ns,
-            demand: Demand::Enough,
+            demand: Demand::Backlogged,
         });
         seconds
     }

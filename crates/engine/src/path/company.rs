@@ -9,7 +9,7 @@ use super::fairness::Bounds;
 use super::probe::Probe;
 use super::steering::SEGMENT_BYTES;
 use super::window::MaxFilter;
-use super::{PathControl, Reason};
+use super::{RateController, Reason};
 use crate::io::Time;
 
 /// The cross traffic detector.
@@ -57,7 +57,7 @@ enum Queue {
     Large,
 }
 
-impl PathControl {
+impl RateController {
     /// Sets the rate if cross traffic is present, and returns whether it is.
     pub(super) fn share_with_cross_traffic(
         &mut self,

@@ -5,7 +5,7 @@ use crate::io::Time;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathSample {
     /// Length of the sample interval, in nanoseconds.
-    pub span_ns: Time,
+    pub interval_ns: Time,
     /// Bytes that the peer's kernel acknowledged.
     pub delivered_bytes: u64,
     /// Bytes that the kernel sent.
@@ -24,9 +24,9 @@ pub struct PathSample {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demand {
     /// Backlogged: there was always more data to send.
-    Enough,
+    Backlogged,
     /// App-limited: at times there was no data to send.
-    Little,
+    AppLimited,
 }
 
 /// The class of a network path.
@@ -40,7 +40,7 @@ pub enum PathMode {
 
 /// The controller's current decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guidance {
+pub struct RateDecision {
     /// Total pacing rate of all lanes in bytes per second, or `None` for no pacing.
     pub rate_bytes_per_s: Option<u64>,
     /// The number of lanes that fills the path, or `None` to use the configured number.
@@ -63,7 +63,7 @@ pub enum Congestion {
 
 /// The operator's settings for a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PathWish {
+pub struct PathConfig {
     /// A forced path class, or `None` to classify the path by its RTT.
     pub mode: Option<PathMode>,
     /// Minimum lane count on a long path, unless its bandwidth is too low for that many.
@@ -74,7 +74,7 @@ pub struct PathWish {
     pub scaling_thousandths: u16,
 }
 
-impl Default for PathWish {
+impl Default for PathConfig {
     fn default() -> Self {
         Self { mode: None, lanes_min: 16, lanes_max: 256, scaling_thousandths: 1500 }
     }

@@ -29,12 +29,12 @@ impl Jitter {
     /// handshakes inflate the kernel's smoothed RTT at first.
     pub(super) fn record(&mut self, sample: &PathSample, capacity: f64, is_backlogged: bool) -> bool {
         self.sent.rotate_right(1);
-        self.sent[0] = sample.sent_bytes as f64 * 1e9 / sample.span_ns as f64;
+        self.sent[0] = sample.sent_bytes as f64 * 1e9 / sample.interval_ns as f64;
         let fallen_ns = self.rtt_ns.saturating_sub(sample.rtt_ns);
         self.rtt_ns = sample.rtt_ns;
         let least = self.sent.iter().copied().fold(f64::MAX, f64::min);
         let drainable_ns =
-            (1.0 - least / capacity.max(1.0)).max(0.0) * sample.span_ns as f64 * SMOOTHING_LAG_FACTOR;
+            (1.0 - least / capacity.max(1.0)).max(0.0) * sample.interval_ns as f64 * SMOOTHING_LAG_FACTOR;
         let error_ns = (sample.rtt_min_ns / 32).max(MEASURABLE_NS) as f64;
         let is_falling = is_backlogged && fallen_ns as f64 > drainable_ns + error_ns;
         self.fallen_ns = if is_falling { self.fallen_ns + fallen_ns as f64 - drainable_ns } else { 0.0 };
@@ -76,12 +76,12 @@ impl Jitter {
         let merged = match self.merged.take() {
             None => *sample,
             Some(before) => PathSample {
-                span_ns: before.span_ns + sample.span_ns,
+                interval_ns: before.interval_ns + sample.interval_ns,
                 delivered_bytes: before.delivered_bytes + sample.delivered_bytes,
                 sent_bytes: before.sent_bytes + sample.sent_bytes,
                 resent_bytes: before.resent_bytes + sample.resent_bytes,
                 rtt_ns: before.rtt_ns.min(sample.rtt_ns),
-                demand: if before.demand == Demand::Little { Demand::Little } else { sample.demand },
+                demand: if before.demand == Demand::AppLimited { Demand::AppLimited } else { sample.demand },
                 ..*sample
             },
         };

@@ -39,7 +39,7 @@ use crate::io::Time;
 use company::CrossTraffic;
 use drain::Drain;
 use fairness::ScavengerState;
-pub use io::{Congestion, Demand, Guidance, PathMode, PathSample, PathWish, Reason};
+pub use io::{Congestion, Demand, PathConfig, PathMode, PathSample, RateDecision, Reason};
 use jitter::Jitter;
 use probe::Probe;
 use scaling::Scaling;
@@ -48,11 +48,11 @@ use window::MaxFilter;
 
 /// The rate controller of one network path.
 #[derive(Debug)]
-pub struct PathControl {
+pub struct RateController {
     fairness: Fairness,
     scavenger: ScavengerState,
     cross_traffic: CrossTraffic,
-    config: PathWish,
+    config: PathConfig,
     mode: PathMode,
     phase: Phase,
     rate: f64,
@@ -98,13 +98,13 @@ enum Phase {
     Steady,
 }
 
-impl Default for PathControl {
+impl Default for RateController {
     fn default() -> Self {
         Self {
             fairness: Fairness::Fair,
             scavenger: ScavengerState::default(),
             cross_traffic: CrossTraffic::default(),
-            config: PathWish::default(),
+            config: PathConfig::default(),
             mode: PathMode::Datacenter,
             phase: Phase::Starting,
             rate: 0.0,
@@ -125,7 +125,7 @@ impl Default for PathControl {
             draining: false,
             drain: None,
             probe: Probe::default(),
-            scaling: Scaling::new(PathWish::default().lanes_min.into()),
+            scaling: Scaling::new(PathConfig::default().lanes_min.into()),
             backlogged_intervals: 0,
             rtt_min_ns: 0,
             now: 0,
@@ -135,10 +135,10 @@ impl Default for PathControl {
     }
 }
 
-impl PathControl {
+impl RateController {
     /// The desired sample interval in nanoseconds: about one RTT on a paced path.
     #[must_use]
-    pub fn span_ns(&self) -> Time {
+    pub fn interval_ns(&self) -> Time {
         match self.mode {
             PathMode::Datacenter if self.rtt_min_ns > 0 => SPAN_MAX_NS,
             PathMode::Datacenter | PathMode::Internet => self.rtt_min_ns.clamp(SPAN_MIN_NS, SPAN_MAX_NS),
@@ -153,9 +153,9 @@ impl PathControl {
     }
 
     /// Applies the operator's settings.
-    pub fn wish(&mut self, config: PathWish) {
+    pub fn configure(&mut self, config: PathConfig) {
         let lanes_max = config.lanes_max.max(1);
-        let config = PathWish { lanes_min: config.lanes_min.clamp(1, lanes_max), lanes_max, ..config };
+        let config = PathConfig { lanes_min: config.lanes_min.clamp(1, lanes_max), lanes_max, ..config };
         if core::mem::replace(&mut self.config, config) == config {
             return;
         }
@@ -168,7 +168,7 @@ impl PathControl {
     }
 
     /// Sets the initial RTT, in nanoseconds, from the handshake of the first lane.
-    pub fn meet(&mut self, rtt_min_ns: Time) {
+    pub fn set_initial_rtt(&mut self, rtt_min_ns: Time) {
         if rtt_min_ns > 0 && self.rtt_min_ns == 0 {
             self.rtt_min_ns = rtt_min_ns;
             self.choose_mode();
@@ -177,12 +177,12 @@ impl PathControl {
 
     /// Processes a sample.
     pub fn handle(&mut self, sample: &PathSample) {
-        if sample.span_ns == 0 || sample.rtt_ns == 0 || sample.rtt_min_ns == 0 {
-            self.now += sample.span_ns;
+        if sample.interval_ns == 0 || sample.rtt_ns == 0 || sample.rtt_min_ns == 0 {
+            self.now += sample.interval_ns;
             return;
         }
         self.backlogged_intervals =
-            if sample.demand == Demand::Enough { self.backlogged_intervals.saturating_add(1) } else { 0 };
+            if sample.demand == Demand::Backlogged { self.backlogged_intervals.saturating_add(1) } else { 0 };
         self.check_jitter(sample);
         // With cross traffic, the delay varies because of the other flow's queue.
         let is_ours = self.fairness != Fairness::Background && !self.cross_traffic.is_present();
@@ -231,17 +231,17 @@ impl PathControl {
     }
 
     fn update(&mut self, sample: &PathSample) {
-        self.now += sample.span_ns;
+        self.now += sample.interval_ns;
         self.rtt_min_ns = sample.rtt_min_ns;
         self.choose_mode();
-        let arrived = sample.delivered_bytes as f64 * 1e9 / sample.span_ns as f64;
+        let arrived = sample.delivered_bytes as f64 * 1e9 / sample.interval_ns as f64;
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
         let delivered = (arrived + self.latest) / 2.0;
         self.delivered.add(self.now, delivered, self.memory_ns());
         let sent = if self.phase == Phase::Steady { self.jitter.most_sent() } else { f64::MAX };
         self.delivered_long.add(self.now, delivered.min(sent), self.memory_ns().max(LONG_NS));
         // During an outage few bytes are retransmitted, and their ratio to the delivered bytes is misleading.
-        let usual = self.delivered.value() * sample.span_ns as f64 / 2e9;
+        let usual = self.delivered.value() * sample.interval_ns as f64 / 2e9;
         let sent = ((sample.delivered_bytes + sample.resent_bytes) as f64).max(usual).max(1.0);
         let loss = sample.resent_bytes as f64 / sent;
         let queue_delay_ns = sample.rtt_ns.saturating_sub(sample.rtt_min_ns);
@@ -249,7 +249,7 @@ impl PathControl {
             (PathMode::Datacenter, _) => (self.phase, self.reason) = (Phase::Starting, Reason::Short),
             (PathMode::Internet, Phase::Starting) => self.step_startup(arrived, queue_delay_ns, loss),
             (PathMode::Internet, Phase::Steady) => {
-                self.steer(sample.span_ns, delivered, queue_delay_ns, loss)
+                self.steer(sample.interval_ns, delivered, queue_delay_ns, loss)
             }
         }
         self.rate = self.rate.max(RATE_MIN_BYTES_PER_S as f64);
@@ -261,13 +261,13 @@ impl PathControl {
 
     /// The current decision.
     #[must_use]
-    pub fn guidance(&self) -> Guidance {
+    pub fn decision(&self) -> RateDecision {
         let rate = match (self.mode, self.phase) {
             (PathMode::Datacenter, _) => None,
             (PathMode::Internet, Phase::Starting) => self.startup.rate_limit(),
             (PathMode::Internet, Phase::Steady) => Some(self.rate),
         };
-        Guidance {
+        RateDecision {
             rate_bytes_per_s: rate.map(|rate| rate as u64),
             lanes: (self.mode == PathMode::Internet).then(|| self.scaling.lanes() as u16),
             mode: self.mode,
@@ -304,7 +304,7 @@ impl PathControl {
     }
 
     fn choose_congestion(&mut self, sample: &PathSample) {
-        let is_idle = sample.demand == Demand::Little;
+        let is_idle = sample.demand == Demand::AppLimited;
         self.clean = if is_idle || sample.resent_bytes > 0 { 0 } else { self.clean.saturating_add(1) };
         let is_found = self.mode == PathMode::Datacenter || self.phase == Phase::Steady;
         // Linux resets the window of an idle lane to its initial size, except with BBR (`tcp_slow_start_after_idle`).

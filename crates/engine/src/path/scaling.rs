@@ -1,6 +1,6 @@
 //! Chooses the number of lanes for a path. It starts from the bandwidth-delay product, and adds lanes (50 % per trial
 //! by default) for as long as they raise the delivery rate.
-use super::{BACKLOGGED_INTERVALS, LOSSY, PathControl, Phase, USED};
+use super::{BACKLOGGED_INTERVALS, LOSSY, Phase, RateController, USED};
 use crate::io::Time;
 
 /// The lane count, and the current trial of a higher one.
@@ -98,7 +98,7 @@ impl Interval {
     }
 }
 
-impl PathControl {
+impl RateController {
     pub(super) fn scale(&mut self, delivered: f64, queue_delay_ns: Time) {
         let has_less = match self.phase {
             Phase::Starting => !self.startup.is_growing(),

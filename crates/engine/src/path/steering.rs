@@ -5,10 +5,10 @@ use dwcp_abi::link::Fairness;
 use super::drain::{Drain, EFFECT_INTERVALS};
 use super::fairness::{Bounds, GAIN_MODEST};
 use super::probe::{self, Probe, ProbeDecision};
-use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, PathControl, Reason, USED};
+use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, RateController, Reason, USED};
 use crate::io::Time;
 
-impl PathControl {
+impl RateController {
     pub(super) fn steer(&mut self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
         if self.backlogged_intervals == 0 {
             // Start the next burst at a rate that was actually delivered. With cross traffic, this would cost short

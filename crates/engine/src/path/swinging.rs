@@ -75,7 +75,7 @@ impl Link {
 }
 
 struct Run {
-    control: PathControl,
+    control: RateController,
     link: Link,
     now: f64,
     /// The rate at which the lanes' own congestion control would send.
@@ -98,7 +98,7 @@ const STEP: f64 = 0.001;
 impl Run {
     fn new(link: Link) -> Self {
         Self {
-            control: PathControl::default(),
+            control: RateController::default(),
             now: 0.0,
             own: 16.0 * 14_600.0 / link.rtt,
             queue_bytes: 0.0,
@@ -115,9 +115,9 @@ impl Run {
 
     /// Simulates one sample interval.
     fn advance(&mut self) {
-        let span_ns = self.control.span_ns().max(1_000_000);
+        let span_ns = self.control.interval_ns().max(1_000_000);
         let end = self.now + span_ns as f64 / 1e9;
-        let allowed = self.control.guidance().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
+        let allowed = self.control.decision().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
         let (mut delivered, mut sent, mut lost) = (0.0, 0.0, 0.0);
         while self.now < end {
             let bytes = self.own.min(allowed) * STEP;
@@ -129,13 +129,13 @@ impl Run {
         (self.sent, self.resent) = (self.sent + sent, self.resent + lost);
         self.own = (self.own * (1.0 + span_ns as f64 / 1e9 / self.link.rtt)).min(20.0 * self.link.capacity);
         self.control.handle(&PathSample {
-            span_ns,
+            interval_ns: span_ns,
             delivered_bytes: delivered as u64,
             sent_bytes: sent as u64,
             resent_bytes: lost as u64,
             rtt_ns: (self.smoothed_rtt * 1e9) as Time,
             rtt_min_ns: (self.link.rtt * 1e9) as Time,
-            demand: Demand::Enough,
+            demand: Demand::Backlogged,
         });
     }
 

@@ -29,7 +29,7 @@ impl Link {
 }
 
 struct Run {
-    control: PathControl,
+    control: RateController,
     link: Link,
     /// The rate at which the lanes' own congestion control would send.
     own: f64,
@@ -58,7 +58,7 @@ impl Run {
             is_late: false,
         };
         let own = 400_000.0 / (rtt_ns as f64 / 1e9);
-        let control = PathControl::default();
+        let control = RateController::default();
         Self {
             control,
             link,
@@ -79,9 +79,9 @@ impl Run {
 
     /// Simulates one interval. Data that the bottleneck cannot carry is queued or dropped.
     fn advance(&mut self, demand: f64) -> f64 {
-        let span_ns = self.control.span_ns();
+        let span_ns = self.control.interval_ns();
         let seconds = span_ns as f64 / 1e9;
-        let cap = self.control.guidance().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
+        let cap = self.control.decision().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
         let rate = self.own.min(cap).min(demand);
         let sent = rate * seconds;
         let lost = sent * self.link.loss;
@@ -105,13 +105,13 @@ impl Run {
         let doublings = span_ns as f64 / self.link.rtt_ns as f64;
         self.own = (self.own * (1.0 + doublings)).min(20.0 * self.link.capacity);
         self.control.handle(&PathSample {
-            span_ns,
+            interval_ns: span_ns,
             delivered_bytes: carried as u64,
             sent_bytes: sent as u64,
             resent_bytes: (lost + dropped) as u64,
             rtt_ns: self.link.rtt_ns + seen_ns as Time,
             rtt_min_ns: self.link.rtt_ns,
-            demand: if rate < demand { Demand::Enough } else { Demand::Little },
+            demand: if rate < demand { Demand::Backlogged } else { Demand::AppLimited },
         });
         seconds
     }
@@ -232,7 +232,7 @@ fn very_slow_links_are_left_to_the_lanes() {
     let mut run = Run::new(125e3, 80, 0.0);
     (run.link.lanes, run.link.is_late) = (4.0, true);
     run.run(30.0, f64::MAX);
-    assert_eq!(run.control.guidance().rate_bytes_per_s, Some(RATE_MIN_BYTES_PER_S));
+    assert_eq!(run.control.decision().rate_bytes_per_s, Some(RATE_MIN_BYTES_PER_S));
 }
 
 #[test]
@@ -305,15 +305,15 @@ fn app_limited_sender_is_not_slowed_down() {
 
 #[test]
 fn short_paths_are_left_alone_with_hysteresis() {
-    let mut control = PathControl::default();
+    let mut control = RateController::default();
     let mut sample = PathSample {
-        span_ns: 50_000_000,
+        interval_ns: 50_000_000,
         delivered_bytes: 50_000_000,
         sent_bytes: 50_000_000,
         resent_bytes: 0,
         rtt_ns: 5_000_000,
         rtt_min_ns: 5_000_000,
-        demand: Demand::Enough,
+        demand: Demand::Backlogged,
     };
     for (rtt_ms, mode) in [
         (5, PathMode::Datacenter),
@@ -324,51 +324,51 @@ fn short_paths_are_left_alone_with_hysteresis() {
     ] {
         (sample.rtt_ns, sample.rtt_min_ns) = (rtt_ms * 1_000_000, rtt_ms * 1_000_000);
         control.handle(&sample);
-        assert_eq!(control.guidance().mode, mode, "{rtt_ms} ms");
+        assert_eq!(control.decision().mode, mode, "{rtt_ms} ms");
     }
     assert_eq!(control.transitions(), 2);
-    assert_eq!(control.guidance().rate_bytes_per_s, None);
+    assert_eq!(control.decision().rate_bytes_per_s, None);
 }
 
 #[test]
 fn absurd_samples_change_nothing() {
-    let mut control = PathControl::default();
+    let mut control = RateController::default();
     let nothing = PathSample {
-        span_ns: 0,
+        interval_ns: 0,
         delivered_bytes: u64::MAX,
         sent_bytes: u64::MAX,
         resent_bytes: 0,
         rtt_ns: 1,
         rtt_min_ns: 1,
-        demand: Demand::Enough,
+        demand: Demand::Backlogged,
     };
     control.handle(&nothing);
-    control.handle(&PathSample { span_ns: 1, rtt_ns: 0, ..nothing });
+    control.handle(&PathSample { interval_ns: 1, rtt_ns: 0, ..nothing });
     assert_eq!(control.reason(), Reason::Unknown);
 }
 
 /// The final lane count on a path of 125 MB/s and 100 ms, if each lane is limited to `lane_bytes_per_s`.
-fn lanes_with(config: PathWish, lane_bytes_per_s: f64) -> u16 {
+fn lanes_with(config: PathConfig, lane_bytes_per_s: f64) -> u16 {
     let mut run = Run::new(125e6, 100, 0.0);
-    run.control.wish(config);
+    run.control.configure(config);
     for _ in 0..2_000 {
-        let lanes = run.control.guidance().lanes.map_or(1.0, f64::from);
+        let lanes = run.control.decision().lanes.map_or(1.0, f64::from);
         run.own = run.own.min(lanes * lane_bytes_per_s);
         run.advance(f64::MAX);
     }
-    run.control.guidance().lanes.expect("the path is long")
+    run.control.decision().lanes.expect("the path is long")
 }
 
 #[test]
 fn lane_count_stays_within_configured_bounds() {
-    let config = |lanes_min, lanes_max| PathWish { lanes_min, lanes_max, ..PathWish::default() };
+    let config = |lanes_min, lanes_max| PathConfig { lanes_min, lanes_max, ..PathConfig::default() };
     assert_eq!(lanes_with(config(16, 256), f64::MAX), 16);
     assert_eq!(lanes_with(config(40, 256), f64::MAX), 40, "never fewer");
     assert!(lanes_with(config(4, 256), f64::MAX) < 16, "as many as it takes");
     assert!(lanes_with(config(16, 256), 1e6) > 64, "slow lanes need more than 64");
     assert_eq!(lanes_with(config(16, 48), 1e6), 48, "never more");
     assert_eq!([f64::MAX, 1e6].map(|lane| lanes_with(config(8, 8), lane)), [8, 8], "a fixed number");
-    let none_are_tried = PathWish { scaling_thousandths: 1000, ..config(16, 256) };
+    let none_are_tried = PathConfig { scaling_thousandths: 1000, ..config(16, 256) };
     assert!(lanes_with(none_are_tried, 1e6) < lanes_with(config(16, 256), 1e6));
 }
 
@@ -377,9 +377,9 @@ fn changed_bounds_apply_immediately() {
     let mut run = Run::new(125e6, 100, 0.0);
     run.run(4.0, f64::MAX);
     for (lanes_min, lanes_max) in [(30, 256), (1, 5), (300, 20)] {
-        run.control.wish(PathWish { lanes_min, lanes_max, ..PathWish::default() });
+        run.control.configure(PathConfig { lanes_min, lanes_max, ..PathConfig::default() });
         run.advance(f64::MAX);
-        let lanes = run.control.guidance().lanes.expect("the path is long");
+        let lanes = run.control.decision().lanes.expect("the path is long");
         assert!((lanes_min.min(lanes_max)..=lanes_max).contains(&lanes), "{lanes}");
     }
 }
@@ -395,10 +395,10 @@ fn loss_decides_the_mode_between_the_rtt_thresholds() {
         let mut run = Run::new(capacity, rtt_ms, loss);
         // The lanes stay below the capacity by themselves.
         run.run(10.0, capacity * 0.9);
-        assert_eq!(run.control.guidance().mode, mode, "{rtt_ms} ms, {capacity} bytes/s, {loss}");
+        assert_eq!(run.control.decision().mode, mode, "{rtt_ms} ms, {capacity} bytes/s, {loss}");
         run.link.loss = 0.0;
         run.run(10.0, capacity * 0.9);
-        assert_eq!(run.control.guidance().mode, mode, "the mode is stable");
+        assert_eq!(run.control.decision().mode, mode, "the mode is stable");
         assert!(run.control.transitions() <= 1);
     }
 }
@@ -409,13 +409,13 @@ fn configured_mode_overrides_the_rtt() {
         [(100, PathMode::Datacenter, false), (1, PathMode::Internet, true), (100, PathMode::Internet, true)]
     {
         let mut run = Run::new(12.5e6, rtt_ms, 0.0);
-        run.control.wish(PathWish { mode: Some(mode), ..PathWish::default() });
+        run.control.configure(PathConfig { mode: Some(mode), ..PathConfig::default() });
         run.run(5.0, f64::MAX);
-        let guidance = run.control.guidance();
+        let guidance = run.control.decision();
         assert_eq!((guidance.mode, guidance.rate_bytes_per_s.is_some()), (mode, paced), "{rtt_ms} ms");
         assert!(!paced || run.share(5.0) > 0.8, "{rtt_ms} ms: {}", run.share(5.0));
-        run.control.wish(PathWish::default());
+        run.control.configure(PathConfig::default());
         let by_rtt = if rtt_ms > 6 { PathMode::Internet } else { PathMode::Datacenter };
-        assert_eq!(run.control.guidance().mode, by_rtt, "{rtt_ms} ms");
+        assert_eq!(run.control.decision().mode, by_rtt, "{rtt_ms} ms");
     }
 }

@@ -35,7 +35,7 @@ pub struct ConnectionKey {
 pub enum TunnelEvent {
     /// The peer requests a connection to `target`, which may hold arbitrary bytes. Connect, then call `accept` or
     /// `reset`.
-    Asked { key: ConnectionKey, target: Vec<u8> },
+    Requested { key: ConnectionKey, target: Vec<u8> },
     /// The peer has connected to the target.
     Opened { key: ConnectionKey },
     /// The peer did not connect to the target, or never received the request.

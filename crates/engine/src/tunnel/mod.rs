@@ -180,7 +180,7 @@ impl Mux {
     }
 
     /// Prepares for shutdown by silently dropping unanswered requests. The peer repeats them to our next incarnation.
-    pub fn leave_unanswered(&mut self) {
+    pub fn drop_unanswered(&mut self) {
         for key in self.keys(Connection::is_unanswered) {
             self.remove(key);
         }
@@ -188,7 +188,7 @@ impl Mux {
 
     /// The number of bytes that [`Self::write`] would accept now.
     #[must_use]
-    pub fn room(&self, key: ConnectionKey) -> usize {
+    pub fn send_capacity(&self, key: ConnectionKey) -> usize {
         let Some(connection) = self.connections.get(&key) else { return 0 };
         let own = connection.out.room(self.limits.window_max);
         // If the total limit is reached, each connection may still buffer one initial window.
@@ -199,7 +199,7 @@ impl Mux {
 
     /// Buffers as many bytes for the peer as fit, and returns their number.
     pub fn write(&mut self, key: ConnectionKey, bytes: &[u8]) -> usize {
-        let count = bytes.len().min(self.room(key));
+        let count = bytes.len().min(self.send_capacity(key));
         let Some(connection) = self.connections.get_mut(&key) else { return 0 };
         if connection.out.end.is_some() || count == 0 {
             return 0;
@@ -309,7 +309,7 @@ impl Mux {
 
     /// Whether delayed acknowledgements are pending, so that [`Self::handle_time`] should be called soon.
     #[must_use]
-    pub fn is_hasty(&self) -> bool {
+    pub fn has_delayed_acks(&self) -> bool {
         self.delayed_acks
     }
 

@@ -87,7 +87,7 @@ impl Mux {
             let mut connection = Connection::new(Opening::Asked);
             connection.out.credit = open.credit;
             self.insert(key, connection);
-            self.events.push_back(TunnelEvent::Asked { key, target: open.target.to_vec() });
+            self.events.push_back(TunnelEvent::Requested { key, target: open.target.to_vec() });
         }
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Mux {
         out.end_sent |= out.end_acked;
         out.credit = out.credit.max(credit);
         self.buffered_total -= freed;
-        if self.room(key) > 0 {
+        if self.send_capacity(key) > 0 {
             self.notify_writable(key);
         }
         self.queue_data(key);

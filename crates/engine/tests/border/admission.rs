@@ -1,6 +1,6 @@
 //! Slots for jobs: the reserve for urgent jobs at both ends, and peers that are unreachable.
 use dwcp_abi::wire::{FLAG_URGENT, FrameKind, TreeOptions};
-use dwcp_engine::{Config, Engine, Input, JobKey, LaneEnd, LaneId, Output, Owner, PeerId, Tell};
+use dwcp_engine::{Config, Engine, Input, JobKey, LaneEnd, LaneId, Output, Owner, PeerId, WorkerMessage};
 
 use crate::driver::{PEER, config, down, frames, outputs, up};
 
@@ -77,7 +77,7 @@ fn the_receiver_reserves_slots_if_the_sender_can_flag_urgent_jobs() {
     for (accepts_urgent, admitted) in [(true, 45), (false, 44)] {
         let (mut sender, mut receiver) =
             (Engine::new(Config { jobs_max: 128, ..config(4, (0, 1)) }), engine());
-        sender.handle(1, Input::Greeted { peer: PEER, accepts_urgent });
+        sender.handle(1, Input::PeerFeatures { peer: PEER, accepts_urgent });
         up(&mut sender, 0, 7);
         up(&mut receiver, 0, 7);
         assert_eq!(fill(&mut sender, PEER, 0, Priority::Normal), 60);
@@ -94,17 +94,17 @@ fn the_receiver_reserves_slots_if_the_sender_can_flag_urgent_jobs() {
 #[test]
 fn a_home_without_lanes_flags_an_urgent_fetch() {
     let mut workers = [0, 1].map(|worker| Engine::new(config(4, (worker, 2))));
-    workers[0].handle(1, Input::Greeted { peer: PEER, accepts_urgent: true });
+    workers[0].handle(1, Input::PeerFeatures { peer: PEER, accepts_urgent: true });
     for output in up(&mut workers[0], 0, 7) {
-        if let Output::Tell { tell, .. } = output {
-            workers[1].handle(1, Input::Told { worker: 0, tell });
+        if let Output::ToWorker { tell, .. } = output {
+            workers[1].handle(1, Input::FromWorker { worker: 0, tell });
         }
     }
     let (job, options) = (JobKey { peer: PEER, owner: Owner::Local, id: 1 }, TreeOptions::NONE);
     workers[1].handle(1, Input::Priority { job, is_urgent: true });
     workers[1].handle(1, Input::Fetch { job, attempt: 1, sources: b"", filters: b"", streams: 1, options });
     let flags = outputs(&mut workers[1]).into_iter().find_map(|output| match output {
-        Output::Tell { tell: Tell::Send { frame, .. }, .. } => Some(frame[1]),
+        Output::ToWorker { tell: WorkerMessage::Send { frame, .. }, .. } => Some(frame[1]),
         _ => None,
     });
     assert_eq!(flags.map(|flags| flags & FLAG_URGENT), Some(FLAG_URGENT));

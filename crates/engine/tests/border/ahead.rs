@@ -1,10 +1,10 @@
 //! Speculative sends: data that is sent before the receiver has replied.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FLAG_AHEAD, FLAG_OWNER, FrameHeader,
-    FrameKind, Held, JobAbort, JobOpen, ObjectOpened, TreeOptions, checksum,
+    BaselineRef, CHUNK_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FLAG_OWNER, FLAG_SPECULATIVE,
+    FrameHeader, FrameKind, JobAbort, JobOpen, ObjectOpened, TreeOptions, checksum,
 };
-use dwcp_engine::{Engine, FileId, Input, Lack, LaneId, Output, Tell};
+use dwcp_engine::{Engine, FileId, Input, LaneId, MissingInput, Output, WorkerMessage};
 
 use crate::driver::{
     CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
@@ -12,7 +12,7 @@ use crate::driver::{
 };
 
 const OPENED: ObjectOpened =
-    ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: Held::NOTHING };
+    ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: BaselineRef::NOTHING };
 
 #[test]
 fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
@@ -23,7 +23,7 @@ fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
         assert!(chunks.iter().all(|chunk| chunk.1 == flags), "{chunks:?}");
         chunks.iter().map(|chunk| chunk.2).sum::<u64>()
     };
-    assert_eq!(bytes(&ahead, FLAG_OWNER | FLAG_AHEAD), 2 * CHUNK);
+    assert_eq!(bytes(&ahead, FLAG_OWNER | FLAG_SPECULATIVE), 2 * CHUNK);
     for (sequence, ..) in ahead {
         assert!(reads(&give_back(&mut engine, sequence)).is_empty(), "the target is not open yet");
     }
@@ -38,7 +38,7 @@ fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
 #[test]
 fn chunks_for_a_wrong_baseline_wait_until_the_right_one_is_prepared() {
     let mut engine = engine_of(0, 1);
-    let held = |byte| Held { content: ContentId([byte; 16]), length: 5 };
+    let held = |byte| BaselineRef { content: ContentId([byte; 16]), length: 5 };
     let first = start_speculation_against(&mut engine, held(4), 4);
     let ahead = send_chunks(&mut engine, first);
     let (job, object, file, baseline) = (JOB, 1, FileId(9), held(5));
@@ -62,7 +62,7 @@ fn chunks_for_a_wrong_baseline_wait_until_the_right_one_is_prepared() {
 #[test]
 fn deltas_of_a_large_file_are_sent_speculatively() {
     let mut engine = engine_of(0, 1);
-    let previous = Held { content: ContentId([4; 16]), length: 5 };
+    let previous = BaselineRef { content: ContentId([4; 16]), length: 5 };
     let first = start_speculation_against(&mut engine, previous, 50);
     let ahead = send_chunks(&mut engine, first);
     assert_eq!(ahead.iter().map(|chunk| chunk.2).sum::<u64>(), 50 * CHUNK);
@@ -72,8 +72,12 @@ fn deltas_of_a_large_file_are_sent_speculatively() {
 /// baseline has changed, another delta would fail too, so the chunk is requested in full.
 #[test]
 fn undecodable_chunk_is_returned_or_requested_in_full() {
-    for (lack, ahead) in [(Lack::Baseline, FLAG_AHEAD), (Lack::Changed, FLAG_AHEAD), (Lack::Parts, 0)] {
-        let changed = lack == Lack::Changed;
+    for (lack, ahead) in [
+        (MissingInput::Baseline, FLAG_SPECULATIVE),
+        (MissingInput::Changed, FLAG_SPECULATIVE),
+        (MissingInput::Parts, 0),
+    ] {
+        let changed = lack == MissingInput::Changed;
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         sent_kinds(&mut engine, 0);
@@ -82,7 +86,7 @@ fn undecodable_chunk_is_returned_or_requested_in_full() {
         let buffer = announce(&mut engine, header);
         let (offset, codec) = (CHUNK, Codec::Block);
         let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
-        engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack });
+        engine.handle(1, Input::DecodeFailed { lane: LaneId(0), header, head, buffer, lack });
         outputs(&mut engine);
         let emitted = sent_kinds(&mut engine, 0);
         let was_sent = |kind| emitted.iter().any(|emitted| emitted.0 == kind);
@@ -104,11 +108,11 @@ fn speculation_starts_once_the_window_is_known() {
         sent_kinds(&mut engine, 0);
         begin(&mut engine);
         sent_kinds(&mut engine, 0);
-        assert!(reads(&find_object(&mut engine, 4, Some(Held::NOTHING))).is_empty());
+        assert!(reads(&find_object(&mut engine, 4, Some(BaselineRef::NOTHING))).is_empty());
         engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes });
         let first = outputs(&mut engine);
         let ahead = send_chunks(&mut engine, first);
-        assert!(ahead.iter().all(|chunk| chunk.1 == FLAG_OWNER | FLAG_AHEAD), "{ahead:?}");
+        assert!(ahead.iter().all(|chunk| chunk.1 == FLAG_OWNER | FLAG_SPECULATIVE), "{ahead:?}");
         assert_eq!(ahead.iter().map(|chunk| chunk.2).sum::<u64>(), window_bytes);
     }
 }
@@ -120,17 +124,21 @@ fn peer_restart_disables_speculation() {
     up(&mut home, 0, 7);
     home.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
     down(&mut home, 0);
-    let tell = Tell::Lanes { peer: PEER, instance: 8, lanes: 1, lost: false, has_left: false };
-    home.handle(1, Input::Told { worker: 0, tell });
+    let tell = WorkerMessage::Lanes { peer: PEER, instance: 8, lanes: 1, lost: false, has_left: false };
+    home.handle(1, Input::FromWorker { worker: 0, tell });
     begin(&mut home);
-    fill_pack(&mut home, 4, Some(Held::NOTHING));
+    fill_pack(&mut home, 4, Some(BaselineRef::NOTHING));
     let mut given = || {
-        home.handle(1, Input::Told { worker: 0, tell: Tell::Want { job: JOB, attempt: 1 } });
+        home.handle(1, Input::FromWorker { worker: 0, tell: WorkerMessage::Want { job: JOB, attempt: 1 } });
         outputs(&mut home)
     };
-    let is_pack = |output: &Output| matches!(output, Output::Tell { tell: Tell::Pack { .. }, .. });
+    let is_pack =
+        |output: &Output| matches!(output, Output::ToWorker { tell: WorkerMessage::Pack { .. }, .. });
     assert!(given().iter().any(is_pack));
-    assert_eq!(given(), [Output::Tell { worker: 0, tell: Tell::NoWork { job: JOB, attempt: 1 } }]);
+    assert_eq!(
+        given(),
+        [Output::ToWorker { worker: 0, tell: WorkerMessage::NoWork { job: JOB, attempt: 1 } }]
+    );
 }
 
 #[test]
@@ -167,7 +175,7 @@ fn in_flight_chunks_of_a_cancelled_job_do_not_block_the_lane() {
     let abort = JobAbort { code: Code::Cancelled, text: b"not any more" };
     inject(&mut engine, 0, (FrameKind::JobAbort, THEIR_JOB, 1), &abort);
     assert_eq!(replies_to_chunk(&mut engine, 2, FLAG_OWNER), [FrameKind::Ack]);
-    let actions = replies_to_chunk(&mut engine, 3, FLAG_OWNER | FLAG_AHEAD);
+    let actions = replies_to_chunk(&mut engine, 3, FLAG_OWNER | FLAG_SPECULATIVE);
     assert_eq!(actions, [FrameKind::TaskBack, FrameKind::Ack]);
 }
 
@@ -176,19 +184,19 @@ fn in_flight_chunks_of_a_cancelled_job_do_not_block_the_lane() {
 fn only_the_home_worker_drops_speculative_chunks() {
     let mut engine = engine_of(0, 2);
     up(&mut engine, 0, 7);
-    engine.handle(1, Input::Told { worker: 1, tell: Tell::JobGone { job: THEIR_JOB } });
+    engine.handle(1, Input::FromWorker { worker: 1, tell: WorkerMessage::JobGone { job: THEIR_JOB } });
     outputs(&mut engine);
-    let actions = replies_to_chunk(&mut engine, 0, FLAG_OWNER | FLAG_AHEAD);
+    let actions = replies_to_chunk(&mut engine, 0, FLAG_OWNER | FLAG_SPECULATIVE);
     assert_eq!(actions, [FrameKind::TaskBack, FrameKind::Ack]);
 }
 
 /// Starts an unanswered job on a long path. Two of its object's four chunks may be sent speculatively.
 fn start_speculation(engine: &mut Engine) -> Vec<Output> {
-    start_speculation_against(engine, Held::NOTHING, 4)
+    start_speculation_against(engine, BaselineRef::NOTHING, 4)
 }
 
 /// Like `start_speculation`, with a guessed baseline. With a non-empty one, all chunks may be sent.
-fn start_speculation_against(engine: &mut Engine, previous: Held, chunks: u64) -> Vec<Output> {
+fn start_speculation_against(engine: &mut Engine, previous: BaselineRef, chunks: u64) -> Vec<Output> {
     up(engine, 0, 7);
     sent_kinds(engine, 0);
     engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });

@@ -1,12 +1,13 @@
 //! A test driver that completes operations immediately, and helpers that inject the peer's frames.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Ack, CHUNK_BYTES, ChunkHead, ChunkRanges, Codec, FLAG_OWNER, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
-    Held, JobAccept, JobOpen, ObjectOpened, PACK_HEAD_BYTES, PackHead, TreeOptions, checksum,
+    Ack, BaselineRef, CHUNK_BYTES, ChunkHead, ChunkRanges, Codec, FLAG_OWNER, FRAME_HEADER_BYTES,
+    FrameHeader, FrameKind, JobAccept, JobOpen, ObjectOpened, PACK_HEAD_BYTES, PackHead, TreeOptions,
+    checksum,
 };
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, FoundObject, Input, JobKey, LaneEnd, LaneId, OpenedObject, Output,
-    Owner, PackId, PeerId, Place, TaskId,
+    Owner, PackId, PeerId, TargetState, TaskId,
 };
 
 pub(crate) const PEER: PeerId = PeerId(3);
@@ -35,7 +36,7 @@ pub(crate) fn config(buffers: u32, (worker, workers): (u16, u16)) -> Config {
         packs_max: 4,
         objects_max: 4,
         jobs_max: 8,
-        patience: 30 * SECOND,
+        timeout: 30 * SECOND,
     }
 }
 
@@ -101,7 +102,7 @@ pub(crate) fn ack(engine: &mut Engine, lane: u32, credit: u64, sequences: &[u64]
 
 /// Runs a job with one object of `chunks` chunks until its first reads are requested.
 pub(crate) fn sending(engine: &mut Engine, chunks: u64) -> Vec<Output> {
-    let (chunks_held, baseline) = (ChunkRanges::NONE, Held::NOTHING);
+    let (chunks_held, baseline) = (ChunkRanges::NONE, BaselineRef::NOTHING);
     sending_to(engine, chunks, &ObjectOpened { object: 1, held: false, chunks: chunks_held, baseline })
 }
 
@@ -129,7 +130,7 @@ pub(crate) fn sending_as(
 }
 
 /// Reports an object from the scanner, sends its pack, and starts any speculative reads.
-pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<Held>) -> Vec<Output> {
+pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<BaselineRef>) -> Vec<Output> {
     let mut sent = fill_pack(engine, chunks, ahead);
     assert!(sent.iter().any(|output| matches!(output, Output::SendPack { sequence: 0, .. })), "{sent:?}");
     engine.handle(1, Input::Sent { lane: LaneId(0), bytes: 100 });
@@ -138,7 +139,7 @@ pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<Held>)
 }
 
 /// Reports an object from the scanner. No lane is required.
-pub(crate) fn fill_pack(engine: &mut Engine, chunks: u64, ahead: Option<Held>) -> Vec<Output> {
+pub(crate) fn fill_pack(engine: &mut Engine, chunks: u64, ahead: Option<BaselineRef>) -> Vec<Output> {
     // If the receiver has another version, very little remains to be sent.
     let (size, whole) = (chunks * CHUNK, ahead.is_some_and(|previous| previous.length > 0));
     let extents = vec![(0, size)];
@@ -201,7 +202,7 @@ pub(crate) fn receiving_as(engine: &mut Engine, options: TreeOptions) -> TaskId 
         Output::Unpack { task, .. } => Some(task),
         _ => None,
     });
-    let (place, size, baseline) = (Place::Open(FileId(4)), 2 * CHUNK, Held::NOTHING);
+    let (place, size, baseline) = (TargetState::Open(FileId(4)), 2 * CHUNK, BaselineRef::NOTHING);
     let opened = vec![OpenedObject { object: 1, place, size, held: Vec::new(), baseline }];
     let (task, entries, bytes, failures, fatal) = (task.expect("it is unpacked"), 1, 0, 0, None);
     engine.handle(1, Input::Unpacked { task, entries, bytes, opened, failures, fatal });

@@ -2,10 +2,11 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::link::Outcome;
 use dwcp_abi::wire::{
-    ChunkRanges, Code, FetchRequest, FrameKind, Held, JobAbort, JobAccept, JobOpen, ObjectOpened, TreeOptions,
+    BaselineRef, ChunkRanges, Code, FetchRequest, FrameKind, JobAbort, JobAccept, JobOpen, ObjectOpened,
+    TreeOptions,
 };
 use dwcp_engine::{
-    Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Leftovers, Offers, Output, PackId, PeerId,
+    Config, Engine, Files, Input, JobKey, LaneEnd, LaneId, Offers, Output, PackId, PartialFilePolicy, PeerId,
 };
 
 use crate::driver::{
@@ -27,7 +28,7 @@ fn late_frame_of_a_previous_attempt_is_ignored() {
     };
     let opened = inject(&mut engine, 0, (FrameKind::JobOpen, THEIR_JOB, 2), &open);
     assert!(
-        opened.contains(&Output::CloseReceiver { job: THEIR_JOB, leftovers: Leftovers::Keep }),
+        opened.contains(&Output::CloseReceiver { job: THEIR_JOB, leftovers: PartialFilePolicy::Keep }),
         "{opened:?}"
     );
     let abort = JobAbort { code: Code::Cancelled, text: b"late" };
@@ -71,7 +72,7 @@ fn refused_job_ends_immediately_and_stays_refused() {
     for packs in [1, 0] {
         let open = JobOpen { attempt: 1, options, baselines: false, packs, destination, filters };
         let actions = inject(&mut engine, 0, (FrameKind::JobOpen, THEIR_JOB, 1), &open);
-        let closed = Output::CloseReceiver { job: THEIR_JOB, leftovers: Leftovers::Keep };
+        let closed = Output::CloseReceiver { job: THEIR_JOB, leftovers: PartialFilePolicy::Keep };
         assert_eq!(actions.contains(&closed), packs > 0, "{actions:?}");
         assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::JobAbort, 1)]);
     }
@@ -81,11 +82,11 @@ fn refused_job_ends_immediately_and_stays_refused() {
 fn fetch_refused_locally_for_lack_of_capacity_is_retryable() {
     let (options, sources, filters) = (TreeOptions::NONE, &b"there"[..], &b""[..]);
     for (code, outcome, leftovers) in [
-        (Code::Busy, Outcome::Interrupted, Leftovers::Keep),
-        (Code::Timeout, Outcome::Interrupted, Leftovers::Keep),
-        (Code::Draining, Outcome::Postponed, Leftovers::Keep),
-        (Code::NoSpace, Outcome::NoSpace, Leftovers::Keep),
-        (Code::Io, Outcome::Failed, Leftovers::Remove),
+        (Code::Busy, Outcome::Interrupted, PartialFilePolicy::Keep),
+        (Code::Timeout, Outcome::Interrupted, PartialFilePolicy::Keep),
+        (Code::Draining, Outcome::Postponed, PartialFilePolicy::Keep),
+        (Code::NoSpace, Outcome::NoSpace, PartialFilePolicy::Keep),
+        (Code::Io, Outcome::Failed, PartialFilePolicy::Remove),
     ] {
         let mut engine = engine_of(0, 1);
         up(&mut engine, 0, 7);
@@ -116,7 +117,7 @@ fn partial_files_are_kept_if_the_disk_is_full() {
             engine.handle(1, Input::Written { task, result: Err(Code::NoSpace), text });
         }
         let actions = outputs(&mut engine);
-        let closed = Output::CloseReceiver { job: THEIR_JOB, leftovers: Leftovers::Keep };
+        let closed = Output::CloseReceiver { job: THEIR_JOB, leftovers: PartialFilePolicy::Keep };
         assert!(actions.contains(&closed), "{is_whole}: {actions:?}");
     }
 }
@@ -188,7 +189,8 @@ fn peer_cannot_start_a_locally_owned_job() {
 
 #[test]
 fn stream_survives_an_outage_that_interrupts_a_file() {
-    let opened = ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: Held::NOTHING };
+    let opened =
+        ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: BaselineRef::NOTHING };
     for (options, left, minutes) in
         [(TreeOptions::NONE, false, 1), (TreeOptions::STREAM, false, 61), (TreeOptions::STREAM, true, 1)]
     {
@@ -209,7 +211,7 @@ fn stream_survives_an_outage_that_interrupts_a_file() {
 
 #[test]
 fn stream_times_out_early_only_if_the_peer_closed_the_last_lane() {
-    use Leftovers::{Keep, Remove};
+    use PartialFilePolicy::{Keep, Remove};
     for (left, minutes, leftovers) in
         [([true, true], 1, Remove), ([true, false], 61, Keep), ([false, true], 1, Remove)]
     {
@@ -237,7 +239,7 @@ fn stream_times_out_early_only_if_the_peer_closed_the_last_lane() {
 #[test]
 fn sender_restart_keeps_partial_files_but_not_streams() {
     for (options, leftovers) in
-        [(TreeOptions::NONE, Leftovers::Keep), (TreeOptions::STREAM, Leftovers::Remove)]
+        [(TreeOptions::NONE, PartialFilePolicy::Keep), (TreeOptions::STREAM, PartialFilePolicy::Remove)]
     {
         let mut engine = engine_of(0, 1);
         receiving_as(&mut engine, options);
@@ -276,7 +278,8 @@ fn later_attempt_is_opened_before_it_is_cancelled() {
 /// The receiver may have restarted, and then does not know what its previous incarnation stored.
 #[test]
 fn a_job_that_is_cancelled_without_a_lane_to_its_receiver_is_only_interrupted() {
-    let opened = ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: Held::NOTHING };
+    let opened =
+        ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline: BaselineRef::NOTHING };
     for is_cut_off in [true, false] {
         let mut engine = engine_of(0, 1);
         sending_as(&mut engine, 2, &opened, TreeOptions::NONE);
@@ -382,7 +385,7 @@ fn final_directory_metadata_does_not_count_as_an_entry() {
     let objects = Vec::new();
     engine.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end });
     let mut sequences = send_packs(&mut engine);
-    engine.handle(1, Input::FinalsFilled { job: JOB, pack: PackId(2), entries: 2, end: true });
+    engine.handle(1, Input::DirMetadataFilled { job: JOB, pack: PackId(2), entries: 2, end: true });
     sequences.extend(send_packs(&mut engine));
     assert_eq!(sequences.len(), 2);
     ack(&mut engine, 0, 65, &sequences);
@@ -402,7 +405,7 @@ fn cancelled_fetch_removes_partial_files_without_its_peer() {
     engine.handle(1, Input::Cancel { job: JOB });
     let actions = outputs(&mut engine);
     let opened = actions.iter().position(|output| matches!(output, Output::OpenReceiver { .. }));
-    let closed = Output::CloseReceiver { job: JOB, leftovers: Leftovers::Remove };
+    let closed = Output::CloseReceiver { job: JOB, leftovers: PartialFilePolicy::Remove };
     let closed = actions.iter().position(|output| *output == closed);
     assert!(opened.is_some() && opened < closed && is_cancelled(&actions), "{actions:?}");
 }

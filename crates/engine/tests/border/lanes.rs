@@ -1,7 +1,7 @@
 //! Credit and acknowledgements, lane failures, and peer restarts.
 use dwcp_abi::link::Outcome;
 use dwcp_abi::wire::{
-    Code, FLAG_OWNER, FrameHeader, FrameKind, Held, PACK_HEAD_BYTES, PackHead, TreeOptions,
+    BaselineRef, Code, FLAG_OWNER, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{Engine, Input, LaneId, Output};
 
@@ -126,7 +126,7 @@ fn job_survives_a_peer_restart_if_nothing_was_sent() {
     let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::STREAM);
     engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters, streams: 1, options });
     engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
-    fill_pack(&mut engine, 2, Some(Held::NOTHING));
+    fill_pack(&mut engine, 2, Some(BaselineRef::NOTHING));
     let mut actions = up(&mut engine, 0, 8);
     sent_kinds(&mut engine, 0);
     actions.extend(outputs(&mut engine));
@@ -143,7 +143,7 @@ fn the_drivers_own_frames_leave_on_their_lane() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
     sent_kinds(&mut engine, 0);
-    engine.handle(1, Input::Say { lane: LaneId(0), kind: FrameKind::Dictionary, payload: b"bytes" });
+    engine.handle(1, Input::SendFrame { lane: LaneId(0), kind: FrameKind::Dictionary, payload: b"bytes" });
     assert!(outputs(&mut engine).contains(&Output::SendOutbox { lane: LaneId(0) }));
     assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::Dictionary, 0)]);
 }

@@ -1,10 +1,10 @@
 //! Objects: their targets at the receiver, chunks that cannot be decoded, and baselines to store.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FrameKind, Held, JobDone,
-    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, PIECE_BYTES,
+    BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FrameKind,
+    JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, PIECE_BYTES,
 };
-use dwcp_engine::{FileId, FinalCheck, Input, Lack, LaneId, OpenedObject, Output, Place};
+use dwcp_engine::{FileId, FinalCheck, Input, LaneId, MissingInput, OpenedObject, Output, TargetState};
 
 use crate::driver::{
     BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, inject, outputs, reads,
@@ -15,7 +15,7 @@ use crate::driver::{
 fn object_target_can_open_after_its_pack() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
-    let (place, size, baseline) = (Place::Open(FileId(5)), CHUNK, Held::NOTHING);
+    let (place, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BaselineRef::NOTHING);
     let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
     sent_kinds(&mut engine, 0);
     engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
@@ -31,7 +31,7 @@ fn excessive_fragmentation_fails_the_job() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
-    let (place, size, baseline) = (Place::Open(FileId(5)), 100_000 * CHUNK, Held::NOTHING);
+    let (place, size, baseline) = (TargetState::Open(FileId(5)), 100_000 * CHUNK, BaselineRef::NOTHING);
     let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
     engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
     let mut ends_job = |part: u64| {
@@ -56,8 +56,8 @@ fn excessive_fragmentation_fails_the_job() {
 #[test]
 fn chunk_is_resent_in_full_if_its_delta_fails() {
     let mut engine = engine_of(0, 1);
-    engine.handle(1, Input::Deltas { peer: PEER, pay: true });
-    let (chunks, baseline) = (ChunkRanges::NONE, Held { content: ContentId([4; 16]), length: 5 });
+    engine.handle(1, Input::Deltas { peer: PEER, worthwhile: true });
+    let (chunks, baseline) = (ChunkRanges::NONE, BaselineRef { content: ContentId([4; 16]), length: 5 });
     let opened = ObjectOpened { object: 1, held: false, chunks, baseline };
     let requested = sending_to(&mut engine, 2, &opened);
     let prepare = Output::Prepare { job: JOB, object: 1, file: FileId(9), baseline };
@@ -93,7 +93,10 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     let (offset, codec) = (CHUNK, Codec::Block);
     let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
     assert_eq!(engine.target_file(LaneId(0), &header, 1), Some(FileId(4)));
-    engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
+    engine.handle(
+        1,
+        Input::DecodeFailed { lane: LaneId(0), header, head, buffer, lack: MissingInput::Changed },
+    );
     outputs(&mut engine);
     let emitted = sent_kinds(&mut engine, 0);
     assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "{emitted:?}");
@@ -109,7 +112,10 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     let header = task_header(FrameKind::Chunk, 3, 100);
     let buffer = announce(&mut engine, header);
     let head = ChunkHead { length: u64::from(PIECE_BYTES), ..head };
-    engine.handle(1, Input::Unmade { lane: LaneId(0), header, head, buffer, lack: Lack::Changed });
+    engine.handle(
+        1,
+        Input::DecodeFailed { lane: LaneId(0), header, head, buffer, lack: MissingInput::Changed },
+    );
     outputs(&mut engine);
     let emitted = frames(&mut engine, 0);
     let requested = emitted
@@ -123,7 +129,7 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
 #[test]
 fn baseline_is_stored_if_job_done_overtakes_object_done() {
     let mut engine = engine_of(0, 1);
-    engine.handle(1, Input::Deltas { peer: PEER, pay: true });
+    engine.handle(1, Input::Deltas { peer: PEER, worthwhile: true });
     let first = sending(&mut engine, 1);
     let sent = send_all(&mut engine, first);
     ack(&mut engine, 0, 65, &sent);
@@ -161,7 +167,7 @@ fn vanished_source_file_is_not_a_failure() {
 fn hash_only_reads_leave_buffers_for_sending() {
     let mut engine = engine_of(0, 1);
     let chunks = ChunkRanges::of_bytes([(0, 6 * CHUNK)], 9 * CHUNK);
-    let opened = ObjectOpened { object: 1, held: false, chunks, baseline: Held::NOTHING };
+    let opened = ObjectOpened { object: 1, held: false, chunks, baseline: BaselineRef::NOTHING };
     let mut started = reads(&sending_to(&mut engine, 9, &opened));
     assert_eq!(engine.buffers_free().0, 0);
     // The fourth read waits in the engine until one of the others is done.

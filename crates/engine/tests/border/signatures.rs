@@ -1,12 +1,12 @@
 //! Signatures of the receiver's files: how long an object waits for one, and how often one is computed.
-use dwcp_abi::wire::{ChunkRanges, ContentId, FrameKind, Held, ObjectOpened, SignatureRequest};
-use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, Place};
+use dwcp_abi::wire::{BaselineRef, ChunkRanges, ContentId, FrameKind, ObjectOpened, SignatureRequest};
+use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, TargetState};
 
 use crate::driver::{
     CHUNK, JOB, SECOND, THEIR_JOB, engine_of, inject, outputs, reads, receiving, sending_to, sent_kinds,
 };
 
-const BASELINE: Held = Held { content: ContentId([4; 16]), length: 5 };
+const BASELINE: BaselineRef = BaselineRef { content: ContentId([4; 16]), length: 5 };
 
 /// The receiver must read its file first. The timeout is half the peer timeout (15 s), plus 10 s per 2 GiB.
 #[test]
@@ -24,10 +24,10 @@ fn a_large_object_waits_longer_for_its_signature_than_a_small_one() {
         (1, 2 * gib, 16, true),
     ] {
         let mut engine = engine_of(0, 1);
-        let baseline = Held { length: baseline_bytes, ..BASELINE };
+        let baseline = BaselineRef { length: baseline_bytes, ..BASELINE };
         let opened = ObjectOpened { object: 1, held: false, chunks: ChunkRanges::NONE, baseline };
         sending_to(&mut engine, chunks, &opened);
-        engine.handle(1, Input::AskSignature { job: JOB, object: 1, seed: 6 });
+        engine.handle(1, Input::RequestSignature { job: JOB, object: 1, seed: 6 });
         outputs(&mut engine);
         let emitted = sent_kinds(&mut engine, 0);
         assert!(emitted.contains(&(FrameKind::SignatureRequest, 1)), "{emitted:?}");
@@ -45,7 +45,7 @@ fn a_large_object_waits_longer_for_its_signature_than_a_small_one() {
 fn repeated_request_shares_the_pending_signature() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
-    let (place, size, baseline) = (Place::Open(FileId(5)), CHUNK, BASELINE);
+    let (place, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BASELINE);
     let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
     engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
     outputs(&mut engine);

@@ -115,7 +115,7 @@ fn a_retiring_lane_sends_close_after_its_last_acknowledgement() {
     ack(&mut engine, 0, 67, &[2]);
     assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::Close, 0)]);
     engine.handle(1, Input::LaneDown { lane: LANE });
-    assert_eq!(engine.troubles().tasks_resent, 0);
+    assert_eq!(engine.error_counters().tasks_resent, 0);
 }
 
 #[test]

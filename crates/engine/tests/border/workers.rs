@@ -1,6 +1,6 @@
 //! Work that goes to the lanes of another worker.
 use dwcp_abi::wire::{Ack, FrameKind, JobAccept, TreeOptions};
-use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, Tell};
+use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, WorkerMessage};
 
 use crate::driver::{JOB, PEER, SECOND, engine_of, fill_pack, inject, outputs, sent_kinds, task_header, up};
 
@@ -32,7 +32,7 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
         .for_each(|output| pass(output, 0, &mut home, &mut done));
     done.extend(exchange(&mut home, &mut carrier));
     assert!(done.contains(&Output::DropPack { pack: PackId(1) }), "{done:?}");
-    assert!(sent.contains(&Output::FillFinals { job: JOB }), "all is scanned: {sent:?}");
+    assert!(sent.contains(&Output::FillDirMetadata { job: JOB }), "all is scanned: {sent:?}");
 }
 
 /// This holds however many lanes are already up when this worker learns of them.
@@ -40,14 +40,14 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
 fn job_requests_its_full_lane_count_if_lanes_are_on_another_worker() {
     for (first, second) in [(0, 2), (0, 5), (1, 5)] {
         let mut home = engine_of(1, 2);
-        home.handle(1, Input::Settings { initial_streams: 32, max_streams: 64, patience: SECOND });
+        home.handle(1, Input::Settings { initial_streams: 32, max_streams: 64, timeout: SECOND });
         let (destination, streams, options) = (&b"there"[..], 0, TreeOptions::NONE);
         home.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters: b"", streams, options });
         home.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
         let mut emitted = fill_pack(&mut home, 200, None);
         for lanes in [first, second] {
-            let tell = Tell::Lanes { peer: PEER, instance: 7, lanes, lost: false, has_left: false };
-            home.handle(1, Input::Told { worker: 0, tell });
+            let tell = WorkerMessage::Lanes { peer: PEER, instance: 7, lanes, lost: false, has_left: false };
+            home.handle(1, Input::FromWorker { worker: 0, tell });
             emitted.extend(outputs(&mut home));
         }
         let wanted = emitted.iter().filter_map(|output| match output {
@@ -65,14 +65,14 @@ fn frames_that_go_to_another_worker_are_counted() {
     up(&mut carrier, 0, 7);
     let accept = JobAccept { question: false };
     inject(&mut carrier, 0, (FrameKind::JobAccept, JobKey { id: 4, ..JOB }, 1), &accept);
-    assert_eq!(carrier.passed_on(), 0, "its home is here");
+    assert_eq!(carrier.forwarded_bytes(), 0, "its home is here");
     let actions = inject(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &accept);
     let of = actions.iter().find_map(|output| match output {
-        Output::Tell { tell, .. } => tell.frame_of(),
+        Output::ToWorker { tell, .. } => tell.frame_of(),
         _ => None,
     });
-    assert!(carrier.passed_on() > 0);
-    assert_eq!(of, Some((PEER, carrier.passed_on())));
+    assert!(carrier.forwarded_bytes() > 0);
+    assert_eq!(of, Some((PEER, carrier.forwarded_bytes())));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn exchange(home: &mut Engine, carrier: &mut Engine) -> Vec<Output> {
 
 fn pass(output: Output, from: u16, to: &mut Engine, others: &mut Vec<Output>) {
     match output {
-        Output::Tell { tell, .. } => to.handle(1, Input::Told { worker: from, tell }),
+        Output::ToWorker { tell, .. } => to.handle(1, Input::FromWorker { worker: from, tell }),
         output => others.push(output),
     }
 }

@@ -62,7 +62,7 @@ fn shutdown_drops_unanswered_requests_without_a_reset() {
         let frame = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
         acceptor.handle_frame(BEFORE, &frame, 3).unwrap();
     }
-    acceptor.leave_unanswered();
+    acceptor.drop_unanswered();
     let left: Vec<u32> = acceptor.connections().iter().map(|key| key.number).collect();
     assert_eq!(left, [written.number], "its target may have got something");
     assert!(!sent_kinds(&mut acceptor, BEFORE).contains(&TunnelKind::Reset));

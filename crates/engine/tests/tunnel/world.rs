@@ -232,7 +232,7 @@ impl World {
     fn events(&mut self, end: usize) {
         while let Some(event) = self.ends[end].poll_event() {
             match event {
-                TunnelEvent::Asked { key, target } => {
+                TunnelEvent::Requested { key, target } => {
                     assert_eq!(target, b"target:1");
                     let pair =
                         self.programs.get_mut(&(1 - end, key.number)).expect("the connection was opened");

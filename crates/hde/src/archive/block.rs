@@ -4,14 +4,14 @@ use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{ARCHIVE_BYTES_MAX, ArchiveHead, BlockCodec, TOKEN_BYTES_MAX};
 use zstd_safe::{CCtx, DCtx};
 
-use super::ArchiveMap;
+use super::ArchiveIndex;
 use super::codes::Codes;
 use super::scan::{Scan, lead};
 use super::tokens::{RECORDS_MAX, Record, pack, unpack};
 use crate::delta::apply::DeltaDecoder;
 use crate::delta::encode::DeltaEncoder;
 use crate::delta::{put, take};
-use crate::{Against, Baseline, DecodeError, Index, MemoryBaseline};
+use crate::{Baseline, DecodeError, Index, MatchContext, MemoryBaseline};
 
 /// Encoder and decoder for archive blocks. Allocates its buffers on first use and keeps them: typically 3 MiB, at most
 /// 14 MiB.
@@ -32,7 +32,7 @@ impl ArchiveCodec {
         &mut self,
         (delta, context): (&mut DeltaEncoder, &mut CCtx<'static>),
         (plain, before): (&[u8], Option<&dyn Baseline>),
-        (baseline, map): (&dyn Baseline, &ArchiveMap),
+        (baseline, map): (&dyn Baseline, &ArchiveIndex),
         (level, length_max): (u8, usize),
     ) -> Option<&[u8]> {
         if before.and_then(|before| self.find_lead(before)).is_none() {
@@ -53,8 +53,10 @@ impl ArchiveCodec {
         }
         let list = list_of(&records);
         self.unpack_baseline(&list, baseline).ok()?;
-        let (baseline_tokens, index) =
-            (MemoryBaseline::named(baseline.id(), &self.baseline_tokens), Index::new(&self.baseline_tokens));
+        let (baseline_tokens, index) = (
+            MemoryBaseline::with_id(baseline.id(), &self.baseline_tokens),
+            Index::new(&self.baseline_tokens),
+        );
         let head = ArchiveHead {
             list_length: list.len() as u32,
             tokens_length: self.tokens.len() as u32,
@@ -64,7 +66,7 @@ impl ArchiveCodec {
         self.bytes.extend(head.to_bytes().iter().chain(&list));
         let start = self.bytes.len();
         self.bytes.resize(length_max, 0);
-        let (against, room) = (Against::whole(&baseline_tokens, &index)?, self.bytes.get_mut(start..)?);
+        let (against, room) = (MatchContext::whole(&baseline_tokens, &index)?, self.bytes.get_mut(start..)?);
         let coded = delta.encode(context, (&self.tokens, None), &against, 0, level, room)?;
         // Identical tokens mean identical bits, which an ordinary delta finds without unpacking.
         (coded.codec == BlockCodec::Delta).then(|| &self.bytes[..start + coded.length])
@@ -82,7 +84,7 @@ impl ArchiveCodec {
         let head = ArchiveHead::read(&mut reader)?;
         self.unpack_baseline(reader.bytes(head.list_length as usize)?, baseline)?;
         self.tokens.resize(head.tokens_length as usize, 0);
-        let baseline_tokens = MemoryBaseline::named(baseline.id(), &self.baseline_tokens);
+        let baseline_tokens = MemoryBaseline::with_id(baseline.id(), &self.baseline_tokens);
         delta.apply(context, reader.rest(), (&baseline_tokens, None), &mut self.tokens)?;
         self.with_lead.resize(head.lead_length as usize + plain.len(), 0);
         pack(&self.tokens, &mut self.with_lead).ok_or(DecodeError::Corrupt { field: "archive tokens" })?;

@@ -9,7 +9,7 @@ use crate::{Baseline, BaselineError};
 /// The index of a baseline that is an archive. Uses 1/16 of the baseline's size (at most 8 MiB), plus 24 bytes per
 /// deflate block (at most 6 MiB).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ArchiveMap {
+pub struct ArchiveIndex {
     records: Vec<Record>,
     /// An anchor's hash and its record number plus one; 0 marks an empty slot.
     slots: Box<[(u32, u32)]>,
@@ -17,10 +17,10 @@ pub struct ArchiveMap {
     sampling: u32,
 }
 
-impl ArchiveMap {
+impl ArchiveIndex {
     /// Whether a baseline has a gzip (RFC 1952) or zip signature and is at most 2 GiB long.
     #[must_use]
-    pub fn is_for(baseline: &dyn Baseline) -> bool {
+    pub fn is_archive(baseline: &dyn Baseline) -> bool {
         let mut magic = [0; 4];
         baseline.length() <= BYTES_MAX as u64
             && baseline.read(0, &mut magic).is_ok()
@@ -31,7 +31,7 @@ impl ArchiveMap {
     ///
     /// # Errors
     /// Fails if the baseline cannot be read.
-    pub fn draw(baseline: &dyn Baseline) -> Result<Self, BaselineError> {
+    pub fn build(baseline: &dyn Baseline) -> Result<Self, BaselineError> {
         let length = baseline.length().min(BYTES_MAX as u64) as usize;
         let spacing = (length / SLOTS_MAX).max(BYTES_PER_SLOT).next_power_of_two();
         let (slots, sampling) = (vec![(0, 0); length / spacing + 1].into(), (spacing / 32 - 1) as u32);

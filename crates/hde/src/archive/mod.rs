@@ -12,4 +12,4 @@ mod map;
 mod scan;
 mod tokens;
 
-pub use map::ArchiveMap;
+pub use map::ArchiveIndex;

@@ -7,7 +7,7 @@
 //! the segment is also tried as a single frame, and the winning method is tried first from then on.
 use std::collections::HashMap;
 
-use super::{Against, each_anchor};
+use super::{MatchContext, each_anchor};
 use crate::{BlockCodec, EncodeError, Encoded, Encoder, REFERENCE_PLAIN_MAX, encoded_length_max};
 
 /// A method of encoding a segment.
@@ -61,7 +61,7 @@ impl Auto {
         &mut self,
         encoder: &mut Encoder,
         plain: &[u8],
-        against: &Against<'_>,
+        against: &MatchContext<'_>,
         out: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Result<(), EncodeError> {
@@ -105,7 +105,7 @@ impl Auto {
         &mut self,
         encoder: &mut Encoder,
         block: &[u8],
-        against: &Against<'_>,
+        against: &MatchContext<'_>,
         out: &mut Vec<u8>,
         spans: &mut Vec<Span>,
     ) -> Result<(), EncodeError> {
@@ -123,7 +123,7 @@ impl Auto {
         &mut self,
         encoder: &mut Encoder,
         plain: &[u8],
-        against: &Against<'_>,
+        against: &MatchContext<'_>,
         below: usize,
         out: &mut Vec<u8>,
     ) -> Result<Option<Span>, EncodeError> {

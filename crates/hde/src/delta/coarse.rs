@@ -2,7 +2,7 @@
 //! block, and only that region is read and fully indexed. The dataplane's helper threads use it instead of one
 //! [`Index`] of the whole baseline.
 use super::gear::{WINDOW, each_anchor};
-use super::{Against, Index};
+use super::{Index, MatchContext};
 use crate::{Baseline, BaselineError};
 
 /// Approximate positions of a baseline's content: 8 bytes per 4 KiB (0.2 %). Cached with the baseline.
@@ -112,7 +112,7 @@ impl Window {
         baseline: &'a dyn Baseline,
         whole: Option<&'a Index>,
         (place, length): (u64, u64),
-    ) -> Result<Against<'a>, BaselineError> {
+    ) -> Result<MatchContext<'a>, BaselineError> {
         let place = place.min(baseline.length());
         if self.bytes.is_empty() || !self.surrounds(place, length, baseline.length()) {
             self.index = None;
@@ -129,7 +129,7 @@ impl Window {
             Some(whole) => (whole, 0),
             None => (&*self.index.get_or_insert_with(|| Index::new(&self.bytes)), self.offset),
         };
-        Ok(Against { baseline, window: &self.bytes, window_offset: self.offset, index, index_offset })
+        Ok(MatchContext { baseline, window: &self.bytes, window_offset: self.offset, index, index_offset })
     }
 
     /// Whether any anchor of `bytes` occurs in the current window.

@@ -6,7 +6,7 @@ use zstd_safe::CCtx;
 use super::apply::{CopyRange, gather_context};
 use super::matcher::{Segment, find};
 use super::pieces::{self, Out};
-use super::repeats::{Own, Pages};
+use super::repeats::{ObjectHistory, Pages};
 use super::streams::{Run, Streams, find_runs};
 use super::tables::Tables;
 use super::{Index, near, words};
@@ -14,7 +14,7 @@ use crate::Baseline;
 
 /// A baseline prepared for matching: the baseline, the in-memory window that is searched, and an index.
 #[derive(Clone, Copy)]
-pub struct Against<'a> {
+pub struct MatchContext<'a> {
     /// The whole baseline.
     pub baseline: &'a dyn Baseline,
     /// The part that is searched.
@@ -27,7 +27,7 @@ pub struct Against<'a> {
     pub index_offset: u64,
 }
 
-impl<'a> Against<'a> {
+impl<'a> MatchContext<'a> {
     /// Uses a whole baseline as the window. Returns `None` if it is not in memory.
     #[must_use]
     pub fn whole(baseline: &'a dyn Baseline, index: &'a Index) -> Option<Self> {
@@ -67,13 +67,13 @@ impl DeltaEncoder {
     pub(crate) fn encode(
         &mut self,
         context: &mut CCtx<'static>,
-        (plain, own): (&[u8], Option<&mut Own<'_>>),
-        against: &Against<'_>,
+        (plain, own): (&[u8], Option<&mut ObjectHistory<'_>>),
+        against: &MatchContext<'_>,
         hint: u64,
         level: u8,
         out: &mut [u8],
     ) -> Option<Coded> {
-        let Against { window, window_offset, index, .. } = *against;
+        let MatchContext { window, window_offset, index, .. } = *against;
         let before = usize::try_from(window_offset.checked_sub(against.index_offset)?).ok()?;
         let window = &window[..window.len().min(index.covered_bytes().saturating_sub(before))];
         let start = hint.saturating_sub(window_offset).min(window.len() as u64) as usize;
@@ -111,7 +111,7 @@ impl DeltaEncoder {
     pub(crate) fn encode_copies(
         &mut self,
         context: &mut CCtx<'static>,
-        (plain, own): (&[u8], Option<&mut Own<'_>>),
+        (plain, own): (&[u8], Option<&mut ObjectHistory<'_>>),
         copied: impl Iterator<Item = Segment>,
         level: u8,
         out: &mut [u8],
@@ -205,7 +205,11 @@ impl DeltaEncoder {
 
     /// Searches the earlier part of the object for the bytes that no segment covers. Returns the object if any of its
     /// pages are useful.
-    fn find_pages<'a>(&mut self, plain: &[u8], own: Option<&mut Own<'a>>) -> Option<&'a dyn Baseline> {
+    fn find_pages<'a>(
+        &mut self,
+        plain: &[u8],
+        own: Option<&mut ObjectHistory<'a>>,
+    ) -> Option<&'a dyn Baseline> {
         let own = own?;
         let starts = [0].into_iter().chain(self.segments.iter().map(|segment| segment.target_end()));
         let ends = self.segments.iter().map(|segment| segment.target).chain([plain.len()]);

@@ -23,10 +23,10 @@ mod words;
 
 pub use auto::{Auto, DELTA_BLOCK_BYTES, Method, SEGMENT_BYTES_MAX, Span};
 pub use coarse::{CoarseIndex, WINDOW_BYTES, Window};
-pub use encode::Against;
+pub use encode::MatchContext;
 pub use features::features;
 pub(crate) use gear::each_anchor;
 pub use index::Index;
 pub(crate) use matcher::Segment;
-pub use repeats::{Own, Repeats};
+pub use repeats::{ObjectHistory, Repeats};
 pub(crate) use streams::{put, take};

@@ -11,7 +11,7 @@ use super::streams::{put, take};
 use crate::{Baseline, DecodeError};
 
 /// The object that a block belongs to.
-pub struct Own<'a> {
+pub struct ObjectHistory<'a> {
     /// The object's content before the block.
     pub before: &'a dyn Baseline,
     /// The anchors in the literals of earlier blocks.
@@ -72,7 +72,11 @@ impl Pages {
 
     /// Finds the pages that a block's literals repeat; each literal run comes with its offset in the block. Selects no
     /// pages if little is repeated, so that the block can be decoded without waiting for others.
-    pub(crate) fn find<'a>(&mut self, own: &mut Own<'_>, literals: impl Iterator<Item = (usize, &'a [u8])>) {
+    pub(crate) fn find<'a>(
+        &mut self,
+        own: &mut ObjectHistory<'_>,
+        literals: impl Iterator<Item = (usize, &'a [u8])>,
+    ) {
         let (offset, repeats) = (own.before.length(), &mut *own.repeats);
         repeats.found.clear();
         let mut length = 0;

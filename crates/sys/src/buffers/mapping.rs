@@ -10,7 +10,7 @@ use std::ptr::NonNull;
 use nix::errno::Errno;
 use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap_anonymous, munmap};
 
-use super::Wish;
+use super::Preference;
 
 /// Zeroed private memory, aligned to a hugepage.
 pub(crate) struct Mapping {
@@ -62,17 +62,17 @@ impl Refusal {
 
 impl Mapping {
     /// Maps and prefaults at least `length` bytes, which must not be zero.
-    pub(crate) fn anonymous(length: usize, hugepages: Wish) -> Result<Mapping, Errno> {
+    pub(crate) fn anonymous(length: usize, hugepages: Preference) -> Result<Mapping, Errno> {
         Self::partly_ready(length, length, hugepages)
     }
 
     /// Maps at least `length` bytes, which must not be zero. The first `ready` bytes are prefaulted; the rest fault in
     /// on first use.
-    pub(crate) fn partly_ready(length: usize, ready: usize, hugepages: Wish) -> Result<Mapping, Errno> {
+    pub(crate) fn partly_ready(length: usize, ready: usize, hugepages: Preference) -> Result<Mapping, Errno> {
         let length = length.max(1);
         let reserved = match hugepages {
-            Wish::Wanted => map_reserved(length),
-            Wish::Never => Err(Refusal::NotWanted),
+            Preference::Wanted => map_reserved(length),
+            Preference::Never => Err(Refusal::NotWanted),
         };
         let mapping = match reserved {
             Ok(mapping) => mapping,
@@ -133,7 +133,7 @@ fn map_reserved(length: usize) -> Result<Mapping, Refusal> {
 }
 
 /// Maps one extra hugepage, so that the start can be aligned for transparent hugepages.
-fn map_plain(length: usize, refusal: Refusal, hugepages: Wish) -> Result<Mapping, Errno> {
+fn map_plain(length: usize, refusal: Refusal, hugepages: Preference) -> Result<Mapping, Errno> {
     let length = length.next_multiple_of(super::PAGE_BYTES);
     let mapped_bytes = length + HUGEPAGE_BYTES;
     let base = map(mapped_bytes, MapFlags::empty())?;
@@ -141,8 +141,8 @@ fn map_plain(length: usize, refusal: Refusal, hugepages: Wish) -> Result<Mapping
     // SAFETY: `padding` is under one hugepage, by which the mapping exceeds `length`.
     let start = unsafe { base.cast::<u8>().add(padding) };
     let transparent = match hugepages {
-        Wish::Never => Err(Refusal::NotWanted),
-        Wish::Wanted => {
+        Preference::Never => Err(Refusal::NotWanted),
+        Preference::Wanted => {
             // SAFETY: the range is the mapping's own; the advice does not change its content.
             let advised = unsafe { madvise(start.cast(), length, MmapAdvise::MADV_HUGEPAGE) };
             advised.map_err(Refusal::Kernel)

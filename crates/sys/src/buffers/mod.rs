@@ -36,7 +36,7 @@ pub struct Span {
 
 /// Whether to request an optional kernel feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wish {
+pub enum Preference {
     /// Request it, and continue without it if the kernel refuses.
     Wanted,
     /// Do not request it.
@@ -72,7 +72,7 @@ struct Usage {
 
 impl Pool {
     /// Maps the memory of both classes. The caller has checked the size with [`bytes_total`].
-    pub(crate) fn map(large: Class, small: Class, hugepages: Wish) -> Result<Pool, Errno> {
+    pub(crate) fn map(large: Class, small: Class, hugepages: Preference) -> Result<Pool, Errno> {
         let ready = large.count as usize * stride_bytes(large);
         let mapping = Mapping::partly_ready(bytes_total(large, small), ready, hugepages)?;
         let usage = vec![Usage::default(); count_total(large, small)];
@@ -303,7 +303,7 @@ mod tests {
     const SMALL: Class = Class { count: 3, bytes: 100 };
 
     fn pool() -> Pool {
-        Pool::map(LARGE, SMALL, Wish::Wanted).expect("a few pages")
+        Pool::map(LARGE, SMALL, Preference::Wanted).expect("a few pages")
     }
 
     fn span(buffer: u32, start: u32, length: u32) -> Span {

@@ -32,10 +32,10 @@ pub use self::features::{Feature, Features};
 pub use self::handles::Handle;
 pub use self::options::{BackendChoice, OpenError, Options};
 pub use self::page_cache::read_cached;
-pub use self::paths::{Paths, ReceivePath, SendPath};
+pub use self::paths::{IoModes, ReceiveMode, SendMode};
 pub use self::turn::{AddError, Completion, Counters, TurnError, Wait};
 pub use self::waker::Waker;
-pub use crate::buffers::{BufferId, LentBytes, SharedBytes, Span, Wish};
+pub use crate::buffers::{BufferId, LentBytes, Preference, SharedBytes, Span};
 
 use self::epoll::Epoll;
 use self::ledger::{OpTable, Ring};
@@ -152,7 +152,7 @@ impl Proactor {
     }
 
     /// Why an RDMA stream failed, if it did. Available until its handle is removed.
-    pub fn pair_trouble(&self, handle: Handle) -> Option<&str> {
+    pub fn pair_error(&self, handle: Handle) -> Option<&str> {
         self.pairs.error(self.table.handles.slot_of(handle)?)
     }
 

@@ -2,8 +2,8 @@
 
 use nix::errno::Errno;
 
-use super::Paths;
-use crate::buffers::{Class, Wish, bytes_total};
+use super::IoModes;
+use crate::buffers::{Class, Preference, bytes_total};
 
 /// The configuration of a proactor. Every count is a fixed limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,13 +25,13 @@ pub struct Options {
     /// Which kernel interface to use.
     pub backend: BackendChoice,
     /// Whether to request hugepages.
-    pub hugepages: Wish,
+    pub hugepages: Preference,
     /// Whether io_uring is asked to register buffers, files and itself.
-    pub registrations: Wish,
+    pub registrations: Preference,
     /// The send and receive modes for streams.
-    pub paths: Paths,
+    pub paths: IoModes,
     /// Whether a kernel thread polls for submissions (SQPOLL). It keeps a core busy, so only benchmarks use it.
-    pub kernel_thread: Wish,
+    pub kernel_thread: Preference,
 }
 
 /// Which kernel interface a proactor uses.
@@ -94,10 +94,10 @@ impl Default for Options {
             small_count: 64,
             small_bytes: 16 << 10,
             backend: BackendChoice::Auto,
-            hugepages: Wish::Wanted,
-            registrations: Wish::Wanted,
-            paths: Paths::default(),
-            kernel_thread: Wish::Never,
+            hugepages: Preference::Wanted,
+            registrations: Preference::Wanted,
+            paths: IoModes::default(),
+            kernel_thread: Preference::Never,
         }
     }
 }

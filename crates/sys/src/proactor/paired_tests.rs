@@ -354,7 +354,7 @@ fn protocol_violations_abort_the_stream() {
         assert_eq!(one.turn(), []);
         one.device(|device| device.done.push(WorkCompletion::Received { immediate, bytes }));
         assert_eq!(one.turn(), [failed(1, Errno::ECONNABORTED)]);
-        let error = one.proactor.pair_trouble(one.handle).unwrap_or_default();
+        let error = one.proactor.pair_error(one.handle).unwrap_or_default();
         assert!(error.contains(message), "{error}");
         assert!(one.device(|device| device.is_gone));
     }
@@ -369,7 +369,7 @@ fn a_broken_pair_fails_pending_and_later_operations() {
     assert_eq!(one.turn(), []);
     one.device(|device| device.done.push(WorkCompletion::Broken("no answer".into())));
     assert_eq!(one.turn(), [failed(1, Errno::ECONNABORTED), failed(2, Errno::ECONNABORTED)]);
-    assert_eq!(one.proactor.pair_trouble(one.handle), Some("no answer"));
+    assert_eq!(one.proactor.pair_error(one.handle), Some("no answer"));
     one.proactor.send_all(one.handle, span(1, 100), 3);
     assert_eq!(one.turn(), [failed(3, Errno::ECONNABORTED)]);
     one.proactor.remove(one.handle);
@@ -397,7 +397,7 @@ fn the_end_of_the_connection_ends_the_stream_after_its_last_bytes() {
         assert_eq!(one.wait(), [ok(4, 0)]);
         one.proactor.send_all(one.handle, span(0, 64), 5);
         assert_eq!(one.wait(), [failed(5, Errno::EPIPE)]);
-        assert_eq!(one.proactor.pair_trouble(one.handle), None);
+        assert_eq!(one.proactor.pair_error(one.handle), None);
     }
 }
 
@@ -409,7 +409,7 @@ fn data_on_the_tcp_connection_aborts_the_stream() {
     one.proactor.recv(one.handle, span(0, 64), 1);
     std::io::Write::write_all(&mut far, b"x").unwrap();
     assert_eq!(one.wait(), [failed(1, Errno::ECONNABORTED)]);
-    assert!(one.proactor.pair_trouble(one.handle).is_some_and(|error| error.contains("TCP")));
+    assert!(one.proactor.pair_error(one.handle).is_some_and(|error| error.contains("TCP")));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How data is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SendPath {
+pub enum SendMode {
     /// Copied into the socket (SEND).
     Copy,
     /// Zero-copy (SEND_ZC) for large spans, on each connection for as long as the kernel avoids the copy and returns
@@ -22,7 +22,7 @@ pub enum SendPath {
 
 /// How a large span of known length is received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReceivePath {
+pub enum ReceiveMode {
     /// Copy data as soon as it arrives (MSG_WAITALL).
     WaitAll,
     /// Wake the thread only when a lot has arrived (SO_RCVLOWAT). This trades a little latency for fewer wakeups.
@@ -31,64 +31,64 @@ pub enum ReceivePath {
 
 /// The modes shared by all proactors of a process. They may change at run time.
 #[derive(Debug, Clone)]
-pub struct Paths(Arc<AtomicU8>);
+pub struct IoModes(Arc<AtomicU8>);
 
-impl Paths {
+impl IoModes {
     /// Creates a shared setting with these modes.
     #[must_use]
-    pub fn new(send: SendPath, receive: ReceivePath) -> Self {
+    pub fn new(send: SendMode, receive: ReceiveMode) -> Self {
         Self(Arc::new(AtomicU8::new(bits(send, receive))))
     }
 
     /// Changes the modes for operations that start later.
-    pub fn set(&self, send: SendPath, receive: ReceivePath) {
+    pub fn set(&self, send: SendMode, receive: ReceiveMode) {
         // Relaxed, because the value publishes no other data.
         self.0.store(bits(send, receive), Ordering::Relaxed);
     }
 
     /// The current send mode.
     #[must_use]
-    pub fn send(&self) -> SendPath {
+    pub fn send(&self) -> SendMode {
         match self.0.load(Ordering::Relaxed) & 3 {
-            0 => SendPath::Copy,
-            1 => SendPath::Measured,
-            _ => SendPath::ZeroCopy,
+            0 => SendMode::Copy,
+            1 => SendMode::Measured,
+            _ => SendMode::ZeroCopy,
         }
     }
 
     /// The current receive mode.
     #[must_use]
-    pub fn receive(&self) -> ReceivePath {
+    pub fn receive(&self) -> ReceiveMode {
         if self.0.load(Ordering::Relaxed) & LOW_WATER == 0 {
-            ReceivePath::WaitAll
+            ReceiveMode::WaitAll
         } else {
-            ReceivePath::LowWater
+            ReceiveMode::LowWater
         }
     }
 }
 
-impl Default for Paths {
+impl Default for IoModes {
     /// Safe modes for a host that has not been measured.
     fn default() -> Self {
-        Self::new(SendPath::Measured, ReceivePath::WaitAll)
+        Self::new(SendMode::Measured, ReceiveMode::WaitAll)
     }
 }
 
-impl PartialEq for Paths {
+impl PartialEq for IoModes {
     fn eq(&self, other: &Self) -> bool {
         (self.send(), self.receive()) == (other.send(), other.receive())
     }
 }
 
-impl Eq for Paths {}
+impl Eq for IoModes {}
 
-fn bits(send: SendPath, receive: ReceivePath) -> u8 {
+fn bits(send: SendMode, receive: ReceiveMode) -> u8 {
     let send = match send {
-        SendPath::Copy => 0,
-        SendPath::Measured => 1,
-        SendPath::ZeroCopy => 2,
+        SendMode::Copy => 0,
+        SendMode::Measured => 1,
+        SendMode::ZeroCopy => 2,
     };
-    send | if receive == ReceivePath::LowWater { LOW_WATER } else { 0 }
+    send | if receive == ReceiveMode::LowWater { LOW_WATER } else { 0 }
 }
 
 const LOW_WATER: u8 = 4;
@@ -147,10 +147,10 @@ mod tests {
 
     #[test]
     fn modes_round_trip() {
-        let paths = Paths::default();
+        let paths = IoModes::default();
         let other = paths.clone();
-        for send in [SendPath::Copy, SendPath::Measured, SendPath::ZeroCopy] {
-            for receive in [ReceivePath::WaitAll, ReceivePath::LowWater] {
+        for send in [SendMode::Copy, SendMode::Measured, SendMode::ZeroCopy] {
+            for receive in [ReceiveMode::WaitAll, ReceiveMode::LowWater] {
                 paths.set(send, receive);
                 assert_eq!((other.send(), other.receive()), (send, receive));
             }

@@ -24,7 +24,7 @@ use super::handles::Entry;
 use super::ledger::{DOORBELL_COUNT_MAX, OpTable, Request};
 use super::operations::{Key, Kind, Stage};
 use super::{BATCH_MAX, Features, Options, TurnError, errno_of};
-use crate::buffers::{Pool, Wish};
+use crate::buffers::{Pool, Preference};
 
 pub(super) struct Uring {
     registered: Option<RegisteredRing>,
@@ -40,15 +40,15 @@ impl Uring {
     /// io_uring is unavailable.
     pub(super) fn open(options: &Options, pool: &Pool, features: &mut Features) -> Result<Uring, String> {
         let completion_count = options.operation_count_max + 2 * DOORBELL_COUNT_MAX as u32;
-        let polled = options.kernel_thread == Wish::Wanted;
+        let polled = options.kernel_thread == Preference::Wanted;
         let mut ring = probe::open_ring(options.entries.max(8), completion_count, polled, features)?;
         let lends = probe::zero_copy(&mut ring);
         let streams = Streams::new(options.paths.clone(), lends.is_ok());
         features.record("SEND_ZC", lends);
         let mut uring = Uring { registered: None, ring, file_count: 0, buffers_registered: false, streams };
         match options.registrations {
-            Wish::Wanted => uring.register(options, pool, features),
-            Wish::Never => {
+            Preference::Wanted => uring.register(options, pool, features),
+            Preference::Never => {
                 for name in ["registered buffers", "registered files", "registered ring fd"] {
                     features.refused(name, "disabled in the configuration");
                 }

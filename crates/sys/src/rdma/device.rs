@@ -17,7 +17,7 @@ use super::pair::Connected;
 use super::path::Source;
 use super::raw::Raw;
 use super::{
-    PathOptions, PortFacts, PortRequest, QueuePair, RdmaError, SharedReceives, ffi, mtu_bytes, sysfs,
+    PathOptions, PortInfo, PortRequest, QueuePair, RdmaError, SharedReceives, ffi, mtu_bytes, sysfs,
 };
 
 /// An open device and one of its ports; shared by all its queue pairs.
@@ -25,7 +25,7 @@ pub struct Device {
     pub(super) library: &'static Library,
     context: NonNull<ffi::Context>,
     domain: NonNull<c_void>,
-    port: PortFacts,
+    port: PortInfo,
     mtu: u16,
     requires_grh: bool,
     options: PathOptions,
@@ -68,7 +68,7 @@ impl Device {
     ///
     /// # Errors
     /// [`RdmaError`].
-    pub fn open_port(facts: PortFacts, options: PathOptions) -> Result<Arc<Self>, RdmaError> {
+    pub fn open_port(facts: PortInfo, options: PathOptions) -> Result<Arc<Self>, RdmaError> {
         let library = library().map_err(|why| RdmaError::Unavailable(why.to_owned()))?;
         let context = open(library, &facts.device)?;
         // SAFETY: the context is open.
@@ -101,7 +101,7 @@ impl Device {
 
     /// The port that it uses.
     #[must_use]
-    pub fn port(&self) -> &PortFacts {
+    pub fn port(&self) -> &PortInfo {
         &self.port
     }
 
@@ -147,7 +147,7 @@ impl Device {
         receives: Option<Arc<SharedReceives>>,
     ) -> Result<Prepared, RdmaError> {
         // The table may have changed since the device was opened.
-        let now = sysfs::ports().into_iter().find(|port| self.is(port)).filter(PortFacts::is_active);
+        let now = sysfs::ports().into_iter().find(|port| self.is(port)).filter(PortInfo::is_active);
         let facts = now.ok_or_else(|| RdmaError::Unavailable(format!("{} is down", self.port.device)))?;
         let gid = facts
             .choose(near, theirs.map(|end| end.gid))
@@ -191,7 +191,7 @@ impl Device {
 
     /// Whether it was opened for this port.
     #[must_use]
-    pub fn is(&self, port: &PortFacts) -> bool {
+    pub fn is(&self, port: &PortInfo) -> bool {
         (&port.device, port.port) == (&self.port.device, self.port.port)
     }
 

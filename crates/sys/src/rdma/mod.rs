@@ -30,7 +30,7 @@ pub use device::{Device, Prepared};
 pub use path::PathOptions;
 pub use receives::SharedReceives;
 pub use selection::PortRequest;
-pub use sysfs::{Gid, PortFacts, ports};
+pub use sysfs::{Gid, PortInfo, ports};
 
 use crate::buffers::Mapping;
 

@@ -15,7 +15,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use super::device::set_nonblocking;
 use super::ffi::{self, mask};
 use super::{Device, RdmaError, SharedReceives, mtu_code, path};
-use crate::buffers::{Mapping, Wish};
+use crate::buffers::{Mapping, Preference};
 
 /// A memory region registered with a device.
 pub(super) struct Registration {
@@ -90,7 +90,7 @@ impl Raw {
         receives: Option<Arc<SharedReceives>>,
     ) -> Result<Self, RdmaError> {
         let failed = |call, errno| RdmaError::Call { call, errno };
-        let memory = Mapping::anonymous(usize::from(SLOTS) * SLOT_BYTES as usize, Wish::Never)
+        let memory = Mapping::anonymous(usize::from(SLOTS) * SLOT_BYTES as usize, Preference::Never)
             .map_err(|errno| failed("cannot map slots", errno))?;
         let registration = Registration::new(device, &memory, ffi::ACCESS_REMOTE_WRITE)
             .map_err(|errno| failed("cannot register the slots' memory", errno))?;

@@ -52,7 +52,7 @@ impl SharedReceives {
 
     /// Whether this SRQ belongs to `device` and can serve another queue pair.
     #[must_use]
-    pub fn has_room(&self, device: &Arc<Device>) -> bool {
+    pub fn has_capacity(&self, device: &Arc<Device>) -> bool {
         // The count is only a hint. One queue pair too many merely leaves fewer requests for each.
         Arc::ptr_eq(&self.device, device) && self.pairs.load(Ordering::Relaxed) < PAIRS_MAX
     }

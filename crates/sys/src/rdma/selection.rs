@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use dwcp_abi::wire::rdma::PairEnd;
 
 use super::library::library;
-use super::{PortFacts, RdmaError, sysfs};
+use super::{PortInfo, RdmaError, sysfs};
 
 /// What the port is chosen by.
 #[derive(Debug, Clone, Copy, Default)]
@@ -28,7 +28,7 @@ impl PortRequest<'_> {
     ///
     /// # Errors
     /// [`RdmaError::Unavailable`] describes what is missing.
-    pub fn choose(&self) -> Result<PortFacts, RdmaError> {
+    pub fn choose(&self) -> Result<PortInfo, RdmaError> {
         library().map_err(|why| RdmaError::Unavailable(why.to_owned()))?;
         let ipoib_guid = self.local.and_then(sysfs::ipoib_guid);
         self.choose_among(&sysfs::ports(), ipoib_guid).cloned().map_err(RdmaError::Unavailable)
@@ -36,14 +36,14 @@ impl PortRequest<'_> {
 
     fn choose_among<'p>(
         &self,
-        ports: &'p [PortFacts],
+        ports: &'p [PortInfo],
         ipoib_guid: Option<[u8; 8]>,
-    ) -> Result<&'p PortFacts, String> {
+    ) -> Result<&'p PortInfo, String> {
         let Self { device, port: number, .. } = *self;
         if ports.is_empty() {
             return Err("this host has no RDMA device (see `rdma link`)".to_owned());
         }
-        let of_device: Vec<&PortFacts> =
+        let of_device: Vec<&PortInfo> =
             ports.iter().filter(|port| device.is_empty() || port.device == device).collect();
         if of_device.is_empty() {
             let mut names: Vec<&str> = ports.iter().map(|port| port.device.as_str()).collect();
@@ -63,7 +63,7 @@ impl PortRequest<'_> {
         Err(format!("no active port{wanted}: {}", states.join(", ")))
     }
 
-    fn rank(&self, port: &PortFacts, ipoib_guid: Option<[u8; 8]>) -> [bool; 4] {
+    fn rank(&self, port: &PortInfo, ipoib_guid: Option<[u8; 8]>) -> [bool; 4] {
         let has_address = port.usable_gids().next().is_some();
         let has_link_layer = self.theirs.is_none_or(|theirs| (theirs.lid == 0) == port.is_ethernet());
         let carries_connection = port.usable_gids().any(|gid| {
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
     use crate::rdma::Gid;
 
-    fn port(device: &str, gid: &str, memory_node: usize) -> PortFacts {
+    fn port(device: &str, gid: &str, memory_node: usize) -> PortInfo {
         let bytes = gid.parse::<Ipv6Addr>().unwrap().octets();
-        PortFacts {
+        PortInfo {
             device: device.into(),
             port: 1,
             state: "4: ACTIVE".into(),
@@ -95,15 +95,15 @@ mod tests {
         }
     }
 
-    fn ports() -> [PortFacts; 5] {
+    fn ports() -> [PortInfo; 5] {
         let mut roce_v1 = port("a", "::ffff:10.0.0.1", 1);
         roce_v1.gids[0].kind = "IB/RoCE v1".into();
         [
             roce_v1,
-            PortFacts { state: "1: DOWN".into(), ..port("b", "::ffff:10.0.1.1", 1) },
+            PortInfo { state: "1: DOWN".into(), ..port("b", "::ffff:10.0.1.1", 1) },
             port("c", "::ffff:10.0.2.1", 0),
             port("d", "::ffff:10.0.3.1", 1),
-            PortFacts { link_layer: "InfiniBand".into(), lid: 4, ..port("e", "fe80::707:707:707:707", 0) },
+            PortInfo { link_layer: "InfiniBand".into(), lid: 4, ..port("e", "fe80::707:707:707:707", 0) },
         ]
     }
 

@@ -10,7 +10,7 @@ use crate::socket::ip_of;
 
 /// One port of one device.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PortFacts {
+pub struct PortInfo {
     /// The device's name, as in `rdma link`.
     pub device: String,
     /// The port's number, from 1.
@@ -40,7 +40,7 @@ pub struct Gid {
     pub interface: String,
 }
 
-impl PortFacts {
+impl PortInfo {
     /// Whether its link is up.
     #[must_use]
     pub fn is_active(&self) -> bool {
@@ -88,7 +88,7 @@ impl Gid {
 
 /// All ports of all devices, by name and number.
 #[must_use]
-pub fn ports() -> Vec<PortFacts> {
+pub fn ports() -> Vec<PortInfo> {
     ports_below(Path::new(ROOT))
 }
 
@@ -114,13 +114,13 @@ fn guid_of(link_address: &str) -> Option<[u8; 8]> {
     bytes.filter(|bytes| bytes.len() == 20)?.last_chunk().copied()
 }
 
-fn ports_below(root: &Path) -> Vec<PortFacts> {
+fn ports_below(root: &Path) -> Vec<PortInfo> {
     let mut found = Vec::new();
     for device in names(root) {
         for port in names(&root.join(&device).join("ports")) {
             let Ok(number) = port.parse::<u8>() else { continue };
             let directory = root.join(&device).join("ports").join(&port);
-            found.push(PortFacts {
+            found.push(PortInfo {
                 device: device.clone(),
                 port: number,
                 state: text(&directory.join("state")),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     /// A port as soft-RoCE shows it on an interface with an IPv4 and two IPv6 addresses.
-    fn port() -> PortFacts {
+    fn port() -> PortInfo {
         let root = tempfile::TempDir::new().unwrap();
         let gids = [
             "fe80:0000:0000:0000:0011:22ff:fe33:4455",
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(choose("2001:db8::1", None), 4);
         assert_eq!(choose("10.0.0.2", Some("2001:db8::9")), 4);
         assert_eq!(choose("2001:db8::1", Some("::ffff:10.0.0.9")), 2);
-        let none = PortFacts { gids: Vec::new(), ..port.clone() };
+        let none = PortInfo { gids: Vec::new(), ..port.clone() };
         assert_eq!(none.choose("10.0.0.2".parse().unwrap(), None), None);
         let mut old = port.clone();
         old.gids.iter_mut().for_each(|gid| gid.kind = "IB/RoCE v1".into());

@@ -7,7 +7,7 @@ mod store;
 
 pub use inherited::inherited;
 pub use notify::Notifier;
-pub use store::{KEPT_MAX, Store, Told};
+pub use store::{KEPT_MAX, Notification, Store};
 
 /// Maximum length of a stored descriptor's name (sd_pid_notify_with_fds(3)).
 pub const NAME_BYTES_MAX: usize = 255;

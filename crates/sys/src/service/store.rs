@@ -24,7 +24,7 @@ pub struct Store {
 
 /// The result of receiving one datagram.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Notification {
     /// A descriptor was stored under this name.
     Kept(String),
     /// The descriptor with this name was removed.
@@ -73,38 +73,38 @@ impl Store {
     ///
     /// # Errors
     /// `WouldBlock` if none is pending; otherwise the system's error.
-    pub fn receive(&mut self) -> io::Result<Told> {
+    pub fn receive(&mut self) -> io::Result<Notification> {
         let mut bytes = [0; DATAGRAM_BYTES_MAX];
         let received = crate::fds::receive(self.socket.as_fd(), &mut bytes, DESCRIPTORS_PER_DATAGRAM);
         let (length, descriptors) = match received {
             Ok(received) => received,
             Err(crate::fds::FdsError::System(error)) => return Err(error),
-            Err(_) => return Ok(Told::Refused),
+            Err(_) => return Ok(Notification::Refused),
         };
         let state = String::from_utf8_lossy(&bytes[..length]).into_owned();
         let value = |key: &str| state.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         let name = value("FDNAME").unwrap_or_default();
         match (value("FDSTORE"), value("FDSTOREREMOVE"), descriptors.into_iter().next()) {
             (Some("1"), _, Some(descriptor)) => Ok(self.keep(name, descriptor)),
-            (Some("1"), ..) => Ok(Told::Refused),
+            (Some("1"), ..) => Ok(Notification::Refused),
             (_, Some("1"), _) => {
                 self.kept.retain(|(kept, _)| kept != name);
-                Ok(Told::Forgotten(name.to_owned()))
+                Ok(Notification::Forgotten(name.to_owned()))
             }
-            _ => Ok(Told::State(state)),
+            _ => Ok(Notification::State(state)),
         }
     }
 
-    fn keep(&mut self, name: &str, descriptor: OwnedFd) -> Told {
+    fn keep(&mut self, name: &str, descriptor: OwnedFd) -> Notification {
         if !is_name(name) {
-            return Told::Refused;
+            return Notification::Refused;
         }
         self.kept.retain(|(kept, _)| kept != name);
         if self.kept.len() >= KEPT_MAX {
-            return Told::Refused;
+            return Notification::Refused;
         }
         self.kept.push((name.to_owned(), descriptor));
-        Told::Kept(name.to_owned())
+        Notification::Kept(name.to_owned())
     }
 
     /// Passes the stored descriptors to `command` as sd_listen_fds(3) specifies. The child must set `$LISTEN_PID`
@@ -170,12 +170,12 @@ mod tests {
         let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         for (index, listener) in listeners.iter().enumerate() {
             notifier.keep(&format!("listen {index}"), listener.as_fd());
-            assert_eq!(store.receive().unwrap(), Told::Kept(format!("listen {index}")));
+            assert_eq!(store.receive().unwrap(), Notification::Kept(format!("listen {index}")));
         }
         notifier.forget("listen 1");
-        assert_eq!(store.receive().unwrap(), Told::Forgotten("listen 1".into()));
+        assert_eq!(store.receive().unwrap(), Notification::Forgotten("listen 1".into()));
         notifier.send("READY=1");
-        assert_eq!(store.receive().unwrap(), Told::State("READY=1".into()));
+        assert_eq!(store.receive().unwrap(), Notification::State("READY=1".into()));
         let mut command = Command::new("sh");
         command.args(["-c", "echo $LISTEN_FDS $LISTEN_FDNAMES; readlink /proc/self/fd/3 /proc/self/fd/4"]);
         store.hand_over(&mut command);
@@ -199,14 +199,14 @@ mod tests {
         };
         for _ in 0..2 {
             send("FDSTORE=1\nFDNAME=a", &[file.as_fd()]);
-            assert_eq!(store.receive().unwrap(), Told::Kept("a".into()));
+            assert_eq!(store.receive().unwrap(), Notification::Kept("a".into()));
         }
         assert_eq!(store.kept.len(), 1);
         send("FDSTORE=1\nFDNAME=b", &[]);
         send("FDSTORE=1\nFDNAME=", &[file.as_fd()]);
         send("FDSTORE=1\nFDNAME=c", &[file.as_fd(), file.as_fd()]);
         for _ in 0..3 {
-            assert_eq!(store.receive().unwrap(), Told::Refused);
+            assert_eq!(store.receive().unwrap(), Notification::Refused);
         }
         assert_eq!(store.kept.len(), 1);
     }

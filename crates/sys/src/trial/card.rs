@@ -7,7 +7,7 @@ use std::path::Path;
 use io_uring::{IoUring, cqueue, squeue, types};
 use nix::errno::Errno;
 
-use crate::buffers::{Mapping, Wish};
+use crate::buffers::{Mapping, Preference};
 use crate::proactor::errno_of;
 
 /// Probes NAPI busy polling, and returns the NICs on which it could be used.
@@ -52,7 +52,7 @@ fn ask_driver(interface: u32) -> Result<(), String> {
     let mut builder = IoUring::<squeue::Entry, cqueue::Entry32>::builder();
     let ring = builder.setup_single_issuer().setup_defer_taskrun().build(ENTRIES);
     let ring = ring.map_err(|error| format!("no ring for it ({})", errno_of(error).desc()))?;
-    let memory = Mapping::anonymous(PAGE_BYTES, Wish::Never).map_err(plain)?;
+    let memory = Mapping::anonymous(PAGE_BYTES, Preference::Never).map_err(plain)?;
     let area = types::io_uring_zcrx_area_reg {
         addr: memory.start() as u64,
         len: PAGE_BYTES as u64,

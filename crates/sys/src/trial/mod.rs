@@ -2,7 +2,7 @@
 //! dataplane measures only the two receive modes that it chooses between, and caches the result.
 //!
 //! Loopback predicts the receiver's CPU cost on a real NIC, but not the benefit of zero-copy. That is measured on each
-//! connection at run time ([`crate::proactor::SendPath::Measured`]).
+//! connection at run time ([`crate::proactor::SendMode::Measured`]).
 
 mod card;
 mod file;
@@ -20,12 +20,13 @@ pub use self::card::{busy_polling, zero_copy_receive};
 pub use self::remembered::{remember, remembered};
 
 use crate::proactor::{
-    BackendChoice, BufferId, Handle, Options, Paths, Proactor, ReceivePath, SendPath, Span, Wait, Wish,
+    BackendChoice, BufferId, Handle, IoModes, Options, Preference, Proactor, ReceiveMode, SendMode, Span,
+    Wait,
 };
 
 /// An I/O mode to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum IoMode {
     /// Plain copying sends and receives.
     Plain,
     /// Zero-copy sends.
@@ -42,7 +43,7 @@ pub enum Way {
     FileSplice,
 }
 
-impl Way {
+impl IoMode {
     /// All modes.
     pub const ALL: [Self; 7] = [
         Self::Plain,
@@ -71,7 +72,7 @@ impl Way {
 
 /// The measured performance of a mode.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Figures {
+pub struct Measurement {
     /// Bytes per second.
     pub bytes_per_s: f64,
     /// CPU seconds per GiB, for sender and receiver together.
@@ -95,7 +96,7 @@ pub enum TrialError {
 ///
 /// # Errors
 /// [`TrialError`].
-pub fn measure(mode: Way, bytes: u64) -> Result<Figures, TrialError> {
+pub fn measure(mode: IoMode, bytes: u64) -> Result<Measurement, TrialError> {
     let count = bytes.div_ceil(u64::from(SPAN_BYTES));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
@@ -103,12 +104,12 @@ pub fn measure(mode: Way, bytes: u64) -> Result<Figures, TrialError> {
     let whole = process_time();
     let began = Instant::now();
     let receiver = thread::Builder::new().name("trial".into()).spawn(move || match mode {
-        Way::Multishot => multishot::receive(far, count * u64::from(SPAN_BYTES)).map(Spent::uncopied),
+        IoMode::Multishot => multishot::receive(far, count * u64::from(SPAN_BYTES)).map(Spent::uncopied),
         _ => carry(far, &options(mode), count, Proactor::recv_all),
     })?;
     let sent = match mode {
-        Way::FileRead => file::read_and_send(near, &options(mode), count).map(Spent::uncopied),
-        Way::FileSplice => file::splice(near, count).map(Spent::uncopied),
+        IoMode::FileRead => file::read_and_send(near, &options(mode), count).map(Spent::uncopied),
+        IoMode::FileSplice => file::splice(near, count).map(Spent::uncopied),
         _ => carry(near, &options(mode), count, Proactor::send_all),
     };
     let received = receiver.join().map_err(|_| io::Error::other("the receiver panicked"))?;
@@ -116,13 +117,13 @@ pub fn measure(mode: Way, bytes: u64) -> Result<Figures, TrialError> {
     let (sent, received) = (sent?, received?);
     let seconds = began.elapsed().as_secs_f64();
     // The SQPOLL thread's time appears only in the process's CPU time.
-    let cpu = if mode == Way::KernelThread {
+    let cpu = if mode == IoMode::KernelThread {
         process_time().saturating_sub(whole)
     } else {
         sent.time + received.time
     };
     let moved = (count * u64::from(SPAN_BYTES)) as f64;
-    Ok(Figures {
+    Ok(Measurement {
         bytes_per_s: moved / seconds.max(1e-9),
         cpu_s_per_gib: cpu.as_secs_f64() * f64::from(1 << 30) / moved,
         copied: sent.copied,
@@ -148,13 +149,13 @@ impl Spent {
 ///
 /// # Errors
 /// [`TrialError`].
-pub fn choose_receive_path() -> Result<Option<ReceivePath>, TrialError> {
+pub fn choose_receive_path() -> Result<Option<ReceiveMode>, TrialError> {
     let (mut plain, mut low_water) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        plain.push(measure(Way::Plain, ROUND_BYTES)?);
-        low_water.push(measure(Way::LowWater, ROUND_BYTES)?);
+        plain.push(measure(IoMode::Plain, ROUND_BYTES)?);
+        low_water.push(measure(IoMode::LowWater, ROUND_BYTES)?);
     }
-    let is_alone = |stats: &Figures| {
+    let is_alone = |stats: &Measurement| {
         // Threads that had to wait for a core use less CPU time than the elapsed time.
         stats.cpu_s_per_gib * stats.bytes_per_s / f64::from(1 << 30) > ALONE_CORES_MIN
     };
@@ -166,37 +167,37 @@ pub fn choose_receive_path() -> Result<Option<ReceivePath>, TrialError> {
 
 /// Selects the receive mode from measurements of the plain and low-water modes.
 #[must_use]
-pub fn decide(plain: Figures, low_water: Figures) -> ReceivePath {
+pub fn decide(plain: Measurement, low_water: Measurement) -> ReceiveMode {
     let saves = low_water.cpu_s_per_gib <= plain.cpu_s_per_gib * CPU_SHARE_MAX;
     let keeps_up = low_water.bytes_per_s >= plain.bytes_per_s * RATE_SHARE_MIN;
-    if saves && keeps_up { ReceivePath::LowWater } else { ReceivePath::WaitAll }
+    if saves && keeps_up { ReceiveMode::LowWater } else { ReceiveMode::WaitAll }
 }
 
 /// The median of each metric.
 #[must_use]
-pub fn median(stats: &[Figures]) -> Figures {
-    let middle = |of: fn(&Figures) -> f64| {
+pub fn median(stats: &[Measurement]) -> Measurement {
+    let middle = |of: fn(&Measurement) -> f64| {
         let mut values: Vec<f64> = stats.iter().map(of).collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
-    Figures {
+    Measurement {
         bytes_per_s: middle(|stats| stats.bytes_per_s),
         cpu_s_per_gib: middle(|stats| stats.cpu_s_per_gib),
         copied: stats.iter().any(|stats| stats.copied),
     }
 }
 
-fn options(mode: Way) -> Options {
-    let send = if mode == Way::ZeroCopy { SendPath::ZeroCopy } else { SendPath::Copy };
-    let receive = if mode == Way::LowWater { ReceivePath::LowWater } else { ReceivePath::WaitAll };
+fn options(mode: IoMode) -> Options {
+    let send = if mode == IoMode::ZeroCopy { SendMode::ZeroCopy } else { SendMode::Copy };
+    let receive = if mode == IoMode::LowWater { ReceiveMode::LowWater } else { ReceiveMode::WaitAll };
     Options {
         backend: BackendChoice::IoUring,
         large_count: BUFFERS,
         large_bytes: SPAN_BYTES,
         small_count: 0,
-        paths: Paths::new(send, receive),
-        kernel_thread: if mode == Way::KernelThread { Wish::Wanted } else { Wish::Never },
+        paths: IoModes::new(send, receive),
+        kernel_thread: if mode == IoMode::KernelThread { Preference::Wanted } else { Preference::Never },
         ..Options::default()
     }
 }
@@ -204,8 +205,8 @@ fn options(mode: Way) -> Options {
 fn open(options: &Options) -> Result<Proactor, TrialError> {
     let proactor = Proactor::open(options).map_err(|error| TrialError::NotOffered(error.to_string()))?;
     let needs = [
-        (options.paths.send() == SendPath::ZeroCopy, "SEND_ZC"),
-        (options.kernel_thread == Wish::Wanted, "SQPOLL"),
+        (options.paths.send() == SendMode::ZeroCopy, "SEND_ZC"),
+        (options.kernel_thread == Preference::Wanted, "SQPOLL"),
     ];
     for (_, name) in needs.into_iter().filter(|(is_needed, _)| *is_needed) {
         if let Some(feature) = proactor.features().iter().find(|feature| feature.name == name)
@@ -288,7 +289,7 @@ mod tests {
 
     #[test]
     fn every_mode_transfers_or_reports_why_not() {
-        for mode in Way::ALL {
+        for mode in IoMode::ALL {
             match measure(mode, 8 << 20) {
                 Ok(stats) => {
                     assert!(stats.bytes_per_s > 0.0 && stats.cpu_s_per_gib > 0.0, "{mode:?}: {stats:?}");
@@ -301,11 +302,11 @@ mod tests {
 
     #[test]
     fn low_water_must_save_cpu_and_keep_throughput() {
-        let stats = |bytes_per_s, cpu_s_per_gib| Figures { bytes_per_s, cpu_s_per_gib, copied: false };
+        let stats = |bytes_per_s, cpu_s_per_gib| Measurement { bytes_per_s, cpu_s_per_gib, copied: false };
         let plain = stats(4e9, 0.5);
-        assert_eq!(decide(plain, stats(3.9e9, 0.4)), ReceivePath::LowWater);
-        assert_eq!(decide(plain, stats(3.9e9, 0.48)), ReceivePath::WaitAll);
-        assert_eq!(decide(plain, stats(2.9e9, 0.3)), ReceivePath::WaitAll);
+        assert_eq!(decide(plain, stats(3.9e9, 0.4)), ReceiveMode::LowWater);
+        assert_eq!(decide(plain, stats(3.9e9, 0.48)), ReceiveMode::WaitAll);
+        assert_eq!(decide(plain, stats(2.9e9, 0.3)), ReceiveMode::WaitAll);
         assert_eq!(median(&[stats(1.0, 9.0), stats(3.0, 7.0), stats(2.0, 8.0)]), stats(2.0, 8.0));
     }
 }

@@ -12,13 +12,13 @@ use io_uring::{IoUring, cqueue, opcode, squeue};
 use nix::errno::Errno;
 
 use super::{SPAN_BYTES, TIMEOUT, TrialError, thread_time};
-use crate::buffers::{Mapping, Wish};
+use crate::buffers::{Mapping, Preference};
 
 /// Receives `bytes` bytes and returns this thread's CPU time.
 pub(super) fn receive(stream: TcpStream, bytes: u64) -> Result<Duration, TrialError> {
     let began = thread_time();
     // Declared before the ring, so that the ring is dropped first.
-    let memory = Mapping::anonymous(RING_BYTES + COUNT * PIECE_BYTES, Wish::Never)
+    let memory = Mapping::anonymous(RING_BYTES + COUNT * PIECE_BYTES, Preference::Never)
         .map_err(|errno| TrialError::System(errno.into()))?;
     let mut ring: IoUring = IoUring::new(8)?;
     // SAFETY: the mapping begins with a page for the ring's entries, and outlives the ring.

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::{fs, io, thread};
 
-use crate::proactor::ReceivePath;
+use crate::proactor::ReceiveMode;
 
 /// The cached receive mode, if it was measured with this kernel and number of cores.
 #[must_use]
-pub fn remembered(state: &Path) -> Option<ReceivePath> {
+pub fn remembered(state: &Path) -> Option<ReceiveMode> {
     read(&state.join(FILE), &host())
 }
 
@@ -15,17 +15,17 @@ pub fn remembered(state: &Path) -> Option<ReceivePath> {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn remember(state: &Path, receive: ReceivePath) -> io::Result<()> {
+pub fn remember(state: &Path, receive: ReceiveMode) -> io::Result<()> {
     write(&state.join(FILE), &host(), receive)
 }
 
-fn read(file: &Path, host: &str) -> Option<ReceivePath> {
+fn read(file: &Path, host: &str) -> Option<ReceiveMode> {
     let text = fs::read_to_string(file).ok()?;
     let (of, word) = text.trim_end().split_once('\n')?;
     WORDS.into_iter().find(|(_, known)| of == host && word == *known).map(|(receive, _)| receive)
 }
 
-fn write(file: &Path, host: &str, receive: ReceivePath) -> io::Result<()> {
+fn write(file: &Path, host: &str, receive: ReceiveMode) -> io::Result<()> {
     let word = WORDS.into_iter().find(|(known, _)| *known == receive).map_or("", |(_, word)| word);
     let new = file.with_extension("new");
     fs::write(&new, format!("{host}\n{word}\n"))?;
@@ -40,8 +40,8 @@ fn host() -> String {
 }
 
 const FILE: &str = "receive-path";
-const WORDS: [(ReceivePath, &str); 2] =
-    [(ReceivePath::LowWater, "low water"), (ReceivePath::WaitAll, "at once")];
+const WORDS: [(ReceiveMode, &str); 2] =
+    [(ReceiveMode::LowWater, "low water"), (ReceiveMode::WaitAll, "at once")];
 
 #[cfg(all(test, not(loom)))]
 mod tests {

@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use dwcp_sys::proactor::{
-    BackendChoice, BufferId, Completion, Errno, Handle, OpenError, Options, Paths, Proactor, ReceivePath,
-    SendPath, Span, Wait, Wish,
+    BackendChoice, BufferId, Completion, Errno, Handle, IoModes, OpenError, Options, Preference, Proactor,
+    ReceiveMode, SendMode, Span, Wait,
 };
 
 /// Runs test bodies on every set-up that this host permits.
@@ -46,13 +46,13 @@ fn options(setup: Setup) -> Options {
         Setup::Registered => Options { backend: BackendChoice::IoUring, ..base },
         Setup::Unregistered => Options {
             backend: BackendChoice::IoUring,
-            registrations: Wish::Never,
-            hugepages: Wish::Never,
+            registrations: Preference::Never,
+            hugepages: Preference::Never,
             ..base
         },
         Setup::ZeroCopy => Options {
             backend: BackendChoice::IoUring,
-            paths: Paths::new(SendPath::ZeroCopy, ReceivePath::LowWater),
+            paths: IoModes::new(SendMode::ZeroCopy, ReceiveMode::LowWater),
             ..base
         },
         Setup::Epoll => Options { backend: BackendChoice::Epoll, ..base },

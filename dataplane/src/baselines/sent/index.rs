@@ -1,7 +1,7 @@
 //! An inverted index from sketch features to sent files.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use dwcp_abi::wire::{ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::PARTS_MAX;
 
 use super::noted::SentFile;
@@ -66,7 +66,7 @@ impl State {
         is_known
     }
 
-    pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, Held)> {
+    pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, BaselineRef)> {
         let like = self.common(peer, &features.found, features.bytes / COMMON_SHARE);
         let best = like.into_iter().rev();
         let found = best.filter_map(|(bytes, number)| Some((bytes, self.files.get(&number)?.held())));
@@ -77,7 +77,7 @@ impl State {
 
     /// Greedily picks files that cover different parts of a file of `length` bytes. Each one covers the most of what
     /// the earlier ones leave.
-    pub(super) fn parts(&self, peer: Tag, features: &Features, length: u64) -> Vec<Held> {
+    pub(super) fn parts(&self, peer: Tag, features: &Features, length: u64) -> Vec<BaselineRef> {
         let (mut left, mut known_to, mut parts) = (features.found.clone(), u32::MAX, Vec::new());
         for _ in 0..PARTS_MAX {
             let best = self.common(peer, &left, features.bytes / PART_SHARE).pop();

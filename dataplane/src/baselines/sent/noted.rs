@@ -1,6 +1,6 @@
 //! An entry of the catalog of sent files, and its on-disk encoding.
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
-use dwcp_abi::wire::{ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 
 use super::{FILES_MAX, HISTORY_MAX, Tag};
 
@@ -16,12 +16,12 @@ pub(super) struct SentFile {
     pub(super) content: ContentId,
     pub(super) features: Vec<u32>,
     /// Earlier versions from the same path, newest last. The peer may still have them under other names.
-    pub(super) history: Vec<Held>,
+    pub(super) history: Vec<BaselineRef>,
 }
 
 impl SentFile {
-    pub(super) const fn held(&self) -> Held {
-        Held { content: self.content, length: self.length }
+    pub(super) const fn held(&self) -> BaselineRef {
+        BaselineRef { content: self.content, length: self.length }
     }
 
     /// Inherits the version history of the entry that this one replaces.
@@ -45,7 +45,7 @@ pub(super) fn write<'a>(files: impl Iterator<Item = &'a SentFile>) -> Vec<u8> {
         bytes.extend_from_slice(&(features.len() as u16).to_le_bytes());
         features.iter().for_each(|feature| bytes.extend_from_slice(&feature.to_le_bytes()));
         bytes.push(history.len() as u8);
-        for Held { content, length } in history {
+        for BaselineRef { content, length } in history {
             bytes.extend_from_slice(&content.0);
             bytes.extend_from_slice(&length.to_le_bytes());
         }
@@ -62,7 +62,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<SentFile>, CodecError> {
         let (content, count) = (ContentId(reader.array()?), reader.u16()?);
         let features = (0..count).map(|_| reader.u32()).collect::<Result<Vec<u32>, CodecError>>()?;
         let count = reader.u8()?;
-        let former = (0..count).map(|_| Held::read(&mut reader)).collect::<Result<_, CodecError>>()?;
+        let former = (0..count).map(|_| BaselineRef::read(&mut reader)).collect::<Result<_, CodecError>>()?;
         files.push(SentFile { peer, source, node, length, content, features, history: former });
     }
     Ok(files)

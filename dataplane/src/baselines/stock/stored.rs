@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::SystemTime;
 
-use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, CONTENT_ID_BYTES, ContentId};
 
 use super::FILES_MAX;
 use crate::baselines::sent::Tag;
@@ -48,8 +48,8 @@ impl FileIdentity {
 }
 
 impl ReceivedFile {
-    pub(super) fn held(&self) -> Option<Held> {
-        Some(Held { content: self.content?, length: self.mark.size })
+    pub(super) fn held(&self) -> Option<BaselineRef> {
+        Some(BaselineRef { content: self.content?, length: self.mark.size })
     }
 
     /// Opens the file at its recorded path, if it is still the received one.

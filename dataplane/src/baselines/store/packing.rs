@@ -3,13 +3,13 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::sync::Arc;
 
-use dwcp_abi::wire::{ContentId, Held};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::VersionRecord;
 
 use super::Store;
 use crate::baselines::notes::{Note, name};
 use crate::baselines::packed::{pack, unpack};
-use crate::baselines::{Against, FileBaseline};
+use crate::baselines::{FileBaseline, PreparedBaseline};
 
 impl Store {
     /// Stores a version as a delta against `newest`. Returns false if that is not worthwhile and the version should be
@@ -21,7 +21,7 @@ impl Store {
             // One of them was pruned in the meantime.
             return Ok(true);
         };
-        let held = Held { content: newest, length: parent.stored_bytes };
+        let held = BaselineRef { content: newest, length: parent.stored_bytes };
         let (baseline, map) = match self.open_version(held) {
             Ok(Some(found)) => found,
             // The file may be intact and this process short of a resource.
@@ -33,7 +33,7 @@ impl Store {
                 return Ok(true);
             }
         };
-        let (newest_bytes, length) = (Against::new(baseline, map), version.stored_bytes);
+        let (newest_bytes, length) = (PreparedBaseline::new(baseline, map), version.stored_bytes);
         let file = FileBaseline::new(File::open(self.path(content))?.into(), content, length);
         let note = Note {
             length,
@@ -60,7 +60,7 @@ impl Store {
     }
 
     /// Expands a version to a full copy. Returns false if the result does not match its content ID.
-    pub(super) fn unpack(&self, held: Held) -> io::Result<bool> {
+    pub(super) fn unpack(&self, held: BaselineRef) -> io::Result<bool> {
         let _writing = self.begin_writing();
         let versions = self.lock();
         let (chain, record) = (versions.chain(held.content), versions.record(held.content).cloned());
@@ -84,7 +84,7 @@ impl Store {
     }
 
     /// Writes the last version of a delta chain that begins with a full version.
-    fn expand_chain(&self, chain: &[ContentId], held: Held) -> io::Result<bool> {
+    fn expand_chain(&self, chain: &[ContentId], held: BaselineRef) -> io::Result<bool> {
         let [whole, packed @ ..] = chain else { return Ok(false) };
         let file = File::open(self.path(*whole))?;
         let length = file.metadata()?.len();

@@ -3,18 +3,18 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::Held;
-use dwcp_engine::{OpenedObject, Place};
+use dwcp_abi::wire::BaselineRef;
+use dwcp_engine::{OpenedObject, TargetState};
 
 use super::Store;
 use crate::baselines::{BaselineParts, FileBaseline, SignatureBuilder};
 use crate::jobs::TreeReply;
-use crate::tree::{Opening, Partly};
+use crate::tree::{OpenPartial, Opening};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
     /// An object's baseline files are being hashed. The object is opened when all are done.
-    Hash { object: u64, size: u64, partly: Partly, baseline_parts: BaselineParts },
+    Hash { object: u64, size: u64, partly: OpenPartial, baseline_parts: BaselineParts },
     /// The sender has requested a signature.
     Sign { object: u64, signing: SignatureBuilder },
 }
@@ -38,22 +38,23 @@ impl Store {
     /// Handles an announced object. Returns `None` if the reply is deferred until a baseline is hashed.
     pub(super) fn place(&mut self, opened: crate::tree::OpenedObject) -> Option<OpenedObject> {
         let crate::tree::OpenedObject { object, size, opening } = opened;
-        let reply = |place| OpenedObject { object, place, size, held: Vec::new(), baseline: Held::NOTHING };
+        let reply =
+            |place| OpenedObject { object, place, size, held: Vec::new(), baseline: BaselineRef::NOTHING };
         let mut partly = match opening {
-            Opening::Unchanged | Opening::Committed => return Some(reply(Place::Held)),
+            Opening::Unchanged | Opening::Committed => return Some(reply(TargetState::Held)),
             Opening::Write(partly) => partly,
         };
         if let Some((file, _, _)) = self.files.get(&object) {
             // This reply may overtake the one to the first copy of the pack. It must include the held ranges, which
             // cause the file to be read back.
-            return Some(OpenedObject { held: partly.held, ..reply(Place::Open(*file)) });
+            return Some(OpenedObject { held: partly.held, ..reply(TargetState::Open(*file)) });
         }
         let is_it =
             |reading: &PendingRead| matches!(reading, PendingRead::Hash { object: of, .. } if *of == object);
         if self.readings.iter().any(is_it) {
             return None;
         }
-        let replaced = partly.former.take();
+        let replaced = partly.old_version.take();
         let choose_baseline = self.choose_baseline(object, replaced.as_deref());
         self.hash_baseline((object, size), partly, choose_baseline)
     }
@@ -77,12 +78,12 @@ impl Store {
     fn hash_baseline(
         &mut self,
         (object, size): (u64, u64),
-        partly: Partly,
+        partly: OpenPartial,
         mut choose_baseline: BaselineParts,
     ) -> Option<OpenedObject> {
         // Skip baselines that would take longer to hash than the whole object takes to arrive.
-        self.node.contents.apply_read_budget(&mut choose_baseline, READ_ANYWAY_BYTES.max(size));
-        if self.node.contents.hash_all(&mut choose_baseline) {
+        self.node.hash_cache.apply_read_budget(&mut choose_baseline, READ_ANYWAY_BYTES.max(size));
+        if self.node.hash_cache.hash_all(&mut choose_baseline) {
             return Some(self.open((object, size), partly, choose_baseline.into_baseline()));
         }
         self.readings.push(PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline });
@@ -93,21 +94,21 @@ impl Store {
     fn open(
         &mut self,
         (object, size): (u64, u64),
-        partly: Partly,
+        partly: OpenPartial,
         baseline_file: Option<FileBaseline>,
     ) -> OpenedObject {
-        let Partly { file, partial, keeps, held, zeros, .. } = partly;
+        let OpenPartial { file, partial, is_persistent: keeps, held, zeros, .. } = partly;
         if let Some(partial) = partial.as_ref().filter(|_| keeps)
             && let Err(error) = self.node.flusher.add(partial)
         {
             tracing::warn!(%error, "cannot flush a file in the background while it is received");
         }
-        let baseline = baseline_file.as_ref().map_or(Held::NOTHING, FileBaseline::held);
+        let baseline = baseline_file.as_ref().map_or(BaselineRef::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
         let target = (Arc::clone(&file), self.proof, zeros);
         let id = self.node.files.insert_target(target, path, partial, baseline_file.map(Arc::new));
         self.files.insert(object, (id, file, size));
-        OpenedObject { object, place: Place::Open(id), size, held, baseline }
+        OpenedObject { object, place: TargetState::Open(id), size, held, baseline }
     }
 
     /// Signs the file that an object will replace.
@@ -166,12 +167,12 @@ mod tests {
     use crate::baselines::PendingHash;
     use crate::jobs::here::BaselineAccess;
     use crate::jobs::own_log::FailureLog;
-    use crate::node::Node;
-    use crate::tree::{Proof, Zeros};
+    use crate::node::SharedState;
+    use crate::tree::{DigestKind, Zeros};
 
     fn store(directory: &Path) -> Store {
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
-        let node = Node::alone(directory);
+        let node = SharedState::for_tests(directory);
         let log = FailureLog::new(&node, job, b"in");
         Store {
             watch: crate::stalls::Stalls::default().watch_thread(job),
@@ -183,7 +184,7 @@ mod tests {
             receiver: None,
             baseline_access: BaselineAccess::new(job, true),
             reports_changes: false,
-            proof: Proof::Blake3,
+            proof: DigestKind::Blake3,
             files: HashMap::new(),
             readings: Vec::new(),
             lines: Vec::new(),
@@ -199,9 +200,9 @@ mod tests {
         file.into()
     }
 
-    fn partly() -> Partly {
+    fn partly() -> OpenPartial {
         let (file, held, zeros) = (Arc::new(hole(5)), Vec::new(), Zeros::Written);
-        Partly { file, held, partial: None, keeps: false, former: None, zeros }
+        OpenPartial { file, held, partial: None, is_persistent: false, old_version: None, zeros }
     }
 
     /// Otherwise a peer could keep any number of files open, because no other limit counts abandoned signatures.
@@ -225,9 +226,9 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
         for _ in 0..2 {
-            let opening = Opening::Write(Partly { held: vec![(0, 5)], ..partly() });
+            let opening = Opening::Write(OpenPartial { held: vec![(0, 5)], ..partly() });
             let opened = store.place(crate::tree::OpenedObject { object: 1, size: 5, opening }).unwrap();
-            assert!(matches!(opened.place, Place::Open(_)));
+            assert!(matches!(opened.place, TargetState::Open(_)));
             assert_eq!((opened.size, opened.held), (5, vec![(0, 5)]));
         }
     }
@@ -238,6 +239,6 @@ mod tests {
         let mut store = store(space.path());
         let baseline_parts = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
         let opened = store.hash_baseline((1, 5), partly(), BaselineParts::new(baseline_parts)).unwrap();
-        assert_eq!(opened.baseline, Held { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
+        assert_eq!(opened.baseline, BaselineRef { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
     }
 }

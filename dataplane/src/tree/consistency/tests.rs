@@ -22,10 +22,10 @@ fn mapped(bytes: usize) -> (SharedMemory, OwnedFd) {
 
 /// Reads a file, runs `meanwhile`, and checks the file.
 fn check_after(file: &OwnedFd, meanwhile: impl FnOnce()) -> FinalCheck {
-    let version = OpenedVersion::new(file, Fingerprint::of_file(file).unwrap());
-    let digest = Proof::Blake3.of_file(file, version.size()).unwrap().unwrap();
+    let version = OpenedVersion::new(file, FileStamp::of_file(file).unwrap());
+    let digest = DigestKind::Blake3.of_file(file, version.size()).unwrap().unwrap();
     meanwhile();
-    version.check(file, Proof::Blake3, digest)
+    version.check(file, DigestKind::Blake3, digest)
 }
 
 fn check_file_after(meanwhile: impl FnOnce(&Path, &Path)) -> FinalCheck {
@@ -34,8 +34,8 @@ fn check_file_after(meanwhile: impl FnOnce(&Path, &Path)) -> FinalCheck {
     fs::write(&path, [1; 5000]).unwrap();
     let file = File::open(&path).unwrap().into();
     // A coarse clock must advance, or the next change gets the same timestamps.
-    let written = Fingerprint::of_file(&file).unwrap().ctime;
-    while Fingerprint::of_file(File::create(&other).unwrap()).unwrap().ctime <= written {}
+    let written = FileStamp::of_file(&file).unwrap().ctime;
+    while FileStamp::of_file(File::create(&other).unwrap()).unwrap().ctime <= written {}
     fs::remove_file(&other).unwrap();
     check_after(&file, || meanwhile(&path, &other))
 }
@@ -79,18 +79,18 @@ fn a_write_is_detected_even_with_the_mtime_restored_and_a_rename() {
 #[test]
 fn a_store_through_a_mapping_is_detected_even_if_the_writer_is_gone() {
     let (memory, file) = mapped(1 << 20);
-    let before = Fingerprint::of_file(&file).unwrap();
+    let before = FileStamp::of_file(&file).unwrap();
     assert_eq!(check_after(&file, || ()), FinalCheck::Unchanged);
     let check = check_after(&file, move || memory.words()[9].store(1, Ordering::SeqCst));
     assert_ne!(check, FinalCheck::Unchanged);
-    assert_eq!(Fingerprint::of_file(&file).unwrap(), before, "the timestamps show nothing");
+    assert_eq!(FileStamp::of_file(&file).unwrap(), before, "the timestamps show nothing");
 }
 
 #[test]
 fn a_file_without_writers_is_not_read_again() {
     let (memory, file) = mapped(1 << 20);
     drop(memory);
-    let version = OpenedVersion::new(&file, Fingerprint::of_file(&file).unwrap());
+    let version = OpenedVersion::new(&file, FileStamp::of_file(&file).unwrap());
     assert_eq!(version.check_with(&file, || panic!("a second read")), FinalCheck::Unchanged);
 }
 
@@ -105,7 +105,7 @@ fn without_a_lease_recent_files_and_memory_files_are_read_again() {
 fn the_parts_of_a_stream_must_match_each_other() {
     for is_changed in [false, true] {
         let (memory, file) = mapped(PART_BYTES as usize + 8);
-        let mut version = StreamedVersion::new(&file, Fingerprint::of_file(&file).unwrap());
+        let mut version = StreamedVersion::new(&file, FileStamp::of_file(&file).unwrap());
         let zeros = |bytes: usize| *blake3::hash(&vec![0; bytes]).as_bytes();
         assert_eq!(version.check_part(&file, 1, zeros(PART_BYTES as usize)), FinalCheck::Unchanged);
         memory.words()[0].store(is_changed.into(), Ordering::SeqCst);

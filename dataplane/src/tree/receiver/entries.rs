@@ -8,7 +8,7 @@ use crate::tree::directories::{Directory, MkdirPolicy};
 use crate::tree::failure::{EntryError, Failure, TreeError};
 use crate::tree::forecast::Forecast;
 use crate::tree::metadata::mode;
-use crate::tree::name::{Shown, has_temporary, split};
+use crate::tree::name::{Escaped, has_temporary, split};
 use crate::tree::place::IsOnlyEntry;
 use crate::tree::sent::SentAs;
 use crate::tree::store::{Done, Store};
@@ -36,7 +36,7 @@ impl Receiver {
                     unpacked.skipped += 1;
                     match entry.header.kind {
                         EntryKind::Offered => unpacked.offered.held.add(entry.header.size),
-                        EntryKind::InlineFile => unpacked.sent_in_vain.add(entry.header.size),
+                        EntryKind::InlineFile => unpacked.sent_needlessly.add(entry.header.size),
                         _ => {}
                     }
                 }
@@ -76,7 +76,7 @@ impl Receiver {
         let text = format!(
             "{ROOT_CHANGED}the file system that was mounted at {} inside the destination is gone; mount it again, or \
              cancel the transfer and start a new one",
-            Shown(point)
+            Escaped(point)
         );
         let (path, code) = (Vec::new(), Code::Draining);
         Err(TreeError::Destination(Failure { path, object: None, code, text, left_out: false }))
@@ -86,7 +86,7 @@ impl Receiver {
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, EntryError>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
             if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
-                self.note(&Shown(entry.content).to_string());
+                self.note(&Escaped(entry.content).to_string());
             }
             return Ok(Ok(Done::Duplicate));
         }
@@ -100,7 +100,7 @@ impl Receiver {
         self.sent.insert(entry.name, SentAs::of(entry.header.kind));
         self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
         if entry.header.kind == EntryKind::Failed {
-            let text = format!("{} (at the sender)", Shown(entry.content));
+            let text = format!("{} (at the sender)", Escaped(entry.content));
             let (path, left_out) = (entry.name.to_vec(), entry.header.flags & FLAG_LEFT_OUT != 0);
             return Ok(Ok(Done::SenderFailure(Failure {
                 path,

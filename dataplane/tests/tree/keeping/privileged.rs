@@ -43,7 +43,7 @@ impl Trees {
     }
 
     fn scanner(&self, tree: TreeOptions) -> Scanner {
-        Scanner::new(source(self.from.join("")), Filters::default(), Limits::default()).treating(tree)
+        Scanner::new(source(self.from.join("")), Filters::default(), Limits::default()).with_options(tree)
     }
 
     fn privileged(&self, tree: TreeOptions) -> Receiver {
@@ -105,7 +105,7 @@ fn an_unprivileged_export_does_not_reveal_trusted_attributes_and_none_are_remove
         let base = Base::Export(Arc::new(OwnedFd::from(File::open(&trees.from).unwrap()).into()));
         let scanner =
             Scanner::new(vec![Source { base, path: vec![] }], Filters::default(), Limits::default());
-        let notes = notes(scanner.treating(TREE), trees.privileged(TREE));
+        let notes = notes(scanner.with_options(TREE), trees.privileged(TREE));
         assert!(notes.contains("any trusted.* attributes were left out"), "{notes}");
         trees.arrived()
     };

@@ -114,7 +114,8 @@ fn a_sole_file_is_counted_under_any_destination_name() {
         for tree in [TreeOptions::DRY_RUN, TreeOptions::NONE] {
             let mut receiver = receiver_with(space.path().join("new/other"), Options::of(tree)).unwrap();
             receiver.count_changes(None);
-            let scanner = Scanner::new(source(&from), Filters::default(), Limits::default()).treating(tree);
+            let scanner =
+                Scanner::new(source(&from), Filters::default(), Limits::default()).with_options(tree);
             assert_eq!(counts(&deliver_with_replies(scanner, receiver).totals.changes), expected);
         }
     }

@@ -1,5 +1,5 @@
 //! Simulated reconfiguration: members propose epochs with other protocols and members.
-use dwcp_consensus::{Input, MILLISECOND, Plan, ProtocolKind, ReplicaId};
+use dwcp_consensus::{EpochConfig, Input, MILLISECOND, ProtocolKind, ReplicaId};
 
 use super::{Event, World};
 use crate::node::InstanceId;
@@ -18,7 +18,7 @@ impl World {
             let proposal = if is_correct || self.rng.chance(500) { &epoch_config } else { &other };
             for instance in 0..self.nodes[node].instances.len() {
                 let incarnation = self.nodes[node].instances[instance].incarnation;
-                self.input(InstanceId { node, instance }, incarnation, Input::Succeed(proposal.clone()));
+                self.input(InstanceId { node, instance }, incarnation, Input::ProposeEpoch(proposal.clone()));
             }
         }
         if !self.is_calm() {
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Draws a random protocol, and often adds or removes a member.
-    fn successor(&mut self, newest: &Plan) -> Plan {
+    fn successor(&mut self, newest: &EpochConfig) -> EpochConfig {
         let mut members: Vec<u16> = newest.members.iter().map(|member| member.replica.0).collect();
         if self.rng.chance(600) {
             members = self.with_one_changed(members);
@@ -65,7 +65,8 @@ impl World {
         let inviting = &self.nodes[by.node].instances[by.instance];
         let Some(anchor) = inviting.replica.as_ref().map(|replica| replica.anchor().clone()) else { return };
         for node in 0..self.nodes.len() {
-            let is_new = self.nodes[node].anchor.is_none() && anchor.plan.contains(ReplicaId(node as u16));
+            let is_new =
+                self.nodes[node].anchor.is_none() && anchor.epoch_config.contains(ReplicaId(node as u16));
             if is_new {
                 self.nodes[node].anchor = Some(anchor.clone());
                 self.summary.joined += 1;
@@ -75,8 +76,8 @@ impl World {
         }
     }
 
-    pub(super) fn newest_plan(&self) -> Option<Plan> {
+    pub(super) fn newest_plan(&self) -> Option<EpochConfig> {
         let replicas = self.correct().filter_map(|node| node.instances[0].replica.as_ref());
-        replicas.map(|replica| replica.plan()).max_by_key(|epoch_config| epoch_config.epoch).cloned()
+        replicas.map(|replica| replica.epoch_config()).max_by_key(|epoch_config| epoch_config.epoch).cloned()
     }
 }

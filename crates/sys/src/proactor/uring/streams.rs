@@ -8,17 +8,17 @@ use nix::errno::Errno;
 
 use crate::proactor::ledger::OpTable;
 use crate::proactor::operations::{Key, Kind, Operation};
-use crate::proactor::paths::{LARGE_BYTES, LOW_WATER_BYTES, Paths, ReceivePath, SendPath};
+use crate::proactor::paths::{IoModes, LARGE_BYTES, LOW_WATER_BYTES, ReceiveMode, SendMode};
 use crate::socket;
 
 pub(super) struct Streams {
-    paths: Paths,
+    paths: IoModes,
     /// Whether the kernel supports SEND_ZC with usage reports.
     supports_zero_copy: bool,
 }
 
 impl Streams {
-    pub(super) fn new(paths: Paths, supports_zero_copy: bool) -> Streams {
+    pub(super) fn new(paths: IoModes, supports_zero_copy: bool) -> Streams {
         Streams { paths, supports_zero_copy }
     }
 
@@ -28,18 +28,18 @@ impl Streams {
             return false;
         }
         match self.paths.send() {
-            SendPath::Copy => false,
-            SendPath::Measured if operation.rest().length < LARGE_BYTES => false,
-            SendPath::Measured => {
+            SendMode::Copy => false,
+            SendMode::Measured if operation.rest().length < LARGE_BYTES => false,
+            SendMode::Measured => {
                 let entry = table.handles.entry(operation.slot);
                 let fd = &entry.fd;
                 entry.zero_copy.is_due(|| {
-                    let stats = socket::tcp_figures(fd).ok()?;
+                    let stats = socket::tcp_stats(fd).ok()?;
                     Some(Duration::from_micros(stats.rtt_us.into()))
                 })
             }
             // Only TCP sockets support it.
-            SendPath::ZeroCopy => socket::tcp_figures(&table.handles.entry(operation.slot).fd).is_ok(),
+            SendMode::ZeroCopy => socket::tcp_stats(&table.handles.entry(operation.slot).fd).is_ok(),
         }
     }
 
@@ -50,8 +50,8 @@ impl Streams {
         let entry = table.handles.entry(operation.slot);
         let wanted = match self.paths.receive() {
             // Never wait for more than the receive needs, because no further data may follow.
-            ReceivePath::LowWater if is_large => rest.min(LOW_WATER_BYTES),
-            ReceivePath::LowWater | ReceivePath::WaitAll => 1,
+            ReceiveMode::LowWater if is_large => rest.min(LOW_WATER_BYTES),
+            ReceiveMode::LowWater | ReceiveMode::WaitAll => 1,
         };
         if entry.low_water != wanted {
             if socket::set_receive_low_water(&entry.fd, wanted).is_err() {
@@ -122,7 +122,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::buffers::{BufferId, Pool, Span, Wish};
+    use crate::buffers::{BufferId, Pool, Preference, Span};
     use crate::proactor::Options;
     use crate::proactor::ledger::Request;
 
@@ -134,7 +134,7 @@ mod tests {
     /// A large send that is partly complete.
     fn begun() -> (OpTable, Key) {
         let options = Options { large_count: 1, small_count: 1, ..Options::default() };
-        let pool = Pool::map(options.large(), options.small(), Wish::Never).unwrap();
+        let pool = Pool::map(options.large(), options.small(), Preference::Never).unwrap();
         let mut table = OpTable::new(pool, &options);
         let (near, _far) = UnixStream::pair().unwrap();
         let (handle, _) = table.handles.insert(near.into()).unwrap();
