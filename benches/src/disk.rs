@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::peers::installed;
+use crate::reference_tools::installed;
 
 /// The pair's name in tables.
 pub(crate) const NAME: &str = "disk-ext4.b.img";

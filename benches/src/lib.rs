@@ -10,20 +10,20 @@
 //! over several rounds and compared by their ratio within a round, so machine load affects them all equally.
 //! `DWCP_BENCH_ROUNDS` and `DWCP_BENCH_MIB` set the rounds and the volume; `DWCP_BENCH_DATAPLANE` selects another build
 //! of the dataplane.
+pub mod blocking_copy;
+pub mod competing_flow;
 pub mod data;
 mod disk;
-pub mod far;
+pub mod emulated_link;
+pub mod full_node;
 pub mod http;
+pub mod loopback_pair;
 pub mod measure;
-pub mod neighbour;
 pub mod node;
-pub mod pair;
-pub mod peers;
-pub mod plain;
+pub mod reference_tools;
 pub mod report;
-pub mod road;
 pub mod scratch;
-pub mod site;
+pub mod wan_pair;
 
 /// A number from the environment.
 #[must_use]

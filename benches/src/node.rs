@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     Access, Attach, Attached, CONGESTION_AUTO, Command, Event, Export, Fairness, JobOptions, LINK_VERSION,
     Links, LogLevel, Outcome, Peer, PlanEnd, SendJob, Setup, Transport,
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, Producer, RECORD_BYTES_MAX, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_sys::link::{Link, send_message};
+use dwcp_sys::ipc::{Link, send_message};
 use dwcp_sys::shm::Part;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};

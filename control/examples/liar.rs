@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context as _, Result};
 
-#[path = "../tests/support/liar.rs"]
+#[path = "../tests/support/byzantine.rs"]
 mod liar;
 
 fn main() -> Result<()> {

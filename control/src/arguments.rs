@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Parser;
 use dwcp_config::Config;
-use dwcp_sys::directory::{self, RUNTIME_MODE, STATE_MODE};
 use dwcp_sys::identity::STATE_DIRECTORY;
+use dwcp_sys::state_dir::{self, RUNTIME_MODE, STATE_MODE};
 
-use crate::stopped::BackupCommand;
+use crate::offline_backup::BackupCommand;
 
 /// The DWCP control daemon: serves the HTTP API, manages transfers and monitors health
 #[derive(Debug, Parser)]
@@ -109,7 +109,7 @@ fn runtime_dir(wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
 
 fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
     let shown = directory.display();
-    if let Some(trouble) = directory::make(directory, mode).with_context(|| format!("cannot use {shown}"))? {
+    if let Some(trouble) = state_dir::make(directory, mode).with_context(|| format!("cannot use {shown}"))? {
         tracing::warn!(component = "control", directory = %shown, "{trouble}");
     }
     Ok(())
@@ -117,6 +117,6 @@ fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
 
 /// The dataplane's sockets in the runtime directory.
 const DATAPLANE_SOCKETS: [&str; 3] =
-    ["dataplane.sock", dwcp_abi::link::STREAM_SOCKET, dwcp_abi::link::PATHS_SOCKET];
+    ["dataplane.sock", dwcp_abi::ipc::STREAM_SOCKET, dwcp_abi::ipc::PATHS_SOCKET];
 /// The job store, in the state directory.
 pub(crate) const STORE_NAME: &str = "control.db";

@@ -9,7 +9,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-use crate::journal::{Journal, JournalLayer};
+use crate::log_buffer::{Journal, JournalLayer};
 
 /// The default `component` of log records.
 pub(crate) const COMPONENT: &str = "control";

@@ -1,32 +1,32 @@
 //! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
 //! payload never passes through it. This file starts and stops its threads and tasks.
-mod access;
+mod affinity;
+mod api_keys;
 mod app;
 mod arguments;
 mod certificates;
 mod cluster;
-mod cores;
 mod draining;
-mod figures;
+mod gossip;
 mod health;
 mod history;
 mod http;
 mod incoming;
+mod ipc;
 mod jobs;
-mod journal;
-mod link;
-mod links;
 mod log;
+mod log_buffer;
 mod metrics;
 mod monitor;
-mod paths;
+mod nic_speed;
+mod offline_backup;
+mod path_status;
 mod peers;
 mod recovery;
 mod roots;
 mod settings;
-mod stopped;
+mod stats;
 mod store;
-mod sync;
 mod tokens;
 mod tunnels;
 
@@ -44,7 +44,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::app::App;
 use crate::arguments::{Arguments, Locations};
 use crate::draining::DrainMark;
-use crate::journal::Journal;
+use crate::log_buffer::Journal;
 use crate::settings::{Settings, Sources};
 
 fn main() -> ExitCode {
@@ -90,8 +90,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_backup_command(command: stopped::BackupCommand, arguments: &Arguments) -> ExitCode {
-    let output = stopped::take(command, &arguments.state_dir)
+fn run_backup_command(command: offline_backup::BackupCommand, arguments: &Arguments) -> ExitCode {
+    let output = offline_backup::take(command, &arguments.state_dir)
         .and_then(|verdict| serde_json::to_string(&verdict).map_err(anyhow::Error::from));
     match output {
         Ok(verdict) => {
@@ -172,7 +172,7 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
     app.tokens = std::sync::Mutex::new(tokens);
     let app = Arc::new(app);
     tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
-    let link = link::start(Arc::clone(&app), places.dataplane_socket.clone()).context("link thread")?;
+    let link = ipc::start(Arc::clone(&app), places.dataplane_socket.clone()).context("link thread")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
     let result = runtime.block_on(serve(&app, &places));
     if result.is_ok() {
@@ -207,11 +207,11 @@ async fn serve(app: &Arc<App>, places: &Locations) -> anyhow::Result<()> {
     let notifier = Arc::new(Notifier::from_environment());
     let _listeners = http::start(app, places).await?;
     app.save_last_good();
-    cluster::resuming::start(app).await;
-    tokio::spawn(cluster::adapt::run(Arc::clone(app)));
-    tokio::spawn(cluster::common::run(Arc::clone(app)));
-    tokio::spawn(cluster::seconding::run(Arc::clone(app)));
-    tokio::spawn(sync::run(Arc::clone(app)));
+    cluster::rejoin::start(app).await;
+    tokio::spawn(cluster::protocol_switch::run(Arc::clone(app)));
+    tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
+    tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
+    tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(&notifier)));
     notifier.send("READY=1");
     loop {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use dwcp_sys::service::Notifier;
 
+use crate::affinity::Cores;
 use crate::app::App;
-use crate::cores::Cores;
-use crate::figures::Figures;
 use crate::history::Retention;
+use crate::stats::Figures;
 
 /// Runs until the process ends.
 pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
@@ -35,7 +35,7 @@ pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
                 continue;
             }
             _ = links.tick() => {
-                let found = crate::links::read(std::path::Path::new(crate::links::ROOT));
+                let found = crate::nic_speed::read(std::path::Path::new(crate::nic_speed::ROOT));
                 app.lock().links = found;
             }
             () = due(&app) => {}

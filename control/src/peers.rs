@@ -2,14 +2,14 @@
 //! dataplane cannot make the table grow.
 use std::collections::BTreeMap;
 
-use dwcp_abi::link::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
+use dwcp_abi::ipc::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
 use dwcp_api::{BreakerState, PathLimit, PathMode, PeerFigures, PeerPath, PeerState, Timestamp};
 use dwcp_config::Config;
 
 use crate::health::FromPolicy;
 use crate::history::{Allocation, Scope};
 use crate::jobs::{BreakerStats, Now};
-use crate::paths::Decided;
+use crate::path_status::Decided;
 
 /// All configured peers.
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl Peers {
         let Some(known) = self.known.get_mut(name) else { return };
         known.path = Some(PeerPath {
             mode: if path.internet { PathMode::Internet } else { PathMode::Datacenter },
-            limit: crate::paths::limit(path.limit),
+            limit: crate::path_status::limit(path.limit),
             rtt_us: path.rtt_us,
             rtt_min_us: path.rtt_min_us,
             resent_share: f64::from(path.resent_millionths) / 1e6,
@@ -295,7 +295,7 @@ mod tests {
         let measured = PathStats {
             peer: b"paris",
             internet: true,
-            limit: dwcp_abi::link::PathLimit::Configured,
+            limit: dwcp_abi::ipc::PathLimit::Configured,
             rtt_us: 1,
             rtt_min_us: 1,
             resent_millionths: 0,

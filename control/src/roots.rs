@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use dwcp_abi::link::PinPaths;
+use dwcp_abi::ipc::PinPaths;
 use dwcp_api::{Direction, PathText};
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, PathClient, Role, Storing};
 use tokio::sync::oneshot;

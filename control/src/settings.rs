@@ -1,6 +1,6 @@
 //! Loads the configuration from files, operator overrides, cluster settings and the environment. It is loaded at
 //! startup and reloaded on SIGHUP or over HTTP; an invalid reload changes nothing. Overrides are written atomically.
-mod lists;
+mod diff;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -338,7 +338,7 @@ impl Settings {
         };
         let immediate = changed.iter().filter(|key| key.applies == Applies::Reload);
         let mut changes: Vec<KeyChange> = changed.iter().map(one).collect();
-        changes.extend(lists::changes(&before.config, &self.config));
+        changes.extend(diff::changes(&before.config, &self.config));
         let entries = changes[changed.len()..].iter().map(|change| change.key.clone());
         ConfigChange {
             schema: ConfigChange::SCHEMA,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dwcp_abi::link::{TunnelPeerStats, TunnelState as State, TunnelStats as Figures};
+use dwcp_abi::ipc::{TunnelPeerStats, TunnelState as State, TunnelStats as Figures};
 use dwcp_api::{Timestamp, TunnelFigures, TunnelOrigin, TunnelPeer, TunnelState};
 use dwcp_config::{Config, Tunnel};
 

@@ -1,6 +1,6 @@
 //! Clusters of real controls over TLS: init, join, consensus, recovery from `kill -9`, protocol changes and leaving.
 //! Each control listens on its own loopback address.
-#[path = "support/liar.rs"]
+#[path = "support/byzantine.rs"]
 mod liar;
 mod support;
 

@@ -3,7 +3,7 @@ mod support;
 
 use std::sync::atomic::Ordering;
 
-use dwcp_abi::link::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerStats};
+use dwcp_abi::ipc::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerStats};
 use serde_json::Value;
 use support::dataplane::{FakeDataplane, Received};
 use support::{Site, wait_for};
@@ -276,7 +276,7 @@ fn drain_refuses_transfers_until_it_ends() {
     assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", support::ORDER).status, 503);
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains("draining"), "{}", ready.text());
-    dataplane.finish(id, 1, dwcp_abi::link::Outcome::Done);
+    dataplane.finish(id, 1, dwcp_abi::ipc::Outcome::Done);
     wait_for("drained", || (control.get("/api/v1/dwcp/drain").json()["drained"] == true).then_some(()));
     assert_eq!(control.get("/api/v1/dwcp/status").json()["drained"], true);
     // A drain also waits for peers' transfers and connections, which a stop would cut off too.

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
-use dwcp_abi::link::{FOR_PEERS_DSCP, Outcome};
+use dwcp_abi::ipc::{FOR_PEERS_DSCP, Outcome};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
 use nix::sys::socket::{setsockopt, sockopt};
 use support::dataplane::{FakeDataplane, Received};

@@ -1,7 +1,7 @@
 //! Transfers that peers start: the API, the audit log and the metrics, across a crash of control.
 mod support;
 
-use dwcp_abi::link::{Event, Outcome};
+use dwcp_abi::ipc::{Event, Outcome};
 use serde_json::{Value, json};
 use support::dataplane::{FakeDataplane, Received};
 use support::incoming::{ended, running};

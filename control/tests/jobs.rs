@@ -4,9 +4,9 @@ mod support;
 use std::os::unix::net::UnixListener;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Counts, Event, JobProgress, JobState, LaneChange, Outcome};
+use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, LaneChange, Outcome};
 use dwcp_abi::wire::{JobChanges, TreeOptions};
-use dwcp_sys::link::{Link, receive_message};
+use dwcp_sys::ipc::{Link, receive_message};
 use nix::sys::signal::Signal;
 use support::dataplane::{FakeDataplane, Received};
 use support::{ORDER, Site, wait_for};

@@ -51,7 +51,7 @@ fn the_page_fills_itself_and_shows_names_as_text() {
     dataplane.next();
     let dry_run = ORDER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
     assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", &dry_run).status, 201);
-    dataplane.emit(0, &dwcp_abi::link::Event::Incoming(support::incoming::running(1)));
+    dataplane.emit(0, &dwcp_abi::ipc::Event::Incoming(support::incoming::running(1)));
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");
     let Some(document) = opened(&control) else { return };

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use support::dataplane::{FakeDataplane, Received};
 use support::{Control, ORDER, Site, wait_for};
 

@@ -2,7 +2,7 @@
 //! the dataplane's statistics.
 mod support;
 
-use dwcp_abi::link::{Event, TunnelPeerStats, TunnelState, TunnelStats};
+use dwcp_abi::ipc::{Event, TunnelPeerStats, TunnelState, TunnelStats};
 use support::dataplane::FakeDataplane;
 use support::{Control, Response, Site, wait_for};
 

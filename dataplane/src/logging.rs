@@ -2,7 +2,7 @@
 //! `monitoring.log_level`, which control sends with each configuration, unless `DWCP_LOG_LEVEL` is set.
 use std::sync::OnceLock;
 
-use dwcp_abi::link::LogLevel;
+use dwcp_abi::ipc::LogLevel;
 use dwcp_log::Stream;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;

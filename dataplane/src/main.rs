@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dwcp_dataplane::link::{Manager, Paths, serve};
+use dwcp_dataplane::ipc::{Manager, Paths, serve};
 use dwcp_dataplane::listeners::Listeners;
 use dwcp_dataplane::logging;
 use dwcp_sys::identity::STATE_DIRECTORY;

@@ -9,7 +9,7 @@ use dwcp_abi::wire::rdma::PairEnd;
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Device, PathOptions, PortRequest, Prepared, RdmaError, SharedReceives};
 
-use crate::door::PeerName;
+use crate::connector::PeerName;
 
 /// The RDMA configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,10 +30,10 @@ pub const DISABLED: &str = "transport.enable_rdma is false";
 impl RdmaConfig {
     /// Converts an IPC message.
     #[must_use]
-    pub fn from_message(message: &dwcp_abi::link::Rdma<'_>) -> Self {
+    pub fn from_message(message: &dwcp_abi::ipc::Rdma<'_>) -> Self {
         let device = String::from_utf8_lossy(message.device).into_owned();
         let refusal = (!message.wanted).then_some(DISABLED);
-        let dwcp_abi::link::Rdma { port, traffic_class, service_level, pkey_index, .. } = *message;
+        let dwcp_abi::ipc::Rdma { port, traffic_class, service_level, pkey_index, .. } = *message;
         Self { refusal, device, port, path: PathOptions { traffic_class, service_level, pkey_index } }
     }
 
@@ -62,7 +62,7 @@ struct State {
 
 impl Default for Rdma {
     fn default() -> Self {
-        let config = RdmaConfig::disabled(crate::features::NO_CONFIG);
+        let config = RdmaConfig::disabled(crate::kernel_features::NO_CONFIG);
         Self(Mutex::new(State {
             config,
             devices: Vec::new(),

@@ -15,7 +15,7 @@ use dwcp_abi::bpf::{
 };
 use dwcp_ebpf::{
     class::{Classification, class_of, flow_key},
-    departure::{Departure, departure},
+    edt::{Departure, departure},
     parse::{self, Kind, PROTOCOL_UDP, Packet, ParseError, ParsedHeaders, Segment},
 };
 

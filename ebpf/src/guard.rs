@@ -9,7 +9,7 @@ use aya_ebpf::{
 };
 use dwcp_abi::bpf::{GuardRules, Guarded};
 use dwcp_ebpf::{
-    bucket,
+    gcra,
     parse::{Kind, PROTOCOL_TCP, ParsedHeaders},
 };
 
@@ -44,14 +44,14 @@ fn check_source(source: &[u32; 4], rules: &GuardRules) -> Guarded {
     // Use jiffies: the verifier inlines this helper as one memory read, while any clock is a call.
     // SAFETY: reads a counter.
     let now_ns = unsafe { bpf_jiffies64() } * rules.tick_ns;
-    let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(bucket::slot(source)) else { return Guarded::Stranger };
+    let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(gcra::slot(source)) else { return Guarded::Stranger };
     // SAFETY: an array slot is valid for the whole run. Two CPUs that race on one bucket may both get its last token.
-    if !bucket::take(unsafe { &mut *spent }, now_ns, rules.source_gap_ns) {
+    if !gcra::take(unsafe { &mut *spent }, now_ns, rules.source_gap_ns) {
         return Guarded::SourceRate;
     }
     let Some(spent) = maps::DWCP_TOTAL.get_ptr_mut(0) else { return Guarded::Stranger };
     // SAFETY: this is the current CPU's slot, which is valid for the whole run and has no concurrent writer.
-    if bucket::take(unsafe { &mut *spent }, now_ns, rules.total_gap_ns) {
+    if gcra::take(unsafe { &mut *spent }, now_ns, rules.total_gap_ns) {
         Guarded::Stranger
     } else {
         Guarded::TotalRate

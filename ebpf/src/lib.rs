@@ -3,8 +3,8 @@
 //! kernel, and tests call it on the host. It accesses no maps and has no `unsafe` code.
 #![cfg_attr(not(test), no_std)]
 
-pub mod bucket;
 pub mod class;
-pub mod departure;
-pub mod pace;
+pub mod edt;
+pub mod gcra;
+pub mod pacing;
 pub mod parse;

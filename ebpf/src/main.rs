@@ -17,7 +17,7 @@ mod guard;
 #[cfg(target_arch = "bpf")]
 mod maps;
 #[cfg(target_arch = "bpf")]
-mod socket;
+mod sockops;
 
 /// The licence declared to the kernel. None of the helpers used here requires a particular one.
 #[cfg(target_arch = "bpf")]

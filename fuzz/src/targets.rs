@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, Names};
-use dwcp_abi::{disk, link, wire};
+use dwcp_abi::{disk, ipc, wire};
 use dwcp_consensus::{ProtocolKind, reencoded};
 use dwcp_crdt::{
     Entry, Message, NodeContext, NodeId, Offer, Section, Source, Spans, Stamp, SyncRequest, SyncResponse,
@@ -99,13 +99,13 @@ const WIRE: &[Check] = values![
 ];
 
 const LINK: &[Check] = values![
-    link::Setup<'_>,
-    link::Attached,
-    link::AttachError<'_>,
-    link::Command<'_>,
-    link::Event<'_>,
-    link::BaselineObject<'_>,
-    link::StreamHello,
+    ipc::Setup<'_>,
+    ipc::Attached,
+    ipc::AttachError<'_>,
+    ipc::Command<'_>,
+    ipc::Event<'_>,
+    ipc::BaselineObject<'_>,
+    ipc::StreamHello,
     disk::VersionNote<'_>,
 ];
 

@@ -4,7 +4,7 @@ use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::disk::{
     CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, VersionNote, written_runs,
 };
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     Access, Attach, Attached, BaselineObject, Baselines, BaselinesQuery, CancelJob, Class, Command, Counts,
     Event, Export, FetchJob, ForgetJob, GuardMode, JobFinished, JobOptions, JobProgress, JobState, Kernel,
     LaneChange, Outcome, PathLimit, PathStats, Peer, PlanEnd, Rdma, RingReset, Selector, SelectorKind,
@@ -143,13 +143,13 @@ fn ipc_messages() {
         Command<'_>: Command::Cancel(CancelJob { job: 1 }),
         Command<'_>: Command::Forget(ForgetJob { job: 1 }),
         Command<'_>: Command::Snapshot(Snapshot { token: 1 }),
-        Command<'_>: Command::Pause(dwcp_abi::link::PauseJob { job: 1 }),
+        Command<'_>: Command::Pause(dwcp_abi::ipc::PauseJob { job: 1 }),
         Command<'_>: Command::Baselines(BaselinesQuery { token: 1, keep_bytes: 2, unused_s: 3, path: b"/a" }),
-        Command<'_>: Command::Share(dwcp_abi::link::ShareJob { job: 1, share: JobShare::default() }),
-        Command<'_>: Command::Ping(dwcp_abi::link::Ping { token: 1, peer }),
+        Command<'_>: Command::Share(dwcp_abi::ipc::ShareJob { job: 1, share: JobShare::default() }),
+        Command<'_>: Command::Ping(dwcp_abi::ipc::Ping { token: 1, peer }),
         Event<'_>: Event::Progress(progress),
-        Event<'_>: Event::IncomingEnded(dwcp_abi::link::IncomingEnded {
-            job: dwcp_abi::link::IncomingJob {
+        Event<'_>: Event::IncomingEnded(dwcp_abi::ipc::IncomingEnded {
+            job: dwcp_abi::ipc::IncomingJob {
                 serial: 1,
                 peer,
                 job: 2,
@@ -173,7 +173,7 @@ fn ipc_messages() {
         Event<'_>: Event::Lane(LaneChange { peer, up: true, lanes: 3, encrypted: true, stood_ms: 5, text }),
         Event<'_>: Event::SnapshotEnd(SnapshotEnd { token: 1 }),
         Event<'_>: Event::RingReset(RingReset { count: 1 }),
-        Event<'_>: Event::Decision(dwcp_abi::link::PathDecision {
+        Event<'_>: Event::Decision(dwcp_abi::ipc::PathDecision {
             peer,
             internet: true,
             congestion: 1,
@@ -205,12 +205,12 @@ fn ipc_messages() {
             objects: b"o",
         }),
         BaselineObject<'_>: BaselineObject { versions: 1, packed: 2, bytes: 3, kept_at_s: 4, used_at_s: 5, path: b"/a" },
-        Event<'_>: Event::Pong(dwcp_abi::link::Pong { token: 1, rtt_ns: 2, text }),
-        Event<'_>: Event::Tunnel(dwcp_abi::link::TunnelStats {
+        Event<'_>: Event::Pong(dwcp_abi::ipc::Pong { token: 1, rtt_ns: 2, text }),
+        Event<'_>: Event::Tunnel(dwcp_abi::ipc::TunnelStats {
             listen: b"127.0.0.1:1",
             peer,
             target: b"db:5432",
-            state: dwcp_abi::link::TunnelState::Failed,
+            state: dwcp_abi::ipc::TunnelState::Failed,
             open: 1,
             opened: 2,
             refused: 3,
@@ -225,7 +225,7 @@ fn ipc_messages() {
 fn setup_messages() {
     let mut rng = Rng::new(3);
     let transport = Transport {
-        links: dwcp_abi::link::Links::Hybrid,
+        links: dwcp_abi::ipc::Links::Hybrid,
         min_streams: 1,
         initial_streams: 2,
         max_streams: 3,
@@ -249,8 +249,8 @@ fn setup_messages() {
         baseline_chain_max: 10,
         baseline_interval_s: 300,
         dictionary_interval_s: 86_400,
-        fairness: dwcp_abi::link::Fairness::Fair,
-        log_level: dwcp_abi::link::LogLevel::Trace,
+        fairness: dwcp_abi::ipc::Fairness::Fair,
+        log_level: dwcp_abi::ipc::LogLevel::Trace,
     };
     let export =
         Export { name: b"e", path: b"/e", access: Access::ReadWrite, peers: b"\x01\0b", privileged: true };
@@ -290,7 +290,7 @@ fn setup_messages() {
         Setup<'_>: Setup::Class(class),
         Setup<'_>: Setup::Selector(selector),
         Setup<'_>: Setup::Rdma(Rdma { wanted: true, device: b"mlx5_0", port: 1, pkey_index: 2, service_level: 3, traffic_class: 4 }),
-        Setup<'_>: Setup::Admission(dwcp_abi::link::Admission { open: true }),
+        Setup<'_>: Setup::Admission(dwcp_abi::ipc::Admission { open: true }),
         Setup<'_>: Setup::Attach(attach),
         Setup<'_>: Setup::Transport(transport),
         Setup<'_>: Setup::Peer(peer),
@@ -352,7 +352,7 @@ fn headers_envelopes_and_lists() {
         let whole: usize = strings(&bytes).filter_map(Result::ok).map(<[u8]>::len).sum();
         assert!(whole <= bytes.len(), "a list has more bytes than there are");
         if let Ok(length) = envelope(&bytes) {
-            assert!(length <= dwcp_abi::link::ENVELOPE_MAX);
+            assert!(length <= dwcp_abi::ipc::ENVELOPE_MAX);
         }
     }
 }

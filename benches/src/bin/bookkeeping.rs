@@ -11,9 +11,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, Shape, defaults};
-use dwcp_benches::pair::Pair;
-use dwcp_benches::peers::installed;
+use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 use serde_json::json;

@@ -1,5 +1,5 @@
 //! `bench codecs`: compresses every object of `../shared/data/hde` in 512 KiB blocks with each codec. This yields the
-//! cost model's initial estimates (`crates/hde/src/cost.rs`) and the overhead on incompressible data. It measures one
+//! cost model's initial estimates (`crates/hde/src/cost_model.rs`) and the overhead on incompressible data. It measures one
 //! thread's CPU time and takes a minute on an idle machine. An argument selects the objects whose name contains it;
 //! `DWCP_BENCH_LEVEL_MAX` skips the slower Zstandard levels.
 //!

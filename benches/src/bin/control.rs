@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_benches::http::Connection;
 use dwcp_benches::measure::{median, peak_resident_bytes, process_cpu};
-use dwcp_benches::peers::free_port;
+use dwcp_benches::reference_tools::free_port;
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;

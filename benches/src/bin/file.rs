@@ -4,11 +4,11 @@
 //! only reads, sends, receives and writes, with a checksum on both sides. The *spliced* row shows the gain from minimal
 //! copying: its bytes stay in the kernel and are not checked.
 use anyhow::Result;
+use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, Shape};
-use dwcp_benches::pair::Pair;
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::{Scratch, same};
-use dwcp_benches::{peers, plain, setting};
+use dwcp_benches::{blocking_copy, reference_tools, setting};
 
 const SHAPES: &[(&str, Shape)] = &[
     ("dwcp clear, 1 lane, 1 worker", Shape { workers: 1, lanes: 1, cipher: Cipher::Clear }),
@@ -30,11 +30,11 @@ fn main() -> Result<()> {
     scratch.keep_free(2 * bytes + (512 << 20))?;
     let room = || scratch.fresh("to").and_then(|to| scratch.warm_free(bytes).map(|()| to));
     let mut variants: Vec<Variant<'_>> = vec![
-        ("iperf3 -P 1".to_owned(), Box::new(|| peers::iperf3(1, bytes))),
-        ("cp".to_owned(), Box::new(|| peers::copy(&source, &room()?, bytes))),
-        ("plain program".to_owned(), Box::new(|| plain::copy(&source, &room()?, bytes))),
-        ("spliced".to_owned(), Box::new(|| plain::splice_copy(&source, &room()?, bytes))),
-        ("rsync daemon".to_owned(), Box::new(|| peers::rsync(&source, &room()?, bytes))),
+        ("iperf3 -P 1".to_owned(), Box::new(|| reference_tools::iperf3(1, bytes))),
+        ("cp".to_owned(), Box::new(|| reference_tools::copy(&source, &room()?, bytes))),
+        ("plain program".to_owned(), Box::new(|| blocking_copy::copy(&source, &room()?, bytes))),
+        ("spliced".to_owned(), Box::new(|| blocking_copy::splice_copy(&source, &room()?, bytes))),
+        ("rsync daemon".to_owned(), Box::new(|| reference_tools::rsync(&source, &room()?, bytes))),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
     for &(label, shape) in SHAPES.iter().filter(|(label, _)| label.contains(&only)) {

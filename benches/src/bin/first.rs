@@ -11,15 +11,15 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
-use dwcp_abi::link::Transport;
+use dwcp_abi::ipc::Transport;
 use dwcp_benches::data;
-use dwcp_benches::far::WanPair;
+use dwcp_benches::emulated_link::{EmulatedLink, LINKS, LinkProfile, SLOW_LINK};
 use dwcp_benches::measure::Cost;
 use dwcp_benches::node::defaults;
 use dwcp_benches::report::{Report, Variant};
-use dwcp_benches::road::{EmulatedLink, LINKS, LinkProfile, SLOW_LINK};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
+use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::{Emulator, unavailable};
 
 /// `Transport::codec` and its level.

@@ -12,12 +12,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use dwcp_benches::full_node::FullNode;
 use dwcp_benches::http::Connection;
 use dwcp_benches::measure::{median, process_cpu};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
-use dwcp_benches::site::FullNode;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 

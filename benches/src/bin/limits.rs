@@ -1,8 +1,8 @@
 //! `bench limits`: how closely a transfer over loopback reaches `transport.pacing_rate` (target: 0.9 to 1.03 of it).
 use anyhow::Result;
-use dwcp_abi::link::Transport;
+use dwcp_abi::ipc::Transport;
+use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, Shape};
-use dwcp_benches::pair::Pair;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 

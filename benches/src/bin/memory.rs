@@ -10,12 +10,12 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Result;
-use dwcp_benches::far::WanPair;
+use dwcp_benches::emulated_link::{EmulatedLink, LINKS};
+use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{BUFFER_BYTES, Cipher, Shape, defaults};
-use dwcp_benches::pair::Pair;
-use dwcp_benches::road::{EmulatedLink, LINKS};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
+use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::{Emulator, unavailable};
 use serde_json::{Value, json};
 

@@ -1,11 +1,11 @@
 //! `bench small`: sends 10,000 small files (133 MB) from tmpfs to tmpfs on the other node, and compares both sides'
 //! total CPU time with `cp -r` (target: at most 1.6 times) and the rsync daemon.
 use anyhow::Result;
+use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, Shape};
-use dwcp_benches::pair::Pair;
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::{Scratch, same};
-use dwcp_benches::{peers, setting};
+use dwcp_benches::{reference_tools, setting};
 
 const FILES: u64 = 10_000;
 const BYTES_MEAN: u64 = 13_300;
@@ -24,8 +24,11 @@ fn main() -> Result<()> {
     println!("bench small: {FILES} files, {:.1} MB", bytes as f64 / 1e6);
     scratch.keep_free(4 * bytes)?;
     let mut variants: Vec<Variant<'_>> = vec![
-        ("cp -r".to_owned(), Box::new(|| peers::copy(&source, &scratch.fresh("to")?, bytes))),
-        ("rsync daemon".to_owned(), Box::new(|| peers::rsync(&source, &scratch.fresh("to")?, bytes))),
+        ("cp -r".to_owned(), Box::new(|| reference_tools::copy(&source, &scratch.fresh("to")?, bytes))),
+        (
+            "rsync daemon".to_owned(),
+            Box::new(|| reference_tools::rsync(&source, &scratch.fresh("to")?, bytes)),
+        ),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
     for &(label, shape) in SHAPES.iter().filter(|(label, _)| label.contains(&only)) {

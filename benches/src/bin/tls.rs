@@ -1,7 +1,7 @@
 //! `bench tls`: goodput of the same transfer with and without encryption. Target: at least half.
 use anyhow::Result;
+use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, Shape};
-use dwcp_benches::pair::Pair;
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;

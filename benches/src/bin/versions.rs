@@ -14,13 +14,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dwcp_benches::data::{self, Pair};
-use dwcp_benches::far::WanPair;
+use dwcp_benches::emulated_link::{
+    EmulatedLink, LinkProfile, SECOND, SHARED_LINK, SLOW_LINK, rsync_daemon, start,
+};
 use dwcp_benches::measure::median;
-use dwcp_benches::peers::installed;
+use dwcp_benches::reference_tools::installed;
 use dwcp_benches::report::load;
-use dwcp_benches::road::{EmulatedLink, LinkProfile, SECOND, SHARED_LINK, SLOW_LINK, rsync_daemon, start};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
+use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::{Emulator, unavailable};
 
 /// The result of sending one version by one method.

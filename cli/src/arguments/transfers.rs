@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use dwcp_api::{IncomingId, Priority, STREAM_PATH, TransferId, TransferQuery, TransferState};
 
 use crate::filters::Filters;
-use crate::keep::PreserveFlags;
+use crate::preserve::PreserveFlags;
 
 /// Arguments of `send`.
 #[derive(Debug, Args)]

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{BackupVerdict, Timestamp};
-use dwcp_sys::sealed::{self, Sealer};
+use dwcp_sys::encrypted_file::{self, Sealer};
 
-use super::stopped;
+use super::offline_backup;
 use crate::arguments::{Backup, Restore};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -30,7 +30,7 @@ pub(super) async fn back_up(context: &Context, command: Backup) -> Result<Code, 
         Backup::Verify { file, passphrase_file } => {
             let copy = read(&file, passphrase_file.as_deref())?;
             let verdict = match context.is_stopped() {
-                true => stopped::judge(&file, &copy)?,
+                true => offline_backup::judge(&file, &copy)?,
                 false => offer(context, &file, copy, true).await?,
             };
             show(context, &file, &verdict)
@@ -92,8 +92,8 @@ pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code,
     let copy = read(&input, passphrase_file.as_deref())?;
     let is_stopped = context.is_stopped();
     let verdict = match (is_stopped, dry_run) {
-        (true, true) => stopped::judge(&input, &copy)?,
-        (true, false) => stopped::restore(&input, &copy, state_dir)?,
+        (true, true) => offline_backup::judge(&input, &copy)?,
+        (true, false) => offline_backup::restore(&input, &copy, state_dir)?,
         (false, _) => offer(context, &input, copy, dry_run).await?,
     };
     show(context, &input, &verdict)?;
@@ -128,10 +128,12 @@ fn read(file: &Path, passphrase_file: Option<&Path>) -> Result<Vec<u8>, CliError
     let copy = std::fs::read(file)
         .map_err(|error| CliError::general(format!("{} cannot be read: {error}", file.display())))?;
     match passphrase_file {
-        None if sealed::is_sealed(&copy) => Err(CliError::usage(format!("{} is encrypted", file.display()))
-            .with_hint("specify its passphrase with --passphrase-file FILE")),
+        None if encrypted_file::is_sealed(&copy) => {
+            Err(CliError::usage(format!("{} is encrypted", file.display()))
+                .with_hint("specify its passphrase with --passphrase-file FILE"))
+        }
         None => Ok(copy),
-        Some(passphrase_file) => sealed::open(copy, &passphrase(passphrase_file)?)
+        Some(passphrase_file) => encrypted_file::open(copy, &passphrase(passphrase_file)?)
             .map_err(|error| CliError::general(format!("{} cannot be opened: {error}", file.display()))),
     }
 }
@@ -200,7 +202,7 @@ fn backup_at(file: PathBuf) -> Option<BackupFile> {
     let metadata = std::fs::metadata(&file).ok().filter(std::fs::Metadata::is_file)?;
     let mut head = Vec::new();
     File::open(&file).ok()?.take(SQLITE.len() as u64).read_to_end(&mut head).ok()?;
-    let is_sealed = sealed::is_sealed(&head);
+    let is_sealed = encrypted_file::is_sealed(&head);
     let at = Timestamp::from(metadata.modified().ok()?);
     (is_sealed || head == SQLITE).then_some(BackupFile { file, bytes: metadata.len(), is_sealed, at })
 }

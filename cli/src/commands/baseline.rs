@@ -5,7 +5,7 @@ use crate::arguments::{Baseline, Prune};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
-use crate::remote::local;
+use crate::remote_path::local;
 use crate::table::{Align, Table};
 use crate::units;
 

@@ -1,9 +1,9 @@
 //! `dwcp bench io`: measures the kernel's I/O methods and shows which ones the dataplane uses. It needs no daemon and
 //! sends only over loopback.
-use dwcp_sys::proactor::{Options, Proactor, ReceiveMode};
-use dwcp_sys::trial::{
+use dwcp_sys::io_calibration::{
     IoMode, Measurement, TrialError, busy_polling, decide, measure, median, remembered, zero_copy_receive,
 };
+use dwcp_sys::proactor::{Options, Proactor, ReceiveMode};
 use serde::Serialize;
 
 use crate::arguments::Bench;

@@ -1,7 +1,7 @@
 //! `dwcp cert`: lists, shows and checks the certificates of the HTTPS interface.
 use dwcp_api::{CertificateFigures, CertificateFinding, CertificateList, CertificateVerdict};
 
-use super::renew;
+use super::cert_renew;
 use crate::arguments::Cert;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -10,7 +10,7 @@ use crate::table::{Align, Table};
 
 pub(super) async fn run(context: &Context, command: Cert) -> Result<Code, CliError> {
     if let Cert::Renew(arguments) = command {
-        return renew::run(context, &arguments).await;
+        return cert_renew::run(context, &arguments).await;
     }
     let mut list = context.client()?.certificates().await?;
     if let Cert::Show { name: Some(name) } = &command {

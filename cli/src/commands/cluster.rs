@@ -44,7 +44,7 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
             }
         }
         Cluster::List => show(context, &client.cluster_members().await?)?,
-        Cluster::State => super::state::nodes(context).await?,
+        Cluster::State => super::cluster_state::nodes(context).await?,
         Cluster::Token => token(context).await?,
         Cluster::Algorithm { algorithm } => {
             let algorithm = algorithm.name().to_owned();

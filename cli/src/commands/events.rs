@@ -9,8 +9,8 @@ use serde::Serialize;
 use crate::arguments::{Events, Level};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::follow;
 use crate::output::{self, Tone, plain};
+use crate::progress;
 
 /// Whether to read events or log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ async fn next(
             answer => return Ok(answer?),
         };
         if unreachable_since.is_none() {
-            context.note(follow::AWAY);
+            context.note(progress::AWAY);
         }
         if unreachable_since.get_or_insert_with(Instant::now).elapsed() >= context.return_timeout() {
             return Err(error.into());

@@ -4,8 +4,10 @@ mod backup;
 mod baseline;
 mod bench;
 mod breaker;
+mod cert_renew;
 mod certificates;
 mod cluster;
+mod cluster_state;
 mod compress;
 pub(crate) mod config;
 mod debug;
@@ -16,18 +18,16 @@ mod flows;
 mod generate;
 mod history;
 mod identity;
+mod offline_backup;
 mod path;
 mod peers;
 mod ping;
 mod producer;
-mod renew;
 mod report;
-mod state;
+mod send_fetch;
 mod stats;
 mod status;
-mod stopped;
 mod stream;
-mod transfer;
 mod transfers;
 mod tunnel;
 mod version;
@@ -45,8 +45,8 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
     let context = Context::new(cli.global);
     match cli.command {
         Command::Server(arguments) => server::run(&context, &arguments).await,
-        Command::Send(arguments) => transfer::send(&context, &arguments).await,
-        Command::Fetch(arguments) => transfer::fetch(&context, &arguments).await,
+        Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
+        Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,
         Command::Pause { id } => transfers::pause(&context, id).await,
         Command::Resume { id } => transfers::resume(&context, id).await,

@@ -21,8 +21,8 @@ use super::producer::{Producer, wait_for_success};
 use crate::arguments::{Following, Job};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::follow::{self, Owner};
-use crate::interrupts::Interrupts;
+use crate::progress::{self, Owner};
+use crate::signals::Interrupts;
 
 /// A source that this process reads.
 #[derive(Debug, Clone, Copy)]
@@ -139,7 +139,7 @@ pub(super) async fn run(
     };
     let following = Following { cancel_on_interrupt: true, ..job.following };
     let context = if is_fetch { &context.with_stdout_taken() } else { context };
-    match follow::run(context, client, transfer.id, following, Owner::Command).await {
+    match progress::run(context, client, transfer.id, following, Owner::Command).await {
         Ok(code) => end(streaming, code, source).await,
         // With JSON output, a failed transfer is reported as an error.
         Err(failure) if failure.code == Code::General => {

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
-use crate::{bwlimit, follow, incoming, units};
+use crate::{bwlimit, incoming, progress, units};
 
 pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code, CliError> {
     // Checked here because clap's check would also reject global options before a subcommand.
@@ -25,7 +25,7 @@ pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code,
         TransfersCommand::Show { id: AnyTransferId::Incoming(id) } => show_incoming(context, id).await,
         TransfersCommand::Cancel { id } => cancel(context, id).await,
         TransfersCommand::Follow { id, following } => {
-            follow::run(context, context.client()?, id, following, follow::Owner::Daemon).await
+            progress::run(context, context.client()?, id, following, progress::Owner::Daemon).await
         }
     }
 }
@@ -197,14 +197,14 @@ fn table(transfers: &[Transfer]) -> String {
 /// One line for each distinct reason why transfers are waiting.
 fn reasons(transfers: &[Transfer]) -> Vec<String> {
     let mut texts = HashSet::new();
-    let waiting = transfers.iter().filter_map(|transfer| Some((transfer, follow::waits_for(transfer)?)));
+    let waiting = transfers.iter().filter_map(|transfer| Some((transfer, progress::waits_for(transfer)?)));
     let new = waiting.filter(|(_, reason)| texts.insert(reason.clone()));
     new.map(|(transfer, reason)| format!("transfer {} {}: {reason}", transfer.id, transfer.state.name()))
         .collect()
 }
 
 fn rate(transfer: &Transfer) -> String {
-    if follow::has_pace(transfer) { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() }
+    if progress::has_pace(transfer) { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() }
 }
 
 /// The first source and the number of others. Dry runs are marked, because they otherwise look like real transfers.
@@ -268,15 +268,18 @@ fn details(transfer: &Transfer) -> String {
         &format!("{} of {}{growing}", units::bytes(counts.bytes_done), units::bytes(counts.bytes_total)),
     );
     line("Entries", &format!("{} of {}{growing}", counts.entries_done, counts.entries_total));
-    let ratio = units::ratio(transfer.ratio.filter(|_| follow::has_pace(transfer)));
+    let ratio = units::ratio(transfer.ratio.filter(|_| progress::has_pace(transfer)));
     line("Wire", &format!("{}, ratio {ratio}", units::bytes(counts.bytes_wire)));
     line("Resent", &units::bytes(counts.bytes_resent));
     if counts.bytes_resumed > 0 {
-        line("Held", &format!("{} {}", units::bytes(counts.bytes_resumed), follow::resumed_reason(transfer)));
+        line(
+            "Held",
+            &format!("{} {}", units::bytes(counts.bytes_resumed), progress::resumed_reason(transfer)),
+        );
     }
     line("Rate", &rate(transfer));
     if let Some(changes) = &transfer.changes {
-        line("Changes", &follow::changes::line(changes, transfer.direction, options.dry_run));
+        line("Changes", &progress::changes::line(changes, transfer.direction, options.dry_run));
     }
     line("Lanes", &transfer.lanes.to_string());
     line("Created", &transfer.created_at.to_string());
@@ -296,11 +299,11 @@ fn details(transfer: &Transfer) -> String {
     for note in &transfer.notes {
         line("Note", &plain(note));
     }
-    for (outcome, entry) in follow::failures(transfer) {
+    for (outcome, entry) in progress::failures(transfer) {
         let name = match outcome {
-            follow::EntryOutcome::Failed => "Failed",
-            follow::EntryOutcome::LeftOut => "Left out",
-            follow::EntryOutcome::Either => "Others",
+            progress::EntryOutcome::Failed => "Failed",
+            progress::EntryOutcome::LeftOut => "Left out",
+            progress::EntryOutcome::Either => "Others",
         };
         line(name, &entry);
     }

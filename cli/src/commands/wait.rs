@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dwcp_api::client::ClientError;
-use dwcp_sys::fds::peer_credentials;
+use dwcp_sys::fd_passing::peer_credentials;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use dwcp_config::{Access, Config, Export};
-use dwcp_sys::attributes;
+use dwcp_sys::xattr;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::host::{self, Host};
@@ -100,7 +100,7 @@ impl View<'_> {
     fn is_closed(&self, user: &User, path: &Path, wanted: u32) -> bool {
         let place = below(&self.root, path);
         let has_list =
-            || File::open(&place).is_ok_and(|file| attributes::value(file, ACCESS_LIST, &mut []).is_ok());
+            || File::open(&place).is_ok_and(|file| xattr::value(file, ACCESS_LIST, &mut []).is_ok());
         place.metadata().is_ok_and(|found| !user.may(&found, wanted)) && !has_list()
     }
 

@@ -1,11 +1,11 @@
 //! `dwcp doctor`: checks the host, the configuration and the daemon, and suggests a fix for each finding. It changes
 //! nothing. Host information is read under a root directory, so that tests can supply a fake host.
+mod disk_space;
 mod exports;
 mod host;
 mod node;
 mod ports;
 mod role;
-mod room;
 
 use std::path::Path;
 
@@ -68,7 +68,7 @@ async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, Cli
     }
     checks.push(node::config(&config, is_closed));
     checks.push(daemon.identity(node::identity(place)));
-    checks.push(room::check(state));
+    checks.push(disk_space::check(state));
     checks.extend(wanted.iter().flat_map(|config| ports::checks(&host, config, daemon.is_reachable())));
     checks.extend(daemon.checks());
     let Some(wanted) = wanted else {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::host::Host;
-use super::{Check, Verdict, room};
+use super::{Check, Verdict, disk_space};
 use crate::arguments::HostRole;
 use crate::units;
 
@@ -68,7 +68,7 @@ fn memory(host: &Host) -> Option<u64> {
 
 /// Size of the file system that holds the state directory.
 fn disk(state_directory: &Path) -> Option<u64> {
-    let disk = room::disk(state_directory)?;
+    let disk = disk_space::disk(state_directory)?;
     disk.blocks().checked_mul(disk.fragment_size())
 }
 

@@ -1,11 +1,11 @@
 //! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`machine`] makes the
 //! decisions, and this file owns the processes. It relays no data and sends no requests to the daemons. [`store`] holds
 //! the dataplane's listening sockets across restarts.
-mod half;
+mod child;
+mod fd_store;
 pub(crate) mod locate;
 mod log;
-mod machine;
-mod store;
+mod supervisor;
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,8 +15,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use dwcp_config::Config;
-use dwcp_sys::claim::DirLock;
-use dwcp_sys::directory::{self, RUNTIME_MODE, STATE_MODE};
+use dwcp_sys::dir_lock::DirLock;
+use dwcp_sys::state_dir::{self, RUNTIME_MODE, STATE_MODE};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
@@ -30,9 +30,9 @@ use crate::context::Context;
 use crate::endpoint::RUNTIME_DIRECTORIES;
 use crate::exit::{CliError, Code};
 use crate::output;
-pub(crate) use half::become_half;
-use machine::{Backoff, Daemon, Input, Output, Reason, Supervisor};
-use store::DataplaneStore;
+pub(crate) use child::become_half;
+use fd_store::DataplaneStore;
+use supervisor::{Backoff, Daemon, Input, Output, Reason, Supervisor};
 
 /// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, CliError> {
@@ -326,7 +326,7 @@ fn service_runtime_directory() -> Option<PathBuf> {
 
 /// Creates the directory if it is missing, and returns its absolute path.
 fn make(directory: &Path, mode: u32) -> Result<PathBuf, CliError> {
-    let made = directory::make(directory, mode).and_then(|warning| {
+    let made = state_dir::make(directory, mode).and_then(|warning| {
         if let Some(warning) = warning {
             tracing::warn!("{}: {warning}", directory.display());
         }

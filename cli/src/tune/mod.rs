@@ -1,7 +1,7 @@
 //! `dwcp tune`: proposes, applies and reverts host settings that benefit the node. [`plan`] decides, [`carry`] applies,
 //! and [`saved`] stores the previous values. No change survives a reboot; persistent settings are in the packages'
 //! sysctl file.
-mod carry;
+mod apply;
 mod facts;
 mod plan;
 mod saved;
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
-use carry::{Host, HostSettings};
+use apply::{Host, HostSettings};
 use facts::HostInfo;
 pub(crate) use plan::{Kind, WINDOW_BYTES};
 use plan::{Plan, Step};

@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use dwcp_sys::directory::{STATE_MODE, make};
+use dwcp_sys::state_dir::{STATE_MODE, make};
 use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
 
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
-use dwcp_abi::link::{self, BaselinesQuery};
+use dwcp_abi::ipc::{self, BaselinesQuery};
 use dwcp_api::{BaselineList, BaselineObject, PathText, Timestamp};
 use tokio::sync::oneshot;
 
@@ -43,7 +43,7 @@ impl App {
             .then_some(response)
     }
 
-    pub(super) fn handle_baselines(&self, part: &link::Baselines<'_>) {
+    pub(super) fn handle_baselines(&self, part: &ipc::Baselines<'_>) {
         let mut awaited = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, objects)) = awaited.lists.get_mut(&part.token) else { return };
         let is_invalid = add(part.objects, objects).is_err() || objects.len() > OBJECTS_MAX;
@@ -72,7 +72,7 @@ impl App {
 fn add(records: &[u8], objects: &mut Vec<BaselineObject>) -> Result<(), CodecError> {
     let mut reader = Reader::new(records);
     while reader.remaining() > 0 {
-        let object = link::BaselineObject::read(&mut reader)?;
+        let object = ipc::BaselineObject::read(&mut reader)?;
         let time = |seconds: u64| Timestamp::from_unix_ms(seconds.saturating_mul(1000));
         objects.push(BaselineObject {
             path: PathText::new(object.path).ok(),

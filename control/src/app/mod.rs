@@ -3,7 +3,7 @@
 mod baselines;
 mod configuration;
 mod incoming;
-mod link;
+mod ipc;
 mod pings;
 mod shared;
 
@@ -19,15 +19,15 @@ use dwcp_sys::doorbell::Doorbell;
 
 use self::pings::PingAnswer;
 pub(crate) use self::shared::{ActiveCounts, Shared, Totals};
-use crate::access::ApiKeys;
+use crate::api_keys::ApiKeys;
 use crate::draining::DrainMark;
-use crate::figures::{Figures, Rates};
 use crate::history::Sampler;
 use crate::jobs::{AfterCommit, Jobs, Now};
-use crate::journal::Journal;
+use crate::log_buffer::Journal;
 use crate::peers::Peers;
 use crate::recovery::{Recoveries, RecoveryAction};
 use crate::settings::{Settings, Sources};
+use crate::stats::{Figures, Rates};
 use crate::store::{Change, Recovered, Store, StoreError};
 use crate::tunnels::Tunnels;
 
@@ -44,12 +44,12 @@ pub(crate) struct App {
     /// Control's configuration at startup.
     start_config: Config,
     /// The dataplane's configuration at startup, once one has attached.
-    dataplane_startup: Mutex<Option<crate::link::StartupConfig>>,
+    dataplane_startup: Mutex<Option<crate::ipc::StartupConfig>>,
     pub(crate) journal: Arc<Journal>,
     /// This node's cluster membership, if any.
     pub(crate) cluster: crate::cluster::Cluster,
     /// State gossiped between cluster members.
-    pub(crate) sync: crate::sync::Sync,
+    pub(crate) sync: crate::gossip::Sync,
     /// Token signing keys. They have a separate lock because it is held while their file is written.
     pub(crate) tokens: Mutex<crate::tokens::Keyring>,
     /// The database file. Temporary backup files are created in the same directory.
@@ -136,7 +136,7 @@ impl App {
             dataplane_startup: Mutex::default(),
             journal,
             cluster: crate::cluster::Cluster::new(std::path::Path::new("")),
-            sync: crate::sync::Sync::default(),
+            sync: crate::gossip::Sync::default(),
             tokens: Mutex::default(),
             store_file: std::path::PathBuf::new(),
             drain_mark: DrainMark::default(),

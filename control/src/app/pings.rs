@@ -26,7 +26,7 @@ impl App {
         self.change(|shared, _| shared.jobs.command_ping(peer, token)).then_some(response)
     }
 
-    pub(super) fn handle_pong(&self, pong: &dwcp_abi::link::Pong<'_>) {
+    pub(super) fn handle_pong(&self, pong: &dwcp_abi::ipc::Pong<'_>) {
         let sender = self.pings.lock().unwrap_or_else(PoisonError::into_inner).remove(&pong.token);
         let response = if pong.rtt_ns > 0 { Ok(pong.rtt_ns) } else { Err(crate::jobs::clean(pong.text)) };
         // The request may have timed out.

@@ -7,14 +7,14 @@ use dwcp_api::{RecentError, Timestamp};
 use dwcp_policy::RateLimiter;
 
 use super::unix_ms;
-use crate::access::ApiKeys;
-use crate::figures::{Figures, Rates};
+use crate::api_keys::ApiKeys;
 use crate::history::{Allocation, Sampler};
+use crate::ipc::Attachment;
 use crate::jobs::Jobs;
-use crate::link::Attachment;
 use crate::metrics::Histogram;
 use crate::peers::Peers;
 use crate::recovery::Recoveries;
+use crate::stats::{Figures, Rates};
 use crate::store::{Recovered, StoreError};
 use crate::tunnels::Tunnels;
 
@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     pub(crate) sampler: Sampler,
     /// Allocations of the last runtime configuration, until they are stored.
     pub(crate) given: Option<Vec<Allocation>>,
-    pub(crate) links: Vec<crate::links::Link>,
+    pub(crate) links: Vec<crate::nic_speed::Link>,
     pub(crate) recent_errors: VecDeque<RecentError>,
     pub(crate) totals: Totals,
     /// Why no dataplane is attached.
@@ -51,7 +51,7 @@ pub(crate) struct Shared {
     /// Consensus health; `None` if the node is not in a cluster.
     pub(crate) agreement: Option<crate::cluster::ClusterHealth>,
     /// Gossip health; `None` if gossip is not running.
-    pub(crate) news: Option<crate::sync::GossipHealth>,
+    pub(crate) news: Option<crate::gossip::GossipHealth>,
     /// Why the active configuration differs from the files.
     pub(crate) config_error: Option<String>,
     /// Time (Unix milliseconds) and size of the last backup.

@@ -1,5 +1,5 @@
 //! Loads the HTTPS certificate files into a TLS server configuration. Opens no connections.
-mod judge;
+mod check;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rustls::{RootCertStore, ServerConfig};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-pub(crate) use judge::check_files;
+pub(crate) use check::check_files;
 
 /// File paths and TLS options from the configuration.
 #[derive(Debug, Clone)]

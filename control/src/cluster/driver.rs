@@ -17,14 +17,14 @@ use dwcp_consensus::{
 };
 use tokio::sync::{oneshot, watch};
 
-use super::inlets::Permit;
-use super::links::Links;
-use super::sessions::{PendingCommands, Submission};
-use super::state::{OrderedCommand, Outcome, ROLLOUT_PERCENT, State, is_common_value};
+use super::connections::Links;
+use super::ingress_quota::Permit;
+use super::pending::{PendingCommands, Submission};
+use super::proposals::{Proposal, Voters};
+use super::state_machine::{OrderedCommand, Outcome, ROLLOUT_PERCENT, State, is_common_value};
+use super::status::View;
 use super::store::{Change, Identity, Store, StoreError};
-use super::view::View;
-use super::wishes::{Proposal, Voters};
-use super::{CommandResponse, SubmitError, names};
+use super::{CommandResponse, SubmitError, command_id};
 
 /// A request to the driver thread.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl ReplicaFactory for EpochFactory {
 
     fn crypto(&self, plan: &EpochConfig) -> Box<dyn Crypto> {
         let Identity { signing, random, .. } = &self.identity;
-        let keys = Ed25519::new(signing, random, &plan.members, names::are_authorized);
+        let keys = Ed25519::new(signing, random, &plan.members, command_id::are_authorized);
         Box::new(keys.expect("keys are checked before their member is admitted"))
     }
 }

@@ -3,29 +3,29 @@
 //!
 //! [`Cluster`] creates, joins and leaves a cluster, and passes commands to the [`driver`] thread. The HTTP API is its
 //! only caller.
-pub(crate) mod adapt;
-mod candidate;
-pub(crate) mod common;
-mod doorkeeper;
-mod driver;
-mod inlets;
-mod links;
+mod advertise_address;
+pub(crate) mod auto_approve;
+mod command_id;
+pub(crate) mod config_sync;
+mod connections;
 #[cfg(test)]
-mod links_tests;
-mod mailbox;
-mod names;
-mod reached;
-pub(crate) mod resuming;
-mod running;
-pub(crate) mod seconding;
-mod sessions;
-mod state;
+mod connections_tests;
+mod driver;
+mod gossip_inbox;
+mod ingress_quota;
+mod join;
+mod join_token;
+mod kv;
+mod listener;
+mod member;
+mod pending;
+mod proposals;
+pub(crate) mod protocol_switch;
+pub(crate) mod rejoin;
+mod state_machine;
+mod status;
 mod store;
 mod tls;
-mod token;
-mod values;
-mod view;
-mod wishes;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -36,16 +36,16 @@ use dwcp_abi::wire::{ClusterAdmitted, ClusterFrameKind};
 use dwcp_consensus::{Anchor, Digest, EpochConfig, Member, ProtocolKind, ReplicaId, Rotation};
 use dwcp_sys::identity::{Identity, IdentityError};
 
-pub(crate) use candidate::About;
-use candidate::{Candidate, Keys};
-pub(crate) use reached::reached_at;
-pub(crate) use running::LocalMember;
-pub(crate) use state::{Outcome, ROLLOUT_PERCENT, SETTINGS, is_key};
+pub(crate) use advertise_address::reached_at;
+pub(crate) use join::About;
+use join::{Candidate, Keys};
+pub(crate) use join_token::Token;
+pub(crate) use kv::Value;
+pub(crate) use member::LocalMember;
+pub(crate) use state_machine::{Outcome, ROLLOUT_PERCENT, SETTINGS, is_key};
+pub(crate) use status::{LATENCY_BOUNDS_S, Latency, MESSAGES, View};
 pub(crate) use store::StoreError;
 use tls::Tls;
-pub(crate) use token::Token;
-pub(crate) use values::Value;
-pub(crate) use view::{LATENCY_BOUNDS_S, Latency, MESSAGES, View};
 
 /// This node's cluster membership, if any.
 #[derive(Debug)]
@@ -186,7 +186,7 @@ impl Cluster {
         let _one_at_a_time = self.changing.lock().await;
         self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
-        let (Keys { signing, random, public }, cluster) = (Keys::generate()?, candidate::secret()?);
+        let (Keys { signing, random, public }, cluster) = (Keys::generate()?, join::secret()?);
         let about = about.encoded(node.fingerprint())?;
         let member = Member { replica: ReplicaId(0), keys: public, about: about.into() };
         let plan = EpochConfig::new(0, protocol, vec![member], rotation);
@@ -215,10 +215,10 @@ impl Cluster {
         self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
         let candidate = self.candidate(&node, about.encoded(node.fingerprint())?)?;
-        let listener = doorkeeper::bind(listen).await?;
+        let listener = listener::bind(listen).await?;
         let (admitted, anchor) = match candidate.request_join(&Tls::new(&node), listener, peer, token).await?
         {
-            (ClusterFrameKind::Admitted, body) => candidate::read_admitted(&body)?,
+            (ClusterFrameKind::Admitted, body) => join::read_admitted(&body)?,
             (_, reason) => return Err(ClusterError::Refused(String::from_utf8_lossy(&reason).into_owned())),
         };
         let Keys { signing, random, public } = candidate.keys;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dwcp_abi::wire::CLUSTER_ALPN;
+use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
-use dwcp_sys::pinned::{Accept, PinnedVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;

@@ -1,8 +1,8 @@
 //! Node health. The monitor evaluates and renders it once a second, and HTTP serves the cached result. The rules are in
 //! `dwcp_policy`.
-mod document;
-mod judge;
-mod words;
+mod convert;
+mod evaluate;
+mod response;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use dwcp_api::{BreakerState, ComponentState, Health, LatencyMs, PartHealth, Perf
 use dwcp_policy::{Component, Overall};
 
 use crate::app::{App, Shared};
-use document::padded;
-use judge::Evaluation;
-pub(crate) use judge::{Round, is_stuck};
-pub(crate) use words::{FromPolicy, Translate};
+pub(crate) use convert::{FromPolicy, Translate};
+use evaluate::Evaluation;
+pub(crate) use evaluate::{Round, is_stuck};
+use response::padded;
 
 /// The result of the last health check.
 #[derive(Debug, Clone)]
@@ -54,10 +54,10 @@ pub(crate) fn check(app: &Arc<App>, round: Round) {
     let settings = app.settings();
     let (verdict, has_failed) = app.change(|shared, now| {
         let before = shared.recoveries.poll_timeout();
-        let verdict = judge::evaluate(shared, &settings.config, round, now);
+        let verdict = evaluate::evaluate(shared, &settings.config, round, now);
         (verdict, shared.recoveries.poll_timeout() != before)
     });
-    let ready = judge::readiness(settings.config.enabled, &verdict);
+    let ready = evaluate::readiness(settings.config.enabled, &verdict);
     let health = verdict.document(&settings.config.version, settings.config.enabled, app.now().uptime);
     let rendered = Arc::new(Rendered::new(health, ready, verdict));
     let mut slot = app.health.write().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -75,7 +75,7 @@ pub(crate) fn check(app: &Arc<App>, round: Round) {
 /// Runs an extra check between ticks if a worker became unresponsive or recovered.
 pub(crate) fn check_heartbeats(app: &Arc<App>) {
     let known = Arc::clone(&app.health.read().unwrap_or_else(std::sync::PoisonError::into_inner));
-    let has_news = judge::worker_health_changed(&app.lock(), &known.parts);
+    let has_news = evaluate::worker_health_changed(&app.lock(), &known.parts);
     if has_news {
         check(app, Round::Changed);
     }

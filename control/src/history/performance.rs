@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dwcp_abi::shm::{LATENCY_BOUNDS_US, LATENCY_BUCKETS, WorkerCounter};
 
-use crate::figures::Figures;
 use crate::jobs::{Ends, Now};
+use crate::stats::Figures;
 
 /// Activity during one interval.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

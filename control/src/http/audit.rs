@@ -8,10 +8,10 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use dwcp_api::{AuditList, AuditQuery, KeyChange, Problem, Role, paths};
 
-use super::caller::{Caller, PeerKind};
-use super::documents::json;
+use super::authn::{Caller, PeerKind};
 use super::problem::ApiError;
-use crate::access::AuditRecord;
+use super::status::json;
+use crate::api_keys::AuditRecord;
 use crate::app::App;
 
 /// Describes what a request changed. Passed to the middleware as a response extension.

@@ -9,10 +9,10 @@ use dwcp_api::{KeyCreated, KeyFigures, KeyList, KeyRequest, Problem, Timestamp, 
 
 use super::audit::changed;
 use super::body::read_json;
-use super::documents::json;
 use super::problem::ApiError;
-use crate::access::KEYS_MAX;
-use crate::access::{ApiKey, RANDOM_BYTES, new_key};
+use super::status::json;
+use crate::api_keys::KEYS_MAX;
+use crate::api_keys::{ApiKey, RANDOM_BYTES, new_key};
 use crate::app::App;
 
 /// Lists the API keys, without their secrets.

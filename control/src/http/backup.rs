@@ -15,9 +15,9 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::audit::changed;
-use super::documents::json;
 use super::problem::ApiError;
 use super::run_blocking;
+use super::status::json;
 use crate::app::App;
 use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_restore};
 

@@ -6,11 +6,11 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use dwcp_abi::link::BaselinesQuery;
+use dwcp_abi::ipc::BaselinesQuery;
 use dwcp_api::{BaselineList, BaselineQuery, PathText, Problem, paths};
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 
 /// Lists the baselines: stored versions of sent files, against which later versions are delta-encoded.

@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_api::{CertificateList, Problem, paths};
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 use crate::certificates::{Files, check_files};
 

@@ -18,8 +18,8 @@ use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
 use super::audit::changed;
 use super::body::read_json;
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 use crate::cluster::{
     About, ClusterError, CommandResponse, Latency, LocalMember, Outcome, ROLLOUT_PERCENT, SETTINGS,

@@ -16,10 +16,10 @@ use dwcp_config::{Changes, Diagnostic, Diagnostics};
 use serde_json::Value;
 
 use super::audit;
+use super::authn::{AuthMethod, Caller};
 use super::body::read_json;
-use super::caller::{AuthMethod, Caller};
-use super::documents::{json, mode_in_use};
 use super::problem::ApiError;
+use super::status::{json, mode_in_use};
 use crate::app::App;
 use crate::settings::{Persist, SetError};
 
@@ -131,7 +131,7 @@ pub(super) async fn set(
     if caller.auth_method != AuthMethod::Local
         && changes.keys().any(|key| dwcp_config::entry_of(key).is_some())
     {
-        super::guard::refuse(
+        super::middleware::refuse(
             "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
         )?;
     }

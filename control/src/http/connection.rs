@@ -9,8 +9,8 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::caller::{CertificateNames, PeerKind};
-use super::hosts::{ConnectionLimits, Slot};
+use super::authn::{CertificateNames, PeerKind};
+use super::connection_limits::{ConnectionLimits, Slot};
 use super::tls::Tls;
 use crate::app::App;
 

@@ -10,8 +10,8 @@ use dwcp_api::{
     PerformanceQuery, Problem, Timestamp, paths,
 };
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 use crate::history::{Allocation, Sample};
 

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_api::{IncomingId, IncomingList, IncomingTransfer, Problem, TransferQuery, paths};
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 use crate::store::{PageQuery, StoreError};
 

@@ -10,10 +10,10 @@ use dwcp_abi::shm::{RECEIVED_STAGES, SENT_STAGES, TraceRecord};
 use dwcp_abi::wire::checksum;
 use dwcp_api::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, Problem, StageTimes, paths};
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
-use crate::figures::monotonic_ns;
+use crate::stats::monotonic_ns;
 
 /// Returns the time spent in each stage by a sample of recent chunks.
 #[utoipa::path(

@@ -2,34 +2,34 @@
 //! blocks on the dataplane.
 mod audit;
 mod auth;
+mod authn;
 mod backup;
 mod baselines;
 mod body;
 mod breakers;
-mod caller;
 mod certificates;
 mod cluster;
 mod config;
 mod connection;
-mod documents;
-mod entries;
+mod connection_limits;
+mod ebpf;
 mod events;
-mod guard;
 mod history;
-mod hosts;
 mod incoming;
-mod kernel;
 mod latency;
 mod listeners;
+mod middleware;
 mod node;
 mod openapi;
+mod peers_exports;
 mod ping;
 mod probes;
 mod problem;
+mod rdma;
+mod status;
 mod tls;
 mod tokens;
 mod transfers;
-mod transport;
 mod tunnels;
 
 use std::net::SocketAddr;
@@ -110,7 +110,7 @@ fn start_metrics(app: &Arc<App>, places: &Locations) {
         Ok(listener) => {
             let path = monitoring.metrics_path.clone();
             let routes = Router::new().route(&path, get(probes::metrics)).with_state(Arc::clone(app));
-            let only = guard::OnlyMetrics(path.into());
+            let only = middleware::OnlyMetrics(path.into());
             let routes = with_fallbacks(routes, app).layer(Extension(only));
             tokio::spawn(connection::serve_tcp(listener, routes, Arc::clone(app)));
         }
@@ -139,18 +139,18 @@ fn router(app: &Arc<App>) -> Router {
 
 fn documented() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::with_openapi(openapi::head())
-        .routes(routes!(documents::index))
-        .routes(routes!(documents::version))
+        .routes(routes!(status::index))
+        .routes(routes!(status::version))
         .routes(routes!(openapi::description))
         .routes(routes!(probes::health))
         .routes(routes!(probes::ready))
         .routes(routes!(probes::live))
-        .routes(routes!(documents::status))
-        .routes(routes!(documents::stats))
-        .routes(routes!(documents::peers))
-        .routes(routes!(kernel::flows))
-        .routes(routes!(kernel::kernel))
-        .routes(routes!(transport::transport))
+        .routes(routes!(status::status))
+        .routes(routes!(status::stats))
+        .routes(routes!(status::peers))
+        .routes(routes!(ebpf::flows))
+        .routes(routes!(ebpf::kernel))
+        .routes(routes!(rdma::transport))
         .routes(routes!(latency::latency))
         .routes(routes!(ping::ping))
         .routes(routes!(history::performance))
@@ -169,8 +169,8 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(config::validate))
         .routes(routes!(config::reload))
         .routes(routes!(config::mode, config::set_mode))
-        .routes(routes!(entries::set_peer, entries::remove_peer))
-        .routes(routes!(entries::set_export, entries::remove_export))
+        .routes(routes!(peers_exports::set_peer, peers_exports::remove_peer))
+        .routes(routes!(peers_exports::set_export, peers_exports::remove_export))
         .routes(routes!(transfers::list, transfers::create))
         .routes(routes!(transfers::show, transfers::cancel, transfers::change))
         .routes(routes!(transfers::pause))
@@ -203,7 +203,7 @@ fn with_fallbacks(router: Router, app: &Arc<App>) -> Router {
     router
         .fallback(problem::unknown_endpoint)
         .method_not_allowed_fallback(problem::unknown_method)
-        .layer(from_fn_with_state(Arc::clone(app), guard::guard))
+        .layer(from_fn_with_state(Arc::clone(app), middleware::guard))
 }
 
 /// Runs blocking work, such as an fsync, off the thread that serves requests.

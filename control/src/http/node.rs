@@ -14,12 +14,12 @@ use dwcp_api::{
 };
 use dwcp_policy::Component;
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::{ActiveCounts, App};
-use crate::figures::Figures;
 use crate::health::Round;
-use crate::journal::Buffer;
+use crate::log_buffer::Buffer;
+use crate::stats::Figures;
 
 /// Lists the six components and their health.
 #[utoipa::path(get, path = paths::COMPONENTS, tag = "node", responses((status = 200, body = ComponentList)))]
@@ -104,7 +104,7 @@ pub(super) async fn stats_of(
     Path(component): Path<String>,
 ) -> Result<Response, ApiError> {
     match component.as_str() {
-        "transport" => Ok(super::documents::stats(app).await),
+        "transport" => Ok(super::status::stats(app).await),
         "compression" => Ok(compression(app).await),
         "sync" => super::cluster::state(app).await,
         "consensus" => super::cluster::consensus(app, Path(super::cluster::GROUP.into())).await,

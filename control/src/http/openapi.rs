@@ -9,7 +9,7 @@ use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{self, Content, KnownFormat, OpenApi, Ref, RefOr, Schema, SchemaFormat};
 
-use super::guard;
+use super::middleware;
 
 /// Returns this OpenAPI 3.1 document.
 #[utoipa::path(get, path = paths::OPENAPI, tag = "node", responses((status = 200, content_type = "application/json")))]
@@ -72,7 +72,7 @@ fn complete(description: &mut OpenApi) {
         described.extend(aliases.map(|alias| (alias.to_owned(), item.clone())));
     }
     for (path, item) in described {
-        let is_public = guard::is_public(path);
+        let is_public = middleware::is_public(path);
         for operation in operations(item) {
             if is_public {
                 operation.security = Some(Vec::new());

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_api::{PingAnswer, Problem, paths};
 
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 
 /// Measures the RTT to a peer over an authenticated connection, connecting first if necessary.

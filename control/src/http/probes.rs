@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use dwcp_api::{Health, HealthStatus, Live, Ready, paths};
 use serde::Deserialize;
 
-use super::documents::json;
+use super::status::json;
 use crate::app::App;
 
 /// Query of `/health`. Unknown keys are ignored, because probes add cache-busting parameters.

@@ -5,7 +5,7 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::{Problem, paths};
 
-use super::guard::OnlyMetrics;
+use super::middleware::OnlyMetrics;
 
 /// An error response.
 #[derive(Debug)]

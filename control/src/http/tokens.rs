@@ -9,10 +9,10 @@ use axum::response::Response;
 use dwcp_api::{Problem, Timestamp, TokenIssued, TokenKey, TokenKeyList, TokenRequest, paths};
 
 use super::audit::changed;
+use super::authn::{AuthMethod, Caller};
 use super::body::read_json;
-use super::caller::{AuthMethod, Caller};
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 use crate::tokens::{KeyInfo, KeyringError, TokenParams};
 

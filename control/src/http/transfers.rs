@@ -17,8 +17,8 @@ use dwcp_policy::{Admission, Refusal};
 
 use super::audit::changed;
 use super::body::read_json;
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::{App, Shared};
 use crate::jobs::{CommandResult, JobRequest, Pace, fits_the_ring, join_filters};
 use crate::store::PageQuery;

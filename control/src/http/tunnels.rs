@@ -18,8 +18,8 @@ use dwcp_config::{Config, Tunnel};
 use super::audit::changed;
 use super::auth::not_stored;
 use super::body::read_json;
-use super::documents::json;
 use super::problem::ApiError;
+use super::status::json;
 use crate::app::App;
 use crate::tunnels::ADDED_MAX;
 

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dwcp_abi::link::{IncomingEnded, IncomingJob};
+use dwcp_abi::ipc::{IncomingEnded, IncomingJob};
 use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
 
 use crate::jobs::{Now, RateMeter};

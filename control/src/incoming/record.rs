@@ -1,11 +1,11 @@
 //! The record of one incoming attempt: built from the dataplane's events, rendered for the log and the audit log.
-use dwcp_abi::link::{IncomingEnded, IncomingJob, JobState, Outcome, strings};
+use dwcp_abi::ipc::{IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::TreeOptions;
 use dwcp_api::{
     Counts, IncomingDirection, IncomingId, IncomingTransfer, PathText, Timestamp, TransferState, paths,
 };
 
-use crate::access::AuditRecord;
+use crate::api_keys::AuditRecord;
 use crate::jobs::clean;
 
 /// Identifies an attempt in the dataplane's reports, across restarts of control.

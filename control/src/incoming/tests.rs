@@ -1,5 +1,5 @@
 //! Tests of the incoming transfer table, with a simulated store.
-use dwcp_abi::link::{Counts, JobState, Outcome};
+use dwcp_abi::ipc::{Counts, JobState, Outcome};
 use dwcp_abi::wire::TreeOptions;
 
 use super::*;

@@ -2,8 +2,8 @@
 //! is back. Part of the jobs' state machine.
 use std::time::Duration;
 
-use super::attempts::Pause;
-use super::durable::AfterCommit;
+use super::persist::AfterCommit;
+use super::retry::Pause;
 use super::{Jobs, Now};
 
 impl Jobs {

@@ -1,6 +1,6 @@
 //! Encodes jobs as IPC commands, within the size limit of the command ring.
 use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
-use dwcp_abi::link::{Command, FetchJob, JobOptions, SendJob};
+use dwcp_abi::ipc::{Command, FetchJob, JobOptions, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
 use dwcp_abi::wire::{self, FilterAction, JobChanges, NOTES_BYTES_MAX, TreeOptions, changed_names};
 use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards, TransferOptions};

@@ -10,22 +10,22 @@
 //! A waiting job starts when the circuit breakers of the node and the peer allow it ([`gate`]). [`attempts`] handles
 //! retries, [`room`] a full disk at the receiver, [`places`] the queue for slots, [`durable`] persistence, and
 //! [`orders`] cancel, pause and resume.
-mod attempts;
+mod active_job;
+mod breakers;
 mod changed_root;
-mod clocks;
-mod counts;
-mod dataplane;
-mod durable;
 mod encode;
-mod gate;
-mod live;
-mod orders;
-mod places;
+mod no_space;
+mod operations;
+mod persist;
+mod priority;
+mod progress;
 mod rate;
+mod reconcile;
 mod record;
 mod request_errors;
-mod room;
-mod share;
+mod retry;
+mod slots;
+mod timestamps;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,18 +35,18 @@ use dwcp_api::TransferState;
 use dwcp_policy::RetryPolicy;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use attempts::Ends;
-pub(crate) use counts::api_counts;
-pub(crate) use dataplane::{AttachedDataplane, clean};
-pub(crate) use durable::{AfterCommit, Effect};
+use active_job::{ActiveJob, Phase};
+pub(crate) use breakers::{BreakerStats, Gate};
 pub(crate) use encode::{
     fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
-pub(crate) use gate::{BreakerStats, Gate};
-use live::{ActiveJob, Phase};
-pub(crate) use orders::CommandResult;
+pub(crate) use operations::CommandResult;
+pub(crate) use persist::{AfterCommit, Effect};
+pub(crate) use progress::api_counts;
 pub(crate) use rate::RateMeter;
+pub(crate) use reconcile::{AttachedDataplane, clean};
 pub(crate) use record::{JobRecord, JobRequest, Pace};
+pub(crate) use retry::Ends;
 
 /// The current time on the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +81,7 @@ pub(crate) struct Jobs {
 impl Jobs {
     /// Creates an empty table, which accepts and starts nothing before [`Self::handle_recovered`].
     pub(crate) fn new(config: &dwcp_config::Config) -> Self {
-        let mut gate = Gate::new(gate::limits(config));
+        let mut gate = Gate::new(breakers::limits(config));
         gate.handle_config(config);
         Self {
             live: BTreeMap::new(),
@@ -102,7 +102,7 @@ impl Jobs {
     /// Loads the stored jobs. Attempts that were running are reconciled when a dataplane attaches.
     pub(crate) fn handle_recovered(&mut self, recovered: crate::store::Recovered) {
         for mut record in recovered.unfinished {
-            let phase = orders::phase_after_restart(&mut record);
+            let phase = operations::phase_after_restart(&mut record);
             record.lanes = 0;
             let mut job = ActiveJob::new(record, phase);
             // Excused attempts are not stored, and the peer may have been down throughout, so restart the retry count.

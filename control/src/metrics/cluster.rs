@@ -3,7 +3,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ClusterAbout;
 use dwcp_consensus::ProtocolKind;
 
-use super::table::FAMILIES;
+use super::families::FAMILIES;
 use super::text::Page;
 use crate::cluster::{Cluster, LATENCY_BOUNDS_S, Latency, LocalMember, MESSAGES};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use dwcp_abi::shm::LATENCY_BOUNDS_US;
 
-use super::times::{Histogram, RecentHistogram};
+use super::histogram::{Histogram, RecentHistogram};
 
 /// Request counters since startup.
 #[derive(Default)]

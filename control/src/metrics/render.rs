@@ -12,8 +12,8 @@ use dwcp_policy::Component;
 use super::process::{ProcessStats, started_s};
 use super::text::Page;
 use crate::app::{App, Shared};
-use crate::figures::{Figures, monotonic_ns, pinned};
 use crate::health::Translate;
+use crate::stats::{Figures, monotonic_ns, pinned};
 
 /// Renders all metrics.
 pub(crate) fn render(app: &Arc<App>) -> String {
@@ -401,7 +401,7 @@ fn bounds_s() -> [f64; LATENCY_BUCKETS] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::table::{FAMILIES, Kind, MAY_BE_EMPTY};
+    use crate::metrics::families::{FAMILIES, Kind, MAY_BE_EMPTY};
 
     fn app() -> (tempfile::TempDir, Arc<App>) {
         let directory = tempfile::tempdir().unwrap();

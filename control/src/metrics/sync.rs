@@ -1,8 +1,8 @@
 //! Gossip metrics. A node that does not gossip exports no samples, so no alert fires.
-use super::table::FAMILIES;
+use super::families::FAMILIES;
 use super::text::Page;
 use crate::cluster::LATENCY_BOUNDS_S;
-use crate::sync::Sync;
+use crate::gossip::Sync;
 
 /// Writes all gossip families.
 pub(super) fn sync(page: &mut Page, sync: &Sync) {

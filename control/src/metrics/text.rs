@@ -2,8 +2,8 @@
 //! is a bug.
 use std::fmt::Write;
 
-use super::table::{FAMILIES, Family};
-use super::times::Histogram;
+use super::families::{FAMILIES, Family};
+use super::histogram::Histogram;
 
 /// The response being built.
 pub(super) struct Page {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use dwcp_api::Role;
 
 use super::database::{Database, Fault, Row, atomically};
-use crate::access::{ApiKey, AuditRecord};
+use crate::api_keys::{ApiKey, AuditRecord};
 
 pub(super) const TABLES: &str = "CREATE TABLE api_keys (
     id TEXT PRIMARY KEY,

@@ -10,8 +10,8 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::database::{Database, Fault, atomically};
 use super::sqlite::Sqlite;
-use super::thread::operation;
-use super::{StoreError, access, layout};
+use super::writer::operation;
+use super::{StoreError, access, schema};
 
 /// A temporary backup file, which is deleted on drop unless it was renamed.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub(super) fn copy(database: &mut dyn Database, target: &Path) -> Result<(), Sto
 /// Copies all rows of all tables. The tables of `to` must be empty.
 pub(super) fn copy_rows(from: &mut dyn Database, to: &mut dyn Database) -> Result<(), Fault> {
     atomically(to, |to| {
-        for table in layout::TABLES {
+        for table in schema::TABLES {
             copy_table(from, to, table)?;
         }
         to.sync_sequences()
@@ -123,10 +123,10 @@ pub(super) fn import_pending(
 }
 
 fn replace_rows(from: &mut dyn Database, to: &mut dyn Database) -> Result<(), Fault> {
-    for table in layout::TABLES {
+    for table in schema::TABLES {
         to.execute(&format!("DELETE FROM {table}"), &[])?;
     }
-    for table in layout::TABLES {
+    for table in schema::TABLES {
         copy_table(from, to, table)?;
     }
     to.sync_sequences()
@@ -147,7 +147,7 @@ pub(crate) fn inspect(file: &Path) -> Result<BackupSummary, StoreError> {
         return Err(StoreError::Copy(format!("it is damaged: {verdict}")));
     }
     let layout = query("PRAGMA user_version").map_err(unusable)?;
-    let known = layout::newest();
+    let known = schema::newest();
     if layout > known {
         return Err(StoreError::Copy(format!(
             "it is from a later version (schema {layout}; this version supports {known}); restore it with that version"
@@ -310,7 +310,7 @@ mod tests {
         assert!(kept.ends_with("control.db.pre-restore-77") && kept.exists(), "{}", kept.display());
         assert_eq!(
             inspect(&file).unwrap(),
-            BackupSummary { layout: layout::newest(), transfers: 1, unfinished: 1 }
+            BackupSummary { layout: schema::newest(), transfers: 1, unfinished: 1 }
         );
         assert_eq!(inspect(&kept).unwrap().transfers, 0);
         assert_eq!(adopt_pending(&file, 78).unwrap(), None);

@@ -33,7 +33,7 @@ impl Store {
         done: impl FnOnce(Result<Vec<Written>, StoreError>) + Send + 'static,
     ) {
         let work = move |database: &mut dyn Database| {
-            done(write(database, batch, PER_PEER_MAX).map_err(super::thread::operation));
+            done(write(database, batch, PER_PEER_MAX).map_err(super::writer::operation));
             Ok(())
         };
         self.run_detached(work, drop);

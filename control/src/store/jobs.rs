@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::strings;
+use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::{self, FilterAction, FilterRule, TreeOptions, filter_rules};
 use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, TransferOptions, TransferState};
 

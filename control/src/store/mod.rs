@@ -4,19 +4,19 @@ mod access;
 mod allocations;
 mod backup;
 mod database;
-mod doubts;
+mod id_counter;
+mod in_doubt;
 mod incoming;
 mod jobs;
-mod layout;
-mod numbers;
-mod opening;
+mod open;
 mod performance;
 mod postgres;
+mod schema;
 mod sqlite;
 #[cfg(test)]
 mod tests;
-mod thread;
 mod tunnels;
+mod writer;
 
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -24,12 +24,12 @@ use std::sync::mpsc;
 use dwcp_api::TransferState;
 use tokio::sync::oneshot;
 
-use crate::access::{ApiKey, AuditRecord};
+use crate::api_keys::{ApiKey, AuditRecord};
 use crate::history::{Allocation, Horizon, Sample};
 use crate::jobs::JobRecord;
 pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
 use database::{Database, Fault};
-pub(crate) use opening::Location;
+pub(crate) use open::Location;
 pub(crate) use postgres::Server;
 
 /// A store error.
@@ -170,10 +170,10 @@ impl Store {
     /// # Errors
     /// Another control has the store open, or a later version wrote it.
     pub(crate) fn open(place: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
-        let (opening, found) = opening::Opening::new(place)?;
+        let (opening, found) = open::Opening::new(place)?;
         let (requests, inbox) = mpsc::channel();
         let start =
-            std::thread::Builder::new().name("store".into()).spawn(move || thread::run(opening, inbox));
+            std::thread::Builder::new().name("store".into()).spawn(move || writer::run(opening, inbox));
         start.map_err(|error| StoreError::Operation(error.to_string()))?;
         Ok((Self { requests }, found))
     }
@@ -313,7 +313,7 @@ impl Store {
         work: impl FnOnce(&mut dyn Database) -> Result<(), Fault> + Send + 'static,
         done: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) {
-        let work = move |database: &mut dyn Database| done(work(database).map_err(thread::operation));
+        let work = move |database: &mut dyn Database| done(work(database).map_err(writer::operation));
         if self.requests.send(Request::Do { work: Box::new(work) }).is_err() {
             tracing::error!(component = "store", "the store is closed");
         }
@@ -326,7 +326,7 @@ impl Store {
     ) -> Result<T, StoreError> {
         let (reply, answer) = oneshot::channel();
         let work = move |database: &mut dyn Database| {
-            let result = work(database).map_err(thread::operation);
+            let result = work(database).map_err(writer::operation);
             // The requester may have gone away.
             drop(reply.send(result));
         };

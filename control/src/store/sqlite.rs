@@ -8,7 +8,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql};
 
 use super::database::{Database, Fault, Row, Value};
-use super::{StoreError, layout};
+use super::{StoreError, schema};
 
 /// An open database.
 pub(super) struct Sqlite {
@@ -22,7 +22,7 @@ impl Sqlite {
     /// The file is unusable; the message says what to do.
     pub(super) fn open(file: &Path) -> Result<Self, StoreError> {
         let mut database = Self::open_without_migrating(file)?;
-        layout::migrate(&mut database, &file.display().to_string())?;
+        schema::migrate(&mut database, &file.display().to_string())?;
         Ok(database)
     }
 
@@ -113,7 +113,7 @@ impl Database for Sqlite {
     }
 
     fn probe(&mut self) -> Result<(), Fault> {
-        let same = format!("BEGIN IMMEDIATE; PRAGMA user_version = {}; COMMIT;", layout::newest());
+        let same = format!("BEGIN IMMEDIATE; PRAGMA user_version = {}; COMMIT;", schema::newest());
         self.connection.execute_batch(&same).map_err(|error| {
             // An uncommitted transaction would block all later ones.
             drop(self.connection.execute_batch("ROLLBACK"));

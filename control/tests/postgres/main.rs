@@ -6,7 +6,7 @@ mod server;
 mod support;
 mod tls;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use server::Server;
 use support::dataplane::{FakeDataplane, Received};
 use support::{Control, ORDER, Site, wait_for};
@@ -47,7 +47,7 @@ fn trouble_at_start(site: &Site) -> (Control, String) {
 
 #[test]
 fn incoming_transfers_are_recorded_once() {
-    use dwcp_abi::link::Event;
+    use dwcp_abi::ipc::Event;
     use support::incoming::{ended, running};
     let Some(server) = Server::new() else { return };
     let site = site(&server, "incoming");

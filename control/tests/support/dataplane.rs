@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     Attached, BaselineObject, Baselines, BaselinesQuery, Command, Counts, Event, JobFinished, JobProgress,
     JobState, LINK_VERSION, LogLevel, Outcome, Pong, Setup, SnapshotEnd,
 };
@@ -20,7 +20,7 @@ use dwcp_abi::shm::{
 };
 use dwcp_abi::wire::TreeOptions;
 use dwcp_sys::clock::monotonic_ns;
-use dwcp_sys::link::{Link, receive_message};
+use dwcp_sys::ipc::{Link, receive_message};
 use dwcp_sys::shm::Part;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -112,7 +112,7 @@ impl FakeDataplane {
             let (link, jobs) = (Arc::clone(&link), Arc::clone(&jobs_of_peers));
             std::thread::spawn(move || heartbeat(&link, &jobs, &stop))
         };
-        let ends = |worker: &dwcp_sys::link::WorkerLink| {
+        let ends = |worker: &dwcp_sys::ipc::WorkerLink| {
             (worker.region.command_consumer().unwrap(), worker.region.event_producer().unwrap())
         };
         let (commands, events) = link.workers.iter().map(ends).unzip();

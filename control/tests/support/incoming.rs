@@ -1,5 +1,5 @@
 //! Events about a transfer that the peer paris started. Its path contains markup.
-use dwcp_abi::link::{Counts, IncomingEnded, IncomingJob, JobState, Outcome};
+use dwcp_abi::ipc::{Counts, IncomingEnded, IncomingJob, JobState, Outcome};
 use dwcp_abi::wire::TreeOptions;
 
 pub(crate) fn running(serial: u64) -> IncomingJob<'static> {

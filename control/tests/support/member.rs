@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{CLUSTER_ALPN, ClusterFrameKind, cluster_frame_header};
+use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
-use dwcp_sys::pinned::{Accept, PinnedVerifier};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};

@@ -11,7 +11,7 @@ pub mod codec;
 #[cfg(not(target_arch = "bpf"))]
 pub mod disk;
 #[cfg(not(target_arch = "bpf"))]
-pub mod link;
+pub mod ipc;
 #[cfg(not(target_arch = "bpf"))]
 pub mod shm;
 #[cfg(not(target_arch = "bpf"))]

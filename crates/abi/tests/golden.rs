@@ -9,7 +9,7 @@ use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::disk::*;
-use dwcp_abi::link::{self, *};
+use dwcp_abi::ipc::{self, *};
 use dwcp_abi::wire::*;
 
 fn assert_golden(name: &str, rendered: &str) {
@@ -33,16 +33,16 @@ fn commands() {
         Command::Cancel(CancelJob { job }),
         Command::Forget(ForgetJob { job }),
         Command::Snapshot(Snapshot { token: 0x3132_3334_3536_3738 }),
-        Command::Ping(link::Ping { token: 0x4142_4344_4546_4748, peer }),
+        Command::Ping(ipc::Ping { token: 0x4142_4344_4546_4748, peer }),
         Command::Pause(PauseJob { job }),
-        Command::Baselines(link::BaselinesQuery {
+        Command::Baselines(ipc::BaselinesQuery {
             token: 0x5152_5354_5556_5758,
             keep_bytes: 0x6162_6364_6566_6768,
             unused_s: 0x7172_7374_7576_7778,
             path: b"/d",
         }),
         Command::Share(ShareJob { job, share: JobShare { weight: 16, bytes_per_s: 1 << 33 } }),
-        Command::ForgetIncoming(link::ForgetIncoming { serial: 0x8182_8384_8586_8788 }),
+        Command::ForgetIncoming(ipc::ForgetIncoming { serial: 0x8182_8384_8586_8788 }),
     ];
     let mut text = format!("version {LINK_VERSION}\n");
     for command in all {
@@ -139,7 +139,7 @@ fn events() {
             lanes_lost: 0x7172_7374_7576_7778,
         }),
         Event::Pong(Pong { token: 0x0102_0304_0506_0708, rtt_ns: 0x1112_1314_1516_1718, text }),
-        Event::Baselines(link::Baselines {
+        Event::Baselines(ipc::Baselines {
             token: 0x2122_2324_2526_2728,
             parts_left: 0x3132_3334,
             deleted: 0x4142_4344,
@@ -157,7 +157,7 @@ fn events() {
             rate_bytes_per_s: 0x3132_3334_3536_3738,
         }),
         Event::Incoming(incoming_job()),
-        Event::IncomingEnded(link::IncomingEnded {
+        Event::IncomingEnded(ipc::IncomingEnded {
             job: incoming_job(),
             outcome: Outcome::Partial,
             deleted: 0x7172_7374_7576_7778,
@@ -185,7 +185,7 @@ fn events() {
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }
-    let object = link::BaselineObject {
+    let object = ipc::BaselineObject {
         versions: 0x6162_6364,
         packed: 0x7172_7374,
         bytes: 0x8182_8384_8586_8788,
@@ -201,8 +201,8 @@ fn events() {
     assert_golden("events.txt", &rendered);
 }
 
-fn incoming_job() -> link::IncomingJob<'static> {
-    link::IncomingJob {
+fn incoming_job() -> ipc::IncomingJob<'static> {
+    ipc::IncomingJob {
         serial: 0x0102_0304_0506_0708,
         peer: b"peer",
         job: 0x1112_1314_1516_1718,
@@ -287,7 +287,7 @@ fn setup() {
             guard_source_per_s: 0x0102_0304,
             guard_total_per_s: 0x0506_0708,
         }),
-        Setup::Class(link::Class {
+        Setup::Class(ipc::Class {
             class: 2,
             flow_bytes_per_s: 0x1112_1314_1516_1718,
             peer_bytes_per_s: 0x2122_2324_2526_2728,
@@ -337,7 +337,7 @@ fn setup() {
     let (instance, pid) = (0x8182_8384_8586_8788, 0x9192_9394);
     let attached = Attached { version: 0x6162_6364, workers: 0x0708, instance, pid, fingerprint };
     writeln!(text, "Attached {}", hex(&attached)).unwrap();
-    writeln!(text, "Unable {}", hex(&link::AttachError { version: 0, text: b"why" })).unwrap();
+    writeln!(text, "Unable {}", hex(&ipc::AttachError { version: 0, text: b"why" })).unwrap();
     GuardMode::ALL.iter().for_each(|mode| writeln!(text, "{mode:?} {}", hex(mode)).unwrap());
     SelectorKind::ALL.iter().for_each(|kind| writeln!(text, "{kind:?} {}", hex(kind)).unwrap());
     Access::ALL.iter().for_each(|access| writeln!(text, "{access:?} {}", hex(access)).unwrap());

@@ -11,8 +11,8 @@ use crate::model::{
     ExportPeers, Fairness, Guard, GuardMode, Hugepages, LaneCongestion, Level, LogLevel, Mode, Monitoring,
     Recovery, Security, State, StateBackend, Sync, Transport, Workers,
 };
-use crate::selector::Selectors;
-use crate::timetable::Schedule;
+use crate::schedule::Schedule;
+use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
 

@@ -4,28 +4,28 @@
 //! given. It sends nothing, resolves no names and writes nothing.
 mod access;
 mod aliases;
-mod check;
 mod defaults;
-mod finding;
+mod diagnostic;
+mod discover;
+mod ignored_keys;
 mod keys;
 mod list;
-mod load;
 mod loader;
 mod migrate;
 mod model;
-mod nearest;
 mod overrides;
 mod postgres;
 mod presets;
 mod reference;
+mod schedule;
 mod secrets;
-mod selector;
-mod timetable;
+mod suggest;
+mod traffic_match;
 mod tunnels;
 mod units;
+mod validate;
 mod value;
 mod variables;
-mod without_effect;
 mod yaml;
 
 pub use access::{
@@ -33,13 +33,14 @@ pub use access::{
     TlsVersion, subject_role,
 };
 pub use aliases::canonical;
-pub use finding::{Diagnostic, Diagnostics};
-pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
-pub use list::List;
-pub use load::{
+pub use diagnostic::{Diagnostic, Diagnostics};
+pub use discover::{
     FILE_BYTES_MAX, Layer, Loaded, Origin, is_unreadable, load, load_with, locate, parse, parse_known,
     parse_with_warnings, read_overrides,
 };
+pub use ignored_keys::instead;
+pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
+pub use list::List;
 pub use loader::entry_of;
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};
 pub use model::{
@@ -48,15 +49,14 @@ pub use model::{
     ExportPeers, Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode,
     Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Workers,
 };
-pub use nearest::nearest;
 pub use overrides::{Changes, OVERRIDES_NAME, Overrides};
 pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates, SslMode};
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
+pub use schedule::{Schedule, WeekTime};
 pub use secrets::mask_passwords;
-pub use selector::{Protocol, Selector, Selectors};
-pub use timetable::{Schedule, WeekTime};
+pub use suggest::nearest;
+pub use traffic_match::{Protocol, Selector, Selectors};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};
 pub use units::{ByteSize, Rate, parse_duration, parse_rate, parse_size, show_duration};
-pub use without_effect::instead;
 pub use yaml::Position;

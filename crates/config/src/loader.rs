@@ -9,15 +9,15 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 
 use crate::aliases::{self, canonical};
-use crate::check::check;
-use crate::finding::{Diagnostic, Diagnostics};
+use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::discover::{Loaded, Origin};
+use crate::ignored_keys;
 use crate::keys::{EXPORT_KEYS, KEYS, Key, LISTS, PEER_KEYS};
-use crate::load::{Loaded, Origin};
 use crate::model::Config;
-use crate::nearest::nearest;
 use crate::overrides::Overrides;
+use crate::suggest::nearest;
+use crate::validate::check;
 use crate::value::shorten;
-use crate::without_effect;
 use crate::yaml::{self, Content, Entry, Node, ParseError, Position, START};
 
 pub use entries::entry_of;
@@ -132,7 +132,7 @@ impl Loader {
                 self.list(&name, entry);
             } else if KEYS.iter().any(|key| is_below(key.name, &name)) {
                 self.subsection(&name, entry);
-            } else if let Some(instead) = without_effect::instead(&name) {
+            } else if let Some(instead) = ignored_keys::instead(&name) {
                 self.warn(Some(entry.at), &name, format!("has no effect here: {instead}"));
                 self.warn_of_replaced_keys(&name, &entry.value, instead);
             } else {
@@ -146,7 +146,7 @@ impl Loader {
         let Content::Map(entries) = &node.value else { return };
         for entry in entries {
             let name = format!("{section}.{}", shorten(&entry.key));
-            match without_effect::instead(&name).filter(|advice| *advice != section_advice) {
+            match ignored_keys::instead(&name).filter(|advice| *advice != section_advice) {
                 Some(advice) => self.warn(Some(entry.at), &name, format!("has no effect here: {advice}")),
                 None => self.warn_of_replaced_keys(&name, &entry.value, section_advice),
             }
@@ -278,7 +278,7 @@ impl Loader {
                     }
                     Err(complaint) => self.report_error(None, name, complaint.message),
                 },
-                None => match without_effect::instead(name) {
+                None => match ignored_keys::instead(name) {
                     Some(instead) => self.warn(None, name, format!("has no effect here: {instead}")),
                     None => self.report_error(None, &shorten(name), unknown("", name)),
                 },

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::finding::{Diagnostic, Diagnostics};
+use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::discover::load_lenient;
 use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS};
-use crate::load::load_lenient;
 use crate::model::Config;
 
 /// The file in the state directory in which control saves the last configuration that it used.

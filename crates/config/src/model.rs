@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
-use crate::selector::Selectors;
-use crate::timetable::Schedule;
+use crate::schedule::Schedule;
+use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
 use crate::value::choices;

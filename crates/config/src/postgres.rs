@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use crate::model::State;
-use crate::nearest::nearest;
+use crate::suggest::nearest;
 use crate::value::{Value, choices};
 
 /// A validated connection string without a password.

@@ -16,7 +16,7 @@ pub fn reference() -> String {
     page.push_str(EXPORTS);
     table(&mut page, EXPORT_KEYS, &Export::default());
     page.push_str(WITHOUT_EFFECT);
-    for (name, instead) in crate::without_effect::TABLE {
+    for (name, instead) in crate::ignored_keys::TABLE {
         writeln!(page, "| `{name}` | {instead} |").expect("writing to a String cannot fail");
     }
     page

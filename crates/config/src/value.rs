@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::model::{Cores, ExportPeers, Identity, Level, Workers};
-use crate::nearest::nearest;
+use crate::suggest::nearest;
 use crate::units::{ByteSize, DAY_MS, Rate, parse_duration, parse_rate, parse_size, show_duration};
 use crate::yaml::{Content, Node, ParseError};
 

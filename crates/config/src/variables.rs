@@ -2,7 +2,7 @@
 //! values may be secret and are never shown.
 use crate::keys::KEYS;
 use crate::model::{Config, StateBackend};
-use crate::nearest::nearest;
+use crate::suggest::nearest;
 
 /// What to use instead of a variable that sets no key, or `None` if the variable is not meant for the configuration.
 pub(crate) fn instead(variable: &str, config: &Config) -> Option<String> {

@@ -4,8 +4,8 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::bytes::{Buffers, Bytes};
 use crate::crypto::Certificate;
+use crate::shared_bytes::{Buffers, Bytes};
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::plan::{EpochConfig, Member, ProtocolKind};
+use crate::epoch_config::{EpochConfig, Member, ProtocolKind};
 use crate::probft::SamplingRule;
 use crate::types::{Committee, Digest, ReplicaId, Time, domain};
 use crate::wire::Wire;

@@ -6,14 +6,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::batch::{Batch, BatchRef};
-use crate::bytes::Bytes;
 use crate::checkpoint::{CheckpointVote, Checkpoints, SnapshotPart, SnapshotRequest};
 use crate::commands::{Accusation, CommandOutbox};
 use crate::config::Config;
 use crate::crypto::{Check, Crypto, Signature};
+use crate::executed_log::{Ledger, Ordered};
 use crate::io::{Apply, Evidence, Output, StableCheckpoint, Stats};
-use crate::ledger::{Ledger, Ordered};
 use crate::mempool::{BatchAck, Mempool};
+use crate::shared_bytes::Bytes;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::{Wire, wire_enum, wire_struct};
 
@@ -389,7 +389,7 @@ impl Core {
         }
         self.lost = false;
         self.skip_own_sequences();
-        self.put(Output::Forget { key: crate::node::LOST });
+        self.put(Output::Forget { key: crate::replica::LOST });
     }
 
     /// Adds an ordered block to the ledger.

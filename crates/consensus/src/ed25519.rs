@@ -8,9 +8,9 @@ use ed25519_zebra::{SigningKey, VerificationKey};
 use vrf_r255::{Proof, PublicKey as RandomPublicKey, SecretKey as RandomSecretKey};
 
 use crate::batch::Batch;
+use crate::batch_verify::{SignedBytes, verify_batch};
 use crate::crypto::{Check, Crypto, RandomProof, Signature};
-use crate::plan::Member;
-use crate::together::{SignedBytes, verify_batch};
+use crate::epoch_config::Member;
 use crate::types::ReplicaId;
 
 /// One replica's keys, and the public keys of all replicas of its epoch.

@@ -3,9 +3,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::batch::{Batch, BatchId};
-use crate::bytes::Bytes;
 use crate::crypto::{Certificate, Signature};
-use crate::plan::EpochConfig;
+use crate::epoch_config::EpochConfig;
+use crate::shared_bytes::Bytes;
 use crate::types::{Digest, ReplicaId, Time, TransactionId};
 use crate::wire::{Reader, Wire, WireError};
 

@@ -8,59 +8,59 @@
 extern crate alloc;
 
 mod batch;
+mod batch_verify;
 mod bullshark;
-mod bytes;
+#[cfg(feature = "mutations")]
+mod byzantine;
 mod checkpoint;
 mod commands;
 mod config;
 mod core;
 mod crypto;
 mod ed25519;
+mod epoch_config;
 mod epochs;
-#[cfg(feature = "mutations")]
-mod hostile;
+mod executed_log;
+mod factory;
 mod io;
-mod ledger;
 mod mempool;
 #[cfg(feature = "mutations")]
 mod mutation;
-mod node;
 mod pbft;
-mod plan;
 mod probft;
 mod raft;
-mod start;
-mod together;
+mod replica;
+mod shared_bytes;
 mod trust;
 mod types;
 mod votes;
 mod wire;
 
 pub use batch::{Batch, BatchId, BatchRef};
-pub use bytes::{Buffers, Bytes};
+pub use batch_verify::{SignedBytes, verify_batch};
+#[cfg(feature = "mutations")]
+pub use byzantine::{ByzantineBehaviour, reencoded, start_byzantine, term_voted_in};
 pub use commands::REPLICA_CLIENTS_FIRST;
 pub use config::{Config, MILLISECOND};
 pub use crypto::{Certificate, Check, Crypto, RandomProof, Signature, Signed};
 pub use ed25519::{BadKey, Ed25519, PublicKeys};
+pub use epoch_config::{ABOUT_BYTES_MAX, EpochConfig, Member, ProtocolKind, Rotation};
 #[cfg(feature = "mutations")]
 pub use epochs::falsify_origin;
 pub use epochs::{Anchor, EpochParts, Epochs, ReplicaFactory};
+pub use executed_log::WINDOW as CLIENT_WINDOW;
 #[cfg(feature = "mutations")]
-pub use hostile::{ByzantineBehaviour, reencoded, start_byzantine, term_voted_in};
+pub use factory::start_mutant;
+pub use factory::{Parts, start};
 pub use io::{
     Apply, Began, Corrupt, Ended, Evidence, Input, Key, Output, Probable, Reached, RejectReason, Replica,
     StableCheckpoint, Stage, Start, Stats,
 };
-pub use ledger::WINDOW as CLIENT_WINDOW;
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use plan::{ABOUT_BYTES_MAX, EpochConfig, Member, ProtocolKind, Rotation};
 #[cfg(feature = "mutations")]
 pub use probft::is_probable;
 pub use probft::{Sampling, SamplingRule};
-#[cfg(feature = "mutations")]
-pub use start::start_mutant;
-pub use start::{Parts, start};
-pub use together::{SignedBytes, verify_batch};
+pub use shared_bytes::{Buffers, Bytes};
 pub use types::{Committee, Digest, REPLICAS_MAX, ReplicaId, Time, TransactionId};
 pub use wire::{BLOB_BYTES_MAX, Reader, Wire, WireError};

@@ -5,7 +5,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::bytes::Bytes;
+use crate::shared_bytes::Bytes;
 
 /// A value with exactly one encoding.
 pub trait Wire: Sized {

@@ -9,23 +9,23 @@
 #![no_std]
 extern crate alloc;
 
-mod clock;
+mod hlc;
 mod io;
 mod message;
 #[cfg(feature = "mutations")]
 mod mutation;
 mod replica;
-mod spans;
 mod store;
+mod version_ranges;
 
-pub use clock::{Clock, Dot, NodeId, Stamp};
+pub use hlc::{Clock, Dot, NodeId, Stamp};
 pub use io::{Input, Now, Output, RejectReason, Settings, Stats};
 pub use message::{Message, NodeContext, Offer, Section, Source, SyncRequest, SyncResponse};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use replica::Replica;
-pub use spans::Spans;
 pub use store::{Entry, Full, KEY_BYTES_MAX, Limits, Store, VALUE_BYTES_MAX};
+pub use version_ranges::Spans;
 
 /// Whether a deliberate bug is enabled. Always false in production builds.
 macro_rules! mutant {

@@ -8,23 +8,25 @@
 
 extern crate alloc;
 
+mod counters;
 mod digest;
-mod engine;
 mod io;
-mod path;
 mod range;
+mod rate_control;
 mod slab;
-mod trouble;
+mod transfer;
 mod tunnel;
 
+pub use counters::ErrorCounters;
 pub use digest::{SubtreeDigests, ZERO_CHUNK, is_piece};
-pub use engine::{BURST_BYTES_PER_S, Config, Engine, LONG_RTT_NS};
 pub use io::{
     BufferId, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input, JobKey, LaneEnd,
     LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy, PeerId, SendSpec,
     Source, TargetState, TaskId, Time, WorkerMessage,
 };
-pub use path::{Congestion, Demand, PathConfig, PathMode, PathSample, RateController, RateDecision, Reason};
 pub use range::RangeSet;
-pub use trouble::ErrorCounters;
+pub use rate_control::{
+    Congestion, Demand, PathConfig, PathMode, PathSample, RateController, RateDecision, Reason,
+};
+pub use transfer::{BURST_BYTES_PER_S, Config, Engine, LONG_RTT_NS};
 pub use tunnel::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};

@@ -6,7 +6,7 @@ use dwcp_abi::wire::{
 use zstd_safe::DCtx;
 
 use crate::archive::block::ArchiveCodec;
-use crate::codec::{lz4, reference, snappy, zstd};
+use crate::codec::{lz4, snappy, zstd, zstd_patch};
 use crate::delta::apply::DeltaDecoder;
 use crate::{Baseline, BaselineError, Dictionary, Limits};
 
@@ -197,7 +197,7 @@ impl Decoder {
             }
             BlockCodec::Reference => {
                 let bytes = baseline.bytes().ok_or(DecodeError::BaselineMissing(baseline.id()))?;
-                reference::decode(bytes, coded, plain)
+                zstd_patch::decode(bytes, coded, plain)
             }
             BlockCodec::Raw | BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => Err(UNNAMED),
         }

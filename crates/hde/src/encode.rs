@@ -6,7 +6,7 @@ use dwcp_abi::wire::{
 use zstd_safe::CCtx;
 
 use crate::archive::block::ArchiveCodec;
-use crate::codec::{lz4, reference, snappy, zstd};
+use crate::codec::{lz4, snappy, zstd, zstd_patch};
 use crate::delta::encode::{Coded, DeltaEncoder};
 use crate::delta::{MatchContext, ObjectHistory, Segment};
 use crate::{ArchiveIndex, Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
@@ -292,7 +292,7 @@ impl Encoder {
         self.check(plain, out, dwcp_abi::wire::REFERENCE_PLAIN_MAX as usize)?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
         let Some(bytes) = baseline.bytes() else { return Ok(None) };
-        let Some(length) = reference::encode(bytes, plain, level, self.payload_area(plain, out)) else {
+        let Some(length) = zstd_patch::encode(bytes, plain, level, self.payload_area(plain, out)) else {
             return Ok(None);
         };
         let codec = BlockCodec::Reference;
@@ -315,7 +315,7 @@ impl Encoder {
         self.check(plain, out, self.limits.plain_length_max())?;
         let (bytes, level) = (past.bytes().unwrap_or_default(), choice.level().max(1));
         let coded = self.payload_area(plain, out);
-        let Some(length) = reference::encode_after(&mut self.zstd, bytes, plain, level, coded) else {
+        let Some(length) = zstd_patch::encode_after(&mut self.zstd, bytes, plain, level, coded) else {
             return self.encode(plain, choice, out);
         };
         let codec = BlockCodec::Reference;

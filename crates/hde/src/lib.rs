@@ -6,29 +6,27 @@
 //! first used, not per block.
 mod archive;
 mod baseline;
-mod choice;
-mod chooser;
 mod codec;
-mod compound;
-mod cost;
+mod codec_params;
+mod compressibility;
+mod concat_baseline;
+mod cost_model;
 mod decode;
 mod delta;
 mod dictionary;
 mod encode;
 mod limits;
-mod patch;
-mod probe;
+mod retention;
+mod rsync_delta;
+mod selector;
 mod signature;
-mod versions;
 
 pub use archive::ArchiveIndex;
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
-pub use choice::{Choice, ChoiceError};
-pub use chooser::{
-    CodecSelector, Conditions, Configured, CostModelOnly, Features, ProbeBackoff, SKIP_BLOCKS_MAX, Selector,
-};
-pub use compound::{PARTS_MAX, compound, parts_of};
-pub use cost::{CostModel, Outcome};
+pub use codec_params::{Choice, ChoiceError};
+pub use compressibility::{Estimate, Probe};
+pub use concat_baseline::{PARTS_MAX, compound, parts_of};
+pub use cost_model::{CostModel, Outcome};
 pub use decode::{DecodeError, Decoder, EmptyResolver, Resolver};
 pub use delta::{
     Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, MatchContext, Method, ObjectHistory, Repeats,
@@ -40,10 +38,12 @@ pub use dictionary::{
 pub use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BlockCodec, ContentId, REFERENCE_PLAIN_MAX};
 pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, encoded_length_max};
 pub use limits::{Limits, LimitsError};
-pub use patch::{apply_patch, block_sums, block_sums_bytes, make_patch};
-pub use probe::{Estimate, Probe};
+pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
+pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};
+pub use selector::{
+    CodecSelector, Conditions, Configured, CostModelOnly, Features, ProbeBackoff, SKIP_BLOCKS_MAX, Selector,
+};
 pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
-pub use versions::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 
 /// Incompressible test data. Different seeds share no anchors.
 #[cfg(test)]

@@ -9,17 +9,19 @@ extern crate alloc;
 mod admission;
 mod backoff;
 mod breaker;
-mod breakers;
+mod breaker_set;
 mod health;
-mod protocol;
+mod protocol_selector;
 mod rate_limit;
 mod recovery;
 
 pub use admission::{Admission, Refusal, RetryDecision, RetryPolicy};
 pub use backoff::Backoff;
 pub use breaker::{Breaker, BreakerLimits, BreakerState};
-pub use breakers::{Breakers, Permit, Unproven};
+pub use breaker_set::{Breakers, Permit, Unproven};
 pub use health::{Component, ComponentState, Overall, Report, overall};
-pub use protocol::{ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector};
+pub use protocol_selector::{
+    ClusterSample, FaultAssumption, ProtocolChoice, ProtocolLimits, ProtocolSelector,
+};
 pub use rate_limit::{RateLimitDecision, RateLimiter};
 pub use recovery::{Recovery, RecoveryLimits, RecoveryState};

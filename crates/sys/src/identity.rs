@@ -20,7 +20,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::directory::{STATE_MODE, make};
+use crate::state_dir::{STATE_MODE, make};
 
 /// The default state directory, which holds the persistent data of both daemons.
 pub const STATE_DIRECTORY: &str = "/var/lib/dwcp/state";

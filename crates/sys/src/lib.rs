@@ -4,33 +4,33 @@
 //! mechanisms, not policy. The node's identity and certificate pinning ([`pinned`]) are also here, because both daemons
 //! use them and the key file is protected by file permissions.
 
-pub mod attributes;
 pub mod buffers;
+pub mod cert_pinning;
 pub mod checksum;
-pub mod claim;
 pub mod clock;
-pub mod confine;
-pub mod directory;
+pub mod dir_lock;
 pub mod doorbell;
-pub mod fds;
+pub mod encrypted_file;
+pub mod fd_passing;
 #[cfg(feature = "hwloc")]
 mod hwloc;
 pub mod identity;
+pub mod io_calibration;
+pub mod ipc;
 pub mod lease;
-pub mod link;
-pub mod neighbour;
 mod netlink;
-pub mod pinned;
+pub mod openat2;
 pub mod proactor;
 pub mod process;
-pub mod queueing;
+pub mod qdisc;
 pub mod rdma;
 pub mod roots;
 pub mod scheduling;
-pub mod sealed;
 pub mod service;
 pub mod shm;
+pub mod sock_diag;
 pub mod socket;
+pub mod state_dir;
 pub mod topology;
-pub mod trial;
 pub mod tun;
+pub mod xattr;

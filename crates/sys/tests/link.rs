@@ -6,14 +6,14 @@ use std::sync::mpsc;
 use std::thread;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Attach, Attached, LINK_VERSION, Setup};
+use dwcp_abi::ipc::{Attach, Attached, LINK_VERSION, Setup};
 use dwcp_abi::shm::{
     COMMAND_RING, NodeCounter, NodeStats, Ordering, RECORD_BYTES_MAX, RING_TAIL_WORD, RegionKind,
     WorkerCounter, WorkerStats,
 };
 use dwcp_sys::doorbell::Doorbell;
-use dwcp_sys::fds;
-use dwcp_sys::link::{Link, LinkError, receive_message, send_message};
+use dwcp_sys::fd_passing;
+use dwcp_sys::ipc::{Link, LinkError, receive_message, send_message};
 use dwcp_sys::shm::{SharedMemory, ShmError};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -209,7 +209,7 @@ fn another_version_count_instance_or_memory_is_refused() {
         let mut bytes = [0; 128];
         let length = attached(1).encode(&mut bytes[4..]).unwrap();
         bytes[..4].copy_from_slice(&u32::try_from(length).unwrap().to_le_bytes());
-        fds::send(socket.as_fd(), &bytes[..4 + length], &[unsealed.as_fd(); 4]).unwrap();
+        fd_passing::send(socket.as_fd(), &bytes[..4 + length], &[unsealed.as_fd(); 4]).unwrap();
     });
     assert!(matches!(memory, Err(LinkError::Memory(ShmError::System { .. }))));
 }
@@ -231,7 +231,7 @@ fn garbage_and_silence_on_the_socket_are_errors() {
     assert!(matches!(closed, LinkError::Closed), "{closed}");
     let garbage = |bytes: &'static [u8]| {
         exchange(move |socket| {
-            fds::send(socket.as_fd(), bytes, &[]).unwrap();
+            fd_passing::send(socket.as_fd(), bytes, &[]).unwrap();
         })
         .unwrap_err()
     };
@@ -242,9 +242,9 @@ fn garbage_and_silence_on_the_socket_are_errors() {
 
     let (left, right) = UnixStream::pair().unwrap();
     let mut buffer = Vec::new();
-    send_message(&left, &Setup::PlanEnd(dwcp_abi::link::PlanEnd { generation: 4 })).unwrap();
+    send_message(&left, &Setup::PlanEnd(dwcp_abi::ipc::PlanEnd { generation: 4 })).unwrap();
     assert!(receive_message(&right, &mut buffer).unwrap().is_some());
-    fds::send(left.as_fd(), &[9, 0], &[]).unwrap();
+    fd_passing::send(left.as_fd(), &[9, 0], &[]).unwrap();
     drop(left);
     assert!(matches!(receive_message(&right, &mut buffer), Err(LinkError::Closed)));
     assert!(receive_message(&right, &mut buffer).unwrap().is_none());
@@ -255,7 +255,7 @@ fn a_damaged_ring_is_reset_on_attach() {
     let dataplane = Link::create(1, INSTANCE).unwrap();
     let (left, right) = UnixStream::pair().unwrap();
     dataplane.offer(&left, &attached(1)).unwrap();
-    let (_, mut descriptors) = fds::receive(right.as_fd(), &mut [0; 128], 4).unwrap();
+    let (_, mut descriptors) = fd_passing::receive(right.as_fd(), &mut [0; 128], 4).unwrap();
     let hostile = SharedMemory::open(descriptors.remove(1), RegionKind::Worker(0).region_bytes()).unwrap();
     let tail = &hostile.words()[COMMAND_RING.words().start + RING_TAIL_WORD];
 

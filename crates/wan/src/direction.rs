@@ -6,10 +6,10 @@
 //! in the buffer is dropped.
 use std::collections::{BinaryHeap, VecDeque};
 
-use crate::chance::Rng;
 use crate::counters::Counters;
 use crate::loss::Losses;
 use crate::packet::Shape;
+use crate::rng::Rng;
 use crate::spec::Spec;
 
 /// Identifies a packet until its last segment is delivered. The driver assigns IDs sequentially.

@@ -7,18 +7,18 @@
 //!
 //! It emulates one bottleneck per direction. The only cross traffic is what the user starts.
 #[cfg(test)]
-mod acceptance;
+mod accuracy_tests;
 mod arena;
-mod chance;
 pub mod counters;
 pub mod direction;
 pub mod emulator;
 pub mod loss;
 pub mod namespace;
 pub mod packet;
-mod quantity;
 mod relay;
+mod rng;
 pub mod spec;
+mod units;
 
 pub use counters::{Counters, Snapshot};
 pub use emulator::{Emulator, Link, StartError, unavailable};

@@ -1,6 +1,6 @@
 //! Packet loss models, called by `direction`. There is one decision per segment in arrival order, so a seed loses the
 //! same segments however the kernel batches them.
-use crate::chance::Rng;
+use crate::rng::Rng;
 
 /// A loss model. Probabilities are in 0.0..=1.0.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]

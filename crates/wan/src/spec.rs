@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use crate::loss::Loss;
-use crate::quantity::{probability, rate_bits_per_s, size_bytes, time_ns};
+use crate::units::{probability, rate_bits_per_s, size_bytes, time_ns};
 
 /// One direction of a link. The default is a wire without limit, delay or loss.
 #[derive(Debug, Clone, PartialEq, Default)]

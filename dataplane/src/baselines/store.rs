@@ -1,7 +1,7 @@
 //! The files of stored versions in the state directory. Full copies are in `baselines`, named by content ID, and every
 //! version has a metadata file in `versions`. [`Versions`] decides which versions stay and in which form. Content is
 //! always verified against its ID before use.
-mod packing;
+mod compaction;
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
@@ -15,8 +15,8 @@ use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::{ChainError, Discard, Eviction, VersionRecord, VersionRules, Versions};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use super::maps::IndexCache;
-use super::notes::{Note, Notes, content_of, name, since_epoch};
+use super::index_cache::IndexCache;
+use super::metadata::{Note, Notes, content_of, name, since_epoch};
 use super::{BaselineIndex, FileBaseline};
 use crate::tree::FileStamp;
 

@@ -2,20 +2,20 @@
 //! thread loads them ([`Loading`]). The main thread does the rest, at most a few times a second; workers are not
 //! involved. If capabilities, the object file or kernel support are missing, [`Unavailable`] gives a one-line reason
 //! and the rest of the dataplane works.
+mod attach;
 mod cgroup;
 mod flows;
 mod guard;
 mod interfaces;
-mod links;
-mod loading;
+mod loader;
 mod log;
 mod order;
 mod pins;
 mod policy;
 mod programs;
-mod report;
-mod slots;
 mod socket;
+mod sparse_array;
+mod status;
 mod tables;
 
 use std::error::Error;
@@ -25,10 +25,10 @@ use std::path::PathBuf;
 use dwcp_abi::bpf::{Class, Counter, Direction};
 pub use flows::FlowReading;
 pub use guard::tick_ns;
-pub use loading::Loading;
+pub use loader::Loading;
 pub use policy::{GuardMode, GuardPolicy, Policy, Selector};
 pub use programs::Programs;
-pub use report::Report;
+pub use status::Report;
 
 /// What to load and where to attach it.
 #[derive(Debug, Clone)]
@@ -115,7 +115,7 @@ pub fn unpin_all((root, node): &(PathBuf, String)) {
     let Ok(pins) = pins::Pins::new(root, node) else { return };
     // Filters persist only together with pins. If this node has no pins, any filters belong to another node.
     if pins.remove() {
-        links::remove_filters();
+        attach::remove_filters();
     }
 }
 

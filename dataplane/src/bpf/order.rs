@@ -3,7 +3,7 @@
 use std::io;
 
 use aya::programs::{SchedClassifier, TcAttachType};
-use dwcp_sys::queueing::filters::{Side, filters, tcx_programs};
+use dwcp_sys::qdisc::filters::{Side, filters, tcx_programs};
 
 /// Returns the ids of the tcx programs that run before `program`, except for those in `own`.
 pub(super) fn programs_before(index: u32, side: Side, program: u32, own: &[u32]) -> io::Result<Vec<u32>> {

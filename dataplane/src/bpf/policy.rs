@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use dwcp_abi::bpf::{Class, ClassPolicy, FlowKey, address_words};
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::link;
+use dwcp_abi::ipc;
 
 /// Traffic classes, their selectors, and the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -43,14 +43,14 @@ impl Policy {
     }
 
     /// Handles the first eBPF message of a configuration.
-    pub fn begin(&mut self, message: &link::Kernel<'_>) {
+    pub fn begin(&mut self, message: &ipc::Kernel<'_>) {
         self.is_off = !message.enabled;
         self.cgroup = (!message.cgroup.is_empty()).then(|| path(message.cgroup));
         self.guard = GuardPolicy {
             mode: match message.guard {
-                link::GuardMode::Off => GuardMode::Off,
-                link::GuardMode::On => GuardMode::On,
-                link::GuardMode::Force => GuardMode::Forced,
+                ipc::GuardMode::Off => GuardMode::Off,
+                ipc::GuardMode::On => GuardMode::On,
+                ipc::GuardMode::Force => GuardMode::Forced,
             },
             source_per_s: message.guard_source_per_s,
             total_per_s: message.guard_total_per_s,
@@ -61,7 +61,7 @@ impl Policy {
     ///
     /// # Errors
     /// Fails if the class is unknown.
-    pub fn set_class(&mut self, message: &link::Class) -> Result<(), CodecError> {
+    pub fn set_class(&mut self, message: &ipc::Class) -> Result<(), CodecError> {
         self.classes[class(message.class)? as usize] = ClassPolicy {
             flow_bytes_per_s: message.flow_bytes_per_s,
             peer_bytes_per_s: message.peer_bytes_per_s,
@@ -75,24 +75,24 @@ impl Policy {
     ///
     /// # Errors
     /// Fails if the class is unknown or the value is out of range.
-    pub fn add_selector(&mut self, message: &link::Selector<'_>) -> Result<(), CodecError> {
+    pub fn add_selector(&mut self, message: &ipc::Selector<'_>) -> Result<(), CodecError> {
         let selector = match message.kind {
-            link::SelectorKind::Port => {
+            ipc::SelectorKind::Port => {
                 Selector::Port { protocol: message.protocol, port: message.local_port }
             }
-            link::SelectorKind::Connection => Selector::Connection(FlowKey {
+            ipc::SelectorKind::Connection => Selector::Connection(FlowKey {
                 local: address_words(message.local),
                 remote: address_words(message.remote),
                 ports: FlowKey::join_ports(message.local_port, message.remote_port),
                 protocol: u32::from(message.protocol),
             }),
-            link::SelectorKind::Dscp => {
+            ipc::SelectorKind::Dscp => {
                 let unknown = CodecError::Unknown { field: "dscp", value: u64::from(message.value) };
                 let code = u8::try_from(message.value).ok().filter(|&code| code < 64);
                 Selector::Dscp(code.ok_or(unknown)?)
             }
-            link::SelectorKind::Mark => Selector::Mark(message.value),
-            link::SelectorKind::Cgroup => Selector::Cgroup(path(message.path)),
+            ipc::SelectorKind::Mark => Selector::Mark(message.value),
+            ipc::SelectorKind::Cgroup => Selector::Cgroup(path(message.path)),
         };
         self.selectors.push((class(message.class)?, selector));
         Ok(())

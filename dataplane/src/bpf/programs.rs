@@ -16,14 +16,15 @@ use dwcp_abi::bpf::{
 };
 
 use super::{
-    CoreCounters, FlowReading, GuardMode, GuardPolicy, Options, Policy, Snapshot, Unavailable, flows, guard,
+    CoreCounters, FlowReading, GuardMode, GuardPolicy, Options, Policy, Snapshot, Unavailable,
+    attach::{Hook, Interfaces, remove_filters},
+    flows, guard,
     interfaces::Host,
-    links::{Hook, Interfaces, remove_filters},
     log::ToTracing,
     pins::Pins,
-    report::{Report, State},
-    slots::Maps,
     socket::Attachment,
+    sparse_array::Maps,
+    status::{Report, State},
     tables::{self, Arrays, map_error, open},
 };
 
@@ -111,7 +112,7 @@ impl Programs {
         Ok(programs)
     }
 
-    /// Applies a policy, also to open flows. [`Programs::report`] lists anything that could not be applied.
+    /// Applies a policy, also to open flows. [`Programs::status`] lists anything that could not be applied.
     ///
     /// A disabled policy detaches from interfaces immediately. Each connection gets its original rate back at its next
     /// RTT sample, so the programs must stay loaded until [`Programs::rate_limited_flows`] returns 0.
@@ -374,7 +375,7 @@ impl Programs {
         if tables::groups(&self.policy) != self.groups {
             self.write_tables()?;
         }
-        let disciplines = match dwcp_sys::queueing::disciplines() {
+        let disciplines = match dwcp_sys::qdisc::disciplines() {
             Ok(disciplines) => disciplines,
             Err(error) => {
                 tracing::debug!(%error, "cannot list queueing disciplines");
@@ -382,7 +383,7 @@ impl Programs {
             }
         };
         let ours: BTreeSet<u32> = self.interfaces.indices().collect();
-        self.fq = &dwcp_sys::queueing::with_fq(&disciplines) & &ours;
+        self.fq = &dwcp_sys::qdisc::with_fq(&disciplines) & &ours;
         self.arrays.set_fq(&mut self.ebpf, &self.fq)
     }
 }

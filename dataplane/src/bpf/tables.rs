@@ -19,7 +19,7 @@ use dwcp_abi::bpf::{
 
 use super::{
     Policy, Selector, Unavailable, cgroup,
-    slots::{Maps, SparseArray},
+    sparse_array::{Maps, SparseArray},
 };
 
 /// The large arrays.

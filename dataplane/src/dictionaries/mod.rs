@@ -7,10 +7,10 @@
 //!
 //! A dictionary is sent to a peer once the savings missed without it equal its size, and is used after the peer
 //! acknowledges it. A pack that is resent for any reason uses no dictionary, and the peer is then assumed to have none.
-mod files;
-mod kind;
-mod learner;
+mod key;
+mod store;
 mod table;
+mod trainer;
 
 use std::collections::{HashMap, VecDeque};
 use std::path::Path;
@@ -25,10 +25,10 @@ use dwcp_hde::{Dictionary, DictionaryError};
 pub use table::TrainedDictionary;
 
 use crate::identity::Fingerprint;
-use files::Files;
-use kind::{Class, DictionaryKey};
-use learner::{Trainer, TrainingSample};
+use key::{Class, DictionaryKey};
+use store::Files;
 use table::Shared;
+use trainer::{Trainer, TrainingSample};
 
 /// The process's dictionaries: those trained here for peers, and those received from peers.
 pub struct Dictionaries {

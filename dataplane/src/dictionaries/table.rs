@@ -8,7 +8,7 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, ContentId, DICTIONARIES_KEPT_MAX, GivenDictionary};
 use dwcp_hde::{Dictionary, PreparedDictionary};
 
-use super::kind::DictionaryKey;
+use super::key::DictionaryKey;
 use super::{Holder, SelectedDictionary};
 use crate::identity::Fingerprint;
 

@@ -4,15 +4,15 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use dwcp_abi::link::Access;
+use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 use dwcp_sys::roots::JobRoot;
 
 use super::Refusal;
 use super::pins::destination_root;
-use crate::node::SharedState;
-use crate::plan::RuntimeConfig;
+use crate::runtime_config::RuntimeConfig;
+use crate::shared::SharedState;
 use crate::tree::{BackupDir, Escaped, Root};
 
 /// The request of one job.

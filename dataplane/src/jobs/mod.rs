@@ -3,22 +3,22 @@
 //! commands that refer to files by descriptor or number, and get replies in their inbox. The payload of large objects
 //! does not pass through these threads.
 mod backup_dir;
+mod baseline_access;
+mod failure_log;
 mod first_seen;
-mod here;
 mod job_files;
-mod joining;
-mod lasting;
-mod own_log;
-mod parts;
 mod path_server;
 mod pins;
-mod receiving;
-mod sending;
-mod settling;
-mod sink;
 mod sources;
-mod streaming;
-mod there;
+mod stream_checkpoint;
+mod stream_fsync;
+mod stream_receiver;
+mod stream_reorder;
+mod stream_resume;
+mod stream_sender;
+mod stream_sink;
+mod tree_receiver;
+mod tree_sender;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -33,13 +33,13 @@ use dwcp_engine::{
 use dwcp_sys::proactor::SharedBytes;
 
 pub use first_seen::FirstSeen;
-pub use joining::start_joiner;
-pub use lasting::Streamers;
 pub use path_server::serve_paths;
-pub use receiving::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
-pub use sending::{SendTree, start_scanner};
 pub use sources::SourcePaths;
-pub use streaming::start_streamer;
+pub use stream_receiver::start_joiner;
+pub use stream_resume::Streamers;
+pub use stream_sender::start_streamer;
+pub use tree_receiver::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
+pub use tree_sender::{SendTree, start_scanner};
 
 /// A command to the thread of a sending job.
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, strings,
 };
 use dwcp_sys::roots::{JobFiles, JobRoot, MountTable, Role};

@@ -12,7 +12,7 @@ use dwcp_engine::{JobKey, Owner};
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
 use super::{Refusal, job_files};
-use crate::node::SharedState;
+use crate::shared::SharedState;
 use crate::tree::{Base, Escaped, ExportDirectory, Filters, Root, Source, refusal};
 
 /// One attempt of a job at this node.

@@ -1,11 +1,11 @@
 //! The sources of a sending job before they are opened. A worker passes them to the job's thread, because opening an
 //! export's directory can wait for storage.
-use dwcp_abi::link::strings;
+use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 
 use super::Refusal;
-use crate::node::SharedState;
+use crate::shared::SharedState;
 use crate::tree::{Base, Source};
 
 /// The paths that a job sends.

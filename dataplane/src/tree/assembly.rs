@@ -2,13 +2,13 @@
 //! arrive in any order, so the file is assembled in the spool directory below the state directory and then copied to
 //! the destination in one pass. A spooled file is an ordinary partial file, so a later attempt resumes it.
 use super::beneath::{Links, open_directory};
-use super::directories::Directory;
+use super::dir_cache::Directory;
 use super::durable::sync_and_close;
+use super::filesystems::Volumes;
+use super::large_files::{Access, create_exclusive};
 use super::metadata::mode;
-use super::objects::{Access, create_exclusive};
 use super::staged::remove;
-use super::store::write_all;
-use super::volumes::Volumes;
+use super::write_entry::write_all;
 use crate::baselines::has_room;
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;

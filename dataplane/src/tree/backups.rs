@@ -19,13 +19,13 @@ use nix::sys::stat::{FileStat, fstatat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
 use super::beneath::open_inside;
-use super::directories::{Directories, Directory, MkdirPolicy};
-use super::failure::{EntryError, TreeError, shortened};
+use super::dir_cache::{Directories, Directory, MkdirPolicy};
+use super::error::{EntryError, TreeError, shortened};
 use super::metadata::{kind_of, mode};
-use super::name::{NameBuffer, TemporaryNames, split};
-use super::place::{Destination, Root};
 use super::receiver::Receiver;
 use super::staged::remove;
+use super::target::{Destination, Root};
+use super::temp_name::{NameBuffer, TemporaryNames, split};
 use journal::Journal;
 
 /// The resolved backup directory of a job.

@@ -1,5 +1,5 @@
 //! The changes that a receiver has made, or would make in a dry run: exact counts, and the first names.
-use super::notes::Notes;
+use super::warnings::Notes;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, changed_names,

@@ -9,7 +9,7 @@
 //!
 //! A writer that is paused in the middle of an update during both reads cannot be detected.
 use super::digest::DigestKind;
-use super::found::{FileStamp, stat_file};
+use super::source_file::{FileStamp, stat_file};
 use dwcp_abi::wire::{PART_BYTES, StreamPart};
 use dwcp_engine::{FinalCheck, Hash};
 use dwcp_sys::lease;

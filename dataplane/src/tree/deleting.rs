@@ -4,12 +4,12 @@
 //! that a file is to replace. Then the entries are counted for `--max-delete`. After any failure nothing is deleted, as
 //! in rsync: an entry that could not be read or stored would look like one that the source has removed.
 use super::changes::Changes;
-use super::directories::{Directories, Directory, MkdirPolicy};
-use super::failure::{EntryError, Failures, TreeError};
-use super::finish::Pass;
-use super::leftovers::Orphans;
+use super::delete::{DeleteMode, Deleter};
+use super::dir_cache::{Directories, Directory, MkdirPolicy};
+use super::error::{EntryError, Failures, TreeError};
+use super::finalize::Pass;
+use super::orphans::Orphans;
 use super::receiver::Receiver;
-use super::sweep::{DeleteMode, Deleter};
 use dwcp_abi::wire::{Code, FLAG_MOUNTED};
 
 impl Receiver {

@@ -9,7 +9,7 @@
 //! with the export's own path. Nothing outside is looked up, so the result tells a peer nothing about what exists
 //! there. `openat2` with `RESOLVE_BENEATH` is no alternative, because it rejects all absolute symlinks.
 use super::beneath::{self, Links};
-use super::links::is_same;
+use super::hard_links::is_same;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat};
 use nix::sys::stat::{Mode, fstat};

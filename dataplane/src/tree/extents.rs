@@ -1,5 +1,5 @@
 //! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
-use super::room::CHECKED_BYTES_MIN;
+use super::free_space::CHECKED_BYTES_MIN;
 use dwcp_abi::wire::{EntryExtension, extras};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -143,7 +143,7 @@ fn seek(file: &OwnedFd, offset: u64, whence: Whence) -> Result<u64, Errno> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::extra::ExtraList;
+    use super::super::entry_extensions::ExtraList;
     use super::*;
     use std::fs::File;
     use std::os::unix::fs::FileExt;

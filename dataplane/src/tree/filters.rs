@@ -1,7 +1,7 @@
 //! Include and exclude rules. As in rsync, the first matching rule decides. The scanner checks each name and never
 //! enters an excluded directory.
-use super::name::Escaped;
 use super::pattern::Pattern;
+use super::temp_name::Escaped;
 use dwcp_abi::wire::{FilterAction, filter_rules};
 use std::cell::LazyCell;
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use super::partial::Partial;
+use super::resume_map::Partial;
 
 /// Periodically flushes each registered file until its last strong reference is dropped.
 #[derive(Debug, Default)]

@@ -1,15 +1,15 @@
 //! Compares an entry with the destination before the receiver touches it. Dry runs and real runs share this code, so
 //! they classify every entry in the same way. It changes nothing on disk.
-use super::directories::{Directory, MkdirPolicy};
-use super::existing::{is_regular, needs_metadata};
-use super::failure::{EntryError, TreeError};
-use super::links::is_same;
+use super::dir_cache::{Directory, MkdirPolicy};
+use super::error::{EntryError, TreeError};
+use super::hard_links::is_same;
 use super::metadata::kind_of;
-use super::name::split;
-use super::place::IsOnlyEntry;
+use super::quick_check::{is_regular, needs_metadata};
 use super::receiver::Receiver;
-use super::sent::SentAs;
+use super::seen_names::SentAs;
 use super::special;
+use super::target::IsOnlyEntry;
+use super::temp_name::split;
 use dwcp_abi::wire::{Change, Code, Entry, EntryHeader, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;

@@ -5,10 +5,10 @@
 //! If the reply has the signature of a file's old version, the file is sent as a delta. A file is offered a second time
 //! - with its digest, if its signature did not fit into the reply or the receiver may have it under another name;
 //! - after the walk, if it is missing and has hard links, because the receiver may have one of the other names.
-use super::answers::{OldVersion, SIGNATURE_BYTES_NEARLY_FULL, parse_signatures};
 use super::beneath::{self, Links};
-use super::links::Linked;
-use super::name::split;
+use super::hard_links::Linked;
+use super::offer_reply::{OldVersion, SIGNATURE_BYTES_NEARLY_FULL, parse_signatures};
+use super::temp_name::split;
 use dwcp_abi::wire::OLD_VERSION_SIGNATURE_BYTES;
 use dwcp_engine::Offers;
 use dwcp_hde::block_sums_bytes;

@@ -1,6 +1,6 @@
 //! Maps owners by name: the sender attaches user and group names, and the receiver looks up its own IDs. Root is always
 //! 0.
-use super::extra::ExtraList;
+use super::entry_extensions::ExtraList;
 use dwcp_abi::wire::{
     Entry, EntryExtension, EntryHeader, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extras,
 };

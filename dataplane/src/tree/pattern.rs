@@ -51,7 +51,7 @@ impl Pattern {
         if self.only_directories && !is_directory {
             return false;
         }
-        let name = if self.is_leaf { super::name::split(path).1 } else { path };
+        let name = if self.is_leaf { super::temp_name::split(path).1 } else { path };
         let mut states = States::default();
         states.add(0, &self.tokens);
         let prefix: &[u8] = if self.is_deep { b"/" } else { b"" };

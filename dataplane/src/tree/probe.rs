@@ -1,13 +1,13 @@
 //! Finds out how a destination file system differs from a local one: the granularity of its timestamps, the owner of
 //! new files, and whether it allows random writes and `chmod`. No system call reports these, so each is tested on a
 //! temporary file. A probe runs only when its result is needed, and its result is cached for one attempt of a job.
-use super::directories::Directory;
+use super::dir_cache::Directory;
+use super::filesystems::SYNCFS_TYPES;
+use super::large_files::{Access, create_exclusive};
 use super::metadata::{is_refusal, mode};
-use super::name::{NameBuffer, TemporaryNames};
 use super::object_stores::is_object_store;
-use super::objects::{Access, create_exclusive};
 use super::staged::remove;
-use super::volumes::SYNCFS_TYPES;
+use super::temp_name::{NameBuffer, TemporaryNames};
 use dwcp_abi::wire::EntryHeader;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};

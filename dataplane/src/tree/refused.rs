@@ -1,7 +1,7 @@
 //! Metadata that the destination refused to set. The content has arrived, so this is a note at the end of the job and
 //! not a failure.
-use super::failure::shortened;
-use super::notes::Notes;
+use super::error::shortened;
+use super::warnings::Notes;
 
 /// The result of setting the metadata of one entry.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

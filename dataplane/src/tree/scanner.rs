@@ -9,23 +9,23 @@
 //!   names; further names spill to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
-use super::attributes::AttributeReader;
 use super::digest::DigestKind;
-use super::extra::ExtraList;
-use super::failure::{EntryError, Failure};
+use super::dir_metadata::DirMetadata;
+use super::entry_extensions::ExtraList;
+use super::error::{EntryError, Failure};
 use super::filters::Filters;
-use super::finals::DirMetadata;
-use super::found::{FoundObject, NoAtime};
-use super::links::SeenFiles;
+use super::hard_links::SeenFiles;
 use super::metadata::header;
-use super::name::split;
 use super::offers::Offering;
 use super::owners::OwnerNames;
+use super::pack_entry::Visited;
 use super::source::Source;
-use super::visit::Visited;
+use super::source_file::{FoundObject, NoAtime};
+use super::temp_name::split;
 use super::walk::{Item, Walk};
+use super::xattr::AttributeReader;
 use crate::baselines::SentTo;
-use crate::streams::Streams;
+use crate::pipes::Streams;
 use dwcp_abi::wire::{
     Attribute, COMPONENTS_MAX, Code, EXTRA_BYTES_MAX, EntryHeader, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED,
     NAME_BYTES_MAX, NOTE_NAME, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,

@@ -4,8 +4,8 @@
 //! entry that keeps such an inode claims it, and a later entry gets a new file instead. Without `--hard-links` the
 //! receiver does not know the source's links, so it splits only if the two entries have different metadata. Links from
 //! outside the transfer, such as `cp -al` snapshots of the destination, cause no split.
-use super::attributes::Attributes;
 use super::metadata::Policy;
+use super::xattr::Attributes;
 use dwcp_abi::wire::Entry;
 use nix::sys::stat::FileStat;
 use std::collections::HashMap;

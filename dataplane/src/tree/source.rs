@@ -1,11 +1,11 @@
 //! The sources of a scan: the paths that the operator or a peer specified.
 use super::beneath::{self, Links};
+use super::error::EntryError;
 use super::export::{Cursor, ExportDirectory};
-use super::failure::EntryError;
-use super::found::{self, FileStamp, NoAtime, SIZELESS};
+use super::large_files::regular_file;
 use super::metadata::{header, kind_of};
-use super::name::{Escaped, split};
-use super::objects::regular_file;
+use super::source_file::{self, FileStamp, NoAtime, SIZELESS};
+use super::temp_name::{Escaped, split};
 use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -97,7 +97,7 @@ impl Source {
             OpenedSource::Contents(_) => return Err(not_a_file()),
         };
         let failed = |errno| refuse(self.problem(errno));
-        let file = found::open(&parent, &name, &mut NoAtime::Allowed).map_err(|errno| match errno {
+        let file = source_file::open(&parent, &name, &mut NoAtime::Allowed).map_err(|errno| match errno {
             Errno::ELOOP | Errno::ENXIO => not_a_file(),
             errno => failed(errno),
         })?;

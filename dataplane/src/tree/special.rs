@@ -1,6 +1,6 @@
 //! Creates named pipes, sockets and device nodes at the receiver. They are never opened.
-use super::directories::Directory;
-use super::failure::EntryError;
+use super::dir_cache::Directory;
+use super::error::EntryError;
 use super::metadata::{self, Policy};
 use super::options::Options;
 use super::refused::Unset;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nix::sys::statvfs::fstatvfs;
 
 use crate::baselines::has_room;
-use crate::streams::{Spool, Streams};
+use crate::pipes::{Spool, Streams};
 
 /// Length-prefixed records. Each is entirely in memory or entirely in the file.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 //! A batch of complete small files and links under temporary names. They are flushed together and then renamed.
 use super::backups::Existing;
-use super::directories::Directory;
+use super::dir_cache::Directory;
 use super::durable::{concurrently, sync_and_close};
-use super::failure::{EntryError, Failure};
-use super::name::{NameBuffer, TemporaryNames};
-use super::replacing::Replacing;
-use super::volumes::Volumes;
+use super::error::{EntryError, Failure};
+use super::filesystems::Volumes;
+use super::rename_into_place::Replacing;
+use super::temp_name::{NameBuffer, TemporaryNames};
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, close, unlinkat};
 use std::os::fd::{AsFd, OwnedFd};

@@ -3,14 +3,14 @@
 //! Deletions are counted by [`super::sweep`].
 use super::capabilities::Capability;
 use super::changes::Changes;
-use super::failure::Failure;
+use super::error::Failure;
 use super::forecast::Forecast;
+use super::large_files::Opening;
 use super::metadata::kind_of;
-use super::objects::Opening;
 use super::receiver::Receiver;
-use super::sent::SentAs;
+use super::seen_names::SentAs;
 use super::shared_inodes::INODES_MAX;
-use super::store::Done;
+use super::write_entry::Done;
 use dwcp_abi::wire::{Change, Entry, EntryKind};
 use nix::dir::Type;
 use nix::sys::stat::fstat;

@@ -1,13 +1,13 @@
 //! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
 //! names are skipped.
-use super::earlier::Sources;
-use super::failure::EntryError;
+use super::error::EntryError;
 use super::filters::Filters;
-use super::links::{Linked, is_same};
+use super::hard_links::{Linked, is_same};
 use super::metadata::kind_of;
-use super::name::{is_temporary, split};
 use super::offers::Offer;
 use super::source::{Base, OpenedSource, Source};
+use super::source_merge::Sources;
+use super::temp_name::{is_temporary, split};
 use dwcp_abi::wire::{Code, EntryHeader, FLAG_SOLE};
 use nix::dir::{Dir, Type};
 use nix::errno::Errno;

@@ -11,10 +11,10 @@ use dwcp_engine::Violation;
 use dwcp_sys::socket::{set_unsent_low_water, set_user_timeout};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::coding::DecompressError;
-use super::pace::PacingState;
-use crate::door::{Incarnation, LaneReady, socket::set_dscp};
-use crate::record::{BODY_MAX, HEADER_LENGTH, Opened, Opener, RecordError, Sealer, sealed_length};
+use super::compression::DecompressError;
+use super::pacing::PacingState;
+use crate::connector::{Incarnation, LaneReady, socket::set_dscp};
+use crate::tls_record::{BODY_MAX, HEADER_LENGTH, Opened, Opener, RecordError, Sealer, sealed_length};
 
 /// A lane.
 pub(super) struct Lane {

@@ -3,9 +3,9 @@ use std::io;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
-use crate::door::is_resource_exhaustion;
+use crate::connector::is_resource_exhaustion;
 use crate::listeners::{Listeners, explain};
-use crate::plan::Tunnel;
+use crate::runtime_config::Tunnel;
 
 /// A listener.
 pub(super) struct Listener {
@@ -169,7 +169,7 @@ mod tests {
     use nix::errno::Errno;
 
     use super::*;
-    use crate::door::PeerName;
+    use crate::connector::PeerName;
 
     #[test]
     fn a_port_is_free_when_its_tunnel_goes_though_the_service_manager_has_a_copy() {

@@ -3,22 +3,22 @@
 //! directed by the core ([`dwcp_engine::Mux`], one per peer). Workers never see tunnelled data, so interactive traffic
 //! never queues behind bulk data in a socket.
 //!
-//! Each node decides which targets its peers may reach ([`crate::plan::RuntimeConfig::allows_tunnel`]).
-mod answering;
-mod asking;
-mod coding;
-mod figures;
+//! Each node decides which targets its peers may reach ([`crate::runtime_config::RuntimeConfig::allows_tunnel`]).
+mod baseline_loader;
+mod baseline_query;
+mod baseline_reply;
+mod compression;
+mod context;
+mod event_loop;
+mod history;
 mod lane;
 mod listener;
-mod memory;
-mod pace;
-mod past;
+mod local_socket;
+mod pacing;
 mod peer;
-mod program;
-mod reading;
-mod sources;
+mod poller;
+mod stats;
 mod target;
-mod turn;
 
 use std::io;
 use std::sync::Arc;
@@ -28,11 +28,11 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::door::{ConnectorHandle, DialFailed, LaneReady, PeerName};
-use crate::node::SharedState;
-use crate::plan::RuntimeConfig;
+use crate::connector::{ConnectorHandle, DialFailed, LaneReady, PeerName};
+use crate::runtime_config::RuntimeConfig;
+use crate::shared::SharedState;
 
-pub use figures::Report;
+pub use stats::Report;
 
 /// A handle to the tunnel thread, usable from any thread.
 #[derive(Debug, Clone)]
@@ -123,6 +123,6 @@ pub fn start(
     connector: ConnectorHandle,
     node: Arc<SharedState>,
 ) -> io::Result<JoinHandle<()>> {
-    let event_loop = turn::EventLoop::new(inbox, connector, node)?;
+    let event_loop = event_loop::EventLoop::new(inbox, connector, node)?;
     thread::Builder::new().name("dwcp-tunnel".to_owned()).spawn(move || event_loop.run())
 }

@@ -1,7 +1,7 @@
-//! The tunnel state for one peer: the core, its lanes and its local sockets. Used by [`super::turn`], which lends it
+//! The tunnel state for one peer: the core, its lanes and its local sockets. Used by [`super::event_loop`], which lends it
 //! the state that peers share ([`LoopContext`]).
 mod lanes;
-mod programs;
+mod local_sockets;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::TcpStream;
@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::Code;
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
-use super::figures::PeerReport;
+use super::baseline_loader::LoadResult;
+use super::context::LaneContext;
+use super::event_loop::LoopContext;
 use super::lane::{Lane, Progress};
-use super::memory::LaneContext;
-use super::program::{LocalSocket, Role};
-use super::reading::LoadResult;
-use super::sources::{Ready, Source};
+use super::local_socket::{LocalSocket, Role};
+use super::poller::{Ready, Source};
+use super::stats::PeerReport;
 use super::target::{Refusal, check_target};
-use super::turn::LoopContext;
-use crate::door::{Direction, LaneReady, PeerName, no_address};
-use crate::keeper::Backoff;
+use crate::connector::{Direction, LaneReady, PeerName, no_address};
+use crate::lane_pool::Backoff;
 
 /// One peer.
 pub(super) struct Peer {

@@ -5,13 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::FOR_PEERS_DSCP;
+use dwcp_abi::ipc::FOR_PEERS_DSCP;
 use dwcp_abi::wire::Code;
 use dwcp_engine::ConnectionKey;
 
-use super::program::reset_on_close;
-use crate::door::{PeerName, SocketOptions, socket};
-use crate::plan::RuntimeConfig;
+use super::local_socket::reset_on_close;
+use crate::connector::{PeerName, SocketOptions, socket};
+use crate::runtime_config::RuntimeConfig;
 
 /// A target that is being connected.
 pub(super) struct Target {
@@ -166,7 +166,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::TunnelAllow;
+    use crate::runtime_config::TunnelAllow;
     use dwcp_engine::Opener;
     use nix::sys::socket::{getsockopt, sockopt};
     use std::net::TcpListener;

@@ -3,14 +3,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::link::{BaselinesQuery, Command, Counts, FetchJob, Outcome, Ping, SendJob, strings};
+use dwcp_abi::ipc::{BaselinesQuery, Command, Counts, FetchJob, Outcome, Ping, SendJob, strings};
 use dwcp_abi::wire::{Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
 use super::{LocalJob, Worker};
 use crate::baselines::PruneRequest;
-use crate::door::PeerName;
-use crate::node::Inbox;
+use crate::connector::PeerName;
+use crate::shared::Inbox;
 use crate::tunnel::Message;
 
 /// The parts of a send or fetch command that outlive it.

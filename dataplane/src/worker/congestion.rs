@@ -5,7 +5,7 @@ use dwcp_engine::{Congestion, LaneId};
 use dwcp_sys::socket::set_congestion_control;
 
 use super::Worker;
-use crate::paths::PacingDecision;
+use crate::pacing::PacingDecision;
 
 /// Every ten seconds BBR enters PROBE_RTT and sends almost nothing for 200 ms plus one RTT (`bbr_min_rtt_win_sec`,
 /// net/ipv4/tcp_bbr.c). With packet loss, it needs seconds to recover. Lanes that are paced together build no queue, so

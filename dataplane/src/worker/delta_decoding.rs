@@ -16,7 +16,7 @@ use super::delta_encoding::UNUSED_MAX;
 use super::delta_queue::{DeltaQueue, Request};
 use super::io_threads::Operation;
 use super::receive::IncomingChunk;
-use super::{Worker, layout};
+use super::{Worker, buffer_layout};
 use crate::baselines::{FileBaseline, FilePrefix, SingleBaseline};
 
 /// A worker's baselines for the files that it receives.
@@ -141,7 +141,7 @@ impl Worker {
             match result {
                 Ok(()) => {
                     self.checksums.invalidate(chunk.buffer);
-                    let data = layout::data(chunk.buffer, codec.plain.len() as u32);
+                    let data = buffer_layout::data(chunk.buffer, codec.plain.len() as u32);
                     self.proactor.bytes_mut(data).copy_from_slice(&codec.plain);
                     self.chunk_decoded(lane, chunk);
                 }

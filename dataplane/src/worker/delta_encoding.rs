@@ -11,7 +11,7 @@ use dwcp_hde::{Encoded, Encoder, Limits, WINDOW_BYTES};
 use super::delta_queue::{DeltaQueue, Request};
 use super::io_threads::Operation;
 use super::transmit::{HEAD_BYTES, OutgoingChunk};
-use super::{SCRATCH_BYTES, Worker, layout};
+use super::{SCRATCH_BYTES, Worker, buffer_layout};
 use crate::baselines::{DeltaOptions, PreparedBaseline, Search};
 
 /// A worker's baselines for the files that it sends.
@@ -164,9 +164,9 @@ impl Worker {
                 block: vec![0; SCRATCH_BYTES - HEAD_BYTES],
             });
         codec.plain.clear();
-        codec
-            .plain
-            .extend_from_slice(self.proactor.bytes(layout::data(chunk.buffer, chunk.head.length as u32)));
+        codec.plain.extend_from_slice(
+            self.proactor.bytes(buffer_layout::data(chunk.buffer, chunk.head.length as u32)),
+        );
         Some(Encode {
             file,
             baseline,

@@ -9,10 +9,10 @@ use dwcp_hde::{Baseline, Dictionary, Resolver};
 use dwcp_sys::proactor::Span;
 
 use super::Worker;
-use super::coding::Compressed;
+use super::compression::Compressed;
 use super::transmit::PACK_START;
 use crate::dictionaries::{Holder, PACK_BYTES_MAX};
-use crate::node::SharedState;
+use crate::shared::SharedState;
 
 /// Offset in the scratch buffer for a small pack's second encoding.
 const SECOND_START: usize = PACK_START + 2 * PACK_BYTES_MAX;

@@ -1,11 +1,11 @@
 //! Tracks the export permissions that peers' jobs rely on, and stops a job if a new configuration revokes them.
-use dwcp_abi::link::Access;
+use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::Code;
 use dwcp_engine::{Input, JobKey};
 
 use super::Worker;
 use crate::jobs::Refusal;
-use crate::plan::RuntimeConfig;
+use crate::runtime_config::RuntimeConfig;
 
 /// The permissions of one incoming job.
 pub(super) struct Grant {

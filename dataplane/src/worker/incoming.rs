@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Instant, SystemTime};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
+use dwcp_abi::ipc::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
 use dwcp_engine::{JobKey, Output};
 
 use super::Worker;
-use crate::door::PeerName;
+use crate::connector::PeerName;
 
 /// The incoming jobs of one worker.
 #[derive(Debug, Default)]

@@ -1,5 +1,5 @@
 //! Names the storage that a job uses, so that a stall can be reported by export or by local path.
-use dwcp_abi::link::Access;
+use dwcp_abi::ipc::Access;
 use dwcp_engine::JobKey;
 
 use super::Worker;

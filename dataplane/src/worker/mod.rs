@@ -1,35 +1,35 @@
 //! A worker: one thread, one proactor, one engine. `turn` is the event loop; `receive`, `transmit` and `files` carry out
 //! the engine's operations, and `outputs` dispatches them; `report` and `commands` talk to control. A worker never waits
 //! for storage: such work goes to its `io_threads`.
+mod buffer_layout;
 mod checksums;
-mod coding;
 mod commands;
+mod compression;
 mod congestion;
+mod deferred_chunks;
 mod delta_decoding;
 mod delta_encoding;
 mod delta_queue;
 mod dictionaries;
+mod dispatch;
+mod event_loop;
 mod features;
+mod file_io;
 mod file_ops;
 mod file_table;
-mod files;
 mod grants;
 mod incoming;
 mod io_threads;
-mod lane;
-mod lanes;
-mod layout;
+mod ipc;
+mod keepalive;
+mod lane_lifecycle;
+mod lane_state;
+mod latency_trace;
 mod locations;
-mod outputs;
-mod pace;
+mod pacing;
 mod receive;
-mod report;
-mod staying;
-mod timing;
-mod token;
 mod transmit;
-mod turn;
-mod waiting;
+mod user_data;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,21 +39,21 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, unbounded};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_engine::{BufferId as Large, Config, Engine, Input, JobKey, LaneId, PeerId, TaskId, Time};
-use dwcp_sys::link::WorkerLink;
+use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::{BufferId, Completion, Features, OpenError, Options, Proactor};
 use dwcp_sys::topology::{allowed_cores, pin_current_thread};
 
+use file_io::{FileTask, Handles};
 pub use file_table::{FileTable, part_of};
-use files::{FileTask, Handles};
-use lane::{Lane, Lanes};
-pub use pace::UNSENT_BYTES;
-use report::ControlChannel;
-use token::Token;
+use ipc::ControlChannel;
+use lane_state::{Lane, Lanes};
+pub use pacing::UNSENT_BYTES;
+use user_data::Token;
 
-use crate::door::ConnectorHandle;
+use crate::connector::ConnectorHandle;
 use crate::jobs::SendTree;
-use crate::node::{Inbox, SharedState};
-use crate::plan::RuntimeConfig;
+use crate::runtime_config::RuntimeConfig;
+use crate::shared::{Inbox, SharedState};
 
 /// A worker's start-up settings.
 pub struct WorkerConfig {
@@ -138,16 +138,16 @@ pub(crate) struct Worker {
     /// Failure messages, for the job's final report.
     failures: HashMap<JobKey, Vec<String>>,
     checksums: checksums::Checksums,
-    compressor: coding::Compressor,
+    compressor: compression::Compressor,
     encoding: delta_encoding::DeltaEncoding,
     decoding: delta_decoding::DeltaDecoding,
-    deferred: waiting::DeferredChunks,
+    deferred: deferred_chunks::DeferredChunks,
     /// The estimate of the path to each peer.
-    path_estimates: HashMap<PeerId, coding::PathEstimate>,
+    path_estimates: HashMap<PeerId, compression::PathEstimate>,
     /// Bytes exchanged with each peer since the last liveness signal to the engine.
     moved: HashMap<PeerId, u64>,
     stats: WorkerStats,
-    tracer: timing::LatencyTracer,
+    tracer: latency_trace::LatencyTracer,
     control: ControlChannel,
     scratch: Vec<u8>,
     completions: Vec<Completion>,
@@ -232,7 +232,7 @@ impl Worker {
         cpus: Vec<usize>,
     ) -> Result<Self, WorkerError> {
         let large_count =
-            (config.buffer_bytes / u64::from(layout::LARGE_BYTES)).clamp(LARGE_MIN, LARGE_MAX) as u32;
+            (config.buffer_bytes / u64::from(buffer_layout::LARGE_BYTES)).clamp(LARGE_MIN, LARGE_MAX) as u32;
         if config.worker == 0
             && let Some(warning) = buffer_limit_warning(config.buffer_bytes, config.workers)
         {
@@ -241,9 +241,9 @@ impl Worker {
         let small_count = u32::from(config.lanes_max) * 2;
         let options = Options {
             large_count,
-            large_bytes: layout::LARGE_BYTES,
+            large_bytes: buffer_layout::LARGE_BYTES,
             small_count,
-            small_bytes: layout::SMALL_BYTES,
+            small_bytes: buffer_layout::SMALL_BYTES,
             ..config.proactor
         };
         let mut proactor = Proactor::open(&options)?;
@@ -288,14 +288,14 @@ impl Worker {
             grants: HashMap::new(),
             failures: HashMap::new(),
             checksums: checksums::Checksums::new(large.len()),
-            compressor: coding::Compressor::new(&RuntimeConfig::default().transport, config.workers),
+            compressor: compression::Compressor::new(&RuntimeConfig::default().transport, config.workers),
             encoding: delta_encoding::DeltaEncoding::new(config.workers),
             decoding: delta_decoding::DeltaDecoding::new(),
-            deferred: waiting::DeferredChunks::new(receive.len()),
+            deferred: deferred_chunks::DeferredChunks::new(receive.len()),
             path_estimates: HashMap::new(),
             moved: HashMap::new(),
             stats: WorkerStats::default(),
-            tracer: timing::LatencyTracer::default(),
+            tracer: latency_trace::LatencyTracer::default(),
             control,
             scratch: vec![0; SCRATCH_BYTES],
             completions: Vec::with_capacity(256),
@@ -323,7 +323,7 @@ impl Worker {
         let plan = self.node.config();
         self.config_generation = plan.generation;
         let transport = &plan.transport;
-        self.compressor = coding::Compressor::new(transport, self.node.worker_count());
+        self.compressor = compression::Compressor::new(transport, self.node.worker_count());
         // Set the rates in this iteration, before anything more is sent.
         self.next_pace = self.now;
         self.engine_input(Input::Settings {
@@ -356,7 +356,7 @@ impl Worker {
 
 /// The warning for a share of `dataplane.buffer_memory` that is more than a worker can use.
 fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
-    let limit_bytes = LARGE_MAX * u64::from(layout::LARGE_BYTES);
+    let limit_bytes = LARGE_MAX * u64::from(buffer_layout::LARGE_BYTES);
     let (limit, total) = (limit_bytes >> 20, (limit_bytes * u64::from(workers)) >> 20);
     (share_bytes > limit_bytes).then(|| {
         format!(
@@ -367,7 +367,7 @@ fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
 }
 
 /// Fits a compressed chunk or a pack with its headers; both are smaller than a large buffer.
-const SCRATCH_BYTES: usize = layout::LARGE_BYTES as usize;
+const SCRATCH_BYTES: usize = buffer_layout::LARGE_BYTES as usize;
 /// Bounds on a worker's large buffers: enough for a few lanes, and no more than can be kept in use.
 const LARGE_MIN: u64 = 16;
 const LARGE_MAX: u64 = 1024;

@@ -15,13 +15,13 @@ use dwcp_sys::proactor::{BufferId, Errno, Span};
 use std::time::Instant;
 
 use super::Worker;
+use super::buffer_layout::{self, SMALL_BYTES};
 use super::delta_decoding::names_baseline;
-use super::lane::{Integrity, Keys, Lane, ReceiveState};
-use super::layout::{self, SMALL_BYTES};
-use super::timing::{ChunkInfo, Stage};
-use super::token::Token;
+use super::lane_state::{Integrity, Keys, Lane, ReceiveState};
+use super::latency_trace::{ChunkInfo, Stage};
+use super::user_data::Token;
 use crate::baselines::SingleBaseline;
-use crate::record::{HEADER_LENGTH, Opened, Opener};
+use crate::tls_record::{HEADER_LENGTH, Opened, Opener};
 
 const HEADER: u32 = FRAME_HEADER_BYTES as u32;
 
@@ -36,7 +36,7 @@ pub(super) struct IncomingChunk {
 impl IncomingChunk {
     /// The bytes after its head, as they were received.
     pub(super) fn payload(&self) -> Span {
-        layout::data(self.buffer, self.header.length - CHUNK_HEAD_BYTES as u32)
+        buffer_layout::data(self.buffer, self.header.length - CHUNK_HEAD_BYTES as u32)
     }
 }
 
@@ -228,8 +228,8 @@ impl Worker {
             }
             return;
         }
-        let head = layout::DATA - layout::payload_start(header.kind);
-        if !(head..=layout::payload_max(header.kind)).contains(&header.length) {
+        let head = buffer_layout::DATA - buffer_layout::payload_start(header.kind);
+        if !(head..=buffer_layout::payload_max(header.kind)).contains(&header.length) {
             self.stats.add(Counter::ProtocolErrors, 1);
             return self.lose_lane(id, Code::Protocol, "the peer sent a task with an invalid length");
         }
@@ -269,14 +269,14 @@ impl Worker {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.reception = ReceiveState::Header { have: 0 };
         self.tracer.received(id);
-        let start = layout::payload_start(header.kind);
+        let start = buffer_layout::payload_start(header.kind);
         let payload =
-            self.proactor.bytes(Span { buffer: layout::large(buffer), start, length: header.length });
-        let (head, data) = payload.split_at((layout::DATA - start) as usize);
+            self.proactor.bytes(Span { buffer: buffer_layout::large(buffer), start, length: header.length });
+        let (head, data) = payload.split_at((buffer_layout::DATA - start) as usize);
         self.checksums.invalidate(buffer);
         let mut checksum_of_all = || {
             let length = data.len() as u32;
-            let of_data = self.checksums.of(layout::data(buffer, length), data);
+            let of_data = self.checksums.of(buffer_layout::data(buffer, length), data);
             joined_checksum(checksum(head), of_data, u64::from(length))
         };
         if lane.integrity() == Integrity::Checksum && checksum_of_all() != header.payload_crc {
@@ -392,8 +392,8 @@ impl Worker {
     ) -> Result<(), DecodeError> {
         self.checksums.invalidate(buffer);
         let block = &mut self.scratch[..coded as usize];
-        block.copy_from_slice(self.proactor.bytes(layout::data(buffer, coded)));
-        let plain = self.proactor.bytes_mut(layout::data(buffer, length));
+        block.copy_from_slice(self.proactor.bytes(buffer_layout::data(buffer, coded)));
+        let plain = self.proactor.bytes_mut(buffer_layout::data(buffer, length));
         self.compressor.decode(block, length, known, plain).map(drop)
     }
 
@@ -437,8 +437,8 @@ fn destination(lane: &Lane) -> Option<Destination> {
         }
         ReceiveState::AwaitingBuffer { .. } | ReceiveState::Decoding => None,
         ReceiveState::Task { header, buffer, have } => Some(Destination {
-            buffer: layout::large(buffer),
-            start: layout::payload_start(header.kind) + have,
+            buffer: buffer_layout::large(buffer),
+            start: buffer_layout::payload_start(header.kind) + have,
             length: header.length - have,
         }),
     }
@@ -455,7 +455,10 @@ fn advance(lane: &mut Lane, count: u32) {
 
 /// Decrypts a record into the spill buffer. Returns `None` at the end of the stream, otherwise the bytes delivered,
 /// which is 0.
-fn open_into_spill(keys: &mut Keys, record: &mut [u8]) -> Result<Option<u32>, crate::record::RecordError> {
+fn open_into_spill(
+    keys: &mut Keys,
+    record: &mut [u8],
+) -> Result<Option<u32>, crate::tls_record::RecordError> {
     keys.spill.resize(Opener::output_length(record.len()), 0);
     keys.taken = 0;
     match keys.opener.open(record, &mut keys.spill)? {

@@ -15,12 +15,12 @@ use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::Worker;
-use super::coding::{Compressed, PathEstimate};
-use super::lane::{Integrity, Sending};
-use super::layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
-use super::timing::ChunkInfo;
-use super::token::Token;
-use crate::record::sealed_length;
+use super::buffer_layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
+use super::compression::{Compressed, PathEstimate};
+use super::lane_state::{Integrity, Sending};
+use super::latency_trace::ChunkInfo;
+use super::user_data::Token;
+use crate::tls_record::sealed_length;
 use crate::tree::DigestKind;
 
 /// Where a chunk's data starts in its frame.
@@ -121,12 +121,12 @@ impl Worker {
             let head = ChunkHead { codec: Codec::Block, ..head };
             return self.send_compressed(id, (FrameKind::Chunk, about), &head, HEAD_BYTES + coded);
         }
-        let start = layout::frame_start(FrameKind::Chunk);
-        let span = Span { buffer: layout::large(buffer), start, length: (HEAD_BYTES as u32) + length };
+        let start = buffer_layout::frame_start(FrameKind::Chunk);
+        let span = Span { buffer: buffer_layout::large(buffer), start, length: (HEAD_BYTES as u32) + length };
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let of_data = match lane.integrity() {
             Integrity::Checksum => {
-                let data = layout::data(buffer, length);
+                let data = buffer_layout::data(buffer, length);
                 Some(self.checksums.of(data, self.proactor.bytes(data)))
             }
             Integrity::Tags => None,
@@ -165,7 +165,7 @@ impl Worker {
         let coded = match delta {
             Some(encoded) => Compressed::of(encoded),
             None if self.compressor.is_enabled(path) => {
-                let plain = self.proactor.bytes(layout::data(chunk.buffer, head.length as u32));
+                let plain = self.proactor.bytes(buffer_layout::data(chunk.buffer, head.length as u32));
                 self.compressor.encode(
                     path,
                     (chunk.about.0, head.object),

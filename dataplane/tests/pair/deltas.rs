@@ -4,14 +4,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dwcp_abi::link::{BaselinesQuery, Command};
+use dwcp_abi::ipc::{BaselinesQuery, Command};
 use dwcp_abi::shm::WorkerCounter;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
 use crate::events::{End, Heard};
 use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 /// Larger than a baseline that is searched in memory.
 const LARGE: usize = 40_000_000;

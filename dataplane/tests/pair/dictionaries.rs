@@ -6,14 +6,14 @@ use dwcp_abi::shm::{Algorithm, NodeCounter};
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockHeader, ContentId, FrameKind, GivenDictionary, Names, PACK_HEAD_BYTES, PackHead,
 };
-use dwcp_dataplane::door::Payload;
+use dwcp_dataplane::connector::Payload;
 use dwcp_dataplane::identity::Fingerprint;
 use dwcp_hde::Dictionary;
 use tempfile::TempDir;
 
 use crate::data::assert_same;
+use crate::hostile_peer::{Stranger, frame};
 use crate::node::{CLEAR, Named, Node, Shape, address, whole};
-use crate::stranger::{Stranger, frame};
 
 /// One of many documents that differ in their numbers.
 pub(crate) fn document(number: u32) -> String {

@@ -1,11 +1,11 @@
 //! A draining node accepts no new jobs from peers, but finishes the running ones.
 use std::fs;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 
 use crate::data::{assert_same, tree};
 use crate::node::{CLEAR, address, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 #[test]
 fn draining_node_postpones_new_jobs_and_finishes_running_ones() {

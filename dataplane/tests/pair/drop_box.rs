@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::link::Access;
+use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::{Change, ChangedName, JobChanges, TreeOptions};
 use tempfile::TempDir;
 

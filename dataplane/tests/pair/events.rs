@@ -2,7 +2,7 @@
 use std::time::Instant;
 
 use dwcp_abi::codec::{Encoded, Reader};
-use dwcp_abi::link::{BaselineObject, Counts, Event, JobProgress, Outcome, TunnelState};
+use dwcp_abi::ipc::{BaselineObject, Counts, Event, JobProgress, Outcome, TunnelState};
 use dwcp_abi::shm::{Consumer, RECORD_BYTES_MAX};
 
 use crate::node::{Control, Node, PATIENCE};

@@ -1,7 +1,7 @@
 //! Revoking access to an export in mid-transfer fails the jobs that use it, and reports the reason to the peer.
 use std::fs;
 
-use dwcp_abi::link::{Access, Outcome};
+use dwcp_abi::ipc::{Access, Outcome};
 
 use crate::data::{bytes, files, is_temporary};
 use crate::node::{CLEAR, pair};

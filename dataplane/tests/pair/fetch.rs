@@ -1,7 +1,7 @@
 //! Fetching: the receiver owns the job, and the sender's exports control access.
 use std::fs;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 
 use crate::data::{assert_same, files, tree};
 use crate::node::{CLEAR, Shape, pair};

@@ -5,14 +5,14 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tempfile::TempDir;
 
 use crate::data::{assert_no_lie, bytes, files, is_temporary, tree};
 use crate::node::{CLEAR, Node, address, pair, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 const REST: [usize; 3] = [50, 100_000, 700_000];
 

@@ -3,7 +3,7 @@ use std::fs;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{FilterAction, FilterRule};
 
 use crate::data::{assert_same, tree};

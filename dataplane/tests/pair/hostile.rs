@@ -4,22 +4,22 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockHeader, CHUNK_BYTES, ChunkHead, Codec, ContentId, EARLY_PACKS_MAX, EntryHeader,
     EntryKind, FrameKind, GivenDictionary, JobEnd, JobOpen, ObjectDone, ObjectOpened, PACK_HEAD_BYTES,
     PackHead, PackWriter, TreeOptions, checksum,
 };
-use dwcp_dataplane::door::Payload;
+use dwcp_dataplane::connector::Payload;
 use dwcp_hde::{Choice, Encoder, Limits, PreparedDictionary};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, files, tree};
 use crate::dictionaries::{document, learned};
 use crate::events::Heard;
+use crate::hostile_peer::{Line, Stranger, answer, frame, header};
 use crate::node::{CLEAR, Named, Node, Shape, address};
-use crate::stranger::{Line, Stranger, answer, frame, header};
 
 /// A malicious peer, its victim and an honest node.
 struct Scene {

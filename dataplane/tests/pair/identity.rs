@@ -1,7 +1,7 @@
 //! Peers that have the wrong identity or are unreachable. The job's error names the peer and the fix.
 use std::net::TcpListener;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_abi::shm::NodeCounter;
 
 use crate::events::{End, Heard};

@@ -1,13 +1,13 @@
 //! `kill -9` of control, of the sending and of the receiving dataplane, in mid-transfer.
 use std::path::PathBuf;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use tempfile::TempDir;
 
 use crate::data::{assert_no_lie, assert_same, files, is_temporary, tree};
 use crate::events::Heard;
 use crate::node::{CLEAR, Node, address, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 const SIZES: [usize; 7] = [100, 70_000, 300_000, 5_000_000, 5_000_001, 3_000_000, 12];
 /// Enough for the handshakes, the pack and a few chunks.
@@ -84,7 +84,7 @@ fn result_while_detached_is_reported_until_forgotten() {
         scene.sender.detach();
     }
     scene.sender.attach();
-    let forget = dwcp_abi::link::Command::Forget(dwcp_abi::link::ForgetJob { job: 1 });
+    let forget = dwcp_abi::ipc::Command::Forget(dwcp_abi::ipc::ForgetJob { job: 1 });
     scene.sender.order(0, &forget);
     scene.sender.snapshot(2);
     scene.sender.hear("the snapshot's end", |heard| matches!(heard, Heard::SnapshotEnd(2)));

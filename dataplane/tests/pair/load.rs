@@ -3,7 +3,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use dwcp_abi::link::Transport;
+use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::WorkerCounter;
 
 use crate::data::{assert_same, files, tree};

@@ -2,9 +2,9 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use dwcp_abi::link::{Attach, LINK_VERSION, LogLevel, PlanEnd, Setup, Transport};
+use dwcp_abi::ipc::{Attach, LINK_VERSION, LogLevel, PlanEnd, Setup, Transport};
 use dwcp_abi::shm::NodeCounter;
-use dwcp_sys::link::{Link, send_message};
+use dwcp_sys::ipc::{Link, send_message};
 
 use crate::node::{CLEAR, PATIENCE, connect, program, transport};
 

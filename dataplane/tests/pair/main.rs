@@ -1,6 +1,8 @@
 //! Tests of two real dataplanes over loopback, with the test acting as control.
-mod coding;
+mod commands;
+mod compression;
 mod data;
+mod delta_methods;
 mod deltas;
 mod devices;
 mod dictionaries;
@@ -14,20 +16,20 @@ mod filters;
 #[path = "../fuse_support/mod.rs"]
 mod fuse_support;
 mod hostile;
+mod hostile_peer;
 mod identity;
+mod keepalive;
 mod kills;
-mod lacking;
 mod load;
 mod logging;
 mod mounts;
 mod node;
 mod offers;
 mod options;
-mod orders;
 mod patches;
-mod portfolio;
 mod rates;
 mod rdma;
+mod receiver_errors;
 mod renamed;
 mod resume;
 mod retirement;
@@ -35,12 +37,10 @@ mod rings;
 mod sparse;
 mod stall;
 mod stalled_storage;
-mod staying;
-mod stranger;
 mod streams;
+mod throttle_proxy;
 mod tunnel_files;
 mod tunnels;
-mod valve;
 
 use std::fs;
 use std::path::Path;

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::link::{Outcome, StreamDirection};
+use dwcp_abi::ipc::{Outcome, StreamDirection};
 use dwcp_abi::wire::{JobChanges, PART_BYTES, TreeOptions};
 use nix::errno::Errno;
 

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     Access, Admission, Attach, Attached, Class, Export, Fairness, GuardMode, Kernel, LINK_VERSION, Links,
     LogLevel, Peer, PlanEnd, Rdma, Setup, Transport, Tunnel, TunnelAllow,
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, PageError, Producer, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
-use dwcp_sys::link::{Link, send_message};
+use dwcp_sys::ipc::{Link, send_message};
 use dwcp_sys::shm::Part;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{

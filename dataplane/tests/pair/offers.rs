@@ -2,12 +2,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dwcp_abi::link::{Command, Counts, Outcome, PauseJob};
+use dwcp_abi::ipc::{Command, Counts, Outcome, PauseJob};
 use dwcp_abi::wire::TreeOptions;
 
 use crate::data::{assert_same, bytes, files, is_temporary};
 use crate::node::{CLEAR, address, pair, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 const DIRECTORIES: usize = 20;
 const FILES: usize = 20;

@@ -4,15 +4,15 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::hello::FEATURE_SAFEGUARDS;
 use dwcp_abi::wire::{FilterAction, FilterRule, JobChanges, Safeguards, TreeOptions, changed_names};
-use dwcp_dataplane::door::Payload;
+use dwcp_dataplane::connector::Payload;
 
 use crate::data::{assert_same, files, tree};
 use crate::events::End;
+use crate::hostile_peer::Stranger;
 use crate::node::{CLEAR, Named, Node, Shape, pair};
-use crate::stranger::Stranger;
 
 fn exclude(pattern: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; 3 + pattern.len()];
@@ -139,7 +139,7 @@ fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
 #[test]
 fn a_write_only_peer_cannot_probe_names_with_max_delete() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
-    receiver.access = dwcp_abi::link::Access::Write;
+    receiver.access = dwcp_abi::ipc::Access::Write;
     receiver.know(&[sender.named("peer", "")]);
     let empty = directory.path().join("empty");
     fs::create_dir(&empty).unwrap();

@@ -2,13 +2,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::TreeOptions;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
 use crate::node::{CLEAR, Node, address, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 const FILES: u64 = 50;
 const LENGTH: usize = 60_000;

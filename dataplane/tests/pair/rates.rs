@@ -5,7 +5,7 @@
 use std::fs;
 use std::time::Instant;
 
-use dwcp_abi::link::{Command, ShareJob};
+use dwcp_abi::ipc::{Command, ShareJob};
 use dwcp_abi::wire::JobShare;
 
 use crate::data::{assert_same, bytes};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::{Command as Order, Outcome, ShareJob};
+use dwcp_abi::ipc::{Command as Order, Outcome, ShareJob};
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::JobShare;
 use tempfile::TempDir;

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::disk::{PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, written_runs};
-use dwcp_abi::link::{CancelJob, Command, Outcome, PauseJob};
+use dwcp_abi::ipc::{CancelJob, Command, Outcome, PauseJob};
 use dwcp_abi::wire::{CHUNK_BYTES, JobChanges};
 use tempfile::TempDir;
 
 use crate::data::{assert_no_lie, assert_same, bytes, files, is_temporary, tree};
 use crate::events::End;
 use crate::node::{CLEAR, Node, address, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 const SIZES: [usize; 4] = [100, 70_000, 1_500_000, 24_000_001];
 const TOTAL: u64 = 100 + 70_000 + 1_500_000 + 24_000_001;

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 
-use dwcp_abi::link::TunnelState;
+use dwcp_abi::ipc::TunnelState;
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use tempfile::TempDir;
 

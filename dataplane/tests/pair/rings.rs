@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use dwcp_abi::link::{Command, Ping};
+use dwcp_abi::ipc::{Command, Ping};
 use dwcp_abi::shm::{COMMAND_RING, EVENT_RING, RING_HEADER_BYTES, Section, WorkerCounter};
 use tempfile::TempDir;
 

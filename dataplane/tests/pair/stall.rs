@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::data::bytes;
 use crate::node::{CLEAR, Shape, address, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 fn send_past_a_lane_that_stalls(shape: Shape) {
     let listen = address();

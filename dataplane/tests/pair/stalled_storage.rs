@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::{Outcome, TunnelState};
+use dwcp_abi::ipc::{Outcome, TunnelState};
 use dwcp_abi::wire::TreeOptions;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};

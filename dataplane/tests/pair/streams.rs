@@ -6,14 +6,14 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Access, Outcome, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
+use dwcp_abi::ipc::{Access, Outcome, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 use dwcp_abi::shm::WorkerCounter;
 use dwcp_abi::wire::{PART_BYTES, TreeOptions};
 
 use crate::data::{bytes, files, is_temporary};
 use crate::events::End;
 use crate::node::{CLEAR, Node, Shape, address, pair, pair_over};
-use crate::valve::Valve;
+use crate::throttle_proxy::Valve;
 
 const PART: usize = PART_BYTES as usize;
 

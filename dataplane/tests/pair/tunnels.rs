@@ -1,6 +1,6 @@
 //! Tunnels between two real dataplanes. Client connections deliver all data, close correctly and survive lane failures.
 mod changing;
-mod returning;
+mod reconnect;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::link::{Command, Ping, TunnelState};
+use dwcp_abi::ipc::{Command, Ping, TunnelState};
 use dwcp_abi::shm::NodeCounter;
 use nix::sys::socket::{setsockopt, sockopt};
 

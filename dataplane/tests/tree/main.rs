@@ -2,26 +2,26 @@
 //! Each test uses its own temporary directories.
 mod as_nobody;
 mod attacks;
-mod contents;
+mod checksum;
 mod deleting;
 mod destinations;
+mod dry_run;
 mod filtering;
 #[path = "../fuse_support/mod.rs"]
 mod fuse_support;
-mod keeping;
-mod kinds;
 mod manifests;
 mod merging;
 mod mounts;
 mod offering;
 mod patching;
+mod preserve;
 mod receiving;
-mod rehearsing;
 mod resuming;
 mod round_trip;
 mod safeguards;
 mod scanning;
 mod support;
 mod symlinked_paths;
+mod type_changes;
 mod unprivileged;
 mod write_only;

@@ -6,7 +6,7 @@ use crate::support::{
     transfer,
 };
 use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind, TreeOptions};
-use dwcp_dataplane::streams::Streams;
+use dwcp_dataplane::pipes::Streams;
 use dwcp_dataplane::tree::{
     Limits, OpenPartial, Opening, Options, Receiver, Root, StreamFile, StreamOptions,
 };

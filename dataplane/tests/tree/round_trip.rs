@@ -2,7 +2,7 @@
 use crate::support::{
     deliver, exported, handle, is_root, names, receiver, receiver_with, scan, source, state, transfer,
 };
-use dwcp_dataplane::streams::Streams;
+use dwcp_dataplane::pipes::Streams;
 use dwcp_dataplane::tree::{Base, Filters, Limits, Opening, Options, Scanner, Source};
 use std::ffi::OsStr;
 use std::fs::{self, File, FileTimes, Permissions};

@@ -1,7 +1,7 @@
 //! Invariants that are checked at the end of a run.
 use std::fmt::Write;
 
-use dwcp_abi::link::{Counts, Outcome};
+use dwcp_abi::ipc::{Counts, Outcome};
 
 use super::world::World;
 

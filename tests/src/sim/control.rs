@@ -1,5 +1,5 @@
 //! The simulated control: creates, submits, retries and cancels jobs, and schedules the run's faults.
-use dwcp_abi::link::{Counts, Outcome};
+use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::{JobShare, TreeOptions};
 use dwcp_engine::{JobKey, Owner, PeerId};
 

@@ -14,7 +14,7 @@ mod safeguards;
 mod signals;
 mod slots;
 mod streams;
-#[path = "../../../dataplane/tests/pair/valve.rs"]
+#[path = "../../../dataplane/tests/pair/throttle_proxy.rs"]
 #[expect(dead_code, reason = "these tests do not query the proxy's state")]
 mod valve;
 

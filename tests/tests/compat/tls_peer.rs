@@ -4,8 +4,8 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
-use dwcp_sys::pinned::{Accept, PinnedVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{cipher_suite, default_provider};
 use rustls::sign::SingleCertAndKey;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{janitor::Janitor, json::Fields as _, place};
+use super::{cleanup::Janitor, json::Fields as _, work_dir};
 use crate::shell;
 
 const NAMES: [&str; 4] = ["berlin", "paris", "oslo", "lima"];
@@ -24,7 +24,7 @@ const SPACE_BYTES: u64 = 64 << 20;
 /// # Errors
 /// A command is not committed, or the nodes disagree.
 pub(super) fn show(programs: &Path, janitor: &mut Janitor) -> Result<()> {
-    let run = place::find(SPACE_BYTES)?;
+    let run = work_dir::find(SPACE_BYTES)?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
     let network = Network::create(&run, janitor);

@@ -1,17 +1,17 @@
 //! `demo`: installs missing tools, builds, starts two nodes, sends real files of this machine, fetches some back,
 //! verifies everything and prints statistics. This file holds the sequence of steps. Nothing is left behind unless
 //! `--keep` is given.
+mod cleanup;
 mod cluster;
 mod data;
-mod janitor;
 mod json;
 mod network;
 mod node;
-mod place;
 pub(crate) mod process;
 mod report;
 mod verify;
 mod versions;
+mod work_dir;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -20,7 +20,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 
-use self::{janitor::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
+use self::{cleanup::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
 use crate::{Outcome, build, setup, suggest};
 
 /// Name of the node that sends.
@@ -31,8 +31,8 @@ const SENDER: &str = "berlin";
 /// # Errors
 /// A step fails, or the received data differs from the source.
 pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
-    if arguments.first().is_some_and(|argument| argument == janitor::ARGUMENT) {
-        return Ok(if janitor::serve() { Outcome::Done } else { Outcome::Failed(1) });
+    if arguments.first().is_some_and(|argument| argument == cleanup::ARGUMENT) {
+        return Ok(if cleanup::serve() { Outcome::Done } else { Outcome::Failed(1) });
     }
     let options = match Options::parse(arguments) {
         Ok(options) => options,
@@ -138,7 +138,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
     let large_bytes = if options.data.is_none() && !options.short { data::LARGE_FILE_BYTES } else { 0 };
     let program_bytes = if options.short { versions::SHORT_BYTES } else { u64::MAX };
     // Copies at the receiver, the large file at the sender, and what is fetched back.
-    let run = place::find(choice.bytes.saturating_mul(2).saturating_add(2 * large_bytes + SPACE_BYTES))?;
+    let run = work_dir::find(choice.bytes.saturating_mul(2).saturating_add(2 * large_bytes + SPACE_BYTES))?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
     let (sites, network) = network::create(janitor)?;

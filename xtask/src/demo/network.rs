@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::janitor::Janitor;
+use super::cleanup::Janitor;
 use crate::shell;
 
 /// Where a node runs and listens.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{janitor::Janitor, json::Fields as _, network::Site, process};
+use super::{cleanup::Janitor, json::Fields as _, network::Site, process};
 use crate::shell;
 
 /// A running node.

@@ -1,20 +1,20 @@
 //! `test` and `ci`: every check in order, each announced and timed, and one summary line at the end that a runner can
 //! read: `N passed, N failed, N skipped`. A failed step does not stop the ones after it.
 pub(crate) mod aarch64;
-mod beside;
+mod api_conformance;
 mod demo;
 mod dependencies;
-mod interface;
-mod machine;
+mod parallel;
 mod skips;
 mod tally;
-mod watched;
+mod vm;
+mod watchdog;
 
 use std::{process::Command, time::Instant};
 
 use anyhow::{Result, ensure};
 use tally::Tally;
-use watched::tallied;
+use watchdog::tallied;
 
 use crate::{
     Outcome,
@@ -126,7 +126,7 @@ impl Session {
         let rest = (scope != Scope::Quick).then(|| {
             setup::prepare_build();
             let groups = if scope == Scope::Full { "--for=test,full,vm" } else { "--for=test" };
-            beside::Run::begin(&["setup", groups], "setup.log")
+            parallel::Run::begin(&["setup", groups], "setup.log")
         });
         self.step("format", || checked(&mut shell::cargo(["fmt", "--all", "--check"])));
         // The end-to-end tests start the binaries; the same profile as the tests, so that nothing is built twice.
@@ -134,14 +134,14 @@ impl Session {
         if let Some(rest) = rest {
             println!("==> the rest of setup");
             // A step that needs a missing tool reports it itself.
-            if let Err(error) = rest.and_then(beside::Run::show) {
+            if let Err(error) = rest.and_then(parallel::Run::show) {
                 println!("setup: {error:#}");
             }
             self.step("eBPF programs", ebpf_programs);
         }
         // Many tests wait for timers and disks, which leaves about a third of the CPU for these checks.
         let checks = (scope == Scope::Full)
-            .then(|| beside::Run::begin_in_background(&["test", "--checks"], "checks.log"));
+            .then(|| parallel::Run::begin_in_background(&["test", "--checks"], "checks.log"));
         self.step("tests", || cargo_tests(&["--workspace"], None));
         if scope == Scope::Default {
             self.step("lints", lints);
@@ -149,11 +149,11 @@ impl Session {
         if scope == Scope::Full {
             // The package test mostly waits, so it runs concurrently. The other virtual machine measures rates and must
             // run alone.
-            let package = beside::Run::begin(&["test", "--package"], "package.log");
+            let package = parallel::Run::begin(&["test", "--package"], "package.log");
             self.demo();
             self.interface();
             self.step(PACKAGE_STEP, || package?.end());
-            self.step(MACHINE_STEP, machine::essential);
+            self.step(MACHINE_STEP, vm::essential);
             if let Some(checks) = checks {
                 self.step("checks", || checks?.end());
             }
@@ -167,34 +167,34 @@ impl Session {
     }
 
     fn interface(&mut self) {
-        self.step("HTTP interface against its description", interface::described);
-        self.step("TLS versions and cipher suites", interface::tls);
+        self.step("HTTP interface against its description", api_conformance::described);
+        self.step("TLS versions and cipher suites", api_conformance::tls);
     }
 
     fn checks(&mut self) {
         // This takes one CPU for minutes and counts instructions, so the other steps can run concurrently.
-        let links = beside::Run::begin(&["test", "--links"], "links.log");
+        let links = parallel::Run::begin(&["test", "--links"], "links.log");
         self.step("lints", lints);
         self.step("aarch64", aarch64::check);
         self.step("fuzz targets", || fuzz::check().map(|()| Tally::passed()));
         self.step("memory-order models", loom);
-        self.step(PERFTEST_STEP, machine::against_perftest);
+        self.step(PERFTEST_STEP, vm::against_perftest);
         self.step(LINKS_STEP, || links?.end());
     }
 
     fn machine(&mut self) {
-        self.step(MACHINE_STEP, machine::all);
+        self.step(MACHINE_STEP, vm::all);
         self.package();
-        self.step(PERFTEST_STEP, machine::against_perftest);
+        self.step(PERFTEST_STEP, vm::against_perftest);
     }
 
     fn links(&mut self) {
-        self.step(LINKS_STEP, machine::long_links);
+        self.step(LINKS_STEP, vm::long_links);
     }
 
     fn package(&mut self) {
         self.step("binaries", binaries);
-        self.step(PACKAGE_STEP, machine::package_tests);
+        self.step(PACKAGE_STEP, vm::package_tests);
     }
 
     fn step(&mut self, name: &'static str, body: impl FnOnce() -> Result<Tally>) {

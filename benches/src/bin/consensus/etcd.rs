@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::measure::process_cpu;
-use dwcp_benches::peers::installed;
+use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 use serde_json::Value;
 

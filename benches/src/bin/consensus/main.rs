@@ -12,8 +12,8 @@ mod etcd;
 mod plot;
 mod replica;
 mod row;
-mod sealed;
 mod signatures;
+mod tls;
 mod wire;
 
 use std::process::{Child, Command, Stdio};

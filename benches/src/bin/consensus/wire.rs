@@ -15,7 +15,7 @@ use rustls::{
     ClientConfig, ClientConnection, DigitallySignedStruct, ServerConfig, ServerConnection, SignatureScheme,
 };
 
-use super::sealed::{TlsReader, TlsWriter};
+use super::tls::{TlsReader, TlsWriter};
 
 pub(super) fn listen(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).with_context(|| address.to_string())

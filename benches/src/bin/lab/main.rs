@@ -16,9 +16,9 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use dwcp_benches::far::WanPair;
-use dwcp_benches::neighbour::{CompetingFlow, HEAD_START, MEASURED_TIME};
+use dwcp_benches::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME};
 use dwcp_benches::scratch::{Scratch, same};
+use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::Namespace;
 
 fn main() -> Result<ExitCode> {

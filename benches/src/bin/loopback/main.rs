@@ -5,10 +5,10 @@ mod plain;
 mod side;
 
 use anyhow::{Context as _, Result};
+use dwcp_benches::blocking_copy::{connections, ends};
 use dwcp_benches::measure::Cost;
-use dwcp_benches::plain::{connections, ends};
 use dwcp_benches::report::{Report, Variant};
-use dwcp_benches::{peers, setting};
+use dwcp_benches::{reference_tools, setting};
 use dwcp_engine::LaneEnd;
 use side::{Data, Side};
 
@@ -18,8 +18,8 @@ fn main() -> Result<()> {
     let bytes = setting("DWCP_BENCH_MIB", 4096) << 20;
     let rounds = setting("DWCP_BENCH_ROUNDS", 5);
     let mut variants: Vec<Variant<'_>> = vec![
-        ("iperf3 -P 1".to_owned(), Box::new(|| peers::iperf3(1, bytes))),
-        ("iperf3 -P 8".to_owned(), Box::new(|| peers::iperf3(8, bytes))),
+        ("iperf3 -P 1".to_owned(), Box::new(|| reference_tools::iperf3(1, bytes))),
+        ("iperf3 -P 8".to_owned(), Box::new(|| reference_tools::iperf3(8, bytes))),
         (CHECKED.to_owned(), Box::new(|| checked(bytes).map(Some))),
     ];
     for &lanes in LANES {

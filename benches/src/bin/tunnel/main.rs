@@ -3,11 +3,11 @@
 //! loopback throughput through a tunnel, through two socats, and directly.
 //!
 //! `DWCP_BENCH_SECONDS` sets the duration of each latency row, and `DWCP_BENCH_MIB` the volume of the throughput test.
-mod copies;
-mod trips;
+mod latency;
+mod throughput;
 
 use anyhow::Result;
-use dwcp_abi::link::{Setup, Tunnel, TunnelAllow};
+use dwcp_abi::ipc::{Setup, Tunnel, TunnelAllow};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
@@ -20,11 +20,11 @@ fn main() -> Result<()> {
         Some(reason) => println!("bench tunnel: round trips skipped: {reason}"),
         None => {
             let seconds = setting("DWCP_BENCH_SECONDS", 15).clamp(5, 600);
-            json.insert("trips".into(), trips::run(&scratch, seconds)?);
+            json.insert("trips".into(), latency::run(&scratch, seconds)?);
         }
     }
     let bytes = setting("DWCP_BENCH_MIB", 1024).max(1) << 20;
-    json.insert("copies".into(), copies::run(&scratch, bytes, setting("DWCP_BENCH_ROUNDS", 3))?);
+    json.insert("copies".into(), throughput::run(&scratch, bytes, setting("DWCP_BENCH_ROUNDS", 3))?);
     println!("one run, load {}", load());
     println!("{}", serde_json::json!({ "bench": "tunnel", "rows": json }));
     Ok(())

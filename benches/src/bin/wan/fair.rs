@@ -3,8 +3,8 @@ use std::path::Path;
 use std::thread::sleep;
 
 use anyhow::{Result, ensure};
-use dwcp_benches::neighbour::{CompetingFlow, HEAD_START, MEASURED_TIME};
-use dwcp_benches::road::EmulatedLink;
+use dwcp_benches::competing_flow::{CompetingFlow, HEAD_START, MEASURED_TIME};
+use dwcp_benches::emulated_link::EmulatedLink;
 use dwcp_benches::scratch::Scratch;
 use dwcp_wan::Emulator;
 

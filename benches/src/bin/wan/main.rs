@@ -11,22 +11,24 @@
 //! Arguments select the rows whose label contains all of them. `DWCP_BENCH_SECONDS` sets the length of a stream, and
 //! `DWCP_BENCH_ROUNDS` the number of interleaved `fair` rounds.
 mod fair;
-mod looks;
 mod ours;
-mod peers;
+mod reference_tools;
 mod row;
+mod samples;
 mod ssh;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use dwcp_benches::emulated_link::{
+    Congestion, EmulatedLink, LINK_FOR_TREES, LINKS, LinkProfile, SHARED_LINK, Tuning,
+};
 use dwcp_benches::measure::median;
 use dwcp_benches::report::load;
-use dwcp_benches::road::{Congestion, EmulatedLink, LINK_FOR_TREES, LINKS, LinkProfile, SHARED_LINK, Tuning};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 use dwcp_wan::unavailable;
-use peers::Copier;
+use reference_tools::Copier;
 use row::{Outcome, Row, print_header};
 
 fn main() -> Result<()> {
@@ -198,11 +200,11 @@ impl Bench {
         match tool {
             Tool::Iperf3(streams, congestion, tuning) => {
                 wan.tune(tuning)?;
-                peers::iperf3(wan, self.seconds, streams, congestion)
+                reference_tools::iperf3(wan, self.seconds, streams, congestion)
             }
             Tool::Other(_, congestion, tuning) => {
                 wan.prepare(congestion, tuning)?;
-                peers::rsync_for(wan, &self.scratch, &self.large(wan, self.seconds)?, self.seconds)
+                reference_tools::rsync_for(wan, &self.scratch, &self.large(wan, self.seconds)?, self.seconds)
             }
             Tool::Ours | Tool::OursAtFirst => {
                 let warm = self.source("warm", WARM_BYTES)?;

@@ -4,13 +4,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dwcp_benches::far::WanPair;
-use dwcp_benches::road::EmulatedLink;
+use dwcp_benches::emulated_link::EmulatedLink;
 use dwcp_benches::scratch::{Scratch, same};
+use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::Emulator;
 
-use crate::looks;
 use crate::row::Outcome;
+use crate::samples;
 
 /// Sends a large file for `seconds` and counts the bytes that the receiver writes. Without an earlier transfer
 /// (`before`), the time includes lane setup.
@@ -41,7 +41,7 @@ pub(crate) fn stream(
         }
         Ok(samples)
     })?;
-    let outcome = looks::outcome(&samples, counted);
+    let outcome = samples::outcome(&samples, counted);
     ensure!(outcome.all.0 > 0, "nothing arrived");
     Ok(outcome)
 }

@@ -2,7 +2,7 @@
 use dwcp_wan::Snapshot;
 use serde_json::{Value, json};
 
-use dwcp_benches::road::{LinkCounters, LinkProfile};
+use dwcp_benches::emulated_link::{LinkCounters, LinkProfile};
 
 /// A tool's raw results.
 #[derive(Debug)]

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
-use dwcp_benches::peers::installed;
-use dwcp_benches::road::{EmulatedLink, Running, SECOND, await_listener, start};
+use dwcp_benches::emulated_link::{EmulatedLink, Running, SECOND, await_listener, start};
+use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 
-use crate::peers::transfer;
+use crate::reference_tools::transfer;
 use crate::row::Outcome;
 
 /// Copies a file or tree completely.

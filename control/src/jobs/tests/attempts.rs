@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dwcp_abi::link::{Counts, Event, JobProgress, JobState, Outcome};
+use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, Outcome};
 use dwcp_abi::wire::FailedEntry;
 use dwcp_api::{Direction, PathText, TransferFailure, TransferOptions, TransferState};
 

@@ -1,5 +1,5 @@
 //! Tests of a job's progress over several attempts.
-use dwcp_abi::link::{Counts, Outcome};
+use dwcp_abi::ipc::{Counts, Outcome};
 
 use super::{Bench, config};
 use crate::jobs::{Jobs, Pace};

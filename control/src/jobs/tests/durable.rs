@@ -1,5 +1,5 @@
 //! Tests with a store whose writes fail.
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
 use super::Bench;

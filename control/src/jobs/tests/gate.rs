@@ -1,7 +1,7 @@
 //! Tests of jobs that wait for a circuit breaker or during a drain.
 use std::time::Duration;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
 use super::{Bench, config};

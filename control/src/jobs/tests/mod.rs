@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Command, Counts, Event, JobFinished, JobProgress, JobState, Outcome};
+use dwcp_abi::ipc::{Command, Counts, Event, JobFinished, JobProgress, JobState, Outcome};
 use dwcp_api::{Direction, PathText, TransferOptions, TransferState};
 
 use super::*;

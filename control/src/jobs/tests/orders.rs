@@ -1,5 +1,5 @@
 //! Tests of pause, resume and cancel.
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
 use super::{Bench, state};

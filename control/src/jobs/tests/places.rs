@@ -1,7 +1,7 @@
 //! Tests of jobs that the local worker or the peer refuses for lack of a slot.
 use std::sync::Arc;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
 use super::{Bench, config};

@@ -1,10 +1,10 @@
 //! Tests of reconciling with the dataplane after a restart of control.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{Command, Event, SnapshotEnd};
+use dwcp_abi::ipc::{Command, Event, SnapshotEnd};
 
 use super::{Bench, config};
 use crate::jobs::Jobs;
-use crate::jobs::dataplane::InvalidEvent;
+use crate::jobs::reconcile::InvalidEvent;
 use crate::store::Recovered;
 
 /// The token of the first snapshot request to the only worker.

@@ -1,7 +1,7 @@
 //! Tests of jobs whose receiver is out of disk space.
 use std::time::Duration;
 
-use dwcp_abi::link::Outcome;
+use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
 use super::Bench;

@@ -16,7 +16,7 @@ use postgres::{Client, Statement};
 
 use super::database::{Database, Fault, Row, Value};
 use super::sqlite::Sqlite;
-use super::{StoreError, backup, layout};
+use super::{StoreError, backup, schema};
 pub(crate) use server::Server;
 use values::Parameter;
 
@@ -43,7 +43,7 @@ impl Postgres {
         let name = server.name();
         let mut database = Self { server, session: None, in_transaction: false };
         database.session().map_err(|fault| StoreError::unusable(&name, &fault).on_server())?;
-        layout::migrate(&mut database, &name).map_err(StoreError::on_server)?;
+        schema::migrate(&mut database, &name).map_err(StoreError::on_server)?;
         Ok(database)
     }
 
@@ -142,7 +142,7 @@ impl Database for Postgres {
     }
 
     fn migrate(&mut self, step: &str, number: usize) -> Result<(), Fault> {
-        let step = layout::for_postgres(step);
+        let step = schema::for_postgres(step);
         let whole = format!("BEGIN; {step}; INSERT INTO dwcp_layout VALUES ({number}); COMMIT");
         self.run(&whole).inspect_err(|_| self.rollback())
     }

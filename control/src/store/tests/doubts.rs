@@ -4,10 +4,10 @@ use std::sync::mpsc;
 
 use super::job;
 use crate::store::database::{Database, Fault, Row, Value};
-use crate::store::doubts::InDoubt;
-use crate::store::opening::{Location, Opening};
+use crate::store::in_doubt::InDoubt;
+use crate::store::open::{Location, Opening};
 use crate::store::sqlite::Sqlite;
-use crate::store::{Change, PageQuery, Store, thread};
+use crate::store::{Change, PageQuery, Store, writer};
 
 /// A database that performs every commit but reports some as failed.
 struct LostAcks {
@@ -69,7 +69,7 @@ fn store(directory: &Path, answers: Vec<bool>) -> Store {
     let database = Sqlite::open(&directory.join("server.db")).unwrap();
     opening.database = Box::new(LostAcks { database, answers: answers.into_iter() });
     let (requests, inbox) = mpsc::channel();
-    std::thread::spawn(move || thread::run(opening, inbox));
+    std::thread::spawn(move || writer::run(opening, inbox));
     Store { requests }
 }
 

@@ -1,17 +1,17 @@
 //! On-disk formats: the resume map of a [`partial`] file, the metadata of a stored [`version`], a job's pinned roots,
 //! and the header of a [`sealed`] file. Data on disk may be torn, foreign or forged, and is validated like a peer's
 //! input.
+mod encrypted;
 mod partial;
 mod pins;
-mod sealed;
 mod version;
 
+pub use encrypted::{
+    SEALED_HEADER_BYTES, SEALED_ITERATIONS, SEALED_SEGMENT_BYTES, SEALED_TAG_BYTES, SealedHeader,
+};
 pub use partial::{
     CHUNK_WRITTEN, PARTIAL_CHUNKS_MAX, PARTIAL_CHUNKS_MIN, PARTIAL_HEADER_BYTES, PARTIAL_VERSION,
     PartialHeader, PartialLayout, written_runs,
 };
 pub use pins::{PINS_MAGIC, PinRecord, PinnedLocation, PinnedMount, PinnedRoot};
-pub use sealed::{
-    SEALED_HEADER_BYTES, SEALED_ITERATIONS, SEALED_SEGMENT_BYTES, SEALED_TAG_BYTES, SealedHeader,
-};
 pub use version::{VERSION_NOTE_BYTES_MAX, VersionNote};

@@ -9,7 +9,7 @@
 //!                 12 as in bpf::Flow, and the recent rate in bytes per second
 //! ```
 use super::atomic::Memory;
-use super::page::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
+use super::seqlock::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
 use crate::bpf::{Flow, FlowKey};
 
 /// One flow.

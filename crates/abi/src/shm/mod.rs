@@ -18,9 +18,9 @@ mod atomic;
 mod counters;
 mod flows;
 mod node;
-mod page;
 mod region;
 mod ring;
+mod seqlock;
 mod stats;
 mod traces;
 
@@ -31,7 +31,6 @@ pub use node::{
     FEATURES_BYTES_MAX, FEATURES_PAGE_BYTES, FLOW_CORES_MAX, Feature, Features, FeaturesWriter,
     NODE_COUNTERS_MAX, NODE_PAGE_BYTES, NodeCounter, NodeStats, NodeStatsWriter, ProgramFlag,
 };
-pub use page::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
 pub use region::{
     COMMAND_RING, COMMAND_RING_BYTES, EVENT_RING, EVENT_RING_BYTES, NODE_FEATURES, NODE_FLOWS, NODE_KERNEL,
     NODE_STALLS, NODE_STATS, REGION_MAGIC, REGION_PAGE_BYTES, RegionError, RegionKind, SHM_VERSION, Section,
@@ -41,6 +40,7 @@ pub use ring::{
     Consumer, HEAD as RING_HEAD_WORD, Producer, PushError, RECORD_BYTES_MAX, RING_HEADER_BYTES, RingError,
     SLEEPING as RING_SLEEPING_WORD, TAIL as RING_TAIL_WORD,
 };
+pub use seqlock::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
 pub use stats::{
     Algorithm, AlgorithmStats, LATENCY_BOUNDS_US, LATENCY_BUCKETS, Latency, WORKER_COUNTERS_MAX,
     WORKER_PAGE_BYTES, WorkerCounter, WorkerSnapshot, WorkerStats, WorkerStatsWriter,

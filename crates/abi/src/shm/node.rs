@@ -10,7 +10,7 @@
 //! ```
 use super::atomic::Memory;
 use super::counters::counters;
-use super::page::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
+use super::seqlock::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
 use crate::bpf::{COUNTERS_LENGTH, Class, Counter, Direction, counter_index};
 use crate::codec::codes;
 

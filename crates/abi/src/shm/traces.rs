@@ -12,7 +12,7 @@
 //!                 5  … 11  nanoseconds of each stage, in the order of SENT_STAGES or RECEIVED_STAGES
 //! ```
 use super::atomic::Memory;
-use super::page::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
+use super::seqlock::{PAGE_HEADER_BYTES, PageError, PageReader, PageWriter};
 
 /// Stages of a chunk that is sent.
 pub const SENT_STAGES: [&str; 6] = ["read", "hash", "queue", "code", "socket", "acknowledgement"];

@@ -16,11 +16,12 @@ mod block;
 mod changes;
 mod chunk;
 mod cluster;
+mod cluster_commands;
 mod delta;
 mod dictionary;
 mod entry;
-mod extra;
-mod failed;
+mod entry_error;
+mod entry_extensions;
 mod filter;
 mod frame;
 pub mod hello;
@@ -31,7 +32,6 @@ mod patch;
 mod pattern;
 mod ranges;
 pub mod rdma;
-mod replicated;
 mod safeguards;
 mod stream;
 mod tunnel;
@@ -52,6 +52,11 @@ pub use cluster::{
     CLUSTER_TEXT_BYTES_MAX, ClusterAbout, ClusterAdmitted, ClusterFrameKind, ClusterJoin,
     cluster_frame_header, read_cluster_frame_header,
 };
+pub use cluster_commands::{
+    REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate, ReplicatedCommand,
+    ReplicatedFact, ReplicatedNamed, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
+    ReplicatedSeat, ReplicatedValue,
+};
 pub use delta::{
     DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,
     PAGES_MAX, PagesHead, PieceHead, STREAMS, Stream,
@@ -62,11 +67,11 @@ pub use entry::{
     FLAG_EXTRA, FLAG_LEFT_OUT, FLAG_MOUNTED, FLAG_SOLE, NAME_BYTES_MAX, NOTE_NAME, TEXT_BYTES_MAX,
     check_name,
 };
-pub use extra::{
+pub use entry_error::FailedEntry;
+pub use entry_extensions::{
     ATTRIBUTE_NAME_BYTES_MAX, Attribute, ContentDigest, EXTRA_BYTES_MAX, EntryExtension, Node, NodeKind,
     OWNER_NAME_BYTES_MAX, OwnerName, extras,
 };
-pub use failed::FailedEntry;
 pub use filter::{
     FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, FilterAction, FilterRule, filter_rules,
 };
@@ -87,11 +92,6 @@ pub use patch::{
 };
 pub use pattern::{ByteClass, PatternError, PatternText, PatternToken};
 pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
-pub use replicated::{
-    REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate, ReplicatedCommand,
-    ReplicatedFact, ReplicatedNamed, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
-    ReplicatedSeat, ReplicatedValue,
-};
 pub use safeguards::{ROOT_CHANGED, Safeguards};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
 pub use tunnel::{

@@ -8,7 +8,7 @@
 //!  Content of a patched entry:  ┌───────────┬───────────┬───────────┬───┬─────────────────────────────┐
 //!                               │ PatchHead │ PatchStep │ PatchStep │ … │ literal bytes of all steps  │
 //!                               └───────────┴───────────┴───────────┴───┴─────────────────────────────┘
-//! ```\n`hde` computes and applies the checksums and patches (`crates/hde/src/patch.rs`).
+//! ```\n`hde` computes and applies the checksums and patches (`crates/hde/src/rsync_delta.rs`).
 use super::ContentId;
 use crate::codec::records;
 

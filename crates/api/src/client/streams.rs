@@ -1,12 +1,12 @@
 //! Streams: transfers whose data the calling process supplies or consumes. The data flows directly to or from the
-//! dataplane over a socket next to control's ([`dwcp_abi::link::StreamHello`] documents the protocol), so streams work
+//! dataplane over a socket next to control's ([`dwcp_abi::ipc::StreamHello`] documents the protocol), so streams work
 //! only on the node itself.
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello,
 };
 use tokio::sync::oneshot;

@@ -1,8 +1,8 @@
 //! Entries added to `peers:` and `exports:` by command (`dwcp peers add`). Each is one override with a key such as
 //! `peers.paris`. Its value is the entry's YAML mapping without `name`.
 use super::{ITEMS_MAX, Loader};
+use crate::discover::Origin;
 use crate::keys::{EXPORT_KEYS, LISTS, PEER_KEYS};
-use crate::load::Origin;
 use crate::model::{Config, Export, Peer};
 use crate::value::shorten;
 use crate::yaml::{self, Content, Node};

@@ -3,11 +3,11 @@
 use super::Loader;
 use super::implied::{CERT_REQUIRED, ENABLE_MTLS, ENABLE_RDMA, MECHANISM, RDMA_DEVICE};
 use crate::access::Mechanism;
-use crate::check::overlap;
 use crate::keys::KEYS;
 use crate::model::{Config, Cores, StateBackend, Workers};
 use crate::postgres::{PostgresUrl, SslMode};
-use crate::timetable::Schedule;
+use crate::schedule::Schedule;
+use crate::validate::overlap;
 use crate::value::WORKERS_RUNNING_MAX;
 
 impl Loader {

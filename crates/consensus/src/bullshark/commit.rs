@@ -138,7 +138,7 @@ mod tests {
     use crate::config::Config;
     use crate::crypto::{AcceptAllCrypto, Signature};
     use crate::mutation::Mutation;
-    use crate::node::Protocol;
+    use crate::replica::Protocol;
     use crate::types::Digest;
 
     /// A DAG of five rounds and four members. Member 1 leads round 2 and member 2 leads round 4. Sets are bitmasks,

@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 use crate::core::{Core, Status};
 use crate::crypto::Signature;
 use crate::io::{Corrupt, Key, Output};
-use crate::node::Protocol;
+use crate::replica::Protocol;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::votes::Votes;
 use crate::wire::Wire;

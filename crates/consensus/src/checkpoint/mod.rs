@@ -10,9 +10,9 @@ use alloc::vec::Vec;
 
 use crate::core::{Core, CoreMessage, Kind, mutant};
 use crate::crypto::{Certificate, Signature};
+use crate::epoch_config::EpochConfig;
+use crate::executed_log::Head;
 use crate::io::{Corrupt, Ended, Key, Output, StableCheckpoint};
-use crate::ledger::Head;
-use crate::plan::EpochConfig;
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::votes::Votes;
 use crate::wire::{Reader, Wire, WireError, wire_struct};

@@ -230,10 +230,10 @@ mod tests {
     use crate::config::Config;
     use crate::core::ENVELOPE_BYTES;
     use crate::crypto::{AcceptAllCrypto, Crypto};
+    use crate::epoch_config::EpochConfig;
     use crate::epochs::{Anchor, EpochParts, ReplicaFactory};
     use crate::io::Replica;
     use crate::mutation::Mutation;
-    use crate::plan::EpochConfig;
     use crate::types::TransactionId;
 
     #[derive(Debug)]

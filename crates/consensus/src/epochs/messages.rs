@@ -1,8 +1,8 @@
 //! Messages and on-disk records for epoch changes.
 use alloc::sync::Arc;
 
+use crate::epoch_config::EpochConfig;
 use crate::io::StableCheckpoint;
-use crate::plan::EpochConfig;
 use crate::types::Digest;
 use crate::wire::{wire_enum, wire_struct};
 
@@ -63,7 +63,7 @@ wire_struct! {
 
 /// An epoch end with forged signatures, for simulated Byzantine replicas.
 #[cfg(feature = "mutations")]
-pub(crate) fn forged_epoch_end(core: &crate::core::Core) -> crate::bytes::Bytes {
+pub(crate) fn forged_epoch_end(core: &crate::core::Core) -> crate::shared_bytes::Bytes {
     use crate::crypto::{Certificate, Signature, Signed};
     use crate::wire::Wire;
     let epoch_config = &core.config.epoch_config;

@@ -18,16 +18,16 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 
 use crate::batch::Batch;
-use crate::bytes::Bytes;
 use crate::config::Config;
 use crate::core::{ENVELOPE_BYTES, MESSAGE_BYTES_MAX, mutant};
 use crate::crypto::Crypto;
+use crate::epoch_config::{EpochConfig, ProtocolKind};
+use crate::executed_log::Head;
+use crate::factory::Parts;
 use crate::io::{
     Began, Corrupt, Ended, Input, Key, Output, RejectReason, Replica, StableCheckpoint, Start, Stats,
 };
-use crate::ledger::Head;
-use crate::plan::{EpochConfig, ProtocolKind};
-use crate::start::Parts;
+use crate::shared_bytes::Bytes;
 use crate::types::{Digest, ReplicaId, Time, TransactionId};
 use crate::wire::{Reader, Wire};
 use catch_up::Transfer;
@@ -53,11 +53,11 @@ pub trait ReplicaFactory: Debug {
     /// # Errors
     /// As [`start`](crate::start()).
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
-        crate::start::start(kind, parts, now)
+        crate::factory::start(kind, parts, now)
     }
 }
 
-/// Arguments of [`Epochs::start`].
+/// Arguments of [`Epochs::factory`].
 #[derive(Debug)]
 pub struct EpochParts {
     /// This replica's ID in every epoch.
@@ -203,7 +203,7 @@ impl Epochs {
             self.begin_transfer();
             return Ok(());
         }
-        let start = if self.lost && !self.keys.contains(&crate::node::LOST) { Start::Lost } else { start };
+        let start = if self.lost && !self.keys.contains(&crate::replica::LOST) { Start::Lost } else { start };
         let (config, crypto) = (self.config.clone(), self.maker.crypto(&self.anchor.epoch_config));
         let parts = Parts { config, crypto, start, origin: self.origin.clone() };
         self.replica = Some(self.maker.replica(self.anchor.epoch_config.protocol, parts, self.now)?);

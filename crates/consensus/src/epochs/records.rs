@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use super::messages::EpochRecord;
 use super::{Epochs, LINKS_MAX};
-use crate::bytes::Bytes;
 use crate::io::{Corrupt, Key, Output, StableCheckpoint, Start};
+use crate::shared_bytes::Bytes;
 use crate::wire::{Reader, Wire};
 
 /// The epoch layer's state, as loaded from disk.
@@ -65,7 +65,7 @@ pub(super) fn sort(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
 
 impl Epochs {
     pub(super) fn persist(&mut self, key: Key, value: &Bytes) {
-        if key == crate::node::LOST && !self.lost {
+        if key == crate::replica::LOST && !self.lost {
             // The records come from a stale backup. Persist this so that it also applies in the next epoch.
             self.lost = true;
             self.persist_epoch();
@@ -79,7 +79,7 @@ impl Epochs {
     }
 
     pub(super) fn forget(&mut self, key: Key) {
-        if key == crate::node::LOST {
+        if key == crate::replica::LOST {
             // Clear the flag first. In the opposite order, a crash in between would discard the votes cast since
             // recovery.
             self.lost = false;

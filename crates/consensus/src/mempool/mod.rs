@@ -4,7 +4,7 @@
 //!
 //! Protocols take certified batches from the mempool, which releases them after execution. [`own`] creates this
 //! replica's batches, and [`payloads`] stores and fetches payloads.
-mod own;
+mod batcher;
 mod payloads;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,8 +13,8 @@ use alloc::vec::Vec;
 use crate::batch::{Batch, BatchId, BatchRef, Builder};
 use crate::core::{Core, CoreMessage, Kind, mutant};
 use crate::crypto::Signature;
+use crate::executed_log::WINDOW;
 use crate::io::Output;
-use crate::ledger::WINDOW;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::votes::Votes;
 use crate::wire::wire_struct;

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use super::MissingBatch;
 use crate::batch::{Batch, BatchId, BatchRef};
 use crate::core::{Core, CoreMessage};
+use crate::executed_log::WINDOW;
 use crate::io::{Key, Output};
-use crate::ledger::WINDOW;
 use crate::types::{Digest, ReplicaId};
 use crate::wire::Wire;
 

@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use crate::batch::BatchId;
 use crate::core::{COUNT_MAX, Core, Status};
 use crate::io::{Corrupt, Key};
-use crate::node::Protocol;
+use crate::replica::Protocol;
 use crate::types::{ReplicaId, Time};
 use messages::{Message, NewView, ViewChange, ViewRecord};
 use recovery::Recovery;

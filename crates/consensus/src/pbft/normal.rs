@@ -7,7 +7,7 @@ use super::{PIPELINE_SLOTS_MAX, Pbft};
 use crate::core::{Core, Kind, Status, mutant};
 use crate::crypto::Signature;
 use crate::io::{Output, Reached, Stage};
-use crate::node::Protocol;
+use crate::replica::Protocol;
 use crate::types::{Digest, ReplicaId};
 use crate::votes::Added;
 

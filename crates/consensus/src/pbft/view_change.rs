@@ -208,7 +208,7 @@ impl Pbft {
         core.mempool.requeue_unless(|name| proposed.contains(name));
         for (from, messages) in core::mem::take(&mut self.deferred) {
             for message in messages {
-                crate::node::Protocol::handle_message(self, core, from, message);
+                crate::replica::Protocol::handle_message(self, core, from, message);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! ProBFT's messages in addition to PBFT's, and its on-disk records.
 use alloc::vec::Vec;
 
-use super::sampled::SampledVote;
+use super::sampled_votes::SampledVote;
 use crate::crypto::{RandomProof, Signature};
 use crate::pbft::messages::{Block, Message as PbftMessage};
 use crate::types::{Digest, ReplicaId, domain};

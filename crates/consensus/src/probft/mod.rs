@@ -17,25 +17,25 @@
 //! - A range's block contains, in order, the pieces that a member voted for: [`seals`] rejects any other block.
 //! - A member that sees the leader equivocate starts a view change. Every vote carries the leader's signature, so
 //!   conflicting votes are proof.
+mod finalize;
 pub(crate) mod messages;
-mod pieces;
-mod sampled;
+mod proposals;
+mod sampled_votes;
 mod sampling;
-mod seals;
-mod views;
+mod view_change;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::core::{Core, Status};
 use crate::io::{Corrupt, Key, Output};
-use crate::node::Protocol;
 use crate::pbft::Pbft;
 use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
+use crate::replica::Protocol;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
 use messages::{Announce, Message, OwnMessage, PieceId, PieceRecord, Report, Resume};
-use pieces::Piece;
+use proposals::Piece;
 pub use sampling::{Sampling, SamplingRule};
 
 /// ProBFT protocol state.
@@ -203,7 +203,7 @@ impl ProBft {
 
     fn is_in_reach(&self, core: &Core, piece_id: PieceId) -> bool {
         let delivered = self.pbft.delivered();
-        piece_id.index < pieces::pieces_max(core)
+        piece_id.index < proposals::pieces_max(core)
             && piece_id.range > delivered
             && piece_id.range <= delivered + RANGES_MAX
             && self.pbft.is_open(core, piece_id.range)
@@ -252,5 +252,6 @@ pub fn is_probable(
     let core = Core::new(config.clone(), crypto, None);
     let Ok(proven) = messages::Proven::decoded(&probable.proof) else { return false };
     let kind = crate::core::Kind::PieceCommit;
-    proven.owner == owner && sampled::verifies(&core, &sampling, kind, &proven.claim, owner, &proven.votes)
+    proven.owner == owner
+        && sampled_votes::verifies(&core, &sampling, kind, &proven.claim, owner, &proven.votes)
 }

@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 
 use crate::core::{COUNT_MAX, Core, Status};
 use crate::io::{Corrupt, Key, Output};
-use crate::node::Protocol;
+use crate::replica::Protocol;
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::wire::{Reader, Wire};
 use log::Log;

@@ -3,18 +3,18 @@
 //!
 //! Replica commands (`commands`) update it, and it selects the next committee at the end of an epoch. A replica's local
 //! observations never affect a quorum directly.
-mod eigen;
-mod seats;
+mod committee;
+mod eigentrust;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::plan::EpochConfig;
+use crate::epoch_config::EpochConfig;
 use crate::types::{Digest, ReplicaId};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
-pub(crate) use eigen::{GlobalTrust, ONE};
-use seats::Candidate;
+use committee::Candidate;
+pub(crate) use eigentrust::{GlobalTrust, ONE};
 
 /// All members' ratings, and the members proven to have equivocated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Trust {
         let eligible: Vec<_> = epoch_config.members.iter().map(|member| member.replica).collect();
         let eligible: Vec<_> =
             eligible.into_iter().filter(|member| !self.excluded.contains(member)).collect();
-        eigen::standing(&eligible, |rater, rated| self.ratings.get(&(rater, rated)).copied())
+        eigentrust::standing(&eligible, |rater, rated| self.ratings.get(&(rater, rated)).copied())
     }
 
     /// Draws the next committee, weighted by trust. No member may be able to choose `seed` freely.
@@ -94,7 +94,7 @@ impl Trust {
             is_failing: self.is_failing(epoch_config, member),
             is_incumbent: epoch_config.committee.contains(&member),
         });
-        seats::draw(candidates.collect(), seats, seed)
+        committee::draw(candidates.collect(), seats, seed)
     }
 
     /// Whether at least `f + 1` committee members rated this member negatively overall. EigenTrust alone does not

@@ -8,23 +8,23 @@
 //! `DWCP_CONSENSUS_SEEDS=40000`, which takes a few hours.
 mod check;
 mod cluster;
-mod copies;
 mod decoders;
 mod disk;
 mod failover;
-mod figures;
 mod history;
+mod impersonation;
 mod keys;
 mod mutants;
 mod network;
 mod node;
+mod performance;
 mod queue;
 mod rng;
 mod samples;
 mod scenario;
+mod stale_restore;
 mod sweep;
 mod trust;
-mod usurper;
 mod world;
 
 fn number(name: &str, otherwise: u64) -> u64 {

@@ -2,7 +2,7 @@
 #![expect(missing_docs, reason = "each variant's documentation covers its fields")]
 mod input;
 mod output;
-mod tell;
+mod worker_message;
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use dwcp_abi::wire::{BaselineRef, Code};
 
 pub use input::{Input, MissingInput};
 pub use output::Output;
-pub use tell::WorkerMessage;
+pub use worker_message::WorkerMessage;
 
 /// Nanoseconds of a monotonic clock.
 pub type Time = u64;

@@ -1,7 +1,7 @@
 //! Outputs of an engine. The driver executes each one and reports the result as an [`super::Input`].
 use alloc::{string::String, vec::Vec};
 
-use dwcp_abi::link::{Counts, JobState, Outcome};
+use dwcp_abi::ipc::{Counts, JobState, Outcome};
 use dwcp_abi::wire::{BaselineRef, ChunkHead, Code, PackHead, TreeOptions};
 
 use super::{

@@ -10,9 +10,9 @@
 //! at or before the received offset and continue without a gap. Duplicate bytes are recognized by their offset.
 mod connection;
 mod events;
+mod id_window;
 mod lane;
 mod receive;
-mod seen;
 mod transmit;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -24,8 +24,8 @@ use dwcp_abi::wire::{Code, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TUNNEL_WINDOW_FIR
 use crate::{LaneEnd, Time};
 use connection::{Connection, Opening};
 pub use events::{ConnectionKey, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
+use id_window::IdWindow;
 use lane::Lane;
-use seen::IdWindow;
 
 /// All tunnelled connections with one peer.
 #[derive(Debug)]

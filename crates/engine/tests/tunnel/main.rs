@@ -3,7 +3,7 @@
 //! match the written bytes and that memory is bounded. At the end, all connections must be closed. A failing seed
 //! prints the command that replays it.
 mod hostile;
-mod returning;
+mod reconnect;
 mod world;
 
 use std::panic::{catch_unwind, resume_unwind};

@@ -8,8 +8,8 @@
 mod bits;
 pub(crate) mod block;
 mod codes;
-mod map;
+mod index;
 mod scan;
 mod tokens;
 
-pub use map::ArchiveIndex;
+pub use index::ArchiveIndex;

@@ -3,10 +3,10 @@ use dwcp_abi::codec::Reader;
 use dwcp_abi::wire::{DeltaHead, DeltaKind, Stream};
 use zstd_safe::DCtx;
 
-use super::reads::read_ranges;
-use super::repeats::Pages;
+use super::baseline_reader::read_ranges;
+use super::self_match::Pages;
 use super::streams::{take, unzigzag};
-use super::{near, pieces, words};
+use super::{literal_context, stream_frames, word_diff};
 use crate::{Baseline, DecodeError};
 
 /// A segment whose range has been checked against the baseline's length.
@@ -54,14 +54,14 @@ impl DeltaDecoder {
             self.pages.read(&mut reader, before, &mut self.repeated)?;
         }
         for (stream, length) in self.streams.iter_mut().zip(head.lengths).take(Stream::Literals as usize) {
-            pieces::read(context, &mut reader, length as usize, stream)?;
+            stream_frames::read(context, &mut reader, length as usize, stream)?;
         }
         self.parse_segments(&head, plain.len(), baseline.length())?;
         let literals = head.lengths[Stream::Literals as usize] as usize;
         self.read_context(head.kind, baseline, plain.len(), literals)?;
         self.literal_context.extend_from_slice(&self.repeated);
         let stream = &mut self.streams[Stream::Literals as usize];
-        pieces::read_literals(context, &mut reader, &self.literal_context, literals, stream)?;
+        stream_frames::read_literals(context, &mut reader, &self.literal_context, literals, stream)?;
         reader.finish()?;
         self.fill(head.kind, baseline, plain)
     }
@@ -116,7 +116,7 @@ impl DeltaDecoder {
         if kind != DeltaKind::Copies {
             return gather_context(&mut self.literal_context, &self.places, plain, literals, baseline);
         }
-        let copied = near::copied(&self.places, plain, literals);
+        let copied = literal_context::copied(&self.places, plain, literals);
         gather(&mut self.literal_context, copied.iter().map(|part| (part.base, part.length)), baseline)
     }
 
@@ -159,7 +159,7 @@ pub(crate) fn gather_context(
     literals: usize,
     baseline: &dyn Baseline,
 ) -> Result<(), DecodeError> {
-    let parts = near::parts(places, plain, baseline.length(), literals);
+    let parts = literal_context::parts(places, plain, baseline.length(), literals);
     gather(near, parts.iter().map(|part| (part.start, (part.end - part.start) as usize)), baseline)
 }
 
@@ -217,10 +217,10 @@ impl Fill<'_> {
     }
 
     fn words(&mut self, target: &mut [u8]) -> Result<(), DecodeError> {
-        let whole = target.len() / words::WORD * words::WORD;
+        let whole = target.len() / word_diff::WORD * word_diff::WORD;
         let (planes, rest) = self.values.split_at_checked(target.len()).ok_or(VALUES)?;
         let (planes, tail) = planes.split_at(whole);
-        words::join(planes, &mut target[..whole]);
+        word_diff::join(planes, &mut target[..whole]);
         target[whole..].copy_from_slice(tail);
         self.values = rest;
         Ok(())

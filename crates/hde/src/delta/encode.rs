@@ -5,11 +5,11 @@ use zstd_safe::CCtx;
 
 use super::apply::{CopyRange, gather_context};
 use super::matcher::{Segment, find};
-use super::pieces::{self, Out};
-use super::repeats::{ObjectHistory, Pages};
+use super::self_match::{ObjectHistory, Pages};
+use super::stream_frames::{self, Out};
 use super::streams::{Run, Streams, find_runs};
-use super::tables::Tables;
-use super::{Index, near, words};
+use super::table_match::Tables;
+use super::{Index, literal_context, word_diff};
 use crate::Baseline;
 
 /// A baseline prepared for matching: the baseline, the in-memory window that is searched, and an index.
@@ -135,7 +135,7 @@ impl DeltaEncoder {
         let near = |near: &mut Vec<u8>, places: &[CopyRange], literals| {
             near.clear();
             near.push(0);
-            for part in near::copied(places, plain.len(), literals) {
+            for part in literal_context::copied(places, plain.len(), literals) {
                 near.extend_from_slice(&plain[part.target..part.target_end()]);
             }
             Some(())
@@ -159,12 +159,12 @@ impl DeltaEncoder {
             && base_bytes.len() >= plain.len()
             && self.word_diff_is_smaller(context, plain, base_bytes)
         {
-            let length = plain.len() / words::WORD * words::WORD;
+            let length = plain.len() / word_diff::WORD * word_diff::WORD;
             self.segments.clear();
             self.segments.push(Segment { target: 0, base: start, length });
             self.runs.clear();
             self.streams.values.resize(length, 0);
-            words::split(plain, base_bytes, &mut self.streams.values);
+            word_diff::split(plain, base_bytes, &mut self.streams.values);
             return DeltaKind::Words;
         }
         self.streams.write_values(plain, window, &self.runs);
@@ -192,12 +192,12 @@ impl DeltaEncoder {
         let mut planes = [0; WORDS_SAMPLE_BYTES];
         let mut room = [0; 2 * WORDS_SAMPLE_BYTES];
         let is_smaller = |quarter: &usize| {
-            let at = *quarter * (plain.len() / 4) / words::WORD * words::WORD;
+            let at = *quarter * (plain.len() / 4) / word_diff::WORD * word_diff::WORD;
             let sample = &plain[at..at + WORDS_SAMPLE_BYTES];
-            words::split(sample, &base_bytes[at..at + WORDS_SAMPLE_BYTES], &mut planes);
+            word_diff::split(sample, &base_bytes[at..at + WORDS_SAMPLE_BYTES], &mut planes);
             let mut length =
                 |bytes: &[u8]| context.compress(&mut room[..], bytes, 1).unwrap_or(usize::MAX / 8);
-            let as_words: usize = planes.chunks(WORDS_SAMPLE_BYTES / words::WORD).map(&mut length).sum();
+            let as_words: usize = planes.chunks(WORDS_SAMPLE_BYTES / word_diff::WORD).map(&mut length).sum();
             as_words * 10 < length(sample) * 9
         };
         (0..4).filter(is_smaller).count() >= 3
@@ -263,13 +263,13 @@ impl DeltaEncoder {
             out.bytes(&head.to_bytes())?;
             out.bytes(list)?;
         }
-        plain_streams.iter().try_for_each(|stream| pieces::write(context, stream, level, &mut out))?;
+        plain_streams.iter().try_for_each(|stream| stream_frames::write(context, stream, level, &mut out))?;
         if !literals.is_empty() {
             // Zstandard is faster if the context and the literals are contiguous in memory.
             let end = self.near.len();
             self.near.extend_from_slice(literals);
             let (near, literals) = self.near.split_at(end);
-            pieces::write_literals(context, literals, near, level, &mut out)?;
+            stream_frames::write_literals(context, literals, near, level, &mut out)?;
         }
         Some(out.written())
     }

@@ -5,28 +5,28 @@
 //! Called by [`crate::Encoder`] and [`crate::Decoder`]. Blocks are independent, except as described in [`repeats`].
 pub(crate) mod apply;
 mod auto;
+mod baseline_reader;
 mod coarse;
 mod compare;
 pub(crate) mod encode;
-mod features;
 mod gear;
 mod index;
+mod literal_context;
 mod matcher;
-mod near;
-mod pieces;
-mod reads;
-mod repeats;
-mod shapes;
+mod self_match;
+mod sketch;
+mod stream_frames;
 mod streams;
-mod tables;
-mod words;
+mod table_match;
+mod word_diff;
+mod zero_anchors;
 
 pub use auto::{Auto, DELTA_BLOCK_BYTES, Method, SEGMENT_BYTES_MAX, Span};
 pub use coarse::{CoarseIndex, WINDOW_BYTES, Window};
 pub use encode::MatchContext;
-pub use features::features;
 pub(crate) use gear::each_anchor;
 pub use index::Index;
 pub(crate) use matcher::Segment;
-pub use repeats::{ObjectHistory, Repeats};
+pub use self_match::{ObjectHistory, Repeats};
+pub use sketch::features;
 pub(crate) use streams::{put, take};

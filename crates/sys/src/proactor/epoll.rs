@@ -13,7 +13,7 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::fsync;
 
-use super::ledger::{OpTable, Request};
+use super::op_table::{OpTable, Request};
 use super::operations::{Direction, Key, Kind, Stage};
 use super::{BATCH_MAX, Features, TurnError};
 

@@ -2,8 +2,8 @@
 
 use std::os::fd::OwnedFd;
 
+use super::io_mode::ZeroCopy;
 use super::operations::Direction;
-use super::paths::ZeroCopy;
 
 /// Identifies a descriptor within its proactor. Using it after `remove` fails with `EBADF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

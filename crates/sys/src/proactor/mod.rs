@@ -1,5 +1,5 @@
 //! The proactor: a dataplane worker's completion-based I/O interface. Methods queue operations on sockets, files and
-//! doorbells without a system call; [`Proactor::turn`] submits them and collects completions.
+//! doorbells without a system call; [`Proactor::poll`] submits them and collects completions.
 //!
 //! One thread owns a proactor with its buffers and descriptors. Operations refer to spans of buffers. Touching a buffer
 //! that the kernel is using panics, so safe code cannot race with the kernel. The backend is io_uring if the kernel
@@ -7,19 +7,19 @@
 //!
 //! The proactor does not open sockets or files, and does not track which buffers are free.
 
-mod attention;
 mod epoll;
 mod features;
 mod handles;
-mod ledger;
+mod io_mode;
+mod op_table;
 mod operations;
 mod options;
-mod pace;
 mod page_cache;
-mod paired;
-mod paths;
-mod turn;
+mod poll;
+mod rdma_pacer;
+mod rdma_stream;
 mod uring;
+mod wake_state;
 mod waker;
 
 use std::fmt;
@@ -30,18 +30,18 @@ pub use nix::errno::Errno;
 
 pub use self::features::{Feature, Features};
 pub use self::handles::Handle;
+pub use self::io_mode::{IoModes, ReceiveMode, SendMode};
 pub use self::options::{BackendChoice, OpenError, Options};
 pub use self::page_cache::read_cached;
-pub use self::paths::{IoModes, ReceiveMode, SendMode};
-pub use self::turn::{AddError, Completion, Counters, TurnError, Wait};
+pub use self::poll::{AddError, Completion, Counters, TurnError, Wait};
 pub use self::waker::Waker;
 pub use crate::buffers::{BufferId, LentBytes, Preference, SharedBytes, Span};
 
 use self::epoll::Epoll;
-use self::ledger::{OpTable, Ring};
+use self::op_table::{OpTable, Ring};
 use self::operations::Kind;
-use self::paired::Pairs;
-use self::turn::Deadline;
+use self::poll::Deadline;
+use self::rdma_stream::Pairs;
 use self::uring::Uring;
 use crate::buffers::{Pool, bytes_total};
 use crate::rdma::QueuePair;

@@ -21,7 +21,7 @@ use self::enter::{RegisteredRing, enter};
 use self::streams::Streams;
 use self::user_data::UserData;
 use super::handles::Entry;
-use super::ledger::{DOORBELL_COUNT_MAX, OpTable, Request};
+use super::op_table::{DOORBELL_COUNT_MAX, OpTable, Request};
 use super::operations::{Key, Kind, Stage};
 use super::{BATCH_MAX, Features, Options, TurnError, errno_of};
 use crate::buffers::{Pool, Preference};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use super::attention::WakeState;
+use super::wake_state::WakeState;
 
 /// Wakes one proactor. Publish the message first, then call [`Waker::wake`].
 #[derive(Debug, Clone)]

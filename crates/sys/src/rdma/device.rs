@@ -12,9 +12,9 @@ use dwcp_abi::wire::rdma::PairEnd;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-use super::library::{Library, library};
-use super::pair::Connected;
+use super::dlopen::{Library, library};
 use super::path::Source;
+use super::queue_pair::Connected;
 use super::raw::Raw;
 use super::{
     PathOptions, PortInfo, PortRequest, QueuePair, RdmaError, SharedReceives, ffi, mtu_bytes, sysfs,

@@ -9,14 +9,14 @@
 //! receive queues and asynchronous device events, and needs cmake and clang to build.
 
 mod device;
+mod dlopen;
 mod ffi;
-mod library;
-mod pair;
 mod path;
+mod queue_pair;
 mod raw;
-mod receives;
 mod selection;
 pub(crate) mod slots;
+mod srq;
 mod sysfs;
 
 use std::fmt;
@@ -28,8 +28,8 @@ use nix::errno::Errno;
 
 pub use device::{Device, Prepared};
 pub use path::PathOptions;
-pub use receives::SharedReceives;
 pub use selection::PortRequest;
+pub use srq::SharedReceives;
 pub use sysfs::{Gid, PortInfo, ports};
 
 use crate::buffers::Mapping;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use dwcp_abi::wire::rdma::PairEnd;
 
-use super::library::library;
+use super::dlopen::library;
 use super::{PortInfo, RdmaError, sysfs};
 
 /// What the port is chosen by.

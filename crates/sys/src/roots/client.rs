@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::link::{
+use dwcp_abi::ipc::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
 };
 use nix::errno::Errno;

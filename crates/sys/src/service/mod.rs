@@ -1,13 +1,13 @@
 //! The systemd service protocol. Status and descriptors to store are sent to `$NOTIFY_SOCKET` (sd_notify(3)), and
 //! stored descriptors are inherited at the next start (sd_listen_fds(3)). [`Notifier`] and [`inherited`] are the
 //! service's side. [`Store`] is the manager's side, for `dwcp server` on hosts without systemd.
+mod fd_store;
 mod inherited;
 mod notify;
-mod store;
 
+pub use fd_store::{KEPT_MAX, Notification, Store};
 pub use inherited::inherited;
 pub use notify::Notifier;
-pub use store::{KEPT_MAX, Notification, Store};
 
 /// Maximum length of a stored descriptor's name (sd_pid_notify_with_fds(3)).
 pub const NAME_BYTES_MAX: usize = 255;

@@ -47,7 +47,7 @@ impl Notifier {
 
     fn notify(&self, state: &str, descriptors: &[BorrowedFd<'_>]) {
         let Some(socket) = &self.socket else { return };
-        if let Err(error) = crate::fds::send(socket.as_fd(), state.as_bytes(), descriptors) {
+        if let Err(error) = crate::fd_passing::send(socket.as_fd(), state.as_bytes(), descriptors) {
             tracing::debug!(%error, "service manager not notified");
         }
     }

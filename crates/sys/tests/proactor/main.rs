@@ -3,7 +3,7 @@
 mod buffers;
 mod files;
 mod handles;
-mod lives;
+mod random_ops;
 mod rig;
 mod streams;
 mod wakers;

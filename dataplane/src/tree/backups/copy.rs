@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
-use dwcp_sys::attributes;
+use dwcp_sys::xattr;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
@@ -15,7 +15,7 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchown, fchownat, symlinkat};
 
 use super::Existing;
-use crate::tree::directories::Directory;
+use crate::tree::dir_cache::Directory;
 use crate::tree::extents::holes;
 use crate::tree::metadata::{kind_of, mode};
 
@@ -60,11 +60,9 @@ fn copy_file(from: &OwnedFd, to: &File, stat: &FileStat) -> io::Result<()> {
     }
     adopt(to, stat, stat.st_mode);
     let mut names = vec![0; BLOCK_BYTES];
-    for name in attributes::list(from, &mut names).unwrap_or_default().split_inclusive(|byte| *byte == 0) {
+    for name in xattr::list(from, &mut names).unwrap_or_default().split_inclusive(|byte| *byte == 0) {
         if let Ok(name) = CStr::from_bytes_with_nul(name) {
-            tolerate(
-                attributes::value(from, name, &mut buffer).and_then(|value| attributes::set(to, name, value)),
-            );
+            tolerate(xattr::value(from, name, &mut buffer).and_then(|value| xattr::set(to, name, value)));
         }
     }
     to.sync_all()

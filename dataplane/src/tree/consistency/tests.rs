@@ -1,6 +1,6 @@
 //! Sources that are renamed, rewritten or changed through a shared mapping between the first read and the check.
 use super::*;
-use crate::tree::found::{Read, read_whole};
+use crate::tree::source_file::{Read, read_whole};
 use dwcp_abi::wire::{Pack, PackWriter, open_pack};
 use dwcp_sys::shm::SharedMemory;
 use std::fs::File;

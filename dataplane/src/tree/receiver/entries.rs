@@ -4,15 +4,15 @@ use dwcp_abi::wire::{
 };
 
 use super::{Receiver, Unpacked, error};
-use crate::tree::directories::{Directory, MkdirPolicy};
-use crate::tree::failure::{EntryError, Failure, TreeError};
+use crate::tree::dir_cache::{Directory, MkdirPolicy};
+use crate::tree::error::{EntryError, Failure, TreeError};
+use crate::tree::filesystems::Volumes;
 use crate::tree::forecast::Forecast;
 use crate::tree::metadata::mode;
-use crate::tree::name::{Escaped, has_temporary, split};
-use crate::tree::place::IsOnlyEntry;
-use crate::tree::sent::SentAs;
-use crate::tree::store::{Done, Store};
-use crate::tree::volumes::Volumes;
+use crate::tree::seen_names::SentAs;
+use crate::tree::target::IsOnlyEntry;
+use crate::tree::temp_name::{Escaped, has_temporary, split};
+use crate::tree::write_entry::{Done, Store};
 
 impl Receiver {
     pub(super) fn stage_entries(&mut self, entries: &[u8], unpacked: &mut Unpacked) -> Result<(), TreeError> {

@@ -2,8 +2,8 @@
 use dwcp_engine::TunnelLane;
 
 use super::Peer;
+use crate::tunnel::event_loop::LoopContext;
 use crate::tunnel::lane::{LaneError, Progress};
-use crate::tunnel::turn::LoopContext;
 
 impl Peer {
     pub(super) fn receive(&mut self, cx: &mut LoopContext<'_>) -> Progress {

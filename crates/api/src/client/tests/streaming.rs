@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use dwcp_abi::link::{STREAM_HELLO_BYTES, STREAM_SOCKET};
+use dwcp_abi::ipc::{STREAM_HELLO_BYTES, STREAM_SOCKET};
 
 use super::{answer, unique};
 use crate::client::{Client, ClientError, Endpoint};

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use io_uring::cqueue::{more, notif};
 use nix::errno::Errno;
 
-use crate::proactor::ledger::OpTable;
+use crate::proactor::io_mode::{IoModes, LARGE_BYTES, LOW_WATER_BYTES, ReceiveMode, SendMode};
+use crate::proactor::op_table::OpTable;
 use crate::proactor::operations::{Key, Kind, Operation};
-use crate::proactor::paths::{IoModes, LARGE_BYTES, LOW_WATER_BYTES, ReceiveMode, SendMode};
 use crate::socket;
 
 pub(super) struct Streams {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
     use crate::buffers::{BufferId, Pool, Preference, Span};
     use crate::proactor::Options;
-    use crate::proactor::ledger::Request;
+    use crate::proactor::op_table::Request;
 
     /// include/uapi/linux/io_uring.h: IORING_CQE_F_MORE, IORING_CQE_F_NOTIF.
     const MORE: u32 = 2;

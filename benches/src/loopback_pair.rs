@@ -1,0 +1,81 @@
+//! Two dataplanes on loopback, and their combined cost for a transfer.
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::Result;
+use dwcp_abi::ipc::Transport;
+
+use crate::measure::Cost;
+use crate::node::{Node, Shape};
+use crate::reference_tools::free_port;
+use crate::scratch::Scratch;
+
+/// A sender and a receiver.
+pub struct Pair {
+    sender: Node,
+    receiver: Node,
+    shape: Shape,
+    next_job: u64,
+}
+
+impl Pair {
+    /// Starts both under `pair` in the scratch directory.
+    ///
+    /// # Errors
+    /// Fails if a dataplane does not start.
+    pub fn start(scratch: &Scratch, shape: Shape) -> Result<Self> {
+        Self::start_with(scratch, shape, shape.transport())
+    }
+
+    /// Starts both with custom settings.
+    ///
+    /// # Errors
+    /// Fails if a dataplane does not start.
+    pub fn start_with(scratch: &Scratch, shape: Shape, transport: Transport) -> Result<Self> {
+        let root = scratch.fresh("pair")?;
+        let address = format!("127.0.0.1:{}", free_port()?);
+        let sender = Node::start(&root.join("a"), shape, 0, "")?;
+        let receiver = Node::start(&root.join("b"), shape, shape.workers, &address)?;
+        sender.configure(transport, &receiver, &address)?;
+        receiver.configure(transport, &sender, "")?;
+        sender.await_config()?;
+        receiver.await_config()?;
+        Ok(Self { sender, receiver, shape, next_job: 1 })
+    }
+
+    /// Sends a file or tree and measures both processes, including lane handshakes.
+    ///
+    /// # Errors
+    /// Fails if the job fails.
+    pub fn send(&mut self, source: &Path, bytes: u64) -> Result<Cost> {
+        let (start, before) = (Instant::now(), self.sender.cpu()? + self.receiver.cpu()?);
+        self.sender.send(self.next_job, source, self.shape.lanes)?;
+        self.next_job += 1;
+        let wall_s = start.elapsed().as_secs_f64();
+        let cpu_s = (self.sender.cpu()? + self.receiver.cpu()? - before).as_secs_f64();
+        Ok(Cost { wall_s, cpu_s, bytes })
+    }
+
+    /// Stops both gracefully.
+    ///
+    /// # Errors
+    /// Fails if one has already exited or exits with an error.
+    pub fn end(self) -> Result<()> {
+        self.sender.end()?;
+        self.receiver.end()
+    }
+
+    /// The receiver's export directory.
+    #[must_use]
+    pub fn export_dir(&self) -> std::path::PathBuf {
+        self.receiver.root.join("export")
+    }
+
+    /// Peak resident bytes of the sender and the receiver.
+    ///
+    /// # Errors
+    /// Fails if a dataplane has exited.
+    pub fn peak_resident_bytes(&self) -> Result<(u64, u64)> {
+        Ok((self.sender.peak_resident_bytes()?, self.receiver.peak_resident_bytes()?))
+    }
+}

@@ -1,0 +1,396 @@
+//! Follows a transfer until it finishes, for `send`, `fetch` and `transfers follow`. A transfer that the daemon owns
+//! survives Ctrl-C, SIGTERM and a lost connection.
+pub(crate) mod changes;
+mod display;
+
+use std::time::Duration;
+
+use dwcp_api::client::{Client, ClientError, TransferEvent};
+use dwcp_api::{Direction, Problem, Transfer, TransferFailure, TransferId, TransferState};
+use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
+
+use crate::arguments::Following;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::signals::Interrupts;
+use crate::units;
+use display::Display;
+pub(crate) use display::waits_for;
+
+/// The process that a transfer's lifetime depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// The daemon, whether or not a client follows the transfer.
+    Daemon,
+    /// This command, which reads or writes the data.
+    Command,
+}
+
+/// A report; `None` if the connection was lost and is being retried; or the error that ended the reports.
+type Report = Result<Option<TransferEvent>, ClientError>;
+
+/// Follows `id` and prints its outcome.
+pub(crate) async fn run(
+    context: &Context,
+    client: Client,
+    id: TransferId,
+    following: Following,
+    owner: Owner,
+) -> Result<Code, CliError> {
+    let interrupts = Interrupts::new()?;
+    let reports = reports(&client, id, context.return_timeout());
+    let display = Display::new(context, following.progress);
+    let cancelled = None;
+    Follower { context, client, id, following, owner, interrupts, display, cancelled }.run(reports).await
+}
+
+/// Delivers reports until the transfer finishes or an error occurs. A separate task reads them, so that the consumer's
+/// `select!` does not restart their timeouts.
+fn reports(client: &Client, id: TransferId, return_timeout: Duration) -> mpsc::Receiver<Report> {
+    let (sender, receiver) = mpsc::channel(REPORTS_MAX);
+    let mut reports = client.reports(id, return_timeout);
+    tokio::spawn(async move {
+        loop {
+            let report = reports.next().await;
+            let is_last = matches!(report, Ok(Some(TransferEvent::Finished(_))) | Err(_));
+            if sender.send(report).await.is_err() || is_last {
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+struct Follower<'a> {
+    context: &'a Context,
+    client: Client,
+    id: TransferId,
+    following: Following,
+    owner: Owner,
+    interrupts: Interrupts,
+    display: Display,
+    /// The exit code to use if an interrupt cancelled the transfer.
+    cancelled: Option<Code>,
+}
+
+impl Follower<'_> {
+    async fn run(mut self, mut reports: mpsc::Receiver<Report>) -> Result<Code, CliError> {
+        let mut ticks = tokio::time::interval(LINE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                report = reports.recv() => match report {
+                    Some(Ok(Some(TransferEvent::Progress(transfer)))) => self.display.progress(&transfer).map_err(unread)?,
+                    Some(Ok(Some(TransferEvent::Finished(transfer)))) => return self.finish(&transfer),
+                    Some(Ok(None)) => self.display.away(self.context, AWAY),
+                    Some(Err(error)) => return Err(self.give_up(error)),
+                    None => return Err(CliError::general("following ended without a report")),
+                },
+                code = self.interrupts.next() => {
+                    if let Some(code) = self.interrupt(code).await? {
+                        return Ok(code);
+                    }
+                }
+                _ = ticks.tick() => self.display.tick(),
+            }
+        }
+    }
+
+    /// The first interrupt exits, or with --cancel-on-interrupt cancels the transfer and keeps following. The second
+    /// exits.
+    async fn interrupt(&mut self, mut code: Code) -> Result<Option<Code>, CliError> {
+        let id = self.id;
+        if self.following.cancel_on_interrupt && self.cancelled.is_none() {
+            self.cancelled = Some(code);
+            self.display.note(
+                self.context,
+                &format!("cancelling transfer {id}; press Ctrl-C again to exit immediately"),
+            );
+            tokio::select! {
+                cancelled = self.client.cancel_transfer(id) => return match cancelled {
+                    Ok(_) => Ok(None),
+                    // The transfer has just finished, and its final report will follow.
+                    Err(ClientError::Refused(problem)) if problem.kind == Problem::FINISHED => Ok(None),
+                    Err(error) => Err(self.give_up(error)),
+                },
+                again = self.interrupts.next() => code = again,
+            }
+        }
+        self.display.clear();
+        self.context.note(&match self.owner {
+            Owner::Daemon => format!(
+                "transfer {id} continues in the daemon\n  follow it: dwcp transfers follow {id}\n  cancel it: dwcp transfers cancel {id}"
+            ),
+            Owner::Command => format!("transfer {id} ends with this command"),
+        });
+        Ok(Some(code))
+    }
+
+    /// Prints the outcome. With --json, an unsuccessful outcome is reported like any other error.
+    fn finish(mut self, transfer: &Transfer) -> Result<Code, CliError> {
+        let printed =
+            self.display.finish(transfer).and_then(|()| match (self.display.is_json(), self.context.json) {
+                (true, _) => Ok(()),
+                (false, true) => output::json(transfer),
+                (false, false) => self.print_end(transfer),
+            });
+        // A closed stdout must not change the exit code.
+        printed.or_else(|failure| if failure.code == Code::Ok { Ok(()) } else { Err(failure) })?;
+        let is_interrupted = match transfer.state {
+            TransferState::Cancelled => true,
+            // Ctrl-C also kills the process at the other end of a pipe, so a stream may fail before it is cancelled.
+            TransferState::Failed => self.owner == Owner::Command,
+            _ => false,
+        };
+        let cancelled = self.cancelled.filter(|_| is_interrupted);
+        let code = cancelled.unwrap_or_else(|| Code::of_transfer(transfer.state));
+        if self.context.json && code != Code::Ok {
+            let hint = format!("`dwcp transfers show {}` shows it again", transfer.id);
+            return Err(CliError::new(code, describe_outcome(transfer)).with_hint(hint));
+        }
+        Ok(code)
+    }
+
+    fn print_end(&self, transfer: &Transfer) -> Result<(), CliError> {
+        for note in &transfer.notes {
+            output::error(&format!("dwcp: note: {}", plain(note)));
+        }
+        for (outcome, entry) in failures(transfer) {
+            output::error(&format!("dwcp: {}: {entry}", outcome.word()));
+        }
+        match transfer.state {
+            TransferState::Failed | TransferState::Cancelled => {
+                output::error(&format!("dwcp: {}", describe_outcome(transfer)));
+                // A dry run that exceeds --max-delete shows what would be deleted.
+                let would_delete = transfer.changes.as_ref().is_some_and(|changes| changes.deleted > 0);
+                if transfer.options.dry_run && would_delete {
+                    self.context.result(&summary(transfer, self.context.verbose))?;
+                }
+                Ok(())
+            }
+            TransferState::Partial => {
+                output::error(&format!("dwcp: {}", describe_outcome(transfer)));
+                self.context.result(&summary(transfer, self.context.verbose))
+            }
+            TransferState::Queued
+            | TransferState::Connecting
+            | TransferState::Running
+            | TransferState::Finishing
+            | TransferState::Interrupted
+            | TransferState::Paused
+            | TransferState::Done => self.context.result(&summary(transfer, self.context.verbose)),
+        }
+    }
+
+    /// Converts a lost connection or failed request to an error, with a hint on how to follow the transfer again.
+    fn give_up(&mut self, error: ClientError) -> CliError {
+        self.display.clear();
+        let failure = CliError::from(error);
+        if failure.code != Code::Unreachable || self.owner == Owner::Command {
+            return failure;
+        }
+        let id = self.id;
+        failure.with_hint(format!(
+            "transfer {id} is stored and resumes when the daemon is back; then run `dwcp transfers follow {id}`"
+        ))
+    }
+}
+
+/// If stdout is closed before the outcome is known, the command must not report success.
+fn unread(failure: CliError) -> CliError {
+    if failure.code == Code::Ok { CliError::new(Code::General, "") } else { failure }
+}
+
+/// A one-line description of an unsuccessful outcome.
+fn describe_outcome(transfer: &Transfer) -> String {
+    let (id, counts) = (transfer.id, &transfer.counts);
+    if transfer.state != TransferState::Partial {
+        let why = transfer.error.as_deref().map_or_else(String::new, |error| format!(": {}", plain(error)));
+        return format!("transfer {id} {}{why}", transfer.state.name());
+    }
+    let left_out = transfer.failures.iter().filter(|failure| failure.left_out).count();
+    let what = match left_out as u64 {
+        0 => "failed",
+        count if count == counts.failures => "left out",
+        _ => "failed or left out",
+    };
+    format!("transfer {id} is partial: {} {what}", units::count(counts.failures, "entry", "entries"))
+}
+
+/// Why an entry did not arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EntryOutcome {
+    /// An error occurred.
+    Failed,
+    /// It was skipped: its type is not sent, it vanished, or an earlier source has the same name.
+    LeftOut,
+    /// Unknown, because only the first entries are reported individually.
+    Either,
+}
+
+impl EntryOutcome {
+    fn of(failure: &TransferFailure) -> Self {
+        if failure.left_out { Self::LeftOut } else { Self::Failed }
+    }
+
+    /// The label printed before the entry.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::LeftOut => "left out",
+            Self::Either => "failed or left out",
+        }
+    }
+}
+
+/// One line per entry that did not arrive, then the number of unlisted ones. The error of a failed transfer is omitted,
+/// because it is printed separately.
+pub(crate) fn failures(transfer: &Transfer) -> Vec<(EntryOutcome, String)> {
+    let overall = transfer.error.as_deref().filter(|_| transfer.state == TransferState::Failed).map(plain);
+    let mut lines = Vec::new();
+    for failure in &transfer.failures {
+        let error = plain(&failure.error);
+        let line = failure.path.as_ref().map_or_else(|| error.clone(), |path| format!("{path}: {error}"));
+        if overall.as_ref() != Some(&line) {
+            lines.push((EntryOutcome::of(failure), line));
+        }
+    }
+    let unlisted = transfer.counts.failures.saturating_sub(transfer.failures.len() as u64);
+    if unlisted > 0 && !lines.is_empty() {
+        let all_failed = transfer.failures.iter().all(|failure| !failure.left_out);
+        lines.push((
+            if all_failed { EntryOutcome::Failed } else { EntryOutcome::Either },
+            format!("and {unlisted} more"),
+        ));
+    }
+    lines
+}
+
+/// Formats rate and ratio, such as `120 MiB/s, ratio 2.31`.
+fn pace(transfer: &Transfer) -> String {
+    if !has_pace(transfer) {
+        return "rate -, ratio -".to_owned();
+    }
+    format!("{}, ratio {}", units::rate(transfer.rate_bytes_per_s), units::ratio(transfer.ratio))
+}
+
+/// Whether rate and ratio are meaningful. If the receiver already had nearly everything, the time and bytes were spent
+/// on comparison.
+pub(crate) fn has_pace(transfer: &Transfer) -> bool {
+    let counts = &transfer.counts;
+    // An older daemon does not report `bytes_moved`, so fall back to the last attempt's bytes.
+    let moved = counts.bytes_moved.max(counts.bytes_done.saturating_sub(counts.bytes_resumed));
+    !transfer.state.is_final() || moved.saturating_mul(PACE_SHARE) >= counts.bytes_done
+}
+
+fn summary(transfer: &Transfer, names: bool) -> String {
+    let Some(changes) = &transfer.changes else { return moved(transfer) };
+    let listed = if names { changes::names(changes) } else { String::new() };
+    let moved = if transfer.options.dry_run { String::new() } else { moved(transfer) };
+    let changed = changes::line(changes, transfer.direction, transfer.options.dry_run);
+    format!("{listed}{moved}{changed}\n")
+}
+
+fn moved(transfer: &Transfer) -> String {
+    let counts = &transfer.counts;
+    let peer = plain(&transfer.peer);
+    let way = match transfer.direction {
+        Direction::Send => format!("sent to {peer}:{}", transfer.destination),
+        Direction::Fetch => format!("fetched from {peer} into {}", transfer.destination),
+    };
+    let held = match counts.bytes_resumed {
+        0 => String::new(),
+        held => format!(", of which {} {}", units::bytes(held), resumed_reason(transfer)),
+    };
+    format!(
+        "{way}: {} in {}{held}, {} ({}, {} lanes)\n",
+        units::bytes(counts.bytes_done),
+        units::count(counts.entries_done, "entry", "entries"),
+        units::elapsed(transfer.elapsed_seconds),
+        pace(transfer),
+        transfer.lanes,
+    )
+}
+
+/// Why the last attempt did not send the bytes that count as resumed.
+pub(crate) fn resumed_reason(transfer: &Transfer) -> &'static str {
+    let leaves_out = transfer.options.skip_unchanged || transfer.options.checksum;
+    match (transfer.attempt > 1, leaves_out) {
+        (false, _) => "were there already",
+        (true, false) => "came from a former attempt",
+        (true, true) => "were there already or came from a former attempt",
+    }
+}
+
+/// Printed once each time the connection is lost.
+pub(crate) const AWAY: &str = "the connection to the daemon was lost; reconnecting";
+/// Queue capacity. A full queue applies backpressure to the daemon, so that a slow terminal cannot exhaust memory.
+const REPORTS_MAX: usize = 16;
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
+/// Rate and ratio are shown if at least 1/N of the bytes were transferred.
+const PACE_SHARE: u64 = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ended(state: TransferState) -> Transfer {
+        let transfer = serde_json::from_str(include_str!("../../tests/fixtures/transfer.json")).unwrap();
+        Transfer { state, changes: None, ..transfer }
+    }
+
+    #[test]
+    fn skipped_entries_are_not_called_failed() {
+        let (pipe, full) = ("in/pipe: vanished while its directory was read", "in/left out: cannot write it");
+        let mut transfer = ended(TransferState::Partial);
+        let failure = |line: &str| {
+            let (path, error) = line.split_once(": ").unwrap();
+            let path = dwcp_api::PathText::new(path).ok();
+            TransferFailure { path, error: error.to_owned(), left_out: line == pipe }
+        };
+        transfer.failures = vec![failure(pipe), failure(full)];
+        transfer.counts.failures = 2;
+        let lines = [(EntryOutcome::LeftOut, pipe.to_owned()), (EntryOutcome::Failed, full.to_owned())];
+        assert_eq!(failures(&transfer), lines);
+        assert_eq!(describe_outcome(&transfer), "transfer 7 is partial: 2 entries failed or left out");
+        (transfer.failures, transfer.counts.failures) = (vec![failure(pipe)], 1);
+        assert_eq!(describe_outcome(&transfer), "transfer 7 is partial: 1 entry left out");
+        transfer.counts.failures = 3;
+        assert_eq!(failures(&transfer)[1], (EntryOutcome::Either, "and 2 more".to_owned()));
+        transfer.failures[0].left_out = false;
+        assert_eq!(failures(&transfer)[1], (EntryOutcome::Failed, "and 2 more".to_owned()));
+        // Printed only once, as the transfer's error.
+        (transfer.state, transfer.error) = (TransferState::Failed, Some(pipe.to_owned()));
+        assert!(failures(&transfer).is_empty());
+    }
+
+    #[test]
+    fn no_rate_is_shown_if_almost_nothing_was_sent() {
+        let mut transfer = ended(TransferState::Done);
+        assert!(moved(&transfer).contains("(120 MiB/s, ratio 2.31, 32 lanes)"), "{}", moved(&transfer));
+        transfer.counts.bytes_resumed = transfer.counts.bytes_done - 355;
+        assert!(moved(&transfer).contains("(rate -, ratio -, 32 lanes)"), "{}", moved(&transfer));
+        // A running transfer always shows its rate.
+        transfer.state = TransferState::Running;
+        assert!(has_pace(&transfer));
+    }
+
+    /// The connection broke after nearly all data had arrived.
+    #[test]
+    fn resumed_bytes_are_distinguished_from_unchanged_ones() {
+        let mut transfer = ended(TransferState::Done);
+        let done = transfer.counts.bytes_done;
+        (transfer.counts.bytes_moved, transfer.counts.bytes_resumed) = (done, done - 355);
+        for (attempt, skip_unchanged, expected) in [
+            (1, true, ", of which 1.2 GiB were there already, "),
+            (2, false, ", of which 1.2 GiB came from a former attempt, "),
+            (2, true, ", of which 1.2 GiB were there already or came from a former attempt, "),
+        ] {
+            (transfer.attempt, transfer.options.skip_unchanged) = (attempt, skip_unchanged);
+            let text = moved(&transfer);
+            assert!(text.contains(expected) && text.contains("(120 MiB/s, ratio 2.31, "), "{text}");
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! This node's CRDT replica, its peers and the statistics of their exchanges. The gossip task updates it; the HTTP API,
+//! metrics and health checks read it.
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::ClusterAbout;
+use dwcp_api::{ClusterNodeState, ClusterState, ExchangeFigures, NodeFreshness};
+use dwcp_config::Sync as Settings;
+use dwcp_consensus::{Member, ReplicaId};
+use dwcp_crdt::{Input, NodeId, Now, RejectReason, Replica};
+
+use super::{GossipHealth, SyncStats, node_state};
+use crate::cluster::{Latency, LocalMember};
+use crate::stats::monotonic_ns;
+
+/// One member.
+#[derive(Debug, Clone)]
+pub(super) struct GossipMember {
+    pub(super) id: NodeId,
+    replica: ReplicaId,
+    name: String,
+    address: String,
+    since_ns: u64,
+    is_reached: bool,
+    /// When a message from this member was last refused because of clock skew.
+    refused_ns: Option<u64>,
+}
+
+/// This node's gossip state.
+#[derive(Debug)]
+pub(super) struct GossipState {
+    pub(super) replica: Replica,
+    pub(super) me: NodeId,
+    latency: Latency,
+    /// The latest latencies, so that the reported quantiles reflect current conditions.
+    recent: VecDeque<Duration>,
+    members: Vec<GossipMember>,
+    settings: Settings,
+}
+
+impl GossipState {
+    /// Returns `None` if the current epoch does not include this node.
+    pub(super) fn new(running: &LocalMember, settings: &Settings) -> Option<Self> {
+        let plan = running.view().plan?;
+        let me = id(plan.members.iter().find(|member| member.replica == running.me)?);
+        let interval_ns = settings.sync_interval.as_nanos() as u64;
+        let replica = Replica::new(dwcp_crdt::Settings::new(me, interval_ns), now());
+        let (latency, recent) = Default::default();
+        Some(Self { replica, me, latency, recent, members: Vec::new(), settings: settings.clone() })
+    }
+
+    /// Records the latency of a completed exchange.
+    pub(super) fn observe(&mut self, took: Duration) {
+        self.latency.observe(took);
+        self.recent.truncate(RECENT_MAX - 1);
+        self.recent.push_front(took);
+    }
+
+    /// A quantile of the recent latencies, in seconds; `None` before the first exchange.
+    fn quantile_s(&self, per_mille: usize) -> Option<f64> {
+        let mut sorted: Vec<Duration> = self.recent.iter().copied().collect();
+        sorted.sort_unstable();
+        let index = (sorted.len() * per_mille).div_ceil(1000).saturating_sub(1);
+        sorted.get(index).map(Duration::as_secs_f64)
+    }
+
+    /// Applies the current member list and settings.
+    pub(super) fn follow(&mut self, running: &LocalMember, settings: &Settings) {
+        let reached = running.reached();
+        let plan = running.view().plan;
+        let now_ns = monotonic_ns();
+        let known = |member: &Member| {
+            let about = ClusterAbout::decode(&member.about).ok()?;
+            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            let id = id(member);
+            let before = self.members.iter().find(|known| known.id == id);
+            Some(GossipMember {
+                id,
+                replica: member.replica,
+                name: text(about.name),
+                address: text(about.address),
+                since_ns: before.map_or(now_ns, |known| known.since_ns),
+                is_reached: reached.contains(&member.replica),
+                refused_ns: before.and_then(|known| known.refused_ns),
+            })
+        };
+        let members: Vec<GossipMember> =
+            plan.iter().flat_map(|plan| &plan.members).filter_map(known).collect();
+        if !members.iter().map(|known| known.id).eq(self.members.iter().map(|known| known.id)) {
+            let ids: Vec<NodeId> = members.iter().map(|known| known.id).collect();
+            // This input never fails.
+            let _ = self.replica.handle(now(), Input::Members(&ids));
+        }
+        self.members = members;
+        self.replica.set_interval(settings.sync_interval.as_nanos() as u64);
+        self.settings = settings.clone();
+    }
+
+    pub(super) fn replica_of(&self, id: NodeId) -> Option<ReplicaId> {
+        self.members.iter().find(|known| known.id == id).map(|known| known.replica)
+    }
+
+    /// Handles a message from a member that was authenticated by its certificate.
+    pub(super) fn handle_message(&mut self, from: ReplicaId, bytes: &[u8]) {
+        let Some(known) = self.members.iter_mut().find(|known| known.replica == from) else { return };
+        let Err(error) = self.replica.handle(now(), Input::Message { from: known.id, bytes }) else { return };
+        let member = &known.name;
+        if error == RejectReason::Future && known.refused_ns.replace(monotonic_ns()).is_none() {
+            tracing::warn!(component = "ass", member, %error, "message refused; later ones may be refused too");
+        } else {
+            tracing::debug!(component = "ass", member, %error, "message refused");
+        }
+    }
+
+    /// The time since the last update from a member.
+    fn age(&self, known: &GossipMember, now_ns: u64) -> Duration {
+        let last_seen_ns = self.replica.changed_ns(known.id).unwrap_or(known.since_ns);
+        Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
+    }
+
+    fn others(&self) -> impl Iterator<Item = &GossipMember> {
+        self.members.iter().filter(|known| known.id != self.me)
+    }
+
+    /// Evaluates gossip health. An unreachable member is not this node's fault. A connected but silent member counts as
+    /// one, and so does silence from all members.
+    pub(super) fn health(&self, now_ns: u64) -> GossipHealth {
+        let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
+        let late: Vec<&GossipMember> =
+            self.others().filter(|known| self.age(known, now_ns) > late_after).collect();
+        let is_recent = |at_ns: u64| Duration::from_nanos(now_ns.saturating_sub(at_ns)) <= late_after;
+        let refused = late.iter().filter(|known| known.refused_ns.is_some_and(is_recent));
+        let refused: Vec<&str> = refused.map(|known| known.name.as_str()).collect();
+        if !refused.is_empty() {
+            let names = refused.join(", ");
+            return GossipHealth::Stale(format!(
+                "messages are refused: compare the clocks of this node and {names}"
+            ));
+        }
+        // If this node's clock is wrong, the others refuse its messages without notifying it.
+        if !late.is_empty() && late.len() == self.others().count() {
+            return GossipHealth::Stale(
+                "no updates from any other member; check the clocks, and that sync.enabled is set on them"
+                    .into(),
+            );
+        }
+        if let Some(known) = late.iter().find(|known| known.is_reached) {
+            let (name, seconds) = (&known.name, self.age(known, now_ns).as_secs());
+            return GossipHealth::Stale(format!(
+                "{name} is connected but has sent no update for {seconds} s; check its clock"
+            ));
+        }
+        let was_seen = |known: &GossipMember| self.replica.changed_ns(known.id).is_some();
+        if late.is_empty() && self.others().next().is_some() && !self.others().any(was_seen) {
+            return GossipHealth::Starting;
+        }
+        GossipHealth::Fresh
+    }
+
+    pub(super) fn stats(&self, now_ns: u64) -> SyncStats {
+        let age = |known: &GossipMember| (known.name.clone(), self.age(known, now_ns).as_secs_f64());
+        SyncStats {
+            latency: self.latency,
+            quantiles: [("0.5", 500), ("0.9", 900), ("0.99", 990)]
+                .map(|(name, per_mille)| (name, self.quantile_s(per_mille))),
+            exchanges: self.replica.stats(),
+            size: self.replica.store().size(),
+            ages: self.others().map(age).collect(),
+        }
+    }
+
+    /// The state for the API.
+    pub(super) fn state(&self, now_ns: u64) -> ClusterState {
+        let exchanges = self.replica.stats();
+        let (entries, _, bytes) = self.replica.store().size();
+        ClusterState {
+            schema: ClusterState::SCHEMA,
+            enabled: true,
+            carried_bytes: u64::try_from(self.replica.store().count(node_state::CARRIED)).unwrap_or(0),
+            exchange: Some(ExchangeFigures {
+                interval_seconds: self.settings.sync_interval.as_secs_f64(),
+                latency_seconds_p50: self.quantile_s(500),
+                latency_seconds_p99: self.quantile_s(990),
+                answered: exchanges.answered,
+                unanswered: exchanges.unanswered,
+                compared: exchanges.compared,
+                refused: exchanges.refused,
+                entries: entries as u64,
+                bytes: bytes as u64,
+            }),
+            nodes: self.members.iter().map(|known| self.node(known, now_ns)).collect(),
+        }
+    }
+
+    fn node(&self, known: &GossipMember, now_ns: u64) -> ClusterNodeState {
+        let is_own = known.id == self.me;
+        let was_seen = is_own || self.replica.changed_ns(known.id).is_some();
+        let age = if is_own { Duration::ZERO } else { self.age(known, now_ns) };
+        let published = node_state::published_by(self.replica.store(), known.id);
+        ClusterNodeState {
+            name: known.name.clone(),
+            replica: known.replica.0,
+            address: known.address.clone(),
+            freshness: match was_seen {
+                true if age <= self.settings.max_staleness => NodeFreshness::Fresh,
+                true => NodeFreshness::Stale,
+                false => NodeFreshness::Unheard,
+            },
+            age_seconds: was_seen.then_some(age.as_secs_f64()),
+            presence: published.presence,
+            report: published.report,
+            baseline_names: published.baselines,
+        }
+    }
+}
+
+const RECENT_MAX: usize = 512;
+
+/// A member's writer ID in the CRDT. Its keys change with every admission, so a member that rejoins is a new writer.
+fn id(member: &Member) -> NodeId {
+    let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(&member.keys.0).as_bytes();
+    NodeId(u64::from_le_bytes([a, b, c, d, e, f, g, h]))
+}
+
+/// The monotonic and wall-clock time.
+pub(super) fn now() -> Now {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Now { monotonic_ns: monotonic_ns(), wall_ms: since.as_millis() as u64 }
+}
+
+#[cfg(test)]
+mod tests {
+    use dwcp_crdt::Output;
+
+    use super::*;
+
+    fn known(id: NodeId, name: &str) -> GossipMember {
+        let (name, address) = (name.to_owned(), String::new());
+        let replica = ReplicaId(id.0 as u16);
+        GossipMember { id, replica, name, address, since_ns: 0, is_reached: true, refused_ns: None }
+    }
+
+    #[test]
+    fn clock_skew_is_reported() {
+        let [me, other] = [NodeId(1), NodeId(2)];
+        let replica = |node, now| {
+            let mut replica = Replica::new(dwcp_crdt::Settings::new(node, 1), now);
+            replica.handle(now, Input::Members(&[me, other])).unwrap();
+            replica
+        };
+        let (latency, recent) = Default::default();
+        let members = vec![known(me, "oslo"), known(other, "rome")];
+        let settings = dwcp_config::Config::default().sync;
+        let late_after = settings.max_staleness + settings.convergence_timeout;
+        let mut live = GossipState { replica: replica(me, now()), me, latency, recent, members, settings };
+
+        let ahead = Now { wall_ms: now().wall_ms + 120_000, ..now() };
+        let mut wrong = replica(other, ahead);
+        wrong.put(ahead, b"presence", b"here").unwrap();
+        wrong.handle(ahead, Input::Timeout).unwrap();
+        let Some(Output::Send { bytes, .. }) = wrong.poll_output() else { panic!("expected a request") };
+        let later_ns = monotonic_ns() + late_after.as_nanos() as u64;
+        live.handle_message(ReplicaId(2), &bytes);
+        let why = "messages are refused: compare the clocks of this node and rome";
+        assert_eq!(live.health(later_ns), GossipHealth::Stale(why.into()));
+    }
+}

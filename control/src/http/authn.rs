@@ -1,0 +1,236 @@
+//! Authenticates a request by its connection, client certificate, API key or token. Authorization is done in the
+//! middleware.
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, header};
+use dwcp_abi::ipc::FOR_PEERS_DSCP;
+use dwcp_api::Role;
+use dwcp_config::{Mechanism, Security, SubjectRole};
+
+use crate::app::App;
+
+/// Where a request comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PeerKind {
+    /// The Unix socket. Its file mode controls who can connect.
+    Unix {
+        /// The client's user ID.
+        uid: u32,
+    },
+    /// Loopback TCP. The two addresses identify the client's socket, and thus its owner.
+    Loopback {
+        /// The client's address.
+        client: SocketAddr,
+        /// The listener's address.
+        server: SocketAddr,
+    },
+    /// Another host, in plaintext.
+    Remote {
+        /// The client's address.
+        ip: IpAddr,
+    },
+    /// Any host, over TLS.
+    Secure {
+        /// The client's address.
+        ip: IpAddr,
+    },
+}
+
+/// The names in a verified client certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct CertificateNames {
+    /// Set only if the subject has exactly one common name.
+    pub(super) common_name: Option<String>,
+    pub(super) dns_names: Vec<String>,
+}
+
+impl CertificateNames {
+    /// Extracts the names from a verified certificate, skipping those that cannot be parsed.
+    pub(super) fn of(certificate: &[u8]) -> Option<Arc<Self>> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        let mut names = parsed.subject().iter_common_name();
+        let first = names.next().and_then(|name| name.as_str().ok()).map(str::to_owned);
+        let common_name = if names.next().is_none() { first } else { None };
+        let dns_names = crate::certificates::dns_names(&parsed);
+        Some(Arc::new(Self { common_name, dns_names }))
+    }
+
+    fn name(&self) -> String {
+        let name = self.common_name.as_ref().or(self.dns_names.first());
+        name.map_or_else(|| "without a name".into(), |name| crate::jobs::clean(name.as_bytes()))
+    }
+}
+
+/// How the caller was authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AuthMethod {
+    /// As a user of this host.
+    Local,
+    ApiKey,
+    Token,
+    Certificate,
+    /// Not authenticated.
+    Nothing,
+}
+
+/// The identity of a caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Caller {
+    /// For the audit log.
+    pub(super) name: String,
+    /// The rate limiter's key.
+    pub(super) client: String,
+    pub(super) auth_method: AuthMethod,
+    pub(super) role: Option<Role>,
+    /// Why authentication failed, if there is a more specific reason than missing credentials.
+    pub(super) why: Option<String>,
+}
+
+impl Caller {
+    pub(super) fn anonymous(name: impl Into<String>) -> Self {
+        let name = name.into();
+        Self { client: name.clone(), name, auth_method: AuthMethod::Nothing, role: None, why: None }
+    }
+
+    fn known(name: String, auth_method: AuthMethod, role: Role) -> Self {
+        Self { client: name.clone(), name, auth_method, role: Some(role), why: None }
+    }
+
+    fn because(self, why: impl Into<String>) -> Self {
+        Self { why: Some(why.into()), ..self }
+    }
+}
+
+/// Determines the caller's name and role.
+pub(super) fn identify(
+    app: &App,
+    kind: PeerKind,
+    shown: Option<&CertificateNames>,
+    headers: &HeaderMap,
+) -> Caller {
+    let settings = app.settings();
+    let security = &settings.config.security;
+    match kind {
+        PeerKind::Unix { uid } => local(Some(uid), Role::Read),
+        PeerKind::Loopback { client, server } if security.trust_loopback => {
+            let owner = dwcp_sys::sock_diag::owner(client, server).unwrap_or_default();
+            if owner.dscp == FOR_PEERS_DSCP {
+                return Caller::anonymous("tunnel")
+                    .because("requests through a peer's tunnel are not trusted as local");
+            }
+            // A socket without a known owner could be anything, including a tunnel connection that was reset after its
+            // request.
+            let others = owner.user.map_or(Role::Read, |_| role(security.loopback_role));
+            local(owner.user, others)
+        }
+        PeerKind::Loopback { .. } => Caller::anonymous("loopback"),
+        PeerKind::Remote { ip } => Caller::anonymous(ip.to_string()),
+        PeerKind::Secure { ip } => {
+            let anonymous = Caller::anonymous(ip.to_string());
+            match headers.get(header::AUTHORIZATION) {
+                // An Authorization header takes precedence, even if it is invalid and the certificate would have
+                // sufficed.
+                Some(value) => match value.to_str().ok().and_then(bearer) {
+                    Some(text) => by_bearer(app, security, text).unwrap_or_else(|why| anonymous.because(why)),
+                    None => anonymous.because("Authorization must be `Bearer` and an API key or a token"),
+                },
+                None => match shown {
+                    Some(shown) => {
+                        by_certificate(security, shown).unwrap_or_else(|why| anonymous.because(why))
+                    }
+                    None if security.mechanisms.0 == [Mechanism::MutualTls] => {
+                        anonymous.because(ONLY_CERTIFICATES)
+                    }
+                    None => anonymous,
+                },
+            }
+        }
+    }
+}
+
+/// A local user. Root and control's own user are admins; other users get the role `others`.
+fn local(uid: Option<u32>, others: Role) -> Caller {
+    let is_ours = uid.is_some_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
+    let name = uid.map_or_else(|| "loopback".to_owned(), |uid| format!("uid {uid}"));
+    Caller::known(name, AuthMethod::Local, if is_ours { Role::Admin } else { others })
+}
+
+fn role(configured: SubjectRole) -> Role {
+    match configured {
+        SubjectRole::Read => Role::Read,
+        SubjectRole::Operate => Role::Operate,
+        SubjectRole::Admin => Role::Admin,
+    }
+}
+
+fn bearer(text: &str) -> Option<&str> {
+    let (scheme, rest) = text.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| rest.trim())
+}
+
+/// Tokens contain dots and API keys do not. The error does not reveal why a key was rejected.
+fn by_bearer(app: &App, security: &Security, text: &str) -> Result<Caller, String> {
+    let is_enabled = |mechanism| security.mechanisms.0.contains(&mechanism);
+    let now_ms = app.now().unix_ms;
+    if text.contains('.') {
+        if !is_enabled(Mechanism::Jwt) {
+            return Err("tokens are disabled (security.authentication.mechanism)".into());
+        }
+        let verdict = app.tokens().verify(text, &app.node_id, now_ms);
+        let claims = verdict.map_err(|error| format!("invalid token: {error}"))?;
+        let caller =
+            Caller::known(format!("token {} {}", claims.sub, claims.jti), AuthMethod::Token, claims.role);
+        return Ok(Caller { client: format!("token {}", claims.sub), ..caller });
+    }
+    if !is_enabled(Mechanism::ApiKey) {
+        return Err("API keys are disabled (security.authentication.mechanism)".into());
+    }
+    let shared = app.lock();
+    let key = shared.keys.verify(text, now_ms).ok_or("invalid API key")?;
+    Ok(Caller::known(format!("key {}", key.id), AuthMethod::ApiKey, key.role))
+}
+
+fn by_certificate(security: &Security, shown: &CertificateNames) -> Result<Caller, String> {
+    if !security.mechanisms.0.contains(&Mechanism::MutualTls) {
+        return Err("certificates are disabled (security.authentication.mechanism)".into());
+    }
+    let rules = &security.allowed_subjects;
+    match dwcp_config::subject_role(rules, shown.common_name.as_deref(), &shown.dns_names) {
+        Some(found) => {
+            Ok(Caller::known(format!("certificate {}", shown.name()), AuthMethod::Certificate, role(found)))
+        }
+        None => Err(format!(
+            "the certificate of {} is not mapped to a role (security.authentication.allowed_subjects)",
+            shown.name()
+        )),
+    }
+}
+
+const ONLY_CERTIFICATES: &str = "this node accepts only client certificates (security.authentication.mechanism), and \
+    requests them only if security.enable_mtls is on";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bearer_scheme_is_case_insensitive_and_needs_a_space() {
+        assert_eq!(bearer("Bearer abc"), Some("abc"));
+        assert_eq!(bearer("bEARER  abc "), Some("abc"));
+        for text in ["", "Bearer", "Bearerabc", "Basic abc", "abc"] {
+            assert_eq!(bearer(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn names_are_extracted_from_a_certificate() {
+        let mut params = rcgen::CertificateParams::new(["node-1.example".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "node-1");
+        let key = rcgen::KeyPair::generate().unwrap();
+        let shown = CertificateNames::of(params.self_signed(&key).unwrap().der()).unwrap();
+        assert_eq!(shown.common_name.as_deref(), Some("node-1"));
+        assert_eq!(shown.dns_names, ["node-1.example"]);
+        assert_eq!(CertificateNames::of(b"nothing"), None);
+    }
+}

@@ -1,0 +1,103 @@
+//! Routes for single entries of `peers:` and `exports:`. They are stored as overrides, like keys set by `PATCH`.
+//! Entries defined in a configuration file must be changed in that file.
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use dwcp_api::{ConfigChange, Problem, paths};
+use dwcp_config::Changes;
+use serde_json::{Map, Value};
+
+use super::audit;
+use super::authn::Caller;
+use super::body::read_json;
+use super::problem::ApiError;
+use super::status::json;
+use crate::app::App;
+use crate::settings::Persist;
+
+/// Adds or replaces a peer. Persistent and idempotent. Local callers only.
+#[utoipa::path(put, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
+    request_body(content = Object, content_type = "application/json", description = "`identity`, and any other key of an entry in `peers:`"),
+    responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn set_peer(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    change(app, &caller, format!("peers.{name}"), Some(read(&headers, body).await?)).await
+}
+
+/// Removes a peer that was added by `PUT`. Succeeds if it does not exist. Local callers only.
+#[utoipa::path(delete, path = paths::PEER_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
+    responses((status = 200, body = ConfigChange), (status = 403, body = Problem), (status = 409, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn remove_peer(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> Result<Response, ApiError> {
+    change(app, &caller, format!("peers.{name}"), None).await
+}
+
+/// Adds or replaces an export, a directory that peers may access. Local callers only.
+#[utoipa::path(put, path = paths::EXPORT_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
+    request_body(content = Object, content_type = "application/json", description = "`path`, and any other key of an entry in `exports:`"),
+    responses((status = 200, body = ConfigChange), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 409, body = Problem), (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem),
+        (status = 503, body = Problem)))]
+pub(super) async fn set_export(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    change(app, &caller, format!("exports.{name}"), Some(read(&headers, body).await?)).await
+}
+
+/// Removes an export that was added by `PUT`. Succeeds if it does not exist. Local callers only.
+#[utoipa::path(delete, path = paths::EXPORT_PATTERN, tag = "configuration", params(("name" = String, Path, description = "Name of the entry")),
+    responses((status = 200, body = ConfigChange), (status = 403, body = Problem), (status = 409, body = Problem),
+        (status = 422, body = Problem), (status = 503, body = Problem)))]
+pub(super) async fn remove_export(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> Result<Response, ApiError> {
+    change(app, &caller, format!("exports.{name}"), None).await
+}
+
+/// Reads an entry in the form in which it is stored. JSON is valid YAML.
+async fn read(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
+    let mut keys: Map<String, Value> = read_json(headers, body, "an object of keys").await?;
+    // Null selects the default, as in `PATCH`.
+    keys.retain(|_, value| !value.is_null());
+    Ok(Value::from(keys).to_string())
+}
+
+async fn change(
+    app: Arc<App>,
+    caller: &Caller,
+    key: String,
+    entry: Option<String>,
+) -> Result<Response, ApiError> {
+    let settings = app.settings();
+    let is_added = settings.overrides.iter().any(|(added, _)| added == key);
+    if let Some(origin) = settings.origins.get(&key).filter(|_| !is_added) {
+        let detail = format!("{key} is defined in {origin}: change it there, then `dwcp config reload`");
+        return Err(ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Configured", detail));
+    }
+    let changes = Changes::from([(key, entry.clone())]);
+    let change = super::config::set(app, caller, changes, None, Persist::Yes).await?;
+    // Audit the whole entry, to record what was made accessible and to whom.
+    let detail = format!("{} {}", audit::keys(&change.changes), entry.unwrap_or_default());
+    Ok(audit::changed(json(StatusCode::OK, &change), detail.trim()))
+}

@@ -1,0 +1,215 @@
+//! The in-memory state of an unfinished job.
+use std::time::Duration;
+
+use dwcp_abi::ipc;
+use dwcp_abi::wire::JobShare;
+use dwcp_api::{Counts, TransferState};
+use tokio::sync::watch;
+
+use super::persist::AfterCommit;
+use super::slots::Full;
+use super::{JobRecord, Pace, RateMeter};
+
+pub(super) struct ActiveJob {
+    pub(super) record: JobRecord,
+    pub(super) phase: Phase,
+    pub(super) rate: RateMeter,
+    pub(super) changed: watch::Sender<()>,
+    /// The counters of the current attempt.
+    pub(super) counted: ipc::Counts,
+    /// The record's counts at the start of the current attempt.
+    pub(super) before: Counts,
+    /// Failed writes to retry, at most one of each kind.
+    pub(super) unstored: Vec<AfterCommit>,
+    /// The error of the last write, if it failed.
+    pub(super) write_error: Option<String>,
+    /// When the current attempt was submitted; zero if a previous control submitted it.
+    pub(super) begun: Duration,
+    /// The current attempt has transferred data or completed.
+    pub(super) is_proven: bool,
+    /// Attempts that do not count against the retry limit, because the peer's breaker was not closed or a later attempt
+    /// made progress.
+    pub(super) excused: u32,
+    /// The most bytes that the receiver had after an interrupted attempt.
+    reached: u64,
+    /// Which side refused the last attempt before it started, if either did.
+    pub(super) refused_by: Option<Full>,
+    /// The current backoff if the last attempt found the receiver's disk full, otherwise zero.
+    pub(super) no_space_backoff: Duration,
+    /// The uptime at which the job first started; negative if that was under a previous control, `None` if unknown.
+    pub(super) started_uptime_ms: Option<i64>,
+    /// The start of the time blocked on the peer or a breaker that is not yet in `record.held_hours`. Only progress
+    /// resets it.
+    pub(super) held_since: Option<Duration>,
+    /// Why the job may not start, for display; empty if it may.
+    pub(super) held_by: String,
+    /// The bandwidth share that was last sent to the dataplane.
+    pub(super) sent_share: JobShare,
+    /// Control stopped this attempt, so its interruption counts against neither the job nor the peer.
+    pub(super) is_halted: bool,
+    /// This attempt only makes the receiver delete the partial files of earlier attempts.
+    pub(super) is_clearing: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Not durable yet.
+    Creating,
+    /// Waiting for a dataplane or for the circuit breakers.
+    Waiting,
+    /// The next attempt is being stored.
+    Storing,
+    /// Submitted to the dataplane `record.instance`.
+    Submitted,
+    /// Backing off until this uptime.
+    Backoff(Duration),
+    /// Paused until an operator resumes it.
+    Paused,
+    /// The final state is being stored.
+    Ending,
+}
+
+impl ActiveJob {
+    pub(super) fn new(record: JobRecord, phase: Phase) -> Self {
+        Self {
+            before: record.counts,
+            record,
+            phase,
+            rate: RateMeter::new(RATE_WINDOW),
+            changed: watch::Sender::new(()),
+            counted: ipc::Counts::NOTHING,
+            unstored: Vec::new(),
+            write_error: None,
+            begun: Duration::ZERO,
+            is_proven: false,
+            excused: 0,
+            reached: 0,
+            refused_by: None,
+            no_space_backoff: Duration::ZERO,
+            started_uptime_ms: None,
+            held_since: None,
+            held_by: String::new(),
+            sent_share: JobShare::default(),
+            is_halted: false,
+            is_clearing: false,
+        }
+    }
+
+    pub(super) fn show(&self) -> (JobRecord, Pace) {
+        let rate = self.rate.per_second().unwrap_or(0.0);
+        let mut record = self.record.clone();
+        if self.phase == Phase::Ending {
+            // Do not report a final state before it is durable, because a crash could still undo it.
+            (record.state, record.error, record.finished_ms) = (TransferState::Finishing, None, None);
+        }
+        if self.is_only_refused() {
+            // Refusals for lack of a slot are not shown as attempts.
+            (record.state, record.attempt) = (TransferState::Queued, 0);
+        }
+        if self.is_pause_pending() {
+            record.state = TransferState::Paused;
+            record.error = Some(PAUSE_PENDING.to_owned());
+        }
+        if let Some(reason) = self.waits_for() {
+            record.error = Some(reason);
+        }
+        (record, Pace { rate_bytes_per_s: rate as u64 })
+    }
+
+    /// Whether the job has only ever been refused a slot.
+    fn is_only_refused(&self) -> bool {
+        let is_retrying = match self.phase {
+            Phase::Waiting | Phase::Backoff(_) => true,
+            Phase::Storing | Phase::Submitted => self.record.state == TransferState::Queued,
+            Phase::Creating | Phase::Paused | Phase::Ending => false,
+        };
+        is_retrying && self.refused_by.is_some() && self.reached == 0
+    }
+
+    /// Whether a pause was requested but the job's dataplane is unreachable.
+    fn is_pause_pending(&self) -> bool {
+        let is_out_of_reach =
+            self.phase == Phase::Submitted && self.record.state == TransferState::Interrupted;
+        is_out_of_reach && self.record.is_paused && !self.record.is_cancelled
+    }
+
+    /// What blocks the job: the store, a breaker or a lack of slots. It is not stored, so that the record keeps the
+    /// last attempt's error.
+    fn waits_for(&self) -> Option<String> {
+        match self.phase {
+            Phase::Storing | Phase::Ending if self.write_error.is_some() => self.write_error.clone(),
+            Phase::Waiting if !self.held_by.is_empty() => Some(match &self.record.error {
+                Some(last) => format!("{}; last error: {last}", self.held_by),
+                None => self.held_by.clone(),
+            }),
+            Phase::Storing | Phase::Submitted | Phase::Backoff(_) if self.is_only_refused() => {
+                self.record.error.as_ref().map(|last| format!("waiting for a free slot: {last}"))
+            }
+            Phase::Creating
+            | Phase::Waiting
+            | Phase::Storing
+            | Phase::Submitted
+            | Phase::Backoff(_)
+            | Phase::Paused
+            | Phase::Ending => None,
+        }
+    }
+
+    /// Whether the attempt has no lane to the peer.
+    pub(super) fn misses_peer(&self) -> bool {
+        let waits = matches!(self.record.state, TransferState::Connecting | TransferState::Running);
+        waits && self.record.lanes == 0
+    }
+
+    /// Resets the retry count if the attempt got further than earlier ones, so a job survives any number of failures on
+    /// a bad link. The size of the transfer bounds the attempts.
+    pub(super) fn excuse_progress(&mut self) {
+        let bytes = self.counted.bytes_done;
+        if self.has_moved() {
+            self.reset_blocked();
+            self.no_space_backoff = Duration::ZERO;
+        }
+        if bytes > self.reached {
+            self.reached = bytes;
+            self.excused = self.record.attempt;
+        }
+    }
+
+    /// Whether the attempt made progress. After a full disk, data that had already arrived does not count.
+    pub(super) fn has_moved(&self) -> bool {
+        let already_received = if self.no_space_backoff.is_zero() { 0 } else { self.reached };
+        self.counted.bytes_done > already_received
+    }
+
+    /// Marks the job as interrupted, and backs off until `until`.
+    pub(super) fn pause_until(&mut self, until: Duration, reason: &str) {
+        self.record.state = TransferState::Interrupted;
+        self.record.error = Some(reason.to_owned());
+        self.record.lanes = 0;
+        self.phase = Phase::Backoff(until);
+    }
+
+    pub(super) fn begin_attempt(&mut self, instance: u64) {
+        let record = &mut self.record;
+        record.attempt = record.attempt.saturating_add(1);
+        record.instance = instance;
+        record.state = TransferState::Queued;
+        (self.before, self.counted) = (record.counts, ipc::Counts::NOTHING);
+        self.is_proven = false;
+        self.is_halted = false;
+        self.held_by.clear();
+        self.rate = RateMeter::new(RATE_WINDOW);
+        self.phase = Phase::Storing;
+    }
+
+    /// Starts a cleanup attempt, which is cancelled before it sends any data.
+    pub(super) fn begin_clearing(&mut self, instance: u64) {
+        self.begin_attempt(instance);
+        (self.record.is_paused, self.record.error) = (false, None);
+        self.is_clearing = true;
+    }
+}
+
+/// The message for a job that was paused while its dataplane is unreachable.
+const PAUSE_PENDING: &str = "no connection to the dataplane: the pause takes effect when it is back";
+const RATE_WINDOW: Duration = Duration::from_secs(4);

@@ -1,0 +1,59 @@
+//! Jobs whose receiver is out of disk space. The partial files stay, and the job retries with exponential backoff. Part
+//! of the jobs' state machine.
+use std::time::Duration;
+
+use dwcp_api::Direction;
+
+use super::active_job::ActiveJob;
+use super::persist::AfterCommit;
+use super::retry::Pause;
+use super::{Jobs, Now};
+
+impl Jobs {
+    /// Handles an attempt that found the receiver's disk full. This is not a failure: the job waits until space is
+    /// freed or it is cancelled, and times out like a job that waits for its peer.
+    pub(super) fn wait_for_space(&mut self, id: u64, reason: &str, now: Now) {
+        if self.stop_unless_retryable(id, reason, Pause::Policy, now) {
+            return;
+        }
+        let Some(live) = self.live.get_mut(&id) else { return };
+        live.excuse_progress();
+        live.excused = live.record.attempt;
+        live.held_since.get_or_insert(now.uptime);
+        live.lengthen_no_space_backoff(now);
+        let receiver = match live.record.request.direction {
+            Direction::Send => live.record.request.peer.as_str(),
+            Direction::Fetch => "this node",
+        };
+        let text = format!(
+            "waiting for disk space on {receiver}; the partial files use space there until the transfer is \
+             cancelled: {reason}"
+        );
+        if live.no_space_backoff == PAUSE_FIRST {
+            tracing::warn!(component = "jobs", job = id, reason, "transfer is waiting for disk space");
+        } else {
+            // Only the first retry is logged as a warning.
+            tracing::debug!(component = "jobs", job = id, reason, "transfer is still waiting for disk space");
+        }
+        live.pause_until(now.uptime.saturating_add(live.no_space_backoff), &text);
+        self.store(id, AfterCommit::Forget);
+    }
+}
+
+impl ActiveJob {
+    /// Lengthens the backoff. An attempt may scan millions of files before it finds the disk still full, so attempts
+    /// are limited to a fifth of the time, up to `PAUSE_LONGEST`.
+    fn lengthen_no_space_backoff(&mut self, now: Now) {
+        let took = now.uptime.saturating_sub(self.begun);
+        self.no_space_backoff = if self.no_space_backoff.is_zero() {
+            PAUSE_FIRST
+        } else {
+            (self.no_space_backoff * 2).min(PAUSE_MAX).max((took * 4).min(PAUSE_LONGEST))
+        };
+    }
+}
+
+const PAUSE_FIRST: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The backoff limit after long attempts. It leaves a few retries before the job times out after a day.
+const PAUSE_LONGEST: Duration = Duration::from_secs(6 * 3600);

@@ -1,0 +1,96 @@
+//! A job's bandwidth share: a weight from its priority, and its own rate limit, which may follow a weekly schedule.
+//! Each change is sent to the dataplane. Part of the jobs' state machine.
+use std::sync::Arc;
+
+use dwcp_abi::wire::JobShare;
+use dwcp_api::{Priority, TransferChange, TransferOptions};
+use dwcp_config::Schedule;
+use tokio::sync::oneshot;
+
+use super::active_job::{ActiveJob, Phase};
+use super::persist::AfterCommit;
+use super::{CommandResult, Jobs};
+use crate::ipc::week_time;
+
+impl Jobs {
+    /// Changes a job's priority or limit. The caller has validated both.
+    pub(crate) fn change(&mut self, id: u64, change: TransferChange) -> CommandResult {
+        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
+        if live.record.is_cancelled || live.phase == Phase::Ending {
+            return CommandResult::Late;
+        }
+        let options = &mut Arc::make_mut(&mut live.record.request).options;
+        let TransferChange { priority, bandwidth_limit } = change;
+        options.priority = priority.unwrap_or(options.priority);
+        if let Some(limit) = bandwidth_limit {
+            options.bandwidth_limit = limit;
+        }
+        if priority.is_some() && live.refused_by.is_some() && matches!(live.phase, Phase::Backoff(_)) {
+            // Its new priority may entitle it to a slot.
+            live.phase = Phase::Waiting;
+        }
+        let (done, stored) = oneshot::channel();
+        self.store(id, AfterCommit::Change(Some(done)));
+        CommandResult::Accepted(stored)
+    }
+
+    /// Sends the share for a new attempt, which starts with the default share.
+    pub(super) fn begin_share(&mut self, id: u64) {
+        if let Some(live) = self.live.get_mut(&id) {
+            live.sent_share = JobShare::default();
+        }
+        self.send_share(id);
+    }
+
+    /// Sends the job's current share to the dataplane if it has changed.
+    pub(super) fn send_share(&mut self, id: u64) {
+        if self.dataplane.is_none() {
+            return;
+        }
+        let unix_seconds = self.unix_seconds;
+        let Some(live) = self.live.get_mut(&id).filter(|live| live.phase == Phase::Submitted) else { return };
+        let share = share_at(&live.record.request.options, unix_seconds);
+        if std::mem::replace(&mut live.sent_share, share) != share {
+            self.command_share(id, share);
+        }
+    }
+
+    /// Re-evaluates the limits, which may depend on the time of day.
+    pub(super) fn send_limits(&mut self) {
+        let has_limit = |live: &ActiveJob| !live.record.request.options.bandwidth_limit.is_empty();
+        let limited: Vec<u64> =
+            self.live.iter().filter(|(_, live)| has_limit(live)).map(|(id, _)| *id).collect();
+        for id in limited {
+            self.send_share(id);
+        }
+    }
+}
+
+fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
+    let weight = match options.priority {
+        Priority::High => JobShare::WEIGHT_MAX,
+        Priority::Normal => JobShare::default().weight,
+        Priority::Low => 1,
+    };
+    // An invalid limit is rejected before it is stored.
+    let schedule: Schedule = options.bandwidth_limit.parse().unwrap_or_default();
+    let limit = schedule.limit_at(week_time(unix_seconds));
+    JobShare { weight, bytes_per_s: limit.map_or(0, dwcp_config::Rate::bytes_per_s) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn priorities_and_limits_become_a_share() {
+        let share = |priority, limit: &str| {
+            let options =
+                TransferOptions { priority, bandwidth_limit: limit.to_owned(), ..TransferOptions::default() };
+            share_at(&options, 1_800_000_000)
+        };
+        assert_eq!(share(Priority::Normal, ""), JobShare::default());
+        assert_eq!(share(Priority::Low, "8Mbps"), JobShare { weight: 1, bytes_per_s: 1_000_000 });
+        assert_eq!(share(Priority::High, "00:00,16Mbps"), JobShare { weight: 16, bytes_per_s: 2_000_000 });
+    }
+}

@@ -1,0 +1,474 @@
+//! The jobs' interface to the dataplane: attaching, reconciling and events. Every event is checked against the job
+//! table, and one that does not match changes nothing.
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use dwcp_abi::ipc::{
+    BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
+    Outcome, PauseJob, Ping, ShareJob, Snapshot,
+};
+use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
+use dwcp_api::TransferState;
+
+use super::active_job::Phase;
+use super::breakers::PeerSignal;
+use super::persist::AfterCommit;
+use super::record::unmarked;
+use super::retry::{DATAPLANE_RESTARTED, Pause};
+use super::{Jobs, Now, encode};
+
+/// The attached dataplane.
+pub(crate) struct AttachedDataplane {
+    pub(crate) instance: u64,
+    workers: Vec<Worker>,
+}
+
+#[derive(Default)]
+struct Worker {
+    /// Commands that are not in the ring yet.
+    commands: VecDeque<Vec<u8>>,
+    /// The snapshot in progress.
+    snapshot: Option<PendingSnapshot>,
+    /// Events were lost, so take another snapshot at the next tick. This limits a faulty worker to one snapshot a
+    /// second.
+    is_behind: bool,
+}
+
+struct PendingSnapshot {
+    token: u64,
+    /// Jobs that the worker should have and has not reported yet.
+    missing: BTreeSet<u64>,
+}
+
+/// An invalid event, which is counted and ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InvalidEvent {
+    /// The worker is not the job's home, or does not exist.
+    WrongWorker,
+    /// No snapshot with this token was requested.
+    UnknownToken,
+}
+
+impl Jobs {
+    /// Handles an attached dataplane. Jobs of the same instance are reconciled by a snapshot; jobs of another instance
+    /// are retried.
+    pub(crate) fn handle_attached(&mut self, instance: u64, workers: u16, now: Now) {
+        if !self.is_recovered() {
+            // Without the store, its jobs would look unknown and be cancelled. Let them run; control attaches again
+            // later.
+            return;
+        }
+        let workers = (0..workers.max(1)).map(|_| Worker::default()).collect();
+        self.dataplane = Some(AttachedDataplane { instance, workers });
+        self.absence = None;
+        let ids: Vec<u64> = self.live.keys().copied().collect();
+        for id in ids {
+            let Some(live) = self.live.get(&id) else { continue };
+            let is_foreign = live.record.instance != instance;
+            // A stream is tied to the dataplane that its client connected to, even between attempts.
+            let waits = matches!(live.phase, Phase::Waiting | Phase::Backoff(_)) && live.record.attempt > 0;
+            let is_lost = live.phase == Phase::Submitted || waits && live.record.request.is_stream();
+            if is_lost && is_foreign {
+                self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
+            }
+        }
+        // Responses to a previous control may still arrive, so tokens must be unique across restarts.
+        self.tokens = self.tokens.max(now.unix_ms << 10);
+        for worker in 0..self.workers() {
+            self.begin_snapshot(worker);
+        }
+        self.handle_tick(now);
+    }
+
+    /// Handles a lost IPC connection. The dataplane's jobs may still be running.
+    pub(crate) fn handle_detached(&mut self) {
+        self.dataplane = None;
+        for live in self.live.values_mut().filter(|live| live.phase == Phase::Submitted) {
+            live.record.state = TransferState::Interrupted;
+            live.record.error =
+                Some("no connection to the dataplane: the transfer continues when it is back".into());
+            live.record.lanes = 0;
+            live.changed.send_replace(());
+        }
+    }
+
+    /// Records why control cannot attach to a dataplane.
+    pub(crate) fn handle_absence(&mut self, error_text: &str) {
+        self.absence = Some(error_text.to_owned());
+        for live in self.live.values().filter(|live| live.phase == Phase::Waiting) {
+            live.changed.send_replace(());
+        }
+    }
+
+    /// The next command for the worker's ring; [`Jobs::handle_command_taken`] removes it.
+    pub(crate) fn next_command(&self, worker: usize) -> Option<&[u8]> {
+        self.dataplane.as_ref()?.workers.get(worker)?.commands.front().map(Vec::as_slice)
+    }
+
+    /// Removes the command that was written to the ring.
+    pub(crate) fn handle_command_taken(&mut self, worker: usize) {
+        if let Some(worker) = self.worker(worker) {
+            worker.commands.pop_front();
+        }
+    }
+
+    /// Whether any command is queued for a ring.
+    pub(crate) fn has_commands(&self) -> bool {
+        self.dataplane
+            .as_ref()
+            .is_some_and(|home| home.workers.iter().any(|worker| !worker.commands.is_empty()))
+    }
+
+    /// Handles one event from a worker. Events that do not concern jobs are ignored.
+    pub(crate) fn handle_event(
+        &mut self,
+        worker: usize,
+        event: &Event<'_>,
+        now: Now,
+    ) -> Result<(), InvalidEvent> {
+        match event {
+            _ if self.dataplane.is_none() => Ok(()),
+            Event::Progress(progress) => self.handle_progress(worker, progress, now),
+            Event::Finished(finished) => self.handle_finished(worker, finished, now),
+            Event::SnapshotEnd(end) => self.handle_snapshot_end(worker, end.token, now),
+            Event::RingReset(_) => {
+                self.handle_lost_events(worker);
+                Ok(())
+            }
+            Event::Lane(_)
+            | Event::Path(_)
+            | Event::Tunnel(_)
+            | Event::TunnelPeer(_)
+            | Event::Pong(_)
+            | Event::Baselines(_)
+            | Event::Decision(_)
+            | Event::Incoming(_)
+            | Event::IncomingEnded(_) => Ok(()),
+        }
+    }
+
+    /// Schedules a snapshot after the event ring was found corrupt and reset.
+    pub(crate) fn handle_lost_events(&mut self, worker: usize) {
+        if let Some(worker) = self.worker(worker) {
+            worker.is_behind = true;
+        }
+    }
+
+    /// Takes the snapshots that are due.
+    pub(super) fn catch_up(&mut self) {
+        for index in 0..self.workers() {
+            let is_behind = self.worker(index).is_some_and(|worker| std::mem::take(&mut worker.is_behind));
+            if is_behind {
+                self.begin_snapshot(index);
+            }
+        }
+    }
+
+    fn handle_progress(
+        &mut self,
+        worker: usize,
+        progress: &JobProgress,
+        now: Now,
+    ) -> Result<(), InvalidEvent> {
+        self.note_reported(worker, progress.job)?;
+        let Some(live) = self.live.get_mut(&progress.job) else {
+            // The job was abandoned here, or belongs to a previous database.
+            self.command(worker, &Command::Cancel(CancelJob { job: progress.job }));
+            return Ok(());
+        };
+        let record = &mut live.record;
+        if live.phase != Phase::Submitted || record.attempt != progress.attempt || live.is_clearing {
+            return Ok(());
+        }
+        // A stalled attempt does not show that the peer works.
+        let has_moved = progress.counts.bytes_done > live.counted.bytes_done || !live.is_proven;
+        record.state = match progress.state {
+            JobState::Connecting => TransferState::Connecting,
+            JobState::Running => TransferState::Running,
+            JobState::Finishing => TransferState::Finishing,
+        };
+        // Keep the connection error until there is a lane.
+        if progress.lanes > 0 {
+            record.error = None;
+        }
+        record.lanes = progress.lanes;
+        live.count(&progress.counts, progress.scanned);
+        live.rate.observe(now.uptime, progress.counts.bytes_done);
+        live.note_start(now);
+        live.changed.send_replace(());
+        if live.record.held_hours > 0 && live.has_moved() {
+            // Store this immediately, or a restarted control would time the job out too early.
+            live.reset_blocked();
+            self.store(progress.job, AfterCommit::Change(None));
+        }
+        if progress.state != JobState::Connecting {
+            self.handle_taken(progress.job, now);
+        }
+        if has_moved && progress.state != JobState::Connecting && progress.lanes > 0 {
+            self.handle_peer_signal(progress.job, PeerSignal::Progress, now);
+        }
+        Ok(())
+    }
+
+    /// Shows a connection error on the jobs that wait for that peer, long before their attempts time out.
+    pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
+        let waiting = self.live.values_mut().filter(|live| live.misses_peer());
+        for live in waiting.filter(|live| live.record.request.peer.as_bytes() == peer) {
+            live.record.error = Some(text.to_owned());
+            live.changed.send_replace(());
+        }
+    }
+
+    /// Shows an already known connection error on a job that has just started to wait for its peer.
+    pub(crate) fn explain<'a>(&mut self, id: u64, error_text: impl FnOnce(&str) -> Option<&'a str>) {
+        let Some(live) = self.live.get_mut(&id) else { return };
+        if live.record.error.is_some() || !live.misses_peer() {
+            return;
+        }
+        if let Some(text) = error_text(&live.record.request.peer) {
+            live.record.error = Some(text.to_owned());
+            live.changed.send_replace(());
+        }
+    }
+
+    fn handle_finished(
+        &mut self,
+        worker: usize,
+        finished: &JobFinished<'_>,
+        now: Now,
+    ) -> Result<(), InvalidEvent> {
+        self.note_reported(worker, finished.job)?;
+        let id = finished.job;
+        let Some(live) = self.live.get_mut(&id) else {
+            // Its result is already stored; the worker missed the first `Forget`.
+            self.command(worker, &Command::Forget(ForgetJob { job: id }));
+            return Ok(());
+        };
+        if live.phase != Phase::Submitted || live.record.attempt != finished.attempt {
+            return Ok(());
+        }
+        if live.is_clearing {
+            self.end(id, TransferState::Cancelled, None, now);
+            self.pass_slot_on(id, now);
+            return Ok(());
+        }
+        let is_root_changed = finished.text.starts_with(ROOT_CHANGED.as_bytes());
+        // Zero elapsed time means that the local worker refused the job: it is full, or has no runtime configuration
+        // yet.
+        let is_refused = match finished.outcome {
+            Outcome::Interrupted => finished.elapsed_ns == 0,
+            outcome => outcome == Outcome::Postponed && !is_root_changed,
+        };
+        live.count(&finished.counts, live.record.is_scanned);
+        live.record.lanes = finished.lanes;
+        live.record.changes = finished.changes.into();
+        if !is_refused {
+            live.note_taken(Duration::from_nanos(finished.elapsed_ns), now);
+        }
+        let is_nothing_done = finished.counts.entries_done == 0;
+        let reported = clean_lines(finished.text);
+        let text = unmarked(&reported);
+        let error = Some(reported).filter(|reported| !reported.is_empty());
+        if matches!(finished.outcome, Outcome::Done | Outcome::Partial) {
+            self.handle_peer_signal(id, PeerSignal::Completed, now);
+        }
+        match finished.outcome {
+            Outcome::Done => self.end(id, TransferState::Done, None, now),
+            Outcome::Partial if is_nothing_done => self.end(id, TransferState::Failed, error, now),
+            Outcome::Partial => self.end(id, TransferState::Partial, error, now),
+            Outcome::Failed => self.end(id, TransferState::Failed, error, now),
+            Outcome::Cancelled => self.end(id, TransferState::Cancelled, error, now),
+            Outcome::Interrupted if is_refused => self.interrupt(id, &text, Pause::LocalRefusal, now),
+            Outcome::Interrupted => self.interrupt(id, &text, Pause::Policy, now),
+            Outcome::Postponed if is_root_changed => self.wait_for_root(id, &text, now),
+            Outcome::Postponed => self.interrupt(id, &text, Pause::Peer, now),
+            Outcome::NoSpace => self.wait_for_space(id, &text, now),
+        }
+        if !is_refused {
+            self.handle_taken(id, now);
+            self.pass_slot_on(id, now);
+        }
+        Ok(())
+    }
+
+    fn handle_snapshot_end(&mut self, worker: usize, token: u64, now: Now) -> Result<(), InvalidEvent> {
+        let slot = &mut self.worker(worker).ok_or(InvalidEvent::WrongWorker)?.snapshot;
+        let Some(taken) = slot.take_if(|pending| pending.token == token) else {
+            return Err(InvalidEvent::UnknownToken);
+        };
+        for id in taken.missing {
+            let Some(live) = self.live.get(&id).filter(|live| live.phase == Phase::Submitted) else {
+                continue;
+            };
+            if live.record.is_cancelled {
+                self.end(id, TransferState::Cancelled, None, now);
+            } else if live.record.is_paused {
+                self.handle_halted(id);
+            } else {
+                tracing::info!(
+                    component = "jobs",
+                    job = id,
+                    worker,
+                    "worker does not know the transfer; resubmitting it"
+                );
+                self.command_start(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks a worker to report all its jobs. Only jobs submitted before now can count as missing.
+    fn begin_snapshot(&mut self, worker: usize) {
+        self.tokens += 1;
+        let (token, count) = (self.tokens, self.workers() as u64);
+        let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return };
+        let submitted: Vec<(u64, bool)> = self
+            .live
+            .iter()
+            .filter(|(id, live)| {
+                live.phase == Phase::Submitted
+                    && live.record.instance == instance
+                    && *id % count == worker as u64
+            })
+            .map(|(id, live)| (*id, live.record.is_cancelled))
+            .collect();
+        let missing = submitted.iter().map(|(id, _)| *id).collect();
+        let Some(state) = self.worker(worker) else { return };
+        state.snapshot = Some(PendingSnapshot { token, missing });
+        self.command(worker, &Command::Snapshot(Snapshot { token }));
+        for (job, is_cancelled) in submitted {
+            if is_cancelled {
+                self.command_cancel(job);
+            } else {
+                self.halt(job);
+            }
+        }
+    }
+
+    /// Checks that the worker is the job's home, and marks the job as reported in the snapshot.
+    fn note_reported(&mut self, worker: usize, job: u64) -> Result<(), InvalidEvent> {
+        if job % self.workers().max(1) as u64 != worker as u64 {
+            return Err(InvalidEvent::WrongWorker);
+        }
+        if let Some(pending) = self.worker(worker).and_then(|worker| worker.snapshot.as_mut()) {
+            pending.missing.remove(&job);
+        }
+        Ok(())
+    }
+
+    pub(super) fn command_start(&mut self, id: u64) {
+        let Some(home) = &self.dataplane else { return };
+        let Some(live) = self.live.get(&id).filter(|live| live.record.instance == home.instance) else {
+            return;
+        };
+        match encode::start(&live.record) {
+            Ok(bytes) => {
+                self.push(self.home_of(id), bytes);
+                self.begin_share(id);
+            }
+            // Oversized requests are rejected before they become jobs.
+            Err(error) => {
+                tracing::error!(component = "jobs", job = id, %error, "transfer is too large for a dataplane command")
+            }
+        }
+    }
+
+    pub(super) fn command_cancel(&mut self, id: u64) {
+        self.command(self.home_of(id), &Command::Cancel(CancelJob { job: id }));
+    }
+
+    pub(super) fn command_pause(&mut self, id: u64) {
+        self.command(self.home_of(id), &Command::Pause(PauseJob { job: id }));
+    }
+
+    pub(super) fn command_share(&mut self, id: u64, share: JobShare) {
+        self.command(self.home_of(id), &Command::Share(ShareJob { job: id, share }));
+    }
+
+    pub(super) fn command_forget(&mut self, id: u64) {
+        self.command(self.home_of(id), &Command::Forget(ForgetJob { job: id }));
+    }
+
+    /// Acknowledges the end of a job that a peer started.
+    pub(crate) fn command_forget_incoming(&mut self, worker: usize, serial: u64) {
+        self.command(worker, &Command::ForgetIncoming(ForgetIncoming { serial }));
+    }
+
+    /// Asks the dataplane to measure the RTT to a peer. Returns false if no dataplane is attached.
+    pub(crate) fn command_ping(&mut self, peer: &str, token: u64) -> bool {
+        let is_attached = self.workers() > 0;
+        self.command(PINGING_WORKER, &Command::Ping(Ping { token, peer: peer.as_bytes() }));
+        is_attached
+    }
+
+    /// Sends a baseline request to the dataplane. Returns false if none is attached.
+    pub(crate) fn command_baselines(&mut self, ask: BaselinesQuery<'_>) -> bool {
+        let is_attached = self.workers() > 0;
+        self.command(LISTING_WORKER, &Command::Baselines(ask));
+        is_attached
+    }
+
+    fn command(&mut self, worker: usize, command: &Command<'_>) {
+        match encode::encode(command) {
+            Ok(bytes) => self.push(worker, bytes),
+            Err(error) => tracing::error!(component = "jobs", %error, "command does not fit the ring"),
+        }
+    }
+
+    fn push(&mut self, worker: usize, bytes: Vec<u8>) {
+        let Some(state) = self.worker(worker) else { return };
+        if state.commands.len() < COMMANDS_WAITING_MAX {
+            state.commands.push_back(bytes);
+            return;
+        }
+        // The worker is not draining its ring. Dropped commands are resent after the next snapshot.
+        tracing::warn!(component = "jobs", worker, "worker's command queue is full; dropping a command");
+    }
+
+    pub(super) fn workers(&self) -> usize {
+        self.dataplane.as_ref().map_or(0, |home| home.workers.len())
+    }
+
+    fn worker(&mut self, worker: usize) -> Option<&mut Worker> {
+        self.dataplane.as_mut()?.workers.get_mut(worker)
+    }
+
+    pub(super) fn home_of(&self, id: u64) -> usize {
+        (id % self.workers().max(1) as u64) as usize
+    }
+}
+
+/// Sanitises untrusted text for display: valid UTF-8, bounded, and without control characters.
+pub(crate) fn clean(text: &[u8]) -> String {
+    printable(&String::from_utf8_lossy(text)).take(TEXT_CHARS_MAX).collect()
+}
+
+fn printable(text: &str) -> impl Iterator<Item = char> {
+    text.chars().map(|c| if c.is_control() { ' ' } else { c })
+}
+
+/// Sanitises an error text with one line per failed entry. Removes duplicate lines and keeps the field separators.
+fn clean_lines(text: &[u8]) -> String {
+    let one = |line: &str| match FailedEntry::parse(line) {
+        // Do not truncate the path, which would then name another file. The ring already bounds the whole text.
+        Some(entry) => {
+            let (path, why) = (printable(entry.path).collect::<String>(), clean(entry.why.as_bytes()));
+            FailedEntry { path: &path, is_left_out: entry.is_left_out, why: &why }.to_string()
+        }
+        None => clean(line.as_bytes()),
+    };
+    let mut lines: Vec<String> = Vec::new();
+    for line in String::from_utf8_lossy(text).split('\n').map(one) {
+        if !line.is_empty() && !lines.contains(&line) {
+            lines.push(line);
+        }
+    }
+    lines.join("\n")
+}
+
+/// Any worker would do, because the tunnel thread does the measurement.
+const PINGING_WORKER: usize = 0;
+/// Any worker would do, because the baseline store's thread responds.
+const LISTING_WORKER: usize = 0;
+const TEXT_CHARS_MAX: usize = 1024;
+const COMMANDS_WAITING_MAX: usize = 8192;

@@ -1,0 +1,235 @@
+//! Job attempts: starting them, retrying after an interruption, and ending the job.
+use std::time::Duration;
+
+use dwcp_api::{Priority, TransferState};
+use dwcp_policy::RetryDecision;
+
+use super::active_job::Phase;
+use super::breakers::PeerSignal;
+use super::persist::AfterCommit;
+use super::record::unmarked;
+use super::request_errors::is_request_error;
+use super::slots::Full;
+use super::{Jobs, Now};
+
+/// How an interrupted job backs off before its next attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pause {
+    /// No backoff, because the cause is already gone.
+    None,
+    /// Back off according to the retry policy.
+    Policy,
+    /// The local dataplane refused the attempt, which is not held against the peer.
+    LocalRefusal,
+    /// The peer is draining or has no free slot. This does not count as a failure.
+    Peer,
+}
+
+impl Pause {
+    /// Which side refused the attempt before it started.
+    fn refused_by(self) -> Option<Full> {
+        match self {
+            Self::None | Self::Policy => None,
+            Self::LocalRefusal => Some(Full::Worker),
+            Self::Peer => Some(Full::Peer),
+        }
+    }
+}
+
+impl Jobs {
+    /// Starts the next attempt of every waiting job that may run, if a dataplane is attached.
+    pub(super) fn submit_waiting(&mut self, now: Now) {
+        let Some(home) = &self.dataplane else { return };
+        let instance = home.instance;
+        for id in self.take_permitted(now) {
+            let Some(live) = self.live.get_mut(&id) else { continue };
+            let was_tried = live.record.attempt > 0;
+            live.begin_attempt(instance);
+            if was_tried {
+                // A previous control may have stored the last attempt's result and died before it sent `Forget`.
+                self.command_forget(id);
+            }
+            self.store(id, AfterCommit::Submit);
+        }
+    }
+
+    /// Submits a durable attempt to the dataplane. If that instance is gone, the job is retried on its successor,
+    /// immediately or when that attaches.
+    pub(super) fn submit_attempt(&mut self, id: u64, now: Now) {
+        let Some(live) = self.live.get_mut(&id) else { return };
+        live.begun = now.uptime;
+        let instance = live.record.instance;
+        self.set_phase(id, Phase::Submitted);
+        if self.dataplane.as_ref().is_some_and(|home| home.instance != instance) {
+            return self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
+        }
+        self.command_start(id);
+        if self.live.get(&id).is_some_and(|live| live.record.is_cancelled) {
+            self.command_cancel(id);
+        }
+        self.halt(id);
+    }
+
+    /// Handles an interrupted attempt: schedules a retry, or fails the job.
+    pub(super) fn interrupt(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) {
+        if self.stop_unless_retryable(id, reason, backoff, now) {
+            return;
+        }
+        let Some(live) = self.live.get_mut(&id) else { return };
+        let attempt = live.record.attempt;
+        live.no_space_backoff = Duration::ZERO;
+        live.excuse_progress();
+        if backoff == Pause::Peer {
+            live.excused = attempt;
+            live.held_since.get_or_insert(now.uptime);
+        } else if backoff == Pause::LocalRefusal {
+            // The local worker had no free slot. That may last, and does not count against the job.
+            live.excused = attempt;
+            live.reset_blocked();
+        }
+        if backoff == Pause::Policy {
+            self.handle_peer_signal(id, PeerSignal::Interrupted, now);
+            let is_held_back = self.is_held_back(id, now);
+            if let Some(live) = self.live.get_mut(&id).filter(|_| is_held_back) {
+                // The peer is failing, not the job, so the job waits for it.
+                live.excused = live.excused.saturating_add(1).min(attempt);
+                live.held_since.get_or_insert(now.uptime);
+            }
+        }
+        let Some(live) = self.live.get(&id) else { return };
+        let slot_pause = match live.record.request.options.priority {
+            Priority::High => slot_backoff(attempt).min(URGENT_PAUSE),
+            Priority::Normal | Priority::Low => slot_backoff(attempt),
+        };
+        let counted = attempt.saturating_sub(live.excused).max(1);
+        match self.retry.decide(counted, now.uptime) {
+            RetryDecision::GiveUp => {
+                let text = format!("gave up after {attempt} attempts; last error: {reason}");
+                self.end(id, TransferState::Failed, Some(text), now);
+            }
+            RetryDecision::At(until) => {
+                let until = match backoff {
+                    Pause::None => now.uptime,
+                    Pause::Policy => until,
+                    Pause::LocalRefusal => now.uptime.saturating_add(slot_pause),
+                    // The peer may only be short of slots for a moment.
+                    Pause::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
+                };
+                self.pause_until(id, until, (backoff, reason), now);
+            }
+        }
+    }
+
+    /// Handles the cases without an automatic retry: the job is cancelled or paused, or is a stream that cannot be read
+    /// again. Returns whether one applied.
+    pub(super) fn stop_unless_retryable(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) -> bool {
+        let Some(live) = self.live.get_mut(&id) else { return true };
+        // Only the dataplane instance that read an outgoing stream has its data.
+        let is_kept = live.record.request.is_outgoing_stream() && backoff != Pause::None;
+        if live.record.is_cancelled {
+            // No dataplane has the attempt, so the breakers must not count it as in flight.
+            live.phase = Phase::Waiting;
+            if !live.is_clearing && self.begin_clearing(id, now) {
+                self.store(id, AfterCommit::Submit);
+            } else {
+                self.end(id, TransferState::Cancelled, None, now);
+            }
+        } else if live.record.is_paused || live.is_halted {
+            self.handle_halted(id);
+        } else if live.record.request.is_stream() && !is_kept && backoff != Pause::LocalRefusal {
+            let text = format!("{reason}; a stream can be read only once: start it again from its beginning");
+            self.end(id, TransferState::Failed, Some(text), now);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn pause_until(&mut self, id: u64, until: Duration, (backoff, reason): (Pause, &str), now: Now) {
+        let Some(live) = self.live.get_mut(&id) else { return };
+        live.pause_until(until, reason);
+        let attempt = live.record.attempt;
+        let pause_ms = until.saturating_sub(now.uptime).as_millis() as u64;
+        let refused_before = std::mem::replace(&mut live.refused_by, backoff.refused_by());
+        if live.refused_by.is_none() {
+            tracing::warn!(
+                component = "jobs",
+                job = id,
+                attempt,
+                pause_ms,
+                reason,
+                "transfer interrupted, retrying"
+            );
+        } else if refused_before.is_none() {
+            tracing::info!(component = "jobs", job = id, reason, "transfer is waiting for a free slot");
+        } else {
+            // Hundreds of jobs may be waiting, and each retries repeatedly.
+            tracing::debug!(
+                component = "jobs",
+                job = id,
+                attempt,
+                reason,
+                "transfer is still waiting for a free slot"
+            );
+        }
+        self.store(id, AfterCommit::Forget);
+    }
+
+    pub(super) fn end(&mut self, id: u64, state: TransferState, error: Option<String>, now: Now) {
+        let Some(live) = self.live.get_mut(&id) else { return };
+        live.note_end(now);
+        live.phase = Phase::Ending;
+        let record = &mut live.record;
+        record.state = state;
+        record.error = error;
+        if !record.request.options.dry_run {
+            self.ends.count(state);
+            let blames_request = record.error.as_deref().is_some_and(is_request_error);
+            self.request_errors += u64::from(has_failed(state) && blames_request);
+        }
+        let (peer, bytes) = (record.request.peer.as_str(), record.counts.bytes_done);
+        let error = record.error.as_deref().map(unmarked);
+        let state = state.name();
+        if has_failed(record.state) {
+            tracing::warn!(component = "jobs", job = id, state, peer, bytes, error, "transfer ended");
+        } else {
+            tracing::info!(component = "jobs", job = id, state, peer, bytes, error, "transfer ended");
+        }
+        self.store(id, AfterCommit::End);
+    }
+}
+
+/// Transfers that ended since control started. Control counts them because only it knows which attempt was the last.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Ends {
+    /// Successful or not. Cancelled transfers and dry runs are not counted.
+    pub(crate) all: u64,
+    /// Failed completely or partially.
+    pub(crate) failed: u64,
+}
+
+impl Ends {
+    fn count(&mut self, state: TransferState) {
+        let has_failed = has_failed(state);
+        self.all += u64::from(has_failed || state == TransferState::Done);
+        self.failed += u64::from(has_failed);
+    }
+}
+
+/// Whether the job failed completely or partially.
+fn has_failed(state: TransferState) -> bool {
+    matches!(state, TransferState::Partial | TransferState::Failed)
+}
+
+/// The error of an attempt that belonged to a previous dataplane instance.
+pub(super) const DATAPLANE_RESTARTED: &str = "the dataplane restarted";
+
+/// The backoff after a refusal for lack of slots. It grows so that many waiting jobs do not all retry every second.
+fn slot_backoff(attempt: u32) -> Duration {
+    Duration::from_secs(1 << attempt.saturating_sub(1).min(4))
+}
+
+/// The longest pause of a high-priority job that was refused a slot.
+const URGENT_PAUSE: Duration = Duration::from_secs(4);
+/// The longest backoff after a refusal by the peer.
+const POSTPONED_PAUSE: Duration = Duration::from_secs(15);

@@ -1,0 +1,171 @@
+//! Opens the store, with retries. A full disk, a corrupt file or an unreachable server only makes control refuse new
+//! requests. Part of the store.
+use std::path::{Path, PathBuf};
+
+use super::database::{Database, Fault, Row, Value};
+use super::id_counter::LastId;
+use super::in_doubt::InDoubt;
+use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlite, writer};
+
+/// The location of the store.
+#[derive(Debug, Clone)]
+pub(crate) enum Location {
+    /// An SQLite file.
+    File(PathBuf),
+    /// A PostgreSQL server. `copies` is the path that the SQLite file would have; staged backups are stored next to it.
+    Server { server: Server, copies: PathBuf },
+}
+
+/// The database, or a placeholder until it can be opened.
+pub(super) struct Opening {
+    pub(super) database: Box<dyn Database>,
+    pub(super) numbers: LastId,
+    place: Location,
+    is_open: bool,
+}
+
+impl Opening {
+    /// Opens the store, or installs the placeholder.
+    ///
+    /// # Errors
+    /// Another control has the store open, or a later version wrote it.
+    pub(super) fn new(place: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
+        let (database, found): (Box<dyn Database>, _) = match open(&place) {
+            Ok((database, recovered)) => (database, Ok(recovered)),
+            Err(error @ (StoreError::Owned { .. } | StoreError::Newer { .. })) => return Err(error),
+            Err(error) => (Box::new(Unavailable(error.to_string())), Err(error)),
+        };
+        let numbers = LastId::open(&place);
+        let found = found.map(|recovered| numbered(recovered, &numbers));
+        Ok((Self { database, numbers, place, is_open: found.is_ok() }, found))
+    }
+
+    /// Tests whether the store accepts writes. Returns the recovered state if this call opened it.
+    pub(super) fn probe(&mut self) -> Result<Option<Recovered>, StoreError> {
+        if self.is_open {
+            return self.database.probe().map(|()| None).map_err(writer::operation);
+        }
+        match open(&self.place) {
+            Ok((database, recovered)) => {
+                (self.database, self.is_open) = (database, true);
+                self.numbers = LastId::open(&self.place);
+                tracing::info!(component = "store", "the store is open now");
+                Ok(Some(numbered(recovered, &self.numbers)))
+            }
+            Err(error) => {
+                self.database = Box::new(Unavailable(error.to_string()));
+                Err(error)
+            }
+        }
+    }
+
+    /// An empty in-doubt list for this store.
+    pub(super) fn doubts(&self) -> InDoubt {
+        let (Location::File(store_path) | Location::Server { copies: store_path, .. }) = &self.place;
+        InDoubt::new(store_path)
+    }
+
+    /// Runs `work` with a database on which every operation fails with `fault`.
+    pub(super) fn refusing(&mut self, fault: &Fault, work: impl FnOnce(&mut Self)) {
+        let database = std::mem::replace(&mut self.database, Box::new(Unavailable(fault.to_string())));
+        work(self);
+        self.database = database;
+    }
+}
+
+fn numbered(recovered: Recovered, numbers: &LastId) -> Recovered {
+    Recovered { next_id: numbers.next(recovered.next_id), ..recovered }
+}
+
+fn open(place: &Location) -> Result<(Box<dyn Database>, Recovered), StoreError> {
+    let (mut database, name): (Box<dyn Database>, String) = match place {
+        Location::File(file) => {
+            match backup::adopt_pending(file, now_ms()) {
+                // Stop here: if the other control exited now, the store would open without the restore.
+                Err(error @ StoreError::Owned { .. }) => return Err(error),
+                adopted => report(adopted),
+            }
+            (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string())
+        }
+        Location::Server { server, copies } => {
+            let mut database = postgres::Postgres::open(server.clone())?;
+            let unusable =
+                |fault: Fault| StoreError::Server { server: server.name(), reason: fault.to_string() };
+            InDoubt::load(copies).resolve(&mut database).map_err(unusable)?;
+            report(backup::import_pending(&mut database, copies, now_ms()));
+            (Box::new(database), server.name())
+        }
+    };
+    let recovered = jobs::recover(&mut *database).map_err(|fault| match place {
+        Location::File(_) => StoreError::unusable(&name, &fault),
+        Location::Server { .. } => StoreError::unusable(&name, &fault).on_server(),
+    })?;
+    Ok((database, recovered))
+}
+
+/// Logs the result of restoring a staged backup.
+fn report(adopted: Result<Option<PathBuf>, StoreError>) {
+    match adopted {
+        Ok(None) => {}
+        Ok(Some(kept)) => {
+            let kept = kept.display().to_string();
+            tracing::warn!(
+                component = "store",
+                kept,
+                "state restored from a backup; the previous state is kept"
+            );
+        }
+        Err(error) => {
+            tracing::error!(component = "store", %error, "backup not restored; the state is unchanged")
+        }
+    }
+}
+
+/// A placeholder database on which every operation fails with this message.
+struct Unavailable(String);
+
+impl Unavailable {
+    fn fail<T>(&self) -> Result<T, Fault> {
+        Err(Fault::Refused(self.0.clone()))
+    }
+}
+
+impl Database for Unavailable {
+    fn execute(&mut self, _: &str, _: &[Value]) -> Result<u64, Fault> {
+        self.fail()
+    }
+
+    fn query(&mut self, _: &str, _: &[Value]) -> Result<Vec<Row>, Fault> {
+        self.fail()
+    }
+
+    fn begin(&mut self) -> Result<(), Fault> {
+        self.fail()
+    }
+
+    fn commit(&mut self) -> Result<(), Fault> {
+        self.fail()
+    }
+
+    fn rollback(&mut self) {}
+
+    fn schema_version(&mut self) -> Result<i64, Fault> {
+        self.fail()
+    }
+
+    fn migrate(&mut self, _: &str, _: usize) -> Result<(), Fault> {
+        self.fail()
+    }
+
+    fn probe(&mut self) -> Result<(), Fault> {
+        self.fail()
+    }
+
+    fn backup(&mut self, _: &Path) -> Result<(), Fault> {
+        self.fail()
+    }
+
+    fn sync_sequences(&mut self) -> Result<(), Fault> {
+        self.fail()
+    }
+}

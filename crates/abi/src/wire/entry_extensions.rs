@@ -1,0 +1,118 @@
+//! The extension records of an entry with [`super::FLAG_EXTRA`]: a list of tagged values, at most [`EXTRA_BYTES_MAX`]
+//! bytes in total. Most entries have none.
+use super::ContentId;
+use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
+
+messages! {
+    /// One extension record.
+    pub enum EntryExtension<'a> {
+        /// The file's digest, so that content which the receiver has is not sent.
+        Digest(ContentDigest) = 1,
+        /// An extended attribute.
+        Attribute(Attribute<'a>) = 2,
+        /// The owner's name at the sender.
+        User(OwnerName<'a>) = 3,
+        /// The group's name at the sender.
+        Group(OwnerName<'a>) = 4,
+        /// The type and device number of a special file.
+        Node(Node) = 5,
+        /// Previously sent content that resembles the file, under any name; the best match comes first. It follows all
+        /// records above, because a node that does not know it stops reading there.
+        Like(ContentId) = 6,
+        /// The allocated size of a sparse file at the sender. It is at least the file's size if the holes are
+        /// preallocated. It follows all records above, for the same reason.
+        Allocated(u64) = 7,
+        /// Previously sent content with parts of the file that the other `Part` records lack. Those that the receiver
+        /// has are concatenated in this order into one baseline, which [`super::Held`] identifies as defined in
+        /// `crates/hde/src/concat_baseline.rs`. It comes last, for the same reason.
+        Part(ContentId) = 8,
+    }
+}
+
+codes! {
+    /// The kind of a special file.
+    pub enum NodeKind: u8 {
+        /// A named pipe.
+        Fifo = 1,
+        /// A Unix socket.
+        Socket = 2,
+        /// A character device.
+        Character = 3,
+        /// A block device.
+        Block = 4,
+    }
+}
+
+records! {
+    /// BLAKE3 of all bytes of a file, holes as zeros.
+    pub struct ContentDigest {
+        /// The digest.
+        pub digest: [u8; 32],
+    }
+
+    /// An extended attribute, which may be an access control list.
+    pub struct Attribute<'a> {
+        /// Such as `user.comment`; at most [`ATTRIBUTE_NAME_BYTES_MAX`] bytes.
+        pub name: &'a [u8],
+        /// Its value.
+        pub value: &'a [u8],
+    }
+
+    /// The name of a user or group.
+    pub struct OwnerName<'a> {
+        /// At most [`OWNER_NAME_BYTES_MAX`] bytes.
+        pub name: &'a [u8],
+    }
+
+    /// A special file.
+    pub struct Node {
+        /// The type of special file.
+        pub kind: NodeKind,
+        /// A device's major number.
+        pub major: u32,
+        /// A device's minor number.
+        pub minor: u32,
+    }
+}
+
+impl Attribute<'_> {
+    /// Name of an empty attribute that precedes the others of an entry and states that the sender has looked for
+    /// `security.capability`. Without it the receiver leaves that attribute as it is. No real attribute has this name,
+    /// and older nodes ignore it, as they ignore every name outside `user.*` and the ACLs.
+    pub const LISTED_CAPABILITY: &'static [u8] = b"security.";
+
+    /// Replaces [`Attribute::LISTED_CAPABILITY`] if the sender has also listed all `trusted.*` attributes.
+    pub const LISTED_TRUSTED: &'static [u8] = b"trusted.";
+
+    /// The `mode` of a note ([`super::NOTE_NAME`]) which says that the receiver ignored privileged attributes. Older
+    /// nodes show it like any note; a node that knows these attributes drops it.
+    pub const IGNORED_NOTE_MODE: u32 = 1;
+}
+
+/// Maximum total size of an entry's records. It equals the limit of one extended attribute (linux/limits.h,
+/// `XATTR_SIZE_MAX`).
+pub const EXTRA_BYTES_MAX: usize = 64 * 1024;
+
+/// Longest name of an attribute (linux/limits.h, `XATTR_NAME_MAX`).
+pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 255;
+
+/// Maximum length of a user or group name, as in useradd(8).
+pub const OWNER_NAME_BYTES_MAX: usize = 32;
+
+/// Iterates over an entry's records, and stops after the first error.
+///
+/// # Errors
+/// An item is a [`CodecError`] if the list is malformed.
+pub fn extras(list: &[u8]) -> impl Iterator<Item = Result<EntryExtension<'_>, CodecError>> {
+    let mut reader = Reader::new(list);
+    core::iter::from_fn(move || {
+        if reader.remaining() == 0 {
+            return None;
+        }
+        let extra = EntryExtension::read(&mut reader);
+        if extra.is_err() {
+            reader = Reader::new(&[]);
+        }
+        Some(extra)
+    })
+}

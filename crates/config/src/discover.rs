@@ -1,0 +1,260 @@
+//! Finds the configuration files and applies the layers: files, overrides, then the environment. All errors are
+//! collected; a syntax error stops only the file that contains it.
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::loader::Loader;
+use crate::model::{Config, Environment};
+use crate::overrides::Overrides;
+use crate::value::Value;
+use crate::yaml::Position;
+
+/// A configuration and where it came from.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Loaded {
+    /// The values.
+    pub config: Config,
+    /// The files that were read, base first. Empty if only defaults and the environment apply.
+    pub files: Vec<PathBuf>,
+    /// Problems that do not prevent loading.
+    pub warnings: Vec<Diagnostic>,
+    /// The source of each key that was set explicitly.
+    pub origins: BTreeMap<String, Origin>,
+    /// Whether every key has its canonical name; [`crate::migrate()`] rewrites the others.
+    pub is_canonical: bool,
+}
+
+/// Where a value comes from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The file, or `environment`.
+    pub file: String,
+    /// The position in the file.
+    pub at: Option<Position>,
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.file)?;
+        self.at.map_or(Ok(()), |at| write!(f, ":{}", at.line))
+    }
+}
+
+/// The file to load: `explicit`, otherwise `$DWCP_CONFIG`, otherwise the first default location that exists.
+#[must_use]
+pub fn locate(explicit: Option<&Path>, environment: Option<PathBuf>) -> Option<PathBuf> {
+    if let Some(path) = explicit {
+        return Some(path.to_owned());
+    }
+    environment
+        .filter(|path| !path.as_os_str().is_empty())
+        .or_else(|| default_location(Path::new("/etc/dwcp")))
+}
+
+/// The first default location that exists. If the directory cannot be searched, returns the installed path, so that
+/// opening it reports the error.
+fn default_location(directory: &Path) -> Option<PathBuf> {
+    let mut places = ["v3/config.yaml", INSTALLED, "dwcp.yaml"].iter().map(|name| directory.join(name));
+    places
+        .find(|path| path.exists())
+        .or_else(|| Some(directory.join(INSTALLED)).filter(|path| may_exist(path)))
+}
+
+/// Whether the path exists or its existence cannot be determined.
+fn may_exist(path: &Path) -> bool {
+    path.try_exists().unwrap_or(true)
+}
+
+/// Whether this user lacks permission to read `path` or one of its companion files.
+#[must_use]
+pub fn is_unreadable(path: &Path) -> bool {
+    let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+    layers(path).iter().any(|file| std::fs::File::open(file).is_err_and(is_denied))
+}
+
+/// Loads `path` and its companion files, then the variables of `environment` that set a key. Without a path, only
+/// defaults and the environment apply.
+///
+/// # Errors
+/// All errors in the configuration.
+pub fn load(
+    path: Option<&Path>,
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<Loaded, Diagnostics> {
+    load_with(path, &[], environment)
+}
+
+/// Values that override the files.
+#[derive(Debug, Clone, Copy)]
+pub struct Layer<'a> {
+    /// The values.
+    pub values: &'a Overrides,
+    /// The name of their source, for diagnostics and origins.
+    pub name: &'a str,
+}
+
+/// Reads the overrides file. A missing file means no overrides.
+///
+/// # Errors
+/// The file is unreadable or malformed. The loader validates the values.
+pub fn read_overrides(path: &Path) -> Result<Overrides, Diagnostics> {
+    if !may_exist(path) {
+        return Ok(Overrides::default());
+    }
+    let file = path.display().to_string();
+    match read_bounded(path) {
+        Ok(text) => Overrides::parse(&text, &file),
+        Err(message) => Err(Diagnostics(vec![Diagnostic { file, at: None, key: String::new(), message }])),
+    }
+}
+
+/// Like [`load`], with extra layers between the files and the environment, such as local and cluster overrides. Later
+/// layers win, except that a layer cannot set `enabled: true` if the layers below it disable the node.
+///
+/// # Errors
+/// All errors in the configuration.
+pub fn load_with(
+    path: Option<&Path>,
+    above: &[Layer<'_>],
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<Loaded, Diagnostics> {
+    let files = path.map(layers).unwrap_or_default();
+    let mut loader = Loader::new();
+    if let Some(environment) = path.and_then(environment_of_name) {
+        loader.config.environment = environment;
+    }
+    for file in &files {
+        loader.file = file.display().to_string();
+        match read_bounded(file) {
+            Ok(text) => loader.text(&text),
+            Err(message) => loader.report_error(None, "", message),
+        }
+    }
+    if let Some(path) = path {
+        loader.warn_of_unread_files(path, &files);
+    }
+    loader.is_for_this_host = true;
+    above.iter().for_each(|layer| loader.overrides(layer.values, layer.name));
+    loader.environment(environment);
+    loader.loaded(files)
+}
+
+/// Like [`load`] without an environment, but skips unknown keys and values and returns them separately.
+pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Diagnostic>), Diagnostics> {
+    let files = layers(path);
+    let mut loader = Loader::new();
+    loader.config.environment = environment_of_name(path).unwrap_or(loader.config.environment);
+    for file in &files {
+        loader.file = file.display().to_string();
+        let text = read_bounded(file).map_err(|message| {
+            Diagnostics(vec![Diagnostic { file: loader.file.clone(), at: None, key: String::new(), message }])
+        })?;
+        loader.text(&text);
+    }
+    let dropped = loader.take_unknown()?;
+    Ok((loader.loaded(files)?, dropped))
+}
+
+/// Parses one text as the whole configuration. `name` is the file name in diagnostics.
+///
+/// # Errors
+/// All errors in the configuration.
+pub fn parse(text: &str, name: &str) -> Result<Config, Diagnostics> {
+    parse_with_warnings(text, name).map(|loaded| loaded.config)
+}
+
+/// Like [`parse`], but also returns warnings and origins.
+///
+/// # Errors
+/// All errors in the configuration.
+pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Diagnostics> {
+    let mut loader = Loader::new();
+    loader.file = name.to_owned();
+    loader.text(text);
+    loader.loaded(Vec::new())
+}
+
+/// Like [`parse`], for a text that a newer version may have written. Unknown keys and values are skipped and returned
+/// separately. An export that contains any is dropped, because they may have restricted access to it.
+///
+/// # Errors
+/// The text cannot be parsed, or it violates a rule between keys.
+pub fn parse_known(text: &str, name: &str) -> Result<(Config, Vec<Diagnostic>), Diagnostics> {
+    let mut loader = Loader::new();
+    loader.file = name.to_owned();
+    loader.text(text);
+    let unknown = loader.take_unknown()?;
+    let mut number = 0;
+    loader.config.exports.retain(|_| {
+        let entry = format!("exports[{number}]");
+        number += 1;
+        !unknown.iter().any(|finding| finding.key.starts_with(&entry))
+    });
+    loader.loaded(Vec::new()).map(|loaded| (loaded.config, unknown))
+}
+
+/// The files to read for `path`, in order: an overlay's base file, `path`, and the siblings of `v3/config.yaml`.
+fn layers(path: &Path) -> Vec<PathBuf> {
+    let parent = path.parent().unwrap_or(Path::new(""));
+    let mut files = Vec::new();
+    if environment_of_name(path).is_some() {
+        files.extend(Some(parent.join("dwcp.yaml")).filter(|base| may_exist(base)));
+    }
+    files.push(path.to_owned());
+    if path.ends_with("v3/config.yaml") {
+        let siblings = ["resources.yaml", "security.yaml"].map(|name| parent.join(name));
+        files.extend(siblings.into_iter().filter(|sibling| may_exist(sibling)));
+    }
+    files
+}
+
+fn environment_of_name(path: &Path) -> Option<Environment> {
+    let name = path.file_name()?.to_str()?;
+    Environment::parse(name.strip_prefix("dwcp.")?.strip_suffix(".yaml")?).ok()
+}
+
+fn read_bounded(path: &Path) -> Result<String, String> {
+    let file = std::fs::File::open(path).map_err(|error| open_error(&error))?;
+    let mut text = String::new();
+    let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
+    read.map_err(|error| format!("cannot be read: {error}"))?;
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("is larger than {FILE_BYTES_MAX} bytes"));
+    }
+    Ok(text)
+}
+
+fn open_error(error: &std::io::Error) -> String {
+    let hint = match error.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            "; use sudo, join the group that can read it, or select another file with --config"
+        }
+        _ => "",
+    };
+    format!("cannot be opened: {error}{hint}")
+}
+
+const INSTALLED: &str = "config.yaml";
+/// Maximum size of a configuration file.
+pub const FILE_BYTES_MAX: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsearchable_directory_is_not_treated_as_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(default_location(directory.path()), None);
+        let installed = directory.path().join("config.yaml");
+        std::fs::write(&installed, "").unwrap();
+        assert_eq!(default_location(directory.path()), Some(installed.clone()));
+        // A regular file cannot be searched as a directory, even by root.
+        assert_eq!(default_location(&installed), Some(installed.join("config.yaml")));
+        let denied = open_error(&std::io::ErrorKind::PermissionDenied.into());
+        assert!(denied.starts_with("cannot be opened: ") && denied.contains("sudo"), "{denied}");
+    }
+}

@@ -1,0 +1,241 @@
+//! Validates rules that involve several keys. The loader calls it after reading all layers and adds the file positions.
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
+use crate::postgres::PostgresUrl;
+use crate::suggest::nearest;
+use crate::value::{Value, WORKERS_RUNNING_MAX, shorten};
+
+/// Returns every violation as a key and a message.
+pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
+    let mut violations = Vec::new();
+    streams(config, &mut violations);
+    let names: Vec<&str> = config.peers.iter().map(|peer| peer.name.as_str()).collect();
+    duplicates("peers", names.iter().copied(), &mut violations);
+    duplicates("exports", config.exports.iter().map(|export| export.name.as_str()), &mut violations);
+    identities(&config.peers, &mut violations);
+    for (number, peer) in config.peers.iter().enumerate() {
+        one_peer(number, peer, &mut violations);
+    }
+    for (number, export) in config.exports.iter().enumerate() {
+        one_export(number, export, &names, &mut violations);
+    }
+    tunnels(config, &names, &mut violations);
+    selectors(config, &mut violations);
+    for (key, is_empty) in [
+        ("security.tls.cipher_suites", config.security.cipher_suites.0.is_empty()),
+        ("security.authentication.mechanism", config.security.mechanisms.0.is_empty()),
+    ] {
+        if is_empty {
+            violations.push((key.into(), "needs at least one value".into()));
+        }
+    }
+    if config.sync.max_staleness < 3 * config.sync.sync_interval {
+        violations
+            .push(("sync.max_staleness".into(), "must be at least three times sync.sync_interval".into()));
+    }
+    if config.recovery.backoff.is_empty() || config.recovery.backoff.len() > 16 {
+        violations.push(("recovery.backoff".into(), "needs 1 to 16 delays".into()));
+    }
+    postgres(&config.state, &mut violations);
+    startup(config, &mut violations);
+    let path = &config.monitoring.metrics_path;
+    if !path.starts_with('/') || !path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        let message = "must begin with `/` and have only letters, digits, `.`, `_`, `-` and `/`";
+        violations.push(("monitoring.metrics_path".into(), message.into()));
+    }
+    violations
+}
+
+type Violations = Vec<(String, String)>;
+
+fn postgres(state: &State, violations: &mut Violations) {
+    if state.backend != StateBackend::Postgres {
+        return;
+    }
+    if state.postgres_url.is_empty() {
+        violations
+            .push((PostgresUrl::KEY.into(), "must name the server: postgres://USER@HOST/DATABASE".into()));
+    } else if let Err(message) = PostgresUrl::parse(&state.postgres_url).and_then(|url| url.tls(state)) {
+        violations.push((PostgresUrl::KEY.into(), message));
+    }
+}
+
+/// Values with which control or the dataplane could not start on any host.
+fn startup(config: &Config, violations: &mut Violations) {
+    let length = config.api.socket.as_os_str().len();
+    if length > SOCKET_PATH_MAX {
+        let message =
+            format!("has {length} bytes, but the path of a unix socket has at most {SOCKET_PATH_MAX}");
+        violations.push(("api.socket".into(), message));
+    }
+    if let (Workers::Auto, Cores::List(cores)) = (config.dataplane.workers, &config.dataplane.cores)
+        && cores.len() > usize::from(WORKERS_RUNNING_MAX)
+    {
+        let message = format!("lists {} cores, but the limit is {WORKERS_RUNNING_MAX} workers", cores.len());
+        violations.push(("dataplane.cores".into(), message));
+    }
+    if overlap(config.peer_listen, config.api.listen) {
+        let is_default = config.peer_listen == Config::default().peer_listen;
+        let (key, other) =
+            if is_default { ("api.listen", "peer.listen") } else { ("peer.listen", "api.listen") };
+        violations.push((key.into(), format!("has the same port as `{other}`; change one of them")));
+    }
+}
+
+/// Whether two listeners would compete for the same address and port. `[::]` includes IPv4.
+pub(crate) fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers = |a: SocketAddr, b: SocketAddr| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4());
+    a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || covers(a, b) || covers(b, a))
+}
+
+fn streams(config: &Config, violations: &mut Violations) {
+    let transport = &config.transport;
+    let (low, first, high) = (transport.min_streams, transport.initial_streams, transport.max_streams);
+    if low > high {
+        violations.push((
+            "transport.min_streams".into(),
+            format!("is {low}, above transport.max_streams ({high})"),
+        ));
+    }
+    if low <= high && !(low..=high).contains(&first) {
+        let message = format!("is {first}, not between min_streams ({low}) and max_streams ({high})");
+        violations.push(("transport.initial_streams".into(), message));
+    }
+}
+
+fn duplicates<'a>(list: &str, names: impl Iterator<Item = &'a str>, violations: &mut Violations) {
+    let mut seen = HashMap::new();
+    for (number, name) in names.enumerate() {
+        let key = format!("{list}[{number}].name");
+        if let Some(first) = seen.insert(name, number) {
+            violations.push((key, format!("`{name}` is also the name of {list}[{first}]")));
+            continue;
+        }
+        let usable = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        // An absent name is reported by the loader.
+        if !name.is_empty()
+            && (name.len() > NAME_MAX || !name.chars().all(usable) || name.starts_with(['.', '-']))
+        {
+            let what = format!(
+                "letters, digits, `.`, `_`, `-`, no leading dot or dash, at most {NAME_MAX} characters"
+            );
+            violations.push((key, format!("`{}` is not a valid name: use {what}", shorten(name))));
+        }
+    }
+}
+
+fn identities(peers: &[Peer], violations: &mut Violations) {
+    let mut seen = HashMap::new();
+    for (number, peer) in peers.iter().enumerate() {
+        if peer.identity == Identity::default() {
+            continue;
+        }
+        if let Some(first) = seen.insert(peer.identity, number) {
+            let message = format!("is also the identity of peers[{first}] `{}`", peers[first].name);
+            violations.push((format!("peers[{number}].identity"), message));
+        }
+    }
+}
+
+/// A selector may belong to only one class; otherwise the class written last would silently win.
+fn selectors(config: &Config, violations: &mut Violations) {
+    let mut seen = HashMap::new();
+    for (class, rules) in config.classes.named() {
+        for selector in &rules.selectors.0 {
+            if let Some(first) = seen.insert(selector, class) {
+                violations.push((
+                    format!("classes.{class}.match"),
+                    format!("`{selector}` is also in classes.{first}.match"),
+                ));
+            }
+        }
+    }
+}
+
+fn one_peer(number: usize, peer: &Peer, violations: &mut Violations) {
+    if peer.address.is_empty() {
+        if peer.stay_connected {
+            let message = "needs the peer's `address`: this node dials it";
+            violations.push((format!("peers[{number}].stay_connected"), message.into()));
+        }
+        return;
+    }
+    let port = |text: &str| text.parse::<u16>().is_ok_and(|port| port != 0);
+    let whole = peer.address.rsplit_once(':').is_some_and(|(host, tail)| host_is_usable(host) && port(tail));
+    if !whole {
+        let found = shorten(&peer.address);
+        let message = format!(
+            "expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `{found}`"
+        );
+        violations.push((format!("peers[{number}].address"), message));
+    }
+}
+
+fn host_is_usable(host: &str) -> bool {
+    if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        let address = inner.split('%').next().unwrap_or(inner);
+        return address.parse::<std::net::Ipv6Addr>().is_ok();
+    }
+    !host.is_empty()
+        && host.len() <= 253
+        && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+}
+
+fn one_export(number: usize, export: &Export, names: &[&str], violations: &mut Violations) {
+    if !export.path.as_os_str().is_empty() && !export.path.is_absolute() {
+        let message = format!("must be absolute, found `{}`", export.path.show());
+        violations.push((format!("exports[{number}].path"), message));
+    }
+    let ExportPeers::Only(wanted) = &export.peers else { return };
+    let bytes: usize = wanted.iter().map(|name| 2 + name.len()).sum();
+    if bytes > PEER_LIST_BYTES_MAX {
+        let message = format!(
+            "takes {bytes} bytes, but the limit is {PEER_LIST_BYTES_MAX}; use shorter names or `all`"
+        );
+        violations.push((format!("exports[{number}].peers"), message));
+    }
+    for name in wanted.iter().filter(|name| !names.contains(&name.as_str())) {
+        violations.push((format!("exports[{number}].peers"), no_peer(name, names)));
+    }
+}
+
+/// The message mentions `dwcp peers add` because offline validation cannot see peers that were added with it.
+fn no_peer(name: &str, names: &[&str]) -> String {
+    let hint = match nearest(name, names.iter().copied()) {
+        Some(near) => format!(", did you mean `{near}`?"),
+        None => "; list it there, or add it with `dwcp peers add`".to_owned(),
+    };
+    format!("`{}` is not in `peers:`{hint}", shorten(name))
+}
+
+fn tunnels(config: &Config, names: &[&str], violations: &mut Violations) {
+    let mut seen = HashMap::new();
+    let mut peers = Vec::new();
+    for tunnel in &config.tunnels.listen {
+        let key = || "tunnels.listen".to_owned();
+        if seen.insert(tunnel.listen, ()).is_some() {
+            violations.push((key(), format!("two tunnels listen at {}", tunnel.listen)));
+        }
+        if !tunnel.listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
+            let message = format!(
+                "{} is reachable from other hosts, which requires tunnels.listen_beyond_loopback: true",
+                tunnel.listen
+            );
+            violations.push((key(), message));
+        }
+        peers.push((key(), tunnel.peer.as_str()));
+    }
+    let allowed = config.tunnels.allow.iter().filter_map(|allow| allow.peer.as_deref());
+    peers.extend(allowed.map(|peer| ("tunnels.allow".to_owned(), peer)));
+    for (key, peer) in peers.into_iter().filter(|(_, peer)| !names.contains(peer)) {
+        violations.push((key, no_peer(peer, names)));
+    }
+}
+
+const NAME_MAX: usize = 64;
+/// The longest field in a message to the dataplane. Each name is sent with a length of two bytes.
+const PEER_LIST_BYTES_MAX: usize = 16 * 1024;
+/// `sun_path` without its terminating null byte (unix(7)).
+const SOCKET_PATH_MAX: usize = 107;

@@ -1,0 +1,189 @@
+//! The steady state, run once per interval. The rate rises while the path has headroom, and drops to the delivery rate
+//! if we cause a standing queue or heavy loss.
+use dwcp_abi::ipc::Fairness;
+
+use super::drain::{Drain, EFFECT_INTERVALS};
+use super::fairness::{Bounds, GAIN_MODEST};
+use super::probe::{self, Probe, ProbeDecision};
+use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, RateController, Reason, USED};
+use crate::io::Time;
+
+impl RateController {
+    pub(super) fn steer(&mut self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
+        if self.backlogged_intervals == 0 {
+            // Start the next burst at a rate that was actually delivered. With cross traffic, this would cost short
+            // jobs all that they gain.
+            if !self.cross_traffic.is_present() {
+                self.rate = self.rate.min(self.delivered_long.value().max(self.bottleneck_rate * DRAIN));
+            }
+            self.reason = Reason::Demand;
+        }
+        if self.backlogged_intervals < BACKLOGGED_INTERVALS {
+            if let Some(carried) = self.cross_traffic.on_idle() {
+                (self.rate, self.bottleneck_rate) = (carried, carried);
+            }
+            (self.drain, self.probe) = (None, Probe::default());
+            return;
+        }
+        self.scavenger.record(self.now, delivered);
+        let is_contended =
+            self.fairness == Fairness::Background && self.scavenger.is_present(delivered.max(self.latest));
+        let ack_delay_ns = if is_contended { self.ack_delay_ns(delivered) } else { 0 };
+        let before_ns = self.queue_delay_ns;
+        self.update_ambient_delay(delivered, queue_delay_ns);
+        // Cap the allowance for jitter, so that a real queue cannot persist forever.
+        let ambient_delay_ns =
+            self.ambient_delay_ns.max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2));
+        let Bounds { low_ns: low, high_ns: high } =
+            Bounds::new(self.fairness, self.rtt_min_ns, (ambient_delay_ns, ack_delay_ns));
+        if is_contended && queue_delay_ns > high {
+            return self.yield_to_others();
+        }
+        if self.share_with_cross_traffic(span_ns, delivered, queue_delay_ns, loss) {
+            return;
+        }
+        // Data sent now meets a queue that has shrunk by another step. Until half of the queue has drained, the
+        // decrease may be only jitter.
+        let next_ns = queue_delay_ns.saturating_sub(before_ns.saturating_sub(queue_delay_ns));
+        let has_shrunk = self.drain.is_some_and(|drain| queue_delay_ns <= drain.queue_delay_ns / 2);
+        let is_draining = self.draining && has_shrunk && next_ns <= high;
+        if queue_delay_ns > high && !is_draining || self.is_lossy(loss) {
+            self.cut_rate((span_ns, delivered), (queue_delay_ns, loss), (low, high));
+            return;
+        }
+        self.drain = None;
+        if core::mem::take(&mut self.draining) {
+            self.rate = self.rate.max(self.bottleneck_rate);
+            self.probe = Probe::default();
+        } else if queue_delay_ns > low && self.rate > self.bottleneck_rate || self.probe.is_running() {
+            self.streak = 0;
+            self.hold(delivered, queue_delay_ns);
+        } else if delivered > self.rate * USED {
+            self.probe = Probe::default();
+            let gain = if is_contended && self.scavenger.may_return() { GAIN_MODEST } else { self.gain() };
+            self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * AHEAD_MAX);
+            self.reason = Reason::Room;
+        }
+    }
+
+    /// Yields the path to other flows, down to the minimum rate.
+    fn yield_to_others(&mut self) {
+        (self.drain, self.draining, self.probe, self.streak) = (None, false, Probe::default(), 0);
+        if let Some(rate) = self.scavenger.back_off(self.rate) {
+            (self.rate, self.bottleneck_rate) = (rate, rate);
+            self.reason = Reason::Queue;
+        }
+    }
+
+    /// Cuts the rate below the delivery rate. If earlier cuts did not reduce the delay, treats it as ambient instead.
+    fn cut_rate(
+        &mut self,
+        (span_ns, delivered): (Time, f64),
+        (queue_delay_ns, loss): (Time, f64),
+        (low, high): (Time, Time),
+    ) {
+        self.probe = Probe::default();
+        self.streak = 0;
+        let initial = Drain {
+            rate: self.rate,
+            bottleneck_rate: delivered,
+            queue_delay_ns,
+            least_ns: queue_delay_ns,
+            expected_drop_ns: 0.0,
+            latest: [self.rate; 2],
+            intervals: EFFECT_INTERVALS,
+        };
+        let drain = self.drain.get_or_insert(initial);
+        drain.advance(span_ns, self.rate, delivered);
+        drain.least_ns = drain.least_ns.min(queue_delay_ns);
+        if queue_delay_ns > high && drain.has_failed(queue_delay_ns, self.rtt_min_ns) {
+            self.ambient_delay_ns = drain.least_ns;
+            self.rate = self.rate.max(drain.rate);
+            self.bottleneck_rate = self.rate * AHEAD_MAX;
+            self.reason = Reason::Room;
+            (self.drain, self.draining) = (None, false);
+            self.resume_startup();
+            return;
+        }
+        if !drain.may_cut(self.rate, delivered) {
+            return;
+        }
+        drain.intervals = 0;
+        // With a standing queue, the delivery rate equals the bottleneck rate.
+        self.bottleneck_rate = delivered.max(self.latest);
+        let excess = queue_delay_ns.saturating_sub(low) as f64 / (4 * self.rtt_min_ns) as f64;
+        // Low delay with a low delivery rate means that the lanes are pausing by themselves, as in BBR's ProbeRTT.
+        let is_ours = queue_delay_ns > self.rtt_min_ns / 4 || self.is_lossy(loss);
+        let least = self.rate * if is_ours { 0.5 } else { 0.85 };
+        let cut = (self.bottleneck_rate * (1.0 - excess.clamp(CUT_MIN, CUT_MAX))).max(least);
+        self.rate = self.rate.min(cut);
+        self.draining = true;
+        self.reason = if queue_delay_ns > high { Reason::Queue } else { Reason::Loss };
+    }
+
+    /// Handles a small standing queue at a rate above the last known bottleneck rate.
+    fn hold(&mut self, delivered: f64, queue_delay_ns: Time) {
+        match self.probe.step(self.rate, delivered, queue_delay_ns, self.rtt_min_ns) {
+            ProbeDecision::Wait => {}
+            ProbeDecision::Try => self.rate *= 1.0 + probe::STEP,
+            ProbeDecision::Delivered => {
+                // The bottleneck rate is higher than estimated.
+                self.bottleneck_rate = self.rate * AHEAD_MAX;
+                self.reason = Reason::Room;
+            }
+            ProbeDecision::Full => {
+                self.ambient_delay_ns = 0;
+                self.bottleneck_rate = delivered;
+                self.rate = self.rate.min(delivered * DRAIN);
+                self.draining = true;
+                self.reason = Reason::Queue;
+            }
+        }
+    }
+
+    /// Whether loss is far above the usual rate, which indicates a policer or a buffer too small to show a queue.
+    fn is_lossy(&self, loss: f64) -> bool {
+        loss > LOSS_JUMP && loss > self.loss * 4.0
+    }
+
+    /// The rate increase: small near the last known bottleneck rate, and doubling with each step elsewhere.
+    fn gain(&mut self) -> f64 {
+        if self.rate > self.bottleneck_rate * 0.94 && self.rate < self.bottleneck_rate * 1.06 {
+            self.streak = 0;
+            return GAIN_FIRST;
+        }
+        let gain = GAIN_FIRST * f64::from(1u32 << self.streak.min(5));
+        self.streak += 1;
+        gain.min(GAIN_MAX)
+    }
+
+    /// Updates the ambient delay. If a queue persists while we send well below the recent delivery rate and all of it
+    /// arrives, jitter or cross traffic causes it. Yielding further would drive the rate to zero.
+    fn update_ambient_delay(&mut self, delivered: f64, queue_delay_ns: Time) {
+        let is_quiet = self.rate < self.delivered_long.value() * 0.85
+            && (self.rate * 0.9..self.rate * 1.03).contains(&delivered);
+        let is_draining = queue_delay_ns < self.queue_delay_ns - self.queue_delay_ns / 16;
+        self.queue_delay_ns = queue_delay_ns;
+        if queue_delay_ns < self.ambient_delay_ns {
+            self.ambient_delay_ns -= (self.ambient_delay_ns - queue_delay_ns) / 2;
+        } else if is_quiet && !is_draining {
+            self.ambient_delay_ns += (queue_delay_ns - self.ambient_delay_ns) / 8;
+        }
+        // Decay the estimate, so that a wrong one is corrected.
+        self.ambient_delay_ns -= self.ambient_delay_ns / 256;
+    }
+
+    /// How long slow lanes may delay an ACK while they wait for a second segment.
+    fn ack_delay_ns(&self, delivered: f64) -> Time {
+        let gap_ns = SEGMENT_BYTES * self.scaling.lanes() as f64 / delivered.max(1.0) * 1e9;
+        gap_ns.min(DELAYED_ACK_NS) as Time
+    }
+}
+
+const GAIN_FIRST: f64 = 0.01;
+const GAIN_MAX: f64 = 0.25;
+const AHEAD_MAX: f64 = 1.25;
+const CUT_MIN: f64 = 0.02;
+const CUT_MAX: f64 = 0.3;
+pub(super) const SEGMENT_BYTES: f64 = 1448.0;
+const DELAYED_ACK_NS: f64 = 40_000_000.0;

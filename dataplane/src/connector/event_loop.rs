@@ -1,0 +1,462 @@
+//! The connector's event loop. It handles commands, DNS lookups, dials, incoming connections and handshakes, and sleeps
+//! in `poll`. Nothing in an iteration blocks, and every batch is bounded.
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Receiver;
+use dwcp_abi::wire::hello::FEATURE_RDMA;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::eventfd::EventFd;
+
+use super::accept::{AcceptResult, Acceptor, source_of};
+use super::config::{PeerConfig, PeerName, SocketOptions};
+use super::connection::{Attempt, Connecting, Origin, Phase};
+use super::counters::{Counters, FailureKind};
+use super::dial::{Dial, DialQueue};
+use super::dial_error;
+use super::handshake::{Admission, Handshake, LocalParams, Progress};
+use super::incarnation::Incarnations;
+use super::rdma_setup::RdmaSetup;
+use super::resolve::Resolver;
+use super::tls::Tls;
+use super::{
+    Command, ConnectorConfig, DialFailed, DialFailure, DialRequest, Direction, LaneSink, Purpose, socket,
+};
+use crate::identity::{Fingerprint, Identity};
+use crate::rdma::Rdma;
+
+/// The resources that the thread is started with.
+pub(super) struct Parts {
+    pub(super) acceptors: Vec<Acceptor>,
+    pub(super) commands: Receiver<Command>,
+    pub(super) wake: Arc<EventFd>,
+    pub(super) counters: Arc<Counters>,
+    pub(super) sink: Box<dyn LaneSink>,
+}
+
+/// The thread's state.
+pub(super) struct EventLoop {
+    config: ConnectorConfig,
+    pub(super) parts: Parts,
+    tls: Tls,
+    pub(super) own: Fingerprint,
+    pub(super) peer_config: Arc<PeerConfig>,
+    is_configured: bool,
+    pub(super) incarnations: Incarnations,
+    pub(super) queue: DialQueue,
+    resolver: Resolver,
+    pub(super) attempts: BTreeMap<u64, Attempt>,
+    next_id: u64,
+    warned: Option<Instant>,
+}
+
+/// An event source that `poll` reported as ready.
+#[derive(Clone, Copy)]
+enum Ready {
+    Acceptor(usize),
+    Attempt(u64),
+}
+
+enum Flow {
+    Continue,
+    Stop,
+}
+
+impl EventLoop {
+    pub(super) fn new(config: ConnectorConfig, identity: &Identity, parts: Parts) -> Self {
+        let resolver = Resolver::new(config.limits.resolvers_max, Arc::clone(&parts.wake));
+        Self {
+            config,
+            parts,
+            tls: Tls::new(identity),
+            own: identity.fingerprint(),
+            peer_config: Arc::default(),
+            is_configured: false,
+            incarnations: Incarnations::default(),
+            queue: DialQueue::default(),
+            resolver,
+            attempts: BTreeMap::new(),
+            next_id: 0,
+            warned: None,
+        }
+    }
+
+    /// Runs until a stop command. Commands are handled before ready sockets, so a new configuration applies to every
+    /// connection that arrives after it was set.
+    pub(super) fn run(mut self) {
+        loop {
+            self.parts.counters.count_iteration();
+            self.resolve();
+            self.start_dials();
+            self.parts.counters.set_half_open(self.attempts.len());
+            let ready = self.wait();
+            if matches!(self.handle_commands(), Flow::Stop) {
+                return self.close();
+            }
+            for ready in ready {
+                match ready {
+                    Ready::Acceptor(index) => self.accept(index),
+                    Ready::Attempt(id) => self.advance(id),
+                }
+            }
+            self.poll_tasks();
+            self.expire();
+        }
+    }
+
+    fn handle_commands(&mut self) -> Flow {
+        // Clear the eventfd before draining the channel, so that no wake-up is lost. An error means that it was not
+        // signalled.
+        let _ = self.parts.wake.read();
+        for _ in 0..COMMANDS_PER_ITERATION {
+            match self.parts.commands.try_recv() {
+                Ok(Command::SetConfig(peer_config)) => self.set_config(peer_config),
+                Ok(Command::Dial(request)) => self.queue_dial(request),
+                Ok(Command::Stop) => return Flow::Stop,
+                Err(_) => return Flow::Continue,
+            }
+        }
+        // More commands may be queued, so the next iteration must not sleep. An error means that the eventfd is already
+        // signalled.
+        let _ = self.parts.wake.write(1);
+        Flow::Continue
+    }
+
+    /// Advances the handshakes that wait for another thread. The eventfd was read before, so no wake-up is lost.
+    fn poll_tasks(&mut self) {
+        let waiting = self.attempts.iter().filter(|(_, attempt)| attempt.awaits_task());
+        for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.advance(id);
+        }
+    }
+
+    fn set_config(&mut self, peer_config: Arc<PeerConfig>) {
+        if peer_config.socket != self.peer_config.socket {
+            socket::warn_of_capped_buffers(&peer_config.socket);
+        }
+        for acceptor in &self.parts.acceptors {
+            acceptor.set_options(&peer_config.socket);
+        }
+        self.peer_config = peer_config;
+        self.is_configured = true;
+    }
+
+    fn queue_dial(&mut self, request: DialRequest) {
+        let DialRequest { peer, lanes, token, purpose } = request;
+        let refuse =
+            |failure, reason| DialFailed { peer: peer.clone(), token, purpose, lanes, failure, reason };
+        let failed = match self.peer_config.by_name(&peer) {
+            None => refuse(DialFailure::NoPeer, dial_error::no_peer(&peer)),
+            Some(known) if known.address.is_empty() => {
+                refuse(DialFailure::NoPeer, dial_error::no_address(&peer))
+            }
+            Some(_) if self.queue.len() >= self.config.limits.queued_dials_max => {
+                refuse(DialFailure::Busy, format!("cannot dial the peer `{peer}`: too many dials are queued"))
+            }
+            Some(_) if lanes == 0 => return,
+            Some(known) => {
+                let resolve_by = Instant::now() + self.peer_config.connect_timeout;
+                return self.queue.push(known.clone(), lanes, (token, purpose), resolve_by);
+            }
+        };
+        self.parts.sink.dial_failed(failed);
+    }
+
+    fn resolve(&mut self) {
+        for (waiting, error) in self.queue.resolve(&mut self.resolver) {
+            let reason = dial_error::unresolved(&waiting.peer, &error.to_string());
+            self.fail_queued(waiting, DialFailure::Unresolved, reason);
+        }
+    }
+
+    fn start_dials(&mut self) {
+        let limits = self.config.limits;
+        loop {
+            let mut in_progress = BTreeMap::<PeerName, usize>::new();
+            for attempt in self.attempts.values() {
+                if let Origin::Dialled(dial) = &attempt.origin {
+                    *in_progress.entry(dial.peer.name.clone()).or_default() += 1;
+                }
+            }
+            if self.count(Direction::Dialled) >= limits.dialling_max {
+                return;
+            }
+            let Some(dial) = self.queue.next(&in_progress, limits.dialling_per_peer_max) else { return };
+            let now = Instant::now();
+            self.connect(dial, Vec::new(), (now, now + self.peer_config.connect_timeout));
+        }
+    }
+
+    /// Connects to the dial's next address, skipping those that fail immediately. Pending connects continue in
+    /// parallel.
+    pub(super) fn connect(
+        &mut self,
+        mut dial: Dial,
+        mut others: Vec<Connecting>,
+        (started, deadline): (Instant, Instant),
+    ) {
+        while let Some(remote) = dial.addresses.pop_front() {
+            self.parts.sink.dialling(remote);
+            let options = SocketOptions { dscp: dial.purpose.dscp(), ..self.peer_config.socket };
+            match socket::start_connect(remote, &options) {
+                Ok(stream) => {
+                    others.push((remote, stream));
+                    break;
+                }
+                Err(error) => dial.note_failure(remote, &error),
+            }
+        }
+        let Some((remote, stream)) = others.pop() else {
+            let reason = dial_error::unreachable(&dial.peer.name, &dial.failures.join("; "));
+            self.parts.counters.count(FailureKind::Failed);
+            return self.fail_dial(&dial, DialFailure::Unreachable, reason);
+        };
+        let until =
+            if dial.addresses.is_empty() { deadline } else { Instant::now() + CONNECTION_ATTEMPT_DELAY };
+        let (origin, phase) = (Origin::Dialled(dial), Phase::Connecting { until, others });
+        self.add(Attempt { stream, remote, started, deadline, origin, phase });
+    }
+
+    /// Tries another address in parallel, because none has responded within the attempt delay.
+    pub(super) fn try_next(&mut self, attempt: Attempt) {
+        let Attempt { stream, remote, started, deadline, origin, phase } = attempt;
+        let (Origin::Dialled(dial), Phase::Connecting { mut others, .. }) = (origin, phase) else { return };
+        others.push((remote, stream));
+        self.connect(dial, others, (started, deadline));
+    }
+
+    fn add(&mut self, attempt: Attempt) {
+        self.attempts.insert(self.next_id, attempt);
+        self.next_id += 1;
+    }
+
+    fn accept(&mut self, index: usize) {
+        // The batch is bounded, so that a flood of connections cannot starve other work.
+        for _ in 0..ACCEPTS_PER_ITERATION {
+            if self.is_full() {
+                return;
+            }
+            let now = Instant::now();
+            let Some(acceptor) = self.parts.acceptors.get_mut(index) else { return };
+            match acceptor.accept(now, &self.peer_config.socket) {
+                AcceptResult::Connection(stream, remote) => self.admit(stream, remote, now),
+                AcceptResult::WouldBlock => return,
+                AcceptResult::Lost(error) => tracing::debug!(%error, "an incoming connection was lost"),
+                AcceptResult::Paused(error) => {
+                    self.parts.counters.count_pause();
+                    return self
+                        .warn(|| tracing::warn!(%error, "cannot accept connections; pausing the listener"));
+                }
+            }
+        }
+    }
+
+    pub(super) fn admit(&mut self, stream: TcpStream, remote: SocketAddr, started: Instant) {
+        let source = source_of(remote);
+        let accepted = self.attempts.values().filter(|attempt| attempt.direction() == Direction::Accepted);
+        let of_source = accepted.filter(|attempt| source_of(attempt.remote) == source).count();
+        let is_full = of_source >= self.config.limits.accepting_per_source_max;
+        if is_full && !self.replace_slow(source, started) {
+            self.parts.counters.count_over_limit();
+            return self.warn(|| tracing::warn!(%remote, "too many incomplete handshakes from one source"));
+        }
+        let params = self.params(Purpose::Tunnels);
+        let handshake = match Handshake::accept(
+            &self.tls,
+            &stream,
+            Arc::clone(&self.peer_config),
+            params,
+            self.pairing(),
+        ) {
+            Ok(handshake) => Box::new(handshake),
+            Err(error) => {
+                self.parts.counters.count(FailureKind::Failed);
+                return tracing::error!(%error, "cannot set up TLS");
+            }
+        };
+        let deadline = started + self.peer_config.connect_timeout;
+        let phase = Phase::Handshake { handshake, wanted: Progress::Readable, silent: None };
+        self.add(Attempt { stream, remote, started, deadline, origin: Origin::Accepted, phase });
+    }
+
+    pub(super) fn advance(&mut self, id: u64) {
+        let Some(mut attempt) = self.attempts.remove(&id) else { return };
+        match &mut attempt.phase {
+            Phase::Connecting { .. } => self.finish_connect(id, attempt),
+            Phase::Handshake { handshake, wanted, .. } => {
+                let times = (attempt.started, Instant::now());
+                let known = Admission { plan: &self.peer_config, incarnations: &self.incarnations, times };
+                match handshake.advance(&mut attempt.stream, known) {
+                    Ok(Progress::Complete) => self.finish_handshake(attempt),
+                    Ok(progress) => {
+                        *wanted = progress;
+                        self.attempts.insert(id, attempt);
+                    }
+                    Err(error) => {
+                        handshake.send_alert(&mut attempt.stream);
+                        self.fail_handshake(id, attempt, &error);
+                    }
+                }
+            }
+            Phase::Linger(linger) => {
+                if !linger.drain(&mut attempt.stream) {
+                    self.attempts.insert(id, attempt);
+                }
+            }
+        }
+    }
+
+    /// Handles a connect that completed or failed. The first connected socket is used; the other addresses remain as
+    /// fallbacks in case it leads to another node.
+    fn finish_connect(&mut self, id: u64, attempt: Attempt) {
+        let Attempt { stream, remote, started, deadline, origin, phase } = attempt;
+        let (Origin::Dialled(mut dial), Phase::Connecting { mut others, .. }) = (origin, phase) else {
+            return;
+        };
+        others.push((remote, stream));
+        let (mut first, mut waiting) = (None, Vec::new());
+        for (remote, stream) in others {
+            match socket::is_connected(&stream) {
+                Ok(true) if first.is_none() => first = Some((remote, stream)),
+                Ok(_) => waiting.push((remote, stream)),
+                Err(error) => dial.note_failure(remote, &error),
+            }
+        }
+        match first {
+            Some(connected) => {
+                dial.addresses.extend(waiting.into_iter().map(|(remote, _)| remote));
+                self.start_handshake(id, dial, connected, (started, deadline));
+            }
+            None => self.connect(dial, waiting, (started, deadline)),
+        }
+    }
+
+    fn start_handshake(
+        &mut self,
+        id: u64,
+        dial: Dial,
+        (remote, stream): Connecting,
+        (started, deadline): (Instant, Instant),
+    ) {
+        let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
+        let rdma = &self.config.rdma;
+        let mut params = self.params(purpose);
+        if purpose == Purpose::Jobs && rdma.offers(&dial.peer.name, Instant::now()) {
+            params.features |= FEATURE_RDMA;
+        }
+        let handshake =
+            Handshake::dial(&self.tls, expected, &stream, params, (token, purpose), self.pairing());
+        let attempt =
+            |phase| Attempt { stream, remote, started, deadline, origin: Origin::Dialled(dial), phase };
+        match handshake {
+            Ok(handshake) => {
+                let (handshake, wanted) = (Box::new(handshake), Progress::Writable);
+                let silent = Some(Instant::now() + SILENCE_TIMEOUT);
+                self.attempts.insert(id, attempt(Phase::Handshake { handshake, wanted, silent }));
+                self.advance(id);
+            }
+            Err(error) => {
+                let phase = Phase::Connecting { until: deadline, others: Vec::new() };
+                self.fail_handshake(id, attempt(phase), &error);
+            }
+        }
+    }
+
+    /// Sleeps until a socket is ready, the eventfd is signalled, or the next deadline.
+    fn wait(&self) -> Vec<Ready> {
+        let now = Instant::now();
+        let mut sources = Vec::new();
+        let mut polled = Vec::new();
+        // No peer can be authenticated before the first configuration, so connections wait in the backlog until then.
+        let open = self.is_configured && !self.is_full();
+        for (index, acceptor) in self.parts.acceptors.iter().enumerate() {
+            if open && acceptor.paused_until(now).is_none() {
+                sources.push(Ready::Acceptor(index));
+                polled.push(PollFd::new(acceptor.as_fd(), PollFlags::POLLIN));
+            }
+        }
+        // poll(2) reports a closed socket whatever the interest, so the loop would spin until the task has finished.
+        for (id, attempt) in self.attempts.iter().filter(|(_, attempt)| !attempt.awaits_task()) {
+            for stream in attempt.streams() {
+                sources.push(Ready::Attempt(*id));
+                polled.push(PollFd::new(stream.as_fd(), attempt.interest()));
+            }
+        }
+        polled.push(PollFd::new(self.parts.wake.as_fd(), PollFlags::POLLIN));
+        match poll(&mut polled, self.timeout(now)) {
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(error) => {
+                // The kernel is out of memory, or the descriptor limit was lowered. Pause so that the loop does not
+                // spin.
+                tracing::error!(%error, descriptors = polled.len(), "poll failed");
+                thread::park_timeout(POLL_PAUSE);
+                return Vec::new();
+            }
+        }
+        let ready = polled.iter().map(|polled| polled.any().unwrap_or(true));
+        sources.into_iter().zip(ready).filter_map(|(source, ready)| ready.then_some(source)).collect()
+    }
+
+    fn timeout(&self, now: Instant) -> PollTimeout {
+        let attempts = self.attempts.values().map(Attempt::due);
+        let pauses = self.parts.acceptors.iter().filter_map(|acceptor| acceptor.paused_until(now));
+        let due = attempts.chain(pauses).chain(self.queue.next_deadline());
+        // Wake up even when idle, because the watchdog checks the iteration count.
+        let until = due.chain([now + IDLE_INTERVAL]).min().unwrap_or(now);
+        // Rounded up, so that the deadline has passed when poll returns.
+        let wait = until.saturating_duration_since(now) + Duration::from_millis(1);
+        PollTimeout::try_from(wait).unwrap_or(PollTimeout::MAX)
+    }
+
+    /// Whether all slots for incoming handshakes are in use.
+    pub(super) fn is_full(&self) -> bool {
+        self.count(Direction::Accepted) >= self.config.limits.accepting_max
+    }
+
+    pub(super) fn rdma(&self) -> &Rdma {
+        &self.config.rdma
+    }
+
+    fn pairing(&self) -> RdmaSetup {
+        RdmaSetup::new(&self.config.rdma, &self.parts.wake)
+    }
+
+    fn count(&self, direction: Direction) -> usize {
+        self.attempts.values().filter(|attempt| attempt.direction() == direction).count()
+    }
+
+    /// The parameters to offer. A dialler offers the features of one purpose; an acceptor offers all of them.
+    fn params(&self, purpose: Purpose) -> LocalParams {
+        LocalParams {
+            versions: self.config.versions,
+            features: self.config.features | purpose.features(),
+            instance: self.config.instance,
+            chunk_length_max: self.config.chunk_length_max,
+            payload: self.peer_config.payload,
+        }
+    }
+
+    /// Logs at most one warning a second, so that unauthenticated clients cannot flood the log.
+    pub(super) fn warn(&mut self, warn: impl FnOnce()) {
+        let now = Instant::now();
+        if self.warned.is_none_or(|warned| now.duration_since(warned) >= WARNING_INTERVAL) {
+            self.warned = Some(now);
+            warn();
+        }
+    }
+}
+
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// The Connection Attempt Delay of RFC 8305, section 8.
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Longer than the RTT of any usual path.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const COMMANDS_PER_ITERATION: usize = 256;
+const ACCEPTS_PER_ITERATION: usize = 64;
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);

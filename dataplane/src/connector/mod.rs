@@ -1,0 +1,459 @@
+//! The connector establishes lanes. It dials and accepts TCP connections, performs a mutually authenticated TLS 1.3
+//! handshake with pinned fingerprints, then the DWCP handshake, and hands over the socket, the secrets and the
+//! negotiated parameters.
+//!
+//! One thread ([`turn`]) does this for the whole node, so workers never wait for a handshake. It does not carry frames,
+//! choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number and
+//! duration of incomplete handshakes are bounded.
+mod accept;
+mod completion;
+mod config;
+mod connection;
+mod counters;
+mod dial;
+mod dial_error;
+mod error;
+mod event_loop;
+mod handshake;
+mod incarnation;
+mod linger;
+mod rdma_setup;
+mod record_reader;
+pub(crate) mod resolve;
+pub(crate) mod socket;
+mod task;
+pub(crate) mod tls;
+mod verify;
+
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::{fmt, io};
+
+use crossbeam_channel::{Sender, TrySendError, bounded};
+use dwcp_abi::bpf::TUNNEL_DSCP;
+use dwcp_abi::wire::hello::{
+    FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY, FEATURE_OFFERS,
+    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SEEK, FEATURE_SPECULATION,
+    FEATURE_STREAM_RESUME, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
+};
+use dwcp_sys::rdma::QueuePair;
+use nix::sys::eventfd::{EfdFlags, EventFd};
+
+pub(crate) use accept::is_resource_exhaustion;
+pub use config::{Payload, PeerConfig, PeerEntry, PeerName, SocketOptions};
+pub use counters::{ConnectorStats, Counters};
+pub(crate) use dial_error::{no_address, no_peer};
+pub use incarnation::Incarnation;
+
+use crate::identity::{Fingerprint, Identity};
+use crate::listeners::{Listeners, explain};
+use crate::rdma::Rdma;
+use crate::tls_record::LaneSecrets;
+use accept::Acceptor;
+
+/// The connector's fixed settings. Those in [`PeerConfig`] can change at run time.
+#[derive(Debug, Clone)]
+pub struct ConnectorConfig {
+    /// Addresses to listen on; may be empty. Port 0 selects any free port.
+    pub listen: Vec<SocketAddr>,
+    /// Provides the listening sockets.
+    pub listeners: Arc<Listeners>,
+    /// Random for each dataplane process, so that peers can detect a restart.
+    pub instance: u64,
+    /// Protocol versions to speak: [`VERSIONS`].
+    pub versions: VersionRange,
+    /// Feature bits to offer.
+    pub features: u64,
+    /// The largest chunk payload that this node accepts, in bytes.
+    pub chunk_length_max: u32,
+    /// Resource limits.
+    pub limits: ConnectorLimits,
+    /// Whether lanes may go over RDMA.
+    pub rdma: Arc<Rdma>,
+}
+
+/// Resource limits of the connector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConnectorLimits {
+    /// Incomplete incoming handshakes. Further connections wait in the listen backlog.
+    pub accepting_max: usize,
+    /// Incomplete incoming handshakes per source (an IPv4 address or an IPv6 /64). A further connection replaces a slow
+    /// one, or is closed immediately.
+    pub accepting_per_source_max: usize,
+    /// Incomplete outgoing handshakes. Further dials are queued.
+    pub dialling_max: usize,
+    /// Incomplete outgoing handshakes per peer. Above the peer's `accepting_per_source_max`, it would reject some.
+    pub dialling_per_peer_max: usize,
+    /// Queued dial requests. Further requests fail.
+    pub queued_dials_max: usize,
+    /// Concurrent DNS lookups.
+    pub resolvers_max: usize,
+}
+
+/// An established lane. Its socket is blocking, and its next byte is the first after the handshake. **The acceptor must
+/// send nothing until it has received a frame.**
+#[derive(Debug)]
+pub struct LaneReady {
+    /// The socket.
+    pub fd: OwnedFd,
+    /// The peer's configured name.
+    pub peer: PeerName,
+    /// The peer's certificate fingerprint. The name may later be assigned to another node.
+    pub fingerprint: Fingerprint,
+    /// Which side dialled.
+    pub direction: Direction,
+    /// What it carries.
+    pub purpose: Purpose,
+    /// The peer's `instance`.
+    pub instance: u64,
+    /// The peer's incarnation. Hold it while the lane is open.
+    pub incarnation: Incarnation,
+    /// The token of the [`DialRequest`], on both sides.
+    pub token: u64,
+    /// The protocol version to speak.
+    pub version: u16,
+    /// Feature bits that both sides support.
+    pub features: u64,
+    /// The largest chunk payload in either direction: the smaller of both limits.
+    pub chunk_length_max: u32,
+    /// Keys of the record layer; `None` if both sides agreed on plaintext.
+    pub secrets: Option<LaneSecrets>,
+    /// The RDMA queue pair, if the lane uses one. The socket must then stay idle.
+    pub pair: Option<QueuePair>,
+    /// The socket's remote address.
+    pub remote: SocketAddr,
+}
+
+/// Which side opened a lane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// This node dialled.
+    Dialled,
+    /// The peer dialled.
+    Accepted,
+}
+
+/// What a lane carries. The dialler signals it with a feature bit that both sides must support.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// Frames of jobs, for a worker.
+    Jobs,
+    /// Frames of tunnelled connections.
+    Tunnels,
+}
+
+impl Purpose {
+    /// The feature bits to offer in the handshake.
+    const fn features(self) -> u64 {
+        match self {
+            Self::Jobs => 0,
+            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_SEEK,
+        }
+    }
+
+    /// The DSCP of dialled lanes. It is set from the first packet, so that the eBPF programs can classify them.
+    const fn dscp(self) -> u8 {
+        match self {
+            Self::Jobs => 0,
+            Self::Tunnels => TUNNEL_DSCP,
+        }
+    }
+
+    /// Derives the purpose from the negotiated feature bits.
+    const fn of(features: u64) -> Self {
+        if features & FEATURE_TUNNEL == 0 { Self::Jobs } else { Self::Tunnels }
+    }
+}
+
+/// Reports requested lanes that could not be established.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DialFailed {
+    /// The peer of the request.
+    pub peer: PeerName,
+    /// The token of the request.
+    pub token: u64,
+    /// The purpose of the lanes.
+    pub purpose: Purpose,
+    /// The number of lanes that failed.
+    pub lanes: u16,
+    /// The kind of failure.
+    pub failure: DialFailure,
+    /// A message for the operator, with the peer, its address and the fix.
+    pub reason: String,
+}
+
+/// Why a dial failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DialFailure {
+    /// The peer is not configured, or has no address.
+    NoPeer,
+    /// The DNS lookup failed or timed out.
+    Unresolved,
+    /// No address accepted the connection.
+    Unreachable,
+    /// Connecting or the handshake timed out.
+    TimedOut,
+    /// The node at the address has an unexpected identity.
+    WrongIdentity,
+    /// The peer does not accept this node's identity.
+    NotAccepted,
+    /// No protocol version in common.
+    Version,
+    /// Another process uses this node's identity, or the peer's.
+    Cloned,
+    /// The remote side is not a working DWCP node, or closed the connection.
+    Broken,
+    /// The dial queue is full, or the connector is stopping.
+    Busy,
+}
+
+impl DialFailure {
+    /// Whether other dials to the same peer would fail in the same way.
+    #[must_use]
+    pub fn concerns_peer(self) -> bool {
+        match self {
+            Self::NoPeer
+            | Self::Unresolved
+            | Self::Unreachable
+            | Self::TimedOut
+            | Self::WrongIdentity
+            | Self::NotAccepted
+            | Self::Version
+            | Self::Cloned => true,
+            Self::Broken | Self::Busy => false,
+        }
+    }
+}
+
+/// A request to dial lanes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DialRequest {
+    /// The peer to dial.
+    pub peer: PeerName,
+    /// How many lanes.
+    pub lanes: u16,
+    /// Returned with each lane, on both sides.
+    pub token: u64,
+    /// What the lanes will carry.
+    pub purpose: Purpose,
+}
+
+/// Receives the connector's results. Methods run on the connector's thread and must not block.
+pub trait LaneSink: Send {
+    /// A lane was established.
+    fn lane_ready(&mut self, lane: LaneReady);
+    /// Requested lanes could not be established.
+    fn dial_failed(&mut self, failed: DialFailed);
+    /// Two processes use a peer's identity. `text` gives their addresses and the fix.
+    fn peer_cloned(&mut self, _peer: &PeerName, _text: &str) {}
+    /// A peer's address accepts connections but has not responded, as `text` explains. The dial continues.
+    fn dial_unanswered(&mut self, _peer: &PeerName, _text: &str) {}
+    /// A peer is about to be dialled at this address.
+    fn dialling(&mut self, _remote: SocketAddr) {}
+}
+
+/// A running connector. Dropping it stops the thread.
+#[derive(Debug)]
+pub struct Connector {
+    handle: ConnectorHandle,
+    addresses: Vec<SocketAddr>,
+    counters: Arc<Counters>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Sends commands to a connector from any thread.
+#[derive(Debug, Clone)]
+pub struct ConnectorHandle {
+    commands: Sender<Command>,
+    wake: Arc<EventFd>,
+}
+
+/// Why a connector cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectorError {
+    /// Listening on an address failed.
+    #[error("`peer.listen`: {}", explain(.address, .source))]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The thread or its eventfd could not be created.
+    #[error("cannot start the connector: {0}")]
+    Start(#[from] io::Error),
+}
+
+/// The connector's command queue is full, or the connector has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the connector is busy or has stopped")]
+pub struct ConnectorBusy;
+
+#[derive(Debug)]
+enum Command {
+    SetConfig(Arc<PeerConfig>),
+    Dial(DialRequest),
+    Stop,
+}
+
+impl ConnectorConfig {
+    /// Uses this build's protocol versions and job features, and the default limits.
+    #[must_use]
+    pub fn new(listen: Vec<SocketAddr>, instance: u64, chunk_length_max: u32) -> Self {
+        let limits = ConnectorLimits::default();
+        Self {
+            listen,
+            listeners: Arc::default(),
+            instance,
+            versions: VERSIONS,
+            features: FEATURE_OFFERS
+                | FEATURE_URGENT
+                | FEATURE_DICTIONARIES
+                | FEATURE_SPECULATION
+                | FEATURE_DEFERRAL
+                | FEATURE_PATCHES
+                | FEATURE_STREAM_RESUME
+                | FEATURE_REPEATS
+                | FEATURE_SAFEGUARDS
+                | FEATURE_ARCHIVES,
+            chunk_length_max,
+            limits,
+            rdma: Arc::default(),
+        }
+    }
+}
+
+/// The per-source limit keeps a few unauthenticated clients from occupying all handshake slots.
+impl Default for ConnectorLimits {
+    fn default() -> Self {
+        Self {
+            accepting_max: 256,
+            accepting_per_source_max: 16,
+            dialling_max: 32,
+            dialling_per_peer_max: 16,
+            queued_dials_max: 1024,
+            resolvers_max: 4,
+        }
+    }
+}
+
+impl Connector {
+    /// Listens and starts the thread. Incoming connections wait in the backlog until the first [`PeerConfig`] is set.
+    ///
+    /// # Errors
+    /// [`ConnectorError`].
+    pub fn open(
+        config: ConnectorConfig,
+        identity: &Identity,
+        sink: Box<dyn LaneSink>,
+    ) -> Result<Self, ConnectorError> {
+        let mut acceptors = Vec::with_capacity(config.listen.len());
+        let mut addresses = Vec::with_capacity(config.listen.len());
+        for &address in &config.listen {
+            let failed = |source| ConnectorError::Listen { address, source };
+            let acceptor = Acceptor::open(address, &config.listeners).map_err(failed)?;
+            addresses.push(acceptor.address().map_err(failed)?);
+            acceptors.push(acceptor);
+        }
+        let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
+        let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
+        let (sender, commands) = bounded(COMMAND_QUEUE_LENGTH);
+        let counters = Arc::new(Counters::default());
+        let parts = event_loop::Parts {
+            acceptors,
+            commands,
+            wake: Arc::clone(&wake),
+            counters: Arc::clone(&counters),
+            sink,
+        };
+        let event_loop = event_loop::EventLoop::new(config, identity, parts);
+        let thread = thread::Builder::new().name("dwcp-door".to_owned()).spawn(move || event_loop.run())?;
+        Ok(Self {
+            handle: ConnectorHandle { commands: sender, wake },
+            addresses,
+            counters,
+            thread: Some(thread),
+        })
+    }
+
+    /// Returns a handle for sending commands.
+    #[must_use]
+    pub fn handle(&self) -> ConnectorHandle {
+        self.handle.clone()
+    }
+
+    /// The bound addresses with their actual ports, in the order of [`ConnectorConfig::listen`].
+    #[must_use]
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    /// The counters, which stay readable after the connector stops.
+    #[must_use]
+    pub fn counters(&self) -> Arc<Counters> {
+        Arc::clone(&self.counters)
+    }
+}
+
+impl Drop for Connector {
+    fn drop(&mut self) {
+        self.handle.stop();
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!("the connector thread panicked");
+        }
+    }
+}
+
+impl ConnectorHandle {
+    /// Replaces the configuration. It also applies to handshakes in progress, which fail if their peer was removed.
+    pub fn set_config(&self, config: Arc<PeerConfig>) {
+        // Sending fails only if the connector has stopped.
+        if self.commands.send(Command::SetConfig(config)).is_ok() {
+            self.wake_loop();
+        }
+    }
+
+    /// Requests lanes. The [`LaneSink`] receives each one, or a [`DialFailed`] that counts it.
+    ///
+    /// # Errors
+    /// [`ConnectorBusy`] if the request was not queued.
+    pub fn dial(&self, request: DialRequest) -> Result<(), ConnectorBusy> {
+        match self.commands.try_send(Command::Dial(request)) {
+            Ok(()) => {
+                self.wake_loop();
+                Ok(())
+            }
+            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => Err(ConnectorBusy),
+        }
+    }
+
+    fn stop(&self) {
+        // Sending fails only if the connector has already stopped.
+        if self.commands.send(Command::Stop).is_ok() {
+            self.wake_loop();
+        }
+    }
+
+    fn wake_loop(&self) {
+        // This fails only if the counter is full, and then the loop wakes up anyway.
+        let _ = self.wake.write(1);
+    }
+}
+
+impl fmt::Display for Direction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Dialled => "dialled",
+            Self::Accepted => "accepted",
+        })
+    }
+}
+
+const COMMAND_QUEUE_LENGTH: usize = 1024;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Builds a runtime configuration from the messages on the setup socket.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_abi::codec::CodecError;
+use dwcp_abi::ipc::{CONGESTION_AUTO, Setup};
+
+use crate::connector::{Payload, PeerEntry, PeerName, SocketOptions};
+use crate::identity::Fingerprint;
+use crate::rdma::RdmaConfig;
+use crate::runtime_config::{Export, Peer, RuntimeConfig, Tunnel, TunnelAllow};
+
+/// Maximum length of each list in a configuration.
+const PEERS_MAX: usize = 4096;
+
+/// Collects the messages of one configuration.
+#[derive(Debug, Default)]
+pub(super) struct Builder {
+    config: RuntimeConfig,
+}
+
+impl Builder {
+    /// Handles one message. Returns the configuration after its last message.
+    ///
+    /// # Errors
+    /// Fails if a list is malformed or too long.
+    pub(super) fn take(&mut self, message: &Setup<'_>) -> Result<Option<RuntimeConfig>, CodecError> {
+        match message {
+            Setup::Attach(_) => return Err(CodecError::Unknown { field: "second attach", value: 0 }),
+            Setup::Transport(transport) => self.config.transport = *transport,
+            Setup::Peer(peer) => {
+                check("peers", self.config.peers.len())?;
+                self.config.peers.push(Peer {
+                    name: PeerName(Arc::from(peer.name)),
+                    fingerprint: Fingerprint(peer.fingerprint),
+                    address: String::from_utf8_lossy(peer.address).into_owned(),
+                    pacing_bytes_per_s: peer.pacing_bytes_per_s,
+                    stay_connected: peer.stay_connected,
+                });
+            }
+            Setup::Export(export) => {
+                check("exports", self.config.exports.len())?;
+                self.config.exports.push(Export::from_message(export)?);
+            }
+            Setup::Tunnel(tunnel) => {
+                check("tunnels", self.config.tunnels.len())?;
+                self.config.tunnels.push(Tunnel {
+                    listen: String::from_utf8_lossy(tunnel.listen).into_owned(),
+                    peer: PeerName(Arc::from(tunnel.peer)),
+                    target: String::from_utf8_lossy(tunnel.target).into_owned(),
+                });
+            }
+            Setup::TunnelAllow(allow) => {
+                check("tunnel allow rules", self.config.tunnel_allow.len())?;
+                self.config.tunnel_allow.push(TunnelAllow {
+                    peer: allow.peer.to_vec(),
+                    host: String::from_utf8_lossy(allow.host).into_owned(),
+                    ports: allow.port_first..=allow.port_last,
+                });
+            }
+            Setup::Kernel(kernel) => self.config.kernel.begin(kernel),
+            Setup::Class(class) => self.config.kernel.set_class(class)?,
+            Setup::Selector(selector) => {
+                check("selectors", self.config.kernel.selectors.len())?;
+                self.config.kernel.add_selector(selector)?;
+            }
+            Setup::Rdma(rdma) => self.config.rdma = RdmaConfig::from_message(rdma),
+            Setup::Admission(admission) => self.config.open = admission.open,
+            Setup::PlanEnd(end) => {
+                let mut config = std::mem::take(&mut self.config);
+                config.generation = end.generation;
+                config.kernel.peer_ports = config.peers.iter().filter_map(port).collect();
+                return Ok(Some(config));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The peer's listening port.
+fn port(peer: &Peer) -> Option<u16> {
+    peer.address.rsplit_once(':')?.1.parse().ok()
+}
+
+fn check(field: &'static str, count: usize) -> Result<(), CodecError> {
+    if count < PEERS_MAX {
+        return Ok(());
+    }
+    Err(CodecError::TooLarge { field, value: count as u64, max: PEERS_MAX as u64 })
+}
+
+/// Extracts the connector's part of a configuration.
+pub(super) fn for_connector(config: &RuntimeConfig) -> crate::connector::PeerConfig {
+    let transport = &config.transport;
+    let peers = config.peers.iter().map(|peer| PeerEntry {
+        name: peer.name.clone(),
+        fingerprint: peer.fingerprint,
+        address: peer.address.clone(),
+    });
+    crate::connector::PeerConfig {
+        peers: peers.collect(),
+        payload: if transport.encrypt { Payload::Encrypted } else { Payload::PlaintextIfBoth },
+        connect_timeout: Duration::from_millis(u64::from(transport.connect_timeout_ms.clamp(100, 600_000))),
+        socket: SocketOptions {
+            congestion: match transport.congestion {
+                1 | CONGESTION_AUTO => Some("bbr"),
+                2 => Some("cubic"),
+                3 => Some("reno"),
+                _ => None,
+            },
+            send_buffer_bytes: transport.send_buffer_size,
+            receive_buffer_bytes: transport.recv_buffer_size,
+            dscp: 0,
+        },
+    }
+}

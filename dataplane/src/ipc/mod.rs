@@ -1,0 +1,9 @@
+//! The dataplane's side of the IPC with control. It starts the workers when control first attaches, passes it the
+//! shared memory, and receives runtime configurations. If control exits, the workers keep running until it attaches
+//! again.
+mod config_builder;
+mod server;
+mod startup;
+mod watchdog;
+
+pub use server::{Manager, Paths, ServeError, serve};

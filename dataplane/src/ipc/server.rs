@@ -1,0 +1,419 @@
+//! The dataplane's main loop, which serves control on the setup socket.
+use std::fs;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::ipc::{Attached, LINK_VERSION, STREAM_SOCKET, Setup};
+use dwcp_abi::shm::{NodeCounter, NodeStats};
+use dwcp_sys::clock::monotonic_ns;
+use dwcp_sys::dir_lock::DirLock;
+use dwcp_sys::fd_passing::peer_credentials;
+use dwcp_sys::ipc::{Link, LinkError, receive_message};
+use dwcp_sys::service::Notifier;
+use dwcp_sys::state_dir::{self, RUNTIME_MODE};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use super::config_builder::{Builder, for_connector};
+use super::startup::Running;
+use super::watchdog::Watchdog;
+use crate::connector::ConnectorError;
+use crate::identity::{Identity, IdentityError};
+use crate::kernel_features;
+use crate::listeners::Listeners;
+use crate::pipes::Streams;
+use crate::worker::WorkerError;
+
+/// The dataplane's directories.
+#[derive(Debug, Clone)]
+pub struct Paths {
+    /// Holds the identity and other persistent state.
+    pub state: PathBuf,
+    /// Holds the setup socket.
+    pub runtime: PathBuf,
+}
+
+/// Why the dataplane exited.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The identity cannot be loaded or created.
+    #[error("{0}")]
+    Identity(#[from] IdentityError),
+    /// A socket cannot be created.
+    #[error("cannot listen on {path}: {source}")]
+    Socket {
+        /// The socket.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// Another dataplane uses the runtime directory.
+    #[error("another dwcp-dataplane runs in {}; a second node needs its own --runtime-dir and --state-dir", .0.display())]
+    Taken(PathBuf),
+    /// `peer.listen` is not a valid address.
+    #[error("`peer.listen` is {text}, which is not a valid address: {source}")]
+    Listen {
+        /// As configured.
+        text: String,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The connector cannot be started.
+    #[error("{0}")]
+    Connector(#[from] ConnectorError),
+    /// A worker cannot be started.
+    #[error("{0}")]
+    Worker(#[from] WorkerError),
+    /// IPC with control failed.
+    #[error("{0}")]
+    Link(#[from] LinkError),
+    /// A system call failed.
+    #[error("{0}")]
+    System(#[from] io::Error),
+    /// A worker exited unexpectedly.
+    #[error("a worker exited unexpectedly: see its last log message")]
+    WorkerGone,
+}
+
+/// How long to wait for a killed dataplane to exit.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often node statistics are published and exited workers are detected.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
+/// How long control may take for one message.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The service manager, if there is one.
+#[derive(Debug, Default)]
+pub struct Manager {
+    /// Sends readiness and watchdog notifications.
+    pub notifier: Arc<Notifier>,
+    /// Listeners inherited from the previous process.
+    pub listeners: Arc<Listeners>,
+}
+
+/// Serves until `stopped` returns true.
+///
+/// # Errors
+/// [`ServeError`]; the supervisor then restarts the process.
+pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
+    let _claim = lock_runtime_dir(&paths.runtime)?;
+    let identity = Identity::load_or_create(&paths.state)?;
+    let listener = listen(paths)?;
+    let streams = Arc::new(Streams::new(&paths.state));
+    let failed = |source| ServeError::Socket { path: paths.runtime.join(STREAM_SOCKET), source };
+    streams.listen(&paths.runtime).map_err(failed)?;
+    let failed =
+        |source| ServeError::Socket { path: paths.runtime.join(dwcp_abi::ipc::PATHS_SOCKET), source };
+    crate::jobs::serve_paths(&paths.runtime, &paths.state).map_err(failed)?;
+    tracing::info!(fingerprint = %identity.fingerprint(), "dataplane ready for control");
+    manager.notifier.send("READY=1");
+    let mut server = Server {
+        identity,
+        state: paths.state.clone(),
+        instance: instance(),
+        running: None,
+        control: None,
+        status: Status::new(),
+        listeners: manager.listeners,
+        streams,
+        watchdog: Watchdog::new(Arc::clone(&manager.notifier)),
+    };
+    let result = server.run(&listener, stopped);
+    manager.notifier.send("STOPPING=1");
+    if let Some(running) = server.running {
+        running.stop();
+    }
+    result
+}
+
+struct Server {
+    identity: Identity,
+    state: PathBuf,
+    instance: u64,
+    running: Option<Running>,
+    /// The attached control, and the configuration that it is sending.
+    control: Option<(UnixStream, Builder)>,
+    status: Status,
+    listeners: Arc<Listeners>,
+    streams: Arc<Streams>,
+    watchdog: Watchdog,
+}
+
+struct Status {
+    published: Option<Instant>,
+    kernel: kernel_features::Kernel,
+    /// The status line of the eBPF programs.
+    ebpf_line: String,
+    /// The feature report that was last published.
+    features_text: String,
+}
+
+impl Status {
+    fn new() -> Self {
+        let kernel = kernel_features::Kernel::new(crate::bpf::object_candidates());
+        let ebpf_line = format!("ebpf classifier\toff\t{}\n", kernel_features::NO_CONFIG);
+        Self { published: None, kernel, ebpf_line, features_text: String::new() }
+    }
+}
+
+impl Server {
+    fn run(&mut self, listener: &UnixListener, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
+        while !stopped() {
+            let mut polled = vec![PollFd::new(listener.as_fd(), PollFlags::POLLIN)];
+            if let Some((control, _)) = &self.control {
+                polled.push(PollFd::new(control.as_fd(), PollFlags::POLLIN));
+            }
+            if let Some(running) = &self.running {
+                polled.push(PollFd::new(running.new_address.as_fd(), PollFlags::POLLIN));
+            }
+            let timeout = PollTimeout::try_from(HOUSEKEEPING_INTERVAL).unwrap_or(PollTimeout::ZERO);
+            match poll(&mut polled, timeout) {
+                Ok(_) | Err(nix::errno::Errno::EINTR) => {}
+                Err(errno) => return Err(io::Error::from(errno).into()),
+            }
+            let ready = |index: usize| polled.get(index).and_then(PollFd::any).unwrap_or(false);
+            let (is_new, is_message) = (ready(0), self.control.is_some() && ready(1));
+            self.update_peer_addresses();
+            if is_message {
+                self.handle_message();
+            }
+            if is_new {
+                match listener.accept() {
+                    Ok((socket, _)) => self.attach(socket)?,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a connection from control");
+                        if !is_message {
+                            // The listener stays readable, so sleep to avoid spinning.
+                            std::thread::sleep(HOUSEKEEPING_INTERVAL);
+                        }
+                    }
+                }
+            }
+            self.housekeeping()?;
+        }
+        Ok(())
+    }
+
+    /// Passes a new peer address to the eBPF programs immediately, because the guard would rate-limit its lanes.
+    fn update_peer_addresses(&mut self) {
+        let Some(running) = &self.running else { return };
+        // An error means that the eventfd was not signalled.
+        if running.new_address.read().is_ok() {
+            self.status.kernel.set_peer_addresses(running.node.known_addresses());
+        }
+    }
+
+    /// Attaches a new control, which replaces any previous one.
+    fn attach(&mut self, socket: UnixStream) -> Result<(), ServeError> {
+        let credentials = peer_credentials(socket.as_fd())?;
+        let own = nix::unistd::geteuid();
+        if credentials.uid() != own.as_raw() && credentials.uid() != 0 {
+            tracing::warn!(uid = credentials.uid(), "refused a control connection from another user");
+            return Ok(());
+        }
+        socket.set_read_timeout(Some(MESSAGE_TIMEOUT))?;
+        socket.set_write_timeout(Some(MESSAGE_TIMEOUT))?;
+        let mut buffer = Vec::new();
+        let message = match receive_message(&socket, &mut buffer) {
+            Ok(Some(message)) => Setup::decode(message),
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                tracing::warn!(%error, "control did not attach");
+                return Ok(());
+            }
+        };
+        let Ok(Setup::Attach(attach)) = message else {
+            tracing::warn!("control's first message was not attach");
+            return Ok(());
+        };
+        if self.running.is_none() && attach.version == LINK_VERSION {
+            let running = Running::start(
+                &attach,
+                &self.identity,
+                self.instance,
+                &self.state,
+                (&self.listeners, &self.streams),
+            )
+            .inspect_err(|error| {
+                // Control shows the error. It is logged here in any case.
+                if let Err(send_error) = Link::decline(&socket, &error.to_string()) {
+                    tracing::debug!(%send_error, "cannot send the start-up error to control");
+                }
+            })?;
+            self.running = Some(running);
+            self.publish_features();
+        }
+        let workers = self.running.as_ref().map_or(0, |running| running.link.workers.len()) as u16;
+        let attached = Attached {
+            version: LINK_VERSION,
+            workers,
+            instance: self.instance,
+            pid: std::process::id(),
+            fingerprint: self.identity.fingerprint().0,
+        };
+        let Some(running) = &self.running else {
+            tracing::warn!(theirs = attach.version, ours = LINK_VERSION, "control uses another IPC version");
+            return Ok(());
+        };
+        if let Err(error) = running.link.offer(&socket, &attached) {
+            tracing::warn!(%error, "control disconnected while attaching");
+            return Ok(());
+        }
+        tracing::info!(workers, "control attached");
+        self.control = Some((socket, Builder::default()));
+        Ok(())
+    }
+
+    /// Handles one message from control.
+    fn handle_message(&mut self) {
+        let Some((socket, builder)) = &mut self.control else { return };
+        let mut buffer = Vec::new();
+        let taken = match receive_message(socket, &mut buffer) {
+            Ok(Some(message)) => Setup::decode(message).and_then(|message| builder.take(&message)),
+            Ok(None) => {
+                tracing::warn!("control disconnected; running transfers continue");
+                self.control = None;
+                return;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "IPC with control failed; running transfers continue");
+                self.control = None;
+                return;
+            }
+        };
+        match taken {
+            Ok(None) => {}
+            Ok(Some(plan)) => {
+                let Some(running) = &mut self.running else { return };
+                tracing::info!(
+                    generation = plan.generation,
+                    peers = plan.peers.len(),
+                    exports = plan.exports.len(),
+                    "applying configuration"
+                );
+                crate::logging::set_level(plan.transport.log_level);
+                running.node.rdma.configure(plan.rdma.clone());
+                running.connector.handle().set_config(Arc::new(for_connector(&plan)));
+                let plan = Arc::new(plan);
+                running.node.set_config(Arc::clone(&plan));
+                running.tunnels.post(crate::tunnel::Message::Config(Arc::clone(&plan)));
+                self.status.kernel.set_peer_addresses(running.node.known_addresses());
+                let ports: Vec<u16> =
+                    running.connector.addresses().iter().map(|address| address.port()).collect();
+                self.status.ebpf_line =
+                    self.status.kernel.apply(&plan.kernel, &ports, &self.identity.fingerprint().short());
+                self.publish_features();
+            }
+            Err(error) => {
+                tracing::warn!(%error, "control sent an invalid message");
+                self.control = None;
+            }
+        }
+    }
+
+    /// Publishes the feature report if it has changed, for example because a device appeared.
+    fn publish_features(&mut self) {
+        let Some(running) = &self.running else { return };
+        let (recv_mode, rdma) = (running.recv_mode.line(), running.node.rdma.line());
+        let text = format!("{recv_mode}{}{rdma}", self.status.ebpf_line);
+        kernel_features::publish(&running.link, &running.workers, &text, &mut self.status.features_text);
+    }
+
+    fn housekeeping(&mut self) -> Result<(), ServeError> {
+        self.watchdog.feed(self.running.as_ref(), Instant::now());
+        let Some(running) = &self.running else { return Ok(()) };
+        if running.is_broken() {
+            return Err(ServeError::WorkerGone);
+        }
+        if self.status.published.is_some_and(|at| at.elapsed() < HOUSEKEEPING_INTERVAL) {
+            return Ok(());
+        }
+        self.status.published = Some(Instant::now());
+        if let Some(text) = self.status.kernel.poll_load() {
+            self.status.ebpf_line = text;
+        }
+        self.publish_features();
+        let Some(running) = &self.running else { return Ok(()) };
+        let mut stats = NodeStats::default();
+        let connector = running.connector.counters().stats();
+        let baselines = running.node.sender_cache.figures();
+        let counted = [
+            (NodeCounter::StartUnixNs, start_unix_ns()),
+            (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),
+            (NodeCounter::PlanGeneration, running.node.config().generation),
+            (NodeCounter::HandshakesOk, connector.succeeded),
+            (NodeCounter::HandshakesFailed, connector.failed),
+            (NodeCounter::HandshakesTimedOut, connector.timed_out),
+            (NodeCounter::HandshakesRefused, connector.refused + connector.over_limit),
+            (NodeCounter::HalfOpen, connector.half_open),
+            (NodeCounter::AcceptFailedNs, connector.paused_ns),
+            (NodeCounter::Workers, running.link.workers.len() as u64),
+            (NodeCounter::HeartbeatNs, monotonic_ns()),
+            (NodeCounter::BaselinesKept, baselines.kept),
+            (NodeCounter::BaselineBytes, baselines.kept_bytes),
+            (NodeCounter::BaselinesNamed, baselines.named),
+            (NodeCounter::BaselinesFound, baselines.found),
+            (NodeCounter::DictionaryBytes, running.node.dictionaries.memory_bytes()),
+            (NodeCounter::TunnelMemoryBytes, running.tunnels.context_bytes()),
+        ];
+        for (counter, value) in counted {
+            stats.set(counter, value);
+        }
+        self.status.kernel.set_peer_addresses(running.node.known_addresses());
+        self.status.kernel.publish(&mut stats, &running.link.node, monotonic_ns());
+        running.link.node.stalls_writer().publish(&running.node.stalls.poll(Instant::now()));
+        running.link.node.stats_writer().publish(&stats);
+        Ok(())
+    }
+}
+
+/// Locks the runtime directory against other dataplanes. Returns `None` if it cannot be locked.
+fn lock_runtime_dir(runtime: &Path) -> Result<Option<DirLock>, ServeError> {
+    let failed = |source| ServeError::Socket { path: runtime.to_owned(), source };
+    if let Some(warning) = state_dir::make(runtime, RUNTIME_MODE).map_err(failed)? {
+        tracing::warn!(directory = %runtime.display(), "{warning}");
+    }
+    match DirLock::acquire(runtime, LOCK_TIMEOUT) {
+        Ok(None) => Err(ServeError::Taken(runtime.to_owned())),
+        Ok(lock_runtime_dir) => Ok(lock_runtime_dir),
+        Err(error) => {
+            tracing::warn!(%error, directory = %runtime.display(), "cannot lock the runtime directory against a second dataplane");
+            Ok(None)
+        }
+    }
+}
+
+fn listen(paths: &Paths) -> Result<UnixListener, ServeError> {
+    let path = paths.runtime.join("dataplane.sock");
+    let failed = |source| ServeError::Socket { path: path.clone(), source };
+    match fs::remove_file(&path) {
+        Ok(()) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(failed(error)),
+    }
+    let listener = UnixListener::bind(&path).map_err(failed)?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
+    Ok(listener)
+}
+
+/// A random ID, by which peers and control detect a restart.
+fn instance() -> u64 {
+    let mut bytes = [0; 8];
+    match SystemRandom::new().fill(&mut bytes) {
+        Ok(()) => u64::from_le_bytes(bytes),
+        Err(_) => start_unix_ns() ^ u64::from(std::process::id()),
+    }
+}
+
+fn start_unix_ns() -> u64 {
+    static START: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
+    *START.get_or_init(|| {
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
+    })
+}

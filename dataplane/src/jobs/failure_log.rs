@@ -1,0 +1,43 @@
+//! Logs a peer's job that fails because of a problem on this node. The job's error reaches only the peer's operator,
+//! who cannot fix it.
+use std::cell::Cell;
+
+use dwcp_abi::wire::Code;
+use dwcp_engine::{JobKey, Owner};
+
+use super::TreeReply;
+use crate::connector::PeerName;
+use crate::shared::SharedState;
+
+/// Logs at most one line per attempt, with the peer and its destination.
+pub(super) struct FailureLog(Cell<Option<(PeerName, String)>>);
+
+impl FailureLog {
+    /// Creates the log for a job that receives at `path`. Local jobs are not logged, since they report their errors
+    /// here anyway.
+    pub(super) fn new(node: &SharedState, job: JobKey, path: &[u8]) -> Self {
+        let is_theirs = job.owner == Owner::Remote;
+        let named = || (node.peer_name(job.peer), String::from_utf8_lossy(path).into_owned());
+        Self(Cell::new(is_theirs.then(named)))
+    }
+
+    /// Logs the reply if it is a fatal error.
+    pub(super) fn on_reply(&self, reply: &TreeReply) {
+        if let TreeReply::ReceiverOpened { result: Err((code, reason)), .. }
+        | TreeReply::Unpacked { fatal: Some((code, reason)), .. }
+        | TreeReply::Committed { result: Err((code @ Code::NoSpace, reason)), .. }
+        | TreeReply::Finished { result: Err((code, reason)), .. } = reply
+        {
+            self.ends(*code, reason);
+        }
+    }
+
+    /// Logs that the job fails for this reason.
+    pub(super) fn ends(&self, code: Code, reason: &str) {
+        // Other errors are caused by the peer or are transient.
+        let is_local_fault = matches!(code, Code::NoSpace | Code::Forbidden | Code::NotFound | Code::Io);
+        if is_local_fault && let Some((peer, path)) = self.0.take() {
+            tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot continue");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The destination of a received stream: a file that gets its final name when it is complete, or a client process.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::Code;
+use dwcp_engine::JobKey;
+
+use super::baseline_access::BaselineAccess;
+use super::pins::{Attempt, destination_root};
+use super::stream_fsync::FsyncThread;
+use super::stream_reorder::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
+use super::{Destination, Refusal};
+use crate::baselines::FileBaseline;
+use crate::pipes::{Outlet, Spool};
+use crate::shared::SharedState;
+use crate::tree::{StreamFile, StreamOptions};
+
+/// The destination of one stream.
+pub(super) enum Sink {
+    File(StreamFile, FsyncThread),
+    Program { spool: Spool, outlet: Outlet },
+}
+
+impl Sink {
+    /// Opens the sink for an attempt, and returns the file that the stream will replace as a baseline.
+    pub(super) fn open(
+        node: &Arc<SharedState>,
+        (job, attempt): (JobKey, u32),
+        destination: Destination,
+    ) -> Result<(Self, Option<Arc<FileBaseline>>), Refusal> {
+        match destination {
+            Destination::Exported(path) => {
+                let (plan, peer) = (node.config(), node.peer_name(job.peer));
+                let (root, is_privileged) = plan.destination(&peer, &path)?;
+                let pinning = Attempt { job, number: attempt, deletes: false };
+                pinning.verify_destination(node, &destination_root(&path, &root)?)?;
+                let may_read = plan.source(&peer, &path).is_ok();
+                let options = StreamOptions {
+                    tag: node.job_tag(job),
+                    attempt,
+                    is_privileged,
+                    write_only: !may_read,
+                    abandoned_before: node.clock.abandoned_before(),
+                    state: node.streams.state(),
+                };
+                let joined = StreamFile::open(root, &path, options);
+                let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
+                let fsync = FsyncThread::start(job.id, joined.file()).map_err(|error| {
+                    (Code::Busy, format!("cannot start a thread for the stream: {error}"))
+                })?;
+                let access = BaselineAccess::new(job, may_read);
+                let replaced = joined.former().and_then(|replaced| access.replaced_by_stream(node, replaced));
+                Ok((Self::File(joined, fsync), replaced.map(Arc::new)))
+            }
+            Destination::Local(_) => {
+                let failed =
+                    |error| (Code::Io, format!("cannot spool a stream in the state directory: {error}"));
+                let spool = Spool::new(&node.streams).map_err(failed)?;
+                let outlet = Outlet::start(&node.streams, job.id, &spool).map_err(failed)?;
+                Ok((Self::Program { spool, outlet }, None))
+            }
+        }
+    }
+
+    pub(super) fn file(&self) -> &Arc<OwnedFd> {
+        match self {
+            Self::File(joined, _) => joined.file(),
+            Self::Program { spool, .. } => spool.file(),
+        }
+    }
+
+    /// Maximum number of parts that are announced but not yet contiguous.
+    pub(super) const fn parts_max(&self) -> usize {
+        match self {
+            Self::File(..) => PARTS_IN_FILE_MAX,
+            Self::Program { .. } => PARTS_OPEN_MAX,
+        }
+    }
+}

@@ -1,0 +1,441 @@
+//! The thread of a receiving job. It unpacks packs and commits complete objects. Existing files that must be hashed or
+//! signed are read incrementally between commands, so that they delay nothing else.
+mod objects;
+
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread;
+
+use crossbeam_channel::{Receiver as Orders, TryRecvError, unbounded};
+use dwcp_abi::wire::{BaselineRef, Code};
+use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
+use dwcp_hde::id_of_digest;
+
+use super::backup_dir::BackupRequest;
+use super::baseline_access::BaselineAccess;
+use super::failure_log::FailureLog;
+use super::pins::{Attempt, destination_root, release_destination};
+use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveCommand, Refusal, TreeReply, add_line};
+use crate::shared::{Inbox, SharedState};
+use crate::stalls::ThreadWatch;
+use crate::tree::{
+    BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Filters, Offered, Options, Receiver, Root,
+    TreeError, Unpacked, failure_line, line_of,
+};
+use objects::PendingRead;
+
+/// Where a job's entries go.
+#[derive(Debug)]
+pub enum Destination {
+    /// A path in an export, chosen by the peer.
+    Exported(Vec<u8>),
+    /// A path chosen by the local operator.
+    Local(Vec<u8>),
+}
+
+/// The parameters of a receiving job's thread.
+#[derive(Debug)]
+pub struct ReceiveTree {
+    /// The job.
+    pub job: JobKey,
+    /// The attempt number. Packs of other attempts are ignored.
+    pub attempt: u32,
+    /// Where the entries go.
+    pub destination: Destination,
+    /// The names that the sender may send.
+    pub asked: FetchScope,
+    /// Filters that protect entries from deletion.
+    pub filters: Filters,
+    /// The value of `--backup-dir`; empty = none.
+    pub backup_dir: Vec<u8>,
+    /// The receiver's options.
+    pub options: Options,
+}
+
+/// Starts and registers a job's thread. Its first reply is `ReceiverOpened`.
+///
+/// # Errors
+/// Fails if the thread cannot be spawned.
+pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -> std::io::Result<()> {
+    let (commands, received) = unbounded();
+    let (job, attempt, reports_changes) =
+        (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
+    let (serial, proof) = (node.next_serial(), tree.options.digest_kind);
+    let previous_thread = node.receive_trees.take_ending(job);
+    let shared = Arc::clone(node);
+    let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
+        // The previous attempt's thread removes files with the same names as ours. If it panicked, that is already
+        // logged.
+        previous_thread.map(thread::JoinHandle::join);
+        let watch = shared.stalls.watch_thread(job);
+        let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
+        let log = FailureLog::new(&shared, job, path);
+        let (receiver, may_read, result) = match open(&shared, tree) {
+            Ok((receiver, may_read)) => (Some(receiver), may_read, Ok(())),
+            Err(refusal) => (None, false, Err(refusal)),
+        };
+        let mut thread = Store {
+            node: shared,
+            worker,
+            job,
+            attempt,
+            serial,
+            receiver,
+            baseline_access: BaselineAccess::new(job, may_read),
+            reports_changes,
+            proof,
+            files: HashMap::new(),
+            readings: Vec::new(),
+            lines: Vec::new(),
+            failures: 0,
+            log,
+            watch,
+        };
+        thread.reply(worker, TreeReply::ReceiverOpened { job, result });
+        thread.run(&received);
+    })?;
+    node.receive_trees.insert(job, serial, commands, thread);
+    Ok(())
+}
+
+/// Opens the receiver, and returns whether the peer may read the destination.
+fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
+    // A fetch must ask for owners to get file capabilities, as it must to get set-user-ID bits.
+    let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
+    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
+    let name = name.clone();
+    let (root, may_read, privileged) = match tree.destination {
+        Destination::Exported(path) => {
+            let (plan, peer) = (node.config(), node.peer_name(tree.job.peer));
+            let (root, privileged) = plan.destination(&peer, &path)?;
+            (root, plan.source(&peer, &path).is_ok(), privileged)
+        }
+        // The local operator requested this transfer.
+        Destination::Local(destination) => (Root::Local { destination }, true, true),
+    };
+    // Whether the limit is exceeded would tell the peer, without changing anything, if a name matches its patterns.
+    if !may_read && tree.options.max_delete.is_some() && !tree.filters.is_empty() {
+        let text = "a write-only export does not accept --max-delete together with --include or --exclude";
+        return Err((Code::Forbidden, text.to_owned()));
+    }
+    let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
+    let destination = destination_root(&name, &root)?;
+    let missing_mounts = attempt.verify_destination(node, &destination)?;
+    let refused = !privileged && tree.options.needs_privilege();
+    let options = if privileged { tree.options } else { tree.options.unprivileged() };
+    let tag = node.job_tag(tree.job);
+    let abandoned_before = node.clock.abandoned_before();
+    if let Some(time) = abandoned_before {
+        node.first_seen.forget_before(time);
+    }
+    let placed_since = node.first_seen.attempt(tag, tree.attempt);
+    let patches = options.baselines
+        && node.first_seen.takes_patches(tag, tree.attempt)
+        && node.accepts_patches(tree.job.peer);
+    let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
+    let mut receiver =
+        Receiver::open(root, tag, options).map_err(|error| (error.code(), error.to_string()))?;
+    if !tree.backup_dir.is_empty() {
+        let (replaces_file, journal) = (receiver.replaces_file(), attempt.files(node).journal());
+        let request = BackupRequest {
+            job: tree.job,
+            destination: &destination,
+            replaces_file,
+            path: &tree.backup_dir,
+            journal,
+        };
+        receiver =
+            receiver.backing_up(request.resolve(node)?).map_err(|error| (error.code(), error.to_string()))?;
+    }
+    receiver = receiver.avoiding(missing_mounts);
+    if refused {
+        receiver.note(UNPRIVILEGED);
+    }
+    if privileged && wants_privileged {
+        receiver.allow_privileged_attributes();
+    }
+    if options.delete {
+        receiver.count_changes(node.first_seen.changes_path(tag));
+    }
+    Ok((receiver.with_scope(tree.asked).with_filters(tree.filters).spilling_to(&node.streams), may_read))
+}
+
+struct Store {
+    node: Arc<SharedState>,
+    worker: u16,
+    job: JobKey,
+    attempt: u32,
+    serial: u64,
+    receiver: Option<Receiver>,
+    baseline_access: BaselineAccess,
+    /// The final reply includes the changes.
+    reports_changes: bool,
+    proof: DigestKind,
+    files: HashMap<u64, (FileId, Arc<OwnedFd>, u64)>,
+    /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
+    /// on open objects.
+    readings: Vec<PendingRead>,
+    lines: Vec<String>,
+    failures: u64,
+    log: FailureLog,
+    watch: ThreadWatch,
+}
+
+impl Store {
+    fn run(&mut self, commands: &Orders<ReceiveCommand>) {
+        let mut next = self.watch.idle(|| commands.recv().ok());
+        while let Some(command) = next.take() {
+            match command {
+                ReceiveCommand::Unpack { worker, task, attempt, pack } => {
+                    next = self.unpack_many((worker, task, attempt, pack), commands);
+                }
+                ReceiveCommand::Commit { object, digest, verify } => self.commit(object, digest, verify),
+                ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
+                ReceiveCommand::Discard { object, text, left_out } => self.discard(object, &text, left_out),
+                ReceiveCommand::Finish => self.finish(),
+                ReceiveCommand::Abandon => {
+                    self.readings.clear();
+                    if let Some(receiver) = self.receiver.take() {
+                        if self.attempt > 1 {
+                            receiver.abandon_all();
+                        } else {
+                            receiver.abandon();
+                        }
+                        self.forget();
+                    }
+                }
+            }
+            if next.is_none() {
+                next = self.next(commands);
+            }
+        }
+        for (file, _, _) in self.files.values() {
+            if let Some(reason) = self.node.files.no_space_error(*file) {
+                self.log.ends(Code::NoSpace, &reason);
+            }
+            self.node.files.remove(*file);
+        }
+        self.node.close_files();
+    }
+
+    /// Removes the records that only a later attempt needs.
+    fn forget(&self) {
+        self.node.first_seen.forget(self.node.job_tag(self.job));
+        release_destination(&self.node, self.job);
+    }
+
+    /// Returns the next command. One read step runs before each command, so that a busy queue cannot starve the reads.
+    /// While the queue is empty, all reads proceed.
+    fn next(&mut self, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
+        while !self.readings.is_empty() {
+            self.advance_reads();
+            match commands.try_recv() {
+                Ok(command) => return Some(command),
+                Err(TryRecvError::Disconnected) => return None,
+                Err(TryRecvError::Empty) => {}
+            }
+        }
+        self.watch.idle(|| commands.recv().ok())
+    }
+
+    fn reply(&self, worker: u16, reply: TreeReply) {
+        self.log.on_reply(&reply);
+        self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
+    }
+
+    /// Unpacks a pack and those queued behind it with a single flush, up to a limit on packs and bytes. Returns the
+    /// first other command that it dequeued.
+    fn unpack_many(&mut self, first: Pack, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
+        let mut staged = Vec::with_capacity(PACKS_PER_FLUSH_MAX);
+        let mut other = None;
+        staged.push(self.stage(first));
+        while staged.len() < PACKS_PER_FLUSH_MAX && bytes_of(&staged) < BYTES_PER_FLUSH_MAX && other.is_none()
+        {
+            match commands.try_recv() {
+                Ok(ReceiveCommand::Unpack { worker, task, attempt, pack }) => {
+                    staged.push(self.stage((worker, task, attempt, pack)));
+                }
+                Ok(command) => other = Some(command),
+                Err(_) => break,
+            }
+        }
+        let published = self.receiver.as_mut().map_or(Ok(Vec::new()), Receiver::publish);
+        let fatal = match published {
+            Ok(failures) => {
+                let failed: Vec<OpenedObject> =
+                    failures.into_iter().filter_map(|failure| self.failed(failure)).collect();
+                debug_assert!(failed.is_empty(), "objects are committed, not published");
+                None
+            }
+            Err(error) => Some((error.code(), error.to_string())),
+        };
+        for (worker, mut reply) in staged {
+            if let (TreeReply::Unpacked { fatal: slot @ None, .. }, Some(fatal)) = (&mut reply, &fatal) {
+                *slot = Some(fatal.clone());
+            }
+            self.reply(worker, reply);
+        }
+        other
+    }
+
+    fn stage(&mut self, (worker, task, attempt, pack): Pack) -> (u16, TreeReply) {
+        let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
+        let ArrivedPack { bytes, checksum } = pack;
+        let staged = receiver.map_or(Ok(Unpacked::default()), |receiver| receiver.stage(&bytes, checksum));
+        // The worker reuses the buffer as soon as it gets the reply.
+        drop(bytes);
+        let reply = match staged {
+            Ok(unpacked) => {
+                let failures = unpacked.failures.len() as u64;
+                let mut opened = Vec::new();
+                for object in unpacked.opened {
+                    opened.extend(self.place(object));
+                }
+                for failure in unpacked.failures {
+                    opened.extend(self.failed(failure));
+                }
+                let Offered { question, missing, held, .. } = unpacked.offered;
+                if question != 0 {
+                    self.reply(self.worker, TreeReply::Wanted { job: self.job, question, missing, held });
+                }
+                let in_vain = unpacked.sent_needlessly;
+                let entries = unpacked.entries + unpacked.lost + in_vain.files;
+                let bytes = unpacked.bytes + in_vain.bytes;
+                TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal: None }
+            }
+            Err(error) => {
+                if error.code() == Code::Again {
+                    // A patch did not apply, so the next attempt receives small files in full.
+                    self.node.first_seen.note_mismatch(self.node.job_tag(self.job));
+                }
+                let fatal = Some((error.code(), error.to_string()));
+                let (opened, failures) = (Vec::new(), 0);
+                TreeReply::Unpacked { task, entries: 0, bytes: 0, opened, failures, fatal }
+            }
+        };
+        (worker, reply)
+    }
+
+    /// Records a failure. A failed object needs a reply, or the sender would wait for it.
+    fn failed(&mut self, failure: Failure) -> Option<OpenedObject> {
+        self.failures += 1;
+        add_line(&mut self.lines, failure.line());
+        let place = TargetState::Refused(failure.code);
+        failure.object.map(|object| OpenedObject {
+            object,
+            place,
+            size: 0,
+            held: Vec::new(),
+            baseline: BaselineRef::NOTHING,
+        })
+    }
+
+    fn commit(&mut self, object: u64, digest: Hash, verify: bool) {
+        let Some(receiver) = &mut self.receiver else { return };
+        let path = receiver.path(object).unwrap_or_default().to_vec();
+        let known = self.files.remove(&object);
+        self.readings.retain(|reading| reading.object() != object);
+        let verified = match &known {
+            Some((_, file, size)) if verify => verify_file(file, *size, (self.proof, digest)),
+            _ => Ok(()),
+        };
+        let result = verified.and_then(|()| {
+            receiver.commit(object).map_err(|error: TreeError| (error.code(), error.to_string()))
+        });
+        if let Err((_, text)) = &result {
+            receiver.discard(object);
+            self.failures += 1;
+            add_line(&mut self.lines, failure_line(&path, text, false));
+        }
+        if let Some((file, descriptor, _)) = known {
+            self.node.files.remove(file);
+            if result.is_ok() {
+                let content = (self.proof == DigestKind::Blake3).then(|| id_of_digest(&digest));
+                if let Some(content) = content {
+                    self.node.hash_cache.note(&descriptor, content);
+                }
+                if let Some(peer) = self.node.identity(self.job.peer) {
+                    self.node.received_catalog.note(peer, &descriptor, content);
+                }
+            }
+        }
+        self.reply(self.worker, TreeReply::Committed { job: self.job, object, result });
+    }
+
+    fn discard(&mut self, object: u64, text: &str, is_left_out: bool) {
+        if let Some((file, _, _)) = self.files.remove(&object) {
+            self.node.files.remove(file);
+        }
+        // Otherwise a peer could abandon object after object and leave their large baselines queued for signing.
+        self.readings.retain(|reading| reading.object() != object);
+        self.failures += 1;
+        let Some(receiver) = &mut self.receiver else { return };
+        let path = if is_left_out { receiver.leave_out(object) } else { receiver.discard(object) };
+        if let Some(path) = path {
+            add_line(&mut self.lines, line_of(&path, text, is_left_out));
+        }
+    }
+
+    fn finish(&mut self) {
+        let Some(receiver) = self.receiver.take() else { return };
+        self.readings.clear();
+        let mut changes = Vec::new();
+        let (result, failed) = match receiver.finish() {
+            Ok(totals) => {
+                let failed = totals.failed_at_end;
+                if self.reports_changes || !totals.changes.notes.as_str().is_empty() {
+                    changes = totals.changes.to_bytes();
+                }
+                // These may explain why nothing was deleted, so earlier lines make room for some of them.
+                self.lines.truncate(FAILURE_LINES_MAX - totals.failures.len().min(2));
+                for failure in totals.failures {
+                    add_line(&mut self.lines, failure.line());
+                }
+                self.forget();
+                (Ok(()), failed)
+            }
+            Err(error) => (Err((error.code(), error.to_string())), 0),
+        };
+        let (job, failures, text) = (self.job, self.failures + failed, self.lines.join("\n"));
+        self.reply(self.worker, TreeReply::Finished { job, result, failures, text, changes });
+        self.node.received_catalog.save();
+    }
+}
+
+const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
+    `exports` at the receiver)";
+/// Maximum number of packs per flush.
+const PACKS_PER_FLUSH_MAX: usize = 32;
+/// A pack with its worker, task and attempt number.
+type Pack = (u16, TaskId, u32, ArrivedPack);
+
+/// Total size of the files in the staged packs.
+fn bytes_of(staged: &[(u16, TreeReply)]) -> u64 {
+    let bytes = staged.iter().map(|(_, reply)| match reply {
+        TreeReply::Unpacked { bytes, .. } => *bytes,
+        _ => 0,
+    });
+    bytes.sum()
+}
+
+/// The reply for a pack that belongs to no job or to another attempt.
+pub fn nothing_unpacked(task: TaskId) -> TreeReply {
+    TreeReply::Unpacked { task, entries: 0, bytes: 0, opened: Vec::new(), failures: 0, fatal: None }
+}
+
+/// Reads a file back and compares it with the digest computed while it was written.
+fn verify_file(file: &Arc<OwnedFd>, size: u64, (proof, expected): (DigestKind, Hash)) -> Result<(), Refusal> {
+    let digest = proof
+        .of_file(file, size)
+        .map_err(|errno| (Code::Io, format!("cannot read back a partial file: {}", errno.desc())))?;
+    if digest == Some(expected) {
+        return Ok(());
+    }
+    Err((
+        Code::Integrity,
+        "a file on disk differs from the data received; check for failing memory or storage, or for a source \
+         that changed during the transfer"
+            .to_owned(),
+    ))
+}

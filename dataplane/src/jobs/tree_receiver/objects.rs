@@ -1,0 +1,244 @@
+//! Opens announced objects for writing. It first finds each object's baseline, and hashes it if its content ID is
+//! unknown.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::BaselineRef;
+use dwcp_engine::{OpenedObject, TargetState};
+
+use super::Store;
+use crate::baselines::{BaselineParts, FileBaseline, SignatureBuilder};
+use crate::jobs::TreeReply;
+use crate::tree::{OpenPartial, Opening};
+
+/// A file that is read between commands.
+pub(super) enum PendingRead {
+    /// An object's baseline files are being hashed. The object is opened when all are done.
+    Hash { object: u64, size: u64, partly: OpenPartial, baseline_parts: BaselineParts },
+    /// The sender has requested a signature.
+    Sign { object: u64, signing: SignatureBuilder },
+}
+
+impl PendingRead {
+    pub(super) const fn object(&self) -> u64 {
+        match self {
+            Self::Hash { object, .. } | Self::Sign { object, .. } => *object,
+        }
+    }
+
+    fn left(&self) -> u64 {
+        match self {
+            Self::Hash { baseline_parts, .. } => baseline_parts.left(),
+            Self::Sign { signing, .. } => signing.left(),
+        }
+    }
+}
+
+impl Store {
+    /// Handles an announced object. Returns `None` if the reply is deferred until a baseline is hashed.
+    pub(super) fn place(&mut self, opened: crate::tree::OpenedObject) -> Option<OpenedObject> {
+        let crate::tree::OpenedObject { object, size, opening } = opened;
+        let reply =
+            |place| OpenedObject { object, place, size, held: Vec::new(), baseline: BaselineRef::NOTHING };
+        let mut partly = match opening {
+            Opening::Unchanged | Opening::Committed => return Some(reply(TargetState::Held)),
+            Opening::Write(partly) => partly,
+        };
+        if let Some((file, _, _)) = self.files.get(&object) {
+            // This reply may overtake the one to the first copy of the pack. It must include the held ranges, which
+            // cause the file to be read back.
+            return Some(OpenedObject { held: partly.held, ..reply(TargetState::Open(*file)) });
+        }
+        let is_it =
+            |reading: &PendingRead| matches!(reading, PendingRead::Hash { object: of, .. } if *of == object);
+        if self.readings.iter().any(is_it) {
+            return None;
+        }
+        let replaced = partly.old_version.take();
+        let choose_baseline = self.choose_baseline(object, replaced.as_deref());
+        self.hash_baseline((object, size), partly, choose_baseline)
+    }
+
+    /// Chooses an object's baseline: the parts that the sender listed, else the file that it replaces, else a similar
+    /// file.
+    fn choose_baseline(&mut self, object: u64, replaced: Option<&OwnedFd>) -> BaselineParts {
+        let incoming = self.receiver.as_ref().and_then(|receiver| receiver.coming(object));
+        let made_of_parts = incoming.filter(|_| self.files.len() + self.readings.len() < WITH_PARTS_MAX);
+        let parts = made_of_parts
+            .map(|incoming| self.baseline_access.parts(&self.node, incoming))
+            .unwrap_or_default();
+        if !parts.is_empty() {
+            return BaselineParts::new(parts);
+        }
+        let replaced = replaced.and_then(|file| self.baseline_access.replaced(&self.node, file));
+        BaselineParts::new(replaced.or_else(|| self.baseline_access.find_similar(&self.node, incoming?)))
+    }
+
+    /// Hashes the baseline files, and opens the object once they are done.
+    fn hash_baseline(
+        &mut self,
+        (object, size): (u64, u64),
+        partly: OpenPartial,
+        mut choose_baseline: BaselineParts,
+    ) -> Option<OpenedObject> {
+        // Skip baselines that would take longer to hash than the whole object takes to arrive.
+        self.node.hash_cache.apply_read_budget(&mut choose_baseline, READ_ANYWAY_BYTES.max(size));
+        if self.node.hash_cache.hash_all(&mut choose_baseline) {
+            return Some(self.open((object, size), partly, choose_baseline.into_baseline()));
+        }
+        self.readings.push(PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline });
+        None
+    }
+
+    /// Registers an object and its baseline, so that workers can write it.
+    fn open(
+        &mut self,
+        (object, size): (u64, u64),
+        partly: OpenPartial,
+        baseline_file: Option<FileBaseline>,
+    ) -> OpenedObject {
+        let OpenPartial { file, partial, is_persistent: keeps, held, zeros, .. } = partly;
+        if let Some(partial) = partial.as_ref().filter(|_| keeps)
+            && let Err(error) = self.node.flusher.add(partial)
+        {
+            tracing::warn!(%error, "cannot flush a file in the background while it is received");
+        }
+        let baseline = baseline_file.as_ref().map_or(BaselineRef::NOTHING, FileBaseline::held);
+        let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
+        let target = (Arc::clone(&file), self.proof, zeros);
+        let id = self.node.files.insert_target(target, path, partial, baseline_file.map(Arc::new));
+        self.files.insert(object, (id, file, size));
+        OpenedObject { object, place: TargetState::Open(id), size, held, baseline }
+    }
+
+    /// Signs the file that an object will replace.
+    pub(super) fn sign(&mut self, object: u64, seed: u64) {
+        let file = self.files.get(&object).map(|(file, _, _)| *file);
+        match file.and_then(|file| self.node.files.former(file)) {
+            Some(baseline_file) => {
+                self.readings
+                    .push(PendingRead::Sign { object, signing: SignatureBuilder::new(baseline_file, seed) });
+            }
+            None => self.signed(object, Vec::new()),
+        }
+    }
+
+    fn signed(&self, object: u64, signature: Vec<u8>) {
+        self.reply(self.worker, TreeReply::Signed { job: self.job, object, signature });
+    }
+
+    /// Advances the read with the fewest bytes left, so that a large file cannot delay the others.
+    pub(super) fn advance_reads(&mut self) {
+        let shortest = self.readings.iter().enumerate().min_by_key(|(_, reading)| reading.left());
+        let Some((place, _)) = shortest else { return };
+        match self.readings.swap_remove(place) {
+            PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline } => {
+                if let Some(placed) = self.hash_baseline((object, size), partly, choose_baseline) {
+                    self.reply(self.worker, TreeReply::Placed { job: self.job, placed });
+                }
+            }
+            PendingRead::Sign { object, mut signing } => match signing.advance() {
+                Ok(true) => self.readings.push(PendingRead::Sign { object, signing }),
+                Ok(false) => self.signed(object, signing.finish()),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot compute the signature of the file being replaced");
+                    self.signed(object, Vec::new());
+                }
+            },
+        }
+    }
+}
+
+/// With this many objects open, no further one gets a concatenated baseline, which holds several descriptors. A correct
+/// sender has fewer in flight.
+const WITH_PARTS_MAX: usize = 256;
+/// Hashing budget for an object smaller than this. The sender waits while baselines are hashed.
+const READ_ANYWAY_BYTES: u64 = 16 << 30;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+    use std::path::Path;
+
+    use dwcp_abi::wire::ContentId;
+    use dwcp_engine::{JobKey, Owner, PeerId};
+
+    use super::*;
+    use crate::baselines::PendingHash;
+    use crate::jobs::baseline_access::BaselineAccess;
+    use crate::jobs::failure_log::FailureLog;
+    use crate::shared::SharedState;
+    use crate::tree::{DigestKind, Zeros};
+
+    fn store(directory: &Path) -> Store {
+        let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
+        let node = SharedState::for_tests(directory);
+        let log = FailureLog::new(&node, job, b"in");
+        Store {
+            watch: crate::stalls::Stalls::default().watch_thread(job),
+            node,
+            worker: 0,
+            job,
+            attempt: 1,
+            serial: 1,
+            receiver: None,
+            baseline_access: BaselineAccess::new(job, true),
+            reports_changes: false,
+            proof: DigestKind::Blake3,
+            files: HashMap::new(),
+            readings: Vec::new(),
+            lines: Vec::new(),
+            failures: 0,
+            log,
+        }
+    }
+
+    /// A fully sparse file.
+    fn hole(length: u64) -> OwnedFd {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(length).unwrap();
+        file.into()
+    }
+
+    fn partly() -> OpenPartial {
+        let (file, held, zeros) = (Arc::new(hole(5)), Vec::new(), Zeros::Written);
+        OpenPartial { file, held, partial: None, is_persistent: false, old_version: None, zeros }
+    }
+
+    /// Otherwise a peer could keep any number of files open, because no other limit counts abandoned signatures.
+    #[test]
+    fn discarding_an_object_cancels_its_signature() {
+        let space = tempfile::tempdir().unwrap();
+        let mut store = store(space.path());
+        for object in [1, 2] {
+            let baseline_file = FileBaseline::new(hole(1 << 30), ContentId([1; 16]), 1 << 30);
+            store.open((object, 5), partly(), Some(baseline_file));
+            store.sign(object, 7);
+        }
+        store.discard(1, "it changed while it was read", false);
+        let signed: Vec<u64> = store.readings.iter().map(PendingRead::object).collect();
+        assert_eq!(signed, [2]);
+    }
+
+    /// A pack may arrive twice, on the lanes of two workers.
+    #[test]
+    fn every_reply_includes_the_held_ranges() {
+        let space = tempfile::tempdir().unwrap();
+        let mut store = store(space.path());
+        for _ in 0..2 {
+            let opening = Opening::Write(OpenPartial { held: vec![(0, 5)], ..partly() });
+            let opened = store.place(crate::tree::OpenedObject { object: 1, size: 5, opening }).unwrap();
+            assert!(matches!(opened.place, TargetState::Open(_)));
+            assert_eq!((opened.size, opened.held), (5, vec![(0, 5)]));
+        }
+    }
+
+    #[test]
+    fn baseline_includes_only_files_within_the_read_budget() {
+        let space = tempfile::tempdir().unwrap();
+        let mut store = store(space.path());
+        let baseline_parts = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
+        let opened = store.hash_baseline((1, 5), partly(), BaselineParts::new(baseline_parts)).unwrap();
+        assert_eq!(opened.baseline, BaselineRef { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
+    }
+}

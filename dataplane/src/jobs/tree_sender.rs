@@ -1,0 +1,306 @@
+//! The thread of a sending job. It walks the sources and fills packs on request.
+use std::collections::{HashMap, VecDeque};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, Signature, TreeOptions};
+use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
+use dwcp_hde::{id_of_digest, parts_of};
+
+use super::pins::{Attempt, SourcePins};
+use super::{ScanCommand, SourcePaths, TreeReply, add_line};
+use crate::baselines::{
+    DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta,
+};
+use crate::shared::{Inbox, SharedState};
+use crate::stalls::ThreadWatch;
+use crate::tree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, holes};
+
+/// A handle to a sending job's thread. Dropping it stops the thread.
+#[derive(Debug)]
+pub struct SendTree {
+    /// Distinguishes this thread's replies from those of an earlier attempt.
+    pub serial: u64,
+    pub(super) orders: Sender<ScanCommand>,
+}
+
+impl SendTree {
+    /// Sends a command. If the thread has exited, the job has ended and the command is dropped.
+    pub fn order(&self, order: ScanCommand) {
+        // The thread exits only when this sender is dropped, or after a logged panic.
+        drop(self.orders.send(order));
+    }
+}
+
+/// Starts a job's thread. Its first reply is `ScannerOpened`.
+///
+/// # Errors
+/// Fails if the thread cannot be spawned.
+pub fn start_scanner(
+    node: &Arc<SharedState>,
+    worker: u16,
+    job: JobKey,
+    (sources, filters, tree): (SourcePaths, Filters, TreeOptions),
+    attempt: u32,
+) -> std::io::Result<SendTree> {
+    let (orders, received) = unbounded();
+    let (serial, node) = (node.next_serial(), Arc::clone(node));
+    thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
+        let watch = node.stalls.watch_thread(job);
+        let sources = match sources.open(&node, job) {
+            Ok(sources) => sources,
+            Err(refusal) => {
+                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
+                return node.post(worker, Inbox::Tree { serial, reply });
+            }
+        };
+        let pinning = Attempt { job, number: attempt, deletes: tree.has(TreeOptions::DELETE) };
+        let pins = SourcePins::take(&node, pinning, &sources, tree);
+        let pins = match pins.and_then(|pins| pins.verify(&filters).map(|()| pins)) {
+            Ok(pins) => pins,
+            Err(refusal) => {
+                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
+                return node.post(worker, Inbox::Tree { serial, reply });
+            }
+        };
+        let scanner = Scanner::new(sources, filters, Limits::default()).spilling_to(&node.streams);
+        let mut thread = Scan {
+            node,
+            worker,
+            job,
+            serial,
+            sources: HashMap::new(),
+            parts: HashMap::new(),
+            signature_requests: HashMap::new(),
+            queued_requests: VecDeque::new(),
+            proof: DigestKind::of(tree),
+            is_speculative: attempt == 1
+                && !tree.has(TreeOptions::SKIP_UNCHANGED)
+                && !tree.has(TreeOptions::CHECKSUM),
+            scanner: scanner.with_options(tree).at_attempt(attempt),
+            pins,
+            buffer: None,
+        };
+        thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
+        thread.run(&received, &watch);
+    })?;
+    Ok(SendTree { serial, orders })
+}
+
+struct Scan {
+    node: Arc<SharedState>,
+    worker: u16,
+    job: JobKey,
+    serial: u64,
+    scanner: Scanner,
+    pins: SourcePins,
+    /// The buffer of a pack that waits for an offer reply.
+    buffer: Option<Vec<u8>>,
+    proof: DigestKind,
+    /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
+    is_speculative: bool,
+    /// Objects that were found and have not ended.
+    sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
+    /// For some objects, the sent files that contain parts of them.
+    parts: HashMap<u64, Vec<BaselineRef>>,
+    /// Objects with a signature request in flight.
+    signature_requests: HashMap<u64, (FileId, SignatureRequest)>,
+    /// Objects that wait for a free request slot.
+    queued_requests: VecDeque<(u64, FileId, BaselineRef)>,
+}
+
+/// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
+/// that they share one RTT.
+const QUESTIONS_MAX: usize = 32;
+
+impl Scan {
+    fn run(&mut self, commands: &Receiver<ScanCommand>, watch: &ThreadWatch) {
+        while let Ok(command) = watch.idle(|| commands.recv()) {
+            match command {
+                ScanCommand::Fill { room: buffer, compare } => {
+                    let peer = self.node.identity(self.job.peer).filter(|_| compare);
+                    self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
+                    self.scanner.set_fast_path(!compare);
+                    self.buffer = Some(buffer);
+                    self.fill_if_ready();
+                }
+                ScanCommand::OnOfferReply { question, missing } => {
+                    self.scanner.on_offer_reply(question, &missing);
+                    self.fill_if_ready();
+                }
+                ScanCommand::Finals(buffer) => self.finals(buffer),
+                ScanCommand::Check { object, digest } => self.check(object, digest),
+                ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
+                ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
+                ScanCommand::Forget { object, keep } => self.forget(object, keep),
+            }
+        }
+    }
+
+    fn reply(&self, reply: TreeReply) {
+        self.node.post(self.worker, Inbox::Tree { serial: self.serial, reply });
+    }
+
+    fn fill_if_ready(&mut self) {
+        if !self.scanner.must_wait()
+            && let Some(buffer) = self.buffer.take()
+        {
+            self.fill(buffer);
+        }
+    }
+
+    fn fill(&mut self, mut buffer: Vec<u8>) {
+        buffer.resize(CHUNK_BYTES as usize, 0);
+        self.scanner.may_offer(self.node.answers_offers(self.job.peer));
+        let filled = self.scanner.fill(&mut buffer);
+        // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last pack.
+        if filled.end
+            && let Err(refusal) = self.pins.verify(self.scanner.filters())
+        {
+            return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
+        }
+        buffer.truncate(filled.length);
+        let Filled { entries, bytes, objects, failures, end, offers, .. } = filled;
+        if offers != Offers::default() {
+            self.reply(TreeReply::Offers { job: self.job, offers });
+        }
+        let mut lines = Vec::new();
+        let failed = failures.len();
+        for failure in failures {
+            add_line(&mut lines, failure.line());
+        }
+        lines.resize(failed, String::new());
+        let objects = objects.into_iter().map(|found| self.found(found)).collect();
+        let (job, entries) = (self.job, u64::from(entries));
+        self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
+    }
+
+    fn found(&mut self, found: crate::tree::FoundObject) -> FoundObject {
+        let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
+        let extents = parts.map(|part| (part.offset, part.offset + part.length)).collect();
+        let file = Arc::new(found.file);
+        self.sources.insert(found.object, (Arc::clone(&file), OpenedVersion::new(&file, found.fingerprint)));
+        if !found.parts.is_empty() {
+            self.parts.insert(found.object, found.parts);
+        }
+        let id = self.node.files.insert_source(Arc::clone(&file), self.proof);
+        // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
+        // speculatively.
+        let may_take = |expected: &BaselineRef| {
+            expected.length == 0 || self.node.accepts_speculative_chunks(self.job.peer)
+        };
+        let mut ahead = found.old_version.filter(|expected| self.is_speculative && may_take(expected));
+        let mut whole = false;
+        if let Some(expected) = ahead.filter(|expected| expected.length > 0) {
+            match self.node.sender_cache.find_expected(expected) {
+                Some(against) => {
+                    whole = self.use_against(id, &file, found.size, against) == DeltaEstimate::Most
+                }
+                // The baseline is not stored, so a signature may be needed.
+                None => ahead = None,
+            }
+        }
+        FoundObject { object: found.object, file: id, size: found.size, extents, ahead, whole }
+    }
+
+    /// Enables delta encoding for a file if that is worthwhile.
+    fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: PreparedBaseline) -> DeltaEstimate {
+        let worth = estimate_delta(file, size, &against);
+        if worth != DeltaEstimate::Nothing {
+            self.node.files.set_against(id, Arc::new(against));
+        }
+        worth
+    }
+
+    fn finals(&mut self, mut buffer: Vec<u8>) {
+        buffer.resize(CHUNK_BYTES as usize, 0);
+        let filled = self.scanner.fill_finals(&mut buffer);
+        buffer.truncate(filled.length);
+        let (job, entries, end) = (self.job, u64::from(filled.entries), filled.end);
+        self.reply(TreeReply::FinalsFilled { job, pack: buffer, entries, end });
+    }
+
+    /// Looks up the receiver's baseline among the stored versions, and requests its signature on a miss.
+    fn prepare(&mut self, object: u64, file: FileId, baseline: BaselineRef) {
+        let parts = self.parts.get(&object).and_then(|parts| parts_of(baseline, parts));
+        if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
+            return self.prepared(object, Some((file, against)));
+        }
+        if self.signature_requests.len() >= QUESTIONS_MAX {
+            return self.queued_requests.push_back((object, file, baseline));
+        }
+        let Some((source, seen)) = self.sources.get(&object) else { return self.prepared(object, None) };
+        let mut request = SignatureRequest::new(Arc::clone(source), seen.size(), baseline);
+        self.reply(TreeReply::Unknown { job: self.job, object, seed: request.seed() });
+        match request.read_ahead() {
+            Ok(()) => drop(self.signature_requests.insert(object, (file, request))),
+            // The worker that reads the chunks will report the error.
+            Err(_) => self.prepared(object, None),
+        }
+    }
+
+    fn prepared(&mut self, object: u64, found: Option<(FileId, PreparedBaseline)>) {
+        let mut whole = false;
+        if let Some((file, against)) = found
+            && let Some((source, seen)) = self.sources.get(&object)
+        {
+            whole = self.use_against(file, source, seen.size(), against) == DeltaEstimate::Most;
+        }
+        self.reply(TreeReply::Prepared { job: self.job, object, whole });
+    }
+
+    fn on_signature(&mut self, object: u64, part: &[u8]) {
+        let Some((_, request)) = self.signature_requests.get_mut(&object) else { return };
+        let progress =
+            Signature::decode(part).map_or(SignatureProgress::Unavailable, |part| request.add_part(&part));
+        if progress == SignatureProgress::Incomplete {
+            return;
+        }
+        let Some((file, request)) = self.signature_requests.remove(&object) else { return };
+        let shared =
+            if progress == SignatureProgress::Complete { request.shared().ok().flatten() } else { None };
+        self.prepared(object, shared.map(|shared| (file, PreparedBaseline::remote(shared))));
+        self.request_next_signatures();
+    }
+
+    /// Fills free request slots. A waiting object may no longer need a signature, in which case the next one is tried.
+    fn request_next_signatures(&mut self) {
+        while self.signature_requests.len() < QUESTIONS_MAX
+            && let Some((object, file, baseline)) = self.queued_requests.pop_front()
+        {
+            self.prepare(object, file, baseline);
+        }
+    }
+
+    fn forget(&mut self, object: u64, keep: Option<Hash>) {
+        if self.signature_requests.remove(&object).is_some() {
+            self.request_next_signatures();
+        }
+        self.parts.remove(&object);
+        let Some((file, seen)) = self.sources.remove(&object) else { return };
+        if let Some(digest) = keep.filter(|_| self.proof == DigestKind::Blake3)
+            && let Some(peer) = self.node.identity(self.job.peer)
+        {
+            self.node.sender_cache.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
+        }
+    }
+
+    fn check(&mut self, object: u64, digest: Hash) {
+        let source = self.sources.get(&object);
+        let check = source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, self.proof, digest));
+        self.reply(TreeReply::Checked { job: self.job, object, check });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_objects_of_a_pack_are_asked_about_in_one_round_trip() {
+        assert!(QUESTIONS_MAX >= Limits::default().objects_per_pack_max);
+    }
+}

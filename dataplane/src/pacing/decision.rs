@@ -1,0 +1,158 @@
+//! The results of rate control for a path: pacing decisions for workers, and events for control.
+use std::time::{Duration, Instant};
+
+use dwcp_abi::ipc::{PathDecision, PathStats};
+use dwcp_engine::{Congestion, PathMode, Reason};
+
+use super::bottleneck::{self, Evidence};
+
+/// The settings that a worker applies to its lanes on a path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PacingDecision {
+    /// Rates of TCP lanes.
+    pub(super) tcp_rates: Rates,
+    /// Rates of RDMA lanes, which follow only the configured limit.
+    pub(super) rdma_rates: Rates,
+    /// The target number of lanes; `None` means as configured.
+    pub lanes: Option<u16>,
+    /// The congestion control algorithm for the path.
+    pub congestion: Congestion,
+    /// Whether the RTT is longer than on a LAN.
+    pub is_long: bool,
+    /// The highest recent delivery rate, or the pacing rate.
+    pub peak_bytes_per_s: Option<u64>,
+    /// The bottleneck rate, if it was found by saturating the path.
+    pub bottleneck_bytes_per_s: Option<u64>,
+    /// The bandwidth-delay product in bytes. Until it is known, one piece per lane.
+    pub window_bytes: u64,
+    /// When to measure next, in nanoseconds from now.
+    pub interval_ns: u64,
+    /// A status update for control, if one is due.
+    pub status: Option<PathStatus>,
+    /// A changed decision, if there is one.
+    pub change: Option<PathChange>,
+}
+
+impl PacingDecision {
+    /// The rates of RDMA lanes if `is_pair`, otherwise of TCP lanes.
+    #[must_use]
+    pub fn rates(&self, is_pair: bool) -> Rates {
+        if is_pair { self.rdma_rates } else { self.tcp_rates }
+    }
+}
+
+/// Per-lane pacing rates in bytes per second; `None` means unpaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rates {
+    /// For a lane that recently had data to send.
+    pub(super) sharing: Option<u64>,
+    /// The initial rate of an idle lane.
+    pub(super) idle: Option<u64>,
+}
+
+impl Rates {
+    /// The rate of a recently active lane if `shares`, otherwise of an idle one.
+    #[must_use]
+    pub fn of(&self, shares: bool) -> Option<u64> {
+        if shares { self.sharing } else { self.idle }
+    }
+}
+
+/// A decision that applies to all lanes of a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PathChange {
+    pub(super) mode: PathMode,
+    pub(super) active: u16,
+    pub(super) target: Option<u16>,
+    pub(super) reason: Reason,
+    pub(super) congestion: Congestion,
+    pub(super) rtt_min_us: u32,
+    /// The bottleneck rate reported to control, in bytes per second; 0 if unknown.
+    pub(super) rate: u64,
+}
+
+impl PathChange {
+    /// Converts to an event. `congestion` is the kernel's name of the algorithm in use, or empty if it is fixed by
+    /// configuration. An algorithm that the kernel refused is not reported.
+    #[must_use]
+    pub fn event<'a>(&self, peer: &'a [u8], congestion: &str) -> PathDecision<'a> {
+        PathDecision {
+            peer,
+            internet: self.mode == PathMode::Internet,
+            congestion: match (self.congestion, congestion) {
+                (Congestion::Bbr, "bbr") => 1,
+                (Congestion::Cubic, "cubic") => 2,
+                _ => 0,
+            },
+            active: self.active,
+            target: self.target.unwrap_or(0),
+            limit: bottleneck::limit(self.reason),
+            rtt_min_us: self.rtt_min_us,
+            rate_bytes_per_s: self.rate,
+        }
+    }
+}
+
+/// The bottleneck rate last reported to control, and when.
+#[derive(Debug)]
+pub(super) struct ReportedRate {
+    bytes_per_s: u64,
+    since: Instant,
+}
+
+impl ReportedRate {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { bytes_per_s: 0, since: now }
+    }
+
+    pub(super) fn bytes_per_s(&self) -> u64 {
+        self.bytes_per_s
+    }
+
+    /// Whether to report `found` (0 if unknown) as the new rate. Small fluctuations are not reported.
+    pub(super) fn update(&mut self, found: u64, now: Instant) -> bool {
+        let has_changed = found.abs_diff(self.bytes_per_s) > self.bytes_per_s / 4;
+        // A radio link fluctuates constantly and must not crowd out other events.
+        let is_due = self.bytes_per_s == 0 || now.saturating_duration_since(self.since) >= RATE_INTERVAL;
+        let should_report = has_changed && is_due;
+        if should_report {
+            *self = Self { bytes_per_s: found, since: now };
+        }
+        should_report
+    }
+}
+
+/// A path's status, as reported to control.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PathStatus {
+    pub(super) mode: PathMode,
+    pub(super) evidence: Evidence,
+    pub(super) rtt_us: u32,
+    pub(super) rtt_min_us: u32,
+    pub(super) busy: u16,
+    pub(super) transitions: u32,
+}
+
+impl PathStatus {
+    /// Converts to an event. `congestion` is the kernel's name of the algorithm in use.
+    #[must_use]
+    pub fn to_event<'a>(&self, peer: &'a [u8], congestion: &'a [u8]) -> PathStats<'a> {
+        PathStats {
+            peer,
+            internet: self.mode == PathMode::Internet,
+            limit: self.evidence.limit(congestion),
+            rtt_us: self.rtt_us,
+            rtt_min_us: self.rtt_min_us,
+            resent_millionths: self.evidence.resent_millionths,
+            delivered_bytes_per_s: self.evidence.delivered,
+            ceiling_bytes_per_s: self.evidence.pacing_rate.unwrap_or(0),
+            busy: self.busy,
+            transitions: self.transitions,
+            configured_bytes_per_s: self.evidence.configured.unwrap_or(0),
+            congestion,
+        }
+    }
+}
+
+/// Minimum time between rate reports for one path.
+const RATE_INTERVAL: Duration = Duration::from_secs(60);

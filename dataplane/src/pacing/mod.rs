@@ -1,0 +1,412 @@
+//! Pacing state of the network paths to all peers. Workers report their measurements about once per RTT, never per
+//! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control; this module
+//! divides the configured rate limits among lanes.
+mod aggregate;
+mod bottleneck;
+mod decision;
+mod fair_share;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use dwcp_abi::ipc::Fairness;
+use dwcp_abi::wire::PIECE_BYTES;
+use dwcp_engine::{
+    Congestion, Demand, LONG_RTT_NS, PathConfig, PathMode, PathSample, PeerId, RateController, RateDecision,
+    Reason,
+};
+
+pub use aggregate::Measurement;
+use aggregate::{PeakRate, ReportTotals, SampleTotals};
+use bottleneck::Evidence;
+use decision::ReportedRate;
+pub use decision::{PacingDecision, PathChange, PathStatus, Rates};
+use fair_share::{Claim, each_lane, first_rate};
+
+/// Paths by peer.
+#[derive(Debug, Default)]
+pub struct Paths {
+    paths: HashMap<PeerId, Path>,
+}
+
+/// The configured limits for the lanes to a peer. Rates are in bytes per second; `None` means unlimited.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct PathLimits {
+    /// The path mode and the minimum and maximum number of lanes.
+    pub config: PathConfig,
+    /// Limit for all lanes to all peers.
+    pub total: Option<u64>,
+    /// Limit for all lanes to this peer.
+    pub peer: Option<u64>,
+    /// Limit for each lane.
+    pub lane: Option<u64>,
+}
+
+impl PathLimits {
+    /// Whether any rate limit is set.
+    #[must_use]
+    pub fn has_rate_limit(&self) -> bool {
+        self.total.or(self.peer).or(self.lane).is_some()
+    }
+}
+
+#[derive(Debug)]
+struct Path {
+    control: RateController,
+    /// Totals for the next status report.
+    totals: ReportTotals,
+    since: Instant,
+    sample: SampleTotals,
+    backlogged_peak: PeakRate,
+    /// The peak rate, including app-limited samples.
+    peak: PeakRate,
+    /// Whether there was data to send throughout the last interval.
+    was_busy: bool,
+    rtt_min_ns: u64,
+    limits: PathLimits,
+    lanes: HashMap<u16, Lanes>,
+    /// The tunnels' rate in bytes per second, and when it was reported.
+    tunnels: Option<(u64, Instant)>,
+    reported: (PathMode, Option<u16>, Reason, Congestion),
+    reported_rate: ReportedRate,
+    /// Whether control has received a status from a period in which the path was in use.
+    has_reported: bool,
+    change: Option<PathChange>,
+}
+
+/// One worker's lanes to a peer.
+#[derive(Debug, Clone, Copy)]
+struct Lanes {
+    busy: u16,
+    spare_thousandths: u32,
+    sharing: u16,
+    established: u16,
+    seen: Instant,
+}
+
+/// A peer's share of the configured limits.
+#[derive(Debug, Clone, Copy)]
+struct Share {
+    rates: Rates,
+    /// The sum over its lanes, in bytes per second.
+    all: Option<u64>,
+}
+
+impl Paths {
+    /// Sets how a path competes with cross traffic.
+    pub fn set_fairness(&mut self, peer: PeerId, fairness: Fairness) {
+        if let Some(path) = self.paths.get_mut(&peer) {
+            path.control.set_fairness(fairness);
+        }
+    }
+
+    /// Records a worker's measurement and returns the resulting decision.
+    pub fn report(
+        &mut self,
+        peer: PeerId,
+        worker: u16,
+        measured: &Measurement,
+        limits: &PathLimits,
+        now: Instant,
+    ) -> PacingDecision {
+        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
+        let Measurement { busy, spare_thousandths, sharing, established, .. } = *measured;
+        path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
+        path.limits = *limits;
+        path.control.configure(limits.config);
+        path.sample.add(measured);
+        path.control.set_initial_rtt(measured.rtt_min_ns);
+        if measured.rtt_min_ns > 0 {
+            path.rtt_min_ns = measured.rtt_min_ns;
+        }
+        let span = now.saturating_duration_since(path.since).as_nanos() as u64;
+        // The workers' timers are not aligned, so accept an interval that is slightly too short.
+        if span + span / 8 >= path.control.interval_ns() {
+            path.step(peer, span, now);
+        }
+        let share = self.share(peer, now);
+        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
+        PacingDecision {
+            status: path.status(share.all, now),
+            change: path.change.take(),
+            ..path.decision(&share)
+        }
+    }
+
+    /// Records the rate of a peer's tunnels, in bytes per second, and the number of their busy lanes. Returns the
+    /// pacing rate of each lane; `None` means unpaced. Tunnels take priority, and bulk gets the remainder.
+    pub fn report_tunnels(
+        &mut self,
+        peer: PeerId,
+        (bytes_per_s, lanes): (u64, u16),
+        limits: &PathLimits,
+        now: Instant,
+    ) -> Option<u64> {
+        let path = self.paths.entry(peer).or_insert_with(|| Path::new(now));
+        path.tunnels = Some((bytes_per_s, now));
+        let lanes = u64::from(lanes.max(1));
+        let users = self.paths.values().filter(|path| path.tunnels_use(now) > 0).count().max(1) as u64;
+        let each = |rate: u64| (rate - rate / BULK_MIN_DIVISOR) / lanes;
+        [limits.total.map(|rate| each(rate) / users), limits.peer.map(each)]
+            .into_iter()
+            .flatten()
+            .map(|rate| rate.max(1))
+            .min()
+    }
+
+    /// Computes a peer's share of the configured limits.
+    fn share(&self, peer: PeerId, now: Instant) -> Share {
+        let none = Share { rates: Rates { sharing: None, idle: None }, all: None };
+        let Some(path) = self.paths.get(&peer).filter(|path| path.limits.has_rate_limit()) else {
+            return none;
+        };
+        let tunnels = self.paths.values().map(|path| path.tunnels_use(now)).sum();
+        let total = path.limits.total.map(|rate| bulk_share(rate, tunnels));
+        let own = path.limits.peer.map(|rate| bulk_share(rate, path.tunnels_use(now)));
+        let claims = self.paths.values().map(|path| path.claim(now));
+        let lanes = path.claim(now).lanes;
+        let sending = claims.clone().map(|claim| claim.lanes).sum();
+        let all_lanes = self.paths.values().map(|path| path.established(now)).sum();
+        let least = |rates: [Option<u64>; 3]| rates.into_iter().flatten().min().map(|rate| rate.max(1));
+        let sharing = least([
+            total.map(|rate| each_lane(rate, claims)),
+            own.map(|rate| rate / lanes.max(1)),
+            path.limits.lane,
+        ]);
+        // On a long path the kernel sends no large bursts, so an idle lane starts at its equal share of the total.
+        let is_long = path.rtt_min_ns >= LONG_RTT_NS;
+        let first = |rate, sending, established| {
+            let competing = if is_long { established } else { sending };
+            first_rate(rate, competing, established)
+        };
+        let idle = least([
+            total.map(|rate| first(rate, sending, all_lanes)),
+            own.map(|rate| first(rate, lanes, path.established(now))),
+            path.limits.lane,
+        ]);
+        let all = sharing.map(|each| each.saturating_mul(lanes)).filter(|&all| all > 0);
+        Share { rates: Rates { sharing, idle }, all }
+    }
+}
+
+/// The part of `rate` that tunnels leave to bulk.
+fn bulk_share(rate: u64, tunnels: u64) -> u64 {
+    rate.saturating_sub(tunnels).max(rate / BULK_MIN_DIVISOR)
+}
+
+/// Lanes that start or stop between measurements exceed their share by about 3% (measured over loopback).
+fn with_margin(rate: u64) -> u64 {
+    (rate - rate / 32).max(1)
+}
+
+/// Bulk always gets at least a tenth, however much tunnels have to send.
+const BULK_MIN_DIVISOR: u64 = 10;
+/// Workers report at least twice a second. One that is silent for this long has no lanes left.
+const STALE: Duration = Duration::from_secs(2);
+/// Minimum time between status reports for one path.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Report a path as silent after this long without delivery. The first bytes over a satellite link take half of it.
+const SILENCE: Duration = Duration::from_secs(2);
+
+impl Path {
+    fn new(now: Instant) -> Self {
+        let control = RateController::default();
+        let reported = (control.decision().mode, None, control.reason(), control.decision().congestion);
+        Self {
+            control,
+            totals: ReportTotals::new(now),
+            since: now,
+            sample: SampleTotals::default(),
+            backlogged_peak: PeakRate::new(now),
+            peak: PeakRate::new(now),
+            was_busy: false,
+            rtt_min_ns: 0,
+            limits: PathLimits::default(),
+            lanes: HashMap::new(),
+            tunnels: None,
+            reported,
+            reported_rate: ReportedRate::new(now),
+            has_reported: false,
+            change: None,
+        }
+    }
+
+    fn lanes(&self, now: Instant) -> impl Iterator<Item = &Lanes> {
+        self.lanes.values().filter(move |lanes| now.saturating_duration_since(lanes.seen) < STALE)
+    }
+
+    fn busy(&self, now: Instant) -> u16 {
+        self.lanes(now).map(|lanes| lanes.busy).sum()
+    }
+
+    fn established(&self, now: Instant) -> u64 {
+        self.lanes(now).map(|lanes| u64::from(lanes.established)).sum()
+    }
+
+    /// The path's demand on a shared limit.
+    fn claim(&self, now: Instant) -> Claim {
+        let caps = [self.limits.peer, self.control.decision().rate_bytes_per_s];
+        let lanes = self.lanes(now).map(|lanes| u64::from(lanes.sharing)).sum();
+        Claim { lanes, most: caps.into_iter().flatten().min() }
+    }
+
+    fn tunnels_use(&self, now: Instant) -> u64 {
+        let is_new = |seen: Instant| now.saturating_duration_since(seen) < STALE;
+        self.tunnels.filter(|&(_, seen)| is_new(seen)).map_or(0, |(rate, _)| rate)
+    }
+
+    fn step(&mut self, peer: PeerId, interval_ns: u64, now: Instant) {
+        let sample = std::mem::take(&mut self.sample);
+        let began = std::mem::replace(&mut self.since, now);
+        if self.totals.delivered_bytes == 0 && (sample.samples_busy == 0 || self.totals.busy_us == 0) {
+            // Idle time before the first bytes must not lower the reported rate.
+            self.totals = ReportTotals { configured: self.totals.configured, ..ReportTotals::new(began) };
+        }
+        let rtt_ns = (sample.rtt_weighted / sample.rtt_weight.max(1)) as u64;
+        let is_busy = sample.samples_busy == sample.samples;
+        let was_busy = std::mem::replace(&mut self.was_busy, is_busy);
+        // On a short path a job may start and finish within an interval, so one busy interval is not a reliable sample.
+        let arrived = sample.delivered_bytes.saturating_mul(1_000_000_000) / interval_ns.max(1);
+        if is_busy && (was_busy || self.rtt_min_ns >= LONG_RTT_NS) {
+            self.backlogged_peak.add(arrived, now);
+        }
+        self.peak.add(arrived, now);
+        self.totals.add(&sample, rtt_ns);
+        self.control.handle(&PathSample {
+            interval_ns,
+            delivered_bytes: sample.delivered_bytes,
+            sent_bytes: sample.sent_bytes,
+            resent_bytes: sample.resent_bytes,
+            rtt_ns: if rtt_ns == 0 { sample.rtt_min_ns } else { rtt_ns },
+            rtt_min_ns: sample.rtt_min_ns,
+            demand: if is_busy { Demand::Backlogged } else { Demand::AppLimited },
+        });
+        let RateDecision { rate_bytes_per_s, lanes, mode, congestion } = self.control.decision();
+        tracing::trace!(
+            peer = peer.0,
+            delivered_bytes_per_s = sample.delivered_bytes * 1000 / (interval_ns / 1_000_000).max(1),
+            resent_bytes = sample.resent_bytes,
+            rtt_us = rtt_ns / 1000,
+            rtt_min_us = sample.rtt_min_ns / 1000,
+            rate_bytes_per_s,
+            reason = ?self.control.reason(),
+            "path measured"
+        );
+        self.report_changes((peer, now), rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
+    }
+
+    /// The bottleneck rate in bytes per second, if it was found by saturating the path.
+    fn bottleneck_rate(&self) -> Option<u64> {
+        let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Searching);
+        self.control.decision().rate_bytes_per_s.filter(|_| is_found)
+    }
+
+    fn report_changes(
+        &mut self,
+        (peer, instant): (PeerId, Instant),
+        rate_bytes_per_s: Option<u64>,
+        now: (PathMode, Option<u16>, Reason, Congestion),
+    ) {
+        let before = std::mem::replace(&mut self.reported, now);
+        let active = self.busy(instant);
+        let bottleneck_rate = self.bottleneck_rate().unwrap_or(0);
+        if self.reported_rate.update(bottleneck_rate, instant)
+            || (before.0, before.1, before.3) != (now.0, now.1, now.3)
+        {
+            let ((mode, target, reason, congestion), rtt_min_us) = (now, clamped(self.rtt_min_ns / 1000));
+            let rate = self.reported_rate.bytes_per_s();
+            self.change = Some(PathChange { mode, active, target, reason, congestion, rtt_min_us, rate });
+        }
+        if before.0 != now.0 {
+            tracing::info!(peer = peer.0, mode = ?now.0, "path mode changed");
+        }
+        if before.1 != now.1 {
+            let (active_streams, target_streams) = (active, now.1);
+            tracing::info!(peer = peer.0, active_streams, target_streams, "Stream scaling triggered");
+        }
+        if before.3 != now.3 {
+            tracing::info!(peer = peer.0, congestion = ?now.3, "selected congestion control for the path");
+        }
+        if before.2 != now.2 {
+            tracing::debug!(peer = peer.0, rate_bytes_per_s, reason = ?now.2, "path rate decided");
+        }
+    }
+
+    /// Returns a status report about once a second, while there is data to send.
+    fn status(&mut self, configured: Option<u64>, now: Instant) -> Option<PathStatus> {
+        // Keep the last limit, because lanes that have finished no longer have a share.
+        self.totals.configured = configured.or(self.totals.configured);
+        let elapsed = now.saturating_duration_since(self.totals.since);
+        let is_silent = self.totals.delivered_bytes == 0;
+        if elapsed < if is_silent { SILENCE } else { REPORT_INTERVAL }
+            || is_silent && self.totals.busy_us == 0
+        {
+            return None;
+        }
+        let totals = std::mem::replace(&mut self.totals, ReportTotals::new(now));
+        // Always report that sent data is not being delivered.
+        let is_use = is_silent || totals.was_used();
+        if self.has_reported && !is_use {
+            return None;
+        }
+        self.has_reported |= is_use;
+        let sent = (totals.delivered_bytes + totals.resent_bytes).max(1);
+        let RateDecision { rate_bytes_per_s, mode, .. } = self.control.decision();
+        Some(PathStatus {
+            mode,
+            evidence: Evidence {
+                reason: self.control.reason(),
+                delivered: (totals.delivered_bytes as f64 / elapsed.as_secs_f64()) as u64,
+                peak: self.peak.max().unwrap_or(0),
+                pacing_rate: rate_bytes_per_s,
+                configured: totals.configured,
+                resent_millionths: clamped(totals.resent_bytes * 1_000_000 / sent),
+                busy_us: totals.busy_us,
+                receiver_us: totals.receiver_us,
+                buffer_us: totals.buffer_us,
+                job_limited: totals.job_limited,
+            },
+            rtt_us: clamped(totals.rtt_ns / 1000),
+            rtt_min_us: clamped(totals.rtt_min_ns / 1000),
+            busy: self.busy(now),
+            transitions: clamped(self.control.transitions()),
+        })
+    }
+
+    fn decision(&self, share: &Share) -> PacingDecision {
+        let RateDecision { rate_bytes_per_s, lanes, congestion, .. } = self.control.decision();
+        let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
+        // Share unused by window-limited lanes goes to the others, which get at most twice their equal share.
+        let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
+        let used = 1000 * busy - spare.min(500 * busy);
+        let paced = rate_bytes_per_s.map(|rate| (rate.saturating_mul(1000) / used).max(1));
+        let Rates { sharing, idle } = share.rates;
+        let (sharing, idle) = (sharing.map(with_margin), idle.map(with_margin));
+        let least = |allowed: Option<u64>| paced.into_iter().chain(allowed).min();
+        let peak = rate_bytes_per_s.or(self.backlogged_peak.max());
+        let bdp = |rate: u64| u128::from(rate) * u128::from(self.rtt_min_ns) / 1_000_000_000;
+        // Before any rate is measured, assume one piece per lane.
+        let first = u128::from(lanes.unwrap_or(0)) * u128::from(PIECE_BYTES);
+        let window = peak.map_or(first, bdp);
+        PacingDecision {
+            tcp_rates: Rates { sharing: least(sharing), idle: least(idle) },
+            rdma_rates: Rates { sharing, idle },
+            lanes,
+            congestion,
+            is_long: self.rtt_min_ns >= LONG_RTT_NS,
+            peak_bytes_per_s: peak,
+            bottleneck_bytes_per_s: self.bottleneck_rate(),
+            window_bytes: u64::try_from(window).unwrap_or(u64::MAX),
+            interval_ns: self.control.interval_ns(),
+            status: None,
+            change: None,
+        }
+    }
+}
+
+fn clamped(value: u64) -> u32 {
+    u32::try_from(value).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests;

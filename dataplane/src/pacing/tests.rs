@@ -1,0 +1,247 @@
+//! Tests of the pacing decisions and status reports that follow from measurements.
+use dwcp_abi::ipc::PathLimit;
+use dwcp_engine::BURST_BYTES_PER_S;
+
+use super::*;
+
+const QUIET: Measurement = Measurement {
+    delivered_bytes: 0,
+    sent_bytes: 0,
+    resent_bytes: 0,
+    rtt_ns: 0,
+    rtt_min_ns: 100_000,
+    busy: 0,
+    spare_thousandths: 0,
+    sharing: 0,
+    established: 32,
+    busy_us: 0,
+    receiver_us: 0,
+    buffer_us: 0,
+    job_limited: false,
+};
+
+fn busy(lanes: u16) -> Measurement {
+    Measurement { busy: lanes, sharing: lanes, rtt_ns: 100_000, delivered_bytes: 1 << 20, ..QUIET }
+}
+
+#[test]
+fn workers_share_the_paths_capacity() {
+    let (mut paths, start) = (Paths::default(), Instant::now());
+    let mut rtt_ns = 50_000_000;
+    let (mut decision, mut found) = ([None, None], 0);
+    for round in 1..200u32 {
+        for worker in 0..2 {
+            let measured =
+                Measurement { delivered_bytes: 2_500_000, rtt_ns, rtt_min_ns: 50_000_000, ..busy(2) };
+            let now = start + Duration::from_millis(50) * round;
+            let reported = paths.report(PeerId(1), worker, &measured, &PathLimits::default(), now);
+            found = reported.change.map_or(found, |decided| decided.event(b"b", "bbr").rate_bytes_per_s);
+            decision[usize::from(worker)] = Some(reported);
+        }
+        rtt_ns = if round == 20 { 80_000_000 } else { 52_000_000 };
+    }
+    let decision = decision[0].take().expect("reported");
+    let all = decision.rates(false).of(true).expect("paced") * 4;
+    assert!((80_000_000..126_000_000).contains(&all), "{all} of 100 MB/s");
+    assert_eq!(decision.lanes, Some(16));
+    assert!((60_000_000..170_000_000).contains(&found), "the rate is reported to control: {found}");
+}
+
+#[test]
+fn an_unmeasured_path_has_a_window_of_one_piece_per_lane() {
+    let measured = Measurement { rtt_min_ns: 50_000_000, ..QUIET };
+    let decision = Paths::default().report(PeerId(1), 0, &measured, &PathLimits::default(), Instant::now());
+    assert_eq!((decision.lanes, decision.window_bytes), (Some(16), 16 * u64::from(PIECE_BYTES)));
+}
+
+#[test]
+fn a_rate_limit_is_divided_among_busy_lanes() {
+    let (mut paths, now) = (Paths::default(), Instant::now());
+    let limits = PathLimits { total: Some(8_000_000), ..PathLimits::default() };
+    let idle = paths.report(PeerId(1), 0, &QUIET, &limits, now);
+    assert_eq!(
+        idle.rates(false).of(false),
+        Some(with_margin(BURST_BYTES_PER_S)),
+        "six starting lanes stay within the limit"
+    );
+    let far = Measurement { rtt_min_ns: 50_000_000, ..QUIET };
+    let idle = Paths::default().report(PeerId(1), 0, &far, &limits, now);
+    assert_eq!(
+        idle.rates(false).of(false),
+        Some(with_margin(250_000)),
+        "32 starting lanes stay within the limit"
+    );
+    let first = paths.report(PeerId(2), 0, &busy(4), &limits, now);
+    assert_eq!(
+        first.rates(false).of(true),
+        Some(with_margin(2_000_000)),
+        "idle lanes of other peers take nothing"
+    );
+    paths.report(PeerId(1), 1, &busy(4), &limits, now);
+    let both = paths.report(PeerId(2), 0, &busy(4), &limits, now);
+    assert_eq!(both.rates(false).of(true), Some(with_margin(1_000_000)));
+    let slow = PathLimits { peer: Some(2_000_000), ..limits };
+    assert_eq!(
+        paths.report(PeerId(1), 1, &busy(4), &slow, now).rates(false).of(true),
+        Some(with_margin(500_000))
+    );
+    let rest = paths.report(PeerId(2), 0, &busy(4), &limits, now);
+    assert_eq!(
+        rest.rates(false).of(true),
+        Some(with_margin(1_500_000)),
+        "it gets the slow peer's unused share"
+    );
+    let later = paths.report(PeerId(2), 0, &busy(4), &limits, now + STALE);
+    assert_eq!(later.rates(false).of(true), Some(with_margin(2_000_000)), "lanes that are gone take nothing");
+}
+
+#[test]
+fn tunnels_go_first_and_leave_the_rest_to_bulk() {
+    let (mut paths, now) = (Paths::default(), Instant::now());
+    let limits = PathLimits { total: Some(10_000_000), ..PathLimits::default() };
+    assert_eq!(paths.report_tunnels(PeerId(1), (6_000_000, 2), &limits, now), Some(4_500_000));
+    assert_eq!(
+        paths.report(PeerId(2), 0, &busy(2), &limits, now).rates(false).of(true),
+        Some(with_margin(2_000_000))
+    );
+    paths.report_tunnels(PeerId(1), (20_000_000, 2), &limits, now);
+    assert_eq!(
+        paths.report(PeerId(2), 0, &busy(2), &limits, now).rates(false).of(true),
+        Some(with_margin(500_000))
+    );
+    assert_eq!(paths.report_tunnels(PeerId(1), (1, 2), &PathLimits::default(), now), None);
+}
+
+#[test]
+fn a_binding_rate_limit_is_reported() {
+    // Two MiB arrive in the first second.
+    for (total, limit) in [(2_200_000, PathLimit::Configured), (4_000_000, PathLimit::Short)] {
+        let (mut paths, start) = (Paths::default(), Instant::now());
+        let limits = PathLimits { total: Some(total), ..PathLimits::default() };
+        let mut known = |seconds| {
+            paths.report(PeerId(1), 0, &busy(4), &limits, start + Duration::from_secs(seconds)).status
+        };
+        assert_eq!(known(0), None, "not yet a second");
+        let known = known(1).expect("a second of traffic");
+        let stats = known.to_event(b"b", b"cubic");
+        assert_eq!((stats.limit, stats.configured_bytes_per_s), (limit, total), "{stats:?}");
+        assert_eq!(stats.congestion, b"cubic");
+    }
+}
+
+#[test]
+fn a_decision_reports_only_the_congestion_control_in_use() {
+    let (mode, reason) = (PathMode::Internet, RateController::default().reason());
+    for (congestion, expected) in [(Congestion::Bbr, [1, 0, 0, 0]), (Congestion::Cubic, [0, 2, 0, 0])] {
+        let decided =
+            PathChange { mode, active: 2, target: None, reason, congestion, rtt_min_us: 7, rate: 0 };
+        let reported = |name| decided.event(b"paris", name).congestion;
+        assert_eq!(["bbr", "cubic", "reno", ""].map(reported), expected, "{congestion:?}");
+    }
+}
+
+#[test]
+fn a_changed_rate_is_reported_at_most_once_a_minute() {
+    let start = Instant::now();
+    let mut reported = ReportedRate::new(start);
+    let rates = [(1, 100), (70, 120), (71, 130), (72, 60), (130, 60), (131, 60), (200, 0)];
+    let news = rates.map(|(seconds, rate)| reported.update(rate, start + Duration::from_secs(seconds)));
+    assert_eq!(news, [true, false, true, false, false, true, true]);
+}
+
+/// A JSON parser keeps only the last of two fields with the same name.
+#[test]
+fn no_field_of_the_log_hides_another() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let format = tracing_subscriber::fmt().json().flatten_event(true);
+    let subscriber = format.with_writer(log.reopen().unwrap()).finish();
+    tracing::subscriber::with_default(subscriber, || {
+        let measured = Measurement { rtt_min_ns: 50_000_000, rtt_ns: 50_000_000, ..busy(4) };
+        let (mut paths, start) = (Paths::default(), Instant::now());
+        for now in [start, start + Duration::from_secs(1)] {
+            paths.report(PeerId(1), 0, &measured, &PathLimits::default(), now);
+        }
+    });
+    let output = std::fs::read_to_string(log.path()).unwrap();
+    let scaling = output.lines().find(|line| line.contains("Stream scaling triggered")).expect(&output);
+    assert_eq!(scaling.matches("\"target\":").count(), 1, "{scaling}");
+    assert!(scaling.contains("\"target_streams\":16"), "{scaling}");
+}
+
+#[test]
+fn a_rate_limit_is_reported_from_the_first_measurement() {
+    let (mut paths, start) = (Paths::default(), Instant::now());
+    let limits = PathLimits { total: Some(2_000_000), ..PathLimits::default() };
+    let mut known = |ms, measured: &Measurement| {
+        paths.report(PeerId(1), 0, measured, &limits, start + Duration::from_millis(ms)).status
+    };
+    // The path is idle for a long time, and then sending starts in the middle of an interval.
+    for half in 0..20 {
+        assert_eq!(known(half * 500, &QUIET), None);
+    }
+    let quarter = Measurement { delivered_bytes: 500_000, ..busy(4) };
+    for (ms, measured) in [(10_000, &QUIET), (10_250, &QUIET), (10_500, &quarter), (10_750, &quarter)] {
+        assert_eq!(known(ms, measured), None, "not yet a second");
+    }
+    // The lanes have finished by the time of the report.
+    let reports =
+        known(11_000, &Measurement { delivered_bytes: 500_000, ..QUIET }).expect("a second of traffic");
+    let stats = reports.to_event(b"b", b"cubic");
+    assert_eq!((stats.limit, stats.configured_bytes_per_s), (PathLimit::Configured, 2_000_000));
+}
+
+#[test]
+fn idle_time_after_a_transfer_is_not_reported() {
+    let (mut paths, start) = (Paths::default(), Instant::now());
+    let (fast, slow) = (Measurement { delivered_bytes: 44 << 20, ..busy(4) }, busy(4));
+    // The lanes send a few last frames and go idle.
+    let upkeep = Measurement { delivered_bytes: 14 << 10, ..QUIET };
+    let half_seconds = [fast, fast, fast, upkeep, QUIET, upkeep, QUIET, slow, slow];
+    let reports: Vec<u64> = (0..)
+        .zip(half_seconds)
+        .filter_map(|(at, measured)| {
+            let now = start + Duration::from_millis(500) * at;
+            paths.report(PeerId(1), 0, &measured, &PathLimits::default(), now).status
+        })
+        .map(|known| known.to_event(b"b", b"cubic").delivered_bytes_per_s)
+        .collect();
+    assert_eq!(reports, [132 << 20, 2 << 20]);
+}
+
+#[test]
+fn a_path_that_stops_delivering_is_reported_as_silent() {
+    let (mut paths, start) = (Paths::default(), Instant::now());
+    let mut limit = |half_seconds: u64, measured: &Measurement| {
+        let now = start + Duration::from_millis(500 * half_seconds);
+        let known = paths.report(PeerId(1), 0, measured, &PathLimits::default(), now).status;
+        known.map(|known| known.to_event(b"b", b"cubic").limit)
+    };
+    let flows = Measurement { busy_us: 500_000, ..busy(4) };
+    let stuck = Measurement { delivered_bytes: 0, ..flows };
+    let reports: Vec<PathLimit> = (0..12)
+        .filter_map(|half_second| limit(half_second, if half_second < 4 { &flows } else { &stuck }))
+        .collect();
+    assert!(
+        reports.starts_with(&[PathLimit::Short]) && reports.ends_with(&[PathLimit::Silent]),
+        "{reports:?}"
+    );
+    let idle = Measurement { busy: 0, busy_us: 0, ..stuck };
+    assert!((20..40).all(|half_second| limit(half_second, &idle).is_none()));
+}
+
+/// Otherwise, newly added lanes would take a third of the rate from the lanes that carry the data.
+#[test]
+fn unused_share_of_window_limited_lanes_goes_to_the_others() {
+    let each = |spare_thousandths| {
+        let (mut paths, start) = (Paths::default(), Instant::now());
+        let (rtt_ns, rtt_min_ns) = (50_000_000, 50_000_000);
+        let measured = Measurement { rtt_ns, rtt_min_ns, spare_thousandths, ..busy(6) };
+        let report = |span: u32| {
+            let now = start + Duration::from_nanos(rtt_ns) * span;
+            paths.report(PeerId(1), 0, &measured, &PathLimits::default(), now).rates(false).of(true)
+        };
+        (0..3).map(report).fold(None, |_, latest| latest).expect("a long path is paced")
+    };
+    let alike = each(0);
+    assert_eq!([each(2000) * 100 / alike, each(6000) * 100 / alike], [150, 200]);
+}

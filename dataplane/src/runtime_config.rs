@@ -1,0 +1,464 @@
+//! The runtime configuration from control, and the access checks based on it. It is built from the messages on the
+//! setup socket and replaced as a whole.
+use std::path::Path;
+use std::sync::Arc;
+
+use dwcp_abi::bpf::Class;
+use dwcp_abi::ipc::{Access, Fairness, Links, LogLevel, Transport, strings};
+use dwcp_abi::wire::Code;
+use dwcp_engine::{PathConfig, PathMode};
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+
+use crate::connector::PeerName;
+use crate::identity::Fingerprint;
+use crate::jobs::Refusal;
+use crate::pacing::PathLimits;
+use crate::tree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
+
+/// Peers, exports and settings.
+#[derive(Debug, Clone)]
+pub struct RuntimeConfig {
+    /// Increases with each configuration.
+    pub generation: u64,
+    /// Settings.
+    pub transport: Transport,
+    /// Peers that may connect or be connected to.
+    pub peers: Vec<Peer>,
+    /// Directories that peers may use.
+    pub exports: Vec<Export>,
+    /// Tunnel listeners.
+    pub tunnels: Vec<Tunnel>,
+    /// Targets that peers' tunnels may reach from this node.
+    pub tunnel_allow: Vec<TunnelAllow>,
+    /// The eBPF policy.
+    pub kernel: crate::bpf::Policy,
+    /// The RDMA settings.
+    pub rdma: crate::rdma::RdmaConfig,
+    /// Whether peers may start jobs on this node.
+    pub open: bool,
+}
+
+/// A listener whose connections are forwarded to a peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tunnel {
+    /// `address:port`.
+    pub listen: String,
+    /// The peer.
+    pub peer: PeerName,
+    /// `host:port`, as seen from the peer.
+    pub target: String,
+}
+
+/// A rule that allows a peer's tunnels to reach some targets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelAllow {
+    /// Name of the peer; empty means all peers.
+    pub peer: Vec<u8>,
+    /// The host, exactly as tunnels must specify it; empty means any host.
+    pub host: String,
+    /// The ports.
+    pub ports: std::ops::RangeInclusive<u16>,
+}
+
+/// A peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// Name.
+    pub name: PeerName,
+    /// Its certificate's fingerprint.
+    pub fingerprint: Fingerprint,
+    /// `host:port`; empty if only the peer dials.
+    pub address: String,
+    /// Rate limit for all lanes to the peer together; 0 means unlimited.
+    pub pacing_bytes_per_s: u64,
+    /// Keep a lane open at all times, because the peer may have no address for this node.
+    pub stay_connected: bool,
+}
+
+/// A directory that peers may use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Export {
+    /// Name.
+    pub name: Vec<u8>,
+    /// Absolute path.
+    pub path: Vec<u8>,
+    /// What peers may do.
+    pub access: Access,
+    /// Peers allowed to access it; empty means all peers.
+    pub peers: Vec<Vec<u8>>,
+    /// Whether peers may also set owners and set-user-ID bits, and create devices.
+    pub privileged: bool,
+}
+
+impl Default for RuntimeConfig {
+    fn default() -> Self {
+        let transport = Transport {
+            links: Links::Hybrid,
+            min_streams: 16,
+            initial_streams: 32,
+            max_streams: 256,
+            tcp_streams: 0,
+            scaling_thousandths: 1500,
+            encrypt: true,
+            congestion: 0,
+            send_buffer_size: 0,
+            recv_buffer_size: 0,
+            pacing_bytes_per_s: 0,
+            connect_timeout_ms: 30_000,
+            read_timeout_ms: 60_000,
+            write_timeout_ms: 60_000,
+            codec: 0,
+            codec_level: 0,
+            codec_adaptive: true,
+            codec_ratio_min_thousandths: 1100,
+            deltas: false,
+            delta_portfolio: true,
+            baseline_store_bytes: 0,
+            baseline_chain_max: 10,
+            baseline_interval_s: 300,
+            dictionary_interval_s: 0,
+            fairness: Fairness::Fair,
+            log_level: LogLevel::Info,
+        };
+        Self {
+            generation: 0,
+            transport,
+            peers: Vec::new(),
+            exports: Vec::new(),
+            tunnels: Vec::new(),
+            tunnel_allow: Vec::new(),
+            kernel: crate::bpf::Policy::default(),
+            rdma: crate::rdma::RdmaConfig::disabled(crate::rdma::DISABLED),
+            open: true,
+        }
+    }
+}
+
+impl Export {
+    /// Converts an IPC message.
+    ///
+    /// # Errors
+    /// Fails if its list of peers is malformed.
+    pub fn from_message(message: &dwcp_abi::ipc::Export<'_>) -> Result<Self, dwcp_abi::codec::CodecError> {
+        let peers = strings(message.peers).map(|peer| peer.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?;
+        let (name, path) = (message.name.to_vec(), message.path.to_vec());
+        Ok(Self { name, path, access: message.access, peers, privileged: message.privileged })
+    }
+
+    fn admits(&self, peer: &PeerName, wanted: Access) -> bool {
+        let named = self.peers.is_empty() || self.peers.iter().any(|name| name[..] == peer.0[..]);
+        named && (self.access == wanted || self.access == Access::ReadWrite)
+    }
+
+    /// The part of `path` under this export. `path` is either `/absolute/path` or `name/relative/path`.
+    fn below<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
+        let prefix = if path.starts_with(b"/") { trim_slashes(&self.path) } else { &self.name };
+        let rest = path.strip_prefix(prefix)?;
+        match rest.first() {
+            None => Some(rest),
+            Some(b'/') => Some(&rest[1..]),
+            // `/srv/database` is not below `/srv/data`.
+            Some(_) if prefix.is_empty() => Some(rest),
+            Some(_) => None,
+        }
+    }
+}
+
+impl RuntimeConfig {
+    /// The peer with this name.
+    #[must_use]
+    pub fn peer(&self, name: &PeerName) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.name == *name)
+    }
+
+    /// Whether a lane to the peer is kept open at all times.
+    #[must_use]
+    pub fn stays_connected(&self, name: &PeerName) -> bool {
+        self.peer(name).is_some_and(|peer| peer.stay_connected)
+    }
+
+    /// The lane and rate limits for a peer.
+    #[must_use]
+    pub fn path_limits(&self, name: &PeerName) -> PathLimits {
+        let some = |rate: u64| Some(rate).filter(|&rate| rate > 0);
+        let transport = &self.transport;
+        let (lanes_min, lanes_max) = match transport.tcp_streams.min(transport.max_streams) {
+            0 => (transport.min_streams, transport.max_streams),
+            fixed => (fixed, fixed),
+        };
+        PathLimits {
+            config: PathConfig {
+                mode: match transport.links {
+                    Links::Hybrid => None,
+                    Links::Datacenter => Some(PathMode::Datacenter),
+                    Links::Internet => Some(PathMode::Internet),
+                },
+                lanes_min,
+                lanes_max,
+                scaling_thousandths: transport.scaling_thousandths,
+            },
+            total: some(transport.pacing_bytes_per_s),
+            peer: self.peer(name).and_then(|peer| some(peer.pacing_bytes_per_s)),
+            lane: some(self.kernel.classes[Class::Bulk as usize].flow_bytes_per_s),
+        }
+    }
+
+    /// Checks whether peers may start jobs.
+    ///
+    /// # Errors
+    /// The refusal to send to the peer.
+    pub fn admit_job(&self) -> Result<(), Refusal> {
+        if self.open {
+            return Ok(());
+        }
+        Err((Code::Draining, "the peer is draining or disabled: it accepts no new transfers".to_owned()))
+    }
+
+    /// Resolves the destination of a peer's new job in an export that it may write to. Also returns whether the export
+    /// is privileged.
+    ///
+    /// # Errors
+    /// The refusal to send to the peer.
+    pub fn destination(&self, peer: &PeerName, path: &[u8]) -> Result<(Root, bool), Refusal> {
+        self.admit_job()?;
+        let (export, directory, below) = self.resolve(peer, path, Access::Write)?;
+        Ok((Root::Export { directory, destination: below.to_vec() }, export.privileged))
+    }
+
+    /// Resolves a peer's source in an export that it may read.
+    ///
+    /// # Errors
+    /// The refusal to send to the peer.
+    pub fn source(&self, peer: &PeerName, path: &[u8]) -> Result<Source, Refusal> {
+        let (export, directory, below) = self.resolve(peer, path, Access::Read)?;
+        let base = if export.privileged { Base::PrivilegedExport } else { Base::Export };
+        Ok(Source { base: base(Arc::new(directory)), path: below.to_vec() })
+    }
+
+    /// Checks a peer's access to all `paths`. For each, returns its export's directory and whether the job is
+    /// privileged there.
+    ///
+    /// # Errors
+    /// The refusal to send to the peer.
+    pub fn directories(
+        &self,
+        peer: &PeerName,
+        paths: &[Vec<u8>],
+        access: Access,
+    ) -> Result<Vec<(Vec<u8>, bool)>, Refusal> {
+        let of = |path| {
+            let export = self.covering(peer, path, access)?.0;
+            Ok((export.path.clone(), export.privileged && access == Access::Write))
+        };
+        paths.iter().map(|path| of(path)).collect()
+    }
+
+    /// The name of the most specific export that covers a peer's path, whether or not the peer may use it.
+    #[must_use]
+    pub fn export_name(&self, path: &[u8]) -> Option<&[u8]> {
+        let covering = self.exports.iter().filter_map(|export| Some((export, export.below(path)?)));
+        covering.min_by_key(|(_, below)| below.len()).map(|(export, _)| &export.name[..])
+    }
+
+    /// Whether a peer's tunnels may connect to `host` (without brackets) and `port`.
+    #[must_use]
+    pub fn allows_tunnel(&self, peer: &PeerName, host: &str, port: u16) -> bool {
+        self.tunnel_allow.iter().any(|allow| {
+            (allow.peer.is_empty() || allow.peer[..] == peer.0[..])
+                && (allow.host.is_empty() || allow.host.eq_ignore_ascii_case(host))
+                && allow.ports.contains(&port)
+        })
+    }
+
+    fn resolve<'a>(
+        &self,
+        peer: &PeerName,
+        path: &'a [u8],
+        access: Access,
+    ) -> Result<(&Export, ExportDirectory, &'a [u8]), Refusal> {
+        let (export, below) = self.covering(peer, path, access)?;
+        let (outer, inside) = self.outermost(export);
+        let directory = Path::new(std::ffi::OsStr::new(
+            <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(outer),
+        ));
+        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        let directory = open(directory, flags, Mode::empty())
+            .map_err(|errno| refusal(errno, "open the export's directory at the peer", path))?;
+        let directory = open_inside(directory, inside).map_err(|errno| {
+            let action = "open the nested export's directory at the peer without following symlinks";
+            refusal(errno, action, path)
+        })?;
+        Ok((export, ExportDirectory::new(directory, &export.path), below))
+    }
+
+    /// Splits an export's path into a trusted prefix and the rest. If it is nested in a writable export, a peer may
+    /// have replaced part of the rest with a symlink that leads out of all exports.
+    fn outermost<'a>(&'a self, export: &'a Export) -> (&'a [u8], &'a [u8]) {
+        let written = self.exports.iter().filter(|outer| outer.access != Access::Read);
+        let enclosing = written.filter_map(|outer| Some((&outer.path[..], outer.below(&export.path)?)));
+        enclosing.max_by_key(|(_, inside)| inside.len()).unwrap_or((&export.path, b""))
+    }
+
+    /// Finds the export that covers a path and checks the peer's access. Also returns the path relative to the export.
+    fn covering<'a>(
+        &self,
+        peer: &PeerName,
+        path: &'a [u8],
+        access: Access,
+    ) -> Result<(&Export, &'a [u8]), Refusal> {
+        let shown = String::from_utf8_lossy(path);
+        let covering = self.exports.iter().filter_map(|export| Some((export, export.below(path)?)));
+        // The most specific export decides.
+        let Some((export, below)) = covering.min_by_key(|(_, below)| below.len()) else {
+            let text = format!(
+                "{shown}: no export covers it; create one with `dwcp exports add` on the peer, or specify one as NAME/path"
+            );
+            return Err((Code::Forbidden, text));
+        };
+        if !export.admits(peer, access) {
+            let verb = if access == Access::Read { "read" } else { "write" };
+            let (name, peer) = (String::from_utf8_lossy(&export.name), String::from_utf8_lossy(&peer.0));
+            let text = format!(
+                "{shown}: {peer} may not {verb} the export {name}: see `--access` and `--peer` of `dwcp exports add` \
+                 there"
+            );
+            return Err((Code::Forbidden, text));
+        }
+        Ok((export, below))
+    }
+}
+
+fn trim_slashes(path: &[u8]) -> &[u8] {
+    let end = path.iter().rposition(|&byte| byte != b'/').map_or(0, |last| last + 1);
+    &path[..end]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(exports: &[(&str, &str, Access, &[&str])]) -> RuntimeConfig {
+        let exports = exports.iter().map(|(name, path, access, peers)| Export {
+            name: name.as_bytes().to_vec(),
+            path: path.as_bytes().to_vec(),
+            access: *access,
+            peers: peers.iter().map(|peer| peer.as_bytes().to_vec()).collect(),
+            privileged: false,
+        });
+        RuntimeConfig { exports: exports.collect(), ..RuntimeConfig::default() }
+    }
+
+    fn peer(name: &str) -> PeerName {
+        PeerName(Arc::from(name.as_bytes()))
+    }
+
+    #[test]
+    fn paths_match_by_name_or_by_prefix_at_a_component_boundary() {
+        let plan = plan(&[("tmp", "/tmp/", Access::ReadWrite, &[])]);
+        let below =
+            |path: &'static [u8]| plan.resolve(&peer("b"), path, Access::Write).map(|(_, _, below)| below);
+        assert_eq!(below(b"/tmp/x/y").unwrap(), b"x/y");
+        assert_eq!(below(b"/tmp").unwrap(), b"");
+        assert_eq!(below(b"tmp/x").unwrap(), b"x");
+        assert_eq!(below(b"tmp").unwrap(), b"");
+        assert_eq!(below(b"/tmpfoo/x").unwrap_err().0, Code::Forbidden);
+        assert_eq!(below(b"other/x").unwrap_err().0, Code::Forbidden);
+        assert_eq!(below(b"/etc/passwd").unwrap_err().0, Code::Forbidden);
+    }
+
+    #[test]
+    fn an_unusable_export_reports_the_real_error() {
+        let plan = plan(&[
+            ("gone", "/proc/gone", Access::Write, &[]),
+            ("file", "/proc/version", Access::Write, &[]),
+        ]);
+        let refused = |path: &[u8]| plan.resolve(&peer("b"), path, Access::Write).unwrap_err();
+        assert_eq!(refused(b"gone/x").0, Code::NotFound);
+        let (code, text) = refused(b"file/x");
+        assert!(code == Code::Io && text.starts_with("file/x: cannot open"), "{text}");
+    }
+
+    #[test]
+    fn a_peer_cannot_redirect_a_nested_export() {
+        let root = tempfile::tempdir().unwrap();
+        let outer = root.path().join("in");
+        let inner = outer.join("out");
+        std::fs::create_dir_all(&inner).unwrap();
+        let plan = plan(&[
+            ("in", outer.to_str().unwrap(), Access::Write, &["b"]),
+            ("out", inner.to_str().unwrap(), Access::Read, &[]),
+        ]);
+        let refused = |plan: &RuntimeConfig| plan.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
+        assert_eq!(refused(&plan), None);
+        // A transfer to the outer export could do this.
+        std::fs::remove_dir(&inner).unwrap();
+        std::os::unix::fs::symlink("/", &inner).unwrap();
+        assert_eq!(refused(&plan), Some(Code::Io));
+        let alone = RuntimeConfig { exports: plan.exports[1..].to_vec(), ..plan };
+        assert_eq!(refused(&alone), None, "symlinks outside writable exports are trusted");
+    }
+
+    #[test]
+    fn a_jobs_paths_resolve_to_export_directories() {
+        let plan = plan(&[("in", "/srv/in", Access::Write, &["b"]), ("out", "/srv/out", Access::Read, &[])]);
+        let paths = [b"in/x".to_vec(), b"/srv/in/y".to_vec()];
+        let directories = |peer, access| plan.directories(&peer, &paths, access);
+        let ours = (b"/srv/in".to_vec(), false);
+        assert_eq!(directories(peer("b"), Access::Write).unwrap(), [ours.clone(), ours]);
+        assert_eq!(directories(peer("b"), Access::Read).unwrap_err().0, Code::Forbidden);
+        assert_eq!(directories(peer("c"), Access::Write).unwrap_err().0, Code::Forbidden);
+    }
+
+    #[test]
+    fn a_fixed_lane_count_sets_both_minimum_and_maximum() {
+        let mut plan = RuntimeConfig::default();
+        let mut lanes = |tcp_streams, scaling_thousandths| {
+            plan.transport = Transport { tcp_streams, scaling_thousandths, ..plan.transport };
+            let config = plan.path_limits(&peer("b")).config;
+            (config.lanes_min, config.lanes_max, config.scaling_thousandths)
+        };
+        assert_eq!(lanes(0, 1500), (16, 256, 1500));
+        assert_eq!(lanes(8, 2000), (8, 8, 2000));
+        assert_eq!(lanes(1000, 1000), (256, 256, 1000), "never more than a session may have");
+    }
+
+    #[test]
+    fn tunnels_reach_only_allowed_targets() {
+        let allow =
+            |peer: &str, host: &str, ports| TunnelAllow { peer: peer.into(), host: host.into(), ports };
+        let plan = RuntimeConfig {
+            tunnel_allow: vec![
+                allow("a", "127.0.0.1", 5432..=5433),
+                allow("", "db", 80..=80),
+                allow("root", "", 1..=9),
+            ],
+            ..RuntimeConfig::default()
+        };
+        for (name, host, port, expected) in [
+            ("a", "127.0.0.1", 5432, true),
+            ("a", "127.0.0.1", 5434, false),
+            ("b", "127.0.0.1", 5432, false),
+            ("b", "DB", 80, true),
+            ("b", "db.example", 80, false),
+            ("root", "anything", 9, true),
+            ("root", "anything", 10, false),
+        ] {
+            assert_eq!(plan.allows_tunnel(&peer(name), host, port), expected, "{name} {host}:{port}");
+        }
+        assert!(
+            !RuntimeConfig::default().allows_tunnel(&peer("a"), "127.0.0.1", 22),
+            "the default is to deny"
+        );
+    }
+
+    #[test]
+    fn the_most_specific_export_decides_for_named_peers_only() {
+        let plan = plan(&[("all", "/", Access::Read, &[]), ("in", "/tmp", Access::Write, &["b"])]);
+        assert!(plan.resolve(&peer("b"), b"/tmp/x", Access::Write).is_ok());
+        assert_eq!(plan.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().0, Code::Forbidden);
+        assert_eq!(plan.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().0, Code::Forbidden);
+        assert!(plan.resolve(&peer("c"), b"/usr/lib", Access::Read).is_ok());
+        assert_eq!(plan.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().0, Code::Forbidden);
+    }
+}

@@ -1,0 +1,427 @@
+//! The tunnel thread's event loop. It handles messages, ready sockets, pending targets and each peer, and sleeps in
+//! `epoll_wait`. Nothing in an iteration blocks and every batch is bounded, so no peer can delay another for long.
+mod targets;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use dwcp_engine::{ConnectionKey, Time};
+
+use super::baseline_loader::BaselineLoader;
+use super::compression::Compressor;
+use super::lane::Progress;
+use super::listener::Listener;
+use super::local_socket;
+use super::pacing::Pacer;
+use super::peer::Peer;
+use super::poller::{Poller, Ready, Source};
+use super::stats::Reporter;
+use super::target::Target;
+use super::{Message, TunnelInbox};
+use crate::connector::resolve::Resolver;
+use crate::connector::{ConnectorHandle, DialFailure, DialRequest, PeerName, Purpose, no_address, no_peer};
+use crate::runtime_config::RuntimeConfig;
+use crate::shared::{Inbox, SharedState};
+
+/// The thread's state.
+pub(super) struct EventLoop {
+    inbox: TunnelInbox,
+    connector: ConnectorHandle,
+    node: Arc<SharedState>,
+    config: Arc<RuntimeConfig>,
+    poller: Poller,
+    resolver: Resolver,
+    listeners: BTreeMap<u64, Listener>,
+    targets: HashMap<u64, Target>,
+    /// Names that wait for a free resolver thread.
+    names: Vec<(u64, String)>,
+    peers: HashMap<PeerName, Peer>,
+    requested: Vec<(PeerName, ConnectionKey, Vec<u8>)>,
+    withdrawn: Vec<(PeerName, ConnectionKey)>,
+    pongs: Vec<(u64, u64, String)>,
+    compressor: Compressor,
+    loader: BaselineLoader,
+    scratch: Vec<u8>,
+    reporter: Reporter,
+    pacer: Pacer,
+    start: Instant,
+    next_housekeeping: Instant,
+    /// Whether unused inherited listeners have been closed.
+    has_closed_inherited: bool,
+    is_stopping: bool,
+}
+
+/// The shared state that the event loop lends to a peer.
+pub(super) struct LoopContext<'a> {
+    pub(super) poller: &'a mut Poller,
+    pub(super) listeners: &'a mut BTreeMap<u64, Listener>,
+    pub(super) compressor: &'a mut Compressor,
+    pub(super) loader: &'a BaselineLoader,
+    pub(super) config: &'a RuntimeConfig,
+    pub(super) scratch: &'a mut [u8],
+    /// Newly requested targets.
+    pub(super) requested: &'a mut Vec<(PeerName, ConnectionKey, Vec<u8>)>,
+    /// Connections that ended before their target was connected.
+    pub(super) withdrawn: &'a mut Vec<(PeerName, ConnectionKey)>,
+    /// Ping results: token, RTT in nanoseconds, and error text.
+    pub(super) pongs: &'a mut Vec<(u64, u64, String)>,
+    pub(super) now: Instant,
+    /// `now` on the core's clock.
+    pub(super) time: Time,
+}
+
+impl EventLoop {
+    pub(super) fn new(
+        inbox: TunnelInbox,
+        connector: ConnectorHandle,
+        node: Arc<SharedState>,
+    ) -> io::Result<Self> {
+        let mut poller = Poller::new()?;
+        poller.add(&*inbox.wake, Source::Wake)?;
+        let resolver = Resolver::new(RESOLVERS_MAX, Arc::clone(&inbox.wake));
+        let loader = BaselineLoader::start(Arc::clone(&node), Arc::clone(&inbox.wake))?;
+        let start = Instant::now();
+        Ok(Self {
+            inbox,
+            connector,
+            node,
+            config: Arc::default(),
+            poller,
+            resolver,
+            listeners: BTreeMap::new(),
+            targets: HashMap::new(),
+            names: Vec::new(),
+            peers: HashMap::new(),
+            requested: Vec::new(),
+            withdrawn: Vec::new(),
+            pongs: Vec::new(),
+            compressor: Compressor::new(),
+            loader,
+            scratch: vec![0; SCRATCH_BYTES],
+            reporter: Reporter::new(start),
+            pacer: Pacer::new(start),
+            start,
+            next_housekeeping: start,
+            has_closed_inherited: false,
+            is_stopping: false,
+        })
+    }
+
+    pub(super) fn run(mut self) {
+        let mut ready = Vec::new();
+        let mut progress = Progress::Done;
+        while !self.is_stopping {
+            ready.clear();
+            self.inbox.iterations.fetch_add(1, Ordering::Relaxed);
+            if let Err(error) = self.poller.wait(self.timeout_ms(progress), &mut ready) {
+                // Nothing works without epoll. This exit makes the process restart.
+                return tracing::error!(%error, "epoll failed in the tunnel thread");
+            }
+            for (source, how) in ready.drain(..) {
+                self.take_ready(source, how);
+            }
+            self.take_messages();
+            self.accept();
+            progress = self.work();
+            self.poll_targets();
+            for (token, rtt_ns, text) in self.pongs.drain(..) {
+                self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns, text });
+            }
+            if Instant::now() >= self.next_housekeeping {
+                self.housekeeping();
+            }
+        }
+        self.each_peer(|peer, cx| {
+            peer.leave_unanswered();
+            peer.end("the dataplane is stopping", cx);
+        });
+    }
+
+    fn timeout_ms(&self, progress: Progress) -> u16 {
+        match progress {
+            Progress::More => 0,
+            Progress::Done if self.peers.values().any(Peer::has_delayed_acks) => ACK_DELAY_MS,
+            Progress::Done if self.peers.is_empty() && self.listeners.is_empty() => IDLE_MS,
+            Progress::Done => HOUSEKEEPING_MS,
+        }
+    }
+
+    fn take_ready(&mut self, source: Source, ready: Ready) {
+        match source {
+            Source::Wake => {
+                // Clear the eventfd before draining the messages, so that no wake-up is lost.
+                let _ = self.inbox.wake.read();
+            }
+            Source::Listener(id) => {
+                if let Some(listener) = self.listeners.get_mut(&id) {
+                    listener.handle_ready();
+                }
+            }
+            Source::Target(id) => {
+                if ready.writable {
+                    self.target_is_writable(id);
+                }
+            }
+            Source::Lane(peer, lane) => {
+                if let Some(peer) = self.peers.get_mut(&peer) {
+                    peer.lane_is_ready(lane, ready);
+                }
+            }
+            Source::LocalSocket(peer, key) => {
+                if let Some(peer) = self.peers.get_mut(&peer) {
+                    peer.socket_is_ready(key, ready);
+                }
+            }
+        }
+    }
+
+    fn take_messages(&mut self) {
+        while let Ok(message) = self.inbox.messages.try_recv() {
+            match message {
+                Message::Config(config) => self.apply_config(config),
+                Message::Lane(ready) => {
+                    let (name, fingerprint) = (ready.peer.clone(), ready.fingerprint);
+                    self.with_peer(&name, |peer, cx| peer.lane_up(*ready, cx));
+                    // The connector may have established the lane under an older configuration.
+                    if self.config.peer(&name).is_none_or(|peer| peer.fingerprint != fingerprint) {
+                        self.end_peer(&name);
+                    }
+                }
+                Message::DialFailed(failed) => {
+                    // With `stay_connected`, the dial for job lanes has already logged the failure.
+                    if self.config.stays_connected(&failed.peer) {
+                        tracing::debug!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
+                    } else {
+                        tracing::warn!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
+                        // A peer without tunnel support may still accept transfers.
+                        if failed.failure != DialFailure::Version {
+                            self.report_lanes(&failed.peer);
+                            let (peer, text) = (failed.peer.clone(), failed.reason.as_str().into());
+                            self.node.post(REPORTING_WORKER, Inbox::DialFailed { peer, text });
+                        }
+                    }
+                    self.with_peer(&failed.peer, |peer, cx| {
+                        peer.dial_failed(failed.lanes, failed.reason.clone(), cx);
+                    });
+                }
+                Message::Ping { peer, token } => self.ping(&peer, token),
+                Message::Stop => self.is_stopping = true,
+            }
+        }
+        while let Some((peer, lane, found)) = self.loader.take() {
+            if let Some(peer) = self.peers.get_mut(&peer) {
+                peer.handle_found(lane, found);
+            }
+        }
+    }
+
+    /// Reports a peer's remaining lanes. Control needs them before a dial failure, because a peer is down only if it
+    /// has none.
+    fn report_lanes(&mut self, name: &PeerName) {
+        let Some(stats) = self.peers.get(name).map(Peer::report) else { return };
+        if let Some(report) = self.reporter.report_peer(name, stats) {
+            self.node.post(REPORTING_WORKER, Inbox::Tunnels(Box::new(report)));
+        }
+    }
+
+    fn ping(&mut self, name: &PeerName, token: u64) {
+        let has_lane = self.peers.get(name).is_some_and(Peer::has_lane);
+        let obstacle = match self.config.peer(name) {
+            None => Some(no_peer(name)),
+            Some(peer) => (peer.address.is_empty() && !has_lane).then(|| no_address(name)),
+        };
+        if let Some(text) = obstacle {
+            return self.node.post(REPORTING_WORKER, Inbox::Pong { token, rtt_ns: 0, text });
+        }
+        self.with_peer(name, |peer, cx| peer.ping(token, cx));
+        // Dial immediately if there is no lane.
+        self.next_housekeeping = Instant::now();
+    }
+
+    /// Applies a new configuration, adding and removing listeners and peers. Connections of a removed listener stay
+    /// open.
+    fn apply_config(&mut self, config: Arc<RuntimeConfig>) {
+        let previous = std::mem::replace(&mut self.config, Arc::clone(&config));
+        self.compressor.configure(&config.transport);
+        let (poller, node) = (&mut self.poller, &self.node);
+        self.listeners.retain(|_, listener| {
+            if let Some(tunnel) = config.tunnels.iter().find(|tunnel| tunnel.listen == listener.tunnel.listen)
+            {
+                listener.retarget(tunnel);
+                return true;
+            }
+            if let Some(number) = listener.number() {
+                poller.remove(number);
+                listener.close(&node.listeners);
+            }
+            false
+        });
+        let now = Instant::now();
+        for tunnel in &config.tunnels {
+            if !self.listeners.values().any(|listener| listener.tunnel.listen == tunnel.listen) {
+                self.listeners.insert(self.poller.number(), Listener::new(tunnel.clone(), now));
+            }
+        }
+        // A name may have been assigned to another node.
+        let stays = |name: &PeerName| {
+            let named = |config: &RuntimeConfig| config.peer(name).map(|peer| peer.fingerprint);
+            named(&config).is_some() && named(&config) == named(&previous)
+        };
+        let gone: Vec<PeerName> = self.peers.keys().filter(|name| !stays(name)).cloned().collect();
+        for name in gone {
+            self.end_peer(&name);
+        }
+        // A disabled node has an empty allow list. It refuses new connections, but open ones continue.
+        if config.open || !config.tunnel_allow.is_empty() {
+            self.each_peer(Peer::review_targets);
+        }
+        self.next_housekeeping = now;
+        self.reporter.force_report(now);
+    }
+
+    /// Closes all connections and lanes of a peer that was removed from the configuration.
+    fn end_peer(&mut self, name: &PeerName) {
+        self.with_peer(name, |peer, cx| peer.end("the peer was removed from the configuration", cx));
+        // Send a final report, because a drain waits for the connections that control knows of.
+        self.report_lanes(name);
+        self.peers.remove(name);
+    }
+
+    /// Accepts clients on all listeners.
+    fn accept(&mut self) {
+        let ids: Vec<u64> = self.listeners.keys().copied().collect();
+        for id in ids {
+            for _ in 0..ACCEPTS_PER_ITERATION {
+                let Some(listener) = self.listeners.get_mut(&id) else { break };
+                let Some(stream) = listener.accept() else { break };
+                // If the connection is refused, the client must see a reset and not a clean close.
+                local_socket::reset_on_close(&stream);
+                let (name, target) = (listener.tunnel.peer.clone(), listener.tunnel.target.clone());
+                let begun = if self.config.peer(&name).is_some() {
+                    // Without a lane the client waits for one, even if only the peer can dial.
+                    self.with_peer(&name, |peer, cx| peer.open_connection(stream, id, &target, cx))
+                } else {
+                    Err(no_peer(&name))
+                };
+                if let (Err(why), Some(listener)) = (begun, self.listeners.get_mut(&id)) {
+                    tracing::warn!(
+                        listen = listener.tunnel.listen,
+                        why,
+                        "a tunnelled connection was refused"
+                    );
+                    listener.record_refusal(&why);
+                }
+            }
+        }
+    }
+
+    fn work(&mut self) -> Progress {
+        let mut progress = Progress::Done;
+        self.each_peer(|peer, cx| {
+            if peer.work(cx) == Progress::More {
+                progress = Progress::More;
+            }
+        });
+        progress
+    }
+
+    /// Periodic work: delayed acknowledgements, lane and target timeouts, dials, listener retries and statistics.
+    fn housekeeping(&mut self) {
+        let now = Instant::now();
+        let pause =
+            if self.peers.values().any(Peer::has_delayed_acks) { ACK_DELAY_MS } else { HOUSEKEEPING_MS };
+        self.next_housekeeping = now + Duration::from_millis(u64::from(pause));
+        self.expire_targets(now);
+        for (id, listener) in &mut self.listeners {
+            if listener.is_due(now) {
+                let watch = |socket: &std::net::TcpListener| self.poller.add(socket, Source::Listener(*id));
+                listener.open(now, &self.node.listeners, watch);
+                self.reporter.force_report(now);
+            }
+        }
+        // All listeners of the first configuration have been opened by now.
+        if self.config.generation != 0 && !std::mem::replace(&mut self.has_closed_inherited, true) {
+            self.node.listeners.close_unused();
+        }
+        self.maintain_lanes(now);
+        let context_bytes: usize = self.peers.values().map(Peer::context_bytes).sum();
+        self.inbox.context_bytes.store(context_bytes as u64, Ordering::Relaxed);
+        self.pacer.update(&self.node, &self.config, &mut self.peers, now);
+        let peers = self.peers.iter().map(|(name, peer)| (name.clone(), peer.report()));
+        if let Some(report) = self.reporter.poll(now, self.listeners.values(), peers) {
+            self.node.post(REPORTING_WORKER, Inbox::Tunnels(Box::new(report)));
+        }
+    }
+
+    /// Runs the peers' timers and dials missing lanes.
+    fn maintain_lanes(&mut self, now: Instant) {
+        let config = Arc::clone(&self.config);
+        let wanted = |name: &PeerName| {
+            config.stays_connected(name) || config.tunnels.iter().any(|tunnel| tunnel.peer == *name)
+        };
+        let known: Vec<PeerName> = self.peers.keys().cloned().collect();
+        for peer in config.peers.iter().filter(|peer| !peer.address.is_empty()) {
+            if wanted(&peer.name) && !self.peers.contains_key(&peer.name) {
+                let new = Peer::new(peer.name.clone(), self.poller.number(), now);
+                self.peers.insert(peer.name.clone(), new);
+            }
+            let Some(state) = self.peers.get_mut(&peer.name) else { continue };
+            let lanes = state.lanes_to_dial(wanted(&peer.name), now);
+            let request = DialRequest { peer: peer.name.clone(), lanes, token: 0, purpose: Purpose::Tunnels };
+            if lanes > 0 && self.connector.dial(request).is_err() {
+                let reason = "the connector is busy".to_owned();
+                self.with_peer(&peer.name, |peer, cx| peer.dial_failed(lanes, reason, cx));
+            }
+        }
+        for name in known {
+            let is_wanted = wanted(&name);
+            self.with_peer(&name, |peer, cx| peer.handle_time(is_wanted, cx));
+        }
+    }
+
+    /// Calls `act` with a peer, which is created if necessary, and the shared state.
+    fn with_peer<R>(&mut self, name: &PeerName, act: impl FnOnce(&mut Peer, &mut LoopContext<'_>) -> R) -> R {
+        let (peers, mut cx) = self.split();
+        let new = || Peer::new(name.clone(), cx.poller.number(), cx.now);
+        let peer = peers.entry(name.clone()).or_insert_with(new);
+        act(peer, &mut cx)
+    }
+
+    fn each_peer(&mut self, mut act: impl FnMut(&mut Peer, &mut LoopContext<'_>)) {
+        let (peers, mut cx) = self.split();
+        for peer in peers.values_mut() {
+            act(peer, &mut cx);
+        }
+    }
+
+    fn split(&mut self) -> (&mut HashMap<PeerName, Peer>, LoopContext<'_>) {
+        let now = Instant::now();
+        let cx = LoopContext {
+            poller: &mut self.poller,
+            listeners: &mut self.listeners,
+            compressor: &mut self.compressor,
+            loader: &self.loader,
+            config: &self.config,
+            scratch: &mut self.scratch,
+            requested: &mut self.requested,
+            withdrawn: &mut self.withdrawn,
+            pongs: &mut self.pongs,
+            now,
+            time: now.duration_since(self.start).as_nanos() as u64,
+        };
+        (&mut self.peers, cx)
+    }
+}
+
+/// The worker that forwards reports to control.
+const REPORTING_WORKER: u16 = 0;
+const RESOLVERS_MAX: usize = 4;
+const ACCEPTS_PER_ITERATION: usize = 64;
+const SCRATCH_BYTES: usize = 64 * 1024;
+/// The timer interval while delayed acknowledgements are pending.
+const ACK_DELAY_MS: u16 = 20;
+const HOUSEKEEPING_MS: u16 = 200;
+const IDLE_MS: u16 = 1000;

@@ -1,0 +1,117 @@
+//! Delta encodings beyond plain baseline matching: self-matches in new content, and compressed archives.
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use dwcp_abi::shm::WorkerCounter;
+use tempfile::TempDir;
+
+use crate::data::{assert_same, bytes};
+use crate::node::{CLEAR, Node, Shape, address, pair_over};
+use crate::throttle_proxy::Valve;
+
+const MIB: usize = 1 << 20;
+const FAST: u64 = 100_000_000;
+const SLOW: u64 = 10_000_000;
+
+struct Scene {
+    directory: TempDir,
+    sender: Node,
+    receiver: Node,
+    /// Throttles the first lane.
+    valve: Valve,
+}
+
+impl Scene {
+    /// Two nodes that have transferred `previous`, with this number of lanes and rate in bytes per second.
+    fn new(shape: Shape, (lanes, rate): (u16, u64), previous: &[u8]) -> Self {
+        let listen = address();
+        let valve = Valve::of_some(&listen, u64::MAX, 1);
+        let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &valve.address);
+        for node in [&mut sender, &mut receiver] {
+            node.take_differences();
+            node.transport.pacing_bytes_per_s = rate;
+            (node.transport.initial_streams, node.transport.max_streams) = (lanes, lanes);
+        }
+        sender.know(&[receiver.named("peer", &valve.address)]);
+        receiver.know(&[sender.named("peer", "")]);
+        let mut scene = Self { directory, sender, receiver, valve };
+        scene.send(1, previous);
+        let kept = scene.sender.root.join("state/baselines");
+        let is_kept = |entry: std::io::Result<fs::DirEntry>| entry.unwrap().file_name() != "copy";
+        scene.sender.until("it is kept", |_| fs::read_dir(&kept).unwrap().any(is_kept));
+        scene
+    }
+
+    /// Sends the content and returns the bytes on the wire.
+    fn send(&mut self, job: u64, content: &[u8]) -> usize {
+        let source = self.directory.path().join("source");
+        fs::create_dir_all(&source).unwrap();
+        fs::write(source.join("file"), content).unwrap();
+        self.sender.send(job, &[&source], "data/");
+        let end = self.sender.end_of(job);
+        end.assert_done();
+        assert_same(&source, &self.receiver.export().join("source"));
+        end.counts.bytes_wire as usize
+    }
+}
+
+/// Appends 2 MiB of new data, and five copies of it with the records reordered.
+fn with_repeats(previous: &[u8]) -> Vec<u8> {
+    let new = bytes(2 * MIB, 7);
+    let turned = |step: usize| {
+        let records: Vec<&[u8]> = new.chunks(4096).collect();
+        records
+            .chunks(step)
+            .flat_map(|group| group.iter().rev())
+            .flat_map(|record| record.iter().copied())
+            .collect()
+    };
+    [vec![previous.to_vec(), new.clone()], [2, 3, 5, 7, 11].map(turned).to_vec()].concat().concat()
+}
+
+#[test]
+fn new_content_that_repeats_itself_is_sent_once() {
+    for shape in [CLEAR, Shape { encrypt: true, ..CLEAR }] {
+        let previous = bytes(4 * MIB, 1);
+        // Use one lane. With several, some chunks are sent before the ones that they repeat, and go in full.
+        let wire = Scene::new(shape, (1, FAST), &previous).send(2, &with_repeats(&previous));
+        assert!(wire < 2 * MIB + MIB / 4, "{wire}");
+    }
+}
+
+#[test]
+fn workers_wait_for_what_others_write() {
+    let previous = bytes(4 * MIB, 1);
+    let mut scene = Scene::new(Shape { workers: 2, ..CLEAR }, (8, FAST), &previous);
+    scene.send(2, &with_repeats(&previous));
+    assert_eq!(scene.receiver.counter(WorkerCounter::ProtocolErrors), 0);
+}
+
+#[test]
+fn stalled_lane_does_not_block_dependent_chunks() {
+    let previous = bytes(4 * MIB, 1);
+    let mut scene = Scene::new(CLEAR, (8, FAST), &previous);
+    scene.valve.allow(100_000);
+    scene.send(2, &with_repeats(&previous));
+    assert_eq!(scene.sender.counter(WorkerCounter::ProtocolErrors), 0);
+}
+
+/// A gzipped dump with this first line.
+fn gzipped(directory: &Path, first: &str) -> Vec<u8> {
+    let row =
+        |number: u64| format!("{number}\tcustomer {:x}\t{}\n", number.wrapping_mul(0x9e37_79b9), number % 97);
+    let path = directory.join("dump");
+    fs::write(&path, [first.to_owned()].into_iter().chain((0..150_000).map(row)).collect::<String>())
+        .unwrap();
+    Command::new("gzip").arg("-nc").arg(&path).output().expect("Debian has gzip").stdout
+}
+
+#[test]
+fn archives_are_decompressed_only_on_slow_paths() {
+    let space = tempfile::tempdir().unwrap();
+    let [previous, next] =
+        ["-- Monday\n", "-- Wednesday, in the morning\n"].map(|first| gzipped(space.path(), first));
+    let [slow, fast] = [SLOW, FAST].map(|rate| Scene::new(CLEAR, (8, rate), &previous).send(2, &next));
+    assert!(slow < next.len() / 10 && fast > next.len() / 2, "{slow} and {fast} of {}", next.len());
+}
