@@ -15,6 +15,21 @@ pub(crate) fn root() -> PathBuf {
     here.parent().unwrap_or(here).to_path_buf()
 }
 
+/// The path of this program, for starting it again.
+///
+/// A workspace build replaces the file while it runs, because the workspace enables more features of its dependencies.
+/// The kernel then appends " (deleted)" to the path (proc_pid_exe(5)).
+///
+/// # Errors
+/// `/proc` is not mounted.
+pub(crate) fn own_path() -> std::io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    Ok(path
+        .to_str()
+        .and_then(|text| text.strip_suffix(" (deleted)"))
+        .map_or_else(|| path.clone(), PathBuf::from))
+}
+
 /// Cargo's output directory.
 pub(crate) fn target() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {

@@ -27,7 +27,7 @@ impl Janitor {
     /// # Errors
     /// It cannot be started.
     pub(super) fn start() -> Result<Self> {
-        let program = std::env::current_exe().context("find the program itself")?;
+        let program = shell::own_path().context("find the program itself")?;
         let mut command = Command::new(program);
         command.args(["demo", ARGUMENT]).process_group(0).stdin(Stdio::piped());
         let mut child = command.spawn().context("start the cleanup process")?;

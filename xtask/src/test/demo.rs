@@ -63,7 +63,7 @@ struct Demo {
 impl Demo {
     /// With the programs that the tests have built.
     fn start(option: &str) -> Result<Self> {
-        let program = std::env::current_exe().context("find the program itself")?;
+        let program = shell::own_path().context("find the program itself")?;
         // Background jobs may ignore SIGINT, and the demo would inherit that.
         let mut demo = shell::command("env");
         demo.arg("--default-signal=INT").arg(program).args(["demo", option, "--data"]);

@@ -22,7 +22,7 @@ impl Run {
     /// # Errors
     /// The file cannot be written, or this program cannot be started.
     pub(super) fn begin(words: &[&str], log: &str) -> Result<Self> {
-        Self::with(Command::new(std::env::current_exe().context("this program")?), words, log)
+        Self::with(Command::new(shell::own_path().context("this program")?), words, log)
     }
 
     /// The same at a low priority, so that tests with timeouts do not wait for a compiler. Waiting for the run restores
@@ -34,7 +34,7 @@ impl Run {
         // Only root can leave SCHED_IDLE again (sched(7)), so other users get a moderate nice value.
         let wrapper = if shell::is_root() { ["chrt", "--idle", "0"] } else { ["nice", "-n", "5"] };
         let mut command = Command::new(wrapper[0]);
-        command.args(&wrapper[1..]).arg(std::env::current_exe().context("this program")?);
+        command.args(&wrapper[1..]).arg(shell::own_path().context("this program")?);
         Self::with(command, words, log)
     }
 
