@@ -1,6 +1,6 @@
 //! The connector when the process runs out of descriptors. The test has its own binary because the limit is
 //! process-wide.
-#[expect(dead_code, reason = "shared with the other tests of the door")]
+#[expect(dead_code, reason = "shared with the other connector tests")]
 mod connector_support;
 
 use std::io::Write as _;
