@@ -48,7 +48,7 @@ compression:
   dictionary_update_interval: 24h # how often to try to train a better dictionary
 
 monitoring:
-  # prometheus_enabled: true by default
+  # prometheus_enabled: on by default
   metrics_port: 9090 # 0: serve metrics only on api.listen
   metrics_path: /metrics
   log_level: info # trace, debug, info, warn, error

@@ -224,7 +224,7 @@ fn a_node_that_does_not_reach_the_address_of_a_member_is_not_admitted() {
     let (status, problem) = Node::new(2).ask("POST", MEMBERS, &request);
     let detail = problem["detail"].as_str().unwrap_or_default();
     assert_eq!(status, 422, "{problem}");
-    assert!(detail.contains("127.0.0.1:1,") && detail.contains("--address"), "{problem}");
+    assert!(detail.contains("127.0.0.1:1:") && detail.contains("--address"), "{problem}");
     nodes[0].put("alone", "yes").expect("it is the only member");
 }
 

@@ -11,6 +11,7 @@ pub(super) enum Library {
     /// Uses AES on 256-bit vectors, but no wider.
     Ring,
     /// Uses AES on 512-bit vectors, or else no vector AES at all.
+    #[cfg_attr(not(any(test, target_arch = "x86_64")), expect(dead_code, reason = "only chosen on x86-64"))]
     AwsLc,
 }
 

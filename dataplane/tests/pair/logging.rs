@@ -43,7 +43,8 @@ fn log_level_follows_the_configuration() {
     process.wait().unwrap();
     let mentioned = |generation: u64| {
         let part = format!("\"generation\":{generation},");
-        log.lines().any(|line| line.contains("\"message\":\"plan\"") && line.contains(&part))
+        log.lines()
+            .any(|line| line.contains("\"message\":\"applying configuration\"") && line.contains(&part))
     };
     assert_eq!([1, 2, 3, 4].map(mentioned), [true, false, true, false], "{log}");
 }
