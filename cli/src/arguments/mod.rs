@@ -292,8 +292,8 @@ First steps:
   dwcp fetch berlin:EXPORT/FILE .   fetch a file from that directory
 
 Exit codes:
-  0 done   1 failed   2 usage error   3 cannot reach the daemon   4 timed out   5 refused now
-  6 some entries failed   7 not permitted   78 invalid configuration   130 Ctrl-C   143 SIGTERM
+  0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
+  6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 #[cfg(test)]
