@@ -31,7 +31,7 @@ classes: {bulk: {flow_rate: 100Mbps}}
 #[test]
 fn the_package_is_installed_run_upgraded_and_purged() {
     let Some(package) = std::env::var_os("DWCP_TEST_PACKAGE") else {
-        println!("skipped: it wants a system of its own; `cargo xtask test` boots one");
+        println!("skipped: it wants a system of its own; `cargo xtask test --full` boots one");
         return;
     };
     let package = package.to_str().unwrap();

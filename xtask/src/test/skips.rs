@@ -34,11 +34,14 @@ pub(super) fn reject_unexpected(tally: &mut Tally) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test::tally::Skip;
 
     #[test]
     fn only_listed_reasons_stay_skips() {
-        let mut tally = Tally::skipped("this kernel has no fq: unknown qdisc");
-        tally.add(Tally::skipped("promtool is not installed"));
+        // Not `Tally::skipped`, whose output would make this test count as skipped.
+        let skips = ["this kernel has no fq: unknown qdisc", "promtool is not installed"]
+            .map(|reason| Skip { test: String::new(), reason: reason.to_owned() });
+        let mut tally = Tally { skipped: 2, skips: skips.to_vec(), ..Tally::default() };
         reject_unexpected(&mut tally);
         assert_eq!((tally.skipped, tally.failed), (1, 1));
         assert_eq!(tally.failures, ["unexpected skip: promtool is not installed"]);
