@@ -3,10 +3,11 @@ use crate::{File, holds};
 
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
-    ("cli", &["api", "config", "hde", "log", "sys"]),
-    ("control", &["abi", "api", "config", "consensus", "crdt", "log", "policy", "sys"]),
+    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "sys"]),
+    ("control", &["abi", "api", "config", "consensus", "crdt", "hde", "learn", "log", "policy", "sys"]),
     ("dataplane", &["abi", "engine", "hde", "log", "sys"]),
     ("ebpf", &["abi"]),
+    ("train", &["abi", "evaluate", "hde", "learn"]),
     ("xtask", &[]),
     ("tests", ALL),
     ("benches", ALL),
@@ -20,7 +21,9 @@ const MAP: &[(&str, &[&str])] = &[
     // Its tests depend on it with the feature that injects bugs.
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
+    ("crates/evaluate", &["abi", "hde", "learn"]),
     ("crates/hde", &["abi"]),
+    ("crates/learn", &["abi", "hde"]),
     ("crates/log", &[]),
     ("crates/policy", &[]),
     ("crates/sys", &["abi"]),

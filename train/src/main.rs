@@ -1,0 +1,3 @@
+//! `dwcp-train`: trains the models that the daemons run.
+
+fn main() {}
