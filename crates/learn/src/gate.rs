@@ -1,0 +1,280 @@
+//! The gate decides whether a component's model or its heuristic acts.
+//!
+//! The component scores both on the same decisions and passes the two losses to [`Gate::record`]. In `auto` mode, the
+//! model acts only while it is measurably better on this node. In every mode the component itself uses the heuristic for
+//! a single decision that the model cannot make, and counts the [`Fallback`].
+use std::{collections::VecDeque, time::Duration};
+
+/// The number of scored decisions that promotion needs, and over which demotion is judged.
+pub const SCORED_MIN: usize = 100;
+/// How long the gate waits after a demotion before it promotes again.
+pub const HOLD: Duration = Duration::from_secs(3600);
+
+const WINDOW: usize = 1000;
+/// Consecutive decisions are correlated, so the test uses the means of this many batches (the batch means method).
+const BATCHES: usize = 10;
+/// The one-sided 99.9 % quantile of Student's t with `BATCHES - 1` degrees of freedom. The level is strict because the
+/// test is repeated for every batch.
+const T_CRITICAL: f64 = 4.297;
+
+/// The operator's setting for one component.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Mode {
+    /// The model does not run.
+    Heuristic,
+    /// Both are scored, and the heuristic acts.
+    Shadow,
+    /// The model acts.
+    Learned,
+    /// `Shadow` until the model is better with confidence, then `Learned` until it is worse.
+    #[default]
+    Auto,
+}
+
+impl Mode {
+    /// All modes.
+    pub const ALL: [Self; 4] = [Self::Heuristic, Self::Shadow, Self::Learned, Self::Auto];
+
+    /// The name in settings, metrics and the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Heuristic => "heuristic",
+            Self::Shadow => "shadow",
+            Self::Learned => "learned",
+            Self::Auto => "auto",
+        }
+    }
+}
+
+/// The rule that makes a decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// The fixed rule.
+    Heuristic,
+    /// The model.
+    Model,
+}
+
+impl Source {
+    /// The name in metrics and the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Heuristic => "heuristic",
+            Self::Model => "model",
+        }
+    }
+}
+
+/// The reason why the heuristic made a decision in the model's place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    /// No valid model is loaded.
+    Missing,
+    /// The model's output was NaN or infinite.
+    NotFinite,
+    /// An input was outside the model's training range.
+    OutOfRange,
+    /// The model exceeded its time limit.
+    Overrun,
+}
+
+impl Fallback {
+    /// All reasons, in the order of their discriminants.
+    pub const ALL: [Self; 4] = [Self::Missing, Self::NotFinite, Self::OutOfRange, Self::Overrun];
+
+    /// The name in metrics and the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Missing => "missing",
+            Self::NotFinite => "not_finite",
+            Self::OutOfRange => "out_of_range",
+            Self::Overrun => "overrun",
+        }
+    }
+}
+
+/// The losses of both rules on one decision. They are not negative, and lower is better.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Losses {
+    /// The heuristic's loss.
+    pub heuristic: f64,
+    /// The model's loss.
+    pub model: f64,
+}
+
+impl Losses {
+    fn gain(&self) -> f64 {
+        self.heuristic - self.model
+    }
+}
+
+/// A change of the acting rule in `auto` mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    /// The model is better with confidence, and now acts.
+    Promoted,
+    /// The model was worse over the last [`SCORED_MIN`] decisions.
+    DemotedForLoss,
+    /// The inputs drifted.
+    DemotedForDrift,
+}
+
+/// The state of one component's gate.
+#[derive(Debug, Clone, Default)]
+pub struct Gate {
+    mode: Mode,
+    is_promoted: bool,
+    held_until: Duration,
+    recent: VecDeque<Losses>,
+    scored: u64,
+}
+
+impl Gate {
+    /// A gate without evidence.
+    pub fn new(mode: Mode) -> Self {
+        Self { mode, ..Self::default() }
+    }
+
+    /// The operator's setting.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// Changes the setting and keeps the evidence.
+    pub fn set_mode(&mut self, mode: Mode) {
+        self.is_promoted &= mode == self.mode;
+        self.mode = mode;
+    }
+
+    /// The rule that acts, provided that a model is loaded.
+    pub fn source(&self) -> Source {
+        match self.mode {
+            Mode::Learned => Source::Model,
+            Mode::Auto if self.is_promoted => Source::Model,
+            Mode::Heuristic | Mode::Shadow | Mode::Auto => Source::Heuristic,
+        }
+    }
+
+    /// The number of decisions that were scored.
+    pub fn scored(&self) -> u64 {
+        self.scored
+    }
+
+    /// The share of the heuristic's loss that the model saved recently. `None` before [`SCORED_MIN`] decisions.
+    pub fn gain(&self) -> Option<f64> {
+        if self.recent.len() < SCORED_MIN {
+            return None;
+        }
+        let heuristic: f64 = self.recent.iter().map(|losses| losses.heuristic).sum();
+        let gain: f64 = self.recent.iter().map(Losses::gain).sum();
+        Some(if gain == 0.0 { 0.0 } else { (gain / heuristic).max(-1.0) })
+    }
+
+    /// Records one paired decision at the monotonic time `now`. A pair that is not finite is ignored.
+    pub fn record(&mut self, now: Duration, losses: Losses) -> Option<Change> {
+        if !(losses.heuristic.is_finite() && losses.model.is_finite()) {
+            return None;
+        }
+        if self.recent.len() == WINDOW {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(losses);
+        self.scored += 1;
+        if self.mode != Mode::Auto || self.recent.len() < SCORED_MIN || !self.scored.is_multiple_of(10) {
+            return None;
+        }
+        let is_losing = self.recent.iter().rev().take(SCORED_MIN).map(Losses::gain).sum::<f64>() < 0.0;
+        if self.is_promoted && is_losing {
+            self.demote(now);
+            return Some(Change::DemotedForLoss);
+        }
+        if !self.is_promoted && !is_losing && now >= self.held_until && self.is_better_with_confidence() {
+            self.is_promoted = true;
+            return Some(Change::Promoted);
+        }
+        None
+    }
+
+    /// Reports that the inputs have drifted, so that the evidence for a promoted model no longer holds.
+    pub fn record_drift(&mut self, now: Duration) -> Option<Change> {
+        self.is_promoted.then(|| {
+            self.demote(now);
+            Change::DemotedForDrift
+        })
+    }
+
+    fn demote(&mut self, now: Duration) {
+        self.is_promoted = false;
+        self.held_until = now.saturating_add(HOLD);
+        self.recent.clear();
+    }
+
+    fn is_better_with_confidence(&self) -> bool {
+        let batch_length = self.recent.len() / BATCHES;
+        let mut means = [0.0; BATCHES];
+        for (index, losses) in self.recent.iter().rev().take(batch_length * BATCHES).enumerate() {
+            means[index / batch_length] += losses.gain() / batch_length as f64;
+        }
+        let count = BATCHES as f64;
+        let mean = means.iter().sum::<f64>() / count;
+        let variance = means.iter().map(|batch| (batch - mean).powi(2)).sum::<f64>() / (count - 1.0);
+        mean > T_CRITICAL * (variance / count).sqrt()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+    use super::*;
+
+    /// Records `count` noisy decisions on which the model's mean loss is `ratio` times the heuristic's.
+    fn feed(gate: &mut Gate, now: Duration, count: usize, ratio: f64, seed: u64) -> Vec<Change> {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut noisy =
+            || Losses { heuristic: rng.random_range(0.5..1.5), model: ratio * rng.random_range(0.5..1.5) };
+        (0..count).filter_map(|_| gate.record(now, noisy())).collect()
+    }
+
+    #[test]
+    fn auto_promotes_a_better_model_only_after_enough_evidence() {
+        let mut gate = Gate::new(Mode::Auto);
+        assert_eq!(feed(&mut gate, Duration::ZERO, SCORED_MIN - 1, 0.5, 1), []);
+        assert_eq!((gate.source(), gate.gain()), (Source::Heuristic, None));
+        assert_eq!(feed(&mut gate, Duration::ZERO, 50, 0.5, 2), [Change::Promoted]);
+        assert_eq!(gate.source(), Source::Model);
+        assert!((0.4..0.6).contains(&gate.gain().unwrap()));
+    }
+
+    #[test]
+    fn auto_rarely_promotes_an_equal_model() {
+        let is_promoted =
+            |&seed: &u64| !feed(&mut Gate::new(Mode::Auto), Duration::ZERO, 500, 1.0, seed).is_empty();
+        let promoted = (0..100).filter(is_promoted).count();
+        assert!(promoted <= 5, "{promoted} of 100");
+    }
+
+    #[test]
+    fn a_demoted_model_waits_an_hour() {
+        let mut gate = Gate::new(Mode::Auto);
+        feed(&mut gate, Duration::ZERO, 200, 0.5, 1);
+        assert_eq!(feed(&mut gate, Duration::ZERO, 100, 2.0, 2), [Change::DemotedForLoss]);
+        assert_eq!(feed(&mut gate, HOLD / 2, WINDOW, 0.5, 3), []);
+        assert_eq!(feed(&mut gate, HOLD, 10, 0.5, 4), [Change::Promoted]);
+        assert_eq!(gate.record_drift(HOLD), Some(Change::DemotedForDrift));
+        assert_eq!(gate.source(), Source::Heuristic);
+    }
+
+    #[test]
+    fn fixed_modes_ignore_the_evidence() {
+        for (mode, ratio, source) in [
+            (Mode::Heuristic, 0.5, Source::Heuristic),
+            (Mode::Shadow, 0.5, Source::Heuristic),
+            (Mode::Learned, 2.0, Source::Model),
+        ] {
+            let mut gate = Gate::new(mode);
+            assert_eq!(feed(&mut gate, Duration::ZERO, 300, ratio, 1), []);
+            assert_eq!(gate.source(), source);
+        }
+    }
+}
