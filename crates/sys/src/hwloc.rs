@@ -12,8 +12,8 @@ pub(crate) enum HwlocError {
     /// The library failed.
     #[error("libhwloc: {0}")]
     Library(String),
-    /// The library knows none of the cores that this process may use.
-    #[error("libhwloc knows none of this process's cores")]
+    /// The library reports none of the cores that this process may use.
+    #[error("libhwloc reports none of this process's cores")]
     Empty,
 }
 

@@ -1,7 +1,7 @@
 //! Safe wrappers for the kernel interfaces that the daemons need and the standard library lacks.
 //!
 //! Apart from the eBPF programs and `abi::bpf`, this is the only crate that may contain `unsafe`. It provides
-//! mechanisms, not policy. The node's identity and certificate pinning ([`pinned`]) are also here, because both daemons
+//! mechanisms, not policy. The node's identity and certificate pinning ([`cert_pinning`]) are also here, because both daemons
 //! use them and the key file is protected by file permissions.
 
 pub mod buffers;
@@ -12,6 +12,7 @@ pub mod dir_lock;
 pub mod doorbell;
 pub mod encrypted_file;
 pub mod fd_passing;
+pub mod fs;
 #[cfg(feature = "hwloc")]
 mod hwloc;
 pub mod identity;
@@ -19,7 +20,6 @@ pub mod io_calibration;
 pub mod ipc;
 pub mod lease;
 mod netlink;
-pub mod openat2;
 pub mod proactor;
 pub mod process;
 pub mod qdisc;

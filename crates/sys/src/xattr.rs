@@ -1,20 +1,18 @@
-//! Extended attributes of open files (xattr(7)), which nix does not wrap. POSIX ACLs are stored as two such attributes.
-//! Used by the dataplane's tree transfers and by `dwcp doctor`.
-#![expect(unsafe_code, reason = "system calls that nix does not wrap")]
+//! Extended attributes of open files (xattr(7)), with the error type that the rest of this crate uses. POSIX ACLs are
+//! stored as two such attributes. Used by the dataplane's tree transfers and by `dwcp doctor`.
 use std::ffi::CStr;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 
 use nix::errno::Errno;
 use nix::sys::statfs::fstatfs;
+use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr, ioctl_getflags};
 
 /// Lists the NUL-terminated names of all attributes that this process may see (flistxattr(2)).
 ///
 /// # Errors
 /// The system's error; `ERANGE` if the names do not fit in `buffer`.
 pub fn list(file: impl AsFd, buffer: &mut [u8]) -> Result<&[u8], Errno> {
-    let (descriptor, length) = (file.as_fd().as_raw_fd(), buffer.len());
-    // SAFETY: `buffer` is writable for `length` bytes during the call, and `file` keeps the descriptor open.
-    let result = unsafe { libc::flistxattr(descriptor, buffer.as_mut_ptr().cast(), length) };
+    let result = flistxattr(file, &mut *buffer);
     filled(result, buffer)
 }
 
@@ -23,10 +21,7 @@ pub fn list(file: impl AsFd, buffer: &mut [u8]) -> Result<&[u8], Errno> {
 /// # Errors
 /// The system's error; `ENODATA` if the attribute does not exist, `ERANGE` if it does not fit in `buffer`.
 pub fn value<'a>(file: impl AsFd, name: &CStr, buffer: &'a mut [u8]) -> Result<&'a [u8], Errno> {
-    let (descriptor, length) = (file.as_fd().as_raw_fd(), buffer.len());
-    // SAFETY: `name` is NUL-terminated, `buffer` is writable for `length` bytes during the call, and `file` keeps the
-    // descriptor open.
-    let result = unsafe { libc::fgetxattr(descriptor, name.as_ptr(), buffer.as_mut_ptr().cast(), length) };
+    let result = fgetxattr(file, name, &mut *buffer);
     filled(result, buffer)
 }
 
@@ -35,11 +30,7 @@ pub fn value<'a>(file: impl AsFd, name: &CStr, buffer: &'a mut [u8]) -> Result<&
 /// # Errors
 /// The system's error; `EOPNOTSUPP` if the file system does not support this kind of attribute.
 pub fn set(file: impl AsFd, name: &CStr, value: &[u8]) -> Result<(), Errno> {
-    let descriptor = file.as_fd().as_raw_fd();
-    // SAFETY: `name` ends with a NUL, `value` is readable for its length during the call, and the descriptor is open as
-    // long as `file` is.
-    let result = unsafe { libc::fsetxattr(descriptor, name.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
-    Errno::result(result).map(drop)
+    fsetxattr(file, name, value, XattrFlags::empty()).map_err(errno)
 }
 
 /// Removes an attribute (fremovexattr(2)).
@@ -47,10 +38,7 @@ pub fn set(file: impl AsFd, name: &CStr, value: &[u8]) -> Result<(), Errno> {
 /// # Errors
 /// The system's error; `ENODATA` if the attribute does not exist.
 pub fn remove(file: impl AsFd, name: &CStr) -> Result<(), Errno> {
-    let descriptor = file.as_fd().as_raw_fd();
-    // SAFETY: `name` ends with a NUL, and the descriptor is open as long as `file` is.
-    let result = unsafe { libc::fremovexattr(descriptor, name.as_ptr()) };
-    Errno::result(result).map(drop)
+    fremovexattr(file, name).map_err(errno)
 }
 
 /// Whether a directory is case-insensitive, judging by its file system type and its inode flags (ioctl_iflags(2)).
@@ -59,11 +47,7 @@ pub fn folds_case(directory: impl AsFd) -> bool {
     if fstatfs(&directory).is_ok_and(|system| CASELESS.contains(&system.filesystem_type().0)) {
         return true;
     }
-    let mut flags: libc::c_long = 0;
-    // SAFETY: the kernel writes an int into `flags`, which is at least as long and lives through the call; the
-    // descriptor is open as long as `directory` is.
-    let result = unsafe { libc::ioctl(directory.as_fd().as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) };
-    result == 0 && flags & FS_CASEFOLD_FL != 0
+    ioctl_getflags(directory).is_ok_and(|flags| flags.bits() & FS_CASEFOLD_FL != 0)
 }
 
 /// Magic numbers of vfat, exfat, both NTFS drivers, HFS+ and both SMB versions, from include/uapi/linux/magic.h and the
@@ -71,12 +55,15 @@ pub fn folds_case(directory: impl AsFd) -> bool {
 const CASELESS: [libc::__fsword_t; 7] =
     [0x4d44, 0x2011_bab0, 0x5346_544e, 0x7366_746e, 0x482b, 0xff53_4d42, 0xfe53_4d42];
 /// include/uapi/linux/fs.h.
-const FS_CASEFOLD_FL: libc::c_long = 0x4000_0000;
+const FS_CASEFOLD_FL: u32 = 0x4000_0000;
 
 /// The part of `buffer` that a call filled. With an empty buffer the call only returns a size, so the result is empty.
-fn filled(result: isize, buffer: &mut [u8]) -> Result<&[u8], Errno> {
-    let length = usize::try_from(Errno::result(result)?).unwrap_or(0);
-    Ok(buffer.get(..length).unwrap_or_default())
+fn filled(result: rustix::io::Result<usize>, buffer: &[u8]) -> Result<&[u8], Errno> {
+    Ok(buffer.get(..result.map_err(errno)?).unwrap_or_default())
+}
+
+fn errno(error: rustix::io::Errno) -> Errno {
+    Errno::from_raw(error.raw_os_error())
 }
 
 #[cfg(test)]

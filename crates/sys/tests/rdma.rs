@@ -42,7 +42,7 @@ struct Side {
 }
 
 impl Side {
-    fn new((line, pair): (TcpStream, QueuePair)) -> Self {
+    fn new(line: TcpStream, pair: QueuePair) -> Self {
         let options = Options { large_count: 4, large_bytes: LARGE, small_count: 0, ..Options::default() };
         let mut proactor = Proactor::open(&options).unwrap();
         let handle = proactor.add_pair(line.into(), pair).unwrap();
@@ -70,7 +70,7 @@ impl Side {
         self.wait().result
     }
 
-    fn trouble(&self) -> &str {
+    fn last_error(&self) -> &str {
         self.proactor.pair_error(self.handle).unwrap_or("none")
     }
 }
@@ -87,9 +87,9 @@ fn talk(side: &mut Side, turn: bool) {
             for (at, place) in side.proactor.bytes_mut(span(length)).iter_mut().enumerate() {
                 *place = byte(at);
             }
-            assert_eq!(side.send(length), Ok(length), "{}", side.trouble());
+            assert_eq!(side.send(length), Ok(length), "{}", side.last_error());
         } else {
-            assert_eq!(side.receive(length), Ok(length), "{}", side.trouble());
+            assert_eq!(side.receive(length), Ok(length), "{}", side.last_error());
             let wrong =
                 side.proactor.bytes(span(length)).iter().enumerate().find(|&(at, &got)| got != byte(at));
             assert_eq!(wrong, None, "round {round} of {length} bytes");
@@ -101,22 +101,22 @@ fn talk(side: &mut Side, turn: bool) {
 fn bytes_of_all_sizes_travel_both_ways() {
     let Some(devices) = ports() else { return };
     let [one, other] = connected(&devices);
-    let far = std::thread::spawn(move || talk(&mut Side::new(other), false));
-    talk(&mut Side::new(one), true);
+    let far = std::thread::spawn(move || talk(&mut Side::new(other.0, other.1), false));
+    talk(&mut Side::new(one.0, one.1), true);
     far.join().unwrap();
 }
 
 #[test]
 fn a_wire_that_is_cut_breaks_the_stream_soon_and_a_new_one_stands_when_it_is_back() {
     let Some(devices) = ports() else { return };
-    let [one, other] = connected(&devices).map(Side::new);
+    let [one, other] = connected(&devices).map(|(line, pair)| Side::new(line, pair));
     let (mut one, mut other) = (one, other);
     assert_eq!(one.send(1000), Ok(1000));
     assert_eq!(other.receive(1000), Ok(1000));
     ip(&["link", "set", "wire0", "down"]);
     let started = Instant::now();
     assert_eq!(one.receive(1), Err(Errno::ECONNABORTED));
-    assert!(one.trouble().contains("rxe0 port 1 is"), "{}", one.trouble());
+    assert!(one.last_error().contains("rxe0 port 1 is"), "{}", one.last_error());
     assert!(devices[0].prepare(Ipv4Addr::LOCALHOST.into(), None, None).is_err());
     ip(&["link", "set", "wire0", "up"]);
     assert!(started.elapsed() < TIMEOUT);
@@ -125,7 +125,7 @@ fn a_wire_that_is_cut_breaks_the_stream_soon_and_a_new_one_stands_when_it_is_bac
         assert!(Instant::now() < deadline, "the port does not come back");
         std::thread::yield_now();
     }
-    let [mut one, mut other] = connected(&devices).map(Side::new);
+    let [mut one, mut other] = connected(&devices).map(|(line, pair)| Side::new(line, pair));
     assert_eq!(one.send(1000), Ok(1000));
     assert_eq!(other.receive(1000), Ok(1000));
 }
@@ -134,20 +134,20 @@ fn a_wire_that_is_cut_breaks_the_stream_soon_and_a_new_one_stands_when_it_is_bac
 fn an_end_that_does_not_answer_breaks_the_stream_with_the_reason() {
     let Some(devices) = ports() else { return };
     let [(line, pair), (_far_line, far_pair)] = connected(&devices);
-    let mut one = Side::new((line, pair));
+    let mut one = Side::new(line, pair);
     drop(far_pair);
     assert_eq!(one.send(5000), Err(Errno::ECONNABORTED));
-    assert!(one.trouble().contains("does not answer"), "{}", one.trouble());
+    assert!(one.last_error().contains("does not answer"), "{}", one.last_error());
 }
 
 #[test]
-fn an_end_that_goes_away_ends_the_stream_without_trouble() {
+fn a_peer_that_closes_ends_the_stream_without_an_error() {
     let Some(devices) = ports() else { return };
     let [one, other] = connected(&devices);
-    let mut one = Side::new(one);
-    drop(Side::new(other));
+    let mut one = Side::new(one.0, one.1);
+    drop(Side::new(other.0, other.1));
     assert_eq!(one.receive(1), Ok(0));
-    assert_eq!(one.trouble(), "none");
+    assert_eq!(one.last_error(), "none");
 }
 
 /// Creates and destroys more queue pairs than one SRQ serves. The last ones must still receive, so no requests leak.
@@ -167,11 +167,11 @@ fn pairs_of_a_peer_share_their_receives() {
         let pair = first.connect(&second_end).unwrap();
         let far_pair = second.connect(&first_end).unwrap();
         // Most queue pairs are destroyed without polling their completions.
-        let mut other = Side::new((far_line, far_pair));
+        let mut other = Side::new(far_line, far_pair);
         assert_eq!(other.send(200), Ok(200));
         if round % 10 == 9 {
-            let mut one = Side::new((line, pair));
-            assert_eq!(one.receive(200), Ok(200), "{}", one.trouble());
+            let mut one = Side::new(line, pair);
+            assert_eq!(one.receive(200), Ok(200), "{}", one.last_error());
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::{fs, io, thread};
 
+use crate::fs::{Durability, replace};
 use crate::proactor::ReceiveMode;
 
 /// The cached receive mode, if it was measured with this kernel and number of cores.
@@ -27,9 +28,7 @@ fn read(file: &Path, host: &str) -> Option<ReceiveMode> {
 
 fn write(file: &Path, host: &str, receive: ReceiveMode) -> io::Result<()> {
     let word = WORDS.into_iter().find(|(known, _)| *known == receive).map_or("", |(_, word)| word);
-    let new = file.with_extension("new");
-    fs::write(&new, format!("{host}\n{word}\n"))?;
-    fs::rename(new, file)
+    replace(file, format!("{host}\n{word}\n").as_bytes(), 0o666, Durability::Unsynced)
 }
 
 /// The cache key: the kernel version and the number of cores.

@@ -1,6 +1,6 @@
 //! Declarations for the subset of libibverbs in use, following `infiniband/verbs.h` of rdma-core. The layouts have been
-//! stable since libibverbs 1.1 (symbol version IBVERBS_1.1), and the assertions below pin them to the values that a C
-//! compiler computes. [`super::library`] resolves the functions.
+//! stable since libibverbs 1.1 (symbol version IBVERBS_1.1), and the assertions below pin them. `ffi_tests.rs`
+//! compares them with the installed header. [`super::dlopen`] resolves the functions.
 use std::ffi::{c_char, c_int, c_uint, c_void};
 
 /// The first fields of `struct ibv_context`. Objects that the library allocates are used only through pointers, so they

@@ -2,15 +2,17 @@
 //!
 //! The connector opens a [`Device`], [prepares](Device::prepare) a queue pair, exchanges its parameters with the peer
 //! and [connects](Prepared::connect) it. A worker's proactor then uses the [`QueuePair`] like a socket. libibverbs is
-//! loaded on first use ([`library`]). If the library, kernel support or a device is missing, [`Device::open`] reports
+//! loaded on first use ([`dlopen`]). If the library, kernel support or a device is missing, [`Device::open`] reports
 //! which.
 //!
-//! The twenty or so functions are declared here instead of using a crate. The best candidate, `sideway`, lacks shared
-//! receive queues and asynchronous device events, and needs cmake and clang to build.
+//! The twenty or so functions are declared here, because the crates that bind them either link libibverbs or need cmake
+//! and libclang to build.
 
 mod device;
 mod dlopen;
 mod ffi;
+#[cfg(test)]
+mod ffi_tests;
 mod path;
 mod queue_pair;
 mod raw;

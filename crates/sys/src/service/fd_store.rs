@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_name_replaces_and_nonsense_is_refused() {
+    fn the_same_name_replaces_and_invalid_messages_are_refused() {
         let directory = tempfile::tempdir().unwrap();
         let mut store = Store::bind(&directory.path().join("notify")).unwrap();
         let sender = UnixDatagram::unbound().unwrap();

@@ -49,8 +49,8 @@ mod tests {
         assert_eq!(promised("7", "2", 7), 2);
         assert_eq!(promised("8", "2", 7), 0);
         assert_eq!(promised("", "2", 7), 0);
-        for nonsense in ["", "-1", "two", "99999999999999"] {
-            assert_eq!(promised("7", nonsense, 7), 0, "{nonsense}");
+        for invalid in ["", "-1", "two", "99999999999999"] {
+            assert_eq!(promised("7", invalid, 7), 0, "{invalid}");
         }
         assert_eq!(promised("7", "100000", 7), super::super::KEPT_MAX as RawFd);
     }

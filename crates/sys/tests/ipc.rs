@@ -215,7 +215,7 @@ fn another_version_count_instance_or_memory_is_refused() {
 }
 
 #[test]
-fn a_dataplane_that_cannot_start_says_why() {
+fn a_dataplane_that_cannot_start_reports_the_reason() {
     let long = "ä".repeat(1000);
     for (why, length) in [("no such address", 15), (&long[..], 768)] {
         match exchange(|socket| Link::decline(socket, why).unwrap()) {
