@@ -2,12 +2,12 @@
 //! files and are not included. A backup can be encrypted with a passphrase, which is never sent to the daemon.
 use std::fs::File;
 use std::io::{Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{BackupVerdict, Timestamp};
 use dwcp_sys::encrypted_file::{self, Sealer};
+use dwcp_sys::fs::{Durability, PRIVATE, Replacement};
 
 use super::offline_backup;
 use crate::arguments::{Backup, Restore};
@@ -45,19 +45,12 @@ async fn save(context: &Context, target: &Path, passphrase: Option<Vec<u8>>) -> 
         |error: std::io::Error| CliError::general(format!("{} cannot be written: {error}", target.display()));
     let mut name = target.as_os_str().to_owned();
     name.push(".part");
-    let temporary = Path::new(&name);
-    // A file left by a killed run may have looser permissions.
-    drop(std::fs::remove_file(temporary));
     // The backup contains hashes of API keys.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(temporary).map_err(failed)?;
-    let saved = write(context, file, passphrase).await.and_then(|(bytes, file)| {
-        file.sync_all().and_then(|()| std::fs::rename(temporary, target)).map_err(failed)?;
-        Ok(bytes)
-    });
-    let bytes = saved.inspect_err(|_| {
-        // A partial backup is useless.
-        drop(std::fs::remove_file(temporary));
-    })?;
+    let replacement = Replacement::create(target, name.into(), PRIVATE).map_err(failed)?;
+    let (bytes, file) = write(context, replacement.file(), passphrase).await?;
+    // The directory is not synced, because the user may be allowed to write to it but not to open it.
+    file.sync_all().map_err(failed)?;
+    replacement.commit(Durability::Unsynced).map_err(failed)?;
     if context.json {
         output::json(
             &serde_json::json!({"schema": "dwcp.backup/1", "file": target.display().to_string(), "bytes": bytes}),

@@ -1,12 +1,13 @@
 //! `dwcp cert renew`: generates a new key and certificate for the HTTPS interface. It needs no daemon, but a running
 //! one supplies the file paths and notices the change. The previous files are kept with the suffix `.old`.
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dwcp_api::Timestamp;
+use dwcp_sys::fs::{Durability, PRIVATE, Replacement, parent};
 use dwcp_sys::identity::STATE_DIRECTORY;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
 use serde::Serialize;
@@ -245,29 +246,23 @@ fn replace(file: &Path, bytes: &[u8], mode: u32) -> Result<(), CliError> {
 }
 
 fn write_new(file: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
-    let directory = parent_of(file);
+    let directory = parent(file);
     create_directories(directory)?;
-    let (temporary, kept) = (with_ending(file, ".new"), with_ending(file, ".old"));
-    remove(&temporary)?;
-    let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let replacement = Replacement::create(file, with_ending(file, ".new"), PRIVATE)?;
+    let mut new = replacement.file();
     let owner = std::fs::metadata(file).or_else(|_| std::fs::metadata(directory))?;
     let own = new.metadata()?;
     if (owner.uid(), owner.gid()) != (own.uid(), own.gid()) {
-        std::os::unix::fs::fchown(&new, Some(owner.uid()), Some(owner.gid()))?;
+        std::os::unix::fs::fchown(new, Some(owner.uid()), Some(owner.gid()))?;
     }
     new.write_all(bytes)?;
     new.set_permissions(std::fs::Permissions::from_mode(mode))?;
-    new.sync_all()?;
     if file.exists() {
-        remove(&kept)?;
-        std::fs::hard_link(file, &kept)?;
+        let previous = with_ending(file, ".old");
+        remove(&previous)?;
+        std::fs::hard_link(file, &previous)?;
     }
-    std::fs::rename(&temporary, file)?;
-    File::open(directory)?.sync_all()
-}
-
-fn parent_of(file: &Path) -> &Path {
-    file.parent().filter(|parent_of| !parent_of.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    replacement.commit(Durability::Synced)
 }
 
 /// Creates missing directories with the group of the nearest existing one. The daemon is in that group and must be able
@@ -276,7 +271,7 @@ fn create_directories(directory: &Path) -> std::io::Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
-    let above = parent_of(directory);
+    let above = parent(directory);
     create_directories(above)?;
     std::fs::create_dir(directory)?;
     // A user who can write to the parent could have swapped in a symlink.

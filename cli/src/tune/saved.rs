@@ -1,10 +1,11 @@
 //! The previous values of tuned settings, stored in the state directory until they are reverted. The file is made
 //! durable before each change, so the values survive any interruption.
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
+use dwcp_sys::fs::{Durability, PRIVATE, replace};
 use dwcp_sys::state_dir::{STATE_MODE, make};
 use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
@@ -91,14 +92,7 @@ impl Store {
                 _ => File::open(directory)?.sync_all(),
             };
         }
-        let temporary = self.path.with_extension("new");
-        // The service owns the directory, so a symlink there must not redirect a write by root.
-        drop(fs::remove_file(&temporary));
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        file.write_all(&serde_json::to_vec_pretty(saved)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, &self.path)?;
-        File::open(directory)?.sync_all()
+        replace(&self.path, &serde_json::to_vec_pretty(saved)?, PRIVATE, Durability::Synced)
     }
 }
 
