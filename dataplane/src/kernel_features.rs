@@ -9,10 +9,18 @@ use std::time::{Duration, Instant};
 use dwcp_abi::bpf::{Class, Direction, Guarded};
 use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeStats, ProgramFlag};
 use dwcp_sys::ipc::{Link, NodeRegion};
-use dwcp_sys::proactor::Backend;
+use dwcp_sys::proactor::{Backend, Features};
 
 use crate::bpf::{Interfaces, Loading, Options, Policy, Programs, Report, Unavailable};
-use crate::worker::WorkerUp;
+
+/// A worker's start-up report.
+#[derive(Debug)]
+pub struct WorkerUp {
+    /// The kernel features in use.
+    pub features: Features,
+    /// The core that it is pinned to.
+    pub core: Option<usize>,
+}
 
 /// Manages the eBPF programs.
 pub struct Kernel {

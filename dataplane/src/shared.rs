@@ -18,6 +18,7 @@ use crate::baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use crate::clock_guard::SteadyClock;
 use crate::connector::{LaneReady, PeerName};
 use crate::dictionaries::Dictionaries;
+use crate::file_table::FileTable;
 use crate::identity::Fingerprint;
 use crate::jobs::{FirstSeen, ReceiveTrees, Streamers, TreeReply};
 use crate::lane_pool::LanePool;
@@ -29,7 +30,6 @@ use crate::rdma::Rdma;
 use crate::runtime_config::RuntimeConfig;
 use crate::stalls::Stalls;
 use crate::tree::Flusher;
-use crate::worker::FileTable;
 
 /// One per process.
 pub struct SharedState {

@@ -20,6 +20,7 @@ mod retention;
 mod rsync_delta;
 mod selector;
 mod signature;
+mod strategy;
 
 pub use archive::ArchiveIndex;
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
@@ -44,6 +45,7 @@ pub use selector::{
     CodecSelector, Conditions, Configured, CostModelOnly, Features, ProbeBackoff, SKIP_BLOCKS_MAX, Selector,
 };
 pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
+pub use strategy::PathEstimate;
 
 /// Incompressible test data. Different seeds share no anchors.
 #[cfg(test)]

@@ -22,12 +22,13 @@ use crate::connector::{
 use crate::dictionaries::Dictionaries;
 use crate::identity::Identity;
 use crate::jobs::FirstSeen;
+use crate::kernel_features::WorkerUp;
 use crate::listeners::Listeners;
 use crate::pipes::Streams;
 use crate::recv_mode::RecvMode;
 use crate::shared::{Inbox, RoundRobin, SharedState};
 use crate::tunnel::{self, Message, Tunnels};
-use crate::worker::{WorkerConfig, WorkerUp, start};
+use crate::worker::{WorkerConfig, start};
 
 /// A running dataplane.
 pub(super) struct Running {

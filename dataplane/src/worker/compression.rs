@@ -1,6 +1,5 @@
 //! Compresses chunks. In adaptive mode, `hde`'s cost model selects the codec from the path's rate, the data's
-//! compressibility and the CPU's speed; otherwise the configuration does. An unmeasured path counts as slow if it is
-//! long, and as fast if it is short.
+//! compressibility and the CPU's speed; otherwise the configuration does.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -9,7 +8,7 @@ use dwcp_abi::shm::Algorithm;
 use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_abi::wire::{BlockCodec, CHUNK_BYTES};
 use dwcp_hde::{
-    Choice, CodecSelector, Conditions, Configured, Decoder, Encoded, Encoder, Limits, Outcome,
+    Choice, CodecSelector, Conditions, Configured, Decoder, Encoded, Encoder, Limits, Outcome, PathEstimate,
     PreparedDictionary, ProbeBackoff, Resolver,
 };
 
@@ -50,47 +49,10 @@ impl Compressed {
     }
 }
 
-/// The current estimate of a network path to a peer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct PathEstimate {
-    /// Whether the RTT is longer than on a LAN.
-    pub(super) is_long: bool,
-    /// The highest recent rate, over all lanes and workers.
-    pub(super) bytes_per_s: Option<u64>,
-    /// The bottleneck rate or the configured limit, if either is known.
-    pub(super) limit_bytes_per_s: Option<u64>,
-    /// Whether the home worker alone compresses and sends each job.
-    pub(super) at_home: bool,
-}
-
-impl PathEstimate {
-    /// Whether computing deltas is faster than sending everything.
-    pub(super) fn delta_is_worthwhile(self, workers: u16) -> bool {
-        let found = DELTA_BYTES_PER_S.saturating_mul(u64::from(workers.max(1)));
-        self.bytes_per_s.map_or(self.is_long, |rate| rate < found)
-    }
-
-    /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
-    /// path app-limited, so that it looks slow. Until a limit is known, `optimistic` allows it on a long path that has
-    /// not proved fast.
-    fn unpacking_is_worthwhile(self, optimistic: bool) -> bool {
-        let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
-        self.limit_bytes_per_s.map_or(optimistic && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
-    }
-}
-
-/// Delta encoding speed of one core, measured on version pairs at Zstandard level 3.
-const DELTA_BYTES_PER_S: u64 = 250_000_000;
-/// Delta encoding of archives runs at 20 to 30 MB/s, including indexing the old one, and some chunks gain nothing.
-const UNPACKED_BYTES_PER_S: u64 = 15_000_000;
-/// Bytes unpacked optimistically during start-up of rate control. This costs half a second if the path proves fast.
-const OPTIMISTIC_BYTES: usize = 8 << 20;
 /// Objects whose compressibility is remembered.
 const MEMORIES_MAX: usize = 256;
 /// One in this many compressed chunks is timed, for the cost model.
 const TIMED_ONE_IN: u32 = 8;
-/// Below this rate, deltas use Zstandard level 9. Level 3 is four times as fast.
-const SLOW_BYTES_PER_S: u64 = 12_500_000;
 
 impl Compressor {
     pub(super) fn new(transport: &Transport, workers: u16) -> Self {
@@ -121,24 +83,19 @@ impl Compressor {
     /// Whether to try compressing chunks on this path.
     pub(super) fn is_enabled(&self, path: PathEstimate) -> bool {
         let Some(choice) = self.configured else { return false };
-        if !self.adaptive {
-            return true;
-        }
-        let share = path.bytes_per_s.map(|rate| rate / u64::from(self.workers));
-        share.map_or(path.is_long, |share| share < rate_cutoff(choice))
+        !self.adaptive || path.compression_is_worthwhile(choice, self.workers)
     }
 
     /// The delta methods that are allowed for a chunk on a lane with these features.
     pub(super) fn delta_options(&self, path: PathEstimate, features: u64) -> DeltaOptions {
         let level = match self.configured {
             Some(choice) if !self.adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
-            _ if path.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) => 9,
-            _ => 3,
+            _ => path.delta_level(),
         };
         let may = |feature| self.has_portfolio && features & feature != 0;
         let (repeats, archives) = (
             may(FEATURE_REPEATS),
-            may(FEATURE_ARCHIVES) && path.unpacking_is_worthwhile(self.unpacked_bytes < OPTIMISTIC_BYTES),
+            may(FEATURE_ARCHIVES) && path.unpacking_is_worthwhile(self.unpacked_bytes),
         );
         DeltaOptions { level, repeats, archives }
     }
@@ -221,21 +178,6 @@ fn configured(transport: &Transport) -> Option<Choice> {
     }
 }
 
-/// The per-worker rate from which compression is not tried: half of one core's best encoding speed (measured on version
-/// pairs and single objects: LZ4 750 MB/s, Snappy 736, Zstandard level 1 640). Closer to its own speed, a codec gains
-/// little, and only on very compressible data.
-const fn rate_cutoff(choice: Choice) -> u64 {
-    match choice.codec() {
-        BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => 370_000_000,
-        // `Raw` does not compress. The others need a baseline and cannot be configured.
-        BlockCodec::Raw
-        | BlockCodec::Same
-        | BlockCodec::Delta
-        | BlockCodec::Reference
-        | BlockCodec::Archive => 0,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -279,7 +221,7 @@ mod tests {
         assert_eq!(options(auto, limited(10_000_000), all), (true, true));
         assert_eq!(options(auto, limited(100_000_000), all), (true, false));
         assert_eq!([SLOW, UNKNOWN_SHORT].map(|path| options(auto, path, all).1), [true, false]);
-        auto.unpacked_bytes = OPTIMISTIC_BYTES;
+        auto.unpacked_bytes = usize::MAX;
         assert_eq!(options(auto, SLOW, all), (true, false), "the path may be app-limited");
         assert_eq!(options(auto, limited(10_000_000), 0), (false, false), "an older peer");
         let anchors = &mut Compressor::new(

@@ -17,11 +17,11 @@ use dwcp_sys::proactor::{Backend, Errno, Handle, Span, read_cached};
 
 use super::Worker;
 use super::buffer_layout;
-use super::file_ops::{Extent, Medium, OpenFile, WriteError};
-use super::file_table::split_id;
 use super::io_threads::{Operation, Outcome, ThreadId};
 use super::latency_trace::Stage;
 use super::user_data::Token;
+use crate::file_table::split_id;
+use crate::open_file::{Extent, Medium, OpenFile, WriteError};
 use crate::tree::DigestKind;
 
 /// The files that a worker has used lately.

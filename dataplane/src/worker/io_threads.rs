@@ -15,7 +15,7 @@ use dwcp_sys::topology::pin_current_thread_to;
 
 use super::delta_decoding::Decode;
 use super::delta_encoding::Encode;
-use super::file_ops::{Extent, OpenFile, WriteError};
+use crate::open_file::{Extent, OpenFile, WriteError};
 
 /// A worker's I/O threads.
 pub(super) struct IoThreads {

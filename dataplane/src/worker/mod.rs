@@ -15,8 +15,6 @@ mod dispatch;
 mod event_loop;
 mod features;
 mod file_io;
-mod file_ops;
-mod file_table;
 mod grants;
 mod incoming;
 mod io_threads;
@@ -40,11 +38,10 @@ use crossbeam_channel::{Receiver, unbounded};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_engine::{BufferId as Large, Config, Engine, Input, JobKey, LaneId, PeerId, TaskId, Time};
 use dwcp_sys::ipc::WorkerLink;
-use dwcp_sys::proactor::{BufferId, Completion, Features, OpenError, Options, Proactor};
+use dwcp_sys::proactor::{BufferId, Completion, OpenError, Options, Proactor};
 use dwcp_sys::topology::{allowed_cores, pin_current_thread};
 
 use file_io::{FileTask, Handles};
-pub use file_table::{FileTable, part_of};
 use ipc::ControlChannel;
 use lane_state::{Lane, Lanes};
 pub use pacing::UNSENT_BYTES;
@@ -52,6 +49,7 @@ use user_data::Token;
 
 use crate::connector::ConnectorHandle;
 use crate::jobs::SendTree;
+use crate::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::{Inbox, SharedState};
 
@@ -69,15 +67,6 @@ pub struct WorkerConfig {
     pub buffer_bytes: u64,
     /// This worker's lane limit.
     pub lanes_max: u16,
-}
-
-/// A worker's start-up report.
-#[derive(Debug)]
-pub struct WorkerUp {
-    /// The kernel features in use.
-    pub features: Features,
-    /// The core that it is pinned to.
-    pub core: Option<usize>,
 }
 
 /// Why a worker did not start.
@@ -143,7 +132,7 @@ pub(crate) struct Worker {
     decoding: delta_decoding::DeltaDecoding,
     deferred: deferred_chunks::DeferredChunks,
     /// The estimate of the path to each peer.
-    path_estimates: HashMap<PeerId, compression::PathEstimate>,
+    path_estimates: HashMap<PeerId, dwcp_hde::PathEstimate>,
     /// Bytes exchanged with each peer since the last liveness signal to the engine.
     moved: HashMap<PeerId, u64>,
     stats: WorkerStats,

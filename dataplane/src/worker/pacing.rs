@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::CONGESTION_AUTO;
 use dwcp_engine::{Input, LaneId, PeerId};
+use dwcp_hde::PathEstimate;
 use dwcp_sys::socket::{
     TcpStats, congestion_control, set_pacing_rate, set_unsent_bound, set_user_timeout, tcp_stats,
 };
 
 use super::Worker;
-use super::compression::PathEstimate;
 use super::lane_lifecycle::USER_TIMEOUT;
 use crate::pacing::{Measurement, PathLimits};
 

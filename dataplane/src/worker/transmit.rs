@@ -11,12 +11,13 @@ use dwcp_abi::wire::{
     PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
 };
 use dwcp_engine::{BufferId as Large, FileId, Input, LaneId, PackId};
+use dwcp_hde::PathEstimate;
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
 use super::Worker;
 use super::buffer_layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
-use super::compression::{Compressed, PathEstimate};
+use super::compression::Compressed;
 use super::lane_state::{Integrity, Sending};
 use super::latency_trace::ChunkInfo;
 use super::user_data::Token;

@@ -1,5 +1,5 @@
-//! Blocking reads and writes of chunks. They run on I/O threads ([`super::io_threads`]); a worker calls them itself only
-//! for files in memory.
+//! Blocking reads and writes of chunks. They run on a worker's I/O threads; the worker calls them itself only for
+//! files in memory.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -15,19 +15,19 @@ use nix::sys::uio::{pread, pwrite};
 use crate::tree::{DigestKind, Partial, Zeros, next_data};
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
-pub(super) struct OpenFile {
-    pub(super) fd: Arc<OwnedFd>,
-    pub(super) medium: Medium,
+pub(crate) struct OpenFile {
+    pub(crate) fd: Arc<OwnedFd>,
+    pub(crate) medium: Medium,
     /// `st_dev`: files of one file system stall together.
-    pub(super) device: u64,
-    pub(super) proof: DigestKind,
+    pub(crate) device: u64,
+    pub(crate) proof: DigestKind,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
 }
 
 /// Which operations on a file can be done without waiting for storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Medium {
+pub(crate) enum Medium {
     /// tmpfs: all of them.
     Memory,
     /// A local file system or a block device: reads through io_uring or with `RWF_NOWAIT`, and close(2) of a descriptor
@@ -39,17 +39,17 @@ pub(super) enum Medium {
 
 /// Where a chunk is written.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Extent {
+pub(crate) struct Extent {
     /// Offset of the object in the file; not 0 for a part of a stream.
-    pub(super) object_start: u64,
+    pub(crate) object_start: u64,
     /// Offset of the chunk in the object.
-    pub(super) offset: u64,
-    pub(super) length: u32,
+    pub(crate) offset: u64,
+    pub(crate) length: u32,
 }
 
 /// Why a chunk was not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WriteError {
+pub(crate) enum WriteError {
     /// The attempt has closed the partial file.
     Closed,
     System(Errno),
@@ -57,7 +57,7 @@ pub(super) enum WriteError {
 
 impl OpenFile {
     /// Queries the file system, which can block.
-    pub(super) fn new(
+    pub(crate) fn new(
         fd: Arc<OwnedFd>,
         proof: DigestKind,
         zeros: Zeros,
@@ -80,7 +80,7 @@ impl OpenFile {
     }
 
     /// Reads until the buffer is full or the file ends.
-    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<u32, Errno> {
+    pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<u32, Errno> {
         let mut done = 0;
         while done < buffer.len() {
             match pread(&*self.fd, &mut buffer[done..], (offset + done as u64) as i64) {
@@ -95,7 +95,7 @@ impl OpenFile {
 
     /// Writes a chunk, or nothing for a hole, and then marks it in the resume map. The chunk is acknowledged after this
     /// returns, so a chunk that the sender knows to be written is never requested again.
-    pub(super) fn write(&self, extent: Extent, bytes: Option<&[u8]>) -> Result<(), WriteError> {
+    pub(crate) fn write(&self, extent: Extent, bytes: Option<&[u8]>) -> Result<(), WriteError> {
         if self.partial.as_ref().is_some_and(|partial| !partial.begin()) {
             return Err(WriteError::Closed);
         }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use dwcp_abi::wire::{PARTS_MAX, StreamPart};
 use dwcp_engine::FileId;
 
-use super::file_ops::OpenFile;
 use crate::baselines::{FileBaseline, PreparedBaseline};
+use crate::open_file::OpenFile;
 use crate::tree::{DigestKind, Partial, Zeros};
 
 /// The table.
@@ -24,8 +24,8 @@ struct State {
 }
 
 /// A file with everything that is kept open for it.
-pub(super) struct Entry {
-    pub(super) file: Arc<OpenFile>,
+pub(crate) struct Entry {
+    pub(crate) file: Arc<OpenFile>,
     path: Box<[u8]>,
     former: Option<Arc<FileBaseline>>,
     against: Option<Arc<PreparedBaseline>>,
@@ -108,34 +108,34 @@ impl FileTable {
         self.lock().entries.get(&id.0)?.no_space_error.clone()
     }
 
-    pub(super) fn set_no_space_error(&self, id: FileId, text: &str) {
+    pub(crate) fn set_no_space_error(&self, id: FileId, text: &str) {
         if let Some(entry) = self.lock().entries.get_mut(&id.0) {
             entry.no_space_error = Some(text.into());
         }
     }
 
-    pub(super) fn get(&self, id: FileId) -> Option<Arc<OpenFile>> {
+    pub(crate) fn get(&self, id: FileId) -> Option<Arc<OpenFile>> {
         self.lock().entries.get(&id.0).map(|entry| Arc::clone(&entry.file))
     }
 
     /// The device number of the file's file system, while the file or its stream is in the table.
-    pub(super) fn device(&self, id: FileId) -> Option<u64> {
+    pub(crate) fn device(&self, id: FileId) -> Option<u64> {
         self.lock().entries.get(&split_id(id).0.0).map(|entry| entry.file.device)
     }
 
     /// Whether the file, or the stream that it is a part of, is still in the table.
-    pub(super) fn knows(&self, id: FileId) -> bool {
+    pub(crate) fn knows(&self, id: FileId) -> bool {
         self.device(id).is_some()
     }
 
     /// Removes the file and may close it, so a worker must not call this. Workers release their references soon, and
-    /// immediately after [`crate::node::Node::close_files`].
+    /// immediately after [`crate::shared::SharedState::close_files`].
     pub fn remove(&self, id: FileId) {
         drop(self.take(id));
     }
 
     /// Removes the file and leaves closing it to the caller.
-    pub(super) fn take(&self, id: FileId) -> Option<Entry> {
+    pub(crate) fn take(&self, id: FileId) -> Option<Entry> {
         self.lock().entries.remove(&id.0)
     }
 
@@ -156,7 +156,7 @@ pub fn part_of(file: FileId, part: StreamPart) -> FileId {
 }
 
 /// Splits an ID into the open file and the object's offset in it.
-pub(super) fn split_id(file: FileId) -> (FileId, u64) {
+pub(crate) fn split_id(file: FileId) -> (FileId, u64) {
     let start = StreamPart::new(file.0 >> FILE_BITS).map_or(0, StreamPart::start);
     (FileId(file.0 & ((1 << FILE_BITS) - 1)), start)
 }

@@ -1,0 +1,107 @@
+//! Decides from the estimate of a network path whether compression, deltas and unpacking archives are faster than
+//! sending the bytes. An unmeasured path counts as slow if it is long, and as fast if it is short. The codec of each
+//! block is then chosen by a [`CodecSelector`](crate::CodecSelector).
+use dwcp_abi::wire::BlockCodec;
+
+use crate::Choice;
+
+/// The current estimate of a network path to a peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PathEstimate {
+    /// Whether the RTT is longer than on a LAN.
+    pub is_long: bool,
+    /// The highest recent rate, over all lanes and workers.
+    pub bytes_per_s: Option<u64>,
+    /// The bottleneck rate or the configured limit, if either is known.
+    pub limit_bytes_per_s: Option<u64>,
+    /// Whether the home worker alone compresses and sends each job.
+    pub at_home: bool,
+}
+
+impl PathEstimate {
+    /// Whether this many workers can compress with `choice` faster than the path carries the uncompressed data.
+    #[must_use]
+    pub fn compression_is_worthwhile(self, choice: Choice, workers: u16) -> bool {
+        let share = self.bytes_per_s.map(|rate| rate / u64::from(workers.max(1)));
+        share.map_or(self.is_long, |share| share < rate_cutoff(choice))
+    }
+
+    /// Whether computing deltas on this many workers is faster than sending everything.
+    #[must_use]
+    pub fn delta_is_worthwhile(self, workers: u16) -> bool {
+        let encoding_rate = DELTA_BYTES_PER_S.saturating_mul(u64::from(workers.max(1)));
+        self.bytes_per_s.map_or(self.is_long, |rate| rate < encoding_rate)
+    }
+
+    /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
+    /// path app-limited, so that it looks slow. Until a limit is known, a long path that has not proved fast gets a
+    /// small allowance, of which `unpacked_bytes` are used.
+    #[must_use]
+    pub fn unpacking_is_worthwhile(self, unpacked_bytes: usize) -> bool {
+        let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
+        let has_allowance = unpacked_bytes < OPTIMISTIC_BYTES;
+        self.limit_bytes_per_s.map_or(has_allowance && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
+    }
+
+    /// The Zstandard level for deltas, unless the configuration fixes one.
+    #[must_use]
+    pub fn delta_level(self) -> u8 {
+        if self.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) { 9 } else { 3 }
+    }
+}
+
+/// The per-worker rate from which compression is not tried: half of one core's best encoding speed (measured on version
+/// pairs and single objects: LZ4 750 MB/s, Snappy 736, Zstandard level 1 640). Closer to its own speed, a codec gains
+/// little, and only on very compressible data.
+const fn rate_cutoff(choice: Choice) -> u64 {
+    match choice.codec() {
+        BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => 370_000_000,
+        // `Raw` does not compress. The others need a baseline and cannot be configured.
+        BlockCodec::Raw
+        | BlockCodec::Same
+        | BlockCodec::Delta
+        | BlockCodec::Reference
+        | BlockCodec::Archive => 0,
+    }
+}
+
+/// Delta encoding speed of one core, measured on version pairs at Zstandard level 3.
+const DELTA_BYTES_PER_S: u64 = 250_000_000;
+/// Delta encoding of archives runs at 20 to 30 MB/s, including indexing the old one, and some chunks gain nothing.
+const UNPACKED_BYTES_PER_S: u64 = 15_000_000;
+/// Bytes unpacked optimistically during start-up of rate control. This costs half a second if the path proves fast.
+const OPTIMISTIC_BYTES: usize = 8 << 20;
+/// Below this rate, deltas use Zstandard level 9. Level 3 is four times as fast.
+const SLOW_BYTES_PER_S: u64 = 12_500_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn measured(bytes_per_s: u64) -> PathEstimate {
+        PathEstimate { is_long: true, bytes_per_s: Some(bytes_per_s), ..PathEstimate::default() }
+    }
+
+    #[test]
+    fn more_workers_make_deltas_and_compression_worthwhile_on_a_faster_path() {
+        let path = measured(400_000_000);
+        assert_eq!([1, 2].map(|workers| path.delta_is_worthwhile(workers)), [false, true]);
+        assert_eq!([1, 2].map(|workers| path.compression_is_worthwhile(Choice::LZ4, workers)), [false, true]);
+    }
+
+    #[test]
+    fn a_slow_path_gets_a_higher_delta_level() {
+        let paths = [measured(SLOW_BYTES_PER_S - 1), measured(SLOW_BYTES_PER_S), PathEstimate::default()];
+        assert_eq!(paths.map(PathEstimate::delta_level), [9, 3, 3]);
+    }
+
+    #[test]
+    fn only_a_known_limit_allows_unpacking_beyond_the_allowance() {
+        let slow = measured(1_000_000);
+        assert!(slow.unpacking_is_worthwhile(OPTIMISTIC_BYTES - 1));
+        assert!(!slow.unpacking_is_worthwhile(OPTIMISTIC_BYTES));
+        assert!(
+            PathEstimate { limit_bytes_per_s: Some(1_000_000), ..slow }.unpacking_is_worthwhile(usize::MAX)
+        );
+    }
+}
