@@ -3,4 +3,5 @@
 //! Every evaluation runs the inference code of `dwcp-learn`, and equal seeds give equal reports.
 pub mod report;
 pub mod request;
+pub mod traces;
 pub mod walk;

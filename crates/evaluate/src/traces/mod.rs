@@ -1,0 +1,232 @@
+//! Reads recorded traces: rates, RTTs, traffic matrices and job arrivals.
+//!
+//! Formats are recognised by content; `docs/design/predictor.md` lists them. Every other file is skipped with a reason.
+mod formats;
+mod table;
+#[cfg(test)]
+mod tests;
+mod timestamps;
+
+use std::{io::Read, path::Path};
+
+pub use formats::parse;
+
+use crate::{report::Skipped, request::EvalError, walk::walk};
+
+/// The size of the largest trace file that is read.
+pub const FILE_BYTES_MAX: u64 = 256 << 20;
+/// The most values that the traces of one directory may hold together.
+pub const VALUES_MAX: usize = 50_000_000;
+
+/// The traces of one data directory.
+#[derive(Debug, Clone, Default)]
+pub struct Traces {
+    /// The files that were recognised, in the order of their names.
+    pub traces: Vec<Trace>,
+    /// The other files.
+    pub skipped: Vec<Skipped>,
+}
+
+/// One file.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Trace {
+    /// The path relative to the data directory.
+    pub name: String,
+    /// The archive or top-level folder that holds the file.
+    pub set: String,
+    /// The data.
+    pub content: Content,
+}
+
+/// The data of one file.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Content {
+    /// One quantity over time.
+    Series(Series),
+    /// A traffic matrix for each step.
+    Matrices(Matrices),
+    /// At least two job arrivals, in order of time.
+    Arrivals(Vec<Arrival>),
+}
+
+/// One quantity over time.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Series {
+    /// The meaning and unit of the values.
+    pub quantity: Quantity,
+    /// At least two samples in order of time. The last is later than the first.
+    pub samples: Vec<Sample>,
+    /// Whether the file labels its change points.
+    pub is_labelled: bool,
+}
+
+/// The meaning and unit of the values of a series.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quantity {
+    /// A rate in Mbit/s.
+    Capacity,
+    /// An RTT in milliseconds.
+    Rtt,
+    /// A metric whose unit the file does not state.
+    Other,
+}
+
+/// One measurement.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Sample {
+    /// Unix time if the file has dates, or else the file's own seconds.
+    pub time_s: f64,
+    /// The value, which is finite and not negative.
+    pub value: f64,
+    /// Whether the sample is labelled as a change point.
+    pub is_change: bool,
+}
+
+/// The demands between all pairs of sites. The format states neither a unit nor the length of a step.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Matrices {
+    /// The number of sites, at least 3.
+    pub sites: usize,
+    /// At least two matrices. The demand from site `a` to site `b` is at index `a * sites + b`.
+    pub steps: Vec<Vec<f64>>,
+}
+
+/// The arrival of one job.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Arrival {
+    /// The time since the first arrival.
+    pub time_s: f64,
+    /// The first number after the timestamp, in the file's own unit.
+    pub size: Option<f64>,
+}
+
+/// The reason why a file is not a trace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unreadable {
+    /// The file has only comments and blank lines.
+    #[error("the file has no data")]
+    Empty,
+    /// Loading a pickle would run code.
+    #[error("Python pickles are never loaded; convert the file to text")]
+    Pickle,
+    /// The file is not text.
+    #[error("not a text file or a .tar.gz archive")]
+    Binary,
+    /// The columns match no format.
+    #[error(
+        "unknown format; expected lines of `seconds Mbit/s`, CSV with `DL_bitrate`, `timestamp,value`, \
+         `epoch;rtt;cp`, one traffic matrix per line, or arrivals as `TIMESTAMP,...`"
+    )]
+    UnknownFormat,
+    /// Most rows are malformed, or there is only one.
+    #[error("only {usable} of {rows} rows are usable; a trace needs at least 2, and half of its rows")]
+    TooFewRows {
+        /// The number of rows that could be read.
+        usable: usize,
+        /// The number of data rows.
+        rows: usize,
+    },
+    /// Some dates have the day first, and others the month.
+    #[error("the dates mix day-first and month-first order; write them as YYYY-MM-DD")]
+    MixedDates,
+    /// All samples have the same time.
+    #[error("all rows have the same time")]
+    NoDuration,
+}
+
+/// Reads every trace below `root`, which may also be an archive or a single file.
+///
+/// # Errors
+/// If `root` cannot be read, or holds more than [`VALUES_MAX`] values.
+pub fn load(root: &Path) -> Result<Traces, EvalError> {
+    let (mut traces, mut values) = (Vec::new(), 0);
+    let skipped = walk(root, |file| {
+        if values > VALUES_MAX {
+            return Ok(());
+        }
+        if file.size > FILE_BYTES_MAX {
+            return Err("larger than 256 MiB, the limit for one trace; split the file".to_owned());
+        }
+        let mut bytes = Vec::new();
+        let read = file.content.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
+        read.map_err(|error| format!("cannot be read: {error}"))?;
+        let content = parse(&bytes).map_err(|reason| reason.to_string())?;
+        values += content.values();
+        traces.push(Trace { name: file.name.to_owned(), set: file.set.to_owned(), content });
+        Ok(())
+    })?;
+    if values > VALUES_MAX {
+        return Err(EvalError::TooMuchData("50 million values"));
+    }
+    Ok(Traces { traces, skipped })
+}
+
+impl Trace {
+    /// Whether the trace belongs to the fifth that training never sees. Only the file name decides, up to its first
+    /// `=`: Puffer appends `=_N` to the traces of one viewer, which belong in one part.
+    pub fn is_held_out(&self) -> bool {
+        let file_name = self.name.rsplit('/').next().unwrap_or_default();
+        let source = file_name.split('=').next().unwrap_or_default();
+        let mut checksum = flate2::Crc::new();
+        checksum.update(source.as_bytes());
+        checksum.sum().is_multiple_of(5)
+    }
+}
+
+impl Content {
+    fn values(&self) -> usize {
+        match self {
+            Self::Series(series) => series.samples.len(),
+            Self::Matrices(matrices) => matrices.steps.len() * matrices.sites * matrices.sites,
+            Self::Arrivals(arrivals) => arrivals.len(),
+        }
+    }
+}
+
+impl Series {
+    /// The time from the first sample to the last.
+    pub fn duration_s(&self) -> f64 {
+        self.samples.first().zip(self.samples.last()).map_or(0.0, |(first, last)| last.time_s - first.time_s)
+    }
+
+    /// The median time between two samples that are not simultaneous.
+    pub fn interval_s(&self) -> f64 {
+        let steps = self.samples.windows(2).map(|pair| pair[1].time_s - pair[0].time_s);
+        let mut steps: Vec<f64> = steps.filter(|&step| step > 0.0).collect();
+        if steps.is_empty() {
+            return 1.0;
+        }
+        let middle = (steps.len() - 1) / 2;
+        *steps.select_nth_unstable_by(middle, f64::total_cmp).1
+    }
+
+    /// Whether most samples are below 1 % of the mean, as with a video player that fetches in bursts. Such a trace
+    /// shows demand and not capacity.
+    pub fn is_app_limited(&self) -> bool {
+        let mean = self.samples.iter().map(|sample| sample.value).sum::<f64>() / self.samples.len() as f64;
+        let idle = self.samples.iter().filter(|sample| sample.value <= 0.01 * mean).count();
+        idle * 2 > self.samples.len()
+    }
+
+    /// The mean of the samples in each bin, starting at the first sample. An empty bin repeats the previous one. The
+    /// result stops after `bins_max` bins.
+    pub fn bins(&self, bin_s: f64, bins_max: usize) -> Vec<f64> {
+        bins(&self.samples, bin_s, bins_max)
+    }
+}
+
+/// [`Series::bins`] for a part of a series.
+pub(crate) fn bins(samples: &[Sample], bin_s: f64, bins_max: usize) -> Vec<f64> {
+    let start_s = samples.first().map_or(0.0, |sample| sample.time_s);
+    // The margin keeps a sample that is on a boundary from being rounded into the previous bin.
+    let index = |sample: &Sample| ((sample.time_s - start_s) / bin_s + 1e-3) as usize;
+    let mut bins: Vec<f64> = Vec::new();
+    for group in samples.chunk_by(|a, b| index(a) == index(b)) {
+        bins.resize(index(&group[0]).min(bins_max), bins.last().copied().unwrap_or_default());
+        if bins.len() == bins_max {
+            break;
+        }
+        bins.push(group.iter().map(|sample| sample.value).sum::<f64>() / group.len() as f64);
+    }
+    bins
+}

@@ -1,0 +1,87 @@
+//! Reads the time column of a trace: seconds, Unix time, or calendar dates in the usual spellings.
+use time::{Date, Month};
+
+use super::table::number;
+
+/// A time in seconds. `03/04/2016` has two readings, and only the whole column shows which one is meant.
+#[derive(Clone, Copy)]
+pub(super) struct Timestamp {
+    day_first: Option<f64>,
+    month_first: Option<f64>,
+}
+
+impl Timestamp {
+    pub(super) fn parse(field: &str) -> Option<Self> {
+        let stamp = match number(field) {
+            Some(value) => Self::certain(Some(in_seconds(value)?)),
+            None => calendar(field)?,
+        };
+        stamp.day_first.or(stamp.month_first).map(|_| stamp)
+    }
+
+    fn certain(seconds: Option<f64>) -> Self {
+        Self { day_first: seconds, month_first: seconds }
+    }
+}
+
+/// Converts a column to seconds. If both orders of day and month are possible, the shorter trace is taken.
+pub(super) fn resolve(column: &[Timestamp]) -> Option<Vec<f64>> {
+    let day_first: Option<Vec<f64>> = column.iter().map(|stamp| stamp.day_first).collect();
+    let month_first: Option<Vec<f64>> = column.iter().map(|stamp| stamp.month_first).collect();
+    let length = |times: &[f64]| times.windows(2).map(|pair| (pair[1] - pair[0]).abs()).sum::<f64>();
+    [day_first, month_first].into_iter().flatten().min_by(|a, b| length(a).total_cmp(&length(b)))
+}
+
+/// A number too large to be Unix time in seconds is in milliseconds, microseconds or nanoseconds.
+fn in_seconds(value: f64) -> Option<f64> {
+    [1.0, 1e3, 1e6, 1e9].into_iter().map(|unit| value / unit).find(|seconds| seconds.abs() < 1e11)
+}
+
+fn calendar(field: &str) -> Option<Timestamp> {
+    let (date, clock) = field.split_once([' ', 'T', 't', '_']).unwrap_or((field, ""));
+    let mut parts = date.split(['-', '/', '.']).map(|part| part.parse::<u16>().ok());
+    let (first, second, third) = (parts.next()??, parts.next()??, parts.next()??);
+    if parts.next().is_some() {
+        return None;
+    }
+    let of_day = time_of_day(clock.trim())?;
+    let at = |year: u16, month: u16, day: u16| {
+        let month = Month::try_from(u8::try_from(month).ok()?).ok()?;
+        let date = Date::from_calendar_date(year.into(), month, day.try_into().ok()?).ok()?;
+        Some(date.midnight().assume_utc().unix_timestamp() as f64 + of_day)
+    };
+    if first > 31 {
+        return Some(Timestamp::certain(at(first, second, third)));
+    }
+    let year = if third < 100 { third + 2000 } else { third };
+    Some(Timestamp { day_first: at(year, second, first), month_first: at(year, first, second) })
+}
+
+/// Seconds since midnight UTC of `13:05`, `13:05:09.5`, `13.05.09` or `1:05 PM`, with an optional zone.
+fn time_of_day(text: &str) -> Option<f64> {
+    if text.is_empty() {
+        return Some(0.0);
+    }
+    let end = text.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c)).unwrap_or(text.len());
+    let (clock, suffix) = text.split_at(end);
+    let mut parts = clock.splitn(3, if clock.contains(':') { ':' } else { '.' }).map(number);
+    let (hours, minutes, seconds) = (parts.next()??, parts.next()??, parts.next().unwrap_or(Some(0.0))?);
+    if hours > 24.0 || minutes >= 60.0 || seconds >= 61.0 {
+        return None;
+    }
+    let hours = match suffix.trim().to_ascii_lowercase().as_str() {
+        "" | "z" | "utc" | "gmt" => hours,
+        "am" => hours % 12.0,
+        "pm" => hours % 12.0 + 12.0,
+        zone => {
+            let offset: i16 = zone.replace(':', "").parse().ok()?;
+            hours
+                - if zone.len() <= 3 {
+                    f64::from(offset)
+                } else {
+                    f64::from(offset / 100) + f64::from(offset % 100) / 60.0
+                }
+        }
+    };
+    Some(hours * 3600.0 + minutes * 60.0 + seconds)
+}
