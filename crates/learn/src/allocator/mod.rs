@@ -1,0 +1,23 @@
+//! Divides one node's uplink among its transfers by deadline and priority. docs/design/allocator.md has the design.
+//!
+//! Everything here is pure: callers pass the queue and the capacities, and apply the rates. Rates are in bytes per
+//! second and times in seconds from now. Control and the simulator call the same functions.
+
+mod actor;
+mod admission;
+mod allocation;
+mod index;
+mod ledger;
+mod observation;
+mod queue;
+mod replay;
+mod reservation;
+pub mod simulator;
+
+pub use actor::{ACTION_BOUND, Action, DECISION_INTERVAL_S, HIDDEN, Model, SCHEMA, SHIPPED};
+pub use admission::{Bottleneck, Feasibility, Quote, check_deadline};
+pub use allocation::{Rule, allocate};
+pub use index::{FEATURES, Weights};
+pub use observation::{OBSERVATION_NAMES, OBSERVATIONS, Observation, observe};
+pub use queue::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};
+pub use replay::{History, PairedScore, PastJob, replay};

@@ -1,0 +1,178 @@
+//! The allocator's input: one node's jobs and the links that they share.
+
+/// One node's running jobs and its links.
+#[derive(Clone, Debug, Default)]
+pub struct Queue {
+    /// The link that all jobs share.
+    pub uplink: Link,
+    /// One path for each peer.
+    pub paths: Vec<Path>,
+    /// The jobs that can send now. Ties in rank go to the earlier job.
+    pub jobs: Vec<Job>,
+}
+
+/// The capacity of an uplink or a path.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Link {
+    /// The rate that may be allocated now.
+    pub rate: f64,
+    /// The mean rate expected until the deadlines, or `None` if the link was never measured.
+    pub forecast: Option<Forecast>,
+}
+
+/// Two quantiles of a link's future mean rate.
+#[derive(Clone, Copy, Debug)]
+pub struct Forecast {
+    /// The rate on which promises are based.
+    pub low: f64,
+    /// The median.
+    pub median: f64,
+}
+
+/// The path to one peer, including that peer's downlink.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Path {
+    /// The capacity available to this node.
+    pub link: Link,
+    /// The share of the peer's downlink that other senders use, from 0 to 1; 0 if unknown.
+    pub contention: f64,
+}
+
+/// A transfer that is being sent.
+#[derive(Clone, Copy, Debug)]
+pub struct Job {
+    /// An index into [`Queue::paths`]. An index out of range is the caller's bug, and panics.
+    pub path: usize,
+    /// The priority class.
+    pub priority: Priority,
+    /// The bytes that remain to be sent.
+    pub bytes_left: f64,
+    /// The size of the whole job.
+    pub bytes_total: f64,
+    /// The job's own rate limit, or infinity.
+    pub rate_max: f64,
+    /// The deadline. A job whose deadline has passed is treated as a job without one.
+    pub deadline: Option<Deadline>,
+}
+
+/// When a job is due.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline {
+    /// The time until the deadline.
+    pub due_in_s: f64,
+    /// Whether admission promised the deadline. Only promised jobs get a reservation.
+    pub is_promised: bool,
+}
+
+/// A job's priority class, ordered from the lowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// Background work.
+    Low,
+    /// The default.
+    Normal,
+    /// Urgent work.
+    High,
+}
+
+impl Priority {
+    /// The weight in fair sharing.
+    pub fn share(self) -> f64 {
+        match self {
+            Self::Low => 1.0,
+            Self::Normal => 4.0,
+            Self::High => 16.0,
+        }
+    }
+
+    /// The value of meeting a deadline of this class, in the index and in scores.
+    pub fn class_weight(self) -> f64 {
+        match self {
+            Self::Low => 1.0,
+            Self::Normal => 3.0,
+            Self::High => 8.0,
+        }
+    }
+}
+
+impl Link {
+    /// A link whose rate is known and constant.
+    pub fn steady(rate: f64) -> Self {
+        Self { rate, forecast: Some(Forecast { low: rate, median: rate }) }
+    }
+
+    pub(super) fn current(&self) -> f64 {
+        bounded(self.rate)
+    }
+
+    pub(super) fn median(&self) -> f64 {
+        bounded(self.forecast.map_or(self.rate, |forecast| forecast.median))
+    }
+
+    pub(super) fn low(&self) -> f64 {
+        bounded(self.forecast.map_or(self.rate, |forecast| forecast.low)).min(self.median())
+    }
+}
+
+impl Job {
+    /// The time until the deadline, if there is one and it has not passed.
+    pub(super) fn due_in_s(&self) -> Option<f64> {
+        self.deadline.map(|deadline| deadline.due_in_s).filter(|due| *due > 0.0 && due.is_finite())
+    }
+
+    /// The remaining bytes, at least one, so that logarithms and quotients are finite.
+    pub(super) fn left(&self) -> f64 {
+        bounded(self.bytes_left).max(1.0)
+    }
+
+    pub(super) fn limit(&self) -> f64 {
+        bounded(self.rate_max)
+    }
+
+    /// The share of the job that has been sent.
+    pub(super) fn progress(&self) -> f64 {
+        1.0 - self.left() / bounded(self.bytes_total).max(self.left())
+    }
+}
+
+impl Queue {
+    /// The time that `job` needs at the median forecast if it has the links to itself.
+    pub(super) fn time_alone_s(&self, job: &Job) -> f64 {
+        let rate = self.uplink.median().min(self.paths[job.path].link.median()).min(job.limit());
+        job.left() / rate.max(f64::MIN_POSITIVE.sqrt())
+    }
+
+    /// The capacities at one quantile.
+    pub(super) fn capacities(&self, quantile: fn(&Link) -> f64) -> Capacities {
+        Capacities {
+            uplink: quantile(&self.uplink),
+            paths: self.paths.iter().map(|path| quantile(&path.link)).collect(),
+        }
+    }
+
+    /// The capacities at one quantile, less the floor: the most that reservations may take.
+    pub(super) fn reservable(&self, quantile: fn(&Link) -> f64) -> Capacities {
+        let mut capacities = self.capacities(quantile);
+        capacities.uplink *= 1.0 - FLOOR_SHARE;
+        capacities.paths.iter_mut().for_each(|path| *path *= 1.0 - FLOOR_SHARE);
+        capacities
+    }
+}
+
+/// A rate for the uplink and for each path.
+#[derive(Clone, Debug)]
+pub(super) struct Capacities {
+    pub(super) uplink: f64,
+    pub(super) paths: Vec<f64>,
+}
+
+/// Maps NaN and negative numbers to zero, and infinity to a large finite number.
+pub(super) fn bounded(value: f64) -> f64 {
+    if value > 0.0 { value.min(UNLIMITED) } else { 0.0 }
+}
+
+/// The share of the links that is kept for the lowest priority while jobs with deadlines compete.
+pub const FLOOR_SHARE: f64 = 0.05;
+
+/// More than any rate or size.
+const UNLIMITED: f64 = 1e18;

@@ -1,0 +1,95 @@
+//! Replays a node's recent jobs under the heuristic and under the actor, which gives the gate its paired score.
+
+use super::actor::Model;
+use super::allocation::Rule;
+use super::index::Weights;
+use super::queue::Priority;
+use super::simulator::{Outcome, Policy, Promise, Request, Scenario, Series, Site, simulate};
+
+/// What one node sent during a period, usually an hour. Times count from the start of the period.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    /// The time between two samples of a capacity. It must be positive.
+    pub step_s: f64,
+    /// The uplink's capacity in each step. Its length is the length of the period.
+    pub uplink: Vec<f64>,
+    /// The capacity of each path in each step. The last sample of a shorter series holds.
+    pub paths: Vec<Vec<f64>>,
+    /// The jobs, in any order.
+    pub jobs: Vec<PastJob>,
+}
+
+/// A job in a [`History`].
+#[derive(Clone, Copy, Debug)]
+pub struct PastJob {
+    /// When the job started, or zero if it was already running.
+    pub start_s: f64,
+    /// An index into [`History::paths`].
+    pub path: usize,
+    /// The priority class.
+    pub priority: Priority,
+    /// The bytes that were left at `start_s`.
+    pub bytes: f64,
+    /// The job's own rate limit, or infinity.
+    pub rate_max: f64,
+    /// The deadline.
+    pub deadline_s: Option<f64>,
+    /// Whether the deadline was promised.
+    pub is_promised: bool,
+}
+
+/// The weighted share of deadlines met under each policy.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct PairedScore {
+    /// The score of the heuristic.
+    pub heuristic: f64,
+    /// The score of the actor.
+    pub model: f64,
+    /// The number of deadlines that were scored.
+    pub deadlines: u32,
+}
+
+/// Scores both policies on the deadlines that fall within `history`. Returns `None` if there are none, or if the step
+/// is not positive. Jobs with a later deadline compete for the links, and count for neither policy. Only the first
+/// 500 jobs are replayed, and jobs on unknown paths are ignored.
+pub fn replay(history: &History, actor: &Model) -> Option<PairedScore> {
+    if !history.step_s.is_normal() || history.step_s < 0.0 {
+        return None;
+    }
+    let scenario = scenario(history);
+    let end_s = scenario.steps as f64 * scenario.step_s;
+    let due = scenario.requests.iter().filter(|request| request.deadline_s.is_some_and(|at| at <= end_s));
+    let (deadlines, weight) = due.fold((0, 0.0), |(n, sum), job| (n + 1, sum + job.priority.class_weight()));
+    let score =
+        |policy| 1.0 - simulate(&scenario, policy).into_iter().sum::<Outcome>().weight_missed / weight;
+    (deadlines > 0).then(|| PairedScore {
+        heuristic: score(Policy::Fixed(Rule::Index(Weights::HEURISTIC))),
+        model: score(Policy::Learned(actor)),
+        deadlines,
+    })
+}
+
+/// Site 0 is the node. Each path becomes a site that only receives.
+fn scenario(history: &History) -> Scenario {
+    let series = |rates: &[f64]| Series::new(rates.iter().copied(), 0);
+    let node = Site { uplink: series(&history.uplink), downlink: Series::default() };
+    let peers = history.paths.iter().map(|path| Site { uplink: Series::default(), downlink: series(path) });
+    let is_valid = |job: &&PastJob| job.path < history.paths.len() && job.start_s.is_finite();
+    let request = |job: &PastJob| Request {
+        at_s: job.start_s,
+        source: 0,
+        destination: job.path + 1,
+        priority: job.priority,
+        bytes: job.bytes,
+        rate_max: job.rate_max,
+        deadline_s: job.deadline_s.filter(|deadline_s| *deadline_s > job.start_s.max(0.0)),
+        promise: if job.is_promised { Promise::Yes } else { Promise::No },
+    };
+    let mut requests: Vec<Request> = history.jobs.iter().filter(is_valid).map(request).collect();
+    requests.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
+    requests.truncate(JOBS_MAX);
+    let sites = std::iter::once(node).chain(peers).collect();
+    Scenario { step_s: history.step_s, steps: history.uplink.len(), sites, requests }
+}
+
+const JOBS_MAX: usize = 500;

@@ -1,0 +1,7 @@
+//! Tests of the allocator through its public interface.
+
+mod actor;
+mod admission;
+mod allocation;
+mod queues;
+mod simulator;
