@@ -63,12 +63,12 @@ pub struct Series(Vec<Link>);
 impl Series {
     /// Builds the series from one rate per step. The first `warm_up` rates only train the forecast.
     ///
-    /// The median is an EWMA. The low forecast is below it by a multiple of the mean absolute error, plus a fixed margin.
+    /// The median is an EWMA. The low forecast is below it by the mean absolute error and a fixed margin.
     pub fn new(rates: impl IntoIterator<Item = f64>, warm_up: usize) -> Self {
         let (mut mean, mut error) = (0.0, 0.0);
         let links = rates.into_iter().map(bounded).enumerate().map(|(step, rate)| {
             let median = if step == 0 { rate } else { mean };
-            let low = (LOW_MARGIN * median - LOW_ERRORS * error).max(LOW_MIN * median);
+            let low = (LOW_MARGIN * median - error).max(LOW_MIN * median);
             let gain = GAIN.max(1.0 / (step + 1) as f64);
             error += gain * ((rate - median).abs() - error);
             mean = median + gain * (rate - median);
@@ -85,5 +85,4 @@ impl Series {
 
 const GAIN: f64 = 0.05;
 const LOW_MARGIN: f64 = 0.85;
-const LOW_ERRORS: f64 = 1.0;
 const LOW_MIN: f64 = 0.1;
