@@ -10,10 +10,8 @@
 //! - [`ways`]: selects the receive mode.
 //! - [`steady`]: a clock for expiry that tolerates wall-clock jumps.
 //! - [`node`]: the state that threads share. [`logging`] sets up their log.
-pub mod baselines;
 pub mod bpf;
 pub mod connector;
-pub mod dictionaries;
 pub mod file_table;
 pub mod kernel_features;
 pub use dwcp_sys::identity;
@@ -33,6 +31,9 @@ pub mod runtime_config;
 pub mod shared;
 pub mod stalls;
 pub mod tls_record;
-pub mod tree;
 pub mod tunnel;
 pub mod worker;
+
+use dwcp_baselines as baselines;
+use dwcp_baselines::dictionaries;
+use dwcp_fstree as tree;

@@ -14,7 +14,7 @@ use crate::connector::PeerName;
 use crate::identity::Fingerprint;
 use crate::jobs::Refusal;
 use crate::pacing::PathLimits;
-use crate::tree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
+use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]

@@ -14,10 +14,8 @@ use dwcp_engine::{JobKey, Owner, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
 
-use crate::baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use crate::clock_guard::SteadyClock;
 use crate::connector::{LaneReady, PeerName};
-use crate::dictionaries::Dictionaries;
 use crate::file_table::FileTable;
 use crate::identity::Fingerprint;
 use crate::jobs::{FirstSeen, ReceiveTrees, Streamers, TreeReply};
@@ -29,7 +27,9 @@ use crate::pipes::Streams;
 use crate::rdma::Rdma;
 use crate::runtime_config::RuntimeConfig;
 use crate::stalls::Stalls;
-use crate::tree::Flusher;
+use dwcp_baselines::dictionaries::Dictionaries;
+use dwcp_baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
+use dwcp_fstree::Flusher;
 
 /// One per process.
 pub struct SharedState {

@@ -15,11 +15,9 @@ use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::server::ServeError;
-use crate::baselines::{ReceivedCatalog, SenderCache};
 use crate::connector::{
     Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, PeerName, Purpose,
 };
-use crate::dictionaries::Dictionaries;
 use crate::identity::Identity;
 use crate::jobs::FirstSeen;
 use crate::kernel_features::WorkerUp;
@@ -29,6 +27,8 @@ use crate::recv_mode::RecvMode;
 use crate::shared::{Inbox, RoundRobin, SharedState};
 use crate::tunnel::{self, Message, Tunnels};
 use crate::worker::{WorkerConfig, start};
+use dwcp_baselines::dictionaries::Dictionaries;
+use dwcp_baselines::{ReceivedCatalog, SenderCache};
 
 /// A running dataplane.
 pub(super) struct Running {

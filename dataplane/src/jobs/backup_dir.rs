@@ -13,7 +13,7 @@ use super::Refusal;
 use super::pins::destination_root;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
-use crate::tree::{BackupDir, Escaped, Root};
+use dwcp_fstree::{BackupDir, Escaped, Root};
 
 /// The request of one job.
 pub(super) struct BackupRequest<'a> {

@@ -5,8 +5,9 @@ use std::os::fd::OwnedFd;
 
 use dwcp_engine::JobKey;
 
-use crate::baselines::{Candidate, FileBaseline, IncomingFile, MatchKind, PendingHash};
 use crate::shared::SharedState;
+use dwcp_baselines::{Candidate, FileBaseline, MatchKind, PendingHash};
+use dwcp_fstree::IncomingFile;
 
 /// One job's access to baselines, and its budgets for guesses and searches.
 #[derive(Debug)]

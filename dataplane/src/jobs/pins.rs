@@ -13,7 +13,7 @@ use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, 
 
 use super::{Refusal, job_files};
 use crate::shared::SharedState;
-use crate::tree::{Base, Escaped, ExportDirectory, Filters, Root, Source, refusal};
+use dwcp_fstree::{Base, Escaped, ExportDirectory, Filters, Root, Source, refusal};
 
 /// One attempt of a job at this node.
 #[derive(Debug, Clone, Copy)]

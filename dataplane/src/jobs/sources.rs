@@ -6,7 +6,7 @@ use dwcp_engine::JobKey;
 
 use super::Refusal;
 use crate::shared::SharedState;
-use crate::tree::{Base, Source};
+use dwcp_fstree::{Base, Source};
 
 /// The paths that a job sends.
 #[derive(Debug)]

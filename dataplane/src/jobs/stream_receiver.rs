@@ -20,11 +20,11 @@ use super::stream_checkpoint::{CheckpointVerifier, CommittedParts, StreamCheckpo
 use super::stream_reorder::Parts;
 use super::stream_sink::Sink;
 use super::{ArrivedPack, Destination, ReceiveCommand, Refusal, TreeReply, nothing_unpacked};
-use crate::baselines::{FileBaseline, SignatureBuilder};
 use crate::file_table::part_of;
 use crate::pipes::WriteEvent;
 use crate::shared::{Inbox, SharedState};
-use crate::tree::{Changes, DigestKind, Notes, Zeros, refusal};
+use dwcp_baselines::{FileBaseline, SignatureBuilder};
+use dwcp_fstree::{Changes, DigestKind, Notes, Zeros, refusal};
 
 /// Starts and registers the thread of a job that receives a stream. A pushed stream goes to the file that the peer
 /// chose; a fetched one goes to a client process. With `baselines`, the sender wants to know about the file being

@@ -20,11 +20,11 @@ use super::stream_checkpoint::StreamCheckpoint;
 use super::stream_receiver::read_at;
 use super::stream_resume::Attempt;
 use super::{Refusal, ScanCommand, SendTree, SourcePaths, TreeReply};
-use crate::baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
 use crate::file_table::part_of;
 use crate::pipes::{Intake, ReadEvent};
 use crate::shared::{Inbox, SharedState};
-use crate::tree::{DigestKind, Source, StreamedVersion};
+use dwcp_baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
+use dwcp_fstree::{DigestKind, Source, StreamedVersion};
 
 /// Starts the thread of a job that sends a program's output or the file that a peer fetches, or gives a running thread
 /// its next attempt. The thread opens the file and answers `ScannerOpened` first.

@@ -10,10 +10,10 @@ use super::pins::{Attempt, destination_root};
 use super::stream_fsync::FsyncThread;
 use super::stream_reorder::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
 use super::{Destination, Refusal};
-use crate::baselines::FileBaseline;
 use crate::pipes::{Outlet, Spool};
 use crate::shared::SharedState;
-use crate::tree::{StreamFile, StreamOptions};
+use dwcp_baselines::FileBaseline;
+use dwcp_fstree::{StreamFile, StreamOptions};
 
 /// The destination of one stream.
 pub(super) enum Sink {

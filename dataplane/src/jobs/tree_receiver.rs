@@ -19,7 +19,7 @@ use super::pins::{Attempt, destination_root, release_destination};
 use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveCommand, Refusal, TreeReply, add_line};
 use crate::shared::{Inbox, SharedState};
 use crate::stalls::ThreadWatch;
-use crate::tree::{
+use dwcp_fstree::{
     BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Filters, Offered, Options, Receiver, Root,
     TreeError, Unpacked, failure_line, line_of,
 };
@@ -158,7 +158,10 @@ fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refus
     if options.delete {
         receiver.count_changes(node.first_seen.changes_path(tag));
     }
-    Ok((receiver.with_scope(tree.asked).with_filters(tree.filters).spilling_to(&node.streams), may_read))
+    Ok((
+        receiver.with_scope(tree.asked).with_filters(tree.filters).spilling_to(node.streams.state()),
+        may_read,
+    ))
 }
 
 struct Store {

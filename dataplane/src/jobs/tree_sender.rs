@@ -12,12 +12,10 @@ use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
 use super::{ScanCommand, SourcePaths, TreeReply, add_line};
-use crate::baselines::{
-    DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta,
-};
 use crate::shared::{Inbox, SharedState};
 use crate::stalls::ThreadWatch;
-use crate::tree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, holes};
+use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
+use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, holes};
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -66,7 +64,7 @@ pub fn start_scanner(
                 return node.post(worker, Inbox::Tree { serial, reply });
             }
         };
-        let scanner = Scanner::new(sources, filters, Limits::default()).spilling_to(&node.streams);
+        let scanner = Scanner::new(sources, filters, Limits::default()).spilling_to(node.streams.state());
         let mut thread = Scan {
             node,
             worker,
@@ -178,7 +176,7 @@ impl Scan {
         self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
     }
 
-    fn found(&mut self, found: crate::tree::FoundObject) -> FoundObject {
+    fn found(&mut self, found: dwcp_fstree::FoundObject) -> FoundObject {
         let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
         let extents = parts.map(|part| (part.offset, part.offset + part.length)).collect();
         let file = Arc::new(found.file);

@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -32,19 +32,13 @@ pub struct Streams {
     connected: Condvar,
     /// The state directory, which holds the spools.
     state: PathBuf,
-    spools: AtomicU64,
 }
 
 impl Streams {
     /// Creates a registry whose spools are in the state directory.
     #[must_use]
     pub fn new(state: &Path) -> Self {
-        Self {
-            waiting: Mutex::default(),
-            connected: Condvar::new(),
-            state: state.to_owned(),
-            spools: AtomicU64::new(0),
-        }
+        Self { waiting: Mutex::default(), connected: Condvar::new(), state: state.to_owned() }
     }
 
     /// The node's state directory.
@@ -104,11 +98,6 @@ impl Streams {
         waiting.entry((hello.job, hello.way)).or_insert(connection);
         self.connected.notify_all();
         Ok(())
-    }
-
-    /// Returns a unique number for a spool's temporary name.
-    fn next_number(&self) -> u64 {
-        self.spools.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Waits for the job's client to connect. Returns `None` on timeout or if the job ends.

@@ -7,9 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use dwcp_abi::wire::{PART_BYTES, StreamPart};
-use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, OFlag, fallocate, open};
-use nix::sys::stat::Mode;
+use dwcp_sys::fs::unnamed_file;
+use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::Streams;
 
@@ -25,18 +24,7 @@ impl Spool {
     /// # Errors
     /// Fails if the file cannot be created, for example because the disk is full.
     pub fn new(streams: &Streams) -> io::Result<Self> {
-        let (flags, mode) = (OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::S_IRUSR | Mode::S_IWUSR);
-        let file = match open(&streams.state, flags | OFlag::O_TMPFILE, mode) {
-            // Some file systems do not support `O_TMPFILE`; see open(2).
-            Err(Errno::EOPNOTSUPP | Errno::EISDIR | Errno::ENOENT) => {
-                let path = streams.state.join(format!("stream.{}.tmp", streams.next_number()));
-                let file = open(&path, flags | OFlag::O_CREAT | OFlag::O_TRUNC, mode)?;
-                std::fs::remove_file(&path)?;
-                file
-            }
-            other => other?,
-        };
-        Ok(Self { file: Arc::new(file) })
+        Ok(Self { file: Arc::new(unnamed_file(&streams.state)?.into()) })
     }
 
     /// The file.

@@ -2,10 +2,9 @@
 //! a peer and resemble a connection's data ([`super::asking`]), and files that a peer queries ([`super::answering`]).
 //! One thread reads them sequentially and enforces the memory limits. Used by [`super::turn`].
 use std::cmp::Reverse;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
-use std::thread;
+use std::{io, thread};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::wire::{BaselineRef, ContentId};
@@ -13,10 +12,10 @@ use dwcp_engine::TunnelLane;
 use dwcp_hde::Index;
 use nix::sys::eventfd::EventFd;
 
-use crate::baselines::{Features, FileBaseline, ReceivedCatalog, ReceivedFeatures, WHOLE_BYTES_MAX};
 use crate::connector::PeerName;
 use crate::identity::Fingerprint;
 use crate::shared::SharedState;
+use dwcp_baselines::{Features, FileBaseline, ReceivedCatalog, ReceivedFeatures, WHOLE_BYTES_MAX};
 
 /// A handle to the loader thread. Dropping it stops the thread.
 pub(super) struct BaselineLoader {
@@ -208,7 +207,7 @@ mod tests {
     use super::*;
     use crate::runtime_config::{Export, Peer, RuntimeConfig};
     use crate::shared::random_bytes;
-    use crate::tree;
+    use dwcp_fstree;
 
     const PEER: Fingerprint = Fingerprint([1; 32]);
     const OTHER: Fingerprint = Fingerprint([2; 32]);

@@ -13,7 +13,7 @@ use dwcp_hde::{Encoded, Encoder, MatchContext, MemoryBaseline};
 
 use super::baseline_loader::{IndexedFile, LoadRequest};
 use super::history::Key;
-use crate::baselines::Features;
+use dwcp_baselines::Features;
 
 /// The state of this node's queries on one lane.
 #[derive(Default)]

@@ -13,7 +13,7 @@ mod exports;
 mod fetch;
 mod files;
 mod filters;
-#[path = "../fuse_support/mod.rs"]
+#[path = "../../../crates/fstree/tests/fuse_support/mod.rs"]
 mod fuse_support;
 mod hostile;
 mod hostile_peer;

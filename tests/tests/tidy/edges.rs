@@ -5,7 +5,7 @@ use crate::{File, holds};
 const MAP: &[(&str, &[&str])] = &[
     ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "sys"]),
     ("control", &["abi", "api", "config", "consensus", "crdt", "hde", "learn", "log", "policy", "sys"]),
-    ("dataplane", &["abi", "engine", "hde", "log", "sys"]),
+    ("dataplane", &["abi", "baselines", "engine", "fstree", "hde", "log", "sys"]),
     ("ebpf", &["abi"]),
     ("train", &["abi", "evaluate", "hde", "learn"]),
     ("xtask", &[]),
@@ -15,6 +15,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/abi", &[]),
     // Clients validate filter patterns with the parser that the dataplane uses.
     ("crates/api", &["abi"]),
+    ("crates/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
     ("crates/config", &[]),
     // Its tests depend on it with the feature that enables Byzantine replicas.
     ("crates/consensus", &["consensus"]),
@@ -22,6 +23,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
     ("crates/evaluate", &["abi", "hde", "learn"]),
+    ("crates/fstree", &["abi", "engine", "hde", "sys"]),
     ("crates/hde", &["abi"]),
     ("crates/learn", &["abi", "hde"]),
     ("crates/log", &[]),
@@ -33,6 +35,7 @@ const MAP: &[(&str, &[&str])] = &[
 const ALL: &[&str] = &[
     "abi",
     "api",
+    "baselines",
     "config",
     "consensus",
     "crdt",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
-use dwcp_dataplane::baselines::{
+use dwcp_baselines::{
     BaselineIndex, DeltaOptions, FileBaseline, FilePrefix, PreparedBaseline, Search, SingleBaseline,
 };
 use dwcp_hde::{

@@ -7,9 +7,9 @@ use dwcp_abi::wire::BaselineRef;
 use dwcp_engine::{OpenedObject, TargetState};
 
 use super::Store;
-use crate::baselines::{BaselineParts, FileBaseline, SignatureBuilder};
 use crate::jobs::TreeReply;
-use crate::tree::{OpenPartial, Opening};
+use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
+use dwcp_fstree::{OpenPartial, Opening};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
@@ -36,8 +36,8 @@ impl PendingRead {
 
 impl Store {
     /// Handles an announced object. Returns `None` if the reply is deferred until a baseline is hashed.
-    pub(super) fn place(&mut self, opened: crate::tree::OpenedObject) -> Option<OpenedObject> {
-        let crate::tree::OpenedObject { object, size, opening } = opened;
+    pub(super) fn place(&mut self, opened: dwcp_fstree::OpenedObject) -> Option<OpenedObject> {
+        let dwcp_fstree::OpenedObject { object, size, opening } = opened;
         let reply =
             |place| OpenedObject { object, place, size, held: Vec::new(), baseline: BaselineRef::NOTHING };
         let mut partly = match opening {
@@ -164,11 +164,11 @@ mod tests {
     use dwcp_engine::{JobKey, Owner, PeerId};
 
     use super::*;
-    use crate::baselines::PendingHash;
     use crate::jobs::baseline_access::BaselineAccess;
     use crate::jobs::failure_log::FailureLog;
     use crate::shared::SharedState;
-    use crate::tree::{DigestKind, Zeros};
+    use dwcp_baselines::PendingHash;
+    use dwcp_fstree::{DigestKind, Zeros};
 
     fn store(directory: &Path) -> Store {
         let job = JobKey { peer: PeerId(1), owner: Owner::Remote, id: 1 };
@@ -227,7 +227,7 @@ mod tests {
         let mut store = store(space.path());
         for _ in 0..2 {
             let opening = Opening::Write(OpenPartial { held: vec![(0, 5)], ..partly() });
-            let opened = store.place(crate::tree::OpenedObject { object: 1, size: 5, opening }).unwrap();
+            let opened = store.place(dwcp_fstree::OpenedObject { object: 1, size: 5, opening }).unwrap();
             assert!(matches!(opened.place, TargetState::Open(_)));
             assert_eq!((opened.size, opened.held), (5, vec![(0, 5)]));
         }

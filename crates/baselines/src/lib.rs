@@ -1,0 +1,46 @@
+//! Baselines: data that the receiver already has, so that only a delta needs to be sent.
+//!
+//! The receiver has the file that an object replaces (`hash_cache` caches its content ID), or a similar file under
+//! another name (`received_catalog`). The sender stores the files that it has sent (`sender_cache`) and finds those that resemble a
+//! new file (`sent_catalog`).
+//!
+//! If both sides have the same content, `prepared` prepares it for searching. If only the receiver has it, its
+//! signature shows which ranges of the new file match (`signature`). Received files also serve as baselines in the
+//! reverse direction (`received_features`). `delta_search` chooses the encoding of each chunk.
+mod admin;
+mod archive_index;
+mod delta_file;
+mod delta_search;
+pub mod dictionaries;
+mod estimate;
+mod file;
+mod hash_cache;
+mod index_cache;
+mod memory_cache;
+mod metadata;
+mod prepared;
+mod received_catalog;
+mod received_features;
+mod sender_cache;
+mod sent_catalog;
+mod signature;
+mod store;
+#[cfg(test)]
+mod test_corruption;
+#[cfg(test)]
+mod test_data;
+mod writer;
+
+pub use admin::{PruneRequest, PruneResult};
+pub use delta_search::{DeltaOptions, Search};
+pub use estimate::{DeltaEstimate, estimate_delta};
+pub use file::{FileBaseline, FilePrefix, SingleBaseline};
+pub use hash_cache::{BaselineParts, HashCache, PendingHash};
+pub use prepared::{BaselineIndex, PreparedBaseline, SearchCursor, WHOLE_BYTES_MAX};
+pub use received_catalog::{Candidate, MatchKind, ReceivedCatalog};
+pub use received_features::ReceivedFeatures;
+pub use sender_cache::{SenderCache, SenderCacheStats};
+pub use sent_catalog::{Features, SentTo};
+pub use signature::{
+    CommonRanges, RemoteSignature, SignatureAssembler, SignatureBuilder, SignatureProgress, SignatureRequest,
+};

@@ -1,0 +1,118 @@
+//! The background thread that stores sent files as baselines, so that no job waits for it. It copies files, evicts old
+//! versions and saves the catalog of sent files. Used by [`super::sender_cache`].
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use dwcp_abi::wire::ContentId;
+
+use crate::sender_cache::KEPT_BYTES_MIN;
+use crate::sent_catalog::{SentCatalog, Tag};
+use crate::store::Store;
+use dwcp_fstree::FileStamp;
+
+/// A handle to the writer thread.
+pub(crate) struct BaselineWriter {
+    sent: Arc<SentCatalog>,
+    /// `None` once shutdown has begun.
+    commands: Mutex<Option<Sender<WriterCommand>>>,
+    /// Carries no messages; it closes when the thread exits.
+    ended: Receiver<()>,
+}
+
+pub(crate) enum WriterCommand {
+    Keep(DeliveredFile),
+    Evict,
+}
+
+/// A file that a peer has received in full.
+pub(crate) struct DeliveredFile {
+    pub(crate) peer: Tag,
+    pub(crate) file: Arc<OwnedFd>,
+    /// The file's path at delivery, since it may be gone by the time it is copied. Empty if unknown.
+    pub(crate) path: Arc<[u8]>,
+    pub(crate) seen: FileStamp,
+    pub(crate) content: ContentId,
+}
+
+/// Queue capacity. Files that do not fit are not stored.
+const QUEUE_MAX: usize = 1024;
+/// A version may take at most 1/N of the store.
+const SHARE_MAX: u64 = 2;
+/// The catalog is saved after this much idle time, because the machine may be powered off right after a backup.
+const QUIET: Duration = Duration::from_secs(2);
+/// Interval between saves while files keep arriving. Each file changes the catalog, which may be megabytes long.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// How long shutdown waits for the queue. `dwcp server` kills the process after ten seconds, and the kernel may need
+/// five of them to release the workers' buffers.
+const STOP_MAX: Duration = Duration::from_secs(3);
+
+impl BaselineWriter {
+    /// Starts the thread.
+    pub(crate) fn start(store: &Arc<Store>, sent: &Arc<SentCatalog>) -> io::Result<Self> {
+        let ((commands, received), (ends, ended)) = (bounded(QUEUE_MAX), bounded(0));
+        let (store, noting) = (Arc::clone(store), Arc::clone(sent));
+        thread::Builder::new().name("baselines".into()).spawn(move || {
+            run(&store, &noting, &received);
+            drop(ends);
+        })?;
+        Ok(Self { sent: Arc::clone(sent), commands: Mutex::new(Some(commands)), ended })
+    }
+
+    pub(crate) fn submit(&self, submit: WriterCommand) {
+        let commands = self.lock();
+        let Some(commands) = &*commands else { return };
+        if let Err(TrySendError::Full(WriterCommand::Keep(_))) = commands.try_send(submit) {
+            tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
+        }
+    }
+
+    /// Closes the queue and waits up to [`STOP_MAX`] for it to drain. The catalog is saved in either case.
+    pub(crate) fn stop(&self) {
+        drop(self.lock().take());
+        if self.ended.recv_timeout(STOP_MAX) == Err(RecvTimeoutError::Timeout) {
+            tracing::info!(
+                "stopping before all sent files were stored as baselines; their next transfer may send more data"
+            );
+            self.sent.save();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Sender<WriterCommand>>> {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
+    let mut saved = Instant::now();
+    loop {
+        let order = commands.recv_timeout(QUIET);
+        if order.is_err() || saved.elapsed() >= SAVE_INTERVAL {
+            sent.save();
+            saved = Instant::now();
+        }
+        match order {
+            Ok(WriterCommand::Keep(arrived)) => keep(store, sent, &arrived),
+            Ok(WriterCommand::Evict) => store.enforce_limits(),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+fn keep(
+    store: &Store,
+    sent: &SentCatalog,
+    DeliveredFile { peer, file, path, seen, content }: &DeliveredFile,
+) {
+    let (size, bytes_max) = (seen.size.unsigned_abs(), store.lock().rules().bytes_max);
+    if size < KEPT_BYTES_MIN || size > bytes_max / SHARE_MAX {
+        return;
+    }
+    let noted = sent.note(*peer, (file, path, size), *content);
+    if let Err(error) = noted.and_then(|()| store.keep((file, path), seen, *content)) {
+        tracing::warn!(%error, "cannot store a sent file as a baseline; its next transfer may send more data");
+    }
+}

@@ -1,0 +1,113 @@
+//! Large files and streams for a destination that accepts only sequential writes, such as an object-store mount. Chunks
+//! arrive in any order, so the file is assembled in the spool directory below the state directory and then copied to
+//! the destination in one pass. A spooled file is an ordinary partial file, so a later attempt resumes it.
+use super::dir_cache::Directory;
+use super::files::{Access, create_exclusive, remove, write_all};
+use super::filesystems::Volumes;
+use crate::metadata::mode;
+use crate::paths::beneath::{Links, open_directory};
+use crate::storage::durable::sync_and_close;
+use dwcp_sys::fs::has_room;
+use nix::errno::Errno;
+use nix::fcntl::AT_FDCWD;
+use nix::sys::stat::{Mode, mkdirat};
+use nix::sys::statvfs::fstatvfs;
+use nix::sys::uio::pread;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The directory in which files are assembled. It is created on first use.
+#[derive(Debug, Default)]
+pub(crate) struct SpoolDirectory {
+    path: Option<PathBuf>,
+    opened: Option<Arc<Directory>>,
+}
+
+impl SpoolDirectory {
+    /// The spool directory of the node with this state directory.
+    pub(crate) fn below(state: &Path) -> Self {
+        Self { path: Some(state.join("spool")), opened: None }
+    }
+
+    /// The spool directory, if files for `destination` must be assembled there.
+    pub(crate) fn for_destination(
+        &mut self,
+        destination: &Directory,
+        volumes: &mut Volumes,
+    ) -> Result<Option<Arc<Directory>>, Errno> {
+        let Some(path) = self.path.as_ref().filter(|_| !destination.writes().random) else { return Ok(None) };
+        if self.opened.is_none() {
+            match mkdirat(AT_FDCWD, path, mode(0o700)) {
+                Ok(()) | Err(Errno::EEXIST) => self.opened = Some(self.open(volumes)?),
+                Err(errno) => return Err(errno),
+            }
+        }
+        Ok(self.opened.clone())
+    }
+
+    /// Opens the spool directory if it exists.
+    pub(crate) fn open(&self, volumes: &mut Volumes) -> Result<Arc<Directory>, Errno> {
+        let path = self.path.as_ref().ok_or(Errno::ENOENT)?;
+        volumes.adopt(open_directory(AT_FDCWD, path.as_os_str().as_bytes(), Links::Follow)?)
+    }
+}
+
+/// Whether the spool can take `bytes` more and still leave the state directory its reserve.
+pub(crate) fn spool_has_room(spooled: &OwnedFd, bytes: u64) -> bool {
+    // A tmpfs without a size limit reports no blocks.
+    fstatvfs(spooled).map_or(true, |disk| disk.blocks() == 0 || has_room(&disk, bytes))
+}
+
+/// The temporary file at the destination that a spooled file is copied to.
+pub(crate) struct Upload<'a> {
+    pub(crate) directory: &'a Directory,
+    pub(crate) name: &'a [u8],
+    pub(crate) mode: Mode,
+    pub(crate) size: u64,
+}
+
+impl Upload<'_> {
+    /// Copies `spooled`, lets `finish` set the metadata, and makes the copy durable. A failed copy is removed.
+    pub(crate) fn run<T>(
+        &self,
+        spooled: &OwnedFd,
+        finish: impl FnOnce(&OwnedFd) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let file = create_exclusive(self.directory, self.name, self.mode, Access::Write)?;
+        let finished = self.copy(spooled, &file).and_then(|()| finish(&file));
+        // Object-store mounts refuse to remove a file that is open for writing.
+        let closed = match finished {
+            Ok(finished) => sync_and_close(file).map(|()| finished),
+            Err(errno) => {
+                drop(file);
+                Err(errno)
+            }
+        };
+        closed.inspect_err(|_| remove(self.directory, self.name))
+    }
+
+    fn copy(&self, from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
+        let mut buffer = vec![0; self.size.min(COPY_BYTES) as usize];
+        let mut at = 0;
+        while at < self.size {
+            let wanted = (self.size - at).min(COPY_BYTES) as usize;
+            match pread(from, &mut buffer[..wanted], at as i64) {
+                Ok(0) => return Err(Errno::EIO),
+                Ok(count) => {
+                    write_all(to, &buffer[..count])?;
+                    at += count as u64;
+                }
+                Err(Errno::EINTR) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The reason for a refusal by [`spool_has_room`].
+pub(crate) const SPOOL_FULL: &str = "the destination accepts only sequential writes, so the file is assembled in the \
+    receiver's state directory, which needs the file's size plus 1 GiB of free space: free some there";
+const COPY_BYTES: u64 = 1 << 20;

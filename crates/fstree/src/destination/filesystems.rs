@@ -1,0 +1,266 @@
+//! The file systems that a receiver writes to, and how each of them makes writes durable.
+use super::dir_cache::Directory;
+use super::probe::Capabilities;
+use crate::metadata::refused::RefusedMetadata;
+use crate::storage::durable::{concurrently, sync_directory};
+use crate::volume_index::VolumeIndex;
+use dwcp_sys::xattr::folds_case;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
+use nix::sys::stat::{Mode, fstat};
+use nix::sys::statfs::{
+    BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs,
+};
+use nix::unistd::{sync, syncfs};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+/// How writes to a file system become durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    /// The file system is in memory: there is nothing to flush.
+    Volatile,
+    /// One `syncfs` writes everything and reports every failed write.
+    Syncfs,
+    /// Each file and each directory needs its own `fsync`. FUSE and SMB, for example, return success from `syncfs`
+    /// without contacting their server.
+    PerFile,
+}
+
+impl Durability {
+    fn of(kind: FsType) -> Self {
+        if kind == TMPFS_MAGIC {
+            Self::Volatile
+        } else if SYNCFS_TYPES.contains(&kind) && *SYNCFS_REPORTS_ERRORS {
+            Self::Syncfs
+        } else {
+            Self::PerFile
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Volume {
+    device: u64,
+    durability: Durability,
+    /// The next flush must call `syncfs`.
+    dirty: bool,
+    /// Whether files are created with `O_TMPFILE` and linked afterwards.
+    nameless: bool,
+    /// Whether the file system is case-insensitive.
+    folds: bool,
+    /// A directory on this file system, for `syncfs`.
+    directory: OwnedFd,
+    /// `directory` is open for reading. `syncfs` rejects an `O_PATH` descriptor.
+    is_readable: bool,
+    capabilities: Arc<Capabilities>,
+}
+
+/// Every file system on which this job has opened a directory, up to [`VOLUMES_MAX`]. Further ones share the index
+/// after the last and are flushed file by file.
+#[derive(Debug, Default)]
+pub(crate) struct Volumes {
+    known: Vec<Volume>,
+    /// Changed directories that need their own `fsync`, by serial number.
+    dirty_directories: Vec<(u64, OwnedFd)>,
+    /// The first error from syncing directories ahead of [`Volumes::flush`], which returns it.
+    failure: Option<Errno>,
+    serial_last: u64,
+    /// Probes must not create named files.
+    pub(crate) is_dry_run: bool,
+    /// Metadata that could not be set.
+    pub(crate) refused: RefusedMetadata,
+}
+
+impl Volumes {
+    /// Wraps an open directory and registers its file system.
+    pub(crate) fn adopt(&mut self, descriptor: OwnedFd) -> Result<Arc<Directory>, Errno> {
+        let volume = self.index(&descriptor)?;
+        let capabilities = match self.get(volume) {
+            Some(known) => Arc::clone(&known.capabilities),
+            None => Arc::new(Capabilities::new(fstatfs(&descriptor)?.filesystem_type(), self.is_dry_run)),
+        };
+        self.serial_last += 1;
+        Ok(Arc::new(Directory {
+            descriptor,
+            volume,
+            serial: self.serial_last,
+            capabilities,
+            new_owner: OnceLock::new(),
+        }))
+    }
+
+    fn index(&mut self, directory: &OwnedFd) -> Result<VolumeIndex, Errno> {
+        let device = fstat(directory)?.st_dev;
+        if let Some(at) = self.known.iter().position(|volume| volume.device == device) {
+            let volume = &mut self.known[at];
+            if !volume.is_readable && is_readable(directory)? {
+                (volume.directory, volume.is_readable) = (dup_directory(directory)?, true);
+            }
+            return Ok(VolumeIndex(at as u8));
+        }
+        if self.known.len() == VOLUMES_MAX {
+            return Ok(VolumeIndex(VOLUMES_MAX as u8));
+        }
+        let kind = fstatfs(directory)?.filesystem_type();
+        let durability = Durability::of(kind);
+        self.known.push(Volume {
+            device,
+            durability,
+            dirty: false,
+            nameless: durability == Durability::Volatile,
+            folds: folds_case(directory),
+            directory: dup_directory(directory)?,
+            is_readable: is_readable(directory)?,
+            capabilities: Arc::new(Capabilities::new(kind, self.is_dry_run)),
+        });
+        Ok(VolumeIndex(self.known.len() as u8 - 1))
+    }
+
+    fn get(&self, index: VolumeIndex) -> Option<&Volume> {
+        self.known.get(usize::from(index.0))
+    }
+
+    /// Whether the file system survives a power loss. tmpfs does not, and needs no flushing.
+    pub(crate) fn is_persistent(&self, index: VolumeIndex) -> bool {
+        self.get(index).is_none_or(|volume| volume.durability != Durability::Volatile)
+    }
+
+    /// Whether each file needs its own `fsync`, because [`Volumes::flush`] would not report its write errors.
+    pub(crate) fn syncs_per_file(&self, index: VolumeIndex) -> bool {
+        self.get(index).is_none_or(|volume| match volume.durability {
+            Durability::Volatile => false,
+            Durability::Syncfs => !volume.is_readable,
+            Durability::PerFile => true,
+        })
+    }
+
+    /// Whether the file system is case-insensitive.
+    pub(crate) fn folds(&self, index: VolumeIndex) -> bool {
+        self.get(index).is_some_and(|volume| volume.folds)
+    }
+
+    /// Treats all file systems as case-insensitive, because tests cannot mount one.
+    #[cfg(test)]
+    pub(crate) fn fold_all(&mut self) {
+        self.known.iter_mut().for_each(|volume| volume.folds = true);
+    }
+
+    /// Treats all file systems as persistent, because tests may run on tmpfs.
+    #[cfg(test)]
+    pub(crate) fn keep_all(&mut self) {
+        self.known.iter_mut().for_each(|volume| volume.durability = Durability::Syncfs);
+    }
+
+    /// Whether all changes have been flushed.
+    #[cfg(test)]
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.dirty_directories.is_empty() && self.known.iter().all(|volume| !volume.dirty)
+    }
+
+    /// Whether to create files with `O_TMPFILE` and link them when they are complete. On tmpfs that is 10% cheaper than
+    /// a rename. It does not help if files are flushed in batches, because they would have to stay open.
+    pub(crate) fn takes_nameless(&self, index: VolumeIndex) -> bool {
+        self.get(index).is_some_and(|volume| volume.nameless)
+    }
+
+    /// Stops using `O_TMPFILE` on a file system, for example because the kernel is too old or a capability is missing.
+    pub(crate) fn refuse_nameless(&mut self, index: VolumeIndex) {
+        if let Some(volume) = self.known.get_mut(usize::from(index.0)) {
+            volume.nameless = false;
+        }
+    }
+
+    /// Records that the entries or the metadata of a directory have changed. [`Volumes::flush`] makes that durable.
+    pub(crate) fn mark(&mut self, directory: &Directory) {
+        match self.known.get_mut(usize::from(directory.volume.0)) {
+            Some(Volume { durability: Durability::Volatile, .. }) => {}
+            Some(volume @ Volume { durability: Durability::Syncfs, .. }) => volume.dirty = true,
+            Some(Volume { durability: Durability::PerFile, .. }) | None => self.mark_directory(directory),
+        }
+    }
+
+    fn mark_directory(&mut self, directory: &Directory) {
+        if self.dirty_directories.iter().rev().any(|(serial, _)| *serial == directory.serial) {
+            return;
+        }
+        if self.dirty_directories.len() >= DIRTY_DIRECTORIES_MAX {
+            self.sync_directories();
+        }
+        match dup_directory(&directory.descriptor) {
+            Ok(descriptor) => self.dirty_directories.push((directory.serial, descriptor)),
+            Err(_) => self.failure = self.failure.or(sync_directory(&directory.descriptor).err()),
+        }
+    }
+
+    fn sync_directories(&mut self) {
+        let directories = std::mem::take(&mut self.dirty_directories);
+        let results = concurrently(directories, |(_, directory)| sync_directory(&directory));
+        self.failure = self.failure.or(results.into_iter().find_map(Result::err));
+    }
+
+    /// Makes all marked directories durable, and with them the files that do not need their own `fsync`.
+    pub(crate) fn flush(&mut self) -> Result<(), Errno> {
+        for volume in self.known.iter_mut().filter(|volume| volume.dirty) {
+            volume.sync()?;
+            volume.dirty = false;
+        }
+        self.sync_directories();
+        self.failure.take().map_or(Ok(()), Err)
+    }
+}
+
+impl Volume {
+    fn sync(&self) -> Result<(), Errno> {
+        if self.is_readable {
+            return syncfs(&self.directory);
+        }
+        // In a drop box, an unnamed file provides a descriptor that `syncfs` accepts.
+        let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
+        let Ok(file) = openat(&self.directory, c".", flags, Mode::empty()) else {
+            sync();
+            return Ok(());
+        };
+        syncfs(file)
+    }
+}
+
+fn is_readable(directory: &OwnedFd) -> Result<bool, Errno> {
+    Ok(fcntl(directory, FcntlArg::F_GETFL)? & OFlag::O_PATH.bits() == 0)
+}
+
+fn dup_directory(directory: &OwnedFd) -> Result<OwnedFd, Errno> {
+    directory.try_clone().map_err(|_| Errno::EMFILE)
+}
+
+/// Whether a kernel release, as uname(2) reports it, is 5.8 or later.
+fn is_at_least_5_8(release: &str) -> bool {
+    let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse::<u32>);
+    matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (5, 8))
+}
+
+/// Local file systems that implement `syncfs` in full. ext2 and ext3 have the number of ext4.
+pub(crate) const SYNCFS_TYPES: [FsType; 4] =
+    [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC, F2FS_SUPER_MAGIC];
+/// `syncfs` reports failed writes since Linux 5.8 (syncfs(2)).
+static SYNCFS_REPORTS_ERRORS: LazyLock<bool> = LazyLock::new(|| {
+    nix::sys::utsname::uname().is_ok_and(|system| is_at_least_5_8(&system.release().to_string_lossy()))
+});
+const VOLUMES_MAX: usize = 16;
+/// Each directory that waits for its `fsync` holds a descriptor.
+const DIRTY_DIRECTORIES_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC};
+
+    #[test]
+    fn syncfs_is_trusted_only_on_listed_file_systems_and_recent_kernels() {
+        for kind in [FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, FsType(0x7e53_4d42)] {
+            assert_eq!(Durability::of(kind), Durability::PerFile, "{kind:?}");
+        }
+        let releases = ["4.18.0-553.el8", "5.7.19", "", "5.8.0", "5.10-rc1", "6.1.0-28-amd64"];
+        assert_eq!(releases.map(is_at_least_5_8), [false, false, false, true, true, true]);
+    }
+}

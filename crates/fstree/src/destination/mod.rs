@@ -1,0 +1,10 @@
+//! The receiver's view of its destination: open directories, file systems and their capabilities, and temporary files.
+pub(crate) mod assembly;
+pub(crate) mod dir_cache;
+pub(crate) mod files;
+pub(crate) mod filesystems;
+pub(crate) mod object_stores;
+pub(crate) mod orphans;
+pub(crate) mod probe;
+pub(crate) mod stale_cleanup;
+pub(crate) mod target;

@@ -1,0 +1,210 @@
+//! Orphaned temporary files of earlier attempts and jobs in the directories that receive objects. Each directory is
+//! scanned once per attempt. Files of this job that were not resumed are removed when the job ends, and files of other
+//! jobs are removed by age. Files that cannot be resumed expire sooner, unless a writer in any process has
+//! [locked](hold) them.
+use std::collections::HashSet;
+use std::fs::{File, TryLockError};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use nix::dir::Dir;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{Mode, SFlag, fstat, fstatat};
+
+use super::dir_cache::Directory;
+use super::files::remove;
+use crate::paths::temp_name::{TemporaryNames, is_numbered, is_temporary};
+
+/// The number of names that are checked per directory.
+const NAMES_MAX: usize = 4096;
+/// Limits on the scanned directories and the job's own orphans that are remembered. Beyond them, directories are
+/// scanned again and orphans stay until they expire.
+const SEEN_MAX: usize = 4096;
+const OWN_MAX: usize = 256;
+/// How long a stream's file, or a file that no other attempt can find, may stay unchanged. The sender may return after
+/// an outage of hours, but a nightly job should find the previous night's space free again.
+const UNRESUMABLE_AGE_MAX: Duration = Duration::from_secs(12 * 3600);
+
+/// The orphaned files that one receiver has found.
+#[derive(Debug, Default)]
+pub(crate) struct Orphans {
+    seen: HashSet<(u64, u64)>,
+    last: Option<Arc<Directory>>,
+    own: Vec<(Arc<Directory>, Vec<u8>)>,
+    abandoned_before: Option<SystemTime>,
+    /// The expiry time for files that no other attempt can find.
+    unresumable_before: Option<SystemTime>,
+}
+
+impl Orphans {
+    /// Files of other jobs are removed if their ctime is before `abandoned_before`.
+    pub(crate) fn new(abandoned_before: Option<SystemTime>) -> Self {
+        let unresumable_before = SystemTime::now().checked_sub(UNRESUMABLE_AGE_MAX);
+        Self { abandoned_before, unresumable_before, ..Self::default() }
+    }
+
+    /// Scans a directory, if that has not been done, before an object is created in it.
+    pub(crate) fn visit(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
+        if self.last.as_ref().is_some_and(|last| Arc::ptr_eq(last, directory)) {
+            return;
+        }
+        self.last = Some(Arc::clone(directory));
+        let Ok(stat) = fstat(directory) else { return };
+        if self.seen.len() >= SEEN_MAX {
+            self.seen.clear();
+        }
+        if self.seen.insert((stat.st_dev, stat.st_ino)) {
+            self.scan(directory, names);
+        }
+    }
+
+    fn scan(&mut self, directory: &Arc<Directory>, names: &TemporaryNames) {
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        // A directory that is writable but not readable cannot be cleaned.
+        let Ok(mut listing) = Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) else { return };
+        let found: Vec<Vec<u8>> = (listing.iter().take(NAMES_MAX))
+            .filter_map(|entry| Some(entry.ok()?.file_name().to_bytes().to_vec()))
+            .filter(|name| is_temporary(name))
+            .collect();
+        for name in found {
+            // Small files of this attempt may be staged in the same directory, and must stay.
+            let is_own = names.is_object(&name) || names.is_waiting(&name);
+            if is_own && self.own.len() < OWN_MAX {
+                self.own.push((Arc::clone(directory), name));
+            } else if self.is_abandoned(directory, &name) {
+                tracing::info!(name = %String::from_utf8_lossy(&name), "removing an abandoned temporary file");
+                remove(directory, &name);
+            }
+        }
+    }
+
+    /// Whether a temporary file of another job has expired.
+    pub(crate) fn is_abandoned(&self, directory: &impl AsFd, name: &[u8]) -> bool {
+        let is_older = |time: Option<SystemTime>| time.is_some_and(|time| is_older(directory, name, time));
+        if !is_numbered(name) {
+            return is_older(self.abandoned_before);
+        }
+        is_older(self.unresumable_before)
+            && is_locked(directory, name).map_or_else(|| is_older(self.abandoned_before), |held| !held)
+    }
+
+    /// Removes this job's remaining orphans when it ends. Resumed files have been renamed or removed by then.
+    pub(crate) fn remove_own(&mut self) {
+        for (directory, name) in self.own.drain(..) {
+            remove(&directory, &name);
+        }
+    }
+}
+
+/// Locks a file that no other attempt can find, to show that a running job writes to it. The lock lasts until the last
+/// descriptor is closed or [`unlock`] is called.
+pub(crate) fn lock(file: &OwnedFd) {
+    let held = file.try_clone().map(|file| File::from(file).try_lock());
+    if !matches!(held, Ok(Ok(()))) {
+        tracing::debug!(
+            ?held,
+            "cannot lock a temporary file; other jobs may remove it after a week without changes"
+        );
+    }
+}
+
+/// Unlocks a complete file, so that applications can lock it.
+pub(crate) fn unlock(file: &OwnedFd) {
+    let free = file.try_clone().and_then(|file| File::from(file).unlock());
+    if let Err(error) = free {
+        tracing::debug!(%error, "a file stays locked until it is closed");
+    }
+}
+
+/// Whether a running job in any process has locked the file. `None` if that cannot be determined.
+fn is_locked(directory: &impl AsFd, name: &[u8]) -> Option<bool> {
+    // On NFS, an exclusive lock needs a descriptor that is open for writing (flock(2)).
+    let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let file = openat(directory, name, flags, Mode::empty()).ok()?;
+    match File::from(file).try_lock() {
+        Ok(()) => Some(false),
+        Err(TryLockError::WouldBlock) => Some(true),
+        Err(TryLockError::Error(_)) => None,
+    }
+}
+
+/// Whether a file's ctime is before `time`. The mtime is unsuitable, because it is set to the source's before the
+/// rename.
+fn is_older(directory: &impl AsFd, name: &[u8], time: SystemTime) -> bool {
+    fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|stat| {
+        let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
+        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(stat.st_ctime).unwrap_or(0));
+        !is_directory && changed < time
+    })
+}
+
+#[cfg(test)]
+impl Orphans {
+    /// Behaves as if all existing files had been unchanged for half a day.
+    pub(crate) fn half_a_day_later() -> Self {
+        let unresumable_before = Some(SystemTime::now() + UNRESUMABLE_AGE_MAX);
+        Self { unresumable_before, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::filesystems::Volumes;
+    use super::*;
+    use crate::paths::temp_name::NameBuffer;
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt as _;
+    use std::path::Path;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    #[test]
+    fn age_is_measured_by_ctime() {
+        let space = tempfile::tempdir().unwrap();
+        File::create(space.path().join("part")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let directory = File::open(space.path()).unwrap();
+        let now = SystemTime::now();
+        assert!(!is_older(&directory, b"part", now - HOUR) && is_older(&directory, b"part", now + HOUR));
+        assert!(!is_older(&directory, b"none", now + HOUR));
+    }
+
+    fn open(path: &Path) -> Arc<Directory> {
+        let descriptor = OwnedFd::from(File::open(path).unwrap());
+        Volumes::default().adopt(descriptor).unwrap()
+    }
+
+    #[test]
+    fn unresumable_file_expires_after_half_a_day_unless_locked() {
+        let space = tempfile::tempdir().unwrap();
+        let names = TemporaryNames::new([1; 8]);
+        let mut name = NameBuffer::new();
+        let part = space.path().join(OsStr::from_bytes(TemporaryNames::new([2; 8]).object(0, &mut name)));
+        let file = OwnedFd::from(File::create(&part).unwrap());
+        lock(&file);
+        let directory = open(space.path());
+        Orphans::half_a_day_later().visit(&directory, &names);
+        assert!(part.exists(), "it is locked");
+        drop(file);
+        Orphans::new(None).visit(&directory, &names);
+        assert!(part.exists(), "it has not expired");
+        Orphans::half_a_day_later().visit(&directory, &names);
+        assert!(!part.exists());
+    }
+
+    #[test]
+    fn other_jobs_files_stay_until_they_are_known_to_be_old() {
+        let space = tempfile::tempdir().unwrap();
+        let names = TemporaryNames::new([1; 8]);
+        let mut name = NameBuffer::new();
+        let part = space.path().join(OsStr::from_bytes(TemporaryNames::new([2; 8]).keyed(7, &mut name)));
+        File::create(&part).unwrap();
+        let directory = open(space.path());
+        for (abandoned_before, stays) in
+            [(None, true), (Some(SystemTime::now() - HOUR), true), (Some(SystemTime::now() + HOUR), false)]
+        {
+            Orphans::new(abandoned_before).visit(&directory, &names);
+            assert_eq!(part.exists(), stays, "{abandoned_before:?}");
+        }
+    }
+}

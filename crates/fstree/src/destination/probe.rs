@@ -1,0 +1,193 @@
+//! Finds out how a destination file system differs from a local one: the granularity of its timestamps, the owner of
+//! new files, and whether it allows random writes and `chmod`. No system call reports these, so each is tested on a
+//! temporary file. A probe runs only when its result is needed, and its result is cached for one attempt of a job.
+use super::dir_cache::Directory;
+use super::files::{Access, create_exclusive, remove};
+use super::filesystems::SYNCFS_TYPES;
+use super::object_stores::is_object_store;
+use crate::metadata::{is_refusal, mode};
+use crate::paths::temp_name::{NameBuffer, TemporaryNames};
+use dwcp_abi::wire::EntryHeader;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{FileStat, UtimensatFlags, fchmod, fstat, fstatat, futimens, utimensat};
+use nix::sys::statfs::{FsType, TMPFS_MAGIC};
+use nix::sys::time::TimeSpec;
+use nix::sys::uio::{pread, pwrite};
+use nix::unistd::{close, fdatasync, ftruncate, geteuid};
+use std::hash::{BuildHasher as _, RandomState};
+use std::os::fd::OwnedFd;
+use std::sync::OnceLock;
+
+/// The probed properties of one file system.
+#[derive(Debug)]
+pub(crate) struct Capabilities {
+    /// A dry run must leave no trace, so it can probe only with unnamed files.
+    is_dry_run: bool,
+    granularity_ns: OnceLock<i128>,
+    writes: OnceLock<Writes>,
+}
+
+/// What a file system allows on a new file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Writes {
+    /// The file can be resized, written in any order, synced and read back while it is open. Object-store mounts
+    /// accept only one sequential pass.
+    pub(crate) random: bool,
+    /// Its mode is known to be changeable.
+    pub(crate) chmod: bool,
+}
+
+impl Writes {
+    const POSIX: Self = Self { random: true, chmod: true };
+    const OBJECT_STORE: Self = Self { random: false, chmod: false };
+}
+
+impl Capabilities {
+    /// Starts with what the type of the file system implies.
+    pub(crate) fn new(kind: FsType, is_dry_run: bool) -> Self {
+        let is_posix = kind == TMPFS_MAGIC || SYNCFS_TYPES.contains(&kind);
+        let writes = if is_posix { OnceLock::from(Writes::POSIX) } else { OnceLock::new() };
+        Self { is_dry_run, granularity_ns: OnceLock::new(), writes }
+    }
+}
+
+impl Directory {
+    /// Returns `header` with the time of `stat` if this file system would store the header's time as that. Use the
+    /// result to compare an entry with a file in this directory.
+    pub(crate) fn as_stored(&self, header: &EntryHeader, stat: &FileStat) -> EntryHeader {
+        let stored = modified_ns(stat);
+        let wanted = i128::from(header.mtime_s) * SECOND_NS + i128::from(header.mtime_ns);
+        let is_rounded = stored != wanted
+            && GRANULARITIES_NS.iter().any(|granularity| is_rounding(stored, wanted, *granularity))
+            && match self.granularity_ns() {
+                Some(granularity) => is_rounding(stored, wanted, granularity),
+                // A dry run cannot probe here. A time that looks truncated most probably is.
+                None => self.capabilities.is_dry_run && stored < wanted,
+            };
+        match u32::try_from(stat.st_mtime_nsec) {
+            Ok(mtime_ns) if is_rounded => EntryHeader { mtime_s: stat.st_mtime, mtime_ns, ..*header },
+            _ => *header,
+        }
+    }
+
+    /// Whether a file has the owner that this process's new files get in this directory. That is not the effective
+    /// user on NFS with `root_squash` or `all_squash`, or on SMB, FAT and FUSE mounts with `uid=`.
+    pub(crate) fn is_own(&self, stat: &FileStat) -> bool {
+        let probe = || self.with_file(|file, _| fstat(file).map(|new| new.st_uid));
+        stat.st_uid == geteuid().as_raw() || cached(&self.new_owner, probe) == Some(stat.st_uid)
+    }
+
+    /// What the file system allows on a new file. If the probe cannot run, the real write reports the reason.
+    pub(crate) fn writes(&self) -> Writes {
+        let probe = || {
+            if is_object_store(fstat(self)?.st_dev) {
+                return Ok(Writes::OBJECT_STORE);
+            }
+            self.with_file(|file, _| probe_writes(file))
+        };
+        cached(&self.capabilities.writes, probe).unwrap_or(Writes::POSIX)
+    }
+
+    fn granularity_ns(&self) -> Option<i128> {
+        let (omit, time) = (TimeSpec::UTIME_OMIT, TimeSpec::new(PROBE_S, PROBE_NS));
+        let unnamed = || {
+            let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
+            let file = openat(self, c".", flags, mode(0o600))?;
+            futimens(&file, &omit, &time)?;
+            fstat(&file)
+        };
+        // Closing the file first makes a network file system return the server's time instead of a cached one.
+        let named = |file, name: &[u8]| {
+            close(file)?;
+            match utimensat(self, name, &omit, &time, UtimensatFlags::NoFollowSymlink) {
+                Err(errno) if !is_refusal(errno) => Err(errno),
+                Ok(()) | Err(_) => fstatat(self, name, AtFlags::AT_SYMLINK_NOFOLLOW),
+            }
+        };
+        let probe = || unnamed().or_else(|_| self.with_file(named));
+        cached(&self.capabilities.granularity_ns, || probe().map(|stat| granularity_of(modified_ns(&stat))))
+    }
+
+    /// Creates a temporary file, passes it and its name to `probe`, and removes it.
+    fn with_file<T>(&self, probe: impl FnOnce(OwnedFd, &[u8]) -> Result<T, Errno>) -> Result<T, Errno> {
+        if self.capabilities.is_dry_run {
+            return Err(Errno::EROFS);
+        }
+        let mut space = NameBuffer::new();
+        let name = TemporaryNames::new(RandomState::new().hash_one(()).to_be_bytes()).inline(0, &mut space);
+        let result = probe(create_exclusive(self, name, mode(0o600), Access::ReadWrite)?, name);
+        remove(self, name);
+        result
+    }
+}
+
+/// A probe that could not run is not cached: it may work in another directory.
+fn cached<T: Copy>(cell: &OnceLock<T>, probe: impl FnOnce() -> Result<T, Errno>) -> Option<T> {
+    if let Some(known) = cell.get() {
+        return Some(*known);
+    }
+    let found = probe().inspect_err(|errno| tracing::debug!(%errno, "cannot probe the file system")).ok()?;
+    Some(*cell.get_or_init(|| found))
+}
+
+/// Does to a small file what the receiver does to a partial file.
+fn probe_writes(file: OwnedFd) -> Result<Writes, Errno> {
+    let chmod = !fchmod(&file, mode(0o700)).is_err_and(is_refusal);
+    let random = || {
+        ftruncate(&file, 8192)?;
+        pwrite(&file, b"b", 4096)?;
+        fdatasync(&file)?;
+        pwrite(&file, b"a", 0)?;
+        pread(&file, &mut [0], 4096)?;
+        ftruncate(&file, 4097)?;
+        fdatasync(&file)
+    };
+    match random().and(close(file)) {
+        Ok(()) => Ok(Writes { random: true, chmod }),
+        Err(errno @ (Errno::ENOSPC | Errno::EDQUOT)) => Err(errno),
+        Err(errno) => {
+            tracing::info!(%errno, "the destination rejects random writes; large files are spooled");
+            Ok(Writes { random: false, chmod })
+        }
+    }
+}
+
+/// The finest granularity that explains how the probe's time was stored; 1 if none does.
+fn granularity_of(stored: i128) -> i128 {
+    let wanted = i128::from(PROBE_S) * SECOND_NS + i128::from(PROBE_NS);
+    let explains = |granularity: &i128| stored != wanted && is_rounding(stored, wanted, *granularity);
+    GRANULARITIES_NS.into_iter().find(explains).unwrap_or(1)
+}
+
+/// Linux truncates timestamps, but some servers round them up.
+fn is_rounding(stored: i128, wanted: i128, granularity: i128) -> bool {
+    stored % granularity == 0 && (stored - wanted).abs() < granularity
+}
+
+fn modified_ns(stat: &FileStat) -> i128 {
+    i128::from(stat.st_mtime) * SECOND_NS + i128::from(stat.st_mtime_nsec)
+}
+
+const SECOND_NS: i128 = 1_000_000_000;
+/// SMB and NTFS; some NFS servers; object stores; exFAT; SFTP and ext4 with small inodes; FAT.
+const GRANULARITIES_NS: [i128; 6] = [100, 1_000, 1_000_000, 10_000_000, SECOND_NS, 2 * SECOND_NS];
+/// An odd second without a zero digit in its fraction, so that each granularity truncates it differently.
+const PROBE_S: i64 = 1_000_000_001;
+const PROBE_NS: i64 = 111_111_111;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_granularity_is_recognised() {
+        let wanted = i128::from(PROBE_S) * SECOND_NS + i128::from(PROBE_NS);
+        for granularity in GRANULARITIES_NS {
+            assert_eq!(granularity_of(wanted - wanted % granularity), granularity);
+        }
+        assert_eq!(granularity_of(wanted), 1);
+        assert_eq!(granularity_of(i128::from(PROBE_S + 1) * SECOND_NS), SECOND_NS, "rounded up");
+        assert_eq!(granularity_of(1_800_000_000 * SECOND_NS), 1, "the time was not set at all");
+    }
+}

@@ -1,0 +1,50 @@
+//! Directory trees: [`Scanner`] reads a tree into packs of entries, and [`Receiver`] recreates it from the packs.
+//!
+//! Both run on job threads. Any call may block on the file system, but none on the network. The content of objects
+//! (files too large for a pack) is read and written elsewhere, through descriptors that this crate hands out. Every
+//! path is opened one component at a time relative to an open directory, so no name from a peer can leave its root,
+//! whatever a pack or another process creates there. Symlinks inside a transferred tree are never followed; those in
+//! the path to the tree are followed if they stay inside the export.
+mod changes;
+mod destination;
+mod digest;
+mod error;
+mod filters;
+mod metadata;
+mod options;
+mod paths;
+mod receive;
+mod source;
+mod spill;
+mod storage;
+mod volume_index;
+mod warnings;
+
+pub use changes::Changes;
+pub use destination::target::Root;
+pub use digest::DigestKind;
+pub use error::{Failure, TreeError};
+pub use error::{failure_line, line_of, refusal};
+pub use filters::Filters;
+pub use options::Options;
+pub use paths::beneath::open_inside;
+pub use paths::export::ExportDirectory;
+pub use paths::fetch_scope::FetchScope;
+pub use paths::inode_search::{find_moved, open_placed};
+pub use paths::temp_name::Escaped;
+pub use receive::compare::offer_reply::Offered;
+pub use receive::deletion::backups::BackupDir;
+pub use receive::receiver::{Receiver, Totals, Unpacked};
+pub use receive::write::large_files::{IncomingFile, OpenPartial, OpenedObject, Opening};
+pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
+pub use receive::write::stream_file::{StreamFile, StreamOptions};
+pub use source::consistency::{OpenedVersion, StreamedVersion};
+pub use source::roots::{Base, Source};
+pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner};
+pub use source::similar::{LIKE_MAX, SimilarFiles, SimilarityIndex};
+pub use source::source_file::{FileStamp, FoundObject, verify_unchanged};
+pub use storage::extents::{Extent, Extents, Zeros, holes};
+pub use storage::flusher::Flusher;
+pub use storage::resume_map::Partial;
+pub use storage::zero_pages::next_data;
+pub use warnings::Notes;

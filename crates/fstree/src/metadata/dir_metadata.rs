@@ -1,0 +1,156 @@
+//! Directory metadata that can only be applied after everything inside the directory is complete. The scanner collects
+//! it during the walk, and the receiver collects it from packs.
+use crate::spill::Spill;
+use dwcp_abi::codec::{Reader, Writer};
+use dwcp_abi::wire::{EntryHeader, EntryKind};
+
+/// One stack of records per depth. A record has the offset of the previous record of its depth, a 31-byte header, the
+/// path and the optional records: typically about 100 bytes.
+#[derive(Debug)]
+pub(crate) struct DirMetadata {
+    pub(crate) records: Spill,
+    /// The offset of the newest record of each depth.
+    newest: Vec<u64>,
+    /// The record that [`DirMetadata::last`] has returned.
+    current: Vec<u8>,
+    /// The number of stored directories.
+    count: u64,
+    /// The number of directories that could not be stored.
+    pub(crate) dropped: u64,
+}
+
+/// A point in the traversal of [`DirMetadata`].
+#[derive(Debug)]
+pub(crate) struct Position {
+    newest: Vec<u64>,
+    count: u64,
+    dropped: u64,
+}
+
+impl DirMetadata {
+    /// Holds at most so many bytes of records in memory.
+    pub(crate) fn new(memory_max: u32) -> Self {
+        let (newest, current) = (Vec::new(), Vec::new());
+        Self { records: Spill::new(memory_max as usize), newest, current, count: 0, dropped: 0 }
+    }
+
+    /// Stores a directory's metadata, or counts it in `dropped` if there is no space.
+    pub(crate) fn push(&mut self, header: &EntryHeader, path: &[u8], extra: &[u8]) {
+        let mut head = [0; HEAD_BYTES];
+        let lengths = (path.len() as u16, extra.len() as u32);
+        let written = write_head(header, lengths, &mut Writer::new(&mut head));
+        let depth = path.split(|byte| *byte == b'/').filter(|component| !component.is_empty()).count();
+        if self.newest.len() <= depth {
+            self.newest.resize(depth + 1, NONE);
+        }
+        let previous = self.newest[depth].to_le_bytes();
+        match written.and_then(|()| self.records.push(&[&previous[..], &head[..], path, extra])) {
+            Some(start) => {
+                self.newest[depth] = start;
+                self.count += 1;
+            }
+            None => self.dropped += 1,
+        }
+    }
+
+    /// The newest record of the greatest depth, so that children precede their parents. If it cannot be read back, all
+    /// remaining records count as dropped.
+    pub(crate) fn last(&mut self) -> Option<(EntryHeader, &[u8], &[u8])> {
+        while self.newest.last() == Some(&NONE) {
+            self.newest.pop();
+        }
+        if let Err(error) = self.records.read(*self.newest.last()?, &mut self.current) {
+            tracing::warn!(%error, "cannot read spilled directory metadata");
+            self.newest.clear();
+            self.dropped += std::mem::take(&mut self.count);
+            return None;
+        }
+        read_record(self.current.get(PREVIOUS_BYTES..)?)
+    }
+
+    /// The records that are left, for [`DirMetadata::rewind`].
+    pub(crate) fn position(&self) -> Position {
+        Position { newest: self.newest.clone(), count: self.count, dropped: self.dropped }
+    }
+
+    /// Brings back the records that were popped since `position`, unless some could not be read back.
+    pub(crate) fn rewind(&mut self, position: Position) {
+        if self.dropped == position.dropped {
+            (self.newest, self.count) = (position.newest, position.count);
+        }
+    }
+
+    /// Removes the record that [`DirMetadata::last`] has returned.
+    pub(crate) fn pop(&mut self) {
+        if let (Some(newest), Some(previous)) = (self.newest.last_mut(), self.current.first_chunk()) {
+            *newest = u64::from_le_bytes(*previous);
+            self.count -= 1;
+        }
+    }
+}
+
+fn write_head(header: &EntryHeader, (length, extra): (u16, u32), writer: &mut Writer<'_>) -> Option<()> {
+    writer.u8(header.flags).ok()?;
+    writer.u32(header.mode).ok()?;
+    writer.u32(header.uid).ok()?;
+    writer.u32(header.gid).ok()?;
+    writer.u32(header.mtime_ns).ok()?;
+    writer.i64(header.mtime_s).ok()?;
+    writer.u16(length).ok()?;
+    writer.u32(extra).ok()
+}
+
+fn read_record(bytes: &[u8]) -> Option<(EntryHeader, &[u8], &[u8])> {
+    let mut reader = Reader::new(bytes);
+    let mut header = EntryHeader {
+        kind: EntryKind::DirectoryFinal,
+        flags: reader.u8().ok()?,
+        name_length: 0,
+        mode: reader.u32().ok()?,
+        uid: reader.u32().ok()?,
+        gid: reader.u32().ok()?,
+        mtime_ns: reader.u32().ok()?,
+        mtime_s: reader.i64().ok()?,
+        size: 0,
+        object: 0,
+    };
+    header.name_length = reader.u16().ok()?;
+    let extra = reader.u32().ok()?;
+    let path = reader.bytes(usize::from(header.name_length)).ok()?;
+    Some((header, path, reader.bytes(extra as usize).ok()?))
+}
+
+const HEAD_BYTES: usize = 31;
+/// The size of the previous record's offset, which precedes the header.
+const PREVIOUS_BYTES: usize = size_of::<u64>();
+/// The offset that means "no record".
+const NONE: u64 = u64::MAX;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn header(mode: u32) -> EntryHeader {
+        let record = [0; HEAD_BYTES];
+        let (header, _, _) = read_record(&record).unwrap();
+        EntryHeader { mode, mtime_s: -1, ..header }
+    }
+
+    #[test]
+    fn deepest_come_first_and_the_bound_holds() {
+        // Space for four records with six bytes of paths and three bytes of optional records.
+        let mut finals = DirMetadata::new(4 * (4 + PREVIOUS_BYTES + HEAD_BYTES) as u32 + 9);
+        for (mode, path) in [(1, &b"a"[..]), (2, b"b/c"), (0, b""), (3, b"bb"), (4, b"x")] {
+            finals.push(&header(mode), path, &path[..path.len().min(1)]);
+        }
+        assert_eq!(finals.dropped, 1);
+        let mut seen = Vec::new();
+        while let Some((header, path, extra)) = finals.last() {
+            assert_eq!((header.mtime_s, extra), (-1, &path[..path.len().min(1)]));
+            seen.push((header.mode, path.to_vec()));
+            finals.pop();
+        }
+        assert_eq!(seen[0], (2, b"b/c".to_vec()));
+        assert_eq!((seen.len(), seen[3].0), (4, 0), "the root is last");
+    }
+}

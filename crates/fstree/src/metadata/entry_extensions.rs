@@ -1,0 +1,37 @@
+//! Builds the list of optional records that follows an entry's name.
+use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
+use dwcp_abi::wire::{EXTRA_BYTES_MAX, EntryExtension};
+
+/// A list in the format that [`dwcp_abi::wire::extras`] parses.
+#[derive(Debug, Default)]
+pub(crate) struct ExtraList(Vec<u8>);
+
+impl ExtraList {
+    /// Appends a record. Returns false if it does not fit.
+    pub(crate) fn push(&mut self, extra: &EntryExtension<'_>) -> bool {
+        let start = self.0.len();
+        self.0.resize(start + RECORD_BYTES_MAX, 0);
+        let length = extra.encode(&mut self.0[start..]).unwrap_or(EXTRA_BYTES_MAX);
+        let fits = start + length <= EXTRA_BYTES_MAX;
+        self.0.truncate(if fits { start + length } else { start });
+        fits
+    }
+
+    /// The encoded list.
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The encoded length in bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Drops everything after the first `length` bytes.
+    pub(crate) fn truncate(&mut self, length: usize) {
+        self.0.truncate(length);
+    }
+}
+
+/// A tag and two byte strings with their lengths.
+const RECORD_BYTES_MAX: usize = 1 + 2 * (2 + SHORT_BYTES_MAX);

@@ -1,0 +1,371 @@
+//! Extended attributes and ACLs: reads them from a source file into its entry's records, and applies those to a
+//! destination file. ACLs are attributes too; the users and groups in them stay numeric.
+//!
+//! `security.capability` and `trusted.*` are privileged: the kernel and system services trust them, so a receiver sets
+//! them only after [`Attributes::allow_privileged`]. Other `security.*` attributes are labels and signatures that are
+//! valid on one host, and are never copied. A note reports everything that is left out.
+use super::capabilities::Capability;
+use super::entry_extensions::ExtraList;
+use crate::error::{EntryError, Failures};
+use crate::options::Options;
+use crate::paths::temp_name::Escaped;
+use crate::warnings::Notes;
+use dwcp_abi::codec::SHORT_BYTES_MAX;
+use dwcp_abi::wire::{
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Code, Entry, EntryExtension, EntryKind, TreeOptions, extras,
+};
+use dwcp_sys::xattr;
+use nix::errno::Errno;
+use std::cell::{Cell, RefCell};
+use std::ffi::{CStr, CString};
+use std::os::fd::AsFd;
+
+/// Reads the attributes of a job's source files.
+#[derive(Debug)]
+pub(crate) struct AttributeReader {
+    kinds: Kinds,
+    may_send_trusted: bool,
+    has_sent_privileged: bool,
+    has_skipped_labels: bool,
+}
+
+impl AttributeReader {
+    /// Reads nothing until [`AttributeReader::select`] is called.
+    pub(crate) fn new(may_send_trusted: bool) -> Self {
+        Self {
+            kinds: Kinds::default(),
+            may_send_trusted,
+            has_sent_privileged: false,
+            has_skipped_labels: false,
+        }
+    }
+
+    /// Selects the attributes that the job's options request.
+    pub(crate) fn select(&mut self, tree: TreeOptions) {
+        let (users, lists) = (tree.has(TreeOptions::XATTRS), tree.has(TreeOptions::ACLS));
+        let trusted = users && self.may_send_trusted && Capability::SysAdmin.is_held();
+        self.kinds = Kinds { users, acls: lists, capability: users, trusted };
+    }
+
+    /// Appends the attributes of a file to its records.
+    ///
+    /// # Errors
+    /// The attributes are too large or unreadable. None of them is appended then.
+    pub(crate) fn read(
+        &mut self,
+        file: impl AsFd,
+        path: &[u8],
+        list: &mut ExtraList,
+    ) -> Result<(), EntryError> {
+        if !self.kinds.any() {
+            return Ok(());
+        }
+        let start = list.len();
+        let Err(errno) = self.read_all(file, list) else { return Ok(()) };
+        list.truncate(start);
+        Err(match errno {
+            Errno::ERANGE => EntryError::new(Code::Io, path, TOO_LARGE),
+            errno => EntryError::system(errno, "read its extended attributes", path),
+        })
+    }
+
+    /// The note that an older receiver is to show, because it ignores privileged attributes silently.
+    pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
+        self.has_sent_privileged.then_some(OLD_RECEIVER)
+    }
+
+    /// The note about attributes that are never sent.
+    pub(crate) fn note(&self) -> Option<&'static str> {
+        self.has_skipped_labels.then_some(LABELS)
+    }
+
+    fn read_all(&mut self, file: impl AsFd, list: &mut ExtraList) -> Result<(), Errno> {
+        if self.kinds.capability {
+            let name =
+                if self.kinds.trusted { Attribute::LISTED_TRUSTED } else { Attribute::LISTED_CAPABILITY };
+            list.push(&EntryExtension::Attribute(Attribute { name, value: b"" }));
+        }
+        let (mut names, mut buffer) = (vec![0; NAMES_BYTES_MAX], Vec::new());
+        let listed = match xattr::list(&file, &mut names) {
+            Err(Errno::EOPNOTSUPP) => return Ok(()),
+            other => other?,
+        };
+        for name in names_of(listed) {
+            let bytes = name.to_bytes();
+            if !self.kinds.has(bytes) {
+                self.has_skipped_labels |= self.kinds.users && bytes.starts_with(b"security.");
+                continue;
+            }
+            buffer.resize(SHORT_BYTES_MAX, 0);
+            let value = match xattr::value(&file, name, &mut buffer) {
+                Err(Errno::ENODATA | Errno::EOPNOTSUPP) => continue,
+                other => other?,
+            };
+            if !list.push(&EntryExtension::Attribute(Attribute { name: bytes, value })) {
+                return Err(Errno::ERANGE);
+            }
+            self.has_sent_privileged |= Kinds::PRIVILEGED.has(bytes);
+        }
+        Ok(())
+    }
+}
+
+/// Gives destination files the attributes of their entries. A failure is reported when the job ends; the file stays.
+#[derive(Debug)]
+pub(crate) struct Attributes {
+    /// The kinds that the job requests, the peer may set and this process can set.
+    kinds: Kinds,
+    allows_privileged: bool,
+    /// The number of files that lack ordinary attributes, and the error of the first.
+    lacking: RefCell<(u64, String)>,
+    /// The error of a privileged attribute that the file system refused.
+    refused: Cell<Option<Errno>>,
+}
+
+impl Attributes {
+    /// Applies `user.*` attributes and ACLs as the options request.
+    pub(crate) fn new(options: &Options) -> Self {
+        let kinds = Kinds { users: options.xattrs, acls: options.acls, ..Kinds::default() };
+        Self { kinds, allows_privileged: false, lacking: RefCell::default(), refused: Cell::new(None) }
+    }
+
+    /// Also applies the privileged attributes that this process has the capabilities for.
+    pub(crate) fn allow_privileged(&mut self) {
+        self.allows_privileged = true;
+        self.kinds.capability = self.kinds.users && Capability::Setfcap.is_held();
+        self.kinds.trusted = self.kinds.users && Capability::SysAdmin.is_held();
+    }
+
+    /// Whether any attributes are applied.
+    pub(crate) fn any(&self) -> bool {
+        self.kinds.any()
+    }
+
+    /// The attributes in an entry's records that are applied.
+    pub(crate) fn wanted<'a>(&self, extra: &'a [u8]) -> impl Iterator<Item = Attribute<'a>> {
+        let kinds = self.kinds_for(extra);
+        attributes_in(extra).filter(move |attribute| kinds.has(attribute.name))
+    }
+
+    /// Adds a note if privileged attributes of an entry are left out, or may be.
+    pub(crate) fn note_omissions(&self, entry: &Entry<'_>, notes: &mut Notes) {
+        if !self.kinds.users {
+            return;
+        }
+        let has_attributes = matches!(
+            entry.header.kind,
+            EntryKind::InlineFile | EntryKind::Offered | EntryKind::Object | EntryKind::DirectoryFinal
+        );
+        let listed = Kinds::listed_in(entry.extra);
+        if has_attributes && !listed.capability {
+            notes.add(OLD_SENDER);
+        } else if listed.capability && !listed.trusted && self.allows_privileged {
+            notes.add(UNREADABLE);
+        }
+        let is_omitted = |name| Kinds::PRIVILEGED.has(name) && !self.kinds.has(name);
+        if attributes_in(entry.extra).any(|attribute| is_omitted(attribute.name)) {
+            notes.add(if self.allows_privileged { NO_CAPABILITY } else { NOT_PRIVILEGED });
+        }
+    }
+
+    /// Whether [`Attributes::apply`] would change a file.
+    pub(crate) fn differ(&self, file: impl AsFd, extra: &[u8]) -> bool {
+        if !self.kinds.any() {
+            return false;
+        }
+        let (kinds, mut names) = (self.kinds_for(extra), vec![0; NAMES_BYTES_MAX]);
+        let listed = xattr::list(&file, &mut names).unwrap_or_default();
+        let is_present = |wanted: Attribute<'_>| {
+            let mut buffer = vec![0; wanted.value.len() + 1];
+            CString::new(wanted.name)
+                .is_ok_and(|name| xattr::value(&file, &name, &mut buffer) == Ok(wanted.value))
+        };
+        names_of(listed).filter(|name| kinds.has(name.to_bytes())).count() != self.wanted(extra).count()
+            || !self.wanted(extra).all(is_present)
+    }
+
+    /// Gives a file exactly the attributes of its entry. Must precede chmod, because the mode is part of the ACL.
+    pub(crate) fn apply(&self, file: impl AsFd, extra: &[u8], path: &[u8]) {
+        if !self.kinds.any() {
+            return;
+        }
+        let kinds = self.kinds_for(extra);
+        if let Err(errno) = apply_all(&file, Kinds { capability: false, trusted: false, ..kinds }, extra) {
+            let mut lacking = self.lacking.borrow_mut();
+            if lacking.0 == 0 {
+                lacking.1 = format!("{}: {}", Escaped(path), errno.desc());
+            }
+            lacking.0 += 1;
+        }
+        if (kinds.capability || kinds.trusted)
+            && let Err(errno) = apply_all(&file, Kinds { users: false, acls: false, ..kinds }, extra)
+        {
+            self.refused.set(Some(errno));
+        }
+    }
+
+    /// Sets `security.capability` again. Must follow chown and the last write, because both remove it.
+    pub(crate) fn restore_capability(&self, file: impl AsFd, extra: &[u8]) {
+        if self.kinds.capability
+            && let Some(wanted) = self.wanted(extra).find(|wanted| wanted.name == CAPABILITY.to_bytes())
+            && let Err(errno) = xattr::set(file, CAPABILITY, wanted.value)
+        {
+            self.refused.set(Some(errno));
+        }
+    }
+
+    /// Adds a note if the file system refused privileged attributes.
+    pub(crate) fn note_refusals(&self, notes: &mut Notes) {
+        if let Some(errno) = self.refused.get() {
+            let cause = errno.desc();
+            notes.add(&format!(
+                "security.capability or trusted.* attributes were left out: cannot set them: {cause}"
+            ));
+        }
+    }
+
+    /// Reports all files that lack ordinary attributes as one failure.
+    pub(crate) fn report_failures(&self, failures: &mut Failures) {
+        let lacking = self.lacking.borrow();
+        if lacking.0 > 0 {
+            let text = format!(
+                "{} entries lack some of their extended attributes; the first:  {}",
+                lacking.0, lacking.1
+            );
+            failures.push(EntryError::new(Code::Io, b"destination", &text).of(b"", None));
+        }
+    }
+
+    /// Privileged attributes that the sender could not list stay as they are.
+    fn kinds_for(&self, extra: &[u8]) -> Kinds {
+        let (own, listed) = (self.kinds, Kinds::listed_in(extra));
+        Kinds {
+            capability: own.capability && listed.capability,
+            trusted: own.trusted && listed.trusted,
+            ..own
+        }
+    }
+}
+
+/// A selection of attributes.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+struct Kinds {
+    users: bool,
+    acls: bool,
+    capability: bool,
+    trusted: bool,
+}
+
+impl Kinds {
+    const PRIVILEGED: Self = Self { users: false, acls: false, capability: true, trusted: true };
+
+    /// The privileged kinds that an entry's records list completely.
+    fn listed_in(extra: &[u8]) -> Self {
+        let marker = attributes_in(extra).next().map(|attribute| attribute.name);
+        let trusted = marker == Some(Attribute::LISTED_TRUSTED);
+        Self {
+            capability: trusted || marker == Some(Attribute::LISTED_CAPABILITY),
+            trusted,
+            ..Self::default()
+        }
+    }
+
+    fn any(self) -> bool {
+        self != Self::default()
+    }
+
+    fn has(self, name: &[u8]) -> bool {
+        let is_in = |namespace: &[u8]| name.len() > namespace.len() && name.starts_with(namespace);
+        name.len() <= ATTRIBUTE_NAME_BYTES_MAX
+            && (self.users && is_in(b"user.")
+                || self.acls && ACL_NAMES.contains(&name)
+                || self.capability && name == CAPABILITY.to_bytes()
+                || self.trusted && is_in(b"trusted."))
+    }
+}
+
+fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
+    extras(extra).map_while(Result::ok).filter_map(|extra| match extra {
+        EntryExtension::Attribute(attribute) => Some(attribute),
+        EntryExtension::Digest(_)
+        | EntryExtension::User(_)
+        | EntryExtension::Group(_)
+        | EntryExtension::Node(_)
+        | EntryExtension::Like(_)
+        | EntryExtension::Allocated(_)
+        | EntryExtension::Part(_) => None,
+    })
+}
+
+fn apply_all(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
+    let wanted = || attributes_in(extra).filter(move |attribute| kinds.has(attribute.name));
+    let mut names = vec![0; NAMES_BYTES_MAX];
+    match xattr::list(&file, &mut names) {
+        Ok(listed) => {
+            for name in names_of(listed).filter(|name| kinds.has(name.to_bytes())) {
+                if !wanted().any(|attribute| attribute.name == name.to_bytes()) {
+                    ignore_none(xattr::remove(&file, name))?;
+                }
+            }
+        }
+        Err(Errno::EOPNOTSUPP) if wanted().next().is_none() => return Ok(()),
+        Err(errno) => return Err(errno),
+    }
+    for Attribute { name, value } in wanted() {
+        let name = CString::new(name).map_err(|_| Errno::EINVAL)?;
+        xattr::set(&file, &name, value)?;
+    }
+    Ok(())
+}
+
+fn ignore_none(removed: Result<(), Errno>) -> Result<(), Errno> {
+    match removed {
+        Err(Errno::ENODATA) => Ok(()),
+        other => other,
+    }
+}
+
+/// Iterates over a list of NUL-terminated names.
+fn names_of(list: &[u8]) -> impl Iterator<Item = &CStr> {
+    list.split_inclusive(|byte| *byte == 0).filter_map(|name| CStr::from_bytes_with_nul(name).ok())
+}
+
+const CAPABILITY: &CStr = c"security.capability";
+/// linux/posix_acl_xattr.h.
+const ACL_NAMES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+/// linux/limits.h, `XATTR_LIST_MAX`.
+const NAMES_BYTES_MAX: usize = 64 * 1024;
+const TOO_LARGE: &str = "its extended attributes are not sent: one is larger than 16 KiB, or they are larger than \
+    64 KiB together";
+const NOT_PRIVILEGED: &str = "security.capability or trusted.* attributes were left out: a send needs a `privileged` \
+    export, a fetch needs --owner";
+const NO_CAPABILITY: &str = "security.capability or trusted.* attributes were left out: the receiving dwcp-dataplane \
+    needs CAP_SETFCAP for the first and CAP_SYS_ADMIN for the second";
+const UNREADABLE: &str = "any trusted.* attributes were left out: the sending dwcp-dataplane needs CAP_SYS_ADMIN to \
+    read them, and a fetch needs a `privileged` export";
+const OLD_SENDER: &str = "any security.capability or trusted.* attributes were left out: the sender did not list them \
+    (older versions never do)";
+const OLD_RECEIVER: &str =
+    "security.capability or trusted.* attributes were left out: upgrade the receiver to keep them";
+const LABELS: &str =
+    "security.* attributes other than security.capability, such as SELinux labels, were left out";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_selects_only_its_own_names() {
+        let ordinary = Kinds { users: true, acls: true, ..Kinds::default() };
+        for name in ["security.capability", "trusted.overlay.opaque"] {
+            assert!(!ordinary.has(name.as_bytes()) && Kinds::PRIVILEGED.has(name.as_bytes()), "{name}");
+        }
+        for name in ["security.selinux", "security.", "trusted.", "system.other", "user.", ""] {
+            assert!(!ordinary.has(name.as_bytes()) && !Kinds::PRIVILEGED.has(name.as_bytes()), "{name}");
+        }
+        assert!(ordinary.has(b"user.a") && ordinary.has(b"system.posix_acl_access"));
+        assert!(!Kinds { users: false, ..ordinary }.has(b"user.a"));
+        assert!(!Kinds { acls: false, ..ordinary }.has(b"system.posix_acl_default"));
+        assert!(!ordinary.has(&[b"user.".as_slice(), &[b'x'; 255]].concat()));
+    }
+}

@@ -1,0 +1,152 @@
+//! The receiver's options and limits.
+use std::time::SystemTime;
+
+use dwcp_abi::wire::TreeOptions;
+
+use super::digest::DigestKind;
+
+/// The receiver's options and limits.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// Keep an existing regular file that has the entry's size and mtime, and update its mode.
+    pub skip_unchanged: bool,
+    /// Keep an existing regular file that has the entry's content, and update its mtime and mode.
+    pub checksum: bool,
+    /// Change nothing; only count and list the changes.
+    pub dry_run: bool,
+    /// The peer may write but not read, so it must learn nothing about existing files.
+    pub write_only: bool,
+    /// Delete entries that the source does not have from the directories that it sent, after everything else has
+    /// arrived.
+    pub delete: bool,
+    /// If more entries than this would be deleted, none is.
+    pub max_delete: Option<u64>,
+    /// Replaced and deleted entries are kept; [`super::Receiver::backing_up`] sets this.
+    pub backs_up: bool,
+    /// The digest that verifies packs and objects.
+    pub digest_kind: DigestKind,
+    /// Look for baselines that the sender can use for deltas.
+    pub baselines: bool,
+    /// Send signatures of the old versions of requested small files, so that the sender can send deltas. This applies
+    /// only if files are compared at all, and not to files that have changed since `placed_since`.
+    pub patches: bool,
+    /// Also keep a regular file with the entry's size and mtime if it was put in place after this time (seconds and
+    /// nanoseconds since 1970), because an earlier attempt of the job wrote it.
+    pub placed_since: Option<(i64, i64)>,
+    /// Partial files of other jobs that were last changed before this time are removed when they are found.
+    pub abandoned_before: Option<SystemTime>,
+    /// Preserve set-user-ID and set-group-ID bits.
+    pub special_bits: bool,
+    /// Preserve the owner if that is permitted.
+    pub owner: bool,
+    /// Preserve the group if that is permitted.
+    pub group: bool,
+    /// Give an existing destination the metadata of the directory whose contents are sent.
+    pub preserves_root_metadata: bool,
+    /// Preserve hard links.
+    pub hard_links: bool,
+    /// Preserve `user.*` extended attributes.
+    pub xattrs: bool,
+    /// Preserve ACLs.
+    pub acls: bool,
+    /// Create device nodes.
+    pub devices: bool,
+    /// Create named pipes and sockets.
+    pub specials: bool,
+    /// The job is a stream: parts of one file instead of a tree.
+    pub stream: bool,
+    /// The limit on open objects; further ones are refused.
+    pub objects_max: usize,
+    /// The number of directories that are kept open.
+    pub directories_max: usize,
+    /// Bytes of memory for directories' final metadata. The rest spills to a file.
+    pub finals_memory_max: u32,
+    /// The limit on received names that are tracked. If it is exceeded, nothing is deleted.
+    pub names_max: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            skip_unchanged: false,
+            checksum: false,
+            dry_run: false,
+            write_only: false,
+            delete: false,
+            max_delete: None,
+            backs_up: false,
+            digest_kind: DigestKind::Blake3,
+            baselines: false,
+            patches: false,
+            placed_since: None,
+            abandoned_before: None,
+            special_bits: false,
+            owner: false,
+            group: false,
+            preserves_root_metadata: false,
+            hard_links: false,
+            xattrs: false,
+            acls: false,
+            devices: false,
+            specials: false,
+            stream: false,
+            objects_max: 256,
+            directories_max: 32,
+            finals_memory_max: 64 << 20,
+            names_max: 8 << 20,
+        }
+    }
+}
+
+impl Options {
+    /// The options that a job requests.
+    #[must_use]
+    pub fn of(tree: TreeOptions) -> Self {
+        Self {
+            // `--checksum` means that timestamps are not trusted.
+            skip_unchanged: tree.has(TreeOptions::SKIP_UNCHANGED) && !tree.has(TreeOptions::CHECKSUM),
+            checksum: tree.has(TreeOptions::CHECKSUM),
+            digest_kind: DigestKind::of(tree),
+            dry_run: tree.has(TreeOptions::DRY_RUN),
+            delete: tree.has(TreeOptions::DELETE),
+            // Under a different owner, set-ID bits would run a program as an unintended user.
+            special_bits: tree.has(TreeOptions::OWNER),
+            owner: tree.has(TreeOptions::OWNER),
+            group: tree.has(TreeOptions::GROUP),
+            // Owner and group together (`--archive`) ask for an exact copy of the tree, including its top directory.
+            preserves_root_metadata: tree.has(TreeOptions::OWNER.with(TreeOptions::GROUP, true)),
+            hard_links: tree.has(TreeOptions::HARD_LINKS),
+            xattrs: tree.has(TreeOptions::XATTRS),
+            acls: tree.has(TreeOptions::ACLS),
+            devices: tree.has(TreeOptions::DEVICES),
+            specials: tree.has(TreeOptions::SPECIALS),
+            stream: tree.has(TreeOptions::STREAM),
+            ..Self::default()
+        }
+    }
+
+    /// Removes the options that a peer may use only in a privileged export.
+    #[must_use]
+    pub fn unprivileged(self) -> Self {
+        Self { special_bits: false, owner: false, group: false, devices: false, ..self }
+    }
+
+    /// Removes the options that would reveal the destination to a write-only peer: which files it need not send, their
+    /// content, and what a dry run would delete.
+    pub(crate) fn for_write_only(self) -> Self {
+        let delete = self.delete && !self.dry_run;
+        Self { skip_unchanged: false, checksum: false, patches: false, delete, ..self }
+    }
+
+    /// Whether the sender may send small files as deltas. A job that compares no files has no reason to receive their
+    /// signatures.
+    pub(crate) fn takes_patches(&self) -> bool {
+        self.patches && (self.skip_unchanged || self.checksum)
+    }
+
+    /// Whether [`Options::unprivileged`] removes any option.
+    #[must_use]
+    pub fn needs_privilege(&self) -> bool {
+        self.special_bits || self.owner || self.group || self.devices
+    }
+}

@@ -1,0 +1,38 @@
+//! Opens regular files by name, without blocking or following a symlink.
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat};
+use std::os::fd::{AsFd, OwnedFd};
+
+/// Opens `leaf` if it is a regular file. Other types are not opened, because opening a FIFO or device has side effects.
+pub(crate) fn open_regular(parent: impl AsFd, leaf: &[u8]) -> Option<(OwnedFd, FileStat)> {
+    fstatat(&parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
+    let file = open_leaf(parent, leaf).ok()?;
+    let stat = fstat(&file).ok().filter(is_regular)?;
+    Some((file, stat))
+}
+
+/// Opens `leaf` if it is a readable regular file that is not empty.
+pub(crate) fn regular_file(directory: impl AsFd, leaf: &[u8]) -> Option<OwnedFd> {
+    open_regular(directory, leaf).filter(|(_, stat)| stat.st_size > 0).map(|(file, _)| file)
+}
+
+pub(crate) fn is_regular(stat: &FileStat) -> bool {
+    stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits()
+}
+
+/// Whether two names are those of one file.
+pub(crate) fn is_same(one: &FileStat, other: &FileStat) -> bool {
+    number(one) == number(other)
+}
+
+/// The device and inode of a file.
+pub(crate) const fn number(stat: &FileStat) -> (u64, u64) {
+    (stat.st_dev, stat.st_ino)
+}
+
+/// Opens `leaf` for reading.
+pub(crate) fn open_leaf(parent: impl AsFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    openat(parent, leaf, flags, Mode::empty())
+}

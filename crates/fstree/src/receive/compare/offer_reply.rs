@@ -1,0 +1,100 @@
+//! The reply to a pack that offers files: which files the receiver wants, and the block signatures of their old
+//! versions, so that small files can be sent as deltas. The receiver writes the reply, and [`crate::source::offers`] reads it.
+use super::quick_check::SmallFile;
+use crate::receive::write::write_entry::Done;
+use crate::source::old_version::SIGNATURE_BYTES_MAX;
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{
+    OLD_VERSION_SIGNATURE_BYTES, OLD_VERSIONS_HEAD_BYTES, OldVersionSignature, OldVersionsHead,
+};
+use dwcp_engine::Files;
+use dwcp_hde::block_sums;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+
+/// The reply to a pack that offers files.
+#[derive(Debug, Default)]
+pub struct Offered {
+    /// The number of the offer, or 0 if the pack offered nothing.
+    pub question: u64,
+    /// One bit per file, followed by the signatures of old versions, as in [`dwcp_abi::wire::Wanted`].
+    pub missing: Vec<u8>,
+    /// Files that the receiver already has.
+    pub held: Files,
+    /// Encoded signatures, to be appended to `missing`.
+    signatures: Vec<u8>,
+    /// The random multiplier of the block checksums.
+    factor: u64,
+    /// A signature did not fit, so no more are added.
+    is_full: bool,
+    /// The files to be offered again: the index of the first, and a bitmap that starts at that index.
+    reoffered: Option<(usize, Vec<u8>)>,
+}
+
+impl Offered {
+    /// Adds the result for the next offered file. `place` is its index in the pack.
+    pub(crate) fn answer(&mut self, question: u64, place: usize, done: Option<&Done>) {
+        let is_wanted = matches!(done, Some(Done::Wanted(_) | Done::NeedsDigest));
+        self.question = question;
+        self.missing.resize(place / 8 + 1, 0);
+        self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
+        match done {
+            Some(Done::Wanted(Some(old))) => self.add_signature(place, old),
+            Some(Done::NeedsDigest) => self.request_reoffer(place),
+            Some(Done::Wanted(None) | Done::Stored(_) | Done::Skipped | Done::Opened(_)) => {}
+            Some(Done::Copied | Done::Duplicate | Done::SenderFailure(_)) | None => {}
+        }
+    }
+
+    /// Adds the signature of a file's old version if it fits.
+    fn add_signature(&mut self, place: usize, old: &SmallFile) {
+        self.begin();
+        if !self.is_full {
+            let Some(bytes) = old.read() else { return };
+            let (length, sums) = (bytes.len() as u32, block_sums(&bytes, self.factor));
+            if self.signatures.len() + OLD_VERSION_SIGNATURE_BYTES + sums.len() <= SIGNATURE_BYTES_MAX {
+                return self.push_file(place, length, &sums);
+            }
+            self.is_full = true;
+        }
+        self.request_reoffer(place);
+    }
+
+    /// Requests that a file be offered again with its digest, because the receiver may have the same content.
+    fn request_reoffer(&mut self, place: usize) {
+        self.begin();
+        let (first, bits) = self.reoffered.get_or_insert((place, Vec::new()));
+        let place = place - *first;
+        bits.resize(place / 8 + 1, 0);
+        bits[place / 8] |= 1 << (place % 8);
+    }
+
+    /// Appends the signatures to the bitmap.
+    pub(crate) fn close(&mut self) {
+        if let Some((first, bits)) = self.reoffered.take() {
+            self.push_file(first, 0, &bits);
+        }
+        self.missing.append(&mut self.signatures);
+    }
+
+    /// Writes the header that precedes the signatures, once.
+    fn begin(&mut self) {
+        if self.signatures.is_empty() {
+            self.factor = RandomState::new().build_hasher().finish();
+            self.push(&OldVersionsHead { factor: self.factor }, OLD_VERSIONS_HEAD_BYTES);
+        }
+    }
+
+    fn push_file(&mut self, place: usize, length: u32, sums: &[u8]) {
+        self.push(
+            &OldVersionSignature { place: place as u16, length, sums },
+            OLD_VERSION_SIGNATURE_BYTES + sums.len(),
+        );
+    }
+
+    fn push<'a>(&mut self, record: &impl Encoded<'a>, length: usize) {
+        let start = self.signatures.len();
+        self.signatures.resize(start + length, 0);
+        let written = record.encode(&mut self.signatures[start..]);
+        debug_assert_eq!(written, Ok(length));
+    }
+}

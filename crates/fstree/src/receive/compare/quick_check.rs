@@ -1,0 +1,218 @@
+//! The quick check: whether the file that already has an entry's name matches the entry.
+use super::shared_inodes::SharedInodes;
+use crate::destination::dir_cache::Directory;
+use crate::digest::DigestKind;
+use crate::metadata::refused::Unset;
+use crate::metadata::xattr::Attributes;
+use crate::metadata::{self, Policy};
+use crate::options::Options;
+use crate::paths::regular::{is_regular, open_leaf, open_regular};
+use crate::paths::temp_name::Escaped;
+use crate::receive::preview::forecast::Existing;
+use crate::source::source_file::read_from_start;
+use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extras};
+use dwcp_sys::xattr;
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FchmodatFlags, FileStat, fchmodat, fstat, fstatat};
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Finds a regular file that matches the entry by size and mtime or by content, as the options demand. The caller must
+/// claim it with [`SharedInodes::claim`] before it keeps the file.
+pub(crate) fn find_unchanged(
+    options: &Options,
+    inodes: &mut SharedInodes,
+    parent: &Directory,
+    leaf: &[u8],
+    entry: &Entry<'_>,
+) -> Option<Same> {
+    if !options.skip_unchanged && !options.checksum && options.placed_since.is_none() {
+        return None;
+    }
+    let stat = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
+    // A rename sets the ctime, and no process can set it back. `--checksum` trusts no timestamp, even in a retry.
+    let placed = !options.checksum
+        && options.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
+    if (options.skip_unchanged || placed)
+        && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
+    {
+        return Some(Same { stat, compared: None });
+    }
+    if !options.checksum {
+        return None;
+    }
+    // Setting the mtime in place would also change it for the file's other names, which may belong to a snapshot.
+    let changes_others =
+        inodes.is_shared(&stat) && stat.st_mtime != parent.as_stored(&entry.header, &stat).mtime_s;
+    if changes_others || u64::try_from(stat.st_size) != Ok(entry.header.size) {
+        return None;
+    }
+    with_content(parent, leaf, entry).map(|file| Same { stat, compared: Some(file) })
+}
+
+/// An existing file that matches an entry.
+pub(crate) struct Same {
+    pub(crate) stat: FileStat,
+    /// The open file, if its content was compared.
+    compared: Option<OwnedFd>,
+}
+
+impl Same {
+    /// Whether the file got its name so recently that a power loss could still undo the rename.
+    pub(crate) fn is_recent(&self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
+        // A ctime in the future counts as young, because the clock may have been set back.
+        now - self.stat.st_ctime < COMMITTED_AFTER_S
+    }
+
+    /// Gives the file the entry's metadata, and returns what the file system refused to set. None if the file must be
+    /// written again to get its metadata.
+    pub(crate) fn finish(
+        &self,
+        (policy, attributes): (Policy, &Attributes),
+        (parent, leaf): (&Directory, &[u8]),
+        entry: &Entry<'_>,
+    ) -> Option<Unset> {
+        let finish = |file: &OwnedFd| {
+            // Even a chown to the same owner would remove the file's capabilities.
+            let header = parent.as_stored(&entry.header, &self.stat);
+            if !policy.would_change(&header, &self.stat) && !attributes.differ(file, entry.extra) {
+                return Some(Unset::default());
+            }
+            attributes.apply(file, entry.extra, entry.name);
+            let unset = policy.finish_private(file, &header).ok();
+            attributes.restore_capability(file, entry.extra);
+            // A new copy of another user's file can get the mode and time. A new copy of our own would fare no better.
+            unset.filter(|unset| !(unset.mode || unset.time) || parent.is_own(&self.stat))
+        };
+        match &self.compared {
+            Some(file) => finish(file),
+            // Owners and attributes can differ although the mtime is the same.
+            None if policy.owns() || attributes.any() => finish(&open_leaf(parent, leaf).ok()?),
+            None => {
+                let now = self.stat.st_mode & 0o7777;
+                let wanted = limited_mode(parent, leaf, now, policy.wanted(&entry.header));
+                if now != wanted
+                    && let Err(errno) =
+                        fchmodat(parent, leaf, metadata::mode(wanted), FchmodatFlags::NoFollowSymlink)
+                {
+                    // Usually the file belongs to another user. A new copy would change its owner.
+                    tracing::debug!(path = %Escaped(entry.name), %errno, "a file keeps its mode");
+                    return Some(Unset { is_refused: true, mode: true, ..Unset::default() });
+                }
+                Some(Unset::default())
+            }
+        }
+    }
+}
+
+/// Whether [`Same::finish`] would change the metadata of a regular file.
+pub(crate) fn needs_metadata(
+    options: &Options,
+    policy: Policy,
+    attributes: &Attributes,
+    existing: &Existing,
+    entry: &Entry<'_>,
+) -> bool {
+    let (parent, leaf) = (&*existing.parent, existing.leaf());
+    let mut mode = policy.wanted(&entry.header);
+    if !options.checksum && !policy.owns() && !attributes.any() {
+        mode = limited_mode(parent, leaf, existing.stat.st_mode & 0o7777, mode);
+    }
+    let header = parent.as_stored(&EntryHeader { mode, ..entry.header }, &existing.stat);
+    policy.would_change(&header, &existing.stat)
+        || attributes.any() && open_leaf(parent, leaf).is_ok_and(|file| attributes.differ(file, entry.extra))
+}
+
+/// The mode for a file that stays. ACLs may be the reason why group and others lack permissions, so with ACLs they gain
+/// none, except that readers may also execute.
+fn limited_mode(parent: impl AsFd, leaf: &[u8], now: u32, wanted: u32) -> u32 {
+    let readers = now & 0o044;
+    if now != wanted && may_have_acl(parent, leaf) { wanted & (now | 0o700 | (readers >> 2)) } else { wanted }
+}
+
+/// Whether an ACL may control access to a file: its own ACL, or its directory's default ACL.
+fn may_have_acl(parent: impl AsFd, leaf: &[u8]) -> bool {
+    let has = |name: &[u8], list| {
+        // The buffer is too small for any ACL, so an existing ACL also causes an error.
+        let found = open_leaf(&parent, name).and_then(|file| xattr::value(file, list, &mut [0]).map(drop));
+        !matches!(found, Err(Errno::ENODATA | Errno::EOPNOTSUPP))
+    };
+    has(leaf, c"system.posix_acl_access")
+        || has(b".", c"system.posix_acl_default")
+        || has(leaf, c"system.nfs4_acl")
+}
+
+/// An existing file that can serve as the basis of a delta.
+#[derive(Debug)]
+pub(crate) struct SmallFile {
+    file: OwnedFd,
+    pub(crate) size: usize,
+    /// Its mtime, in seconds and nanoseconds since 1970.
+    pub(crate) modified: (i64, i64),
+    changed: (i64, i64),
+}
+
+impl SmallFile {
+    /// Opens `leaf` if it is a regular file and small enough.
+    pub(crate) fn open(parent: impl AsFd, leaf: &[u8]) -> Option<Self> {
+        let (file, stat) = open_regular(parent, leaf)?;
+        let (size, changed) = (usize::try_from(stat.st_size).ok()?, (stat.st_ctime, stat.st_ctime_nsec));
+        let modified = (stat.st_mtime, stat.st_mtime_nsec);
+        (size <= PATCHED_BYTES_MAX).then_some(Self { file, size, modified, changed })
+    }
+
+    /// Whether its ctime is at or after `time`, in seconds and nanoseconds since 1970. A rename also sets the ctime.
+    pub(crate) fn has_changed_since(&self, time: (i64, i64)) -> bool {
+        self.changed >= time
+    }
+
+    /// Reads the whole file. Returns `None` if it has shrunk since it was opened.
+    pub(crate) fn read(&self) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; self.size];
+        let length = read_from_start(&self.file, &mut bytes, self.size).ok()?;
+        (length == self.size).then_some(bytes)
+    }
+}
+
+/// Opens `leaf` if its content matches the entry.
+fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<OwnedFd> {
+    let file = open_leaf(parent, leaf).ok()?;
+    let stat = fstat(&file).ok().filter(is_regular)?;
+    if u64::try_from(stat.st_size) != Ok(entry.header.size) {
+        return None;
+    }
+    let is_equal = match (entry.header.kind, digest(entry)) {
+        (EntryKind::InlineFile, _) => holds(&file, entry.content),
+        (_, Some(wanted)) => {
+            DigestKind::Blake3.of_file(&file, entry.header.size).map(|found| found == Some(wanted))
+        }
+        (_, None) => Ok(false),
+    };
+    is_equal.unwrap_or(false).then_some(file)
+}
+
+/// The content digest in an entry's records, if there is one.
+pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
+    extras(entry.extra).map_while(Result::ok).find_map(|extra| match extra {
+        EntryExtension::Digest(digest) => Some(digest.digest),
+        EntryExtension::Attribute(_)
+        | EntryExtension::User(_)
+        | EntryExtension::Group(_)
+        | EntryExtension::Node(_)
+        | EntryExtension::Like(_)
+        | EntryExtension::Allocated(_)
+        | EntryExtension::Part(_) => None,
+    })
+}
+
+/// Whether a file of the same length as `content` has that content.
+fn holds(file: &OwnedFd, content: &[u8]) -> Result<bool, Errno> {
+    let mut found = vec![0; content.len()];
+    Ok(read_from_start(file, &mut found, content.len())? == content.len() && found == content)
+}
+
+/// The longest time after which a file system has committed a rename. ext4 takes 5 s (`commit` in ext4(5), which some
+/// systems raise to minutes); XFS and btrfs take 30 s.
+const COMMITTED_AFTER_S: i64 = 600;

@@ -1,0 +1,328 @@
+//! `--backup-dir`: keeps replaced and deleted entries under their relative paths in a separate tree.
+//!
+//! An entry that is about to be replaced gets a hard link in that tree, or a copy if a link is impossible, so its final
+//! name never goes missing. The order on disk is: backup, [`Journal`] record, replacement. A job backs up each path at
+//! most once, so a repeated pack or a later attempt cannot overwrite the backup with the job's own version.
+mod copy;
+mod journal;
+
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dwcp_abi::wire::Code;
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, renameat};
+use nix::sys::stat::{FileStat, fstatat};
+use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
+
+use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
+use crate::destination::files::remove;
+use crate::destination::target::{Destination, Root};
+use crate::error::{EntryError, TreeError, shortened};
+use crate::metadata::{kind_of, mode};
+use crate::paths::beneath::open_inside;
+use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::receive::receiver::Receiver;
+use journal::Journal;
+
+/// The resolved backup directory of a job.
+#[derive(Debug)]
+pub struct BackupDir {
+    /// The directory; it is created with the first backup.
+    pub root: Root,
+    /// Its canonical path when the job was admitted.
+    pub canonical: PathBuf,
+    /// Its path relative to the destination, if it lies inside.
+    pub inside: Option<Vec<u8>>,
+    /// The file that lists the paths which the job has dealt with, in all attempts.
+    pub journal: PathBuf,
+}
+
+/// The backups of one job. By default there are none, and every method does nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Backups {
+    inside: Option<Vec<u8>>,
+    /// Absent in a dry run, too.
+    tree: Option<BackupTree>,
+    /// Why [`Backups::before_directory`] last returned false.
+    pub(crate) failed: Option<EntryError>,
+}
+
+/// An existing entry of the destination.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Existing<'a> {
+    pub(crate) directory: BorrowedFd<'a>,
+    pub(crate) leaf: &'a [u8],
+    /// Its path below the destination.
+    pub(crate) path: &'a [u8],
+}
+
+#[derive(Debug)]
+struct BackupTree {
+    place: Destination,
+    /// The path that `place` must have. `None` once that has been checked.
+    expected_path: Option<PathBuf>,
+    directories: Directories,
+    journal: Journal,
+    temporary: Vec<u8>,
+    /// An entry is not backed up if its replacement is identical. A write-only peer must not learn that.
+    compares: bool,
+    /// Backups were made since the last commit.
+    is_dirty: bool,
+    /// A commit has failed. The kernel reports a writeback error only once, so no later commit can be trusted.
+    broken: Option<String>,
+}
+
+impl Receiver {
+    /// Keeps what the job replaces or deletes in this directory.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if the directory or the journal cannot be used.
+    pub fn backing_up(mut self, backups: BackupDir) -> Result<Self, TreeError> {
+        let BackupDir { root, canonical, inside, journal } = backups;
+        self.backups.inside = inside;
+        if self.options.dry_run {
+            return Ok(self);
+        }
+        let unusable = |code, why: String| {
+            TreeError::Destination(EntryError::new(code, b"--backup-dir", &why).of(b"", None))
+        };
+        let mut directories = Directories::new(self.options.directories_max);
+        let place = Destination::find(root, &mut directories)
+            .map_err(|error| unusable(error.code(), error.to_string()))?;
+        let journal = Journal::open(&journal).map_err(|error| {
+            unusable(Code::Io, format!("cannot open its journal in the receiver's state directory: {error}"))
+        })?;
+        let (temporary, compares) = (temporary_name(&self.names), !self.options.write_only);
+        self.backups.tree = Some(BackupTree {
+            place,
+            expected_path: Some(canonical),
+            directories,
+            journal,
+            temporary,
+            compares,
+            is_dirty: false,
+            broken: None,
+        });
+        self.options.backs_up = true;
+        Ok(self)
+    }
+
+    /// Whether the destination exists and is no directory.
+    pub fn replaces_file(&self) -> bool {
+        self.destination.is_file()
+    }
+}
+
+impl Backups {
+    /// Whether a path below the destination is the backup directory or lies in it.
+    pub(crate) fn protects(&self, path: &[u8]) -> bool {
+        let rest = self.inside.as_ref().and_then(|inside| path.strip_prefix(&inside[..]));
+        rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'/')))
+    }
+
+    /// Whether a path below the destination is the backup directory or one of its ancestors.
+    pub(crate) fn leads_through(&self, path: &[u8]) -> bool {
+        let rest = self.inside.as_ref().and_then(|inside| inside.strip_prefix(path));
+        rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'/')))
+    }
+
+    /// Backs up an entry, if it exists, that the file `replacement` of the same directory is about to replace.
+    /// [`Backups::commit`] must succeed before the rename.
+    pub(crate) fn before_replace(
+        &mut self,
+        old: Existing<'_>,
+        replacement: Option<&[u8]>,
+    ) -> Result<(), EntryError> {
+        let Some(tree) = self.tree.as_mut().filter(|tree| !tree.journal.contains(old.path)) else {
+            return Ok(());
+        };
+        match fstatat(old.directory, old.leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Err(Errno::ENOENT) => {}
+            Err(errno) => return Err(old.not_backed_up(errno)),
+            // The contents of a directory are backed up when they are deleted.
+            Ok(stat) if kind_of(&stat) == Some(Type::Directory) => {}
+            Ok(stat)
+                if tree.compares && replacement.is_some_and(|new| copy::is_identical(old, &stat, new)) =>
+            {
+                return Ok(());
+            }
+            Ok(stat) => tree.duplicate(old, &stat)?,
+        }
+        tree.journal.insert(old.path);
+        Ok(())
+    }
+
+    /// Makes the backups so far durable, then their journal records. `path` is the entry that waits for this.
+    pub(crate) fn commit(&mut self, path: &[u8]) -> Result<(), EntryError> {
+        self.tree.as_mut().map_or(Ok(()), |tree| tree.commit(path))
+    }
+
+    /// Backs up the file or link at `path` below `root`, which a directory is about to replace. Returns whether it may
+    /// be removed.
+    pub(crate) fn before_directory(&mut self, root: &Directory, path: &[u8]) -> bool {
+        if self.tree.is_none() {
+            return true;
+        }
+        let (parent, leaf) = split(path);
+        let parent = open_inside(root, parent).map_err(|errno| EntryError::system(errno, BACK_UP, path));
+        let kept = parent
+            .and_then(|parent| self.before_replace(Existing { directory: parent.as_fd(), leaf, path }, None))
+            .and_then(|()| self.commit(path));
+        self.failed = kept.err();
+        self.failed.is_none()
+    }
+
+    /// Backs up an entry that is about to be deleted. It may be gone afterwards: a rename is the cheapest backup.
+    pub(crate) fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+        let rest = self.inside.as_ref().and_then(|inside| inside.strip_prefix(old.path));
+        let is_directory = kind_of(stat) == Some(Type::Directory);
+        let holds_backups = is_directory && rest.is_some_and(|rest| rest.starts_with(b"/"));
+        let Some(tree) = self.tree.as_mut().filter(|_| !holds_backups) else { return Ok(()) };
+        if is_directory {
+            // A file that this job has backed up must not give way to the directory that replaced it.
+            if tree.journal.contains(old.path) && tree.has_file(old.path) {
+                return Ok(());
+            }
+            return tree.directory(old, &[old.leaf, b"/"].concat(), old.path).map(drop);
+        }
+        if tree.journal.contains(old.path) {
+            return Ok(());
+        }
+        let to = tree.directory(old, b"", split(old.path).0)?;
+        if renameat(old.directory, old.leaf, &*to, old.leaf).is_ok() {
+            return Ok(());
+        }
+        tree.duplicate(old, stat)?;
+        tree.commit(old.path)
+    }
+}
+
+impl BackupTree {
+    /// Gives an entry a second name, or a copy, in the backup tree. That atomically replaces an older backup.
+    fn duplicate(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+        let to = self.directory(old, b"", split(old.path).0)?;
+        let temporary = &self.temporary[..];
+        remove(&to, temporary);
+        // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).
+        let made = linkat(old.directory, old.leaf, &*to, temporary, AtFlags::empty())
+            .or_else(|_| copy::copy(old, stat, &to, temporary));
+        let rename = || renameat(&*to, temporary, &*to, old.leaf);
+        let named = made.and_then(|()| match rename() {
+            Err(Errno::EISDIR) => unlinkat(&*to, old.leaf, UnlinkatFlags::RemoveDir).and_then(|()| rename()),
+            renamed => renamed,
+        });
+        // rename(2) leaves both names if they are links to one file.
+        remove(&to, temporary);
+        named.map_err(|errno| old.not_backed_up(errno))
+    }
+
+    /// Opens the counterpart of the destination's directory `path`, which is `relative` (empty, or with a final slash)
+    /// to the directory of `old`. New directories get the owner and mode of their originals, so backups are as private.
+    fn directory(
+        &mut self,
+        old: Existing<'_>,
+        relative: &[u8],
+        path: &[u8],
+    ) -> Result<Arc<Directory>, EntryError> {
+        let failed = |code, why: &str| EntryError::new(code, old.path, &format!("cannot {BACK_UP}: {why}"));
+        let mut ends = vec![0];
+        ends.extend((1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))));
+        let original = |depth: usize| {
+            let ancestor = [relative, &b"../".repeat(ends.len() - 1 - depth), b"."].concat();
+            fstatat(old.directory, &ancestor[..], AtFlags::empty()).ok()
+        };
+        let is_first = self.place.opened().is_none();
+        let root = self.place.inside(&mut self.directories, mode(0o700));
+        let root = Arc::clone(root.map_err(|error| failed(error.code(), &error.to_string()))?);
+        // The directory is opened at the first backup. Another job may have put a symbolic link in its path by then.
+        if let Some(expected) = &self.expected_path {
+            let link = format!("/proc/self/fd/{}", root.descriptor.as_raw_fd());
+            if !std::fs::read_link(link).is_ok_and(|found| found == *expected) {
+                return Err(failed(
+                    Code::Forbidden,
+                    "the path of --backup-dir has changed since the transfer began",
+                ));
+            }
+            self.expected_path = None;
+        }
+        if is_first && self.place.is_created() {
+            copy::adopt_directory(&root, original(0));
+        }
+        let mut opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
+        if opened.is_err() {
+            for (depth, end) in ends.iter().enumerate().skip(1) {
+                let part = &path[..*end];
+                if self.directories.open(&root, part, MkdirPolicy::Refuse).is_err() {
+                    // As in rsync, an older backup of a file gives way to a directory.
+                    let made = self.directories.open_replacing(
+                        &root,
+                        part,
+                        MkdirPolicy::Create(mode(0o700)),
+                        |_| true,
+                    );
+                    let made = made.map_err(|problem| failed(problem.code, &problem.text))?;
+                    copy::adopt_directory(&made, original(depth));
+                    self.directories.volumes.mark(&made);
+                }
+            }
+            opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
+        }
+        let directory = opened.map_err(|problem| failed(problem.code, &problem.text))?;
+        self.directories.volumes.mark(&directory);
+        self.is_dirty = true;
+        Ok(directory)
+    }
+
+    fn has_file(&self, path: &[u8]) -> bool {
+        let (parent, leaf) = split(path);
+        let parent = self.place.opened().and_then(|root| open_inside(&**root, parent).ok());
+        let found = parent.and_then(|parent| fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok());
+        found.is_some_and(|stat| kind_of(&stat) != Some(Type::Directory))
+    }
+
+    fn commit(&mut self, path: &[u8]) -> Result<(), EntryError> {
+        if self.broken.is_none() {
+            self.broken = self.flush().err().map(|error| error.to_string());
+        }
+        self.broken.as_ref().map_or(Ok(()), |why| {
+            Err(EntryError::new(
+                Code::Io,
+                path,
+                &format!("cannot flush the backups or their journal to disk: {why}"),
+            ))
+        })
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        // Records of paths that had nothing to back up need no sync.
+        if !std::mem::take(&mut self.is_dirty) {
+            return self.journal.write();
+        }
+        self.directories.volumes.flush()?;
+        self.journal.write()?;
+        self.journal.sync()
+    }
+}
+
+impl Existing<'_> {
+    fn not_backed_up(&self, errno: Errno) -> EntryError {
+        let mut problem = EntryError::system(errno, BACK_UP, self.path);
+        if errno == Errno::ENOSPC {
+            // Other failures for lack of space resend the entry, which would not help here.
+            problem.code = Code::Io;
+            problem.text =
+                format!("{}: cannot {BACK_UP}: its disk is full; free space there", shortened(self.path));
+        }
+        problem
+    }
+}
+
+/// No object of a job has this number.
+fn temporary_name(names: &TemporaryNames) -> Vec<u8> {
+    names.object(u64::MAX, &mut NameBuffer::new()).to_vec()
+}
+
+const BACK_UP: &str = "keep its old version in --backup-dir";

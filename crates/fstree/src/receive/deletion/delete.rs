@@ -1,0 +1,321 @@
+//! Deletes entries that the source does not have from the directories that a job has sent, or lists them in a dry run.
+//!
+//! Every entry is reached from an open directory, one component at a time and without following symlinks, so nothing
+//! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
+//! along with the directories that contain them.
+use super::backups::{Backups, Existing};
+use super::seen_names::Sent;
+use crate::changes::Changes;
+use crate::destination::dir_cache::Directory;
+use crate::destination::files::unlink;
+use crate::destination::orphans::Orphans;
+use crate::error::{EntryError, Failures};
+use crate::filters::Filters;
+use crate::metadata::{mode, open_up};
+use crate::paths::beneath::{Links, open_directory};
+use crate::paths::temp_name::{TemporaryNames, is_temporary};
+use dwcp_abi::wire::{COMPONENTS_MAX, Change, Code};
+use dwcp_sys::xattr::folds_case;
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag};
+use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag, fchmodat, fstat, fstatat};
+use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+
+/// Whether entries are deleted or only counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DeleteMode {
+    Delete,
+    /// A check before a deletion that must not stop halfway. An entry that cannot be deleted is a failure. The check
+    /// adds the permissions that the deletion needs.
+    Check,
+    /// Changes nothing. An entry that cannot be inspected without changing permissions counts as deleted.
+    DryRun,
+}
+
+/// The parts of a receiver that deletion needs.
+pub(crate) struct Deleter<'a> {
+    pub(crate) sent: &'a Sent,
+    pub(crate) filters: &'a Filters,
+    /// The job's temporary names. Files of earlier attempts with these names may be removed.
+    pub(crate) names: &'a TemporaryNames,
+    /// Decides which temporary files of other jobs have expired.
+    pub(crate) orphans: &'a Orphans,
+    pub(crate) delete_mode: DeleteMode,
+    /// Remove only orphaned temporary files, and directories that contain nothing else.
+    pub(crate) only_empty: bool,
+    /// A backstop for entries that appeared after the count, or that the count could not see.
+    pub(crate) max_delete: Option<u64>,
+    pub(crate) backups: &'a mut Backups,
+    pub(crate) changes: &'a mut Changes,
+    pub(crate) failures: &'a mut Failures,
+}
+
+impl Deleter<'_> {
+    /// Processes one directory that was sent. `path` is its path below the destination, empty for the destination
+    /// itself.
+    pub(crate) fn directory(&mut self, directory: &Directory, path: &[u8]) {
+        if self.backups.protects(path) {
+            return;
+        }
+        let swept = fstat(directory).and_then(|stat| {
+            if self.delete_mode == DeleteMode::Delete && !path.is_empty() && stat.st_mode & 0o700 != 0o700 {
+                // The directory gets its final mode afterwards.
+                open_up(directory)?;
+            }
+            let mut path = path.to_vec();
+            self.inside(directory, stat.st_dev, &mut path, 0)
+        });
+        // Orphans in a directory that cannot be listed are harmless.
+        if let Err(errno) = swept
+            && !self.only_empty
+        {
+            self.fail(EntryError::system(errno, "search it for entries to delete", shown(path)), path);
+        }
+    }
+
+    /// Removes a directory's orphaned files and the names that were not sent. Returns whether it is then empty.
+    fn inside(
+        &mut self,
+        directory: impl AsFd,
+        device: u64,
+        path: &mut Vec<u8>,
+        depth: usize,
+    ) -> Result<bool, Errno> {
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        let mut listing = match Dir::openat(directory.as_fd(), c".", flags, Mode::empty()) {
+            // Opening `.` needs search permission, which only a real run grants itself. Reading is enough for a
+            // listing.
+            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
+                let link = format!("/proc/self/fd/{}", directory.as_fd().as_raw_fd());
+                Dir::open(link.as_str(), flags, Mode::empty())?
+            }
+            opened => opened?,
+        };
+        let (mut is_empty, length) = (true, path.len());
+        let mut names = listing.iter();
+        loop {
+            // Read a batch before removing it, because a file system may lose its position in a directory that shrinks.
+            let batch: Vec<Vec<u8>> = names
+                .by_ref()
+                .take(BATCH)
+                .map(|entry| Ok(entry?.file_name().to_bytes().to_vec()))
+                .collect::<Result<_, Errno>>()?;
+            if batch.is_empty() {
+                return Ok(is_empty);
+            }
+            for name in batch.iter().filter(|name| !matches!(&name[..], b"." | b"..")) {
+                if !path.is_empty() {
+                    path.push(b'/');
+                }
+                path.extend_from_slice(name);
+                let is_temporary = is_temporary(name);
+                let is_orphan =
+                    self.names.is_own(name) || is_temporary && self.orphans.is_abandoned(&directory, name);
+                is_empty &= if is_orphan {
+                    self.unlink(&directory, name, path, UnlinkatFlags::NoRemoveDir).is_ok()
+                } else {
+                    // A case-insensitive file system may also drop trailing dots from names.
+                    let with_dots = |dots| [&path[..], &b"........"[..dots]].concat();
+                    let is_shortened =
+                        || folds_case(&directory) && (1..=8).any(|dots| self.sent.contains(&with_dots(dots)));
+                    let stays = is_temporary || self.only_empty || self.sent.contains(path) || is_shortened();
+                    !stays && self.remove(&directory, name, device, path, depth)
+                };
+                path.truncate(length);
+            }
+        }
+    }
+
+    /// Removes an entry recursively. Returns whether it is gone.
+    fn remove(
+        &mut self,
+        parent: impl AsFd,
+        name: &[u8],
+        device: u64,
+        path: &mut Vec<u8>,
+        depth: usize,
+    ) -> bool {
+        let stat = match fstatat(&parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Ok(stat) => stat,
+            // Another process has already removed it.
+            Err(Errno::ENOENT) => return true,
+            // A dry run does not add directory permissions. A real run does, and deletes the entries.
+            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
+                let is_deleted = !self.filters.exclude(path, || false);
+                if is_deleted {
+                    self.changes.note(Change::Deleted, path, 0);
+                }
+                return is_deleted;
+            }
+            Err(errno) => {
+                self.fail(EntryError::system(errno, "delete it", path), path);
+                return false;
+            }
+        };
+        let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
+        if self.filters.exclude(path, || is_directory) || self.backups.protects(path) {
+            return false;
+        }
+        let removed = match is_directory {
+            true => self.remove_directory(&parent, name, &stat, device, path, depth),
+            false if has_case_alias(&parent, name, &stat) => Err(EntryError::new(Code::Io, path, FOLDED)),
+            false => self
+                .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
+                .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
+                .map(|()| true),
+        };
+        match removed {
+            Ok(is_gone) => {
+                if is_gone {
+                    self.changes.note(Change::Deleted, path, 0);
+                }
+                is_gone
+            }
+            Err(problem) => {
+                self.fail(problem, path);
+                false
+            }
+        }
+    }
+
+    /// Enforces the limit on a file, and makes the backup of a file or directory.
+    fn before_delete(&mut self, old: Existing<'_>, stat: &FileStat) -> Result<(), EntryError> {
+        if self.delete_mode != DeleteMode::Delete || self.only_empty {
+            return Ok(());
+        }
+        let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
+        if let Some(limit) = self.max_delete.filter(|limit| !is_directory && self.changes.deleted >= *limit) {
+            return Err(EntryError::new(
+                Code::Forbidden,
+                old.path,
+                &format!("not deleted: --max-delete={limit} is reached"),
+            ));
+        }
+        self.backups.before_delete(old, stat)
+    }
+
+    /// Removes a directory and everything in it that is not protected. Returns whether it is gone. `device` is the file
+    /// system of its parent.
+    pub(crate) fn remove_directory(
+        &mut self,
+        parent: impl AsFd,
+        name: &[u8],
+        stat: &FileStat,
+        device: u64,
+        path: &mut Vec<u8>,
+        depth: usize,
+    ) -> Result<bool, EntryError> {
+        if stat.st_dev != device {
+            return Err(EntryError::new(Code::Io, path, MOUNTED));
+        }
+        if depth >= COMPONENTS_MAX {
+            return Err(EntryError::new(
+                Code::Io,
+                path,
+                &format!(
+                    "cannot delete it: directories are nested deeper than the limit of {COMPONENTS_MAX} levels"
+                ),
+            ));
+        }
+        if has_case_alias(&parent, name, stat) {
+            return Err(EntryError::new(Code::Io, path, FOLDED));
+        }
+        let failed = |errno, path: &[u8]| EntryError::system(errno, "delete it", path);
+        if self.backups.protects(path) {
+            return Ok(false);
+        }
+        self.before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, stat)?;
+        if self.delete_mode == DeleteMode::Delete {
+            // A bind mount can have the same device as its parent. rmdir(2) reports it with EBUSY before it checks for
+            // entries.
+            match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {
+                Ok(()) => return Ok(true),
+                Err(Errno::EBUSY) => return Err(EntryError::new(Code::Io, path, MOUNTED)),
+                Err(_) => {}
+            }
+        }
+        let directory = match self.open(&parent, name, stat) {
+            // It is not empty, or rmdir would have succeeded. A dry run assumes that an unreadable directory is
+            // deleted.
+            Err(Errno::EACCES) if self.only_empty => return Ok(false),
+            Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => return Ok(true),
+            opened => opened.map_err(|errno| failed(errno, path))?,
+        };
+        let is_empty = self.inside(&directory, device, path, depth + 1);
+        if !is_empty.map_err(|errno| failed(errno, path))? {
+            return Ok(false);
+        }
+        self.unlink(parent, name, path, UnlinkatFlags::RemoveDir).map(|()| true)
+    }
+
+    /// Opens a directory that is to be emptied, first giving its owner full permissions if necessary.
+    fn open(&self, parent: impl AsFd, name: &[u8], stat: &FileStat) -> Result<OwnedFd, Errno> {
+        if self.delete_mode != DeleteMode::DryRun && !self.only_empty && stat.st_mode & 0o700 != 0o700 {
+            let wanted = mode(stat.st_mode & 0o7777 | 0o700);
+            if let Err(errno) = fchmodat(&parent, name, wanted, FchmodatFlags::NoFollowSymlink) {
+                // Another user's directory may still be accessible.
+                tracing::debug!(%errno, "cannot add permissions to a directory");
+            }
+        }
+        open_directory(parent, name, Links::Refuse)
+    }
+
+    fn unlink(
+        &self,
+        parent: impl AsFd,
+        name: &[u8],
+        path: &[u8],
+        flags: UnlinkatFlags,
+    ) -> Result<(), EntryError> {
+        let unlinked = match self.delete_mode {
+            DeleteMode::Delete => unlink(parent, name, flags),
+            DeleteMode::Check => {
+                faccessat(parent, c".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::AT_EACCESS)
+            }
+            DeleteMode::DryRun => Ok(()),
+        };
+        unlinked.map_err(|errno| EntryError::system(errno, "delete it", path))
+    }
+
+    fn fail(&mut self, problem: EntryError, path: &[u8]) {
+        // The name may belong to another peer's file.
+        let problem = match self.changes.hides_names {
+            true => EntryError::new(problem.code, b"destination", UNNAMED),
+            false => problem,
+        };
+        self.failures.push(problem.of(path, None));
+    }
+}
+
+/// Whether the name with its case inverted refers to the same file. The file system is then assumed to be
+/// case-insensitive, so the name may have been sent in another spelling.
+fn has_case_alias(parent: impl AsFd, name: &[u8], stat: &FileStat) -> bool {
+    if !name.is_ascii() && folds_case(&parent) {
+        // Case folding of non-ASCII letters varies between file systems.
+        return true;
+    }
+    let inverted: Vec<u8> =
+        (name.iter())
+            .map(|byte| {
+                if byte.is_ascii_uppercase() { byte.to_ascii_lowercase() } else { byte.to_ascii_uppercase() }
+            })
+            .collect();
+    inverted != name
+        && fstatat(parent, &inverted[..], AtFlags::AT_SYMLINK_NOFOLLOW)
+            .is_ok_and(|other| (other.st_dev, other.st_ino) == (stat.st_dev, stat.st_ino))
+}
+
+/// The name of a directory in error messages.
+fn shown(path: &[u8]) -> &[u8] {
+    if path.is_empty() { b"destination" } else { path }
+}
+
+const FOLDED: &str =
+    "not deleted: this file system is case-insensitive, and the name may have been sent in another spelling";
+const MOUNTED: &str = "another file system is mounted here: it is not deleted";
+const UNNAMED: &str = "an entry that the source does not have cannot be deleted; its name is hidden because the \
+    export is write-only";
+/// The number of names that are read before any of them is removed.
+const BATCH: usize = 1024;

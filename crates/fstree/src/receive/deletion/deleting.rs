@@ -1,0 +1,140 @@
+//! Decides whether a job with `--delete` may delete, and runs the deletion.
+//!
+//! Everything else that can fail comes first: the flush, the metadata of directories, and a check of each directory
+//! that a file is to replace. Then the entries are counted for `--max-delete`. After any failure nothing is deleted, as
+//! in rsync: an entry that could not be read or stored would look like one that the source has removed.
+use super::delete::{DeleteMode, Deleter};
+use crate::changes::Changes;
+use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
+use crate::destination::orphans::Orphans;
+use crate::error::{EntryError, Failures, TreeError};
+use crate::receive::finalize::Pass;
+use crate::receive::receiver::Receiver;
+use dwcp_abi::wire::{Code, FLAG_MOUNTED};
+
+impl Receiver {
+    /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
+    /// whether the directories have been through [`Pass::Trial`].
+    pub(crate) fn check_deletion(&mut self, failures: &mut Failures) -> Result<bool, TreeError> {
+        if !self.options.delete || self.has_failed() {
+            return Ok(false);
+        }
+        let before = failures.count;
+        self.flush()?;
+        let is_tried = !self.options.dry_run;
+        if is_tried {
+            self.finish_directories(Pass::Trial, failures);
+            self.attributes.report_failures(failures);
+        }
+        if !self.sent.close() {
+            failures.push(EntryError::new(Code::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
+        }
+        if failures.count == before {
+            let replaced = self.replacing().check_waiting(failures);
+            if failures.count == before {
+                self.check_limit(replaced, failures);
+            }
+        }
+        self.errors += failures.count - before;
+        Ok(is_tried)
+    }
+
+    /// Fails if the deletions, and the `replaced` entries of directories that files replace, exceed `--max-delete`.
+    fn check_limit(&mut self, replaced: u64, failures: &mut Failures) {
+        let Some(limit) = self.options.max_delete else { return };
+        let mut planned = self.totals.changes.clone();
+        // The real deletion reports what it cannot delete.
+        self.delete_all(Some(DeleteMode::DryRun), &mut planned, &mut Failures::default());
+        let count = planned.deleted + replaced;
+        if count <= limit {
+            return;
+        }
+        let what = match count {
+            _ if self.options.write_only => "the entries to delete exceed".to_owned(),
+            1 => "1 entry would be deleted, which exceeds".to_owned(),
+            _ => format!("{count} entries would be deleted, which exceeds"),
+        };
+        let text = format!("{what} --max-delete={limit}, so none is; check the source, or raise the limit");
+        failures.push(EntryError::new(Code::Forbidden, b"destination", &text).of(b"", None));
+        if self.options.dry_run {
+            // The user needs the names to decide.
+            self.totals.changes = planned;
+        }
+    }
+
+    /// Deletes what the source does not have if nothing has failed. In any case it removes the temporary files of
+    /// earlier attempts.
+    pub(crate) fn delete_extraneous(&mut self, failures: &mut Failures) {
+        if self.options.delete && self.has_failed() {
+            self.note("nothing is deleted, because the transfer has failures");
+        }
+        let delete_mode = if self.options.dry_run { DeleteMode::DryRun } else { DeleteMode::Delete };
+        let delete_mode = (self.options.delete && !self.has_failed()).then_some(delete_mode);
+        if delete_mode.is_none() && (self.options.placed_since.is_none() || self.options.dry_run) {
+            return;
+        }
+        let mut changes = std::mem::take(&mut self.totals.changes);
+        self.delete_all(delete_mode, &mut changes, failures);
+        self.totals.changes = changes;
+        if let Err(problem) = self.backups.commit(b"destination") {
+            failures.push(problem.of(b"", None));
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.errors > 0 || self.finals.dropped > 0
+    }
+
+    /// Cleans every directory that was sent. Without `delete_mode` only temporary files are removed.
+    fn delete_all(
+        &mut self,
+        delete_mode: Option<DeleteMode>,
+        changes: &mut Changes,
+        failures: &mut Failures,
+    ) {
+        let is_root_listed = self.applies_root_metadata();
+        let Self { destination: place, directories, options, finals, sent, filters, names, backups, .. } =
+            self;
+        let Some(root) = place.opened() else { return };
+        let mut deleter = Deleter {
+            sent,
+            filters,
+            names,
+            orphans: &Orphans::new(options.abandoned_before),
+            delete_mode: delete_mode.unwrap_or(DeleteMode::Delete),
+            only_empty: delete_mode.is_none(),
+            max_delete: options.max_delete,
+            backups,
+            changes,
+            failures,
+        };
+        let start = finals.position();
+        while let Some((header, path, _)) = finals.last() {
+            if header.flags & FLAG_MOUNTED == 0 {
+                match directories.open(root, path, MkdirPolicy::Refuse) {
+                    Ok(directory) => delete_in(&mut deleter, directories, &directory, path),
+                    Err(problem) if delete_mode == Some(DeleteMode::Delete) => {
+                        deleter.failures.push(problem.of(path, None))
+                    }
+                    // A dry run has not created the directory.
+                    Err(_) => {}
+                }
+            }
+            finals.pop();
+        }
+        finals.rewind(start);
+        if !is_root_listed && (deleter.only_empty || deleter.sent.root) {
+            delete_in(&mut deleter, directories, root, b"");
+        }
+    }
+}
+
+fn delete_in(deleter: &mut Deleter<'_>, directories: &mut Directories, directory: &Directory, path: &[u8]) {
+    deleter.directory(directory, path);
+    if deleter.delete_mode == DeleteMode::Delete {
+        directories.volumes.mark(directory);
+    }
+}
+
+const TOO_MANY_NAMES: &str =
+    "nothing is deleted: the transfer has too many names to track; send its subdirectories separately";

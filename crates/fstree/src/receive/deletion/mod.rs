@@ -1,0 +1,5 @@
+//! Deletes entries that the source does not have, and keeps backups of deleted and replaced entries.
+pub(crate) mod backups;
+pub(crate) mod delete;
+pub(crate) mod deleting;
+pub(crate) mod seen_names;

@@ -1,0 +1,151 @@
+//! The end of a receiver's job: the steps that must wait until everything else is in place.
+use super::receiver::{Receiver, Totals, error, stop};
+use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
+use crate::error::{EntryError, Failures, TreeError};
+use crate::metadata::{Policy, may_finish};
+use dwcp_abi::wire::{Code, EntryHeader};
+use nix::sys::stat::fstat;
+
+impl Receiver {
+    /// Deletes if the job asks for it, gives directories their final metadata, and makes everything durable. Objects
+    /// that were not committed are removed.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. Also if an entry found
+    /// no free space while others have arrived, so that another attempt can keep those.
+    pub fn finish(mut self) -> Result<Totals, TreeError> {
+        let has_received = self.totals.bytes > 0 || self.options.placed_since.is_some();
+        if let Some(lack) = self.no_space.take_if(|_| has_received) {
+            return Err(TreeError::Destination(lack));
+        }
+        self.errors += self.objects.count() as u64;
+        self.objects.discard_all(&self.names);
+        if self.objects.changed > 0 {
+            let changed = self.objects.changed;
+            self.note(&format!(
+                "changed since an earlier attempt and sent again from the start: {changed} files"
+            ));
+        }
+        let mut failures = Failures::default();
+        self.publish()?.into_iter().for_each(|failure| failures.push(failure));
+        self.make_links(&mut failures);
+        let counted = failures.count;
+        self.count_last_changes();
+        self.queue_root_metadata();
+        let is_tried = self.check_deletion(&mut failures)?;
+        self.place_waiting(&mut failures);
+        self.objects.remove_orphans();
+        self.count_deferred();
+        self.delete_extraneous(&mut failures);
+        self.finish_directories(if is_tried { Pass::AfterTrial } else { Pass::Only }, &mut failures);
+        if !is_tried {
+            self.attributes.report_failures(&mut failures);
+        }
+        self.totals.failed += failures.count - counted;
+        self.attributes.note_refusals(&mut self.totals.changes.notes);
+        if self.finals.dropped > 0 {
+            let dropped = self.finals.dropped;
+            let text = format!(
+                "{dropped} directories keep a provisional mode: their metadata exceeds the limit of 1 GiB, or the free \
+                 space, in the receiver's state directory"
+            );
+            failures.push(EntryError::new(Code::Busy, b"tree", &text).of(b"", None));
+            self.totals.failed += self.finals.dropped;
+        }
+        self.note_refused_metadata();
+        self.flush()?;
+        let totals = std::mem::take(&mut self.totals);
+        Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })
+    }
+
+    /// Makes everything durable that has been written so far.
+    pub(crate) fn flush(&mut self) -> Result<(), TreeError> {
+        let flushed = self.directories.volumes.flush();
+        flushed.map_err(|errno| {
+            error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
+        })
+    }
+
+    /// Replaces non-empty directories with the deferred entries that need their names.
+    fn place_waiting(&mut self, failures: &mut Failures) {
+        let (before, dropped) = (failures.count, self.finals.dropped);
+        let mut replacing = self.replacing();
+        let Some(root) = replacing.root else { return };
+        replacing.errors += dropped;
+        replacing.place_waiting(root, failures);
+        self.errors += failures.count - before;
+    }
+
+    /// Applies the metadata of all directories, deepest first.
+    pub(crate) fn finish_directories(&mut self, pass: Pass, failures: &mut Failures) {
+        let is_made = self.destination.is_created();
+        let Self { destination: place, directories, options, policy, attributes, finals, totals, .. } = self;
+        let Some(root) = place.opened() else { return };
+        let start = finals.position();
+        while let Some((header, path, extra)) = finals.last() {
+            let finished = directories.open(root, path, MkdirPolicy::Refuse).and_then(|directory| {
+                if options.dry_run {
+                    return Ok(());
+                }
+                let shown = if path.is_empty() { b"destination" } else { path };
+                // The destination may belong to another user. That is no failure, because all entries have arrived.
+                if path.is_empty() && !is_made && !may_finish(&directory.descriptor) {
+                    totals.changes.notes.add(KEPT);
+                    return Ok(());
+                }
+                if pass != Pass::AfterTrial {
+                    attributes.apply(&directory.descriptor, extra, shown);
+                }
+                finish_directory(directories, &directory, &header, shown, *policy, pass)
+            });
+            // A dry run has not created the directory, and the trial has reported its failures.
+            if let Err(problem) = finished
+                && !options.dry_run
+                && !(pass == Pass::AfterTrial && failures.kept.iter().any(|failure| failure.path == path))
+            {
+                failures.push(problem.of(path, None));
+            }
+            finals.pop();
+        }
+        finals.rewind(start);
+    }
+}
+
+/// A pass over the directories of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pass {
+    /// Applies all metadata.
+    Only,
+    /// The same before a deletion, to find failures. Directories stay open to their owner.
+    Trial,
+    /// Sets the final modes, and the times that the deletion has changed.
+    AfterTrial,
+}
+
+const KEPT: &str = "the destination keeps its owner, mode and time: it already existed, and dwcp-dataplane may not \
+    change them";
+
+fn finish_directory(
+    directories: &mut Directories,
+    directory: &Directory,
+    header: &EntryHeader,
+    path: &[u8],
+    policy: Policy,
+    pass: Pass,
+) -> Result<(), EntryError> {
+    let failed = |errno| EntryError::system(errno, "set the directory's mode and time", path);
+    let now = fstat(&directory.descriptor).map_err(failed)?;
+    directories.volumes.mark(directory);
+    if pass == Pass::Trial {
+        let header = EntryHeader { mode: header.mode | 0o700, ..*header };
+        // Without CAP_DAC_OVERRIDE, the deletion could not enter a directory that was already given away.
+        return policy
+            .without_owner()
+            .finish_directory(&directory.descriptor, &header, &now)
+            .map(drop)
+            .map_err(failed);
+    }
+    let unset = policy.finish_directory(&directory.descriptor, header, &now).map_err(failed)?;
+    directories.volumes.refused.add(unset, path);
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! The receiving side: unpacks entries into the destination and finishes the job.
+pub(crate) mod abort;
+pub(crate) mod compare;
+pub(crate) mod deletion;
+pub(crate) mod finalize;
+pub(crate) mod preview;
+pub(crate) mod receiver;
+pub(crate) mod write;

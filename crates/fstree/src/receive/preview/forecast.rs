@@ -1,0 +1,258 @@
+//! Compares an entry with the destination before the receiver touches it. Dry runs and real runs share this code, so
+//! they classify every entry in the same way. It changes nothing on disk.
+use crate::destination::dir_cache::{Directory, MkdirPolicy};
+use crate::destination::target::IsOnlyEntry;
+use crate::error::{EntryError, TreeError};
+use crate::metadata::kind_of;
+use crate::paths::regular::{is_regular, is_same};
+use crate::paths::temp_name::split;
+use crate::receive::compare::quick_check::needs_metadata;
+use crate::receive::deletion::seen_names::SentAs;
+use crate::receive::receiver::Receiver;
+use crate::receive::write::special;
+use dwcp_abi::wire::{Change, Code, Entry, EntryHeader, EntryKind};
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, readlinkat};
+use nix::sys::stat::{FileStat, fstat, fstatat};
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+
+/// The change that an entry causes.
+#[derive(Debug, Default)]
+pub(crate) struct Forecast {
+    /// The change if the entry is written.
+    pub(crate) if_written: Option<Change>,
+    /// The change if the existing file is kept.
+    pub(crate) if_kept: Option<Change>,
+    pub(crate) existing: Option<Existing>,
+}
+
+impl Forecast {
+    /// A change that does not depend on a comparison of content.
+    pub(crate) fn certain(change: Option<Change>) -> Self {
+        Self { if_written: change, if_kept: change, existing: None }
+    }
+}
+
+/// The destination entry that has the name.
+#[derive(Debug)]
+pub(crate) struct Existing {
+    pub(crate) parent: Arc<Directory>,
+    /// Relative to the destination; for the sole entry of a job, the destination's own name.
+    pub(crate) path: Vec<u8>,
+    pub(crate) stat: FileStat,
+}
+
+impl Existing {
+    pub(crate) fn leaf(&self) -> &[u8] {
+        split(&self.path).1
+    }
+}
+
+enum Lookup {
+    Missing,
+    /// A parent directory denies access. A real run gives itself the permission and writes the entry again.
+    Denied,
+    Found(Box<Existing>),
+}
+
+/// The state of each directory before the job wrote into it, by a hash of its path. Writing changes a directory's
+/// mtime, and a child can arrive before its directory's entry, so the state is recorded when the path is first seen.
+#[derive(Debug, Default)]
+pub(crate) struct DirectoriesBefore {
+    states: HashMap<u64, DirectoryBefore>,
+    hasher: RandomState,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum DirectoryBefore {
+    /// There was no directory; the change is taken out when it is counted.
+    Absent(Option<Change>),
+    Present {
+        mode: u16,
+        mtime_s: i64,
+        mtime_ns: u32,
+    },
+    /// The directory is unreadable, or an earlier attempt has modified it.
+    Unknown,
+}
+
+impl Receiver {
+    /// Classifies any entry but a hard link, which [`Receiver::link_change`] classifies when the job ends.
+    pub(crate) fn forecast(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<Result<Forecast, EntryError>, TreeError> {
+        let kind = entry.header.kind;
+        if self.options.write_only {
+            // The result must not reveal anything about the destination.
+            let is_counted = !matches!(kind, EntryKind::DirectoryFinal | EntryKind::HardLink);
+            return Ok(Ok(Forecast::certain(is_counted.then_some(Change::Created))));
+        }
+        if kind == EntryKind::Directory {
+            return Ok(Ok(Forecast::certain(self.take_directory_change(entry.name))));
+        }
+        if kind == EntryKind::DirectoryFinal {
+            let differs = self.directory_differs(entry.name, &entry.header, entry.extra);
+            return Ok(Ok(Forecast::certain(differs.then_some(Change::Metadata))));
+        }
+        let is_parent_new = sole == IsOnlyEntry::No
+            && matches!(self.directory_before(split(entry.name).0), DirectoryBefore::Absent(_));
+        let lookup = if is_parent_new { Ok(Lookup::Missing) } else { self.look_up(entry.name, sole)? };
+        Ok(lookup.map(|lookup| match lookup {
+            Lookup::Missing if kind != EntryKind::HardLink => Forecast::certain(Some(Change::Created)),
+            Lookup::Denied if kind != EntryKind::HardLink => Forecast::certain(Some(Change::Replaced)),
+            Lookup::Missing | Lookup::Denied => Forecast::default(),
+            Lookup::Found(existing) => self.compare(entry, *existing),
+        }))
+    }
+
+    fn compare(&mut self, entry: &Entry<'_>, existing: Existing) -> Forecast {
+        let (parent, leaf, stat) = (&*existing.parent, existing.leaf(), &existing.stat);
+        if self.options.checksum && is_regular(stat) {
+            // The link count must be seen before this entry replaces one of the names.
+            self.shared_inodes.is_shared(stat);
+        }
+        let node = |is_same: bool| match is_same {
+            true => self
+                .policy
+                .would_change(&parent.as_stored(&entry.header, stat), stat)
+                .then_some(Change::Metadata),
+            false => Some(Change::Replaced),
+        };
+        let forecast = match entry.header.kind {
+            EntryKind::Symlink => Forecast::certain(node(
+                readlinkat(parent, leaf).is_ok_and(|to| to.as_bytes() == entry.content),
+            )),
+            EntryKind::Special => Forecast::certain(node(
+                special::node(entry.extra).is_some_and(|new| special::matches_node(stat, new)),
+            )),
+            EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered => {
+                let differs = is_regular(stat)
+                    && u64::try_from(stat.st_size) == Ok(entry.header.size)
+                    && !self.shared_inodes.is_claimed_by_other(stat, entry)
+                    && needs_metadata(&self.options, self.policy, &self.attributes, &existing, entry);
+                let if_kept = differs.then_some(Change::Metadata);
+                Forecast { if_written: Some(Change::Replaced), if_kept, existing: None }
+            }
+            EntryKind::HardLink
+            | EntryKind::Directory
+            | EntryKind::DirectoryFinal
+            | EntryKind::Failed
+            | EntryKind::StreamEnd => Forecast::default(),
+        };
+        Forecast { existing: Some(existing), ..forecast }
+    }
+
+    /// Classifies a hard link after all files are in place. A name counts as replaced if its first name was written.
+    pub(crate) fn link_change(&mut self, name: &[u8], target: &[u8]) -> Forecast {
+        if self.options.write_only {
+            return Forecast::certain(Some(Change::Created));
+        }
+        let existing = match self.look_up(name, IsOnlyEntry::No) {
+            Ok(Ok(Lookup::Found(existing))) => *existing,
+            Ok(Ok(Lookup::Missing)) => return Forecast::certain(Some(Change::Created)),
+            Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => return Forecast::certain(Some(Change::Replaced)),
+        };
+        let is_linked = !self.sent.may_have(target, SentAs::Replacement)
+            && self.stat_of(target).is_some_and(|first| is_same(&first, &existing.stat));
+        Forecast { existing: Some(existing), ..Forecast::certain((!is_linked).then_some(Change::Replaced)) }
+    }
+
+    /// Whether a directory that existed before the job gets other metadata.
+    pub(crate) fn directory_differs(&mut self, path: &[u8], header: &EntryHeader, extra: &[u8]) -> bool {
+        let DirectoryBefore::Present { mode, mtime_s, mtime_ns } = self.directory_before(path) else {
+            return false;
+        };
+        let Some(root) = self.destination.opened() else { return false };
+        let Ok(directory) = self.directories.open(root, path, MkdirPolicy::Refuse) else { return false };
+        let Ok(mut before) = fstat(&*directory) else { return false };
+        (before.st_mode, before.st_mtime, before.st_mtime_nsec) = (mode.into(), mtime_s, mtime_ns.into());
+        let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..*header };
+        self.policy.would_change(&directory.as_stored(&header, &before), &before)
+            || self.attributes.differ(&*directory, extra)
+    }
+
+    /// The status of a path below the destination.
+    pub(crate) fn stat_of(&mut self, path: &[u8]) -> Option<FileStat> {
+        match self.look_up(path, IsOnlyEntry::No) {
+            Ok(Ok(Lookup::Found(existing))) => Some(existing.stat),
+            Ok(Ok(Lookup::Missing | Lookup::Denied) | Err(_)) | Err(_) => None,
+        }
+    }
+
+    /// Returns the change of a new directory only once, however many sources and packs contain it.
+    fn take_directory_change(&mut self, path: &[u8]) -> Option<Change> {
+        let DirectoryBefore::Absent(change) = self.directory_before(path) else { return None };
+        let DirectoriesBefore { states, hasher } = &mut self.directories_before;
+        states.entry(hasher.hash_one(path)).and_modify(|state| *state = DirectoryBefore::Absent(None));
+        change
+    }
+
+    /// Records the directory and its ancestors if they are seen for the first time.
+    fn directory_before(&mut self, path: &[u8]) -> DirectoryBefore {
+        let key = self.directories_before.hasher.hash_one(path);
+        if let Some(known) = self.directories_before.states.get(&key) {
+            return *known;
+        }
+        let missing = DirectoryBefore::Absent(Some(Change::Created));
+        let state = if path.is_empty() {
+            let root = self.destination.opened().map(|root| fstat(&**root));
+            root.map_or(missing, |stat| stat.map_or(DirectoryBefore::Unknown, |stat| self.state_of(&stat)))
+        } else if matches!(self.directory_before(split(path).0), DirectoryBefore::Absent(_)) {
+            missing
+        } else {
+            match self.look_up(path, IsOnlyEntry::No) {
+                Ok(Ok(Lookup::Missing)) => missing,
+                Ok(Ok(Lookup::Found(existing))) => self.state_of(&existing.stat),
+                Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => DirectoryBefore::Unknown,
+            }
+        };
+        if self.directories_before.states.len() < DIRECTORIES_MAX {
+            self.directories_before.states.insert(key, state);
+        }
+        state
+    }
+
+    fn state_of(&self, stat: &FileStat) -> DirectoryBefore {
+        let since = self.options.placed_since.filter(|_| !self.options.dry_run);
+        if kind_of(stat) != Some(Type::Directory) {
+            DirectoryBefore::Absent(Some(Change::Replaced))
+        } else if since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since) {
+            DirectoryBefore::Unknown
+        } else {
+            let (mode, mtime_ns) = (stat.st_mode as u16, stat.st_mtime_nsec as u32);
+            DirectoryBefore::Present { mode, mtime_s: stat.st_mtime, mtime_ns }
+        }
+    }
+
+    fn look_up(&mut self, name: &[u8], sole: IsOnlyEntry) -> Result<Result<Lookup, EntryError>, TreeError> {
+        // A real run flushes through the first descriptor of a file system, and `look` can return an O_PATH one.
+        let target = match sole == IsOnlyEntry::Yes && !self.options.dry_run {
+            true => Some(self.destination.target(&mut self.directories, name, sole)?),
+            false => self.destination.existing_target(&mut self.directories, name, sole)?,
+        };
+        let Some(target) = target else { return Ok(Ok(Lookup::Missing)) };
+        let (parent, leaf) = split(target.path);
+        let parent = match self.directories.open(&target.root, parent, MkdirPolicy::Refuse) {
+            Ok(parent) => parent,
+            Err(problem) if problem.code == Code::NotFound => return Ok(Ok(Lookup::Missing)),
+            Err(problem) if problem.code == Code::Forbidden => return Ok(Ok(Lookup::Denied)),
+            Err(problem) => return Ok(Err(problem)),
+        };
+        Ok(match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Ok(stat) => Ok(Lookup::Found(Box::new(Existing { parent, path: target.path.to_vec(), stat }))),
+            Err(Errno::ENOENT) => Ok(Lookup::Missing),
+            Err(Errno::EACCES) => Ok(Lookup::Denied),
+            Err(errno) => Err(EntryError::system(errno, "inspect the existing entry", name)),
+        })
+    }
+}
+
+/// The capacity of a hash table with 2²¹ buckets, which takes 52 MB. Further directories are compared in their current
+/// state, so a real run can report them as changed only because it wrote into them.
+const DIRECTORIES_MAX: usize = 7 << 18;

@@ -1,0 +1,495 @@
+//! The receiver, which turns packs into a tree. Nothing is visible under its final name before it is complete, verified
+//! and durable, and nothing outside the root is ever opened.
+mod entries;
+
+use super::compare::case_collision::CaseCollisions;
+use super::compare::offer_reply::Offered;
+use super::compare::rename_detect::RenameDetector;
+use super::compare::shared_inodes::SharedInodes;
+use super::deletion::backups::Backups;
+use super::deletion::seen_names::Sent;
+use super::preview::forecast::DirectoriesBefore;
+use super::preview::tally::Tally;
+use super::write::deferred_rename::Waiting;
+use super::write::hard_links::Links;
+use super::write::large_files::{IncomingFile, Objects, OpenedObject};
+use super::write::rename_into_place::Replacing;
+use super::write::staged::Staged;
+use crate::changes::Changes;
+use crate::destination::assembly::SpoolDirectory;
+use crate::destination::dir_cache::Directories;
+use crate::destination::target::{Destination, Root};
+use crate::error::{EntryError, Failure, TreeError};
+use crate::filters::Filters;
+use crate::metadata::dir_metadata::DirMetadata;
+use crate::metadata::owners::OwnerIds;
+use crate::metadata::xattr::Attributes;
+use crate::metadata::{Policy, may_chown};
+use crate::options::Options;
+use crate::paths::fetch_scope::FetchScope;
+use crate::paths::temp_name::TemporaryNames;
+use dwcp_abi::wire::{Code, EntryHeader, open_pack};
+use dwcp_engine::Files;
+use std::path::Path;
+
+/// The result of unpacking one pack.
+#[derive(Debug, Default)]
+pub struct Unpacked {
+    /// Entries that were stored, and announced objects.
+    pub entries: u64,
+    /// Bytes of the pack's content that were stored.
+    pub bytes: u64,
+    /// Entries that were skipped because the destination already had them.
+    pub skipped: u64,
+    /// The skipped files whose content was in the pack.
+    pub sent_needlessly: Files,
+    /// Announced objects, including repeated announcements.
+    pub opened: Vec<OpenedObject>,
+    /// Entries that failed here or at the sender.
+    pub failures: Vec<Failure>,
+    /// The number of `failures` that the sender skipped on purpose. They are reported but are not errors.
+    pub left_out: u64,
+    /// Failed entries that are in neither `entries` nor `skipped`. A later failure of a counted entry is not included.
+    pub lost: u64,
+    /// The reply to the pack's offers.
+    pub offered: Offered,
+}
+
+/// The totals of a finished job. Duplicate packs count twice.
+#[derive(Debug, Default)]
+pub struct Totals {
+    /// Entries in place.
+    pub entries: u64,
+    /// Objects committed.
+    pub objects: u64,
+    /// Bytes in place, objects included.
+    pub bytes: u64,
+    /// Entries that were skipped.
+    pub skipped: u64,
+    /// Entries that failed in any call.
+    pub failed: u64,
+    /// The number of those that failed in [`Receiver::finish`].
+    pub failed_at_end: u64,
+    /// The first 100 failures of [`Receiver::finish`].
+    pub failures: Vec<Failure>,
+    /// Notes and deletions; other changes only in a dry run or after [`Receiver::count_changes`].
+    pub changes: Changes,
+}
+
+/// Builds a tree from packs. If it is dropped before [`Receiver::finish`], it keeps the partial files that the next
+/// attempt can resume. [`Receiver::abandon`] removes those too.
+#[derive(Debug)]
+pub struct Receiver {
+    pub(crate) destination: Destination,
+    pub(crate) names: TemporaryNames,
+    pub(crate) options: Options,
+    pub(crate) policy: Policy,
+    pub(crate) directories: Directories,
+    pub(crate) staged: Staged,
+    pub(crate) objects: Objects,
+    pub(crate) finals: DirMetadata,
+    /// Entries that replace non-empty directories when the job ends.
+    pub(crate) waiting: Waiting,
+    pub(crate) backups: Backups,
+    /// Mount points below the destination whose file system an earlier attempt saw and this one does not.
+    missing_mounts: Vec<Vec<u8>>,
+    /// The header and records of the source directory, if its contents are sent.
+    pub(crate) root_entry: Option<(EntryHeader, Vec<u8>)>,
+    case_collisions: CaseCollisions,
+    /// Finds missing files under other names.
+    renames: RenameDetector,
+    /// The names that the peer may send.
+    scope: FetchScope,
+    /// The job's filters. Excluded names are not deleted.
+    pub(crate) filters: Filters,
+    pub(crate) sent: Sent,
+    /// The number of failures that forbid deletion, because the source may have entries that did not arrive.
+    pub(crate) errors: u64,
+    /// The first entry that failed for lack of space.
+    pub(crate) no_space: Option<Failure>,
+    /// Hard links that are created when the job ends.
+    pub(crate) links: Links,
+    pub(crate) attributes: Attributes,
+    owner_ids: OwnerIds,
+    pub(crate) shared_inodes: SharedInodes,
+    pub(crate) directories_before: DirectoriesBefore,
+    pub(crate) tally: Tally,
+    pub(crate) totals: Totals,
+}
+
+impl Receiver {
+    /// Creates a receiver for `root`. `tag` distinguishes this job's temporary files from those of other jobs, and is
+    /// the same in every attempt.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if the destination cannot be used.
+    pub fn open(root: Root, tag: [u8; 8], options: Options) -> Result<Self, TreeError> {
+        let mut directories = Directories::new(options.directories_max);
+        directories.volumes.is_dry_run = options.dry_run;
+        let is_blind = options.dry_run && options.write_only;
+        let renames = RenameDetector::new(!options.write_only && matches!(root, Root::Export { .. }));
+        let mut destination =
+            Destination::find(if is_blind { root.whole() } else { root }, &mut directories)?;
+        if !options.write_only {
+            destination.inspect_outside_link();
+        }
+        if let Some(since) = options.placed_since.filter(|_| !options.dry_run) {
+            destination.claim_since(since);
+        }
+        let mut totals = Totals::default();
+        let mut options = if options.write_only { options.for_write_only() } else { options };
+        totals.changes.hides_names = options.write_only;
+        if is_blind {
+            totals.changes.notes.add(UNSEEN);
+        }
+        if options.owner && !may_chown() {
+            totals.changes.notes.add(NO_OWNERS);
+            (options.owner, options.special_bits) = (false, false);
+        }
+        let marks_replacements = options.hard_links && (options.dry_run || options.delete);
+        Ok(Self {
+            destination,
+            names: TemporaryNames::new(tag),
+            options,
+            policy: Policy::new(options.special_bits, options.owner, options.group),
+            directories,
+            staged: Staged::default(),
+            objects: Objects::new(options.abandoned_before),
+            finals: DirMetadata::new(options.finals_memory_max),
+            waiting: Waiting::default(),
+            backups: Backups::default(),
+            missing_mounts: Vec::new(),
+            root_entry: None,
+            case_collisions: CaseCollisions::default(),
+            renames,
+            scope: FetchScope::default(),
+            filters: Filters::default(),
+            // Counting hard links takes a second record for each file that is written.
+            sent: Sent::new(options.names_max << u32::from(marks_replacements)),
+            errors: 0,
+            no_space: None,
+            links: Links::new(LINKS_MEMORY_MAX),
+            attributes: Attributes::new(&options),
+            owner_ids: OwnerIds::default(),
+            shared_inodes: SharedInodes::new(options.hard_links),
+            directories_before: DirectoriesBefore::default(),
+            tally: Tally::default(),
+            totals,
+        })
+    }
+
+    /// Adds a warning to the job's result.
+    pub fn note(&mut self, line: &str) {
+        self.totals.changes.notes.add(line);
+    }
+
+    /// Lets the peer set `security.capability` and `trusted.*` if the job preserves extended attributes.
+    pub fn allow_privileged_attributes(&mut self) {
+        self.attributes.allow_privileged();
+    }
+
+    /// Rejects entries outside the requested names.
+    #[must_use]
+    pub fn with_scope(mut self, scope: FetchScope) -> Self {
+        self.scope = scope;
+        self
+    }
+
+    /// Stops the job if an entry arrives for one of these mount points, which are relative to the destination.
+    #[must_use]
+    pub fn avoiding(mut self, missing_mounts: Vec<Vec<u8>>) -> Self {
+        self.missing_mounts = missing_mounts;
+        self
+    }
+
+    /// Protects names that the job's filters exclude from deletion.
+    #[must_use]
+    pub fn with_filters(mut self, filters: Filters) -> Self {
+        self.filters = filters;
+        self
+    }
+
+    /// Uses the state directory for records that exceed their memory limit, and to assemble large files for a
+    /// destination that accepts only sequential writes.
+    #[must_use]
+    pub fn spilling_to(mut self, state: &Path) -> Self {
+        self.finals.records.spill_to(state);
+        self.links.records.spill_to(state);
+        self.objects.spool = SpoolDirectory::below(state);
+        self
+    }
+
+    /// Runs [`Receiver::stage`] and then [`Receiver::publish`]. The same pack may be unpacked again at any time.
+    ///
+    /// # Errors
+    /// Those of the two steps.
+    pub fn unpack(&mut self, pack: &[u8]) -> Result<Unpacked, TreeError> {
+        let mut unpacked = self.stage(pack, None)?;
+        unpacked.failures.extend(self.publish()?);
+        Ok(unpacked)
+    }
+
+    /// Writes a pack's entries under temporary names. They are in place, and the pack may be acknowledged, only after
+    /// [`Receiver::publish`], which can flush many packs for the cost of one. `checksum` is the CRC-32C of exactly
+    /// these bytes, if the caller has it.
+    ///
+    /// # Errors
+    /// [`TreeError::Damaged`] if the digest does not match; nothing has changed then. [`TreeError::Malformed`] if the
+    /// pack is invalid, and [`TreeError::Destination`] if no further entry can be stored. Both remove all staged files,
+    /// including those of earlier packs, unless the cause is a lack of space: complete files can then still be
+    /// published.
+    pub fn stage(&mut self, pack: &[u8], checksum: Option<u32>) -> Result<Unpacked, TreeError> {
+        let (digest, entries) = open_pack(pack)?;
+        if digest.is_some_and(|digest| !self.options.digest_kind.is_of_pack(digest, entries, checksum)) {
+            return Err(TreeError::Damaged);
+        }
+        let mut unpacked = Unpacked::default();
+        let is_gone = self.destination.reset_if_removed(&mut self.directories);
+        if is_gone && self.totals.entries + self.totals.objects + self.totals.skipped > 0 {
+            unpacked.failures.push(EntryError::new(Code::Changed, b"destination", GONE).of(b"", None));
+        }
+        let result = self.stage_entries(entries, &mut unpacked);
+        self.totals.failed += unpacked.failures.len() as u64;
+        self.errors += unpacked.failures.len() as u64 - unpacked.left_out;
+        self.note_no_space(&unpacked.failures);
+        if result.as_ref().is_err_and(|error| error.code() != Code::NoSpace) {
+            self.staged.discard(&self.names);
+            self.tally.discard_staged();
+        }
+        result?;
+        self.totals.entries += unpacked.entries;
+        self.totals.bytes += unpacked.bytes;
+        self.totals.skipped += unpacked.skipped;
+        Ok(unpacked)
+    }
+
+    /// Makes every staged file durable, then renames it. Returns the entries for which that failed.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if the flush fails. All staged files are then removed.
+    pub fn publish(&mut self) -> Result<Vec<Failure>, TreeError> {
+        let mut failures = Vec::new();
+        let published = self.publish_staged(0, &mut failures);
+        self.totals.failed += failures.len() as u64;
+        self.errors += failures.len() as u64;
+        self.note_no_space(&failures);
+        published.map(|()| failures)
+    }
+
+    /// Puts an object in place after all of its bytes were written and verified.
+    ///
+    /// # Errors
+    /// [`TreeError::Entry`] or [`TreeError::Destination`]. The object is closed and may be announced again. Its file is
+    /// removed, unless the cause is a lack of space; then it stays for the next attempt.
+    pub fn commit(&mut self, object: u64) -> Result<(), TreeError> {
+        let Some(open) = self.objects.take(object) else {
+            if self.objects.is_settled(object) {
+                return Ok(());
+            }
+            let text = format!("object {object} was never announced");
+            let (path, code) = (Vec::new(), Code::Protocol);
+            let failure = Failure { path, object: Some(object), code, text, left_out: false };
+            return Err(TreeError::Entry(failure));
+        };
+        let pending = self.tally.take_object(object);
+        let Self {
+            destination,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            totals,
+            waiting,
+            backups,
+            ..
+        } = self;
+        let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
+        let mut replacing =
+            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
+        match open.commit((self.policy, &self.attributes), &mut replacing) {
+            Ok(size) => {
+                self.objects.settle(object);
+                self.totals.objects += 1;
+                self.totals.bytes += size;
+                if let Some(pending) = pending {
+                    self.count(pending);
+                }
+                Ok(())
+            }
+            Err(problem) => {
+                self.totals.failed += 1;
+                self.errors += 1;
+                if problem.code == Code::NoSpace {
+                    open.leave_whole(&self.names);
+                } else {
+                    open.discard(&self.names);
+                }
+                Err(error(problem, &open.path, Some(object)))
+            }
+        }
+    }
+
+    /// The path of an object that is open.
+    pub fn path(&self, object: u64) -> Option<&[u8]> {
+        self.objects.path(object)
+    }
+
+    /// Describes an open object for the baseline search, if the job uses baselines.
+    pub fn coming(&self, object: u64) -> Option<IncomingFile<'_>> {
+        if self.options.baselines { self.objects.incoming(object) } else { None }
+    }
+
+    /// Removes the partial file of an object that has failed, and returns its path if it had one. The job then deletes
+    /// nothing, even if the object was never opened.
+    pub fn discard(&mut self, object: u64) -> Option<Vec<u8>> {
+        self.errors += 1;
+        self.leave_out(object)
+    }
+
+    /// As [`Receiver::discard`], for an object that was removed at the source. That is not a failure, so deletion stays
+    /// allowed.
+    pub fn leave_out(&mut self, object: u64) -> Option<Vec<u8>> {
+        let open = self.objects.take(object)?;
+        self.tally.take_object(object);
+        open.discard(&self.names);
+        Some(open.path)
+    }
+
+    /// Adds the note about metadata that the destination refused to set.
+    pub(crate) fn note_refused_metadata(&mut self) {
+        let (refused, notes) = (&self.directories.volumes.refused, &mut self.totals.changes.notes);
+        if self.options.write_only { refused.report_without_details(notes) } else { refused.report(notes) }
+    }
+
+    /// Borrows the parts that give a file its final name.
+    pub(crate) fn replacing(&mut self) -> Replacing<'_> {
+        let Self {
+            destination,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            totals,
+            waiting,
+            backups,
+            ..
+        } = self;
+        let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
+        Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups }
+    }
+
+    fn note_no_space(&mut self, failures: &[Failure]) {
+        if self.no_space.is_none() {
+            self.no_space = failures.iter().find(|failure| failure.code == Code::NoSpace).cloned();
+        }
+    }
+
+    /// `before` is the number of failures that are not yet in `errors`.
+    fn publish_staged(&mut self, before: u64, failures: &mut Vec<Failure>) -> Result<(), TreeError> {
+        let Self {
+            destination,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            totals,
+            waiting,
+            backups,
+            ..
+        } = self;
+        let (root, errors, changes) = (destination.opened(), *errors + before, &mut totals.changes);
+        let mut replacing =
+            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
+        let flushed = self.staged.publish(&mut replacing, failures);
+        if flushed.is_ok() {
+            self.count_published(failures);
+        }
+        flushed.map_err(|errno| {
+            self.tally.discard_staged();
+            // The kernel reports the error only once. A later flush would succeed and publish files that are not on
+            // disk.
+            self.staged.discard(&self.names);
+            error(stop(EntryError::system(errno, "flush to disk", b"destination")), b"", None)
+        })
+    }
+}
+
+pub(crate) fn stop(problem: EntryError) -> EntryError {
+    EntryError { stops_job: true, ..problem }
+}
+
+pub(crate) fn error(problem: EntryError, path: &[u8], object: Option<u64>) -> TreeError {
+    if problem.stops_job {
+        TreeError::Destination(problem.of(path, object))
+    } else {
+        TreeError::Entry(problem.of(path, object))
+    }
+}
+
+/// Memory for about half a million hard links. Further ones spill to a file.
+const LINKS_MEMORY_MAX: usize = 64 << 20;
+const GONE: &str =
+    "the destination was removed while the job ran, with the files received until then; send them again";
+const UNSEEN: &str =
+    "the export is write-only, so every entry is counted as new and deletions are not listed";
+const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not change file owners; give its service \
+    CAP_CHOWN, CAP_FOWNER and CAP_FSETID, as the example owners.conf in dwcp's documentation does, or omit --owner";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dwcp_abi::codec::Encoded as _;
+    use dwcp_abi::wire::{Entry, EntryKind};
+
+    fn file(name: &[u8]) -> Vec<u8> {
+        let header = EntryHeader {
+            name_length: name.len() as u16,
+            mode: 0o644,
+            size: name.len() as u64,
+            ..EntryHeader::bare(EntryKind::InlineFile)
+        };
+        let mut bytes = vec![0; 200];
+        let length = Entry { header, name, extra: b"", content: name }.encode(&mut bytes).unwrap();
+        bytes.truncate(length);
+        bytes
+    }
+
+    #[test]
+    fn names_that_differ_only_in_case_do_not_replace_each_other() {
+        let space = tempfile::tempdir().unwrap();
+        std::fs::create_dir(space.path().join("to")).unwrap();
+        let destination = space.path().join("to/").into_os_string().into_encoded_bytes();
+        let mut receiver = Receiver::open(Root::Local { destination }, [1; 8], Options::default()).unwrap();
+        let mut unpacked = Unpacked::default();
+        receiver.stage_entries(&file(b"first"), &mut unpacked).unwrap();
+        receiver.directories.volumes.fold_all();
+        receiver.stage_entries(&[file(b"Read.me"), file(b"READ.ME")].concat(), &mut unpacked).unwrap();
+        receiver.publish().unwrap();
+        let [failure] = &unpacked.failures[..] else { panic!("{:?}", unpacked.failures) };
+        assert!(failure.text.contains("READ.ME: ") && failure.text.contains("Read.me"), "{}", failure.text);
+        assert_eq!(std::fs::read(space.path().join("to/Read.me")).unwrap(), b"Read.me");
+        assert!(!space.path().join("to/READ.ME").exists());
+    }
+
+    /// An earlier attempt may have renamed the file and been killed before it flushed the directory.
+    #[test]
+    fn skipped_recent_file_is_flushed_before_the_job_ends() {
+        let space = tempfile::tempdir().unwrap();
+        std::fs::write(space.path().join("there"), "there").unwrap();
+        let destination = space.path().as_os_str().as_encoded_bytes().to_vec();
+        let options = Options { checksum: true, ..Options::default() };
+        let mut receiver = Receiver::open(Root::Local { destination }, [1; 8], options).unwrap();
+        receiver.directories.volumes.keep_all();
+        let mut unpacked = Unpacked::default();
+        receiver.stage_entries(&file(b"there"), &mut unpacked).unwrap();
+        assert_eq!((unpacked.entries, unpacked.skipped), (0, 1));
+        assert!(!receiver.directories.volumes.is_flushed());
+        receiver.finish().unwrap();
+    }
+}

@@ -1,0 +1,216 @@
+//! Checks each entry of a pack and dispatches it by kind.
+use dwcp_abi::wire::{
+    Attribute, Change, Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack, ROOT_CHANGED,
+};
+
+use super::{Receiver, Unpacked, error};
+use crate::destination::dir_cache::{Directory, MkdirPolicy};
+use crate::destination::filesystems::Volumes;
+use crate::destination::target::IsOnlyEntry;
+use crate::error::{EntryError, Failure, TreeError};
+use crate::metadata::mode;
+use crate::paths::temp_name::{Escaped, has_temporary, split};
+use crate::receive::deletion::seen_names::SentAs;
+use crate::receive::preview::forecast::Forecast;
+use crate::receive::write::write_entry::{Done, Store};
+
+impl Receiver {
+    pub(super) fn stage_entries(&mut self, entries: &[u8], unpacked: &mut Unpacked) -> Result<(), TreeError> {
+        let mut offers = 0;
+        for entry in Pack::new(entries) {
+            let entry = entry?;
+            let result = self.entry(&entry)?;
+            if entry.header.kind == EntryKind::Offered {
+                unpacked.offered.answer(entry.header.object, offers, result.as_ref().ok());
+                offers += 1;
+            }
+            match result {
+                // The entry is counted when its content arrives, or was counted before.
+                Ok(Done::Wanted(_) | Done::NeedsDigest | Done::Duplicate) => {}
+                Ok(Done::Stored(bytes)) => {
+                    // A directory's closing entry does not count as another entry.
+                    unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
+                    unpacked.bytes += bytes;
+                }
+                Ok(Done::Skipped | Done::Copied) => {
+                    unpacked.skipped += 1;
+                    match entry.header.kind {
+                        EntryKind::Offered => unpacked.offered.held.add(entry.header.size),
+                        EntryKind::InlineFile => unpacked.sent_needlessly.add(entry.header.size),
+                        _ => {}
+                    }
+                }
+                Ok(Done::Opened(opened)) => {
+                    unpacked.entries += 1;
+                    unpacked.opened.push(opened);
+                }
+                Ok(Done::SenderFailure(failure)) => {
+                    unpacked.lost += 1;
+                    unpacked.left_out += u64::from(failure.left_out);
+                    unpacked.failures.push(failure);
+                }
+                Err(problem) => {
+                    let is_object = entry.header.kind == EntryKind::Object;
+                    let object = is_object.then_some(entry.header.object);
+                    if problem.stops_job {
+                        return Err(error(problem, entry.name, object));
+                    }
+                    unpacked.lost += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
+                    unpacked.failures.push(problem.of(entry.name, object));
+                }
+            }
+            if self.staged.is_full() {
+                let before = unpacked.failures.len() as u64 - unpacked.left_out;
+                self.publish_staged(before, &mut unpacked.failures)?;
+            }
+        }
+        unpacked.offered.close();
+        Ok(())
+    }
+
+    fn refuse_missing_mount(&self, path: &[u8]) -> Result<(), TreeError> {
+        let holds = |point: &&Vec<u8>| {
+            path.strip_prefix(&point[..]).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+        };
+        let Some(point) = self.missing_mounts.iter().find(holds) else { return Ok(()) };
+        let text = format!(
+            "{ROOT_CHANGED}the file system that was mounted at {} inside the destination is gone; mount it again, or \
+             cancel the transfer and start a new one",
+            Escaped(point)
+        );
+        let (path, code) = (Vec::new(), Code::Draining);
+        Err(TreeError::Destination(Failure { path, object: None, code, text, left_out: false }))
+    }
+
+    /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
+    fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, EntryError>, TreeError> {
+        if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
+            if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
+                self.note(&Escaped(entry.content).to_string());
+            }
+            return Ok(Ok(Done::Duplicate));
+        }
+        let is_link = entry.header.kind == EntryKind::HardLink;
+        let is_requested = self.scope.covers(entry.name) && (!is_link || self.scope.covers(entry.content));
+        if entry.header.kind != EntryKind::Failed && !is_requested {
+            let text = "the peer sent a name that was not requested";
+            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+        }
+        self.refuse_missing_mount(entry.name)?;
+        self.sent.insert(entry.name, SentAs::of(entry.header.kind));
+        self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
+        if entry.header.kind == EntryKind::Failed {
+            let text = format!("{} (at the sender)", Escaped(entry.content));
+            let (path, left_out) = (entry.name.to_vec(), entry.header.flags & FLAG_LEFT_OUT != 0);
+            return Ok(Ok(Done::SenderFailure(Failure {
+                path,
+                object: None,
+                code: Code::Io,
+                text,
+                left_out,
+            })));
+        }
+        if has_temporary(entry.name) || is_link && has_temporary(entry.content) {
+            let text = "this name is reserved for incomplete files";
+            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+        }
+        if entry.header.kind == EntryKind::Symlink && self.backups.leads_through(entry.name) {
+            let text =
+                "this symbolic link would redirect --backup-dir; exclude it or choose another directory";
+            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+        }
+        let sole = if entry.header.flags & FLAG_SOLE == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
+        self.destination.admit(entry.header.kind, sole)?;
+        let entry = &if self.policy.owns() {
+            Entry { header: self.owner_ids.header(entry), ..*entry }
+        } else {
+            *entry
+        };
+        self.attributes.note_omissions(entry, &mut self.totals.changes.notes);
+        if !self.counts_changes() {
+            return self.apply(entry, sole);
+        }
+        let forecast = match self.forecast(entry, sole) {
+            Ok(Ok(forecast)) => forecast,
+            Ok(Err(problem)) if self.options.dry_run => return Ok(Err(problem)),
+            Err(error) if self.options.dry_run => return Err(error),
+            // A real run reports the error that it gets when it writes.
+            Ok(Err(_)) | Err(_) => Forecast::certain(Some(Change::Replaced)),
+        };
+        let result = if self.options.dry_run {
+            self.dry_run_entry(entry, sole, &forecast)
+        } else {
+            self.apply(entry, sole)?
+        };
+        Ok(result.inspect(|done| self.count_entry(entry, &forecast, done)))
+    }
+
+    /// Writes an entry that has passed all checks.
+    fn apply(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Result<Result<Done, EntryError>, TreeError> {
+        if entry.name.is_empty() {
+            return self.handle_root_entry(entry).map(Ok);
+        }
+        let target = self.destination.target(&mut self.directories, entry.name, sole)?;
+        let (directories, spellings) = (&mut self.directories, &mut self.case_collisions);
+        let mut check_case_collision = |volumes: &Volumes, directory: &Directory| {
+            if volumes.folds(directory.volume) { spellings.take(entry.name) } else { Ok(()) }
+        };
+        let (sent, backups) = (&mut self.sent, &mut self.backups);
+        // An entry must not replace the destination itself.
+        let may_remove = |path: &[u8]| {
+            sole == IsOnlyEntry::No
+                && !sent.may_have(path, SentAs::Other)
+                && backups.before_directory(&target.root, path)
+        };
+        let result = match entry.header.kind {
+            EntryKind::Directory => {
+                let made = MkdirPolicy::Create(self.policy.directory_mode(&entry.header));
+                let opened = directories.open_replacing(&target.root, target.path, made, may_remove);
+                opened
+                    .and_then(|directory| check_case_collision(&directories.volumes, &directory))
+                    .map(|()| Done::Stored(0))
+            }
+            EntryKind::DirectoryFinal => {
+                // Do not store records that will not be applied.
+                let extra = if self.attributes.any() { entry.extra } else { &[] };
+                self.finals.push(&entry.header, target.path, extra);
+                Ok(Done::Stored(0))
+            }
+            EntryKind::HardLink => self.defer_link(entry, sole),
+            EntryKind::StreamEnd => {
+                Err(EntryError::new(Code::Protocol, entry.name, "unexpected end-of-stream entry"))
+            }
+            EntryKind::InlineFile
+            | EntryKind::Patched
+            | EntryKind::Offered
+            | EntryKind::Symlink
+            | EntryKind::Object
+            | EntryKind::Special
+            | EntryKind::Failed => {
+                let (parent, leaf) = split(target.path);
+                let made = MkdirPolicy::Create(mode(0o700));
+                directories.open_replacing(&target.root, parent, made, may_remove).and_then(|parent| {
+                    check_case_collision(&directories.volumes, &parent)?;
+                    let mut store = Store {
+                        root: &target.root,
+                        renames: &mut self.renames,
+                        names: &mut self.names,
+                        options: &self.options,
+                        policy: self.policy,
+                        attributes: &self.attributes,
+                        volumes: &mut directories.volumes,
+                        staged: &mut self.staged,
+                        objects: &mut self.objects,
+                        shared_inodes: &mut self.shared_inodes,
+                    };
+                    store.entry(parent, leaf, entry)
+                })
+            }
+        };
+        let result = result.map_err(|problem| self.backups.failed.take().unwrap_or(problem));
+        if matches!(result, Ok(Done::Wanted(_))) && self.take_other_name(entry) {
+            return Ok(Ok(Done::Copied));
+        }
+        Ok(result.map_err(|problem| self.destination.named(problem, sole)))
+    }
+}

@@ -1,0 +1,262 @@
+//! Hard links at the receiver. It creates the links at the end, when their targets are in place. If it has only a later
+//! name and that file is unchanged, the first name becomes a link to it, and no content is sent.
+//!
+//! All names get the content that was sent, even if the source is modified meanwhile. If a file is offered and then
+//! sent with a different mtime than its links carry, a link from the first name to itself announces the new mtime.
+use super::rename_into_place::Replacing;
+use super::write_entry::Done;
+use crate::destination::dir_cache::{Directory, MkdirPolicy};
+use crate::destination::files::remove;
+use crate::destination::target::IsOnlyEntry;
+use crate::error::{EntryError, Failures};
+use crate::paths::regular::is_same;
+use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
+use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::preview::tally::Pending;
+use crate::receive::receiver::Receiver;
+use crate::spill::Spill;
+use dwcp_abi::wire::{Code, Entry, PATCHED_BYTES_MAX};
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, SFlag, fstatat};
+use nix::unistd::linkat;
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+
+/// Links that are created at the end of the job, as consecutive records of mtime, name and target.
+#[derive(Debug)]
+pub(crate) struct Links {
+    pub(crate) records: Spill,
+    hasher: RandomState,
+    /// The hash of each link's target, and the offset of its record.
+    by_target: BTreeSet<(u64, u64)>,
+    /// Targets that were modified after links to them were sent: the hash and the new mtime.
+    renewed: BTreeSet<(u64, i64)>,
+}
+
+/// The state needed to create links.
+struct Linking<'a> {
+    root: &'a Arc<Directory>,
+    names: &'a mut TemporaryNames,
+    replacing: Replacing<'a>,
+}
+
+impl Links {
+    /// Holds at most so many bytes in memory.
+    pub(crate) fn new(memory_max: usize) -> Self {
+        let (hasher, by_target, renewed) = (RandomState::new(), BTreeSet::new(), BTreeSet::new());
+        Self { records: Spill::new(memory_max), hasher, by_target, renewed }
+    }
+
+    /// Records that `name` is to be a link to `target`, whose mtime is `mtime_s`. Returns false if there is no space.
+    /// Both are validated paths below the destination.
+    pub(crate) fn push(&mut self, name: &[u8], target: &[u8], mtime_s: i64) -> bool {
+        let (modified, length) = (mtime_s.to_le_bytes(), (name.len() as u16).to_le_bytes());
+        let record = [&modified[..], &length[..], name, target];
+        let Some(start) = self.records.push(&record) else { return false };
+        if name == target && self.renewed.len() < RENEWED_MAX {
+            self.renewed.insert((self.hasher.hash_one(target), mtime_s));
+        }
+        if self.by_target.len() < INDEXED_MAX {
+            self.by_target.insert((self.hasher.hash_one(target), start));
+        }
+        true
+    }
+
+    /// The first links to `target` that have arrived and are in memory.
+    fn names_of(&self, target: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let hash = self.hasher.hash_one(target);
+        let links = self.by_target.range((hash, 0)..=(hash, u64::MAX)).take(NAMES_MAX);
+        let link_at = move |(_, start): &(u64, u64)| read(self.records.in_memory(*start)?);
+        links.filter_map(link_at).filter(move |(_, to, _)| *to == target).map(|(name, ..)| name)
+    }
+
+    /// Whether a file with mtime `found_s` is the intended target of a link that was sent with mtime `sent_s`.
+    fn is_meant(&self, target: &[u8], sent_s: i64, found_s: i64) -> bool {
+        // Not every file system can store times outside this range.
+        let is_storable = (0..=i64::from(i32::MAX)).contains(&sent_s);
+        found_s == sent_s || !is_storable || self.renewed.contains(&(self.hasher.hash_one(target), found_s))
+    }
+}
+
+/// Parses a record: name, target and the target's mtime.
+fn read(record: &[u8]) -> Option<(&[u8], &[u8], i64)> {
+    let (modified, rest) = record.split_first_chunk()?;
+    let (length, names) = rest.split_first_chunk()?;
+    let (name, target) = names.split_at_checked(u16::from_le_bytes(*length).into())?;
+    Some((name, target, i64::from_le_bytes(*modified)))
+}
+
+/// The number of links that are indexed by target, in about 30 MB.
+const INDEXED_MAX: usize = 1 << 20;
+/// The number of files that may be modified between offer and send. Links to further ones fail.
+const RENEWED_MAX: usize = 1 << 16;
+/// The number of a file's other names that are tried before its content is sent.
+const NAMES_MAX: usize = 64;
+
+impl Receiver {
+    /// Stores a hard link entry until the job ends.
+    pub(crate) fn defer_link(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Result<Done, EntryError> {
+        if !self.options.hard_links || sole == IsOnlyEntry::Yes {
+            return Err(EntryError::new(Code::Protocol, entry.name, "unexpected hard link entry"));
+        }
+        if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
+            return Err(EntryError::new(Code::Busy, entry.name, TOO_MANY_LINKS));
+        }
+        Ok(Done::Stored(0))
+    }
+
+    /// Creates and counts all stored links; a dry run only counts them.
+    pub(crate) fn make_links(&mut self, failures: &mut Failures) {
+        let (links, before) = (std::mem::replace(&mut self.links, Links::new(0)), failures.count);
+        // Only links take temporary names from here on.
+        let (mut names, mut next, mut record) = (self.names.clone(), 0, Vec::new());
+        while next < links.records.length() {
+            match links.records.read(next, &mut record) {
+                Ok(end) => next = end,
+                Err(error) => {
+                    let text = format!("hard links are missing: their names cannot be read back: {error}");
+                    failures.push(EntryError::new(Code::Io, b"tree", &text).of(b"", None));
+                    break;
+                }
+            }
+            let Some((name, target, sent_s)) = read(&record) else { continue };
+            let is_counted = self.counts_changes() && name != target;
+            let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
+            let made = match self.options.dry_run {
+                true => self.dry_run_link(name, target, &forecast),
+                false => {
+                    self.link(&mut names, name, target, |found_s| links.is_meant(target, sent_s, found_s))
+                }
+            };
+            match (made, forecast.if_written) {
+                (Ok(()), Some(change)) => {
+                    self.count(Pending { change, name: name.to_vec(), file_bytes: None })
+                }
+                (Ok(()), None) => {}
+                (Err(problem), _) => failures.push(problem.of(name, None)),
+            }
+        }
+        self.totals.failed += failures.count - before;
+        self.errors += failures.count - before;
+    }
+
+    /// Links an offered file that is missing to one of its other names, if the destination has that name with the same
+    /// content. Returns whether it did.
+    pub(crate) fn take_other_name(&mut self, entry: &Entry<'_>) -> bool {
+        if entry.header.size > PATCHED_BYTES_MAX as u64 {
+            // Only small files are offered, and this one may have to be read under many names.
+            return false;
+        }
+        let Self { destination: place, directories, options, shared_inodes, .. } = self;
+        let (links, policy, attributes) = (&self.links, self.policy, &self.attributes);
+        let Some(to) = place.opened() else { return false };
+        let is_it = |name: &&[u8]| {
+            let (parent, leaf) = split(name);
+            let Ok(parent) = directories.open(to, parent, MkdirPolicy::Refuse) else { return false };
+            find_unchanged(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
+                shared_inodes.claim(&same.stat, entry, policy, attributes)
+                    && same.finish((policy, attributes), (&*parent, leaf), entry).is_some()
+            })
+        };
+        let Some(found) = links.names_of(entry.name).find(is_it).map(<[u8]>::to_vec) else { return false };
+        // The file was compared and given the entry's mtime a moment ago.
+        self.link(&mut self.names.clone(), entry.name, &found, |_| true).is_ok()
+    }
+
+    fn link(
+        &mut self,
+        names: &mut TemporaryNames,
+        name: &[u8],
+        target: &[u8],
+        is_meant: impl Fn(i64) -> bool,
+    ) -> Result<(), EntryError> {
+        let Some(root) = self.destination.opened().cloned() else {
+            return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
+        };
+        Linking { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
+    }
+}
+
+impl Linking<'_> {
+    /// Creates a link if `is_meant` accepts the mtime of the file at `target`.
+    fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), EntryError> {
+        let failed = |errno| link_problem(errno, name);
+        let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
+        let to = self.replacing.directories.open(self.root, to, MkdirPolicy::Refuse)?;
+        let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
+        let to_leaf = self.replacing.waiting.name_of(target).unwrap_or(to_leaf);
+        let found = stat_entry(&to, to_leaf).map_err(failed)?;
+        if found.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFREG.bits() {
+            return Err(failed(Errno::EINVAL));
+        }
+        if name == target {
+            return Ok(());
+        }
+        // The target may be an old version, or another file that took its name at the sender.
+        if !is_meant(found.st_mtime) {
+            return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
+        }
+        if stat_entry(&at, leaf).is_ok_and(|there| is_same(&there, &found)) {
+            return Ok(());
+        }
+        let mut space = NameBuffer::new();
+        let number = self.names.take_number();
+        let temporary = self.names.inline(number, &mut space);
+        let link = || linkat(&*to, to_leaf, &*at, temporary, AtFlags::empty());
+        match link() {
+            Err(Errno::EEXIST) => {
+                remove(&at, temporary);
+                link()
+            }
+            Err(Errno::EACCES) => crate::metadata::open_up(&*at).and_then(|()| link()),
+            other => other,
+        }
+        .map_err(failed)?;
+        self.replacing.rename(&at, (temporary, leaf), name).inspect_err(|_| remove(&at, temporary))?;
+        self.replacing.directories.volumes.mark(&at);
+        Ok(())
+    }
+}
+
+/// The failure of a system call that creates the link `name`.
+pub(crate) fn link_problem(errno: Errno, name: &[u8]) -> EntryError {
+    EntryError::system(errno, "create the hard link", name)
+}
+
+const TOO_MANY_LINKS: &str = "cannot record the hard link: free some space in the receiver's state directory";
+const TARGET_CHANGED: &str = "the target of this hard link is missing or has changed; send it again";
+
+fn stat_entry(directory: &Directory, leaf: &[u8]) -> Result<FileStat, Errno> {
+    fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::destination::target::Root;
+    use crate::options::Options;
+
+    #[test]
+    fn links_beyond_the_memory_limit_are_created() {
+        let space = tempfile::tempdir().unwrap();
+        let to = space.path().join("to");
+        std::fs::create_dir(&to).unwrap();
+        std::fs::write(to.join("first"), "x").unwrap();
+        let destination = to.clone().into_os_string().into_encoded_bytes();
+        let options = Options { hard_links: true, ..Options::default() };
+        let mut receiver = Receiver::open(Root::Local { destination }, [1; 8], options).unwrap();
+        receiver.links = Links::new(30);
+        let modified = nix::sys::stat::stat(&to.join("first")).unwrap().st_mtime;
+        assert!(receiver.links.push(b"second", b"first", modified));
+        assert!(!receiver.links.push(b"third", b"first", modified));
+        let mut receiver = receiver.spilling_to(space.path());
+        assert!(receiver.links.push(b"third", b"first", modified));
+        // No file system can store this time.
+        assert!(receiver.links.push(b"fourth", b"first", i64::MAX));
+        assert_eq!(receiver.links.names_of(b"first").collect::<Vec<_>>(), [b"second"]);
+        assert_eq!(receiver.finish().unwrap().failures, []);
+        assert_eq!(nix::sys::stat::stat(&to.join("first")).unwrap().st_nlink, 4);
+    }
+}

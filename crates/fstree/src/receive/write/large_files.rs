@@ -1,0 +1,461 @@
+//! Large files at the receiver. They stay open under temporary names until all their data has arrived.
+use super::rename_into_place::Replacing;
+use crate::destination::assembly::{SpoolDirectory, Upload};
+use crate::destination::dir_cache::Directory;
+use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::orphans::{Orphans, lock, unlock};
+use crate::error::EntryError;
+use crate::metadata::Policy;
+use crate::metadata::xattr::Attributes;
+use crate::paths::regular::regular_file;
+use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames};
+use crate::storage::durable::sync_shared;
+use crate::storage::extents::{Zeros, clear_outside};
+use crate::storage::free_space::FreeSpaceCheck;
+use crate::storage::resume_map::{self, Partial, ResumeRejected, Resumed};
+use dwcp_abi::wire::{Code, Entry, EntryHeader};
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::ftruncate;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+/// The metadata of an announced file.
+#[derive(Debug, Clone, Copy)]
+pub struct IncomingFile<'a> {
+    /// Its name, with or without directories.
+    pub name: &'a [u8],
+    /// Its size in bytes.
+    pub size: u64,
+    /// Its mtime, in seconds and nanoseconds since the Unix epoch.
+    pub modified: (i64, i64),
+    /// The entry's extension records; see [`dwcp_abi::wire::extras`].
+    pub extra: &'a [u8],
+}
+
+/// An object that a pack announced.
+#[derive(Debug)]
+pub struct OpenedObject {
+    /// Its number within the job.
+    pub object: u64,
+    /// Size in bytes.
+    pub size: u64,
+    /// Whether its data is needed.
+    pub opening: Opening,
+}
+
+/// The receiver's state of an announced object.
+#[derive(Debug)]
+pub enum Opening {
+    /// A partial file that can be written at any offset in any order. [`crate::Receiver::commit`] completes it.
+    Write(OpenPartial),
+    /// The destination already has a matching file, so no data is needed.
+    Unchanged,
+    /// The object was already committed; the pack is a duplicate.
+    Committed,
+}
+
+/// An open partial file.
+#[derive(Debug, Clone)]
+pub struct OpenPartial {
+    /// The file. Everything outside `held` is a hole.
+    pub file: Arc<OwnedFd>,
+    /// The ordered ranges of whole chunks that an earlier attempt has written.
+    pub held: Vec<(u64, u64)>,
+    /// The resume map in which writes are recorded. `None` if the file cannot be resumed.
+    pub partial: Option<Arc<Partial>>,
+    /// Whether its file system survives a power loss.
+    pub is_persistent: bool,
+    /// The regular file that it will replace, if that is wanted as a baseline.
+    pub old_version: Option<Arc<OwnedFd>>,
+    /// Whether pages of zeros are written or skipped.
+    pub zeros: Zeros,
+}
+
+/// The objects of one job.
+#[derive(Debug, Default)]
+pub(crate) struct Objects {
+    open: HashMap<u64, OpenObject>,
+    /// Keys of temporary names that are in use: two objects of a job may have the same path.
+    keys: HashSet<u128>,
+    orphans: Orphans,
+    settled: Settled,
+    pub(crate) free_space: FreeSpaceCheck,
+    pub(crate) spool: SpoolDirectory,
+    /// The number of partial files that could not be resumed because their source has changed.
+    pub(crate) changed: u64,
+}
+
+/// An object to open.
+pub(crate) struct Announced<'a> {
+    pub(crate) entry: &'a Entry<'a>,
+    /// The directory at the destination.
+    pub(crate) directory: Arc<Directory>,
+    /// The object's final name in `directory`.
+    pub(crate) leaf: &'a [u8],
+    /// Holds the partial file if `directory` accepts only sequential writes.
+    pub(crate) spool: Option<Arc<Directory>>,
+    /// The mode with which the temporary file in `directory` is created.
+    pub(crate) mode: Mode,
+    /// The partial file's file system survives a loss of power.
+    pub(crate) is_persistent: bool,
+    /// The file that the object replaces should be opened as a baseline.
+    pub(crate) wants_baseline: bool,
+}
+
+/// An object that is being written.
+#[derive(Debug)]
+pub(crate) struct OpenObject {
+    directory: Arc<Directory>,
+    spool: Option<Arc<Directory>>,
+    mode: Mode,
+    open_partial: OpenPartial,
+    temporary: Temporary,
+    header: EntryHeader,
+    pub(crate) path: Vec<u8>,
+    leaf: Vec<u8>,
+    /// The optional records of its entry.
+    extra: Vec<u8>,
+}
+
+/// How the temporary name of an object is derived.
+#[derive(Debug, Clone, Copy)]
+enum Temporary {
+    /// From a hash of its path, so that the next attempt finds it.
+    Keyed(u128),
+    Numbered(u64),
+}
+
+impl Temporary {
+    fn name<'a>(self, names: &TemporaryNames, space: &'a mut NameBuffer) -> &'a [u8] {
+        match self {
+            Self::Keyed(key) => names.keyed(key, space),
+            Self::Numbered(number) => names.object(number, space),
+        }
+    }
+}
+
+impl Objects {
+    /// Partial files of other jobs are removed if their ctime is before `abandoned_before`.
+    pub(crate) fn new(abandoned_before: Option<SystemTime>) -> Self {
+        Self { orphans: Orphans::new(abandoned_before), ..Self::default() }
+    }
+
+    /// Number of open objects.
+    pub(crate) fn count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// The state of an object, if it was announced before.
+    pub(crate) fn known(&self, header: &EntryHeader, path: &[u8]) -> Result<Option<Opening>, EntryError> {
+        if self.settled.contains(header.object) {
+            return Ok(Some(Opening::Committed));
+        }
+        let Some(open) = self.open.get(&header.object) else { return Ok(None) };
+        if open.path != path || open.header.size != header.size {
+            return Err(EntryError::new(Code::Protocol, path, "another file has the same object number"));
+        }
+        // `held` is not updated: the workers know what they have written since.
+        Ok(Some(Opening::Write(open.open_partial.clone())))
+    }
+
+    /// Creates the partial file of an object, or opens the one that an earlier attempt left.
+    pub(crate) fn create(
+        &mut self,
+        names: &TemporaryNames,
+        announced: Announced<'_>,
+    ) -> Result<Opening, Errno> {
+        let Announced { entry, directory, leaf, spool, mode, is_persistent: keeps, wants_baseline } =
+            announced;
+        let Entry { header, name: path, extra, .. } = *entry;
+        self.orphans.visit(&directory, names);
+        let holder = spool.as_ref().unwrap_or(&directory);
+        self.orphans.visit(holder, names);
+        let hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
+        let key = hash.first_chunk().map_or(0, |key| u128::from_be_bytes(*key));
+        let keyed = !self.keys.contains(&key);
+        let temporary = if keyed { Temporary::Keyed(key) } else { Temporary::Numbered(header.object) };
+        let mut space = NameBuffer::new();
+        let name = temporary.name(names, &mut space);
+        let resumed =
+            if keyed { find(holder, name, &header, (path, hash), &mut self.changed)? } else { None };
+        // If the old file holds no chunks, a new one costs nothing and has no stale data.
+        let resumed = resumed.filter(|found| !found.held.is_empty());
+        let zeros = Zeros::of(header.size, extra);
+        let mut open_partial = match resumed {
+            Some(Resumed { partial, held }) => {
+                let file = Arc::clone(partial.file());
+                // Data that was written but not recorded in the map would show through skipped pages of zeros.
+                let is_clear = clear_outside(&file, &held, header.size).is_ok();
+                let zeros = if is_clear { zeros } else { Zeros::Written };
+                OpenPartial {
+                    file,
+                    held,
+                    partial: Some(Arc::new(partial)),
+                    is_persistent: keeps,
+                    old_version: None,
+                    zeros,
+                }
+            }
+            None => OpenPartial { zeros, ..make(holder, name, mode, &header, hash)? },
+        };
+        open_partial.is_persistent = keeps;
+        open_partial.old_version =
+            if wants_baseline { regular_file(&*directory, leaf).map(Arc::new) } else { None };
+        if keyed {
+            self.keys.insert(key);
+        } else {
+            lock(&open_partial.file);
+        }
+        let opening = Opening::Write(open_partial.clone());
+        let (path, leaf, extra) = (path.to_vec(), leaf.to_vec(), extra.to_vec());
+        let open = OpenObject { directory, spool, mode, open_partial, temporary, header, path, leaf, extra };
+        self.open.insert(open.header.object, open);
+        Ok(opening)
+    }
+
+    /// The path of an open object.
+    pub(crate) fn path(&self, object: u64) -> Option<&[u8]> {
+        self.open.get(&object).map(|open| open.path.as_slice())
+    }
+
+    /// Describes an open object for the baseline search.
+    pub(crate) fn incoming(&self, object: u64) -> Option<IncomingFile<'_>> {
+        let OpenObject { header, leaf, extra, .. } = self.open.get(&object)?;
+        let modified = (header.mtime_s, i64::from(header.mtime_ns));
+        Some(IncomingFile { name: leaf, size: header.size, modified, extra })
+    }
+
+    /// Removes an open object from the table and returns it.
+    pub(crate) fn take(&mut self, object: u64) -> Option<OpenObject> {
+        let open = self.open.remove(&object)?;
+        if let Temporary::Keyed(key) = open.temporary {
+            self.keys.remove(&key);
+        }
+        Some(open)
+    }
+
+    /// Records that an object needs no more data.
+    pub(crate) fn settle(&mut self, object: u64) {
+        self.settled.insert(object);
+    }
+
+    /// Whether an object was committed or found unchanged.
+    pub(crate) fn is_settled(&self, object: u64) -> bool {
+        self.settled.contains(object)
+    }
+
+    /// Removes the partial files of all open objects.
+    pub(crate) fn discard_all(&mut self, names: &TemporaryNames) {
+        self.keys.clear();
+        for (_, open) in self.open.drain() {
+            open.discard(names);
+        }
+    }
+
+    /// Removes partial files of earlier attempts that this one has not resumed. All resumed files must have been
+    /// renamed by now.
+    pub(crate) fn remove_orphans(&mut self) {
+        self.orphans.remove_own();
+    }
+
+    /// Closes all open objects, and keeps the files that the next attempt can resume.
+    pub(crate) fn leave_all(&mut self, names: &TemporaryNames) {
+        self.keys.clear();
+        self.open.drain().for_each(|(_, open)| open.leave(names));
+    }
+}
+
+/// Opens the partial file of an earlier attempt if its source is unchanged.
+///
+/// # Errors
+/// The file could be resumed, but its disk has no space for the map.
+fn find(
+    directory: &Directory,
+    name: &[u8],
+    header: &EntryHeader,
+    (path, hash): (&[u8], [u8; 32]),
+    changed: &mut u64,
+) -> Result<Option<Resumed>, Errno> {
+    // `O_NONBLOCK`, in case the name is a FIFO.
+    let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(None) };
+    // Another user could change a file of its own after it has been verified.
+    let is_own = fstat(&file).is_ok_and(|stat| directory.is_own(&stat));
+    let found = if is_own {
+        Partial::find(file, header, hash, resume_map::boot())
+    } else {
+        Err(ResumeRejected::Unreadable)
+    };
+    match found {
+        Ok(found) => {
+            let held: u64 = found.held.iter().map(|(start, end)| end - start).sum();
+            tracing::info!(path = %Escaped(path), held, size = header.size, "resuming a partial file");
+            Ok(Some(found))
+        }
+        Err(ResumeRejected::Changed) => {
+            tracing::info!(path = %Escaped(path), "the source has changed since an earlier attempt; restarting the file");
+            *changed += 1;
+            Ok(None)
+        }
+        Err(ResumeRejected::Unreadable) => {
+            tracing::warn!(path = %Escaped(path), "cannot resume the partial file; restarting it");
+            Ok(None)
+        }
+        Err(ResumeRejected::NoSpace(errno)) => Err(errno),
+    }
+}
+
+/// Creates a file of the object's size, with a resume map if possible.
+fn make(
+    directory: &Directory,
+    name: &[u8],
+    mode: Mode,
+    header: &EntryHeader,
+    hash: [u8; 32],
+) -> Result<OpenPartial, Errno> {
+    let file = create_exclusive(directory, name, mode, Access::ReadWrite)?;
+    let file = Arc::new(file);
+    let partial = match Partial::create(&file, header, hash, resume_map::boot()) {
+        Ok(partial) => partial,
+        Err(errno) => {
+            tracing::debug!(%errno, "cannot create the resume map of a partial file");
+            None
+        }
+    };
+    if partial.is_none() {
+        let size = i64::try_from(header.size).map_err(|_| Errno::EFBIG);
+        size.and_then(|size| ftruncate(&file, size)).inspect_err(|_| remove(directory, name))?;
+    }
+    let (held, partial, zeros) = (Vec::new(), partial.map(Arc::new), Zeros::Written);
+    Ok(OpenPartial { file, held, partial, is_persistent: false, old_version: None, zeros })
+}
+
+impl OpenObject {
+    /// Sets the file's metadata, makes it durable and gives it its final name. Returns its size.
+    pub(crate) fn commit(
+        &self,
+        (policy, attributes): (Policy, &Attributes),
+        replacing: &mut Replacing<'_>,
+    ) -> Result<u64, EntryError> {
+        let mut space = NameBuffer::new();
+        let temporary = self.temporary.name(replacing.names, &mut space);
+        let (file, size, volume) = (&self.open_partial.file, self.header.size, self.directory.volume);
+        let failed =
+            |action: &'static str| move |errno| EntryError::storage(errno, action, &self.path, volume);
+        if let Some(partial) = &self.open_partial.partial {
+            partial.cut(size).map_err(failed("complete it"))?;
+        }
+        let set_metadata = |file: &OwnedFd| {
+            attributes.apply(file, &self.extra, &self.path);
+            policy
+                .finish_private(file, &self.header)
+                .inspect(|_| attributes.restore_capability(file, &self.extra))
+        };
+        let unset = if self.spool.is_some() {
+            let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size };
+            upload.run(file, set_metadata).map_err(failed("copy it from the spool"))?
+        } else {
+            let unset = set_metadata(file).map_err(failed("set its mode and time"))?;
+            if replacing.directories.volumes.is_persistent(volume) {
+                // The page cache may still serve data that failed to be written, so no later attempt may find the file.
+                let synced = sync_shared(file).inspect_err(|_| self.discard(replacing.names));
+                synced.map_err(failed("flush it to disk"))?;
+            }
+            if let Temporary::Numbered(_) = self.temporary {
+                unlock(file);
+            }
+            unset
+        };
+        let renamed = replacing.rename(&self.directory, (temporary, &self.leaf), &self.path);
+        match (&self.spool, &renamed) {
+            (Some(spool), Ok(())) => remove(spool, temporary),
+            (Some(_), Err(_)) => remove(&self.directory, temporary),
+            (None, _) => {}
+        }
+        renamed?;
+        replacing.directories.volumes.refused.add(unset, &self.path);
+        replacing.directories.volumes.mark(&self.directory);
+        Ok(size)
+    }
+
+    /// Stops using the partial file. If the next attempt can resume it, it is kept once all writes have finished.
+    pub(crate) fn leave(&self, names: &TemporaryNames) {
+        match &self.open_partial.partial {
+            Some(partial) if matches!(self.temporary, Temporary::Keyed(_)) && partial.leave() => {}
+            Some(_) | None => self.discard(names),
+        }
+    }
+
+    /// Keeps a complete file that could not be renamed for lack of space. After a failed flush, its map decides which
+    /// chunks are valid.
+    pub(crate) fn leave_whole(&self, names: &TemporaryNames) {
+        if self.open_partial.partial.as_ref().is_some_and(|partial| !partial.has_failed_flush()) {
+            resume_map::mark_complete(&self.open_partial.file, &self.header);
+        }
+        self.leave(names);
+    }
+
+    /// Removes the temporary file.
+    pub(crate) fn discard(&self, names: &TemporaryNames) {
+        let holder = self.spool.as_ref().unwrap_or(&self.directory);
+        remove(holder, self.temporary.name(names, &mut NameBuffer::new()));
+    }
+}
+
+/// A set of object numbers, stored as half-open ranges.
+#[derive(Debug, Default)]
+struct Settled {
+    ranges: BTreeMap<u64, u64>,
+}
+
+impl Settled {
+    fn contains(&self, object: u64) -> bool {
+        self.ranges.range(..=object).next_back().is_some_and(|(_, end)| object < *end)
+    }
+
+    fn insert(&mut self, object: u64) {
+        if self.contains(object) {
+            return;
+        }
+        let mut start = object;
+        if let Some((before, end)) = self.ranges.range(..object).next_back()
+            && *end == object
+        {
+            start = *before;
+        }
+        let end = object.saturating_add(1);
+        let end = self.ranges.remove(&end).unwrap_or(end);
+        self.ranges.insert(start, end);
+        if self.ranges.len() > RANGES_MAX {
+            self.join_lowest();
+        }
+    }
+
+    /// Closes the lowest gap. A well-behaved sender completes objects roughly in order.
+    fn join_lowest(&mut self) {
+        let Some((lowest, _)) = self.ranges.pop_first() else { return };
+        let Some((_, end)) = self.ranges.pop_first() else { return };
+        self.ranges.insert(lowest, end);
+    }
+}
+
+const RANGES_MAX: usize = 65_536;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settled_numbers_join_to_ranges() {
+        let mut settled = Settled::default();
+        for object in [5, 3, 4, 9, 1, 3, u64::MAX] {
+            settled.insert(object);
+        }
+        assert_eq!(settled.ranges, BTreeMap::from([(1, 2), (3, 6), (9, 10), (u64::MAX, u64::MAX)]));
+        assert!(settled.contains(3) && settled.contains(5) && !settled.contains(6) && !settled.contains(2));
+    }
+}

@@ -1,0 +1,10 @@
+//! Writes entries under temporary names, and renames them once they are complete.
+pub(crate) mod deferred_rename;
+pub(crate) mod hard_links;
+pub(crate) mod large_files;
+pub(crate) mod rename_into_place;
+pub(crate) mod root_metadata;
+pub(crate) mod special;
+pub(crate) mod staged;
+pub(crate) mod stream_file;
+pub(crate) mod write_entry;

@@ -1,0 +1,233 @@
+//! Renames complete entries into place, even if a directory has the name. An empty directory is replaced immediately. A
+//! non-empty one is replaced only under `--delete`, at the end of the job, and only if nothing has failed.
+//!
+//! Such a directory is deleted entirely or not at all: it stays intact if it contains excluded names, incomplete files
+//! or a mount point. An entry of this job is never replaced by one of another type.
+use super::deferred_rename::Waiting;
+use crate::changes::Changes;
+use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
+use crate::destination::files::remove;
+use crate::destination::orphans::Orphans;
+use crate::error::{EntryError, Failures};
+use crate::filters::Filters;
+use crate::metadata::{kind_of, open_up};
+use crate::options::Options;
+use crate::paths::regular::is_same;
+use crate::paths::temp_name::{TemporaryNames, split};
+use crate::receive::deletion::backups::{Backups, Existing};
+use crate::receive::deletion::delete::{DeleteMode, Deleter};
+use crate::receive::deletion::seen_names::{Sent, SentAs};
+use dwcp_abi::wire::Code;
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, renameat};
+use nix::sys::stat::{fstat, fstatat};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+/// The parts of a receiver that a rename needs.
+pub(crate) struct Replacing<'a> {
+    /// The destination, if it is a directory. It is never replaced.
+    pub(crate) root: Option<&'a Arc<Directory>>,
+    pub(crate) directories: &'a mut Directories,
+    pub(crate) sent: &'a mut Sent,
+    pub(crate) filters: &'a Filters,
+    pub(crate) names: &'a TemporaryNames,
+    pub(crate) options: &'a Options,
+    /// The number of failures so far. After any failure, nothing is deleted.
+    pub(crate) errors: u64,
+    pub(crate) changes: &'a mut Changes,
+    /// Entries whose rename is deferred to the end of the job.
+    pub(crate) waiting: &'a mut Waiting,
+    pub(crate) backups: &'a mut Backups,
+}
+
+impl Replacing<'_> {
+    /// Backs up what has the final name, and renames a complete file, link or special file to it. `path` is its name
+    /// below the destination. If a directory that is not empty must give way, the rename waits for the end of the job.
+    pub(crate) fn rename(
+        &mut self,
+        directory: &Directory,
+        (temporary, leaf): (&[u8], &[u8]),
+        path: &[u8],
+    ) -> Result<(), EntryError> {
+        self.backups
+            .before_replace(Existing { directory: directory.as_fd(), leaf, path }, Some(temporary))?;
+        self.backups.commit(path)?;
+        let renamed = match rename(directory, temporary, leaf) {
+            Err(Errno::EISDIR) => {
+                if !self.remove(directory, leaf, path, (DeleteMode::Delete, Removable::Empty))? {
+                    if !self.may_delete(path) {
+                        return Err(self.in_the_way(path));
+                    }
+                    return self.waiting.push(self.names, directory, temporary, path);
+                }
+                rename(directory, temporary, leaf)
+            }
+            other => other,
+        };
+        renamed.map_err(|errno| EntryError::storage(errno, "put it in place", path, directory.volume))
+    }
+
+    /// For a dry run: checks whether the directory that has an entry's name would be removed.
+    pub(crate) fn dry_run(&mut self, parent: &Directory, leaf: &[u8], path: &[u8]) -> Result<(), EntryError> {
+        let removable = if self.may_delete(path) { Removable::Any } else { Removable::Empty };
+        if self.remove(parent, leaf, path, (DeleteMode::DryRun, removable))? {
+            return Ok(());
+        }
+        Err(self.in_the_way(path))
+    }
+
+    /// Checks that each directory that a deferred entry replaces can be deleted, and fails the entry if not.
+    /// Returns the number of entries in the deletable directories.
+    pub(crate) fn check_waiting(&mut self, failures: &mut Failures) -> u64 {
+        let Some(root) = self.root else { return 0 };
+        let mut count = 0;
+        for (path, temporary) in self.waiting.take() {
+            let (parent, leaf) = split(&path);
+            let checked = self.directories.open(root, parent, MkdirPolicy::Refuse).and_then(|directory| {
+                let checked = self.count_deletions(&directory, (&temporary, leaf), &path);
+                checked.inspect_err(|_| remove(&directory, &temporary))
+            });
+            match checked {
+                Ok(entries) => {
+                    count += entries;
+                    self.waiting.put_back(path, temporary);
+                }
+                Err(problem) => failures.push(problem.of(&path, None)),
+            }
+        }
+        count
+    }
+
+    /// The number of entries that would be deleted so that a waiting file can get its name.
+    fn count_deletions(
+        &mut self,
+        directory: &Directory,
+        (temporary, leaf): (&[u8], &[u8]),
+        path: &[u8],
+    ) -> Result<u64, EntryError> {
+        let stat = |name| fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
+        stat(temporary)
+            .map_err(|errno| EntryError::storage(errno, "put it in place", path, directory.volume))?;
+        if !stat(leaf).is_ok_and(|existing| kind_of(&existing) == Some(Type::Directory)) {
+            return Ok(0);
+        }
+        let before = self.changes.clone();
+        let is_removable = self.remove(directory, leaf, path, (DeleteMode::Check, Removable::Any));
+        let count = std::mem::replace(self.changes, before).deleted - self.changes.deleted;
+        if is_removable? { Ok(count) } else { Err(self.in_the_way(path)) }
+    }
+
+    /// Renames the deferred entries, after everything else has arrived.
+    pub(crate) fn place_waiting(&mut self, root: &Arc<Directory>, failures: &mut Failures) {
+        for (path, temporary) in self.waiting.take() {
+            if let Err(problem) = self.place(root, &temporary, &path) {
+                self.errors += 1;
+                failures.push(problem.of(&path, None));
+            }
+        }
+    }
+
+    fn place(&mut self, root: &Arc<Directory>, temporary: &[u8], path: &[u8]) -> Result<(), EntryError> {
+        let (parent, leaf) = split(path);
+        let directory = self.directories.open(root, parent, MkdirPolicy::Refuse)?;
+        let placed = self.replace(&directory, (temporary, leaf), path);
+        if placed.is_err() {
+            remove(&directory, temporary);
+        }
+        self.directories.volumes.mark(&directory);
+        placed
+    }
+
+    fn replace(
+        &mut self,
+        directory: &Directory,
+        (temporary, leaf): (&[u8], &[u8]),
+        path: &[u8],
+    ) -> Result<(), EntryError> {
+        let failed = |errno| EntryError::storage(errno, "put it in place", path, directory.volume);
+        match rename(directory, temporary, leaf) {
+            Err(Errno::EISDIR) => {}
+            // This includes a missing temporary file, for which nothing must be deleted.
+            other => return other.map_err(failed),
+        }
+        let is_gone = self.may_delete(path)
+            && self.remove(directory, leaf, path, (DeleteMode::Delete, Removable::Any))?;
+        if !is_gone {
+            return Err(self.in_the_way(path));
+        }
+        rename(directory, temporary, leaf).map_err(failed)
+    }
+
+    fn may_delete(&self, path: &[u8]) -> bool {
+        self.options.delete && self.errors == 0 && !self.filters.exclude(path, || true)
+    }
+
+    fn in_the_way(&self, path: &[u8]) -> EntryError {
+        EntryError::new(Code::Io, path, if self.options.delete { HELD } else { FULL })
+    }
+
+    /// Removes the directory `leaf`, or simulates that. Returns whether it is or would be gone.
+    fn remove(
+        &mut self,
+        parent: &Directory,
+        leaf: &[u8],
+        path: &[u8],
+        (delete_mode, removable): (DeleteMode, Removable),
+    ) -> Result<bool, EntryError> {
+        let failed = |errno| EntryError::system(errno, "put it in place", path);
+        let existing = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;
+        let is_inside =
+            self.root.is_some_and(|root| fstat(root).is_ok_and(|root| !is_same(&root, &existing)));
+        if !is_inside || self.sent.may_have(path, SentAs::Directory) {
+            return Err(failed(Errno::EISDIR));
+        }
+        let device = fstat(parent).map_err(failed)?.st_dev;
+        let mut failures = Failures::default();
+        let mut deleter = Deleter {
+            sent: self.sent,
+            filters: self.filters,
+            names: self.names,
+            orphans: &Orphans::new(self.options.abandoned_before),
+            delete_mode,
+            only_empty: removable == Removable::Empty,
+            max_delete: self.options.max_delete,
+            backups: self.backups,
+            changes: self.changes,
+            failures: &mut failures,
+        };
+        let is_gone = deleter.remove_directory(parent, leaf, &existing, device, &mut path.to_vec(), 0)?;
+        if is_gone && delete_mode == DeleteMode::Delete {
+            self.directories.forget(path);
+        }
+        match failures.kept.first() {
+            Some(failure) if !is_gone => {
+                let text = format!("a directory is in the way: {}", failure.text);
+                Err(EntryError::new(failure.code, path, &text))
+            }
+            Some(_) | None => Ok(is_gone),
+        }
+    }
+}
+
+fn rename(directory: &Directory, temporary: &[u8], leaf: &[u8]) -> Result<(), Errno> {
+    let rename = || renameat(directory, temporary, directory, leaf);
+    match rename() {
+        // Another job may have given the directory its final, read-only mode.
+        Err(Errno::EACCES) => open_up(directory).and_then(|()| rename()),
+        other => other,
+    }
+}
+
+/// Which directories may be removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Removable {
+    Empty,
+    Any,
+}
+
+const FULL: &str = "a directory that is not empty is in the way: send with --delete, remove it or choose another \
+    destination";
+const HELD: &str = "a directory is in the way and was not deleted, because it contains excluded or incomplete \
+    files, or because of an earlier failure: see the other failures, remove it or choose another destination";

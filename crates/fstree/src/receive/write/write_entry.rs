@@ -1,0 +1,387 @@
+//! Writes one file, link or object of a pack to disk, under a temporary name if it must wait for a flush.
+use super::large_files::{Announced, Objects, OpenedObject, Opening};
+use super::special;
+use super::staged::{Staged, Written};
+use crate::destination::assembly::{SPOOL_FULL, spool_has_room};
+use crate::destination::dir_cache::Directory;
+use crate::destination::files::write_all;
+use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::filesystems::Volumes;
+use crate::error::{EntryError, Failure};
+use crate::metadata::refused::Unset;
+use crate::metadata::xattr::Attributes;
+use crate::metadata::{self, Policy};
+use crate::options::Options;
+use crate::paths::temp_name::{NameBuffer, TemporaryNames};
+use crate::receive::compare::quick_check::{SmallFile, digest, find_unchanged};
+use crate::receive::compare::rename_detect::{Candidate, RenameDetector};
+use crate::receive::compare::shared_inodes::SharedInodes;
+use crate::storage::extents::Zeros;
+use crate::storage::free_space::{self, CHECKED_BYTES_MIN};
+use crate::storage::zero_pages::next_data;
+use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, FLAG_SOLE};
+use dwcp_hde::apply_patch;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{Mode, fstatat};
+use nix::unistd::{Whence, ftruncate, linkat, lseek, symlinkat};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+/// The result of processing one entry.
+pub(crate) enum Done {
+    Stored(u64),
+    /// The existing file was kept.
+    Skipped,
+    /// The file was copied or linked from another name at the destination, so its content was not sent.
+    Copied,
+    Opened(OpenedObject),
+    /// The offered file is missing or differs. Holds its old version if the sender should get a signature.
+    Wanted(Option<SmallFile>),
+    /// The offered file may exist under another name, so the sender must offer it again with its digest.
+    NeedsDigest,
+    /// Another pack has already delivered the entry.
+    Duplicate,
+    SenderFailure(Failure),
+}
+
+/// The parts of a receiver that storing one file needs.
+pub(crate) struct Store<'a> {
+    /// The directory that entry paths are relative to.
+    pub(crate) root: &'a Directory,
+    pub(crate) renames: &'a mut RenameDetector,
+    pub(crate) names: &'a mut TemporaryNames,
+    pub(crate) options: &'a Options,
+    pub(crate) policy: Policy,
+    pub(crate) attributes: &'a Attributes,
+    pub(crate) volumes: &'a mut Volumes,
+    pub(crate) staged: &'a mut Staged,
+    pub(crate) objects: &'a mut Objects,
+    pub(crate) shared_inodes: &'a mut SharedInodes,
+}
+
+impl Store<'_> {
+    /// Stores a file, link or object as `leaf` in its directory.
+    pub(crate) fn entry(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
+        match entry.header.kind {
+            EntryKind::InlineFile if self.keep_existing(&parent, leaf, entry) => Ok(Done::Skipped),
+            EntryKind::InlineFile => self.inline(parent, leaf, entry),
+            EntryKind::Patched => self.patched(parent, leaf, entry),
+            EntryKind::Offered if self.keep_existing(&parent, leaf, entry) => Ok(Done::Skipped),
+            EntryKind::Offered => self.offered(parent, leaf, entry),
+            EntryKind::Symlink => self.link(parent, leaf, entry),
+            EntryKind::Object => self.object(parent, leaf, entry),
+            EntryKind::Special => self.special(parent, leaf, entry),
+            EntryKind::Directory
+            | EntryKind::DirectoryFinal
+            | EntryKind::HardLink
+            | EntryKind::Failed
+            | EntryKind::StreamEnd => Ok(Done::Skipped),
+        }
+    }
+
+    fn inline(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
+        let number = self.names.take_number();
+        let mut space = NameBuffer::new();
+        let temporary = self.names.inline(number, &mut space);
+        let volume = parent.volume;
+        let failed = |errno| EntryError::storage(errno, "write it", entry.name, volume);
+        let mut file = None;
+        if self.options.backs_up {
+            // The backup journal must see every final name, and an unnamed file gets its name without a rename.
+            self.volumes.refuse_nameless(volume);
+        }
+        if self.volumes.takes_nameless(volume) {
+            match self.nameless(&parent, (leaf, temporary), entry).map_err(failed)? {
+                Named::Finally => return Ok(Done::Stored(entry.header.size)),
+                Named::Temporarily => {}
+                Named::NotAtAll => self.volumes.refuse_nameless(volume),
+            }
+        }
+        if !self.volumes.takes_nameless(volume) {
+            let mode = self.policy.creation_mode(&entry.header);
+            let created = create_exclusive(&parent, temporary, mode, Access::Write).map_err(failed)?;
+            if let Err(errno) = self.fill(&parent, &created, entry) {
+                // Some file systems refuse to remove an open file.
+                drop(created);
+                remove(&parent, temporary);
+                return Err(failed(errno));
+            }
+            file = Some(created);
+        }
+        let (bytes, path) = (entry.header.size, entry.name);
+        self.staged.push(Written { directory: parent, number, bytes, path, leaf, file }, self.volumes);
+        Ok(Done::Stored(entry.header.size))
+    }
+
+    /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
+    fn offered(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
+        match self.find_renamed(&parent, leaf, entry) {
+            Some(Candidate::Content(content)) => {
+                let header = EntryHeader { kind: EntryKind::InlineFile, ..entry.header };
+                let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
+                self.inline(parent, leaf, &whole).map(|_| Done::Copied)
+            }
+            Some(Candidate::Unconfirmed) => Ok(Done::NeedsDigest),
+            None => Ok(Done::Wanted(self.old_version(&parent, leaf, entry))),
+        }
+    }
+
+    /// Looks for a file under other names, but only if the job uses deltas. With hard links it may be a name of another
+    /// file, which is known only at the end, so there is no search. A repeated offer is checked even if the budget is
+    /// used up.
+    fn find_renamed(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Candidate> {
+        let is_searched = self.options.takes_patches()
+            && !self.options.hard_links
+            && entry.header.flags & FLAG_SOLE == 0
+            && (self.renames.has_budget() || !self.options.checksum && digest(entry).is_some());
+        if !is_searched {
+            return None;
+        }
+        match fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Ok(_) => self.renames.find_moved(self.root, entry),
+            Err(Errno::ENOENT) => self.renames.find(self.root, entry),
+            Err(_) => None,
+        }
+    }
+
+    /// The old version to send a signature of. A file that has changed since the job began may keep changing, as a log
+    /// does, so later attempts request it whole.
+    fn old_version(&self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<SmallFile> {
+        if !self.options.takes_patches() || entry.header.size < PATCHED_BYTES_MIN as u64 {
+            return None;
+        }
+        let since = self.options.placed_since;
+        SmallFile::open(parent, leaf)
+            .filter(|old| old.size >= PATCHED_BYTES_MIN)
+            .filter(|old| since.is_none_or(|since| !old.has_changed_since(since)))
+    }
+
+    /// Applies a delta to the existing file. If that file has changed since its signature was sent, the job must be
+    /// retried.
+    fn patched(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
+        if !self.options.takes_patches() {
+            return Err(EntryError::new(Code::Protocol, entry.name, "unexpected delta entry"));
+        }
+        let old = SmallFile::open(&*parent, leaf).and_then(|old| old.read()).unwrap_or_default();
+        let made = apply_patch(entry.content, &old);
+        let made = made.map_err(|error| EntryError::new(Code::Protocol, entry.name, &error.to_string()))?;
+        let Some(content) = made else {
+            return Err(EntryError { stops_job: true, ..EntryError::new(Code::Again, entry.name, CHANGED) });
+        };
+        let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
+        let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
+        self.inline(parent, leaf, &whole)
+    }
+
+    /// Creates the file with `O_TMPFILE`, so that a crash leaves nothing behind, and links it when it is complete.
+    fn nameless(
+        &mut self,
+        parent: &Directory,
+        (leaf, temporary): (&[u8], &[u8]),
+        entry: &Entry<'_>,
+    ) -> Result<Named, Errno> {
+        let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
+        let Ok(file) = openat(parent, c".", flags, self.policy.creation_mode(&entry.header)) else {
+            return Ok(Named::NotAtAll);
+        };
+        self.fill(parent, &file, entry)?;
+        let name = |name: &[u8]| linkat(&file, c"", parent, name, AtFlags::AT_EMPTY_PATH);
+        match name(leaf) {
+            Ok(()) => return Ok(Named::Finally),
+            Err(Errno::EEXIST) => {}
+            // Without CAP_DAC_READ_SEARCH before Linux 6.10 (open_by_handle_at(2) has the same rule).
+            Err(Errno::ENOENT) => return Ok(Named::NotAtAll),
+            Err(errno) => return Err(errno),
+        }
+        if let Err(errno) = name(temporary) {
+            if errno != Errno::EEXIST {
+                return Err(errno);
+            }
+            // A killed run has left this name.
+            remove(parent, temporary);
+            name(temporary)?;
+        }
+        Ok(Named::Temporarily)
+    }
+
+    /// Writes the content and the metadata of a new small file.
+    fn fill(&mut self, parent: &Directory, file: &OwnedFd, entry: &Entry<'_>) -> Result<(), Errno> {
+        match Zeros::of(entry.content.len() as u64, entry.extra) {
+            Zeros::Skipped if parent.writes().random => write_data(file, entry.content)?,
+            Zeros::Skipped | Zeros::Written => write_all(file, entry.content)?,
+        }
+        let unset = if self.attributes.any() {
+            // An inherited ACL may have given the file another mode than the one it was created with.
+            self.attributes.apply(file, entry.extra, entry.name);
+            let unset = self.policy.finish_private(file, &entry.header)?;
+            self.attributes.restore_capability(file, entry.extra);
+            unset
+        } else {
+            self.policy.finish_created(file, &entry.header)?
+        };
+        self.volumes.refused.add(unset, entry.name);
+        Ok(())
+    }
+
+    fn link(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
+        let number = self.names.take_number();
+        let mut space = NameBuffer::new();
+        let temporary = self.names.inline(number, &mut space);
+        let failed = |errno| EntryError::storage(errno, "create the link", entry.name, parent.volume);
+        let make = || symlinkat(entry.content, &*parent, temporary);
+        match make() {
+            Err(Errno::EEXIST) => {
+                remove(&parent, temporary);
+                make()
+            }
+            Err(Errno::EACCES) => metadata::open_up(&*parent).and_then(|()| make()),
+            other => other,
+        }
+        .map_err(failed)?;
+        let finished = self.policy.finish_named(&*parent, temporary, &entry.header);
+        let unset = finished.inspect_err(|_| remove(&parent, temporary)).map_err(failed)?;
+        let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
+        Ok(self.stage_node(written, unset))
+    }
+
+    /// Adds a symlink or special file to the batch.
+    fn stage_node(&mut self, written: Written<'_>, unset: Unset) -> Done {
+        self.volumes.refused.add(unset, written.path);
+        self.staged.push(written, self.volumes);
+        Done::Stored(0)
+    }
+
+    fn special(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<Done, EntryError> {
+        let node = special::admit(self.options, entry)?;
+        let number = self.names.take_number();
+        let mut space = NameBuffer::new();
+        let temporary = self.names.inline(number, &mut space);
+        let made = special::make(&parent, temporary, node, (self.policy, &entry.header));
+        let unset = made.map_err(|errno| {
+            remove(&parent, temporary);
+            EntryError::storage(errno, "create the special file", entry.name, parent.volume)
+        })?;
+        let written = Written { directory: parent, number, bytes: 0, path: entry.name, leaf, file: None };
+        Ok(self.stage_node(written, unset))
+    }
+
+    fn object(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
+        let (object, size) = (entry.header.object, entry.header.size);
+        let opened = |opening| Ok(Done::Opened(OpenedObject { object, size, opening }));
+        if let Some(opening) = self.objects.known(&entry.header, entry.name)? {
+            return opened(opening);
+        }
+        if self.keep_existing(&parent, leaf, entry) {
+            self.objects.settle(object);
+            return opened(Opening::Unchanged);
+        }
+        if self.objects.count() >= self.options.objects_max {
+            let text =
+                format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
+            return Err(EntryError::new(Code::Busy, entry.name, &text));
+        }
+        let volume = parent.volume;
+        let spool = self.objects.spool.for_destination(&parent, self.volumes);
+        let spool =
+            spool.map_err(|errno| EntryError::system(errno, "open the spool directory", entry.name))?;
+        let is_spooled = spool.is_some();
+        // Without chmod, the file keeps the mode that it is created with.
+        let final_mode =
+            if parent.writes().chmod { Mode::empty() } else { self.policy.creation_mode(&entry.header) };
+        let announced = Announced {
+            entry,
+            leaf,
+            is_persistent: self.volumes.is_persistent(spool.as_ref().unwrap_or(&parent).volume),
+            directory: parent,
+            spool,
+            mode: final_mode | Mode::S_IRUSR | Mode::S_IWUSR,
+            wants_baseline: self.options.baselines,
+        };
+        let created = self.objects.create(self.names, announced);
+        let opening = created.map_err(|errno| EntryError::storage(errno, "create it", entry.name, volume))?;
+        if let Opening::Write(open_partial) = &opening {
+            let held: u64 = open_partial.held.iter().map(|(start, end)| end - start).sum();
+            // A write that runs out of space ends the whole attempt, so files for another disk are checked at any size.
+            let checked_min = if volume.is_root() { CHECKED_BYTES_MIN } else { 1 };
+            let needs = (size, held, checked_min);
+            let lack = if is_spooled {
+                let missing = free_space::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
+                (!spool_has_room(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
+            } else {
+                self.objects.free_space.lacking(&open_partial.file, needs, entry.extra)
+            };
+            if let Some(lack) = lack {
+                if let Some(open) = self.objects.take(object) {
+                    open.leave(self.names);
+                }
+                let problem = EntryError::new(Code::NoSpace, entry.name, &lack);
+                // A resumed file stops the job, or new files would use up the space that is freed for it. A file on
+                // another disk does not compete with them.
+                return Err(EntryError { stops_job: held > 0 && volume.is_root(), ..problem });
+            }
+        }
+        opened(opening)
+    }
+
+    /// Keeps the existing file if it matches the entry, and updates its metadata. Returns whether it was kept.
+    fn keep_existing(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
+        let Some(same) = find_unchanged(self.options, self.shared_inodes, parent, leaf, entry) else {
+            return false;
+        };
+        if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
+            return false;
+        }
+        if same.is_recent() {
+            // The process that renamed it may have been killed before the rename was durable.
+            self.volumes.mark(parent);
+        }
+        let unset = same.finish((self.policy, self.attributes), (parent, leaf), entry);
+        unset.inspect(|unset| self.volumes.refused.add(*unset, entry.name)).is_some()
+    }
+}
+
+/// The minimum size of a file and its old version for a delta. In smaller files one block is a large share, and the
+/// checksums of a few bytes would reveal them.
+const PATCHED_BYTES_MIN: usize = 2048;
+const CHANGED: &str = "changed at the destination while its delta was in transit: the job is retried";
+
+/// The name that a file created with `O_TMPFILE` has received.
+enum Named {
+    Finally,
+    /// The final name exists, so a rename must replace it.
+    Temporarily,
+    NotAtAll,
+}
+
+/// Writes a new sparse file, skipping its pages of zeros.
+fn write_data(file: &OwnedFd, content: &[u8]) -> Result<(), Errno> {
+    ftruncate(file, content.len() as i64)?;
+    let (mut from, mut to) = next_data(content, 0);
+    while from < to {
+        lseek(file, i64::from(from), Whence::SeekSet)?;
+        write_all(file, &content[from as usize..to as usize])?;
+        (from, to) = next_data(content, to);
+    }
+    Ok(())
+}

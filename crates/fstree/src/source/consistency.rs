@@ -1,0 +1,199 @@
+//! Verifies that the bytes read from a source file belong to a single version of it. Called by the scanner and stream
+//! threads, never by a worker.
+//!
+//! Size, mtime and ctime decide most cases. If they cannot decide, the file is read a second time and compared with the
+//! first read; two equal reads prove that the file had that content at one moment. A second read is needed if
+//! - the file has grown, as a log does;
+//! - only its ctime has changed, which a rename, link or unlink causes, but so does a write that restores the mtime;
+//! - a process has it open for writing, because stores to dirty pages of a shared mapping update no timestamp.
+//!
+//! A writer that is paused in the middle of an update during both reads cannot be detected.
+use super::source_file::{FileStamp, stat_file};
+use crate::digest::DigestKind;
+use dwcp_abi::wire::{PART_BYTES, StreamPart};
+use dwcp_engine::{FinalCheck, Hash};
+use dwcp_sys::lease;
+use nix::sys::stat::{SFlag, fstat};
+use nix::sys::statfs::fstatfs;
+use nix::sys::uio::pread;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The state of a source file before its first byte was read.
+#[derive(Debug, Clone, Copy)]
+pub struct OpenedVersion {
+    /// Size and timestamps.
+    pub fingerprint: FileStamp,
+    /// A writer may have had the file open. It may be gone by the time of the check.
+    had_writer: bool,
+}
+
+impl OpenedVersion {
+    /// Must be called before the file is read.
+    #[must_use]
+    pub fn new(file: &OwnedFd, fingerprint: FileStamp) -> Self {
+        Self { fingerprint, had_writer: may_have_writer(file, &fingerprint) }
+    }
+
+    /// Size in bytes.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.fingerprint.size.unsigned_abs()
+    }
+
+    /// Checks a file that was read to its end and had this digest. May read all of it again.
+    #[must_use]
+    pub fn check(&self, file: &OwnedFd, proof: DigestKind, digest: Hash) -> FinalCheck {
+        self.check_with(file, || proof.of_file(file, self.size()) == Ok(Some(digest)))
+    }
+
+    fn check_with(&self, file: &OwnedFd, second_read_matches: impl FnOnce() -> bool) -> FinalCheck {
+        let is_consistent = match compare(file, &self.fingerprint) {
+            Timestamps::Same if !self.had_writer && !may_have_writer(file, &self.fingerprint) => true,
+            Timestamps::Same | Timestamps::Inconclusive => second_read_matches(),
+            Timestamps::Modified => false,
+        };
+        if is_consistent {
+            FinalCheck::Unchanged
+        } else if is_removed(file) {
+            FinalCheck::Removed
+        } else {
+            FinalCheck::Changed
+        }
+    }
+}
+
+/// Checks a file that is sent as a stream, part by part. A second read covers the whole file and follows the last part,
+/// because the parts must also match each other.
+#[derive(Debug)]
+pub struct StreamedVersion {
+    version: OpenedVersion,
+    digests: BTreeMap<StreamPart, Hash>,
+}
+
+impl StreamedVersion {
+    /// Must be called before the file is read.
+    #[must_use]
+    pub fn new(file: &OwnedFd, fingerprint: FileStamp) -> Self {
+        Self { version: OpenedVersion::new(file, fingerprint), digests: BTreeMap::new() }
+    }
+
+    /// Checks the file after the part with this object number was read and had this BLAKE3 digest.
+    #[must_use]
+    pub fn check_part(&mut self, file: &OwnedFd, object: u64, digest: Hash) -> FinalCheck {
+        self.digests.extend(StreamPart::new(object).map(|part| (part, digest)));
+        let size = self.version.size();
+        let is_last = self.digests.len() as u64 >= size.div_ceil(PART_BYTES);
+        let matches = |(part, digest): (&StreamPart, &Hash)| {
+            let mut hasher = blake3::Hasher::new();
+            let is_complete = read_range(file, part.start(), part.length(size), |_, bytes| {
+                hasher.update(bytes);
+                true
+            });
+            is_complete && hasher.finalize() == *digest
+        };
+        self.version.check_with(file, || !is_last || self.digests.iter().all(matches))
+    }
+}
+
+/// The result of comparing a file's size and timestamps with earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Timestamps {
+    Same,
+    /// The file has grown, or only its ctime has changed.
+    Inconclusive,
+    /// The file was overwritten or truncated, or cannot be inspected any more.
+    Modified,
+}
+
+impl Timestamps {
+    pub(crate) fn between(before: &FileStamp, after: &FileStamp) -> Self {
+        if after == before {
+            Self::Same
+        } else if after.size > before.size || (after.size, after.mtime) == (before.size, before.mtime) {
+            Self::Inconclusive
+        } else {
+            Self::Modified
+        }
+    }
+}
+
+/// Compares the current size and timestamps of a file with earlier ones.
+pub(crate) fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
+    stat_file(file).map_or(Timestamps::Modified, |stat| Timestamps::between(before, &FileStamp::of(&stat)))
+}
+
+/// Whether a small file is to be read twice even if its timestamps do not change. Must be called before the first read.
+pub(crate) fn needs_second_read(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
+    // One more read of so few bytes costs less than the three system calls of a lease.
+    fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer(file, fingerprint)
+}
+
+/// Reads the start of a file again and compares it with `content`.
+pub(crate) fn starts_with(file: &OwnedFd, content: &[u8]) -> bool {
+    read_range(file, 0, content.len() as u64, |at, bytes| content[at as usize..].starts_with(bytes))
+}
+
+/// Passes a range of a file to `accept` piece by piece, with each offset. False if a piece is rejected or unreadable.
+fn read_range(file: &OwnedFd, start: u64, length: u64, mut accept: impl FnMut(u64, &[u8]) -> bool) -> bool {
+    let (mut buffer, mut at, end) = ([0; BUFFER_BYTES], start, start + length);
+    while at < end {
+        let wanted = (end - at).min(BUFFER_BYTES as u64) as usize;
+        match pread(file, &mut buffer[..wanted], at as i64) {
+            Ok(count) if count > 0 && accept(at, &buffer[..count]) => at += count as u64,
+            Err(nix::errno::Errno::EINTR) => {}
+            Ok(_) | Err(_) => return false,
+        }
+    }
+    true
+}
+
+/// Whether a process may be able to change the file without updating its timestamps.
+fn may_have_writer(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
+    let lease = lease::has_writer(file);
+    if lease == Ok(false) {
+        return false;
+    }
+    let file_system = fstatfs(file).map_or(0, |found| found.filesystem_type().0 as u32);
+    if lease.is_ok() && !NETWORK_FILE_SYSTEMS.contains(&file_system) {
+        return true;
+    }
+    // The timestamps of a device node say nothing about the device.
+    let is_regular =
+        fstat(file).is_ok_and(|stat| stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits());
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs() as i64);
+    is_regular && may_have_dirty_pages(file_system, now_s.saturating_sub(fingerprint.ctime.0))
+}
+
+/// The fallback if no lease is available. The first store to a clean page updates the timestamps, and writeback makes a
+/// page clean again, so only a recently changed file has dirty pages. Memory file systems have no writeback.
+fn may_have_dirty_pages(file_system: u32, unchanged_for_s: i64) -> bool {
+    unchanged_for_s < DIRTY_FOR_S_MAX || MEMORY_FILE_SYSTEMS.contains(&file_system)
+}
+
+/// Whether the name of an open file was removed and no other file has taken it (see proc_pid_fd(5)). False if that is
+/// unknown, because a removed source does not stop the receiver from deleting.
+fn is_removed(file: &OwnedFd) -> bool {
+    let Ok(marked) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else { return false };
+    let marked = marked.as_os_str().as_bytes();
+    let Some(name) = marked.strip_suffix(b" (deleted)") else { return false };
+    // The suffix may be part of the real name.
+    let look = |name| fs::symlink_metadata(OsStr::from_bytes(name));
+    look(marked).is_err() && look(name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+const BUFFER_BYTES: usize = 16 << 10;
+/// Ten times the default of `vm.dirty_expire_centisecs`.
+const DIRTY_FOR_S_MAX: i64 = 300;
+/// NFS, CIFS and SMB2 (include/uapi/linux/magic.h) refuse a lease if the server has granted no delegation.
+const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
+/// tmpfs, ramfs and hugetlbfs.
+const MEMORY_FILE_SYSTEMS: [u32; 3] = [0x0102_1994, 0x8584_58f6, 0x9584_58f6];
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! The sending side: walks the sources, reads small files and fills packs.
+pub(crate) mod consistency;
+pub(crate) mod offers;
+pub(crate) mod old_version;
+pub(crate) mod pack_entry;
+pub(crate) mod roots;
+pub(crate) mod scanner;
+pub(crate) mod seen_files;
+pub(crate) mod similar;
+pub(crate) mod source_file;
+pub(crate) mod source_merge;
+pub(crate) mod walk;

@@ -1,0 +1,50 @@
+//! The signatures of old versions in the receiver's reply to an offer. They let the sender encode small files as deltas.
+use dwcp_abi::codec::{Encoded, Reader};
+use dwcp_abi::wire::{OldVersionSignature, OldVersionsHead};
+use dwcp_hde::make_patch;
+use std::collections::HashMap;
+
+/// The sender's information about the receiver's old version of a file.
+#[derive(Debug)]
+pub(crate) enum OldVersion {
+    /// Its length, its block checksums and their multiplier.
+    Signature { length: u32, sums: Vec<u8>, factor: u64 },
+    /// An old version may exist, but its signature did not fit into the reply, or it has another name.
+    Unknown,
+}
+
+impl OldVersion {
+    /// Encodes the file as a delta, if that is worthwhile.
+    pub(crate) fn patch(&self, file: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Signature { length, sums, factor } => make_patch(file, *factor, (*length, sums)),
+            Self::Unknown => None,
+        }
+    }
+}
+
+/// Parses the signatures that follow the bitmap in a reply about `files` files, keyed by file index. Parsing stops
+/// silently at a malformed record.
+pub(crate) fn parse_signatures(signatures: &[u8], files: usize) -> HashMap<usize, OldVersion> {
+    let (mut reader, mut found) = (Reader::new(signatures), HashMap::new());
+    let Ok(OldVersionsHead { factor }) = OldVersionsHead::read(&mut reader) else { return found };
+    while let Ok(OldVersionSignature { place, length, sums }) = OldVersionSignature::read(&mut reader) {
+        let place = usize::from(place);
+        if length > 0 {
+            found.insert(place, OldVersion::Signature { length, sums: sums.to_vec(), factor });
+            continue;
+        }
+        let is_set = |at: &usize| sums.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 == 1);
+        let reoffered = (0..files.saturating_sub(place)).filter(is_set);
+        found.extend(reoffered.map(|at| (place + at, OldVersion::Unknown)));
+    }
+    found
+}
+
+/// Limit on the signatures in one reply. Together with two bits for each file of a pack, they stay below
+/// [`dwcp_abi::wire::CONTROL_PAYLOAD_MAX`].
+pub(crate) const SIGNATURE_BYTES_MAX: usize = 13 * 1024;
+
+/// Above this size the next signature may not fit: that of the largest file takes half a KiB, and the old version may
+/// be longer than the new one.
+pub(crate) const SIGNATURE_BYTES_NEARLY_FULL: usize = SIGNATURE_BYTES_MAX - 1024;

@@ -1,0 +1,397 @@
+//! Adds one item of the scanner's walk to a pack.
+use super::consistency::{Timestamps, compare};
+use super::scanner::Scanner;
+use super::seen_files::Linked;
+use super::similar::{LIKE_MAX, SimilarFiles};
+use super::source_file::{self, FileStamp, FoundObject, Read, SIZELESS};
+use super::walk::Item;
+use crate::digest::DigestKind;
+use crate::error::EntryError;
+use crate::metadata::entry_extensions::ExtraList;
+use crate::metadata::{header, kind_of};
+use crate::storage::extents::allocated;
+use dwcp_abi::wire::{
+    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, Code, ContentDigest, EntryExtension, EntryHeader,
+    EntryKind, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
+};
+use dwcp_hde::PARTS_MAX;
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, readlinkat};
+use nix::sys::stat::{FileStat, fstat, fstatat, major, minor};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+
+/// The result of visiting an item.
+pub(crate) enum Visited {
+    Packed(u64),
+    Object(FoundObject),
+    /// The directory, its status, and the records for its closing entry.
+    Directory(OwnedFd, FileStat, ExtraList),
+    PackFull,
+}
+
+impl Scanner {
+    /// Appends the current item to the pack.
+    pub(crate) fn visit(&mut self, item: &Item, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        let kind = match item {
+            Item::Name(kind) => *kind,
+            Item::Contents(directory) => {
+                let directory = directory.try_clone().map_err(|_| self.walk.problem(Errno::EMFILE))?;
+                return self.visit_directory(directory, pack);
+            }
+            Item::Broken(problem) => {
+                return Err(problem.clone());
+            }
+            Item::Renewed(header) => {
+                let appended = pack.append(*header, &self.walk.path, &self.walk.path);
+                return Ok(appended.map_or(Visited::PackFull, |()| Visited::Packed(0)));
+            }
+        };
+        if check_name(&self.walk.path).is_err() {
+            let text = format!(
+                "the path exceeds a limit: {COMPONENTS_MAX} directory levels, {NAME_BYTES_MAX} bytes, or \
+                 {COMPONENT_BYTES_MAX} bytes per name"
+            );
+            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
+        }
+        let kind = match kind {
+            Some(kind) => Some(kind),
+            None => self.walk.file_type()?,
+        };
+        if matches!(kind, Some(Type::Symlink | Type::BlockDevice)) && self.is_device_to_read() {
+            return self.visit_device(pack);
+        }
+        match kind {
+            Some(Type::Symlink) => self.visit_link(pack),
+            Some(Type::File | Type::Directory) => self.visit_opened(pack),
+            Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
+                self.visit_special(pack)
+            }
+        }
+    }
+
+    fn visit_opened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        let file = match source_file::open(self.walk.parent(), self.walk.leaf(), &mut self.no_atime) {
+            Ok(file) => file,
+            Err(Errno::ELOOP) => return self.visit_link(pack),
+            Err(Errno::ENXIO) => return Err(self.special()),
+            Err(errno) => return Err(self.walk.problem(errno)),
+        };
+        let stat = fstat(&file).map_err(|errno| self.walk.problem(errno))?;
+        match kind_of(&stat) {
+            Some(Type::Directory) if self.walk.was_offered() => Err(self.changed()),
+            Some(Type::Directory) => self.visit_directory(file, pack),
+            Some(Type::File) => self.visit_file(file, stat, pack),
+            _ => Err(self.special()),
+        }
+    }
+
+    fn visit_file(
+        &mut self,
+        file: OwnedFd,
+        mut stat: FileStat,
+        pack: &mut PackWriter<'_>,
+    ) -> Result<Visited, EntryError> {
+        // An offered file has already been recorded under this name.
+        let has_names =
+            stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS) && !self.walk.was_offered();
+        if has_names && let Some(visited) = self.visit_other_name(&stat, pack) {
+            return Ok(visited);
+        }
+        let visited = self.visit_first_name(file, &mut stat, pack)?;
+        if matches!(visited, Visited::PackFull) {
+            return Ok(visited);
+        }
+        if has_names {
+            self.seen.insert(&stat, &self.walk.path);
+        }
+        if self.walk.linked().is_some_and(|linked| linked.is_renewed(&stat)) {
+            self.renewed = Some(header(EntryKind::HardLink, &stat));
+        }
+        Ok(visited)
+    }
+
+    /// Packs a later name of an already sent file as a hard link.
+    fn visit_other_name(&mut self, stat: &FileStat, pack: &mut PackWriter<'_>) -> Option<Visited> {
+        let (mtime_s, first) = self.seen.first_name(stat)?;
+        // The inode may have been reused by another file, which must be sent separately.
+        if mtime_s != stat.st_mtime && !self.walk.leads_to(&first, stat) {
+            return None;
+        }
+        let header = EntryHeader { mtime_s, ..header(EntryKind::HardLink, stat) };
+        if pack.append(header, &self.walk.path, &first).is_err() {
+            return Some(Visited::PackFull);
+        }
+        self.seen.pass(stat);
+        Some(Visited::Packed(0))
+    }
+
+    fn visit_first_name(
+        &mut self,
+        file: OwnedFd,
+        stat: &mut FileStat,
+        pack: &mut PackWriter<'_>,
+    ) -> Result<Visited, EntryError> {
+        let mut extra = self.extra(&file, stat);
+        if self.tree.has(TreeOptions::DRY_RUN) {
+            return self.announce(file, stat, extra, pack);
+        }
+        let is_new = !self.walk.was_offered() && self.walk.depth() > 0;
+        if (is_new || self.offering.is_reoffering()) && self.offering.takes(stat.st_size) {
+            let size = stat.st_size.unsigned_abs();
+            if size <= self.limits.inline_bytes_max
+                && let Some(visited) = self.offer((&file, &*stat), size, &mut extra, pack)
+            {
+                return Ok(visited);
+            }
+        }
+        let base_length = extra.len();
+        push_allocated(&file, stat, &mut extra);
+        let named = (self.walk.path.as_slice(), extra.as_bytes(), self.walk.sole_flag());
+        let settle = || self.settle();
+        let limit = self.limits.inline_bytes_max;
+        let old_version = self.offering.old_version.as_ref();
+        match source_file::read_whole(pack, &file, stat, (named, old_version), (limit, &settle))
+            .map_err(|errno| self.walk.problem(errno))?
+        {
+            Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
+            Read::PackFull => Ok(Visited::PackFull),
+            Read::Changed => Err(self.changed()),
+            Read::Unsized => Err(EntryError::new(Code::Io, &self.walk.path, SIZELESS)),
+            Read::Large => {
+                extra.truncate(base_length);
+                self.announce(file, stat, extra, pack)
+            }
+        }
+    }
+
+    /// Offers a small file that the receiver may have. Returns `None` if its digest is needed and the file changes or
+    /// cannot be read; the caller then tries to send it.
+    fn offer(
+        &mut self,
+        (file, stat): (&OwnedFd, &FileStat),
+        size: u64,
+        extra: &mut ExtraList,
+        pack: &mut PackWriter<'_>,
+    ) -> Option<Visited> {
+        if self.tree.has(TreeOptions::CHECKSUM) || self.offering.needs_digest() {
+            if !self.fits(extra, pack) {
+                return Some(Visited::PackFull);
+            }
+            let digest = self.digest(file, stat).ok()?;
+            // If the digest does not fit next to the other records, the receiver requests the file.
+            extra.push(&EntryExtension::Digest(ContentDigest { digest }));
+        }
+        push_allocated(file, stat, extra);
+        let object = self.offering.question();
+        let header = EntryHeader { size, object, ..header(EntryKind::Offered, stat) };
+        if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
+            return Some(Visited::PackFull);
+        }
+        let is_linked = stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS);
+        self.offering.note(&self.walk.path, size, is_linked.then(|| Linked::of(stat)));
+        Some(Visited::Packed(0))
+    }
+
+    /// Whether the current item fits with the largest possible content records. Checking first avoids a wasted read.
+    fn fits(&self, extra: &ExtraList, pack: &mut PackWriter<'_>) -> bool {
+        let records = [extra.as_bytes(), &[0; CONTENT_RECORDS_BYTES_MAX]].concat();
+        pack.content_room(&self.walk.path, &records).is_some()
+    }
+
+    /// Announces a file whose content is sent separately, or not at all in a dry run.
+    fn announce(
+        &mut self,
+        file: OwnedFd,
+        stat: &FileStat,
+        mut extra: ExtraList,
+        pack: &mut PackWriter<'_>,
+    ) -> Result<Visited, EntryError> {
+        if !self.fits(&extra, pack) {
+            return Ok(Visited::PackFull);
+        }
+        if self.tree.has(TreeOptions::CHECKSUM) {
+            let digest = self.digest(&file, stat)?;
+            // If the digest does not fit next to the other records, the file is sent.
+            extra.push(&EntryExtension::Digest(ContentDigest { digest }));
+        }
+        let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
+        let sent = self.sent.as_ref().filter(|_| !self.tree.has(TreeOptions::DRY_RUN));
+        let SimilarFiles { former, like, parts } =
+            sent.map_or(SimilarFiles::NOTHING, |sent| sent.similar_files(&file, size));
+        for content in like {
+            extra.push(&EntryExtension::Like(content));
+        }
+        push_allocated(&file, stat, &mut extra);
+        for part in &parts {
+            extra.push(&EntryExtension::Part(part.content));
+        }
+        let flags = self.walk.sole_flag();
+        let header = EntryHeader { flags, size, object, ..header(EntryKind::Object, stat) };
+        if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
+            return Ok(Visited::PackFull);
+        }
+        self.objects = object;
+        if self.tree.has(TreeOptions::DRY_RUN) {
+            return Ok(Visited::Packed(0));
+        }
+        let fingerprint = FileStamp::of(stat);
+        Ok(Visited::Object(FoundObject { object, file, size, fingerprint, old_version: former, parts }))
+    }
+
+    /// The digest of a file's content, for a receiver that compares content before it requests the file.
+    fn digest(&self, file: &OwnedFd, stat: &FileStat) -> Result<[u8; 32], EntryError> {
+        let size = u64::try_from(stat.st_size).unwrap_or(0);
+        self.settle();
+        let read = || DigestKind::Blake3.of_file(file, size);
+        let digest = read().map_err(|errno| self.walk.problem(errno))?;
+        let is_consistent = match compare(file, &FileStamp::of(stat)) {
+            Timestamps::Same => true,
+            Timestamps::Inconclusive => read() == Ok(digest),
+            Timestamps::Modified => false,
+        };
+        digest.filter(|_| is_consistent).ok_or_else(|| self.changed())
+    }
+
+    fn changed(&self) -> EntryError {
+        let text = "changed while it was read; send it again when nothing writes to it";
+        EntryError::new(Code::Changed, &self.walk.path, text)
+    }
+
+    fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        let stat = self.walk.stat()?;
+        let target =
+            readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.problem(errno))?;
+        if target.len() > TEXT_BYTES_MAX {
+            let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
+            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
+        }
+        let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Symlink, &stat) };
+        let mut extra = ExtraList::default();
+        self.owners.push(&stat, self.tree, &mut extra);
+        match pack.append_with(header, (&self.walk.path, extra.as_bytes()), target.as_bytes()) {
+            Ok(()) => Ok(Visited::Packed(0)),
+            Err(_) => Ok(Visited::PackFull),
+        }
+    }
+
+    fn visit_directory(
+        &mut self,
+        directory: OwnedFd,
+        pack: &mut PackWriter<'_>,
+    ) -> Result<Visited, EntryError> {
+        if self.walk.depth() >= self.limits.depth_max {
+            let text =
+                format!("directories are nested deeper than the limit of {} levels", self.limits.depth_max);
+            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
+        }
+        let stat = fstat(&directory).map_err(|errno| self.walk.problem(errno))?;
+        if self.walk.path.is_empty() {
+            return Ok(self.visit_root(directory, stat, pack));
+        }
+        if pack.append(header(EntryKind::Directory, &stat), &self.walk.path, &[]).is_err() {
+            return Ok(Visited::PackFull);
+        }
+        let extra = self.extra(&directory, &stat);
+        Ok(Visited::Directory(directory, stat, extra))
+    }
+
+    /// Packs the entry and records of the first directory whose contents are sent. It has no closing entry, because an
+    /// existing destination may keep its own metadata.
+    fn visit_root(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
+        if self.root_header.is_none() {
+            let extra = self.extra(&directory, &stat);
+            let header = header(EntryKind::Directory, &stat);
+            if pack.append_with(header, (b"", extra.as_bytes()), &[]).is_err() {
+                return Visited::PackFull;
+            }
+            self.root_header = Some(header);
+        }
+        Visited::Directory(directory, stat, ExtraList::default())
+    }
+
+    /// Whether the operator named a block device or a symlink to one. Its content is then sent, whatever the job does
+    /// with devices inside trees.
+    fn is_device_to_read(&self) -> bool {
+        let kind = || {
+            fstatat(self.walk.parent(), self.walk.leaf(), AtFlags::empty()).ok().as_ref().and_then(kind_of)
+        };
+        self.walk.is_named() && kind() == Some(Type::BlockDevice)
+    }
+
+    /// Sends the content of a block device as a regular file.
+    fn visit_device(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        if self.tree.has(TreeOptions::SKIP_UNCHANGED) && !self.tree.has(TreeOptions::CHECKSUM) {
+            let text = "the modification time of a device does not show whether its content has changed: use \
+                --checksum instead of --skip-unchanged";
+            return Err(EntryError::new(Code::Io, &self.walk.path, text));
+        }
+        let file = source_file::open_device(self.walk.parent(), self.walk.leaf())
+            .map_err(|errno| self.walk.problem(errno))?;
+        let stat = source_file::stat_file(&file).map_err(|errno| self.walk.problem(errno))?;
+        if kind_of(&stat) != Some(Type::BlockDevice) {
+            return Err(self.changed());
+        }
+        if stat.st_size == 0 {
+            return Err(EntryError::new(Code::Io, &self.walk.path, "the device is empty, or has no medium"));
+        }
+        self.announce(file, &stat, ExtraList::default(), pack)
+    }
+
+    /// Packs a pipe, socket or device node without opening it.
+    fn visit_special(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        let stat = self.walk.stat()?;
+        let kind = match kind_of(&stat) {
+            Some(Type::Fifo) => NodeKind::Fifo,
+            Some(Type::Socket) => NodeKind::Socket,
+            Some(Type::CharacterDevice) => NodeKind::Character,
+            Some(Type::BlockDevice) => NodeKind::Block,
+            Some(Type::Directory | Type::File | Type::Symlink) | None => return Err(self.special()),
+        };
+        let (wanted, major, minor) = match kind {
+            NodeKind::Fifo | NodeKind::Socket => (TreeOptions::SPECIALS, 0, 0),
+            NodeKind::Character | NodeKind::Block => {
+                // Linux device numbers have 12 and 20 bits (makedev(3)).
+                (TreeOptions::DEVICES, major(stat.st_rdev) as u32, minor(stat.st_rdev) as u32)
+            }
+        };
+        if !self.tree.has(wanted) {
+            return Err(self.special());
+        }
+        let mut extra = ExtraList::default();
+        extra.push(&EntryExtension::Node(Node { kind, major, minor }));
+        self.owners.push(&stat, self.tree, &mut extra);
+        let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Special, &stat) };
+        match pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]) {
+            Ok(()) => Ok(Visited::Packed(0)),
+            Err(_) => Ok(Visited::PackFull),
+        }
+    }
+
+    /// Builds an entry's optional records: owner names and extended attributes.
+    fn extra(&mut self, file: &OwnedFd, stat: &FileStat) -> ExtraList {
+        let mut extra = ExtraList::default();
+        self.owners.push(stat, self.tree, &mut extra);
+        let read = self.attributes.read(file, &self.walk.path, &mut extra);
+        // The file itself is still sent.
+        self.pending_error = read.err().filter(|_| !self.walk.was_offered());
+        extra
+    }
+
+    fn special(&self) -> EntryError {
+        let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices \
+            is given";
+        EntryError { left_out: true, ..EntryError::new(Code::Io, &self.walk.path, text) }
+    }
+}
+
+/// Records the allocated size of a file with holes, so that it stays as sparse at the destination.
+fn push_allocated(file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
+    if let Some(bytes) = allocated(file, stat) {
+        extra.push(&EntryExtension::Allocated(bytes));
+    }
+}
+
+/// Space for a digest record, the content ID records and an allocated-size record.
+const CONTENT_RECORDS_BYTES_MAX: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8;

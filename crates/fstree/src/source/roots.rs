@@ -1,0 +1,190 @@
+//! The sources of a scan: the paths that the operator or a peer specified.
+use super::source_file::{self, FileStamp, NoAtime, SIZELESS};
+use crate::error::EntryError;
+use crate::metadata::{header, kind_of};
+use crate::paths::beneath::{self, Links};
+use crate::paths::export::{Cursor, ExportDirectory};
+use crate::paths::regular::regular_file;
+use crate::paths::temp_name::{Escaped, split};
+use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
+use nix::dir::Type;
+use nix::errno::Errno;
+use nix::sys::stat::fstat;
+use nix::sys::uio::pread;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+/// What a source's path is relative to.
+#[derive(Debug, Clone)]
+pub enum Base {
+    /// The root of the local file system. The path is the operator's, so symlinks in it are followed.
+    Local,
+    /// An export's directory: the path is a peer's, and symlinks on the way are followed only inside the export.
+    Export(Arc<ExportDirectory>),
+    /// The same for a `privileged` export, whose `trusted.*` attributes a peer may read.
+    PrivilegedExport(Arc<ExportDirectory>),
+}
+
+/// One path to send. `/a/b` arrives as `b`, `/a/b/` as the contents of `b`.
+#[derive(Debug, Clone)]
+pub struct Source {
+    /// What `path` starts from.
+    pub base: Base,
+    /// Path of any bytes but NUL.
+    pub path: Vec<u8>,
+}
+
+/// An opened source.
+pub(crate) enum OpenedSource {
+    /// The contents of this directory are sent.
+    Contents(OwnedFd),
+    /// This name in this directory is sent.
+    Entry(OwnedFd, Vec<u8>),
+}
+
+impl Source {
+    /// Opens the source for reading if it is a regular file.
+    #[must_use]
+    pub fn open_if_file(&self) -> Option<OwnedFd> {
+        match self.open() {
+            Ok(OpenedSource::Entry(directory, leaf)) => regular_file(&directory, &leaf),
+            Ok(OpenedSource::Contents(_)) | Err(_) => None,
+        }
+    }
+
+    /// Opens the source's parent directory, or the source itself if its contents are meant.
+    pub(crate) fn open(&self) -> Result<OpenedSource, EntryError> {
+        let (from, links) = match &self.base {
+            Base::Local => (Cursor::new(None), Links::Follow),
+            Base::Export(export) | Base::PrivilegedExport(export) => {
+                (Cursor::new(Some(export)), Links::Refuse)
+            }
+        };
+        let from = from.map_err(|errno| self.problem(errno))?;
+        let Some(components) = beneath::components(&self.path, links) else {
+            return Err(EntryError::new(
+                Code::Forbidden,
+                self.shown(),
+                "a path below an export may not contain `..`",
+            ));
+        };
+        match components.split_last() {
+            Some((leaf, parents)) if !beneath::names_directory(&self.path) => {
+                let parent = from.walk(parents).map_err(|errno| self.problem(errno))?;
+                Ok(OpenedSource::Entry(parent, leaf.to_vec()))
+            }
+            _ => from
+                .walk(&components)
+                .and_then(|directory| beneath::open_directory(directory, b".", Links::Refuse))
+                .map(OpenedSource::Contents)
+                .map_err(|errno| self.problem(errno)),
+        }
+    }
+
+    /// Opens the source as a single regular file for a stream. Returns the file, a header with its size, mode and
+    /// mtime, and the status that must not change while it is read.
+    ///
+    /// # Errors
+    /// The code and message for the requester.
+    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), (Code, String)> {
+        let refuse = |problem: EntryError| (problem.code, problem.text);
+        let not_a_file = || {
+            let text = "is not a regular file: only one file at a time can be written to a stream";
+            refuse(EntryError::new(Code::Forbidden, self.shown(), text))
+        };
+        let (parent, name) = match self.open().map_err(refuse)? {
+            OpenedSource::Entry(parent, name) => (parent, name),
+            OpenedSource::Contents(_) => return Err(not_a_file()),
+        };
+        let failed = |errno| refuse(self.problem(errno));
+        let file = source_file::open(&parent, &name, &mut NoAtime::Allowed).map_err(|errno| match errno {
+            Errno::ELOOP | Errno::ENXIO => not_a_file(),
+            errno => failed(errno),
+        })?;
+        let stat = fstat(&file).map_err(failed)?;
+        if kind_of(&stat) != Some(Type::File) {
+            return Err(not_a_file());
+        }
+        // Read the last byte, or verify that an empty file has none, because the size determines the parts of a stream.
+        let last = pread(&file, &mut [0], (stat.st_size - 1).max(0)).map_err(failed)?;
+        if (last > 0) != (stat.st_size > 0) {
+            return Err(refuse(EntryError::new(Code::Io, self.shown(), SIZELESS)));
+        }
+        let size = u64::try_from(stat.st_size).unwrap_or(0);
+        let header = EntryHeader { size, ..header(EntryKind::StreamEnd, &stat) };
+        Ok((file, header, FileStamp::of(&stat)))
+    }
+
+    /// Whether attributes that only root can read may be sent.
+    pub(crate) fn is_privileged(&self) -> bool {
+        matches!(self.base, Base::Local | Base::PrivilegedExport(_))
+    }
+
+    /// The name under which it arrives; empty if its contents are sent.
+    pub(crate) fn arrives_as(&self) -> &[u8] {
+        if beneath::names_directory(&self.path) { b"" } else { split(&self.path).1 }
+    }
+
+    /// The name that a failure of the whole source is reported under.
+    pub(crate) fn name(&self) -> Vec<u8> {
+        let components = beneath::components(&self.path, Links::Follow).unwrap_or_default();
+        match components.last() {
+            Some(&name) if dwcp_abi::wire::check_name(name).is_ok() => name.to_vec(),
+            _ => b"source".to_vec(),
+        }
+    }
+
+    fn problem(&self, errno: Errno) -> EntryError {
+        tracing::debug!(path = %Escaped(&self.path), %errno, "source cannot be opened");
+        self.refused(errno, "open it to read")
+    }
+
+    /// The error of a system call that tried to `action` the source.
+    pub(crate) fn refused(&self, errno: Errno, action: &str) -> EntryError {
+        let mut problem = EntryError::resolving(errno, action, self.shown());
+        if errno == Errno::ENOENT && self.path.iter().any(|byte| b"*?[".contains(byte)) {
+            problem.text.push_str(NO_PATTERN);
+        }
+        problem
+    }
+
+    /// Its name in messages. A peer's path is relative to an export, and empty for the export itself.
+    #[must_use]
+    pub fn shown(&self) -> &[u8] {
+        if self.path.is_empty() { b"the export" } else { &self.path }
+    }
+}
+
+/// A shell cannot expand a pattern at the peer and passes it on unchanged.
+const NO_PATTERN: &str = "; a source cannot contain wildcards: name its directory and select files with filters, as in \
+    --include '*.tar' --exclude '*' PEER:DIR/";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_names_the_export_if_it_is_requested_as_a_file() {
+        let export = tempfile::tempdir().unwrap();
+        let directory = OwnedFd::from(std::fs::File::open(export.path()).unwrap());
+        let source = Source { base: Base::Export(Arc::new(directory.into())), path: Vec::new() };
+        let (code, text) = source.open_file().unwrap_err();
+        assert_eq!(code, Code::Forbidden);
+        assert!(text.starts_with("the export: is not a regular file"), "{text}");
+    }
+
+    #[test]
+    fn file_with_a_false_size_is_not_streamed_as_empty() {
+        let open = |path: &[u8]| Source { base: Base::Local, path: path.to_vec() }.open_file();
+        let (code, text) = open(b"/proc/version").unwrap_err();
+        assert_eq!(code, Code::Io);
+        assert!(text.starts_with("/proc/version: its reported size does not match its content"), "{text}");
+        let directory = tempfile::tempdir().unwrap();
+        for content in ["", "x"] {
+            let path = directory.path().join("file");
+            std::fs::write(&path, content).unwrap();
+            let (_, header, _) = open(path.as_os_str().as_encoded_bytes()).unwrap();
+            assert_eq!(header.size, content.len() as u64);
+        }
+    }
+}

@@ -1,0 +1,509 @@
+//! The sender's side of a tree transfer: it turns sources into packs of entries, on demand. `walk` yields the next
+//! name, and `visit` adds it to the pack.
+//!
+//! Memory use:
+//! - one path, and one open directory (a descriptor and glibc's 32 KiB buffer) per level, up to [`Limits::depth_max`];
+//! - the final metadata of every directory, about 100 bytes each, up to [`Limits::finals_memory_max`]; the rest spills
+//!   to a file;
+//! - with hard links, files whose names have not all been seen: 69 MB for 1.8 million files, and 64 MiB for their
+//!   names; further names spill to a file;
+//! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
+//! - the paths of up to 16384 hard-linked files that are offered again after the walk.
+use super::offers::Offering;
+use super::pack_entry::Visited;
+use super::roots::Source;
+use super::seen_files::SeenFiles;
+use super::similar::SimilarityIndex;
+use super::source_file::{FoundObject, NoAtime};
+use super::walk::{Item, Walk};
+use crate::digest::DigestKind;
+use crate::error::{EntryError, Failure};
+use crate::filters::Filters;
+use crate::metadata::dir_metadata::DirMetadata;
+use crate::metadata::entry_extensions::ExtraList;
+use crate::metadata::header;
+use crate::metadata::owners::OwnerNames;
+use crate::metadata::xattr::AttributeReader;
+use crate::paths::temp_name::split;
+use dwcp_abi::wire::{
+    Attribute, COMPONENTS_MAX, Code, EXTRA_BYTES_MAX, EntryHeader, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED,
+    NAME_BYTES_MAX, NOTE_NAME, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
+};
+use dwcp_engine::Offers;
+use nix::sys::stat::FileStat;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+/// The limits of a scan.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Largest file that travels inside a pack, in bytes.
+    pub inline_bytes_max: u64,
+    /// Objects after which a pack ends, so that their content can start to flow.
+    pub objects_per_pack_max: usize,
+    /// A pack ends once it offers this many bytes.
+    pub offered_bytes_max: u64,
+    /// The maximum nesting of directories.
+    pub depth_max: usize,
+    /// Bytes of memory for directories' final metadata. The rest spills to a file.
+    pub finals_memory_max: u32,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            inline_bytes_max: 128 << 10,
+            objects_per_pack_max: 32,
+            offered_bytes_max: u64::MAX,
+            depth_max: COMPONENTS_MAX,
+            finals_memory_max: 64 << 20,
+        }
+    }
+}
+
+/// The result of filling one pack.
+#[derive(Debug, Default)]
+pub struct Filled {
+    /// Bytes of the pack.
+    pub length: usize,
+    /// Entries in it.
+    pub entries: u32,
+    /// Bytes of content inside it.
+    pub bytes: u64,
+    /// Large files that it announces. Their content is sent separately.
+    pub objects: Vec<FoundObject>,
+    /// Entries that could not be read. Each is also in the pack, for the receiver.
+    pub failures: Vec<Failure>,
+    /// This is the last pack.
+    pub end: bool,
+    /// The counts of offered files.
+    pub offers: Offers,
+}
+
+/// Fills packs with the entries of a job's sources.
+#[derive(Debug)]
+pub struct Scanner {
+    pub(crate) walk: Walk,
+    pub(crate) limits: Limits,
+    pub(crate) tree: TreeOptions,
+    /// The current item, if it did not fit into the last pack.
+    held: Option<Item>,
+    pub(crate) no_atime: NoAtime,
+    pub(crate) objects: u64,
+    /// Sent files that have further names.
+    pub(crate) seen: SeenFiles,
+    pub(crate) owners: OwnerNames,
+    pub(crate) attributes: AttributeReader,
+    /// An error to report for the current item, although the item is sent.
+    pub(crate) pending_error: Option<EntryError>,
+    /// The current file's new header, if links to it were sent with another mtime.
+    pub(crate) renewed: Option<EntryHeader>,
+    pub(crate) offering: Offering,
+    /// The header of the source directory whose contents are sent, once it has been packed.
+    pub(crate) root_header: Option<EntryHeader>,
+    /// The files sent to this receiver before, for finding similar ones.
+    pub(crate) sent: Option<Box<dyn SimilarityIndex>>,
+    /// The walk is complete.
+    is_walked: bool,
+    /// The file system of the source that is being walked.
+    device: u64,
+    finals: DirMetadata,
+    #[cfg(test)]
+    settle: Option<Settle>,
+}
+
+/// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
+pub const PACK_BYTES_MIN: usize = (16 << 10) + EXTRA_BYTES_MAX;
+
+/// The limit on tracked hard-linked files: the capacity of a hash table with 2²¹ buckets.
+const SEEN_FILES_MAX: usize = 7 << 18;
+/// Memory for the names of these files. Further names spill to a file.
+const SEEN_MEMORY_MAX: usize = 64 << 20;
+
+#[cfg(test)]
+struct Settle(Box<dyn Fn() + Send>);
+
+#[cfg(test)]
+impl std::fmt::Debug for Settle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Settle")
+    }
+}
+
+impl Scanner {
+    /// Creates a scanner that walks `sources` in order and skips what `filters` exclude. It opens nothing yet.
+    #[must_use]
+    pub fn new(sources: Vec<Source>, filters: Filters, limits: Limits) -> Self {
+        Self {
+            attributes: AttributeReader::new(sources.iter().all(Source::is_privileged)),
+            walk: Walk::new(sources, filters),
+            limits,
+            tree: TreeOptions::NONE,
+            held: None,
+            no_atime: NoAtime::Allowed,
+            objects: 0,
+            seen: SeenFiles::new(SEEN_FILES_MAX, SEEN_MEMORY_MAX),
+            owners: OwnerNames::default(),
+            pending_error: None,
+            renewed: None,
+            offering: Offering::default(),
+            root_header: None,
+            sent: None,
+            is_walked: false,
+            device: 0,
+            finals: DirMetadata::new(limits.finals_memory_max),
+            #[cfg(test)]
+            settle: None,
+        }
+    }
+
+    /// Applies a job's options.
+    #[must_use]
+    pub fn with_options(mut self, tree: TreeOptions) -> Self {
+        self.tree = tree;
+        self.attributes.select(tree);
+        self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
+        if tree.has(TreeOptions::CHECKSUM) {
+            // Each file is hashed before it is announced, so small packs keep the first from waiting for the others.
+            // The receiver then hashes its small files while the sender hashes the next ones.
+            self.limits.objects_per_pack_max = 1;
+            self.limits.offered_bytes_max = 16 << 20;
+        }
+        self
+    }
+
+    /// Enables offers if the receiver may already have files, because it skips unchanged ones or this is a retry. A dry
+    /// run sends no content and needs no offers.
+    #[must_use]
+    pub fn at_attempt(mut self, attempt: u32) -> Self {
+        let may_have_files =
+            attempt > 1 || self.tree.has(TreeOptions::SKIP_UNCHANGED) || self.tree.has(TreeOptions::CHECKSUM);
+        self.offering.is_wanted = may_have_files && !self.tree.has(TreeOptions::DRY_RUN);
+        self
+    }
+
+    /// Lets records that exceed their memory limit spill to a file in the state directory.
+    #[must_use]
+    pub fn spilling_to(mut self, state: &Path) -> Self {
+        self.finals.records.spill_to(state);
+        self.seen.names.spill_to(state);
+        self
+    }
+
+    /// The rules that exclude names.
+    #[must_use]
+    pub fn filters(&self) -> &Filters {
+        &self.walk.filters
+    }
+
+    /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
+    pub fn may_offer(&mut self, answers: bool) {
+        self.offering.is_answered = answers;
+    }
+
+    /// On a fast network path, small files are sent whole and signatures are ignored, because a single thread would
+    /// have to compute all deltas.
+    pub fn set_fast_path(&mut self, is_fast: bool) {
+        self.offering.is_fast = is_fast;
+    }
+
+    /// Compares later large files with the files sent to this receiver before, under any name.
+    pub fn compare_with(&mut self, sent: Option<impl SimilarityIndex + 'static>) {
+        self.sent = sent.map(|sent| Box::new(sent) as _);
+    }
+
+    /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
+    pub fn on_offer_reply(&mut self, question: u64, missing: &[u8]) {
+        self.offering.on_reply(question, missing);
+    }
+
+    /// Whether [`Scanner::fill`] has nothing to do until the next reply arrives.
+    #[must_use]
+    pub fn must_wait(&self) -> bool {
+        self.held.is_none() && self.offering.must_wait(self.is_walked)
+    }
+
+    /// Continues the walk until `out` is full, enough objects were found, or the walk ends.
+    ///
+    /// # Panics
+    /// If `out` is smaller than [`PACK_BYTES_MIN`].
+    pub fn fill(&mut self, out: &mut [u8]) -> Filled {
+        assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
+        let mut filled = Filled::default();
+        let (mut pack, repeated) = self.begin(out);
+        while filled.objects.len() < self.limits.objects_per_pack_max
+            && !self.offering.is_full(self.limits.offered_bytes_max)
+        {
+            let Some(mut item) = self.held.take().or_else(|| self.next_item()) else {
+                self.is_walked = true;
+                filled.end = !self.offering.is_open();
+                break;
+            };
+            let mut visited = self.visit(&item, &mut pack);
+            if let Err(problem) = visited {
+                visited = self.fail(&problem, &mut pack, &mut filled);
+                item = Item::Broken(problem);
+            }
+            match visited {
+                Ok(Visited::Packed(bytes)) => filled.bytes += bytes,
+                Ok(Visited::Object(object)) => filled.objects.push(object),
+                Ok(Visited::Directory(directory, stat, extra)) => self.enter(directory, &stat, &extra),
+                Ok(Visited::PackFull) | Err(_) => {
+                    self.held = Some(item);
+                    self.pending_error = None;
+                    break;
+                }
+            }
+            if let Some(problem) = self.pending_error.take() {
+                self.held.get_or_insert(Item::Broken(problem));
+            }
+            if let Some(header) = self.renewed.take() {
+                self.held.get_or_insert(Item::Renewed(header));
+            }
+        }
+        filled.entries = pack.entries() - repeated;
+        filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
+        filled.offers = self.offering.close();
+        if filled.offers != Offers::default() {
+            filled.offers.pack_bytes = filled.length as u64;
+        }
+        filled
+    }
+
+    /// Fills a pack with the final metadata of directories, deepest first. Call this after the last pack of
+    /// [`Scanner::fill`].
+    ///
+    /// # Panics
+    /// If `out` is smaller than [`PACK_BYTES_MIN`].
+    pub fn fill_finals(&mut self, out: &mut [u8]) -> Filled {
+        assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
+        let mut filled = Filled::default();
+        let (mut pack, repeated) = self.begin(out);
+        filled.end = loop {
+            let Some((header, path, extra)) = self.finals.last() else {
+                break self.report_dropped(&mut pack, &mut filled) && self.append_notes(&mut pack);
+            };
+            if pack.append_with(header, (path, extra), &[]).is_err() {
+                break false;
+            }
+            self.finals.pop();
+        };
+        filled.entries = pack.entries() - repeated;
+        filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
+        filled
+    }
+
+    /// Reports the directories whose metadata could not be stored. Returns false if the pack is full.
+    fn report_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
+        let dropped = self.finals.dropped;
+        if dropped == 0 {
+            return true;
+        }
+        let text =
+            format!("mode and time of {dropped} directories are not kept: the state directory is full");
+        self.walk.path.clear();
+        let visited = self.fail(&EntryError::new(Code::Busy, b"tree", &text), pack, filled);
+        let is_reported = !matches!(visited, Ok(Visited::PackFull));
+        if is_reported {
+            self.finals.dropped = 0;
+        }
+        is_reported
+    }
+
+    /// Appends the notes about what the scan left out. False if the pack is full; the next pack then repeats all of
+    /// them, and the receiver drops the duplicates.
+    fn append_notes(&self, pack: &mut PackWriter<'_>) -> bool {
+        let count = self.walk.incomplete;
+        let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
+        let mut append = |note: Option<&str>, mode| {
+            let header = EntryHeader { flags: FLAG_LEFT_OUT, mode, ..EntryHeader::bare(EntryKind::Failed) };
+            note.is_none_or(|note| pack.append(header, NOTE_NAME, note.as_bytes()).is_ok())
+        };
+        append((count > 0).then_some(&incomplete), 0)
+            && append(self.attributes.note(), 0)
+            && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_NOTE_MODE)
+    }
+
+    /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source
+    /// directory's entry, because packs can be reordered and the first to arrive creates the destination. A dry run
+    /// creates nothing and omits the entry.
+    fn begin<'a>(&self, out: &'a mut [u8]) -> (PackWriter<'a>, u32) {
+        let mut pack = PackWriter::new(out);
+        if let Some(root_header) = self.root_header.filter(|_| !self.tree.has(TreeOptions::DRY_RUN)) {
+            // The pack is empty, so this cannot fail.
+            let _appended = pack.append(root_header, b"", &[]);
+        }
+        let repeated = pack.entries();
+        (pack, repeated)
+    }
+
+    /// Requested and repeated offers come first, then the walk, then the offers that were deferred until after the
+    /// walk.
+    fn next_item(&mut self) -> Option<Item> {
+        if let Some(offer) = self.offering.next() {
+            return Some(self.walk.revisit(offer));
+        }
+        let walked = self.walk.next();
+        walked.or_else(|| self.offering.next_late().map(|offer| self.walk.revisit(offer)))
+    }
+
+    /// Descends into an announced directory, unless it is a mount point and the job stays on one file system.
+    fn enter(&mut self, directory: OwnedFd, stat: &FileStat, extra: &ExtraList) {
+        let path = &self.walk.path;
+        if self.walk.depth() == 0 {
+            self.offering.enter(&directory, path.len());
+            self.device = stat.st_dev;
+        }
+        let is_left_out = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
+        // A directory that several sources have gets the metadata of the first.
+        if !path.is_empty() && !self.walk.is_merged {
+            let flags = if is_left_out { FLAG_MOUNTED } else { 0 };
+            let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
+            self.finals.push(&header, path, extra.as_bytes());
+        }
+        if is_left_out {
+            return;
+        }
+        self.held = self.walk.enter(directory).err().map(Item::Broken);
+    }
+
+    /// Reports an entry that cannot be sent to the receiver. If its path is not a valid name, the nearest valid
+    /// ancestor is used.
+    fn fail(
+        &self,
+        problem: &EntryError,
+        pack: &mut PackWriter<'_>,
+        filled: &mut Filled,
+    ) -> Result<Visited, EntryError> {
+        let mut name = self.walk.path.as_slice();
+        while check_name(name).is_err() {
+            name = split(&name[..name.len().min(NAME_BYTES_MAX)]).0;
+            if name.is_empty() {
+                name = b"source";
+            }
+        }
+        let text = problem.text.as_bytes();
+        let text = &text[..text.len().min(TEXT_BYTES_MAX)];
+        let flags = if problem.left_out { FLAG_LEFT_OUT } else { 0 };
+        if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
+            return Ok(Visited::PackFull);
+        }
+        filled.failures.push(problem.clone().of(name, None));
+        Ok(Visited::Packed(0))
+    }
+
+    #[cfg(not(test))]
+    #[expect(clippy::unused_self, reason = "the test's version needs it")]
+    pub(crate) fn settle(&self) {}
+
+    #[cfg(test)]
+    pub(crate) fn settle(&self) {
+        if let Some(Settle(settle)) = &self.settle {
+            settle();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::roots::Base;
+    use dwcp_abi::wire::{Pack, open_pack};
+    use std::fs::{self, File};
+    use std::os::unix::ffi::OsStrExt;
+    use std::os::unix::fs::FileExt;
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::{Duration, SystemTime};
+
+    /// Scans one file of 1000 bytes, and calls `act` each time between the stat and the read.
+    fn scan_while(act: impl Fn(u32, &File) + Send + 'static) -> (Filled, Vec<u8>) {
+        scan_as(TreeOptions::NONE, act)
+    }
+
+    fn scan_as(tree: TreeOptions, act: impl Fn(u32, &File) + Send + 'static) -> (Filled, Vec<u8>) {
+        let space = tempfile::tempdir().unwrap();
+        let path = space.path().join("file");
+        fs::write(&path, [1; 1000]).unwrap();
+        let writer = File::options().write(true).open(&path).unwrap();
+        let source = Source { base: Base::Local, path: path.as_os_str().as_bytes().to_vec() };
+        let mut scanner =
+            Scanner::new(vec![source], Filters::default(), Limits::default()).with_options(tree);
+        let calls = AtomicU32::new(0);
+        scanner.settle = Some(Settle(Box::new(move || act(calls.fetch_add(1, Ordering::Relaxed), &writer))));
+        let mut bytes = vec![0; 256 << 10];
+        let filled = scanner.fill(&mut bytes);
+        bytes.truncate(filled.length);
+        (filled, bytes)
+    }
+
+    #[test]
+    fn a_file_that_changes_once_is_read_again() {
+        for length in [500, 1500] {
+            let (filled, bytes) = scan_while(move |call, file| {
+                if call == 0 {
+                    file.set_len(length).unwrap();
+                }
+            });
+            assert_eq!(filled.bytes, length);
+            let entry = Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap();
+            assert_eq!(entry.content.len() as u64, length);
+        }
+    }
+
+    #[test]
+    fn a_file_that_keeps_changing_is_reported() {
+        let (filled, bytes) = scan_while(|call, file| file.set_len(u64::from(call)).unwrap());
+        assert_eq!((filled.failures.len(), filled.failures[0].code), (1, Code::Changed));
+        assert_eq!(
+            Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap().header.kind,
+            EntryKind::Failed
+        );
+    }
+
+    /// Like a log that is appended to continuously.
+    #[test]
+    fn growing_file_is_sent_at_a_consistent_length() {
+        let (filled, bytes) = scan_while(|call, file| {
+            file.write_all_at(&[2; 100], 1000 + 100 * u64::from(call)).unwrap();
+        });
+        assert_eq!((filled.failures.len(), filled.bytes), (0, 1100));
+        let entry = Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap();
+        assert!(entry.content == [vec![1; 1000], vec![2; 100]].concat());
+        let compared = TreeOptions::DRY_RUN.with(TreeOptions::CHECKSUM, true);
+        let (filled, _) = scan_as(compared, |_, file| file.set_len(2000).unwrap());
+        assert_eq!((filled.failures.len(), filled.entries), (0, 1));
+    }
+
+    #[test]
+    fn links_to_a_reread_file_carry_its_new_mtime() {
+        let space = tempfile::tempdir().unwrap();
+        let path = space.path().join("file");
+        fs::write(&path, [1; 1000]).unwrap();
+        fs::hard_link(&path, space.path().join("other")).unwrap();
+        let writer = File::options().write(true).open(&path).unwrap();
+        let contents = [space.path().as_os_str().as_bytes(), b"/"].concat();
+        let sources = vec![Source { base: Base::Local, path: contents }];
+        let scanner = Scanner::new(sources, Filters::default(), Limits::default());
+        let mut scanner = scanner.with_options(TreeOptions::HARD_LINKS);
+        let calls = AtomicU32::new(0);
+        scanner.settle = Some(Settle(Box::new(move || {
+            if calls.fetch_add(1, Ordering::Relaxed) == 0 {
+                writer.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(5)).unwrap();
+            }
+        })));
+        let mut bytes = vec![0; 256 << 10];
+        let length = scanner.fill(&mut bytes).length;
+        let entries = Pack::new(open_pack(&bytes[..length]).unwrap().1).map(Result::unwrap);
+        let packed: Vec<_> = entries.map(|entry| (entry.header.kind, entry.header.mtime_s)).collect();
+        assert_eq!(packed[1..], [(EntryKind::InlineFile, 5), (EntryKind::HardLink, 5)]);
+    }
+
+    #[test]
+    fn a_file_that_becomes_large_becomes_an_object() {
+        let (filled, _) = scan_while(|_, file| {
+            file.set_len(1 << 20).unwrap();
+            file.write_all_at(b"x", 5).unwrap();
+        });
+        assert_eq!((filled.objects.len(), filled.objects[0].size), (1, 1 << 20));
+    }
+}

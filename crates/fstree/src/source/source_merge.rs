@@ -1,0 +1,129 @@
+//! Finds out whether other sources of a job contain the same path. As in rsync, directories merge, a directory takes
+//! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name; the
+//! answer is looked up in the other sources' directories, so no names are stored.
+use super::roots::{OpenedSource, Source};
+use crate::paths::beneath::{self, Links};
+use crate::paths::regular::is_same;
+use crate::paths::temp_name::split;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstat, fstatat};
+use std::collections::VecDeque;
+use std::os::fd::OwnedFd;
+
+/// The sources of a job.
+#[derive(Debug, Default)]
+pub(crate) struct Sources {
+    all: Vec<Source>,
+    /// The number of sources that were started, including the current one.
+    begun: usize,
+    /// First component of the last queried path; empty if there was no query since the current source started.
+    first: Vec<u8>,
+    /// The other sources that can contain that component. Usually there are none, and nothing is looked up.
+    rivals: Vec<usize>,
+    /// Recently searched directories, the newest first.
+    opened: VecDeque<Opened>,
+    /// File systems that are mounted inside a source are not sent.
+    pub(crate) stays_on_file_systems: bool,
+}
+
+/// An entry that another source has under the same path.
+#[derive(Debug)]
+pub(crate) struct Duplicate {
+    /// Its source precedes the current one.
+    pub(crate) is_earlier: bool,
+    pub(crate) stat: FileStat,
+}
+
+#[derive(Debug)]
+struct Opened {
+    source: usize,
+    /// Relative to the destination.
+    path: Vec<u8>,
+    /// `None` if the directory is missing or unreadable in that source, in which case nothing in it is sent.
+    directory: Option<OwnedFd>,
+}
+
+/// The number of directories that stay open for later queries.
+const OPENED_MAX: usize = 16;
+
+impl Sources {
+    pub(crate) fn new(all: Vec<Source>) -> Self {
+        Self { all, ..Self::default() }
+    }
+
+    /// Starts the next source.
+    pub(crate) fn begin_next(&mut self) -> Option<Source> {
+        let source = self.all.get(self.begun)?.clone();
+        self.begun += 1;
+        self.first.clear();
+        Some(source)
+    }
+
+    /// The source that is being walked.
+    pub(crate) fn current(&self) -> Option<&Source> {
+        self.all[..self.begun].last()
+    }
+
+    /// The entries that the other sources have under a path, in the order of the sources.
+    pub(crate) fn rivals(&mut self, path: &[u8]) -> Vec<Duplicate> {
+        if self.all.len() == 1 {
+            return Vec::new();
+        }
+        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+        if self.first != first {
+            self.first = first.to_vec();
+            let is_rival = |source: &usize| source + 1 != self.begun && may_have(&self.all[*source], first);
+            self.rivals = (0..self.all.len()).filter(is_rival).collect();
+        }
+        let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
+        let lookup = |index: usize| {
+            let source = self.rivals[index];
+            let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+            Some(Duplicate { is_earlier: source < self.begun, stat })
+        };
+        indices.filter_map(lookup).collect()
+    }
+
+    /// Whether `path` refers to this file in one of the sources that were started.
+    pub(crate) fn has(&self, path: &[u8], file: &FileStat) -> bool {
+        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let (parent, leaf) = split(path);
+        let open = |source| open(source, parent, self.stays_on_file_systems);
+        let lookup = |source| fstatat(open(source)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
+        let mut sources = self.all[..self.begun].iter().filter(|source| may_have(source, first));
+        sources.any(|source| lookup(source).is_some_and(|found| is_same(&found, file)))
+    }
+
+    /// The directory of a source that corresponds to a destination path.
+    fn directory(&mut self, source: usize, path: &[u8]) -> Option<&OwnedFd> {
+        let known = self.opened.iter().position(|opened| opened.source == source && opened.path == path);
+        let index = known.unwrap_or_else(|| {
+            let directory = open(&self.all[source], path, self.stays_on_file_systems);
+            self.opened.truncate(OPENED_MAX - 1);
+            self.opened.push_front(Opened { source, path: path.to_vec(), directory });
+            0
+        });
+        self.opened[index].directory.as_ref()
+    }
+}
+
+/// Whether a source can contain a path that starts with this component.
+fn may_have(source: &Source, first: &[u8]) -> bool {
+    let name = source.arrives_as();
+    name.is_empty() || name == first
+}
+
+/// Opens a source's directory if its contents are sent. They are not if the path contains a symlink, or if
+/// `stays_on_file_system` is set and it is on another file system than the top of the source.
+fn open(source: &Source, path: &[u8], stays_on_file_system: bool) -> Option<OwnedFd> {
+    let components = beneath::components(path, Links::Refuse)?;
+    let (from, top) = match source.open().ok()? {
+        OpenedSource::Contents(from) => (from, 0),
+        OpenedSource::Entry(from, _) => (from, components.len().min(1)),
+    };
+    let walk = |components: &[&[u8]]| beneath::walk(&from, components, Links::Refuse).ok();
+    let device = |directory: &OwnedFd| fstat(directory).ok().map(|stat| stat.st_dev);
+    let directory = walk(&components)?;
+    let is_sent = !stays_on_file_system || device(&directory) == device(&walk(&components[..top])?);
+    is_sent.then_some(directory)
+}

@@ -1,0 +1,307 @@
+//! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
+//! names are skipped.
+use super::offers::Offer;
+use super::roots::{Base, OpenedSource, Source};
+use super::seen_files::Linked;
+use super::source_merge::Sources;
+use crate::error::EntryError;
+use crate::filters::Filters;
+use crate::metadata::kind_of;
+use crate::paths::regular::is_same;
+use crate::paths::temp_name::{is_temporary, split};
+use dwcp_abi::wire::{Code, EntryHeader, FLAG_SOLE};
+use nix::dir::{Dir, Type};
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstatat};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+/// The current position in the sources.
+#[derive(Debug)]
+pub(crate) struct Walk {
+    sources: Sources,
+    pub(crate) filters: Filters,
+    /// There is one source, and it is not a directory's contents.
+    one_name: bool,
+    /// The current source was specified by the local operator, not by a peer.
+    is_local: bool,
+    /// The parent directory of the current source, unless the source's contents are sent.
+    top: Option<OwnedFd>,
+    stack: Vec<Frame>,
+    /// Path of the current item, relative to the destination.
+    pub(crate) path: Vec<u8>,
+    /// The current item is a directory that an earlier source also has, so their contents are merged.
+    pub(crate) is_merged: bool,
+    /// The number of skipped temporary files of other transfers.
+    pub(crate) incomplete: u64,
+    /// Set while the walk is suspended to revisit an offered file.
+    again: Option<Again>,
+}
+
+/// A directory that is being read.
+#[derive(Debug)]
+struct Frame {
+    directory: Dir,
+    path_length: usize,
+}
+
+/// The location of an offered file that is being revisited.
+#[derive(Debug)]
+struct Again {
+    parent: Option<OwnedFd>,
+    linked: Option<Linked>,
+    /// The path at which the walk resumes.
+    walked: Vec<u8>,
+}
+
+/// The item at the current path.
+#[derive(Debug)]
+pub(crate) enum Item {
+    /// A name in the current directory, with its type if the directory entry has one.
+    Name(Option<Type>),
+    /// A directory whose contents go directly into the destination.
+    Contents(OwnedFd),
+    /// An entry that cannot be read.
+    Broken(EntryError),
+    /// The header with which the current file was sent, if links to it carry another mtime.
+    Renewed(EntryHeader),
+}
+
+impl Walk {
+    /// Creates a walk over `sources`, in order, that skips what `filters` exclude. It opens nothing yet.
+    pub(crate) fn new(sources: Vec<Source>, filters: Filters) -> Self {
+        Self {
+            one_name: sources.len() == 1,
+            sources: Sources::new(sources),
+            filters,
+            is_local: false,
+            top: None,
+            stack: Vec::new(),
+            path: Vec::new(),
+            is_merged: false,
+            incomplete: 0,
+            again: None,
+        }
+    }
+
+    /// Sets whether file systems mounted inside a source are skipped. Their names then do not conflict with later
+    /// sources.
+    pub(crate) fn stays_on_file_systems(&mut self, stays: bool) {
+        self.sources.stays_on_file_systems = stays;
+    }
+
+    /// Makes an offered file the current item. The walk is suspended until [`Walk::next`].
+    pub(crate) fn revisit(&mut self, offer: Offer) -> Item {
+        let parent = offer.parent();
+        let before = std::mem::replace(&mut self.path, offer.path);
+        let walked = self.again.take().map_or(before, |again| again.walked);
+        let item = match &parent {
+            Ok(_) => Item::Name(Some(Type::File)),
+            Err(errno) => Item::Broken(EntryError::system(*errno, "read it", &self.path)),
+        };
+        self.again = Some(Again { parent: parent.ok(), linked: offer.linked, walked });
+        item
+    }
+
+    /// Advances to the next name that is not excluded.
+    pub(crate) fn next(&mut self) -> Option<Item> {
+        if let Some(again) = self.again.take() {
+            self.path = again.walked;
+        }
+        loop {
+            let item = self.next_found()?;
+            if self.is_excluded(&item) {
+                continue;
+            }
+            // A temporary name that is itself a source is sent, and the receiver refuses it.
+            if matches!(item, Item::Name(_)) && !self.stack.is_empty() && is_temporary(self.leaf()) {
+                self.incomplete += 1;
+            } else if let Some(item) = self.merge(item) {
+                return Some(item);
+            }
+        }
+    }
+
+    /// Decides between the current name and the same path in other sources. An entry that loses is reported, unless it
+    /// is the very same file as the one that wins.
+    fn merge(&mut self, item: Item) -> Option<Item> {
+        self.is_merged = false;
+        if !matches!(item, Item::Name(_)) {
+            return Some(item);
+        }
+        let is_directory = |stat: &FileStat| kind_of(stat) == Some(Type::Directory);
+        let mut rivals = self.sources.rivals(&self.path);
+        rivals.retain(|rival| !self.filters.exclude(&self.path, || is_directory(&rival.stat)));
+        if rivals.is_empty() {
+            return Some(item);
+        }
+        // The visit reports a name that cannot be inspected.
+        let Ok(stat) = self.stat() else { return Some(item) };
+        let left_out = |text| {
+            Some(Item::Broken(EntryError { left_out: true, ..EntryError::new(Code::Io, &self.path, text) }))
+        };
+        let directory = rivals.iter().find(|rival| is_directory(&rival.stat));
+        if !is_directory(&stat) && directory.is_some() {
+            return left_out(TYPE_CONFLICT);
+        }
+        let winner = if is_directory(&stat) { directory } else { rivals.first() };
+        let Some(winner) = winner.filter(|winner| winner.is_earlier) else { return Some(item) };
+        // If the directory is a mount point inside the earlier source, its contents may not have been sent.
+        let is_whole = !(self.sources.stays_on_file_systems && is_directory(&stat));
+        if is_same(&winner.stat, &stat) && is_whole {
+            return None;
+        }
+        if !is_directory(&stat) {
+            return left_out(DUPLICATE_NAME);
+        }
+        self.is_merged = true;
+        Some(item)
+    }
+
+    fn is_excluded(&self, item: &Item) -> bool {
+        match item {
+            Item::Name(kind) => self.filters.exclude(&self.path, || {
+                // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
+                kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
+            }),
+            Item::Contents(_) | Item::Broken(_) | Item::Renewed(_) => false,
+        }
+    }
+
+    /// The next name from the innermost unfinished directory, or else from the next source.
+    fn next_found(&mut self) -> Option<Item> {
+        while let Some(frame) = self.stack.last_mut() {
+            self.path.truncate(frame.path_length);
+            match next_name(&mut frame.directory) {
+                None => {
+                    self.stack.pop();
+                }
+                Some(Ok(entry)) => {
+                    let name = entry.file_name().to_bytes();
+                    if matches!(name, b"." | b"..") {
+                        continue;
+                    }
+                    if !self.path.is_empty() {
+                        self.path.push(b'/');
+                    }
+                    self.path.extend_from_slice(name);
+                    return Some(Item::Name(entry.file_type()));
+                }
+                Some(Err(errno)) => {
+                    self.stack.pop();
+                    return Some(Item::Broken(EntryError::system(errno, "read the directory", &self.path)));
+                }
+            }
+        }
+        let source = self.sources.begin_next()?;
+        Some(self.begin(&source))
+    }
+
+    fn begin(&mut self, source: &Source) -> Item {
+        self.path.clear();
+        self.top = None;
+        self.is_local = matches!(source.base, Base::Local);
+        match source.open() {
+            Ok(OpenedSource::Contents(directory)) => Item::Contents(directory),
+            Ok(OpenedSource::Entry(parent, name)) => {
+                self.path = name;
+                self.top = Some(parent);
+                Item::Name(None)
+            }
+            Err(problem) => {
+                self.path = source.name();
+                Item::Broken(problem)
+            }
+        }
+    }
+
+    /// Descends into the current directory.
+    pub(crate) fn enter(&mut self, directory: OwnedFd) -> Result<(), EntryError> {
+        let directory = Dir::from_fd(directory).map_err(|errno| self.problem(errno))?;
+        self.stack.push(Frame { directory, path_length: self.path.len() });
+        Ok(())
+    }
+
+    /// The number of nested directories that are open.
+    pub(crate) fn depth(&self) -> usize {
+        self.stack.len()
+    }
+
+    /// Whether the current file was offered before.
+    pub(crate) fn was_offered(&self) -> bool {
+        self.again.is_some()
+    }
+
+    /// The current file's identity and mtime when it was offered, if it has other names.
+    pub(crate) fn linked(&self) -> Option<Linked> {
+        self.again.as_ref().and_then(|again| again.linked)
+    }
+
+    /// Whether a sent path still refers to this file.
+    pub(crate) fn leads_to(&self, path: &[u8], file: &FileStat) -> bool {
+        self.sources.has(path, file)
+    }
+
+    /// The directory that holds the current name.
+    pub(crate) fn parent(&self) -> BorrowedFd<'_> {
+        if let Some(parent) = self.again.as_ref().and_then(|again| again.parent.as_ref()) {
+            return parent.as_fd();
+        }
+        match (self.stack.last(), &self.top) {
+            (Some(frame), _) => frame.directory.as_fd(),
+            (None, Some(top)) => top.as_fd(),
+            (None, None) => unreachable!("a name has a frame or a top that holds it"),
+        }
+    }
+
+    /// The current name inside [`Walk::parent`].
+    pub(crate) fn leaf(&self) -> &[u8] {
+        split(&self.path).1
+    }
+
+    /// Whether the current name is itself a source of the local operator.
+    pub(crate) fn is_named(&self) -> bool {
+        self.is_local && self.stack.is_empty()
+    }
+
+    pub(crate) fn sole_flag(&self) -> u8 {
+        if self.one_name && self.stack.is_empty() && self.again.is_none() { FLAG_SOLE } else { 0 }
+    }
+
+    pub(crate) fn stat(&self) -> Result<FileStat, EntryError> {
+        fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW).map_err(|errno| self.problem(errno))
+    }
+
+    /// The type of the current name, for directory entries that have none.
+    pub(crate) fn file_type(&self) -> Result<Option<Type>, EntryError> {
+        self.stat().map(|stat| kind_of(&stat))
+    }
+
+    pub(crate) fn problem(&self, errno: Errno) -> EntryError {
+        let is_source = self.stack.is_empty() && self.again.is_none();
+        if errno == Errno::ENOENT && !is_source {
+            // The source no longer has the entry, so the receiver lacks nothing. The name is not deleted there in this
+            // job.
+            let problem = EntryError::new(Code::Changed, &self.path, "vanished while its directory was read");
+            return EntryError { left_out: true, ..problem };
+        }
+        // For a source, report the full path as it was specified.
+        match self.sources.current().filter(|_| is_source) {
+            Some(source) => source.refused(errno, "read it"),
+            None => EntryError::system(errno, "read it", &self.path),
+        }
+    }
+}
+
+fn next_name(directory: &mut Dir) -> Option<Result<nix::dir::Entry, Errno>> {
+    let mut names = directory.iter();
+    let next = names.next();
+    // Dropping the iterator would rewind the directory.
+    std::mem::forget(names);
+    next
+}
+
+const DUPLICATE_NAME: &str =
+    "left out, because an earlier source has the same name; send it to another directory";
+const TYPE_CONFLICT: &str =
+    "left out, because another source has a directory of the same name; send it to another directory";

@@ -1,0 +1,70 @@
+//! `fsync` and `close` with their results checked. Network and FUSE file systems accept a write into a cache and report
+//! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
+use nix::errno::Errno;
+use nix::unistd::{close, dup, fsync};
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+
+/// Makes a file durable and closes it.
+pub(crate) fn sync_and_close(file: OwnedFd) -> Result<(), Errno> {
+    sync_file(&file)?;
+    close(file)
+}
+
+/// As [`sync_and_close`], for a file that other threads still have open. The kernel flushes a file whenever one of its
+/// descriptors is closed, so closing a duplicate returns the same errors as closing the last one.
+pub(crate) fn sync_shared(file: &OwnedFd) -> Result<(), Errno> {
+    sync_file(file)?;
+    close(dup(file)?)
+}
+
+/// Makes the entries of a directory durable, if its file system can do that.
+pub(crate) fn sync_directory(directory: &OwnedFd) -> Result<(), Errno> {
+    match fsync(directory) {
+        Err(errno) if is_unsupported(errno) => Ok(()),
+        // The process may not read the directory, or the directory has been removed.
+        Err(Errno::EBADF | Errno::EACCES | Errno::ENOENT | Errno::ESTALE) => Ok(()),
+        other => other,
+    }
+}
+
+/// Calls `call` for all items on up to [`THREADS_MAX`] threads, and returns the results in no particular order.
+pub(crate) fn concurrently<T: Send, R: Send>(items: Vec<T>, call: impl Fn(T) -> R + Sync) -> Vec<R> {
+    let threads = items.len().min(THREADS_MAX);
+    let results = Mutex::new(Vec::with_capacity(items.len()));
+    let items = Mutex::new(items.into_iter());
+    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = || {
+        while let Some(item) = next() {
+            let result = call(item);
+            results.lock().unwrap_or_else(PoisonError::into_inner).push(result);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..threads {
+            if let Err(error) = thread::Builder::new().name("fsync".to_owned()).spawn_scoped(scope, work) {
+                tracing::debug!(%error, "cannot start another thread for fsync");
+                break;
+            }
+        }
+        work();
+    });
+    results.into_inner().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A file system without `fsync` is accepted; `close` is then the only check. It rejects every call, whereas the kernel
+/// reports a failed write with the same error number only once.
+fn sync_file(file: &OwnedFd) -> Result<(), Errno> {
+    match fsync(file) {
+        Err(errno) if is_unsupported(errno) && fsync(file) == Err(errno) => Ok(()),
+        other => other,
+    }
+}
+
+fn is_unsupported(errno: Errno) -> bool {
+    matches!(errno, Errno::EINVAL | Errno::EOPNOTSUPP | Errno::ENOSYS)
+}
+
+/// On a network file system each `fsync` waits for at least one round trip, so several overlap.
+const THREADS_MAX: usize = 16;

@@ -1,0 +1,7 @@
+//! File content on disk: holes, free space, flushing, and the resume map of a partial file.
+pub(crate) mod durable;
+pub(crate) mod extents;
+pub(crate) mod flusher;
+pub(crate) mod free_space;
+pub(crate) mod resume_map;
+pub(crate) mod zero_pages;

@@ -1,0 +1,239 @@
+//! Small files are sent as deltas if the receiver has an old version.
+use crate::support::{entries, header, offering_scanner, pack, receiver, receiver_with};
+use dwcp_abi::wire::{Code, EntryHeader, EntryKind, TreeOptions};
+use dwcp_fstree::{Limits, Options, Scanner, TreeError};
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+const TREE: TreeOptions = TreeOptions::SKIP_UNCHANGED;
+
+/// The source, the destination, and the source's path inside the destination.
+fn directories() -> (tempfile::TempDir, PathBuf, PathBuf, PathBuf) {
+    let space = tempfile::tempdir().unwrap();
+    let (from, to) = (space.path().join("from"), space.path().join("to"));
+    let arrived = to.join("from");
+    fs::create_dir(&from).unwrap();
+    fs::create_dir_all(&arrived).unwrap();
+    (space, from, to, arrived)
+}
+
+fn text(length: usize, seed: u32) -> Vec<u8> {
+    let line = |at: u32| format!("{at}: {:x}\n", (at + seed).wrapping_mul(2_654_435_761)).into_bytes();
+    (0..).flat_map(line).take(length).collect()
+}
+
+/// Writes an old version, and a new one with one more line.
+fn write_versions(old: &Path, next: &Path, content: &[u8]) {
+    fs::write(old, content).unwrap();
+    let (front, back) = content.split_at(content.len() / 2);
+    fs::write(next, [front, b"a line that is new\n", back].concat()).unwrap();
+}
+
+/// Sends a tree with each pack twice, and calls `act` after each reply. Returns how many files were offered, sent
+/// whole, and sent as deltas.
+fn send(from: &Path, to: &Path, options: Options, act: impl Fn()) -> Result<[usize; 3], TreeError> {
+    deliver(scanner(from), to, options, act)
+}
+
+fn scanner(from: &Path) -> Scanner {
+    offering_scanner(from, TREE, Limits::default())
+}
+
+fn deliver(
+    mut scanner: Scanner,
+    to: &Path,
+    options: Options,
+    act: impl Fn(),
+) -> Result<[usize; 3], TreeError> {
+    let mut receiver = receiver_with(to, options)?;
+    let (mut kinds, mut space, mut end) = (Vec::new(), vec![0; 512 << 10], false);
+    while !end {
+        assert!(!scanner.must_wait(), "every offer has had a reply");
+        let filled = scanner.fill(&mut space);
+        let pack = &space[..filled.length];
+        kinds.extend(entries(pack).iter().map(|entry| entry.header.kind));
+        let unpacked = receiver.unpack(pack)?;
+        assert!(unpacked.failures.is_empty(), "{:?}", unpacked.failures);
+        assert_eq!(unpacked.bytes, filled.bytes, "a delta counts with the size of its file");
+        assert!(
+            filled.bytes == 0 || filled.offers.pack_bytes == filled.length as u64,
+            "the pack's own size is reported"
+        );
+        assert!(receiver.unpack(pack)?.failures.is_empty());
+        if unpacked.offered.question != 0 {
+            assert!(unpacked.offered.missing.len() < 16_000, "it fits a frame");
+            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
+            act();
+        }
+        end = filled.end;
+    }
+    assert_eq!(receiver.finish()?.failed, 0);
+    let count = |wanted| kinds.iter().filter(|kind| **kind == wanted).count();
+    Ok([EntryKind::Offered, EntryKind::InlineFile, EntryKind::Patched].map(count))
+}
+
+fn with_patches() -> Options {
+    Options { patches: true, ..Options::of(TREE) }
+}
+
+#[track_caller]
+fn assert_arrived(from: &Path, arrived: &Path) {
+    for entry in fs::read_dir(from).unwrap() {
+        let name = entry.unwrap().file_name();
+        assert!(fs::read(from.join(&name)).unwrap() == fs::read(arrived.join(&name)).unwrap(), "{name:?}");
+    }
+}
+
+#[test]
+fn only_files_with_a_similar_old_version_are_patched() {
+    let (_space, from, to, arrived) = directories();
+    write_versions(&arrived.join("changed"), &from.join("changed"), &text(20_000, 1));
+    write_versions(&arrived.join("tiny"), &from.join("tiny"), &text(1000, 2));
+    // Each size is unique, or rename detection would find a candidate.
+    fs::write(from.join("new"), text(21_000, 3)).unwrap();
+    fs::write(from.join("other"), text(22_000, 4)).unwrap();
+    fs::write(arrived.join("other"), vec![7_u8; 30_000]).unwrap();
+    fs::write(from.join("file"), text(23_000, 5)).unwrap();
+    std::os::unix::fs::symlink(from.join("file"), arrived.join("file")).unwrap();
+    assert_eq!(send(&from, &to, with_patches(), || ()).unwrap(), [5, 4, 1]);
+    assert_arrived(&from, &arrived);
+}
+
+#[test]
+fn files_whose_signatures_do_not_fit_are_offered_again() {
+    let (_space, from, to, arrived) = directories();
+    for number in 0..250 {
+        let name = number.to_string();
+        write_versions(&arrived.join(&name), &from.join(&name), &text(10_000, number * 1000));
+    }
+    let [offered, whole, patched] = send(&from, &to, with_patches(), || ()).unwrap();
+    assert!(offered > 300 && offered <= 500, "{offered}");
+    assert_eq!((whole, patched), (0, 250));
+    assert_arrived(&from, &arrived);
+}
+
+/// Writes a file with the mtime of the hand-made headers.
+fn write_dated(path: &Path, content: &[u8]) {
+    fs::write(path, content).unwrap();
+    let time = SystemTime::UNIX_EPOCH + Duration::new(1_000_000_000, 5);
+    File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
+}
+
+/// As after `mv old new`, except that one file has different content with the same size and mtime.
+#[test]
+fn renamed_files_are_copied_if_their_content_matches() {
+    let (_space, from, to, arrived) = directories();
+    let (old, new) = (arrived.join("old"), from.join("new"));
+    [&old, &new].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
+    for number in 0..10 {
+        let (name, length) = (number.to_string(), 300 + number);
+        write_dated(&old.join(&name), &text(length, 1));
+        write_dated(&new.join(&name), &text(length, if number == 7 { 2 } else { 1 }));
+    }
+    assert_eq!(send(&from, &to, with_patches(), || ()).unwrap(), [20, 1, 0]);
+    assert_arrived(&new, &arrived.join("new"));
+}
+
+/// Each file has taken the name of the next, so all names but the last exist with other content.
+#[test]
+fn rotated_files_are_copied_from_their_old_names() {
+    let (_space, from, to, arrived) = directories();
+    for number in 0..5 {
+        let content = text(20_000 + number, number as u32);
+        write_dated(&arrived.join(format!("log.{number}")), &content);
+        write_dated(&from.join(format!("log.{}", number + 1)), &content);
+    }
+    fs::write(from.join("log.0"), text(30_000, 9)).unwrap();
+    assert_eq!(send(&from, &to, with_patches(), || ()).unwrap(), [11, 1, 0]);
+    assert_arrived(&from, &arrived);
+}
+
+#[test]
+fn write_only_peer_learns_nothing_about_other_names() {
+    let (_space, _from, to, arrived) = directories();
+    write_dated(&arrived.join("other"), &text(20_000, 1));
+    assert!(signature_bytes(&to, with_patches()) > 0);
+    assert_eq!(signature_bytes(&to, Options { write_only: true, ..with_patches() }), 0);
+}
+
+#[test]
+fn file_is_resent_whole_if_its_old_version_changes() {
+    let (space, from, to, arrived) = directories();
+    let (theirs, ours) = (text(20_000, 9), arrived.join("file"));
+    write_versions(&ours, &from.join("file"), &text(20_000, 1));
+    write_versions(&arrived.join("other"), &from.join("other"), &text(20_000, 2));
+    let since = changed_after(&arrived.join("other"), &space.path().join("clock"));
+    let error = send(&from, &to, with_patches(), || fs::write(&ours, &theirs).unwrap()).unwrap_err();
+    assert_eq!(error.code(), Code::Again, "{error}");
+    assert!(fs::read(&ours).unwrap() == theirs, "the changed file was not replaced");
+    let options = Options { placed_since: Some(since), ..with_patches() };
+    assert_eq!(send(&from, &to, options, || ()).unwrap(), [2, 1, 1]);
+    assert_arrived(&from, &arrived);
+}
+
+/// A time after this file's ctime, on the file system's clock, which ticks only every few milliseconds.
+fn changed_after(file: &Path, clock: &Path) -> (i64, i64) {
+    let changed = |path: &Path| {
+        let found = fs::metadata(path).unwrap();
+        (found.ctime(), found.ctime_nsec())
+    };
+    loop {
+        fs::write(clock, b"tick").unwrap();
+        if changed(clock) > changed(file) {
+            return changed(clock);
+        }
+    }
+}
+
+#[test]
+fn on_a_fast_path_all_files_are_sent_whole() {
+    let (_space, from, to, arrived) = directories();
+    write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
+    let mut scanner = scanner(&from);
+    scanner.set_fast_path(true);
+    assert_eq!(deliver(scanner, &to, with_patches(), || ()).unwrap(), [1, 1, 0]);
+    assert_arrived(&from, &arrived);
+}
+
+/// A sender could offer files that it does not have, to learn what the receiver has.
+#[test]
+fn no_signatures_for_tiny_files_or_without_comparison() {
+    let (_space, from, to, arrived) = directories();
+    for length in [3, 2000] {
+        fs::write(arrived.join("file"), text(length, 1)).unwrap();
+        assert_eq!(signature_bytes(&to, with_patches()), 0, "of {length} bytes");
+    }
+    write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
+    assert!(signature_bytes(&to, with_patches()) > 100);
+    assert_eq!(signature_bytes(&to, Options { patches: true, ..Options::default() }), 0);
+    assert_eq!(send(&from, &to, Options { patches: true, ..Options::default() }, || ()).unwrap(), [1, 1, 0]);
+}
+
+/// The number of signature bytes in the reply to an offer.
+fn signature_bytes(to: &Path, options: Options) -> usize {
+    let offered = EntryHeader { object: 1, size: 20_000, ..header(EntryKind::Offered) };
+    let offer = pack(&[(offered, b"from/file", b"")]);
+    let missing = receiver_with(to, options).unwrap().unpack(&offer).unwrap().offered.missing;
+    assert_eq!(missing[0], 1, "it is wanted");
+    missing.len() - 1
+}
+
+/// A delta would let it test guesses about a file's content.
+#[test]
+fn write_only_peer_gets_no_signatures_and_cannot_guess() {
+    let (_space, from, to, arrived) = directories();
+    write_versions(&arrived.join("file"), &from.join("file"), &text(20_000, 1));
+    let options = Options { write_only: true, ..with_patches() };
+    assert_eq!(send(&from, &to, options, || ()).unwrap(), [1, 1, 0]);
+    let content = text(20_000, 1);
+    let sums = dwcp_hde::block_sums(&content, 1 << 50);
+    let guess = dwcp_hde::make_patch(&content, 1 << 50, (content.len() as u32, &sums)).unwrap();
+    for existing in [&content[..], b"another"] {
+        fs::write(to.join("pin"), existing).unwrap();
+        let guess = pack(&[(header(EntryKind::Patched), b"pin", &guess)]);
+        let unpacked = receiver(to.join("")).unpack(&guess).unwrap();
+        assert_eq!(unpacked.failures[0].code, Code::Protocol);
+    }
+}

@@ -1,0 +1,197 @@
+//! The scanner on trees that are partly or entirely unreadable.
+use crate::filtering::list;
+use crate::support::{drain, entries, scan, source};
+use dwcp_abi::wire::{Code, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED, TreeOptions};
+use dwcp_fstree::{Filters, Limits, Scanner, verify_unchanged};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+
+#[test]
+fn special_files_are_reported_and_not_opened() {
+    let space = tempfile::tempdir().unwrap();
+    let fifo = space.path().join("fifo");
+    nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let _socket = std::os::unix::net::UnixListener::bind(space.path().join("socket")).unwrap();
+    fs::write(space.path().join(".dwcp.0000000000000001.3.part"), "incomplete").unwrap();
+    let contents = space.path().join("");
+    let (packs, _) = scan(source(contents), Limits::default());
+    let failed: Vec<_> = entries(&packs[0].0)
+        .into_iter()
+        .filter(|entry| entry.header.kind != EntryKind::Directory)
+        .map(|entry| (entry.header.kind, entry.name.to_vec()))
+        .collect();
+    assert_eq!(failed.len(), 2);
+    assert!(failed.iter().all(|(kind, _)| *kind == EntryKind::Failed));
+    for failure in &packs[0].1.failures {
+        assert!(failure.text.contains("not a regular file, directory or symbolic link"), "{}", failure.text);
+    }
+    let (packs, _) = scan(source(fifo), Limits::default());
+    assert_eq!(packs[0].1.failures.len(), 1);
+    let (packs, _) = scan(source("/dev/null"), Limits::default());
+    assert_eq!(packs[0].1.failures.len(), 1);
+}
+
+#[test]
+fn missing_source_is_named_in_the_error() {
+    for (path, prefix) in [
+        ("/no/such/place", "/no/such/place: cannot open it to read: "),
+        ("/proc/place", "/proc/place: cannot read it: "),
+    ] {
+        let (packs, _) = scan(source(path), Limits::default());
+        let failure = &packs[0].1.failures[0];
+        assert_eq!((failure.path.as_slice(), failure.code), (&b"place"[..], Code::NotFound));
+        assert!(failure.text.starts_with(prefix), "{}", failure.text);
+        assert!(!failure.text.contains("wildcards"), "{}", failure.text);
+    }
+}
+
+#[test]
+fn wildcard_source_gets_a_hint_about_filters() {
+    for path in ["/no/such/*", "/proc/*.tar", "/proc/[a-z]?"] {
+        let (packs, _) = scan(source(path), Limits::default());
+        let failure = &packs[0].1.failures[0];
+        assert!(failure.text.contains("--include '*.tar' --exclude '*'"), "{}", failure.text);
+    }
+}
+
+#[test]
+fn proc_file_gets_a_hint_to_send_it_as_a_stream() {
+    let (packs, _) = scan(source("/proc/version"), Limits::default());
+    let failure = &packs[0].1.failures[0];
+    assert_eq!((failure.path.as_slice(), failure.code), (&b"version"[..], Code::Io));
+    assert!(failure.text.contains("`dwcp send - PEER:PATH < FILE`"), "{}", failure.text);
+}
+
+#[test]
+fn files_that_vanish_during_the_walk_are_reported() {
+    let space = tempfile::tempdir().unwrap();
+    for number in 0..20 {
+        fs::write(space.path().join(format!("{number}")), vec![1; 10 << 10]).unwrap();
+    }
+    let mut scanner = Scanner::new(source(space.path()), Filters::default(), Limits::default());
+    let mut bytes = vec![0; 96 << 10];
+    let first = scanner.fill(&mut bytes);
+    assert!(first.failures.is_empty() && !first.end);
+    let sent = first.entries - 1;
+    for entry in fs::read_dir(space.path()).unwrap() {
+        fs::remove_file(entry.unwrap().path()).unwrap();
+    }
+    let rest = scanner.fill(&mut bytes);
+    assert!(rest.end);
+    // They include the name that did not fit into the first pack.
+    assert_eq!(rest.failures.len() as u32, 20 - sent);
+    assert!(rest.failures.iter().all(|failure| failure.code == Code::Changed));
+    // Vanished files do not prevent deletion at the receiver.
+    let packed = entries(&bytes[..rest.length]);
+    assert!(packed.iter().all(|entry| entry.header.flags & FLAG_LEFT_OUT != 0));
+}
+
+/// As in rsync, a mount point is sent as an empty directory unless it is also a source.
+#[test]
+fn one_file_system_skips_the_contents_of_mounts() {
+    let device = |path: &str| fs::metadata(path).map(|found| found.dev()).ok();
+    let Ok(mounted) = tempfile::tempdir_in("/dev/shm") else { return println!("skipped: no /dev/shm") };
+    if device("/dev") == device("/dev/shm") {
+        return println!("skipped: nothing is mounted in /dev");
+    }
+    fs::write(mounted.path().join("file"), "x").unwrap();
+    let name = mounted.path().file_name().unwrap().to_str().unwrap();
+    let rules = list(&["+ /shm", &format!("+ /shm/{name}"), "- /shm/*", "- /*"]);
+    for (sources, inside) in [(&["/dev/"][..], false), (&["/dev/", "/dev/shm"][..], true)] {
+        let sources = sources.iter().flat_map(source).collect();
+        let scanner = Scanner::new(sources, Filters::parse(&rules).unwrap(), Limits::default());
+        let (packs, finals) = drain(scanner.with_options(TreeOptions::ONE_FILE_SYSTEM));
+        let packed: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
+        let has = |name: &str| packed.iter().any(|entry| entry.name == name.as_bytes());
+        assert_eq!((has("shm"), has(&format!("shm/{name}/file"))), (true, inside));
+        let closing = entries(&finals[0]).into_iter().find(|entry| entry.name == b"shm").unwrap();
+        assert_eq!(closing.header.flags & FLAG_MOUNTED, FLAG_MOUNTED);
+    }
+}
+
+#[test]
+fn packs_end_at_their_bounds() {
+    let space = tempfile::tempdir().unwrap();
+    for number in 0..50 {
+        fs::write(space.path().join(format!("{number}")), vec![1; 2000]).unwrap();
+    }
+    let limits = Limits { inline_bytes_max: 1999, objects_per_pack_max: 8, ..Limits::default() };
+    let (packs, _) = scan(source(space.path()), limits);
+    let objects: Vec<_> = packs.iter().map(|(_, filled)| filled.objects.len()).collect();
+    assert_eq!(objects, [8, 8, 8, 8, 8, 8, 2]);
+    let numbers: Vec<_> =
+        packs.iter().flat_map(|(_, filled)| filled.objects.iter().map(|found| found.object)).collect();
+    assert_eq!(numbers, (1..=50).collect::<Vec<_>>());
+
+    let limits = Limits { depth_max: 3, ..Limits::default() };
+    fs::create_dir_all(space.path().join("a/b/c/d")).unwrap();
+    let (packs, _) = scan(source(space.path()), limits);
+    let failures: Vec<_> = packs.iter().flat_map(|(_, filled)| &filled.failures).collect();
+    assert_eq!(failures.len(), 1);
+    assert!(failures[0].path.ends_with(b"/a/b/c"));
+}
+
+#[test]
+fn a_file_that_does_not_fit_a_small_pack_becomes_an_object() {
+    let space = tempfile::tempdir().unwrap();
+    fs::write(space.path().join("file"), vec![1; 120 << 10]).unwrap();
+    let mut scanner = Scanner::new(source(space.path().join("file")), Filters::default(), Limits::default());
+    let filled = scanner.fill(&mut vec![0; 96 << 10]);
+    assert_eq!((filled.objects.len(), filled.objects[0].size), (1, 120 << 10));
+}
+
+#[test]
+fn changes_of_an_object_are_noticed() {
+    let space = tempfile::tempdir().unwrap();
+    let path = space.path().join("large");
+    fs::write(&path, vec![1; 300 << 10]).unwrap();
+    let (packs, _) = scan(source(&path), Limits::default());
+    let found = &packs[0].1.objects[0];
+    assert!(verify_unchanged(&found.file, &found.fingerprint));
+    let writer = File::options().write(true).open(&path).unwrap();
+    writer.set_len(5).unwrap();
+    writer.write_all_at(&vec![2; 300 << 10], 0).unwrap();
+    assert!(!verify_unchanged(&found.file, &found.fingerprint));
+}
+
+#[test]
+fn directories_beyond_the_bound_are_reported() {
+    let space = tempfile::tempdir().unwrap();
+    for number in 0..10 {
+        fs::create_dir(space.path().join(format!("{number}"))).unwrap();
+    }
+    let limits = Limits { finals_memory_max: 200, ..Limits::default() };
+    let mut scanner = Scanner::new(source(space.path()), Filters::default(), limits);
+    let mut bytes = vec![0; 96 << 10];
+    assert!(scanner.fill(&mut bytes).end);
+    let finals = scanner.fill_finals(&mut bytes);
+    assert_eq!(finals.failures.len(), 1);
+    assert!(finals.failures[0].text.contains("are not kept"), "{}", finals.failures[0].text);
+}
+
+#[test]
+fn links_are_sent_as_they_are() {
+    let space = tempfile::tempdir().unwrap();
+    symlink("../../x", space.path().join("link")).unwrap();
+    let (packs, _) = scan(source(space.path().join("link")), Limits::default());
+    let entry = entries(&packs[0].0)[0];
+    assert_eq!(
+        (entry.header.kind, entry.name, entry.content),
+        (EntryKind::Symlink, &b"link"[..], &b"../../x"[..])
+    );
+}
+
+#[test]
+fn unreadable_files_are_reported_and_the_rest_is_sent() {
+    if crate::as_nobody::ran_as_nobody("scanning::unreadable_files_are_reported_and_the_rest_is_sent") {
+        return;
+    }
+    let space = tempfile::tempdir().unwrap();
+    fs::write(space.path().join("secret"), "x").unwrap();
+    fs::write(space.path().join("open"), "x").unwrap();
+    fs::set_permissions(space.path().join("secret"), Permissions::from_mode(0o000)).unwrap();
+    let (packs, _) = scan(source(space.path()), Limits::default());
+    assert_eq!(packs[0].1.failures.len(), 1);
+    assert_eq!(packs[0].1.failures[0].code, Code::Forbidden);
+    assert_eq!(packs[0].1.entries, 3);
+}
