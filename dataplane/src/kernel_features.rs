@@ -12,6 +12,7 @@ use dwcp_sys::ipc::{Link, NodeRegion};
 use dwcp_sys::proactor::{Backend, Features};
 
 use crate::bpf::{Interfaces, Loading, Options, Policy, Programs, Report, Unavailable};
+use crate::rdma::NO_CONFIG;
 
 /// A worker's start-up report.
 #[derive(Debug)]
@@ -278,8 +279,6 @@ fn pins(node: &str) -> (PathBuf, String) {
     (root.unwrap_or_else(|| PathBuf::from(PINS_ROOTS[1])), node.to_owned())
 }
 
-/// The reason shown for a feature until the first configuration arrives.
-pub(crate) const NO_CONFIG: &str = "no configuration received yet";
 const OFF: &str = "ebpf.enabled is false";
 const LOADING: &str = "the kernel is still verifying the programs";
 /// Interval for reading flows and program state. Each reading costs one or two system calls per flow.

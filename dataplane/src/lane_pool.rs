@@ -1,9 +1,10 @@
 //! Tracks how many lanes each peer has and needs, and when to redial. Workers report their demand and get back the
 //! number of lanes to dial. The caller supplies the time.
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::connector::PeerName;
+use crate::backoff::{Backoff, DIAL_DELAYS};
+use crate::peer::PeerName;
 
 /// Lanes of all peers.
 #[derive(Debug, Default)]
@@ -25,38 +26,6 @@ struct PeerLanes {
     /// While this is active, the peer accepts no more lanes.
     full: Backoff,
 }
-
-/// Exponential backoff. The delay doubles each time that the failure recurs soon.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff {
-    until: Option<Instant>,
-    length: Duration,
-}
-
-impl Backoff {
-    /// Records a failure. Failures during the delay are ignored.
-    pub(crate) fn begin(&mut self, now: Instant) {
-        if self.is_active(now) {
-            return;
-        }
-        let is_again = self.until.is_some_and(|until| now.saturating_duration_since(until) < BACKOFF_MAX);
-        self.length = if is_again { (self.length * 2).min(BACKOFF_MAX) } else { BACKOFF_MIN };
-        self.until = Some(now + self.length);
-    }
-
-    /// Ends the delay early. If the failure recurs soon, the next delay still doubles.
-    pub(crate) fn end(&mut self, now: Instant) {
-        self.until = self.until.map(|until| until.min(now));
-    }
-
-    pub(crate) fn is_active(&self, now: Instant) -> bool {
-        self.until.is_some_and(|until| now < until)
-    }
-}
-
-/// Initial delay after a failed dial or a short-lived lane. It doubles up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
 impl LanePool {
     /// Records the total number of lanes that a worker wants to a peer. Returns how many to dial now.
@@ -104,7 +73,7 @@ impl LanePool {
     pub fn failed(&mut self, peer: &PeerName, now: Instant) {
         let state = self.peers.entry(peer.clone()).or_default();
         state.dialling = state.dialling.saturating_sub(1);
-        let pause = BACKOFF_MIN.saturating_mul(1 << state.failures.min(8)).min(BACKOFF_MAX);
+        let pause = DIAL_DELAYS.nth(state.failures);
         state.failures = state.failures.saturating_add(1);
         state.not_before = Some(now + pause);
         state.redial = Backoff::default();
@@ -122,7 +91,7 @@ impl LanePool {
     }
 
     /// Records that the peer or a local worker closed a new lane immediately, because it is at its lane limit. Further
-    /// lanes are tried with exponential backoff, which resets after `BACKOFF_MAX` without a refusal. Returns whether
+    /// lanes are tried with exponential backoff, which resets after `DIAL_DELAYS.max` without a refusal. Returns whether
     /// this starts a new delay.
     pub fn refused(&mut self, peer: &PeerName, now: Instant) -> bool {
         let full = &mut self.peers.entry(peer.clone()).or_default().full;
@@ -190,11 +159,11 @@ mod tests {
         pool.dialled(&peer);
         pool.failed(&peer, start);
         assert_eq!(pool.want(&peer, 0, 6, start), 0, "the backoff is still active");
-        assert_eq!(pool.want(&peer, 0, 6, start + BACKOFF_MIN), 1, "one lane probes");
+        assert_eq!(pool.want(&peer, 0, 6, start + DIAL_DELAYS.min), 1, "one lane probes");
         pool.dialled(&peer);
-        assert_eq!(pool.want(&peer, 0, 6, start + BACKOFF_MIN), 0, "four are still being dialled");
+        assert_eq!(pool.want(&peer, 0, 6, start + DIAL_DELAYS.min), 0, "four are still being dialled");
         pool.down(&peer);
-        assert_eq!(pool.want(&peer, 0, 6, start + BACKOFF_MIN), 1);
+        assert_eq!(pool.want(&peer, 0, 6, start + DIAL_DELAYS.min), 1);
         assert_eq!(pool.lanes(&peer), (1, 6));
     }
 
@@ -207,7 +176,7 @@ mod tests {
         pool.failed(&peer, start);
         assert!(pool.is_failing(&peer));
         assert_eq!(pool.maintain(&peer, 1, start), 0, "the backoff is still active");
-        assert_eq!(pool.maintain(&peer, 1, start + BACKOFF_MIN), 1);
+        assert_eq!(pool.maintain(&peer, 1, start + DIAL_DELAYS.min), 1);
         pool.dialled(&peer);
         assert!(!pool.is_failing(&peer));
         assert_eq!(pool.maintain(&peer, 1, start), 0);
@@ -216,7 +185,7 @@ mod tests {
             (0..more).for_each(|_| pool.dialled(&peer));
         }
         (0..5).for_each(|_| pool.down(&peer));
-        assert_eq!(pool.maintain(&peer, 1, start + BACKOFF_MAX), 1);
+        assert_eq!(pool.maintain(&peer, 1, start + DIAL_DELAYS.max), 1);
     }
 
     #[test]
@@ -227,14 +196,14 @@ mod tests {
             assert_eq!(pool.maintain(&peer, 1, now), 1);
             pool.dialled(&peer);
             pool.down(&peer);
-            assert_eq!(pool.maintain(&peer, 1, now + BACKOFF_MIN * times / 2), 0, "{times}");
-            now += BACKOFF_MIN * times;
+            assert_eq!(pool.maintain(&peer, 1, now + DIAL_DELAYS.min * times / 2), 0, "{times}");
+            now += DIAL_DELAYS.min * times;
         }
-        now += BACKOFF_MAX;
+        now += DIAL_DELAYS.max;
         assert_eq!(pool.maintain(&peer, 1, now), 1);
         pool.dialled(&peer);
         pool.down(&peer);
-        assert_eq!(pool.maintain(&peer, 1, now + BACKOFF_MIN), 1, "the previous lane was long-lived");
+        assert_eq!(pool.maintain(&peer, 1, now + DIAL_DELAYS.min), 1, "the previous lane was long-lived");
     }
 
     #[test]
@@ -253,8 +222,8 @@ mod tests {
         for times in [1, 2, 4, 8, 16, 32, 32] {
             assert_eq!(pool.want(&peer, 0, 4, now), 3);
             refuse(&mut pool, 3, now);
-            assert_eq!(pool.want(&peer, 0, 4, now + BACKOFF_MIN * times / 2), 0, "{times}");
-            now += BACKOFF_MIN * times;
+            assert_eq!(pool.want(&peer, 0, 4, now + DIAL_DELAYS.min * times / 2), 0, "{times}");
+            now += DIAL_DELAYS.min * times;
         }
         // The first lane is exempt from the backoff.
         assert_eq!(pool.want(&peer, 0, 4, now), 3);
@@ -263,11 +232,11 @@ mod tests {
         assert_eq!(pool.want(&peer, 0, 4, now), 1);
         pool.dialled(&peer);
         // The peer accepts lanes again, and is full again much later.
-        now += BACKOFF_MAX;
+        now += DIAL_DELAYS.max;
         assert_eq!(pool.want(&peer, 0, 4, now), 3);
-        now += BACKOFF_MAX;
+        now += DIAL_DELAYS.max;
         refuse(&mut pool, 3, now);
-        assert_eq!(pool.want(&peer, 0, 4, now + BACKOFF_MIN), 3);
+        assert_eq!(pool.want(&peer, 0, 4, now + DIAL_DELAYS.min), 3);
     }
 
     #[test]
@@ -288,8 +257,8 @@ mod tests {
         assert_eq!(pool.want(&peer, 0, 4, now), 2);
         pool.dialled(&peer);
         refuse(&mut pool);
-        assert_eq!(pool.want(&peer, 0, 4, now + BACKOFF_MIN), 0, "it was full before");
-        assert_eq!(pool.want(&peer, 0, 4, now + BACKOFF_MIN * 2), 1);
+        assert_eq!(pool.want(&peer, 0, 4, now + DIAL_DELAYS.min), 0, "it was full before");
+        assert_eq!(pool.want(&peer, 0, 4, now + DIAL_DELAYS.min * 2), 1);
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! - [`ways`]: selects the receive mode.
 //! - [`steady`]: a clock for expiry that tolerates wall-clock jumps.
 //! - [`node`]: the state that threads share. [`logging`] sets up their log.
+mod backoff;
 pub mod bpf;
 pub mod connector;
 pub mod file_table;
@@ -24,6 +25,7 @@ pub mod logging;
 mod open_file;
 pub mod pacing;
 pub mod pack_table;
+pub mod peer;
 pub mod pipes;
 pub mod rdma;
 pub mod recv_mode;

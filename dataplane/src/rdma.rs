@@ -9,7 +9,8 @@ use dwcp_abi::wire::rdma::PairEnd;
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Device, PathOptions, PortRequest, Prepared, RdmaError, SharedReceives};
 
-use crate::connector::PeerName;
+use crate::backoff::Delays;
+use crate::peer::PeerName;
 
 /// The RDMA configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -62,7 +63,7 @@ struct State {
 
 impl Default for Rdma {
     fn default() -> Self {
-        let config = RdmaConfig::disabled(crate::kernel_features::NO_CONFIG);
+        let config = RdmaConfig::disabled(NO_CONFIG);
         Self(Mutex::new(State {
             config,
             devices: Vec::new(),
@@ -211,9 +212,8 @@ struct Failed {
     pause: Duration,
 }
 
-/// Initial delay after a failure. It doubles up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_secs(5);
-const BACKOFF_MAX: Duration = Duration::from_secs(600);
+/// The delays after failures.
+const DELAYS: Delays = Delays { min: Duration::from_secs(5), max: Duration::from_secs(600) };
 
 impl PeerBackoff {
     fn allows(&self, peer: &PeerName, now: Instant) -> bool {
@@ -229,7 +229,7 @@ impl PeerBackoff {
         if !self.allows(peer, now) {
             return None;
         }
-        let pause = self.peers.get(peer).map_or(BACKOFF_MIN, |failed| (failed.pause * 2).min(BACKOFF_MAX));
+        let pause = DELAYS.after(self.peers.get(peer).map(|failed| failed.pause));
         self.peers.insert(peer.clone(), Failed { until: now + pause, pause });
         Some(pause)
     }
@@ -238,6 +238,9 @@ impl PeerBackoff {
         self.peers.remove(peer);
     }
 }
+
+/// The reason shown for a feature until the first configuration arrives.
+pub(crate) const NO_CONFIG: &str = "no configuration received yet";
 
 #[cfg(test)]
 mod tests {
@@ -248,26 +251,26 @@ mod tests {
         let (mut backoff, start) = (PeerBackoff::default(), Instant::now());
         let (peer, other) = (PeerName::from("b"), PeerName::from("c"));
         assert!(backoff.allows(&peer, start));
-        assert_eq!(backoff.record_failure(&peer, start), Some(BACKOFF_MIN));
+        assert_eq!(backoff.record_failure(&peer, start), Some(DELAYS.min));
         assert_eq!(backoff.record_failure(&peer, start), None, "its other lanes broke with it");
         assert!(!backoff.allows(&peer, start) && backoff.allows(&other, start));
-        let again = start + BACKOFF_MIN;
+        let again = start + DELAYS.min;
         assert!(backoff.allows(&peer, again));
         assert!(
             backoff.is_retry_due(&peer, again)
                 && !backoff.is_retry_due(&peer, start)
                 && !backoff.is_retry_due(&other, again)
         );
-        assert_eq!(backoff.record_failure(&peer, again), Some(BACKOFF_MIN * 2));
+        assert_eq!(backoff.record_failure(&peer, again), Some(DELAYS.min * 2));
         let mut now = again;
         for _ in 0..20 {
-            now += BACKOFF_MAX;
+            now += DELAYS.max;
             backoff.record_failure(&peer, now);
         }
-        assert!(!backoff.allows(&peer, now) && backoff.allows(&peer, now + BACKOFF_MAX));
+        assert!(!backoff.allows(&peer, now) && backoff.allows(&peer, now + DELAYS.max));
         backoff.record_success(&peer);
         assert!(backoff.allows(&peer, now));
-        assert_eq!(backoff.record_failure(&peer, now), Some(BACKOFF_MIN));
+        assert_eq!(backoff.record_failure(&peer, now), Some(DELAYS.min));
     }
 
     #[test]

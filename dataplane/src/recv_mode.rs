@@ -106,7 +106,7 @@ const DELAYS: [Duration; 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::FirstSeen;
+    use crate::shared::FirstSeen;
 
     #[test]
     fn a_cached_mode_is_loaded_from_the_shared_state_directory() {

@@ -10,11 +10,13 @@ use dwcp_engine::{PathConfig, PathMode};
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
-use crate::connector::PeerName;
 use crate::identity::Fingerprint;
-use crate::jobs::Refusal;
 use crate::pacing::PathLimits;
+use crate::peer::PeerName;
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
+
+/// An error code with a human-readable message.
+pub type Refusal = (Code, String);
 
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]

@@ -1,5 +1,12 @@
 //! State shared by the dataplane's threads: the runtime configuration, open files, receiving trees and each worker's
 //! inbox. Nothing here is accessed per chunk; a worker reads the file table once per file.
+mod first_seen;
+mod job_messages;
+mod receive_trees;
+mod stream_resume;
+mod tunnel_channel;
+mod tunnel_report;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,14 +22,14 @@ use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
 
 use crate::clock_guard::SteadyClock;
-use crate::connector::{LaneReady, PeerName};
+use crate::connector::LaneReady;
 use crate::file_table::FileTable;
 use crate::identity::Fingerprint;
-use crate::jobs::{FirstSeen, ReceiveTrees, Streamers, TreeReply};
 use crate::lane_pool::LanePool;
 use crate::listeners::Listeners;
 use crate::pacing::Paths;
 use crate::pack_table::PackTable;
+use crate::peer::PeerName;
 use crate::pipes::Streams;
 use crate::rdma::Rdma;
 use crate::runtime_config::RuntimeConfig;
@@ -30,6 +37,15 @@ use crate::stalls::Stalls;
 use dwcp_baselines::dictionaries::Dictionaries;
 use dwcp_baselines::{HashCache, PruneResult, ReceivedCatalog, SenderCache};
 use dwcp_fstree::Flusher;
+
+pub use first_seen::FirstSeen;
+pub use job_messages::{ArrivedPack, ReceiveCommand, ScanCommand, TreeReply};
+pub use receive_trees::{ReceiveTrees, Taken};
+pub(crate) use stream_resume::Attempt;
+pub use stream_resume::Streamers;
+pub use tunnel_channel::{TunnelInbox, TunnelMessage, Tunnels};
+pub use tunnel_report::TunnelReport;
+pub(crate) use tunnel_report::{ListenerReport, ListenerStats, PeerReport};
 
 /// One per process.
 pub struct SharedState {
@@ -66,7 +82,7 @@ pub struct SharedState {
     /// The wanted and established lanes of each peer.
     pub lane_pool: Mutex<LanePool>,
     /// The handle of the tunnel thread, once it has started.
-    pub tunnels: OnceLock<crate::tunnel::Tunnels>,
+    pub tunnels: OnceLock<Tunnels>,
     /// The pacing state of each peer.
     pub paths: Mutex<Paths>,
     /// Whether lanes go over RDMA.
@@ -110,7 +126,7 @@ pub enum Inbox {
     /// A response about stored baselines. Forwarded to control.
     Baselines { token: u64, answer: Box<PruneResult> },
     /// Tunnel statistics. Forwarded to control.
-    Tunnels(Box<crate::tunnel::Report>),
+    Tunnels(Box<TunnelReport>),
     /// A job has finished: close the files that were removed from the table.
     CloseFiles,
     /// Finish the current work and exit.

@@ -10,6 +10,7 @@ use nix::errno::Errno;
 
 use super::config::SocketOptions;
 use super::socket;
+use crate::backoff::Delays;
 use crate::listeners::Listeners;
 
 /// One listening address.
@@ -66,7 +67,7 @@ impl Acceptor {
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => AcceptResult::WouldBlock,
             Err(error) if is_resource_exhaustion(&error) => {
-                let length = self.pause.map_or(PAUSE_MIN, |pause| (pause.length * 2).min(PAUSE_MAX));
+                let length = PAUSES.after(self.pause.map(|pause| pause.length));
                 self.pause = Some(Pause { until: now + length, length });
                 AcceptResult::Paused(error)
             }
@@ -97,8 +98,7 @@ pub(crate) fn is_resource_exhaustion(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| shortages.contains(&Errno::from_raw(code)))
 }
 
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PAUSES: Delays = Delays { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use super::accept::source_of;
-use super::config::PeerName;
 use super::connection::{Attempt, Origin, Phase};
 use super::counters::FailureKind;
 use super::dial::{Dial, QueuedDial};
@@ -15,6 +14,7 @@ use super::handshake::Established;
 use super::incarnation::{Process, StaleIncarnation};
 use super::linger::{LINGER_TIMEOUT, Linger};
 use super::{DialFailed, DialFailure, LaneReady, Purpose};
+use crate::peer::PeerName;
 
 impl EventLoop {
     pub(super) fn finish_handshake(&mut self, attempt: Attempt) {

@@ -1,13 +1,9 @@
 //! The connector's part of the runtime configuration: peers and connection options. It is immutable and replaced as a
 //! whole.
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::identity::Fingerprint;
-
-/// A peer's name, as bytes from control. It is displayed as lossy UTF-8.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PeerName(pub Arc<[u8]>);
+use crate::peer::PeerName;
 
 /// The settings that can change while the connector runs.
 #[derive(Debug, Clone)]
@@ -78,23 +74,5 @@ impl Default for PeerConfig {
             connect_timeout: Duration::from_secs(30),
             socket: SocketOptions::default(),
         }
-    }
-}
-
-impl From<&[u8]> for PeerName {
-    fn from(name: &[u8]) -> Self {
-        Self(name.into())
-    }
-}
-
-impl From<&str> for PeerName {
-    fn from(name: &str) -> Self {
-        name.as_bytes().into()
-    }
-}
-
-impl std::fmt::Display for PeerName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&String::from_utf8_lossy(&self.0))
     }
 }

@@ -5,10 +5,10 @@ use std::time::Instant;
 use nix::poll::PollFlags;
 
 use super::Direction;
-use super::config::PeerName;
 use super::dial::Dial;
 use super::handshake::{Handshake, Progress};
 use super::linger::Linger;
+use crate::peer::PeerName;
 
 /// A connecting socket and its remote address.
 pub(super) type Connecting = (SocketAddr, TcpStream);

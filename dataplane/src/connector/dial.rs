@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::Purpose;
-use super::config::{PeerEntry, PeerName};
+use super::config::PeerEntry;
 use super::resolve::{Resolved, Resolver};
+use crate::peer::PeerName;
 
 /// A request with lanes that have not been started.
 #[derive(Debug)]

@@ -5,12 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use dwcp_abi::wire::hello::{REFUSE_CLONE, REFUSE_VERSION};
 use rustls::{AlertDescription, Error as TlsError};
 
+use super::DialFailure;
 use super::config::PeerEntry;
 use super::counters::FailureKind;
 use super::error::HandshakeError;
 use super::record_reader::RecordReadError;
-use super::{DialFailure, PeerName};
 use crate::identity::Fingerprint;
+use crate::peer::PeerName;
 
 /// The context of a failed dial.
 #[derive(Debug, Clone, Copy)]

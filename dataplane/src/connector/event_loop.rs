@@ -14,20 +14,21 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
 
 use super::accept::{AcceptResult, Acceptor, source_of};
-use super::config::{PeerConfig, PeerName, SocketOptions};
+use super::config::{PeerConfig, SocketOptions};
 use super::connection::{Attempt, Connecting, Origin, Phase};
 use super::counters::{Counters, FailureKind};
 use super::dial::{Dial, DialQueue};
-use super::dial_error;
 use super::handshake::{Admission, Handshake, LocalParams, Progress};
 use super::incarnation::Incarnations;
 use super::rdma_setup::RdmaSetup;
 use super::resolve::Resolver;
 use super::tls::Tls;
 use super::{
-    Command, ConnectorConfig, DialFailed, DialFailure, DialRequest, Direction, LaneSink, Purpose, socket,
+    Command, ConnectorConfig, DialFailed, DialFailure, DialRequest, Direction, LaneSink, Purpose, dial_error,
+    socket,
 };
 use crate::identity::{Fingerprint, Identity};
+use crate::peer::PeerName;
 use crate::rdma::Rdma;
 
 /// The resources that the thread is started with.

@@ -12,8 +12,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::config::PeerName;
 use crate::identity::Fingerprint;
+use crate::peer::PeerName;
 
 /// The latest process of each peer.
 #[derive(Debug, Default)]

@@ -41,8 +41,9 @@ use dwcp_abi::wire::hello::{
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
+pub use crate::peer::PeerName;
 pub(crate) use accept::is_resource_exhaustion;
-pub use config::{Payload, PeerConfig, PeerEntry, PeerName, SocketOptions};
+pub use config::{Payload, PeerConfig, PeerEntry, SocketOptions};
 pub use counters::{ConnectorStats, Counters};
 pub(crate) use dial_error::{no_address, no_peer};
 pub use incarnation::Incarnation;

@@ -16,8 +16,9 @@ use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Prepared, QueuePair, RdmaError};
 use nix::sys::eventfd::EventFd;
 
-use super::config::{PeerEntry, PeerName};
+use super::config::PeerEntry;
 use super::task::Task;
+use crate::peer::PeerName;
 use crate::rdma::Rdma;
 
 /// What one side needs to set up a queue pair.

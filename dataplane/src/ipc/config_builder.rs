@@ -5,8 +5,9 @@ use std::time::Duration;
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{CONGESTION_AUTO, Setup};
 
-use crate::connector::{Payload, PeerEntry, PeerName, SocketOptions};
+use crate::connector::{Payload, PeerEntry, SocketOptions};
 use crate::identity::Fingerprint;
+use crate::peer::PeerName;
 use crate::rdma::RdmaConfig;
 use crate::runtime_config::{Export, Peer, RuntimeConfig, Tunnel, TunnelAllow};
 

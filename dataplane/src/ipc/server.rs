@@ -1,12 +1,11 @@
 //! The dataplane's main loop, which serves control on the setup socket.
-use std::fs;
-use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
+use std::{fs, io};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Attached, LINK_VERSION, STREAM_SOCKET, Setup};
@@ -157,7 +156,7 @@ struct Status {
 impl Status {
     fn new() -> Self {
         let kernel = kernel_features::Kernel::new(crate::bpf::object_candidates());
-        let ebpf_line = format!("ebpf classifier\toff\t{}\n", kernel_features::NO_CONFIG);
+        let ebpf_line = format!("ebpf classifier\toff\t{}\n", crate::rdma::NO_CONFIG);
         Self { published: None, kernel, ebpf_line, features_text: String::new() }
     }
 }
@@ -302,7 +301,7 @@ impl Server {
                 running.connector.handle().set_config(Arc::new(for_connector(&plan)));
                 let plan = Arc::new(plan);
                 running.node.set_config(Arc::clone(&plan));
-                running.tunnels.post(crate::tunnel::Message::Config(Arc::clone(&plan)));
+                running.tunnels.post(crate::shared::TunnelMessage::Config(Arc::clone(&plan)));
                 self.status.kernel.set_peer_addresses(running.node.known_addresses());
                 let ports: Vec<u16> =
                     running.connector.addresses().iter().map(|address| address.port()).collect();

@@ -15,17 +15,15 @@ use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::server::ServeError;
-use crate::connector::{
-    Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, PeerName, Purpose,
-};
+use crate::connector::{Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose};
 use crate::identity::Identity;
-use crate::jobs::FirstSeen;
 use crate::kernel_features::WorkerUp;
 use crate::listeners::Listeners;
+use crate::peer::PeerName;
 use crate::pipes::Streams;
 use crate::recv_mode::RecvMode;
-use crate::shared::{Inbox, RoundRobin, SharedState};
-use crate::tunnel::{self, Message, Tunnels};
+use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, TunnelMessage, Tunnels};
+use crate::tunnel;
 use crate::worker::{WorkerConfig, start};
 use dwcp_baselines::dictionaries::Dictionaries;
 use dwcp_baselines::{ReceivedCatalog, SenderCache};
@@ -119,7 +117,7 @@ impl Running {
 
     /// Stops the workers, and waits for them and for pending baseline writes.
     pub(super) fn stop(self) {
-        self.tunnels.post(Message::Stop);
+        self.tunnels.post(TunnelMessage::Stop);
         for worker in 0..self.node.worker_count() {
             self.node.post(worker, Inbox::Stop);
         }
@@ -198,7 +196,7 @@ impl LaneSink for Sink {
     fn lane_ready(&mut self, lane: LaneReady) {
         self.dialling(lane.remote);
         if lane.purpose == Purpose::Tunnels {
-            return self.tunnels.post(Message::Lane(Box::new(lane)));
+            return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
         }
         let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -232,7 +230,7 @@ impl LaneSink for Sink {
 
     fn dial_failed(&mut self, failed: DialFailed) {
         if failed.purpose == Purpose::Tunnels {
-            return self.tunnels.post(Message::DialFailed(failed));
+            return self.tunnels.post(TunnelMessage::DialFailed(failed));
         }
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let is_known = pool.is_failing(&failed.peer);

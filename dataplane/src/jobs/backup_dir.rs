@@ -9,9 +9,8 @@ use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 use dwcp_sys::roots::JobRoot;
 
-use super::Refusal;
 use super::pins::destination_root;
-use crate::runtime_config::RuntimeConfig;
+use crate::runtime_config::{Refusal, RuntimeConfig};
 use crate::shared::SharedState;
 use dwcp_fstree::{BackupDir, Escaped, Root};
 

@@ -5,9 +5,8 @@ use std::cell::Cell;
 use dwcp_abi::wire::Code;
 use dwcp_engine::{JobKey, Owner};
 
-use super::TreeReply;
-use crate::connector::PeerName;
-use crate::shared::SharedState;
+use crate::peer::PeerName;
+use crate::shared::{SharedState, TreeReply};
 
 /// Logs at most one line per attempt, with the peer and its destination.
 pub(super) struct FailureLog(Cell<Option<(PeerName, String)>>);

@@ -11,7 +11,8 @@ use dwcp_abi::wire::{Code, ROOT_CHANGED, TreeOptions};
 use dwcp_engine::{JobKey, Owner};
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
-use super::{Refusal, job_files};
+use super::job_files;
+use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use dwcp_fstree::{Base, Escaped, ExportDirectory, Filters, Root, Source, refusal};
 

@@ -4,7 +4,7 @@ use dwcp_abi::ipc::strings;
 use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 
-use super::Refusal;
+use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use dwcp_fstree::{Base, Source};
 

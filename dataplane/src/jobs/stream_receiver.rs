@@ -19,10 +19,11 @@ use super::failure_log::FailureLog;
 use super::stream_checkpoint::{CheckpointVerifier, CommittedParts, StreamCheckpoint};
 use super::stream_reorder::Parts;
 use super::stream_sink::Sink;
-use super::{ArrivedPack, Destination, ReceiveCommand, Refusal, TreeReply, nothing_unpacked};
+use super::{Destination, nothing_unpacked};
 use crate::file_table::part_of;
 use crate::pipes::WriteEvent;
-use crate::shared::{Inbox, SharedState};
+use crate::runtime_config::Refusal;
+use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use dwcp_baselines::{FileBaseline, SignatureBuilder};
 use dwcp_fstree::{Changes, DigestKind, Notes, Zeros, refusal};
 
@@ -486,7 +487,7 @@ mod tests {
     use dwcp_sys::proactor::{BufferId, Options, Proactor, Span};
 
     use super::*;
-    use crate::jobs::Taken;
+    use crate::shared::Taken;
 
     /// A pack occupies a worker's buffer until it is answered.
     #[test]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, PART_BYTES, StreamPart};
 
-use super::Refusal;
 use super::stream_checkpoint::CommittedParts;
+use crate::runtime_config::Refusal;
 
 /// The reordering state of one stream.
 pub(super) struct Parts {

@@ -18,11 +18,11 @@ use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
 use super::stream_checkpoint::StreamCheckpoint;
 use super::stream_receiver::read_at;
-use super::stream_resume::Attempt;
-use super::{Refusal, ScanCommand, SendTree, SourcePaths, TreeReply};
+use super::{SendTree, SourcePaths};
 use crate::file_table::part_of;
 use crate::pipes::{Intake, ReadEvent};
-use crate::shared::{Inbox, SharedState};
+use crate::runtime_config::Refusal;
+use crate::shared::{Attempt, Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
 use dwcp_fstree::{DigestKind, Source, StreamedVersion};
 

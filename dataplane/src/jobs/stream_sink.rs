@@ -5,12 +5,13 @@ use std::sync::Arc;
 use dwcp_abi::wire::Code;
 use dwcp_engine::JobKey;
 
+use super::Destination;
 use super::baseline_access::BaselineAccess;
 use super::pins::{Attempt, destination_root};
 use super::stream_fsync::FsyncThread;
 use super::stream_reorder::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
-use super::{Destination, Refusal};
 use crate::pipes::{Outlet, Spool};
+use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use dwcp_baselines::FileBaseline;
 use dwcp_fstree::{StreamFile, StreamOptions};

@@ -16,8 +16,9 @@ use super::backup_dir::BackupRequest;
 use super::baseline_access::BaselineAccess;
 use super::failure_log::FailureLog;
 use super::pins::{Attempt, destination_root, release_destination};
-use super::{ArrivedPack, FAILURE_LINES_MAX, ReceiveCommand, Refusal, TreeReply, add_line};
-use crate::shared::{Inbox, SharedState};
+use super::{FAILURE_LINES_MAX, add_line};
+use crate::runtime_config::Refusal;
+use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use dwcp_fstree::{
     BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Filters, Offered, Options, Receiver, Root,

@@ -11,8 +11,8 @@ use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
 use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
-use super::{ScanCommand, SourcePaths, TreeReply, add_line};
-use crate::shared::{Inbox, SharedState};
+use super::{SourcePaths, add_line};
+use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
 use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, holes};

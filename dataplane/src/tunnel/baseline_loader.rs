@@ -12,8 +12,8 @@ use dwcp_engine::TunnelLane;
 use dwcp_hde::Index;
 use nix::sys::eventfd::EventFd;
 
-use crate::connector::PeerName;
 use crate::identity::Fingerprint;
+use crate::peer::PeerName;
 use crate::shared::SharedState;
 use dwcp_baselines::{Features, FileBaseline, ReceivedCatalog, ReceivedFeatures, WHOLE_BYTES_MAX};
 

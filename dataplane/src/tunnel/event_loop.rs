@@ -20,11 +20,11 @@ use super::peer::Peer;
 use super::poller::{Poller, Ready, Source};
 use super::stats::Reporter;
 use super::target::Target;
-use super::{Message, TunnelInbox};
 use crate::connector::resolve::Resolver;
-use crate::connector::{ConnectorHandle, DialFailure, DialRequest, PeerName, Purpose, no_address, no_peer};
+use crate::connector::{ConnectorHandle, DialFailure, DialRequest, Purpose, no_address, no_peer};
+use crate::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
-use crate::shared::{Inbox, SharedState};
+use crate::shared::{Inbox, SharedState, TunnelInbox, TunnelMessage};
 
 /// The thread's state.
 pub(super) struct EventLoop {
@@ -181,8 +181,8 @@ impl EventLoop {
     fn take_messages(&mut self) {
         while let Ok(message) = self.inbox.messages.try_recv() {
             match message {
-                Message::Config(config) => self.apply_config(config),
-                Message::Lane(ready) => {
+                TunnelMessage::Config(config) => self.apply_config(config),
+                TunnelMessage::Lane(ready) => {
                     let (name, fingerprint) = (ready.peer.clone(), ready.fingerprint);
                     self.with_peer(&name, |peer, cx| peer.lane_up(*ready, cx));
                     // The connector may have established the lane under an older configuration.
@@ -190,7 +190,7 @@ impl EventLoop {
                         self.end_peer(&name);
                     }
                 }
-                Message::DialFailed(failed) => {
+                TunnelMessage::DialFailed(failed) => {
                     // With `stay_connected`, the dial for job lanes has already logged the failure.
                     if self.config.stays_connected(&failed.peer) {
                         tracing::debug!(peer = %failed.peer, reason = failed.reason, "dial for tunnels failed");
@@ -207,8 +207,8 @@ impl EventLoop {
                         peer.dial_failed(failed.lanes, failed.reason.clone(), cx);
                     });
                 }
-                Message::Ping { peer, token } => self.ping(&peer, token),
-                Message::Stop => self.is_stopping = true,
+                TunnelMessage::Ping { peer, token } => self.ping(&peer, token),
+                TunnelMessage::Stop => self.is_stopping = true,
             }
         }
         while let Some((peer, lane, found)) = self.loader.take() {

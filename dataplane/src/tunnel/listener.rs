@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::connector::is_resource_exhaustion;
 use crate::listeners::{Listeners, explain};
 use crate::runtime_config::Tunnel;
+use crate::shared::ListenerStats;
 
 /// A listener.
 pub(super) struct Listener {
@@ -19,17 +20,6 @@ pub(super) struct Listener {
 enum State {
     Listening { listener: TcpListener, number: u64, is_ready: bool },
     Failed { text: String, retry_at: Instant },
-}
-
-/// A listener's statistics.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct ListenerStats {
-    pub(super) open: u32,
-    pub(super) opened: u64,
-    pub(super) refused: u64,
-    pub(super) bytes_sent: u64,
-    pub(super) bytes_received: u64,
-    pub(super) last_refusal: String,
 }
 
 impl Listener {
@@ -169,7 +159,7 @@ mod tests {
     use nix::errno::Errno;
 
     use super::*;
-    use crate::connector::PeerName;
+    use crate::peer::PeerName;
 
     #[test]
     fn a_port_is_free_when_its_tunnel_goes_though_the_service_manager_has_a_copy() {

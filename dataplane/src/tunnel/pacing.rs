@@ -7,7 +7,7 @@ use dwcp_sys::socket::{set_pacing_rate, tcp_stats};
 
 use super::lane::Lane;
 use super::peer::Peer;
-use crate::connector::PeerName;
+use crate::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
 

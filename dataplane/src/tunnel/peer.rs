@@ -16,10 +16,11 @@ use super::event_loop::LoopContext;
 use super::lane::{Lane, Progress};
 use super::local_socket::{LocalSocket, Role};
 use super::poller::{Ready, Source};
-use super::stats::PeerReport;
 use super::target::{Refusal, check_target};
-use crate::connector::{Direction, LaneReady, PeerName, no_address};
-use crate::lane_pool::Backoff;
+use crate::backoff::Backoff;
+use crate::connector::{Direction, LaneReady, no_address};
+use crate::peer::PeerName;
+use crate::shared::PeerReport;
 
 /// One peer.
 pub(super) struct Peer {

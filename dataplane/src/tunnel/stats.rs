@@ -1,77 +1,11 @@
-//! Statistics of listeners and peers for control, sent on change and periodically. [`super::turn`] builds the reports
+//! Statistics of listeners and peers for control, sent on change and periodically. The event loop builds the reports
 //! and a worker sends them.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::ipc::{Event, TunnelPeerStats, TunnelState, TunnelStats};
-
-use super::listener::{Listener, ListenerStats};
-use crate::connector::PeerName;
-
-/// The statistics that have changed.
-#[derive(Debug, Default)]
-pub struct Report {
-    listeners: Vec<ListenerReport>,
-    peers: Vec<(PeerName, PeerReport)>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct ListenerReport {
-    listen: String,
-    peer: PeerName,
-    target: String,
-    failure: Option<String>,
-    stats: ListenerStats,
-}
-
-/// Statistics of the connections with one peer.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct PeerReport {
-    pub(super) lanes: u16,
-    pub(super) rtt_us: u32,
-    pub(super) outgoing_open: u32,
-    pub(super) incoming_open: u32,
-    pub(super) accepted: u64,
-    pub(super) refused: u64,
-    pub(super) bytes_sent: u64,
-    pub(super) bytes_received: u64,
-    pub(super) lanes_lost: u64,
-}
-
-impl Report {
-    /// Emits the report as a sequence of events.
-    pub(crate) fn events(&self, mut emit: impl FnMut(&Event<'_>)) {
-        for ListenerReport { listen, peer, target, failure, stats } in &self.listeners {
-            let text = failure.as_deref().unwrap_or(&stats.last_refusal);
-            emit(&Event::Tunnel(TunnelStats {
-                listen: listen.as_bytes(),
-                peer: &peer.0,
-                target: target.as_bytes(),
-                state: if failure.is_none() { TunnelState::Listening } else { TunnelState::Failed },
-                open: stats.open,
-                opened: stats.opened,
-                refused: stats.refused,
-                bytes_sent: stats.bytes_sent,
-                bytes_received: stats.bytes_received,
-                text: &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)],
-            }));
-        }
-        for (peer, stats) in &self.peers {
-            emit(&Event::TunnelPeer(TunnelPeerStats {
-                peer: &peer.0,
-                lanes: stats.lanes,
-                rtt_us: stats.rtt_us,
-                begun_open: stats.outgoing_open,
-                accepted_open: stats.incoming_open,
-                accepted: stats.accepted,
-                refused: stats.refused,
-                bytes_sent: stats.bytes_sent,
-                bytes_received: stats.bytes_received,
-                lanes_lost: stats.lanes_lost,
-            }));
-        }
-    }
-}
+use super::listener::Listener;
+use crate::peer::PeerName;
+use crate::shared::{ListenerReport, PeerReport, TunnelReport};
 
 /// Remembers the last reported values, so that only changes are sent.
 #[derive(Debug)]
@@ -93,10 +27,10 @@ impl Reporter {
     }
 
     /// Returns an early report for one peer, if its statistics have changed.
-    pub(super) fn report_peer(&mut self, peer: &PeerName, current: PeerReport) -> Option<Report> {
+    pub(super) fn report_peer(&mut self, peer: &PeerName, current: PeerReport) -> Option<TunnelReport> {
         let previous = self.peers.insert(peer.clone(), current);
         (previous != Some(current))
-            .then(|| Report { peers: vec![(peer.clone(), current)], ..Report::default() })
+            .then(|| TunnelReport { peers: vec![(peer.clone(), current)], ..TunnelReport::default() })
     }
 
     /// Returns the next report if one is due and not empty. Everything is repeated periodically, because events can be
@@ -106,7 +40,7 @@ impl Reporter {
         now: Instant,
         listeners: impl Iterator<Item = &'a Listener>,
         peers: impl Iterator<Item = (PeerName, PeerReport)>,
-    ) -> Option<Report> {
+    ) -> Option<TunnelReport> {
         if now < self.next {
             return None;
         }
@@ -116,7 +50,7 @@ impl Reporter {
             self.listeners.clear();
             self.peers.clear();
         }
-        let mut report = Report::default();
+        let mut report = TunnelReport::default();
         for listener in listeners {
             let current = ListenerReport {
                 listen: listener.tunnel.listen.clone(),
@@ -142,4 +76,3 @@ impl Reporter {
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
-const TEXT_BYTES_MAX: usize = 400;

@@ -10,7 +10,8 @@ use dwcp_abi::wire::Code;
 use dwcp_engine::ConnectionKey;
 
 use super::local_socket::reset_on_close;
-use crate::connector::{PeerName, SocketOptions, socket};
+use crate::connector::{SocketOptions, socket};
+use crate::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 
 /// A target that is being connected.

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_dataplane::connector::{
     Connector, ConnectorConfig, ConnectorStats, DialFailed, DialRequest, LaneReady, LaneSink, Payload,
-    PeerConfig, PeerEntry, PeerName, Purpose,
+    PeerConfig, PeerEntry, Purpose,
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
+use dwcp_dataplane::peer::PeerName;
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, socket};
 
 /// Timeout for anything that a test expects to happen.

@@ -10,9 +10,10 @@ use dwcp_abi::wire::{
 };
 use dwcp_dataplane::connector::{
     Connector, ConnectorConfig, DialFailed, DialRequest, LaneReady, LaneSink, Payload, PeerConfig, PeerEntry,
-    PeerName, Purpose,
+    Purpose,
 };
 use dwcp_dataplane::identity::{Fingerprint, Identity};
+use dwcp_dataplane::peer::PeerName;
 
 use crate::node::{Named, Node, PATIENCE};
 

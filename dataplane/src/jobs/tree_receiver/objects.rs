@@ -7,7 +7,7 @@ use dwcp_abi::wire::BaselineRef;
 use dwcp_engine::{OpenedObject, TargetState};
 
 use super::Store;
-use crate::jobs::TreeReply;
+use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
 use dwcp_fstree::{OpenPartial, Opening};
 

@@ -5,8 +5,8 @@ use std::time::Instant;
 use dwcp_engine::ConnectionKey;
 
 use super::EventLoop;
-use crate::connector::PeerName;
 use crate::connector::resolve::Resolved;
+use crate::peer::PeerName;
 use crate::tunnel::poller::Source;
 use crate::tunnel::target::{Refusal, Target, TargetAddress, check_target};
 

@@ -10,10 +10,10 @@ use super::ScanCommand;
 
 /// The parameters of one attempt.
 #[derive(Debug)]
-pub(super) struct Attempt {
-    pub(super) worker: u16,
-    pub(super) serial: u64,
-    pub(super) commands: Receiver<ScanCommand>,
+pub(crate) struct Attempt {
+    pub(crate) worker: u16,
+    pub(crate) serial: u64,
+    pub(crate) commands: Receiver<ScanCommand>,
 }
 
 /// Channels to the stream threads, by local job ID.
@@ -24,14 +24,14 @@ pub struct Streamers {
 
 impl Streamers {
     /// Registers a job's thread and returns the channel for its later attempts.
-    pub(super) fn begin(&self, job: u64) -> Receiver<Attempt> {
+    pub(crate) fn begin(&self, job: u64) -> Receiver<Attempt> {
         let (attempts, receiver) = unbounded();
         self.threads.lock().unwrap_or_else(PoisonError::into_inner).insert(job, attempts);
         receiver
     }
 
     /// Passes an attempt to the job's thread, or returns it if there is no thread.
-    pub(super) fn resume(&self, job: u64, attempt: Attempt) -> Result<(), Attempt> {
+    pub(crate) fn resume(&self, job: u64, attempt: Attempt) -> Result<(), Attempt> {
         let threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         match threads.get(&job) {
             Some(thread) => thread.send(attempt).map_err(|SendError(attempt)| attempt),
@@ -40,7 +40,7 @@ impl Streamers {
     }
 
     /// Waits for the next attempt. Returns `None` if the job has ended.
-    pub(super) fn next(&self, job: u64, attempts: &Receiver<Attempt>) -> Option<Attempt> {
+    pub(crate) fn next(&self, job: u64, attempts: &Receiver<Attempt>) -> Option<Attempt> {
         match attempts.recv_timeout(LASTING_MAX) {
             Ok(attempt) => Some(attempt),
             Err(RecvTimeoutError::Disconnected) => None,

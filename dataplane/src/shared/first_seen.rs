@@ -32,7 +32,7 @@ impl FirstSeen {
     }
 
     /// Removes the records of unfinished jobs that were first seen before `time`.
-    pub(super) fn forget_before(&self, time: SystemTime) {
+    pub(crate) fn forget_before(&self, time: SystemTime) {
         let Some(directory) = &self.directory else { return };
         if self.has_forgotten.swap(true, Ordering::Relaxed) {
             return;
@@ -48,7 +48,7 @@ impl FirstSeen {
 
     /// Records the start of an attempt. For a retry, returns the time of the first attempt, in seconds and nanoseconds
     /// since the Unix epoch.
-    pub(super) fn attempt(&self, tag: [u8; 8], attempt: u32) -> Option<(i64, i64)> {
+    pub(crate) fn attempt(&self, tag: [u8; 8], attempt: u32) -> Option<(i64, i64)> {
         let path = self.path(tag)?;
         if attempt <= 1 {
             self.forget(tag);
@@ -62,7 +62,7 @@ impl FirstSeen {
     }
 
     /// Records that a patch for a small file produced the wrong content.
-    pub(super) fn note_mismatch(&self, tag: [u8; 8]) {
+    pub(crate) fn note_mismatch(&self, tag: [u8; 8]) {
         let Some(path) = self.path(tag) else { return };
         if let Err(error) = File::create(path.with_extension(MISMATCH)) {
             tracing::debug!(%error, "cannot record a patch mismatch; a retry may hit it again");
@@ -71,18 +71,18 @@ impl FirstSeen {
 
     /// Whether an attempt may receive patches for small files. None may after a mismatch. Without a record only the
     /// first attempt may, so that a job cannot be retried forever.
-    pub(super) fn takes_patches(&self, tag: [u8; 8], attempt: u32) -> bool {
+    pub(crate) fn takes_patches(&self, tag: [u8; 8], attempt: u32) -> bool {
         let is_known = |path: PathBuf| path.exists() && !path.with_extension(MISMATCH).exists();
         attempt <= 1 || self.path(tag).is_some_and(is_known)
     }
 
     /// The file that carries a job's change counts to its next attempt.
-    pub(super) fn changes_path(&self, tag: [u8; 8]) -> Option<PathBuf> {
+    pub(crate) fn changes_path(&self, tag: [u8; 8]) -> Option<PathBuf> {
         Some(self.path(tag)?.with_extension(CHANGES))
     }
 
     /// Removes the records of a finished job.
-    pub(super) fn forget(&self, tag: [u8; 8]) {
+    pub(crate) fn forget(&self, tag: [u8; 8]) {
         if let Some(path) = self.path(tag) {
             drop_file(&path.with_extension(MISMATCH));
             drop_file(&path.with_extension(CHANGES));

@@ -1,0 +1,108 @@
+//! The commands that workers send to the threads of jobs, and the replies.
+use dwcp_abi::wire::BaselineRef;
+use dwcp_engine::{FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject, TaskId};
+use dwcp_sys::proactor::SharedBytes;
+
+use crate::runtime_config::Refusal;
+
+/// A command to the thread of a sending job.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
+#[derive(Debug)]
+pub enum ScanCommand {
+    /// Fill the buffer `room` with the next pack. With `compare`, deltas are worthwhile: large files are compared with
+    /// those sent earlier, and small files with the receiver's checksums.
+    Fill { room: Vec<u8>, compare: bool },
+    /// Fill the next pack of final directory metadata.
+    Finals(Vec<u8>),
+    /// Check whether an object's source has changed since content with this digest was read from it.
+    Check { object: u64, digest: Hash },
+    /// Look for the receiver's baseline locally, so that the file's chunks can be sent as deltas.
+    Prepare { object: u64, file: FileId, baseline: BaselineRef },
+    /// A part of a requested [`dwcp_abi::wire::Signature`] has arrived.
+    OnSignature { object: u64, part: Vec<u8> },
+    /// The receiver has replied to an offer with the files that it wants.
+    OnOfferReply { question: u64, missing: Vec<u8> },
+    /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
+    /// belongs to a stream.
+    Forget { object: u64, keep: Option<Hash> },
+}
+
+/// A command to the thread of a receiving job.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
+#[derive(Debug)]
+pub enum ReceiveCommand {
+    /// Unpack a pack if it belongs to the current attempt, and reply to this worker.
+    Unpack { worker: u16, task: TaskId, attempt: u32, pack: ArrivedPack },
+    /// Make an object durable under its final name. With `verify`, first read it back and compare it with `digest`.
+    Commit { object: u64, digest: Hash, verify: bool },
+    /// Compute the signature of the file that an object will replace.
+    Sign { object: u64, seed: u64 },
+    /// Discard the object for the reason in `text`. With `left_out`, it was skipped and has not failed.
+    Discard { object: u64, text: String, left_out: bool },
+    /// Finalise the tree.
+    Finish,
+    /// Remove partial files, because no attempt will resume them.
+    Abandon,
+}
+
+/// A pack in its receive buffer. The buffer is reused once the task is answered, so this must be dropped before the
+/// reply.
+#[derive(Debug)]
+pub struct ArrivedPack {
+    /// The pack.
+    pub bytes: SharedBytes,
+    /// Its CRC-32C, if the lane computed one.
+    pub checksum: Option<u32>,
+}
+
+/// A reply from a job's thread.
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
+#[derive(Debug)]
+pub enum TreeReply {
+    /// The scanner is ready or has failed.
+    ScannerOpened { job: JobKey, result: Result<(), Refusal> },
+    /// A pack is filled. `failures` are human-readable lines.
+    Filled {
+        job: JobKey,
+        pack: Vec<u8>,
+        entries: u64,
+        bytes: u64,
+        objects: Vec<FoundObject>,
+        failures: Vec<String>,
+        end: bool,
+    },
+    /// The offers in the next pack.
+    Offers { job: JobKey, offers: Offers },
+    /// A pack of final directory metadata is filled.
+    FinalsFilled { job: JobKey, pack: Vec<u8>, entries: u64, end: bool },
+    /// The baseline lookup has finished; see [`dwcp_engine::Input::Prepared`].
+    Prepared { job: JobKey, object: u64, whole: bool },
+    /// The baseline is not stored here, so the receiver must send its signature.
+    Unknown { job: JobKey, object: u64, seed: u64 },
+    /// A source was checked for changes.
+    Checked { job: JobKey, object: u64, check: FinalCheck },
+    /// The receiver is ready or has failed.
+    ReceiverOpened { job: JobKey, result: Result<(), Refusal> },
+    /// A pack is unpacked.
+    Unpacked {
+        task: TaskId,
+        entries: u64,
+        bytes: u64,
+        opened: Vec<OpenedObject>,
+        failures: u64,
+        fatal: Option<Refusal>,
+    },
+    /// An announced object is open. The reply to its pack did not include it.
+    Placed { job: JobKey, placed: OpenedObject },
+    /// The offered files that the receiver wants.
+    Wanted { job: JobKey, question: u64, missing: Vec<u8>, held: Files },
+    /// An early pack timed out waiting for its job.
+    Unclaimed { task: TaskId },
+    /// An object was committed, or its commit failed.
+    Committed { job: JobKey, object: u64, result: Result<(), Refusal> },
+    /// The signature of the file that an object will replace; empty if there is none.
+    Signed { job: JobKey, object: u64, signature: Vec<u8> },
+    /// The tree is finalised. `text` has a line per failure, and `changes` is an encoded [`dwcp_abi::wire::JobChanges`]
+    /// or empty.
+    Finished { job: JobKey, result: Result<(), Refusal>, failures: u64, text: String, changes: Vec<u8> },
+}

@@ -1,0 +1,91 @@
+//! The channel to the tunnel thread.
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use crate::connector::{DialFailed, LaneReady};
+use crate::peer::PeerName;
+use crate::runtime_config::RuntimeConfig;
+
+/// A handle to the tunnel thread, usable from any thread.
+#[derive(Debug, Clone)]
+pub struct Tunnels {
+    messages: Sender<TunnelMessage>,
+    wake: Arc<EventFd>,
+    iterations: Arc<AtomicU64>,
+    context_bytes: Arc<AtomicU64>,
+}
+
+/// A message to the tunnel thread. Only the connector and IPC send them, both at a bounded rate.
+#[derive(Debug)]
+pub enum TunnelMessage {
+    /// A new runtime configuration.
+    Config(Arc<RuntimeConfig>),
+    /// A tunnel lane was established.
+    Lane(Box<LaneReady>),
+    /// A dial for tunnel lanes failed.
+    DialFailed(DialFailed),
+    /// Measure the RTT.
+    Ping {
+        /// The peer to ping.
+        peer: PeerName,
+        /// Returned with the result.
+        token: u64,
+    },
+    /// Close everything and exit.
+    Stop,
+}
+
+/// The receiving side of [`Tunnels`].
+#[derive(Debug)]
+pub struct TunnelInbox {
+    pub(crate) messages: Receiver<TunnelMessage>,
+    pub(crate) wake: Arc<EventFd>,
+    pub(crate) iterations: Arc<AtomicU64>,
+    pub(crate) context_bytes: Arc<AtomicU64>,
+}
+
+impl Tunnels {
+    /// Creates both sides of the channel.
+    ///
+    /// # Errors
+    /// Fails if the eventfd cannot be created.
+    pub fn channel() -> io::Result<(Self, TunnelInbox)> {
+        let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
+        let wake = Arc::new(EventFd::from_flags(flags).map_err(io::Error::from)?);
+        let (sender, messages) = unbounded();
+        let (iterations, context_bytes) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
+        let tunnels = Self {
+            messages: sender,
+            wake: Arc::clone(&wake),
+            iterations: Arc::clone(&iterations),
+            context_bytes: Arc::clone(&context_bytes),
+        };
+        Ok((tunnels, TunnelInbox { messages, wake, iterations, context_bytes }))
+    }
+
+    /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
+    #[must_use]
+    pub fn iterations(&self) -> u64 {
+        // Relaxed: the counter guards no other data.
+        self.iterations.load(Ordering::Relaxed)
+    }
+
+    /// Memory used for compression history and baseline files, in bytes.
+    #[must_use]
+    pub fn context_bytes(&self) -> u64 {
+        // Relaxed: the counter guards no other data.
+        self.context_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sends a message to the thread.
+    pub fn post(&self, message: TunnelMessage) {
+        // Sending fails only if the thread has exited. A full eventfd counter wakes it anyway.
+        if self.messages.send(message).is_ok() {
+            let _ = self.wake.write(1);
+        }
+    }
+}
