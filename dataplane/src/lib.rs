@@ -1,15 +1,15 @@
 //! The dataplane, which moves all data.
 //!
 //! - [`worker`]: one pinned thread per core, each with its own proactor, engine and buffers.
-//! - [`jobs`] and [`tree`]: helper threads for blocking file system work. [`streams`] connects jobs to clients' pipes.
-//! - [`door`]: the connector, which establishes lanes. Its [`listeners`] survive a restart.
-//! - [`baselines`] and [`dictionaries`]: reference data for deltas and for compressing small files.
+//! - [`jobs`]: threads for blocking file system work ([`dwcp_fstree`], [`dwcp_baselines`]). [`pipes`] connects stream
+//!   jobs to their clients.
+//! - [`connector`]: establishes lanes. Its [`listeners`] survive a restart.
 //! - [`tunnel`]: one thread for all tunnelled connections.
-//! - [`link`]: IPC with control.
+//! - [`ipc`]: the connection to control.
 //! - [`bpf`]: the eBPF programs.
-//! - [`ways`]: selects the receive mode.
-//! - [`steady`]: a clock for expiry that tolerates wall-clock jumps.
-//! - [`node`]: the state that threads share. [`logging`] sets up their log.
+//! - [`recv_mode`]: selects the receive mode.
+//! - [`clock_guard`]: a clock for expiry that tolerates wall-clock jumps.
+//! - [`shared`]: the state and the messages that threads share. [`logging`] sets up their log.
 mod backoff;
 pub mod bpf;
 pub mod connector;

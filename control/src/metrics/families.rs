@@ -63,7 +63,7 @@ families! {
     "dwcp_hde_baselines_synced" Gauge "Versions of sent files that this node stores as baselines for delta encoding.";
     "dwcp_hde_baseline_bytes" Gauge "Total size of the stored baselines.";
     "dwcp_hde_dictionary_size_bytes" Gauge "Memory used by compression dictionaries for small files.";
-    "dwcp_hde_tunnel_memory_bytes" Gauge "Memory used for the compression history and baselines of tunnels.";
+    "dwcp_hde_tunnel_memory_bytes" Gauge "Memory used for the compression history of tunnels.";
     "dwcp_hde_ml_algorithm_usage" Gauge "Fraction of chunks and packs for which each compression algorithm was selected since the dataplane started; 0 before the first.";
     "dwcp_hde_delta_encoding_ratio" Gauge "Fraction of bytes saved in delta-encoded chunks (1 - delta bytes / original bytes); NaN before the first.";
     "dwcp_hde_delta_hit_rate" Gauge "Fraction of files for which both sender and receiver had a previous version; NaN before the first.";

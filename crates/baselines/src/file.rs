@@ -122,12 +122,6 @@ impl FileBaseline {
         Ok(bytes)
     }
 
-    /// Reads the whole baseline. Returns `None` if it cannot be read or does not match its content ID.
-    #[must_use]
-    pub fn load_verified(&self) -> Option<Vec<u8>> {
-        self.load().ok().filter(|bytes| self.is(bytes))
-    }
-
     /// Whether `bytes` matches the content ID.
     #[must_use]
     pub fn is(&self, bytes: &[u8]) -> bool {

@@ -249,7 +249,7 @@ mod tests {
         let held =
             |bytes: &[u8]| BaselineRef { content: dwcp_hde::content_id(bytes), length: bytes.len() as u64 };
         assert_eq!(baseline.held(), dwcp_hde::compound(&[held(b"first "), held(b"second")]));
-        assert!(baseline.verify().unwrap() && baseline.load_verified().unwrap() == b"first second");
+        assert!(baseline.verify().unwrap() && baseline.load().unwrap() == b"first second");
         assert!(!baseline.is(b"first second and more"));
         let mut bytes = [0; 8];
         assert!(baseline.read(3, &mut bytes).is_ok() && bytes == *b"st secon");

@@ -5,8 +5,8 @@
 //! new file (`sent_catalog`).
 //!
 //! If both sides have the same content, `prepared` prepares it for searching. If only the receiver has it, its
-//! signature shows which ranges of the new file match (`signature`). Received files also serve as baselines in the
-//! reverse direction (`received_features`). `delta_search` chooses the encoding of each chunk.
+//! signature shows which ranges of the new file match (`signature`).
+//! `delta_search` chooses the encoding of each chunk.
 mod admin;
 mod archive_index;
 mod delta_file;
@@ -20,7 +20,6 @@ mod memory_cache;
 mod metadata;
 mod prepared;
 mod received_catalog;
-mod received_features;
 mod sender_cache;
 mod sent_catalog;
 mod signature;
@@ -36,11 +35,10 @@ pub use delta_search::{DeltaOptions, Search};
 pub use estimate::{DeltaEstimate, estimate_delta};
 pub use file::{FileBaseline, FilePrefix, SingleBaseline};
 pub use hash_cache::{BaselineParts, HashCache, PendingHash};
-pub use prepared::{BaselineIndex, PreparedBaseline, SearchCursor, WHOLE_BYTES_MAX};
+pub use prepared::{BaselineIndex, PreparedBaseline, SearchCursor};
 pub use received_catalog::{Candidate, MatchKind, ReceivedCatalog};
-pub use received_features::ReceivedFeatures;
 pub use sender_cache::{SenderCache, SenderCacheStats};
-pub use sent_catalog::{Features, SentTo};
+pub use sent_catalog::SentTo;
 pub use signature::{
     CommonRanges, RemoteSignature, SignatureAssembler, SignatureBuilder, SignatureProgress, SignatureRequest,
 };

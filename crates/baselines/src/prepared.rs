@@ -164,7 +164,7 @@ fn matches_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> bool {
 const PART_BYTES: usize = 32 * 1024;
 
 /// Largest baseline that is held in memory while an object is sent. Its index adds an eighth.
-pub const WHOLE_BYTES_MAX: u64 = 30 << 20;
+pub(crate) const WHOLE_BYTES_MAX: u64 = 30 << 20;
 
 /// Largest baseline that gets a full index although it is read in regions. The index is an eighth of its size.
 const INDEXED_BYTES_MAX: u64 = 96 << 20;

@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dwcp_abi::wire::{BaselineRef, ContentId, EntryExtension, extras};
+use dwcp_abi::wire::{ContentId, EntryExtension, extras};
 use dwcp_hde::PARTS_MAX;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
@@ -68,8 +68,6 @@ const PATH_BYTES_MAX: usize = 1024;
 const SERIES_SIZE_FACTOR: u64 = 2;
 /// Candidates per file. Several are needed because some may be unreadable or deleted.
 const CANDIDATES_MAX: usize = 4;
-/// Maximum number of one peer's files that a query opens.
-const FROM_PEER_MAX: usize = 256;
 
 impl ReceivedCatalog {
     /// Loads the catalog from the state directory. A corrupt catalog is discarded.
@@ -172,26 +170,6 @@ impl ReceivedCatalog {
         let found = (Tag::of(&peer.0), FileIdentity::of(file)?.0, seen.ctime);
         let is_it = |stored: &ReceivedFile| (stored.peer, stored.mark, stored.changed) == found;
         self.lock().latest().any(is_it).then_some(seen)
-    }
-
-    /// Returns the paths of files that were received with this content, newest first.
-    #[must_use]
-    pub fn find(&self, content: ContentId) -> Vec<Vec<u8>> {
-        self.lock().with(content).map(|stored| stored.path.clone()).collect()
-    }
-
-    /// Opens the peer's unmodified files that pass the filter, newest first.
-    pub fn from_peer(
-        &self,
-        peer: identity::Fingerprint,
-        is_eligible: impl Fn(BaselineRef) -> bool,
-    ) -> impl Iterator<Item = (BaselineRef, OwnedFd)> {
-        let (peer, state) = (Tag::of(&peer.0), self.lock());
-        let eligible =
-            |stored: &&ReceivedFile| stored.peer == peer && stored.held().is_some_and(&is_eligible);
-        let files: Vec<ReceivedFile> = state.latest().filter(eligible).take(FROM_PEER_MAX).cloned().collect();
-        drop(state);
-        files.into_iter().filter_map(|stored| Some((stored.held()?, stored.open()?)))
     }
 
     /// Saves the catalog if it has changed.
@@ -355,28 +333,6 @@ mod tests {
                 "parsed an entry that is not in the catalog"
             );
         });
-    }
-
-    #[test]
-    fn peer_owns_its_files_until_they_are_modified() {
-        let space = tempfile::tempdir().unwrap();
-        let directory = space.path().canonicalize().unwrap();
-        let stock = ReceivedCatalog::open(&directory);
-        for (name, bytes) in [("first", &b"1"[..]), ("second", b"two"), ("third", b"three")] {
-            note(&stock, &directory.join(name), bytes);
-        }
-        stock.save();
-        let stock = ReceivedCatalog::open(&directory);
-        let lengths = |peer, least| {
-            let files = stock.from_peer(peer, |held| held.length > least);
-            files.map(|(held, _)| held.length).collect::<Vec<_>>()
-        };
-        assert_eq!(lengths(PEER, 0), [5, 3, 1]);
-        assert_eq!(lengths(PEER, 1), [5, 3]);
-        assert!(lengths(identity::Fingerprint([2; 32]), 0).is_empty());
-        fs::write(directory.join("second"), b"other").unwrap();
-        fs::remove_file(directory.join("third")).unwrap();
-        assert_eq!(lengths(PEER, 0), [1]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ContentId};
-use dwcp_hde::{Index, VersionRules};
+use dwcp_hde::VersionRules;
 
 use crate::admin::{PendingPrune, PruneRequest, PruneResult, answer};
 use crate::metadata::{name, path_of};
@@ -179,15 +179,6 @@ impl SenderCache {
         }
     }
 
-    /// Loads a version and its index into memory. Returns `None` if it is not stored or is too large.
-    #[must_use]
-    pub fn load(&self, held: BaselineRef) -> Option<(Vec<u8>, Arc<Index>)> {
-        match self.open_version(held)? {
-            (baseline, BaselineIndex::Whole(index)) => Some((baseline.load_verified()?, index)),
-            (_, BaselineIndex::Large(..)) => None,
-        }
-    }
-
     fn open_version(&self, held: BaselineRef) -> Option<(FileBaseline, BaselineIndex)> {
         let store = self.store.as_ref()?;
         match store.open_version(held) {
@@ -274,7 +265,6 @@ mod tests {
             let first = send(&kept, &path, &[7; 300_000]);
             wait_for(&kept, 1);
             assert!(kept.find(first).is_some());
-            assert_eq!(kept.load(first).unwrap().0, [7; 300_000]);
             assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "it was indexed once");
             assert!(kept.find(BaselineRef { length: 5, ..first }).is_none(), "the length differs");
             first

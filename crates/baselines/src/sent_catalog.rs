@@ -1,7 +1,7 @@
 //! The catalog of files sent to each peer, indexed by content. A new file may be an edited copy of a sent file, a part
 //! of it, or an archive that contains it, under any name. The file's announcement lists the similar files, and the
 //! receiver decides whether they still exist and may be revealed. A wrong guess costs one request. A peer never learns
-//! what was sent to other peers. [`super::received`] uses the same structure for received files.
+//! what was sent to other peers.
 //!
 //! The catalog is saved in the state directory after a short idle time, or once a minute under load. A corrupt catalog
 //! is discarded.
@@ -54,7 +54,7 @@ pub struct SentTo {
 
 /// A similarity sketch, computed incrementally.
 #[derive(Debug, Default)]
-pub struct Features {
+struct Features {
     found: BTreeSet<u32>,
     bytes: u64,
 }
@@ -114,16 +114,6 @@ impl SentCatalog {
         Ok(())
     }
 
-    /// Whether this content is recorded and no later file from the same path has replaced it.
-    pub(crate) fn knows(&self, peer: Tag, content: ContentId) -> bool {
-        self.lock().files.values().any(|sent| (sent.peer, sent.content) == (peer, content))
-    }
-
-    /// Returns the peer's files that share enough features, best first, each with the estimated bytes in common.
-    pub(crate) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, BaselineRef)> {
-        self.lock().like(peer, features)
-    }
-
     /// Returns the entries for a peer, or `None` if there are none.
     pub(crate) fn to(self: &Arc<Self>, peer: Tag) -> Option<SentTo> {
         let is_any = self.lock().files.values().any(|sent| sent.peer == peer);
@@ -156,17 +146,11 @@ impl SentCatalog {
 
 impl Features {
     /// Adds bytes to the sketch.
-    pub fn add(&mut self, bytes: &[u8]) {
+    fn add(&mut self, bytes: &[u8]) {
         features(bytes, SPACING_MIN, |feature| {
             self.found.insert(feature);
         });
         self.bytes += bytes.len() as u64;
-    }
-
-    /// The number of bytes added.
-    #[must_use]
-    pub const fn bytes(&self) -> u64 {
-        self.bytes
     }
 }
 
@@ -186,7 +170,7 @@ impl SimilarityIndex for SentTo {
         // The worker that reads the chunks will report the error.
         let features = read_pieces(file, length).unwrap_or_default();
         if latest.is_none() {
-            like = self.like_bytes(&features).into_iter().map(|(_, held)| held.content).collect();
+            like = self.sent.lock().like(self.peer, &features);
         }
         let mut parts = self.sent.lock().parts(self.peer, &features, length);
         if let [only] = parts[..]
@@ -222,19 +206,6 @@ impl SentTo {
         let is_moved =
             latest.is_some_and(|latest| latest.node != node) && got().any(|sent| sent.node == node);
         (latest.map(versions).unwrap_or_default(), is_moved)
-    }
-
-    /// Returns the files that resemble `features`, best first, each with the estimated bytes in common.
-    #[must_use]
-    pub fn like_bytes(&self, features: &Features) -> Vec<(u64, BaselineRef)> {
-        self.sent.like(self.peer, features)
-    }
-
-    /// Whether this content was sent to the peer, even if a later version has replaced it.
-    #[must_use]
-    pub fn includes(&self, held: BaselineRef) -> bool {
-        let is_it = |sent: &SentFile| sent.held() == held || sent.history.contains(&held);
-        self.sent.lock().files.values().any(|sent| sent.peer == self.peer && is_it(sent))
     }
 }
 
@@ -318,12 +289,6 @@ mod tests {
         assert_eq!(space.like(b"a", &random_bytes(3_000_000, 5)), []);
         assert_eq!(space.like(b"a", &vec![0; 3_000_000]), []);
         assert_eq!(space.like(b"b", &changed), [], "another peer must not learn of it");
-        let mut passing = Features::default();
-        large[7_000_000..7_600_000].chunks(16_000).for_each(|frame| passing.add(frame));
-        let held = BaselineRef { content: other, length: large.len() as u64 };
-        let like = space.sent.to(Tag::of(b"a")).unwrap().like_bytes(&passing);
-        let [(common_bytes, found)] = like[..] else { panic!("{like:?}") };
-        assert!(found == held && common_bytes > 200_000, "{like:?}");
     }
 
     #[test]
@@ -336,11 +301,15 @@ mod tests {
         });
         assert_eq!(space.like(b"a", &bytes), [versions[2]]);
         let includes = |space: &Space, content| {
-            let held = BaselineRef { content, length: bytes.len() as u64 };
-            let to = |peer: &[u8]| space.sent.to(Tag::of(peer));
-            assert!(to(b"b").is_none() && !to(b"a").unwrap().includes(BaselineRef { length: 7, ..held }));
-            to(b"a").unwrap().includes(held)
+            let version = BaselineRef { content, length: bytes.len() as u64 };
+            space
+                .sent
+                .lock()
+                .files
+                .values()
+                .any(|sent| sent.held() == version || sent.history.contains(&version))
         };
+        assert!(space.sent.to(Tag::of(b"b")).is_none());
         assert!(versions.iter().all(|version| includes(&space, *version)), "it may have them all");
         assert!(!includes(&space, ContentId([7; 16])));
         assert_eq!(space.note(b"a", "copy", &bytes), versions[2]);

@@ -35,8 +35,8 @@ use crossbeam_channel::{Sender, TrySendError, bounded};
 use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY, FEATURE_OFFERS,
-    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SEEK, FEATURE_SPECULATION,
-    FEATURE_STREAM_RESUME, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
+    FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
+    FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -150,7 +150,7 @@ impl Purpose {
     const fn features(self) -> u64 {
         match self {
             Self::Jobs => 0,
-            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_SEEK,
+            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY,
         }
     }
 

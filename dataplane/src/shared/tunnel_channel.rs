@@ -74,7 +74,7 @@ impl Tunnels {
         self.iterations.load(Ordering::Relaxed)
     }
 
-    /// Memory used for compression history and baseline files, in bytes.
+    /// Memory used for compression history, in bytes.
     #[must_use]
     pub fn context_bytes(&self) -> u64 {
         // Relaxed: the counter guards no other data.

@@ -1,7 +1,7 @@
 //! Compresses tunnelled data frame by frame. It does so only if compression is configured and the lane's socket is
 //! full, since the data would wait anyway, and it backs off on incompressible connections. With Zstandard, a
-//! connection's history is the context. If deltas are enabled, bulk connections are encoded against a file that the
-//! peer has. [`super::peer`] applies this between the core and its lanes, so the core sees only uncompressed frames.
+//! connection's history is the context. [`super::peer`] applies this between the core and its lanes, so the core sees
+//! only uncompressed frames.
 use std::collections::HashMap;
 
 use dwcp_abi::codec::CodecError;
@@ -15,16 +15,13 @@ use dwcp_hde::{
     encoded_length_max,
 };
 
-use super::context::LaneContext;
-use super::history::Key;
+use super::history::{Key, LaneContext};
 
 /// Compresses and decompresses frames.
 pub(super) struct Compressor {
     encoder: Encoder,
     decoder: Decoder,
     choice: Option<Choice>,
-    /// Whether frames may be deltas against files.
-    has_deltas: bool,
     coded: Vec<u8>,
     plain: Vec<u8>,
     /// Backoff state by connection. It is cleared when it grows too large.
@@ -58,7 +55,6 @@ impl Compressor {
             encoder: Encoder::new(limits),
             decoder: Decoder::new(limits),
             choice: None,
-            has_deltas: false,
             coded: vec![0; encoded_length_max(TUNNEL_PAYLOAD_MAX)],
             plain: vec![0; TUNNEL_PAYLOAD_MAX],
             connections: HashMap::new(),
@@ -73,7 +69,6 @@ impl Compressor {
             3 => Some(Choice::new(BlockCodec::Zstd, 1).unwrap_or(Choice::LZ4)),
             _ => None,
         };
-        self.has_deltas = transport.deltas;
     }
 
     /// Compresses the frame at the start of `bytes` in place if that makes it smaller, and returns its length.
@@ -82,7 +77,7 @@ impl Compressor {
         &mut self,
         bytes: &mut [u8],
         length: usize,
-        mut context: Option<&mut LaneContext>,
+        context: Option<&mut LaneContext>,
     ) -> usize {
         let Some(choice) = self.choice else { return length };
         let Some(frame) = TunnelFrame::decode_front(&bytes[..length]).ok().flatten() else { return length };
@@ -91,15 +86,8 @@ impl Compressor {
         if kind != TunnelKind::Data {
             return length;
         }
-        let delta = match &mut context {
-            Some(context) if self.has_deltas => {
-                context.encode(key, frame.payload, &mut self.encoder, &mut self.coded)
-            }
-            Some(_) | None => None,
-        };
         let history = context.as_ref().map_or(&[][..], |context| context.sent.of(key));
-        let Some(encoded) = delta.or_else(|| self.encode_with_history(key, history, frame.payload, choice))
-        else {
+        let Some(encoded) = self.encode_with_history(key, history, frame.payload, choice) else {
             return length;
         };
         if let Some(context) = context {
@@ -157,7 +145,8 @@ impl Compressor {
         // The decoder validates the length against its limits.
         let BlockHeader { plain_length, codec, .. } = BlockHeader::from_bytes(head)?;
         let key = (frame.header.flags & TUNNEL_FLAG_OPENER, frame.header.connection);
-        let known = SingleBaseline(context.as_ref().and_then(|context| context.baseline(key, codec)));
+        let referenced = context.as_ref().filter(|_| codec == BlockCodec::Reference);
+        let known = SingleBaseline(referenced.map(|context| MemoryBaseline::new(context.received.of(key))));
         let count = self.decoder.decode_with(frame.payload, plain_length, &known, &mut self.plain)?;
         if let Some(context) = context {
             context.received.append(key, &self.plain[..count]);

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use dwcp_engine::{ConnectionKey, Time};
 
-use super::baseline_loader::BaselineLoader;
 use super::compression::Compressor;
 use super::lane::Progress;
 use super::listener::Listener;
@@ -43,7 +42,6 @@ pub(super) struct EventLoop {
     withdrawn: Vec<(PeerName, ConnectionKey)>,
     pongs: Vec<(u64, u64, String)>,
     compressor: Compressor,
-    loader: BaselineLoader,
     scratch: Vec<u8>,
     reporter: Reporter,
     pacer: Pacer,
@@ -59,7 +57,6 @@ pub(super) struct LoopContext<'a> {
     pub(super) poller: &'a mut Poller,
     pub(super) listeners: &'a mut BTreeMap<u64, Listener>,
     pub(super) compressor: &'a mut Compressor,
-    pub(super) loader: &'a BaselineLoader,
     pub(super) config: &'a RuntimeConfig,
     pub(super) scratch: &'a mut [u8],
     /// Newly requested targets.
@@ -82,7 +79,6 @@ impl EventLoop {
         let mut poller = Poller::new()?;
         poller.add(&*inbox.wake, Source::Wake)?;
         let resolver = Resolver::new(RESOLVERS_MAX, Arc::clone(&inbox.wake));
-        let loader = BaselineLoader::start(Arc::clone(&node), Arc::clone(&inbox.wake))?;
         let start = Instant::now();
         Ok(Self {
             inbox,
@@ -99,7 +95,6 @@ impl EventLoop {
             withdrawn: Vec::new(),
             pongs: Vec::new(),
             compressor: Compressor::new(),
-            loader,
             scratch: vec![0; SCRATCH_BYTES],
             reporter: Reporter::new(start),
             pacer: Pacer::new(start),
@@ -209,11 +204,6 @@ impl EventLoop {
                 }
                 TunnelMessage::Ping { peer, token } => self.ping(&peer, token),
                 TunnelMessage::Stop => self.is_stopping = true,
-            }
-        }
-        while let Some((peer, lane, found)) = self.loader.take() {
-            if let Some(peer) = self.peers.get_mut(&peer) {
-                peer.handle_found(lane, found);
             }
         }
     }
@@ -403,7 +393,6 @@ impl EventLoop {
             poller: &mut self.poller,
             listeners: &mut self.listeners,
             compressor: &mut self.compressor,
-            loader: &self.loader,
             config: &self.config,
             scratch: &mut self.scratch,
             requested: &mut self.requested,

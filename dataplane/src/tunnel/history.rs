@@ -1,9 +1,30 @@
 //! The recent data of each connection's compressed frames on a lane, used as context for the next frames. Protocol
-//! messages resemble earlier ones, but are too short to compress well alone. Used by [`super::coding`].
+//! messages resemble earlier ones, but are too short to compress well alone. Used by [`super::compression`].
 //!
 //! Nothing is exchanged: a lane is ordered, so both sides record and evict the same data. Connections never share
 //! history, so that frame lengths cannot leak the contents of another connection.
 use std::collections::HashMap;
+
+use dwcp_abi::wire::hello::FEATURE_HISTORY;
+
+/// The histories of one lane.
+#[derive(Debug, Default)]
+pub(super) struct LaneContext {
+    pub(super) sent: Histories,
+    pub(super) received: Histories,
+}
+
+impl LaneContext {
+    /// Creates the context for the negotiated features. Returns `None` if the peer keeps no history.
+    pub(super) fn of(features: u64) -> Option<Self> {
+        (features & FEATURE_HISTORY != 0).then(Self::default)
+    }
+
+    /// Memory usage in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.sent.memory_bytes() + self.received.memory_bytes()
+    }
+}
 
 /// The histories of one direction of a lane.
 #[derive(Debug, Default)]
@@ -24,7 +45,7 @@ struct History {
 }
 
 /// Bytes of history used as context.
-const PAST_BYTES: usize = 64 * 1024;
+const HISTORY_BYTES: usize = 64 * 1024;
 /// Connections with history, at up to 4 MiB in total. The least recently used is evicted.
 const HISTORIES_MAX: usize = 32;
 
@@ -32,7 +53,7 @@ impl Histories {
     /// A connection's history; empty if there is none.
     pub(super) fn of(&self, key: Key) -> &[u8] {
         let bytes = self.of.get(&key).map_or(&[][..], |history| &history.bytes);
-        &bytes[bytes.len().saturating_sub(PAST_BYTES)..]
+        &bytes[bytes.len().saturating_sub(HISTORY_BYTES)..]
     }
 
     /// Appends the payload of a compressed frame.
@@ -48,8 +69,8 @@ impl Histories {
         }
         let history = self.of.entry(key).or_insert_with(|| History { bytes: Vec::new(), used: 0 });
         history.used = self.frames;
-        if history.bytes.len() + plain.len() > 2 * PAST_BYTES {
-            let old = history.bytes.len().saturating_sub(PAST_BYTES);
+        if history.bytes.len() + plain.len() > 2 * HISTORY_BYTES {
+            let old = history.bytes.len().saturating_sub(HISTORY_BYTES);
             history.bytes.drain(..old);
         }
         history.bytes.extend_from_slice(plain);

@@ -4,11 +4,7 @@
 //! never queues behind bulk data in a socket.
 //!
 //! Each node decides which targets its peers may reach ([`crate::runtime_config::RuntimeConfig::allows_tunnel`]).
-mod baseline_loader;
-mod baseline_query;
-mod baseline_reply;
 mod compression;
-mod context;
 mod event_loop;
 mod history;
 mod lane;
@@ -22,15 +18,9 @@ mod target;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use nix::sys::eventfd::{EfdFlags, EventFd};
-
-use crate::connector::{ConnectorHandle, DialFailed, LaneReady};
-use crate::peer::PeerName;
-use crate::runtime_config::RuntimeConfig;
+use crate::connector::ConnectorHandle;
 use crate::shared::{SharedState, TunnelInbox};
 
 pub use crate::shared::{TunnelMessage as Message, TunnelReport as Report};

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use dwcp_abi::wire::Code;
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
-use super::baseline_loader::LoadResult;
-use super::context::LaneContext;
 use super::event_loop::LoopContext;
+use super::history::LaneContext;
 use super::lane::{Lane, Progress};
 use super::local_socket::{LocalSocket, Role};
 use super::poller::{Ready, Source};
@@ -46,7 +45,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// `number` comes from [`Poller`](super::sources::Poller), whose counter also advances with each connection. A peer
+    /// `number` comes from [`Poller`](super::poller::Poller), whose counter also advances with each connection. A peer
     /// that is removed and added again thus does not reuse connection numbers that the other side still knows.
     pub(super) fn new(name: PeerName, number: u64, now: Instant) -> Self {
         Self {
@@ -248,11 +247,6 @@ impl Peer {
         if self.transmit(cx) == Progress::More || !self.active.is_empty() {
             progress = Progress::More;
         }
-        for (lane, context) in &mut self.contexts {
-            while let Some(request) = context.poll_request() {
-                cx.loader.request(&self.name, *lane, context.liveness(), request);
-            }
-        }
         progress
     }
 
@@ -321,18 +315,10 @@ impl Peer {
         }
     }
 
-    /// Handles a result from the loader. It is dropped if the lane has closed.
-    pub(super) fn handle_found(&mut self, lane: TunnelLane, found: LoadResult) {
-        if let Some(context) = self.contexts.get_mut(&lane) {
-            context.handle_found(found);
-        }
-    }
-
     /// Runs the timers. `is_wanted` is as in [`Self::lanes_to_dial`].
     pub(super) fn handle_time(&mut self, is_wanted: bool, cx: &mut LoopContext<'_>) {
         self.drop_overdue_lanes(cx);
         self.mux.handle_time(cx.time);
-        self.contexts.values_mut().for_each(|context| context.handle_time(cx.now));
         self.pings.retain(|_, deadline| *deadline > cx.now);
         let idle = cx.now.saturating_duration_since(self.last_used);
         if is_wanted || !self.mux.connections().is_empty() || idle < IDLE_MAX {

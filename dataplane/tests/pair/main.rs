@@ -39,7 +39,6 @@ mod stall;
 mod stalled_storage;
 mod streams;
 mod throttle_proxy;
-mod tunnel_files;
 mod tunnels;
 
 use std::fs;

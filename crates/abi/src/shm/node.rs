@@ -61,7 +61,7 @@ counters! {
         Fragments = 20, "fragments", Total;
         /// Bytes of memory for dictionaries of small files.
         DictionaryBytes = 21, "dictionary_bytes", Level;
-        /// Bytes of memory for the delta baselines of tunnels: connection history and files.
+        /// Bytes of memory for the compression history of tunnels.
         TunnelMemoryBytes = 22, "tunnel_memory_bytes", Level;
         /// When accept last failed for lack of descriptors or memory, on the monotonic clock; 0 = never.
         AcceptFailedNs = 23, "accept_failed_ns", Level;

@@ -104,7 +104,7 @@ pub const FEATURE_DICTIONARIES: u64 = 16;
 pub const FEATURE_SPECULATION: u64 = 32;
 
 /// Feature bit of a tunnel lane: this side answers baseline queries ([`super::TunnelKind::Seek`]), and compressed
-/// frames may reference that baseline by its content ID. It requires [`FEATURE_HISTORY`].
+/// frames may reference that baseline by its content ID. It requires [`FEATURE_HISTORY`]. Only 0.1.0 announces it.
 pub const FEATURE_SEEK: u64 = 64;
 
 /// Feature bit: this side understands the signatures of old versions in replies to offers ([`super::FormerFile`]), and

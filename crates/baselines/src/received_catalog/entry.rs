@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::SystemTime;
 
-use dwcp_abi::wire::{BaselineRef, CONTENT_ID_BYTES, ContentId};
+use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId};
 
 use super::FILES_MAX;
 use crate::sent_catalog::Tag;
@@ -48,10 +48,6 @@ impl FileIdentity {
 }
 
 impl ReceivedFile {
-    pub(super) fn held(&self) -> Option<BaselineRef> {
-        Some(BaselineRef { content: self.content?, length: self.mark.size })
-    }
-
     /// Opens the file at its recorded path, if it is still the received one.
     pub(super) fn open(&self) -> Option<OwnedFd> {
         open_placed(&self.path).filter(|file| self.is(file))

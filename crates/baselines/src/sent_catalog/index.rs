@@ -66,13 +66,14 @@ impl State {
         is_known
     }
 
-    pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<(u64, BaselineRef)> {
+    /// Returns the contents of the peer's files that share enough features, best first.
+    pub(super) fn like(&self, peer: Tag, features: &Features) -> Vec<ContentId> {
         let like = self.common(peer, &features.found, features.bytes / COMMON_SHARE);
         let best = like.into_iter().rev();
-        let found = best.filter_map(|(bytes, number)| Some((bytes, self.files.get(&number)?.held())));
+        let found = best.filter_map(|(_, number)| Some(self.files.get(&number)?.content));
         // A moved file has two entries.
         let mut known = BTreeSet::new();
-        found.filter(|(_, held)| known.insert(held.content)).take(LIKE_MAX).collect()
+        found.filter(|content| known.insert(*content)).take(LIKE_MAX).collect()
     }
 
     /// Greedily picks files that cover different parts of a file of `length` bytes. Each one covers the most of what

@@ -16,11 +16,6 @@ impl Peer {
             let mut has_received = false;
             let taken = lane.receive(|frame| {
                 has_received = true;
-                if let Some(context) = &mut context
-                    && context.handle_frame(frame)?
-                {
-                    return Ok(());
-                }
                 let frame = compressor.decode(frame, context.as_deref_mut())?;
                 Ok(mux.handle_frame(id, &frame, cx.time)?)
             });
@@ -42,14 +37,7 @@ impl Peer {
             let (Some(lane), mux) = (self.lanes.get_mut(&id), &mut self.mux) else { continue };
             let (compressor, mut context) = (&mut *cx.compressor, self.contexts.get_mut(&id));
             let sent = lane.send(|bytes, has_backpressure| {
-                if let Some(length) = context.as_mut().and_then(|context| context.poll_frame(bytes)) {
-                    return Some(length);
-                }
                 let length = mux.poll_frame(id, cx.time, bytes)?;
-                // Deltas drain the socket although the network is no faster, so keep encoding while there is a
-                // baseline.
-                let has_backpressure =
-                    has_backpressure || context.as_ref().is_some_and(|context| context.has_file(length));
                 Some(if has_backpressure {
                     compressor.encode(bytes, length, context.as_deref_mut())
                 } else {
