@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, Result};
 
 #[path = "../tests/support/byzantine.rs"]
-mod liar;
+mod byzantine;
 
 fn main() -> Result<()> {
     let state = std::env::args_os().nth(1).map(PathBuf::from).context("liar STATE_DIR")?;
-    liar::lie(&state, liar::all_lies(), &AtomicBool::new(false))
+    byzantine::run_byzantine(&state, byzantine::all_behaviours(), &AtomicBool::new(false))
 }

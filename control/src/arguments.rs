@@ -2,12 +2,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use dwcp_config::Config;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use dwcp_sys::state_dir::{self, RUNTIME_MODE, STATE_MODE};
-
-use crate::offline_backup::BackupCommand;
 
 /// The DWCP control daemon: serves the HTTP API, manages transfers and monitors health
 #[derive(Debug, Parser)]
@@ -38,8 +36,18 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) validate: bool,
     /// Verify or restore a backup from standard input and exit; used by `dwcp`
-    #[arg(long, value_enum, hide = true)]
-    pub(crate) copy: Option<BackupCommand>,
+    #[arg(long, alias = "copy", value_enum, hide = true)]
+    pub(crate) backup: Option<BackupCommand>,
+}
+
+/// What to do with a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum BackupCommand {
+    /// Verify the backup and describe its contents
+    #[value(alias = "judge")]
+    Verify,
+    /// Verify the backup and restore it at the next start
+    Restore,
 }
 
 /// Every path and address that this process uses.
@@ -87,8 +95,8 @@ impl Locations {
     }
 }
 
-fn runtime_dir(wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
-    if let Some(directory) = wanted {
+fn runtime_dir(requested: Option<&Path>) -> anyhow::Result<PathBuf> {
+    if let Some(directory) = requested {
         make_directory(directory, RUNTIME_MODE)?;
         return Ok(directory.to_owned());
     }
@@ -109,8 +117,8 @@ fn runtime_dir(wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
 
 fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
     let shown = directory.display();
-    if let Some(trouble) = state_dir::make(directory, mode).with_context(|| format!("cannot use {shown}"))? {
-        tracing::warn!(component = "control", directory = %shown, "{trouble}");
+    if let Some(warning) = state_dir::make(directory, mode).with_context(|| format!("cannot use {shown}"))? {
+        tracing::warn!(component = "control", directory = %shown, "{warning}");
     }
     Ok(())
 }

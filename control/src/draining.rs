@@ -21,7 +21,7 @@ impl DrainMark {
     }
 
     /// Creates or removes the file. It only has to survive a process crash, so it is not synced.
-    pub(crate) fn keep(&self, is_draining: bool) {
+    pub(crate) fn set(&self, is_draining: bool) {
         let result =
             if is_draining { std::fs::write(&self.file, "") } else { std::fs::remove_file(&self.file) };
         if let Err(error) = result
@@ -42,7 +42,7 @@ mod tests {
         let mark = || DrainMark::new(directory.path().join("draining"));
         assert!(!mark().is_set());
         for is_draining in [true, true, false, false] {
-            mark().keep(is_draining);
+            mark().set(is_draining);
             assert_eq!(mark().is_set(), is_draining);
         }
     }

@@ -2,14 +2,13 @@
 //! configuration.
 use std::sync::Arc;
 
-pub(crate) use dwcp_log::Fields;
 use dwcp_log::Stream;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-use crate::log_buffer::{Journal, JournalLayer};
+use crate::log_buffer::{LogBuffer, LogBufferLayer};
 
 /// The default `component` of log records.
 pub(crate) const COMPONENT: &str = "control";
@@ -18,16 +17,16 @@ pub(crate) const COMPONENT: &str = "control";
 pub(crate) type LevelHandle = reload::Handle<LevelFilter, Registry>;
 
 /// Starts logging on standard output and into the journal.
-pub(crate) fn start(level: dwcp_config::LogLevel, journal: Arc<Journal>) -> LevelHandle {
+pub(crate) fn start(level: dwcp_config::LogLevel, log_buffer: Arc<LogBuffer>) -> LevelHandle {
     let (filter, handle) = reload::Layer::new(filter(level));
-    let registry = tracing_subscriber::registry().with(filter).with(JournalLayer(journal));
+    let registry = tracing_subscriber::registry().with(filter).with(LogBufferLayer(log_buffer));
     registry.with(dwcp_log::layer(COMPONENT, Stream::Stdout)).init();
     handle
 }
 
 /// A level handle for tests, attached to no subscriber.
 #[cfg(test)]
-pub(crate) fn unread() -> LevelHandle {
+pub(crate) fn detached_handle() -> LevelHandle {
     reload::Layer::new(LevelFilter::OFF).1
 }
 

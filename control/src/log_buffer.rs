@@ -5,15 +5,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use dwcp_api::{NodeEvent, Timestamp};
+use dwcp_log::Fields;
 use tokio::sync::Notify;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-use crate::log::Fields;
-
 /// Recent log lines and, separately, the subset that are events.
-pub(crate) struct Journal {
+pub(crate) struct LogBuffer {
     inner: Mutex<Inner>,
     grown: Notify,
 }
@@ -33,7 +32,7 @@ pub(crate) enum Buffer {
     Events,
 }
 
-impl Journal {
+impl LogBuffer {
     /// Numbers records from the start time in milliseconds. A process logs less than one record per millisecond on
     /// average, so numbers increase across restarts and a client that polls with `after` misses nothing.
     pub(crate) fn new(now: Timestamp) -> Self {
@@ -104,9 +103,9 @@ fn push(buffer: &mut VecDeque<NodeEvent>, event: NodeEvent, max: usize) {
 }
 
 /// The `tracing` layer that fills the buffer.
-pub(crate) struct JournalLayer(pub(crate) Arc<Journal>);
+pub(crate) struct LogBufferLayer(pub(crate) Arc<LogBuffer>);
 
-impl<S: Subscriber> Layer<S> for JournalLayer {
+impl<S: Subscriber> Layer<S> for LogBufferLayer {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
@@ -121,9 +120,9 @@ const EVENTS_MAX: usize = 1000;
 mod tests {
     use super::*;
 
-    fn log(journal: &Journal, level: Level, component: &str, message: &str) {
+    fn log(log_buffer: &LogBuffer, level: Level, component: &str, message: &str) {
         let fields = Fields { component: Some(component.into()), message: message.into(), rest: Vec::new() };
-        journal.add(level, fields);
+        log_buffer.add(level, fields);
     }
 
     fn messages(events: &[NodeEvent]) -> Vec<&str> {
@@ -132,32 +131,32 @@ mod tests {
 
     #[test]
     fn keeps_newest_in_order_and_debug_lines_do_not_evict_events() {
-        let journal = Journal::new(Timestamp::from_unix_ms(0));
-        log(&journal, Level::WARN, "health", "first");
+        let log_buffer = LogBuffer::new(Timestamp::from_unix_ms(0));
+        log(&log_buffer, Level::WARN, "health", "first");
         for _ in 0..LINES_MAX {
-            log(&journal, Level::DEBUG, "link", "noise");
+            log(&log_buffer, Level::DEBUG, "link", "noise");
         }
-        log(&journal, Level::INFO, "jobs", "last");
-        assert_eq!(journal.read(Buffer::Lines, None, None, 5000).len(), LINES_MAX);
-        let events = journal.read(Buffer::Events, None, None, 10);
+        log(&log_buffer, Level::INFO, "jobs", "last");
+        assert_eq!(log_buffer.read(Buffer::Lines, None, None, 5000).len(), LINES_MAX);
+        let events = log_buffer.read(Buffer::Events, None, None, 10);
         assert_eq!(messages(&events), ["first", "last"]);
-        assert_eq!(journal.read(Buffer::Events, Some(events[0].number), None, 10).len(), 1);
-        assert_eq!(journal.read(Buffer::Events, None, Some("health"), 10).len(), 1);
-        assert_eq!(journal.read(Buffer::Events, None, None, 1)[0].message, "last");
+        assert_eq!(log_buffer.read(Buffer::Events, Some(events[0].number), None, 10).len(), 1);
+        assert_eq!(log_buffer.read(Buffer::Events, None, Some("health"), 10).len(), 1);
+        assert_eq!(log_buffer.read(Buffer::Events, None, None, 1)[0].message, "last");
     }
 
     #[test]
     fn paging_returns_all_records_across_restarts() {
-        let journal = Journal::new(Timestamp::from_unix_ms(5000));
+        let log_buffer = LogBuffer::new(Timestamp::from_unix_ms(5000));
         for message in ["first", "second", "third"] {
-            log(&journal, Level::INFO, "jobs", message);
+            log(&log_buffer, Level::INFO, "jobs", message);
         }
-        let page = journal.read(Buffer::Events, Some(0), None, 2);
+        let page = log_buffer.read(Buffer::Events, Some(0), None, 2);
         assert_eq!(messages(&page), ["first", "second"]);
-        let rest = journal.read(Buffer::Events, Some(page[1].number), None, 2);
+        let rest = log_buffer.read(Buffer::Events, Some(page[1].number), None, 2);
         assert_eq!(messages(&rest), ["third"]);
 
-        let next = Journal::new(Timestamp::from_unix_ms(6000));
+        let next = LogBuffer::new(Timestamp::from_unix_ms(6000));
         log(&next, Level::INFO, "jobs", "fourth");
         for cursor in [rest[0].number, 9000] {
             assert_eq!(messages(&next.read(Buffer::Events, Some(cursor), None, 2)), ["fourth"], "{cursor}");
@@ -166,9 +165,9 @@ mod tests {
 
     #[test]
     fn record_added_before_the_first_poll_wakes_the_waiter() {
-        let journal = Journal::new(Timestamp::from_unix_ms(0));
-        let grown = std::pin::pin!(journal.grown());
-        log(&journal, Level::INFO, "jobs", "just now");
+        let log_buffer = LogBuffer::new(Timestamp::from_unix_ms(0));
+        let grown = std::pin::pin!(log_buffer.grown());
+        log(&log_buffer, Level::INFO, "jobs", "just now");
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(grown.poll(&mut context).is_ready());
     }

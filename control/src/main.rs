@@ -1,23 +1,19 @@
 //! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
 //! payload never passes through it. This file starts and stops its threads and tasks.
 mod affinity;
-mod api_keys;
 mod app;
 mod arguments;
-mod certificates;
-mod cluster;
+mod auth;
 mod draining;
 mod gossip;
 mod health;
 mod history;
 mod http;
 mod incoming;
-mod ipc;
 mod jobs;
 mod log;
 mod log_buffer;
 mod metrics;
-mod monitor;
 mod nic_speed;
 mod offline_backup;
 mod path_status;
@@ -25,10 +21,12 @@ mod peers;
 mod recovery;
 mod roots;
 mod settings;
+mod state;
 mod stats;
 mod store;
-mod tokens;
+mod tasks;
 mod tunnels;
+mod util;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -41,15 +39,16 @@ use dwcp_sys::service::Notifier;
 use nix::sys::signal::{SigSet, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::app::App;
-use crate::arguments::{Arguments, Locations};
+use crate::app::{App, AppParts, NodeFiles};
+use crate::arguments::{Arguments, BackupCommand, Locations};
 use crate::draining::DrainMark;
-use crate::log_buffer::Journal;
-use crate::settings::{Settings, Sources};
+use crate::log_buffer::LogBuffer;
+use crate::roots::Roots;
+use crate::settings::{ActiveConfig, Sources};
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(command) = arguments.copy {
+    if let Some(command) = arguments.backup {
         return run_backup_command(command, &arguments);
     }
     if !arguments.validate {
@@ -60,13 +59,17 @@ fn main() -> ExitCode {
     let path =
         dwcp_config::locate(arguments.config.as_deref(), std::env::var_os("DWCP_CONFIG").map(PathBuf::from));
     let sources = Sources::new(path, &arguments.state_dir);
-    let loaded = settings::load(&sources).or_else(|findings| {
+    let loaded = settings::load(&sources).or_else(|diagnostics| {
         if arguments.validate {
-            eprintln!("{findings}");
+            eprintln!("{diagnostics}");
             return Err(ExitCode::from(EXIT_CONFIG));
         }
-        dwcp_log::report_error(log::COMPONENT, "invalid configuration", &[("error", &findings.to_string())]);
-        settings::load_last_good(&sources, findings).ok_or(ExitCode::from(EXIT_CONFIG))
+        dwcp_log::report_error(
+            log::COMPONENT,
+            "invalid configuration",
+            &[("error", &diagnostics.to_string())],
+        );
+        settings::load_last_good(&sources, diagnostics).ok_or(ExitCode::from(EXIT_CONFIG))
     });
     let settings = match loaded {
         Ok(settings) => settings,
@@ -78,10 +81,9 @@ fn main() -> ExitCode {
         settings.warnings.iter().for_each(|warning| eprintln!("note: {warning}"));
         return ExitCode::SUCCESS;
     }
-    let journal = Arc::new(Journal::new(SystemTime::now().into()));
-    let level = log::start(settings.config.monitoring.log_level, Arc::clone(&journal));
-    let start = Start { settings, sources, journal, level };
-    match run(&arguments, start) {
+    let log_buffer = Arc::new(LogBuffer::new(SystemTime::now().into()));
+    let level = log::start(settings.config.monitoring.log_level, Arc::clone(&log_buffer));
+    match run(&arguments, ActiveConfig::new(settings, sources, level), log_buffer) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             dwcp_log::report_error(log::COMPONENT, "cannot run", &[("error", &format!("{error:#}"))]);
@@ -90,12 +92,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_backup_command(command: offline_backup::BackupCommand, arguments: &Arguments) -> ExitCode {
+fn run_backup_command(command: BackupCommand, arguments: &Arguments) -> ExitCode {
     let output = offline_backup::take(command, &arguments.state_dir)
-        .and_then(|verdict| serde_json::to_string(&verdict).map_err(anyhow::Error::from));
+        .and_then(|report| serde_json::to_string(&report).map_err(anyhow::Error::from));
     match output {
-        Ok(verdict) => {
-            println!("{verdict}");
+        Ok(report) => {
+            println!("{report}");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -105,53 +107,58 @@ fn run_backup_command(command: offline_backup::BackupCommand, arguments: &Argume
     }
 }
 
-/// The configuration and logging handles that are set up before the app.
-pub(crate) struct Start {
-    pub(crate) settings: Settings,
-    pub(crate) sources: Sources,
-    pub(crate) journal: Arc<Journal>,
-    pub(crate) level: log::LevelHandle,
-}
-
-#[cfg(test)]
-impl Start {
-    /// The default configuration, with logging disabled.
-    pub(crate) fn of_defaults() -> Self {
-        let sources = Sources::default();
-        let settings = settings::load(&sources).unwrap();
-        let journal = Arc::new(Journal::new(SystemTime::UNIX_EPOCH.into()));
-        Self { settings, sources, journal, level: log::unread() }
-    }
-}
-
-fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
-    let places = Locations::new(arguments, &start.settings.config)?;
-    let (store, found) = store::Store::open(store_place(&start.settings.config.state, &places)?)?;
-    match &found {
-        Ok(found) => {
-            let (unfinished, next_job) = (found.unfinished.len(), found.next_id);
+fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) -> anyhow::Result<()> {
+    let settings = config.settings();
+    let locations = Locations::new(arguments, &settings.config)?;
+    let (store, recovered) = store::Store::open(store_location(&settings.config.state, &locations)?)?;
+    match &recovered {
+        Ok(recovered) => {
+            let (unfinished, next_job) = (recovered.unfinished.len(), recovered.next_id);
             tracing::info!(component = "store", unfinished, next_job, "state read");
         }
         Err(error) => {
             tracing::error!(component = "store", %error, "cannot open the store; not accepting transfers until it recovers")
         }
     }
-    let mut app = App::new(start, store, found, dwcp_sys::doorbell::Doorbell::create()?);
-    let config_trouble = app.lock().config_error.clone();
-    if let Some(trouble) = config_trouble {
-        tracing::error!(component = "control", "configuration is invalid: {trouble}");
-        app.note_error("control", "configuration", &trouble);
+    let runtime_dir = locations.dataplane_socket.parent().map(Into::into).unwrap_or_default();
+    let files = NodeFiles {
+        state_dir: arguments.state_dir.clone(),
+        store: locations.store.clone(),
+        drain_mark: DrainMark::new(locations.drain_mark.clone()),
+        roots: Some(Roots { state: arguments.state_dir.clone(), runtime: runtime_dir }),
+    };
+    let doorbell = dwcp_sys::doorbell::Doorbell::create()?;
+    let app = Arc::new(App::new(AppParts { files, config, log_buffer, store, recovered, doorbell }));
+    resume_previous_run(&app);
+    tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
+    let ipc_thread =
+        tasks::ipc::start(Arc::clone(&app), locations.dataplane_socket.clone()).context("link thread")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
+    let result = runtime.block_on(serve(&app, &locations));
+    if result.is_ok() {
+        app.files.drain_mark.set(false);
+    }
+    app.ipc.stop();
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    if ipc_thread.join().is_err() {
+        tracing::error!(component = "link", "link thread panicked");
+    }
+    result
+}
+
+/// Continues from the files that the previous process left, and reports the ones that are unusable.
+fn resume_previous_run(app: &App) {
+    let config_error = app.lock().faults.config_error().map(str::to_owned);
+    if let Some(error) = config_error {
+        tracing::error!(component = "control", "configuration is invalid: {error}");
+        app.note_error("control", "configuration", &error);
     }
     app.settings().log_warnings();
-    app.store_file.clone_from(&places.store);
-    let runtime = places.dataplane_socket.parent().map(Into::into).unwrap_or_default();
-    let roots = roots::Roots { state: arguments.state_dir.clone(), runtime };
-    if app.lock().jobs.is_recovered() {
-        roots.keep_only(|job| app.lock().jobs.watch(job).is_some());
+    let is_recovered = app.lock().jobs.is_recovered();
+    if let Some(roots) = app.files.roots.as_ref().filter(|_| is_recovered) {
+        roots.retain(|job| app.lock().jobs.watch(job).is_some());
     }
-    app.roots = Some(roots);
-    app.drain_mark = DrainMark::new(places.drain_mark.clone());
-    if app.drain_mark.is_set() {
+    if app.files.drain_mark.is_set() {
         tracing::warn!(
             component = "control",
             "the node was draining when control was killed; continuing to drain"
@@ -159,60 +166,39 @@ fn run(arguments: &Arguments, start: Start) -> anyhow::Result<()> {
         let now = app.now();
         app.lock().jobs.set_draining(true, now);
     }
-    app.cluster = cluster::Cluster::new(&arguments.state_dir);
-    let tokens = tokens::Keyring::open(&arguments.state_dir);
-    if let Some(trouble) = tokens.trouble() {
+    let keyring_error = app.tokens().load_error().map(str::to_owned);
+    if let Some(error) = keyring_error {
         tracing::error!(
             component = "http",
-            trouble,
+            trouble = error,
             "all tokens are rejected: cannot read the signing keys (`dwcp auth rotate`)"
         );
-        app.note_error("control", "token_keys", trouble);
+        app.note_error("control", "token_keys", &error);
     }
-    app.tokens = std::sync::Mutex::new(tokens);
-    let app = Arc::new(app);
-    tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
-    let link = ipc::start(Arc::clone(&app), places.dataplane_socket.clone()).context("link thread")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
-    let result = runtime.block_on(serve(&app, &places));
-    if result.is_ok() {
-        app.drain_mark.keep(false);
-    }
-    app.stop();
-    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    if link.join().is_err() {
-        tracing::error!(component = "link", "link thread panicked");
-    }
-    result
 }
 
 /// The store backend that the configuration selects.
-fn store_place(state: &dwcp_config::State, places: &Locations) -> anyhow::Result<store::Location> {
-    let file = places.store.clone();
+fn store_location(state: &dwcp_config::State, locations: &Locations) -> anyhow::Result<store::Location> {
+    let file = locations.store.clone();
     Ok(match state.backend {
         dwcp_config::StateBackend::Embedded => store::Location::File(file),
         dwcp_config::StateBackend::Postgres => {
             let server = store::Server::new(state).map_err(anyhow::Error::msg)?;
-            store::Location::Server { server, copies: file }
+            store::Location::Server { server, backup_path: file }
         }
     })
 }
 
-async fn serve(app: &Arc<App>, places: &Locations) -> anyhow::Result<()> {
+async fn serve(app: &Arc<App>, locations: &Locations) -> anyhow::Result<()> {
     // Install the handlers before announcing readiness, because an unhandled signal would kill the process.
     let mut hangup = signal(SignalKind::hangup())?;
     SigSet::from(Signal::SIGHUP).thread_unblock()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let notifier = Arc::new(Notifier::from_environment());
-    let _listeners = http::start(app, places).await?;
-    app.save_last_good();
-    cluster::rejoin::start(app).await;
-    tokio::spawn(cluster::protocol_switch::run(Arc::clone(app)));
-    tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
-    tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
-    tokio::spawn(gossip::run(Arc::clone(app)));
-    tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(&notifier)));
+    let _listeners = http::start(app, locations).await?;
+    app.config.save_last_good();
+    tasks::start(app, &notifier).await;
     notifier.send("READY=1");
     loop {
         tokio::select! {

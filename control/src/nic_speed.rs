@@ -1,25 +1,44 @@
 //! Reads network interface speeds from sysfs, periodically, for the monitor. Interfaces that report no speed (bridges,
 //! tunnels, veth pairs) are skipped.
 use std::path::Path;
+use std::sync::Mutex;
+
+use crate::util::lock;
 
 /// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct NicSpeed {
     pub(crate) device: String,
     pub(crate) bytes_per_s: u64,
 }
 
+/// The most recently read speeds.
+#[derive(Debug, Default)]
+pub(crate) struct NicSpeeds(Mutex<Vec<NicSpeed>>);
+
+impl NicSpeeds {
+    /// Reads the speeds from sysfs.
+    pub(crate) fn refresh(&self) {
+        let speeds = read(Path::new(ROOT));
+        *lock(&self.0) = speeds;
+    }
+
+    pub(crate) fn list(&self) -> Vec<NicSpeed> {
+        lock(&self.0).clone()
+    }
+}
+
 /// All interfaces that are up and report a speed, sorted by name. `root` is `/sys/class/net` except in tests.
-pub(crate) fn read(root: &Path) -> Vec<Link> {
+fn read(root: &Path) -> Vec<NicSpeed> {
     let Ok(entries) = std::fs::read_dir(root) else { return Vec::new() };
-    let mut links: Vec<Link> =
+    let mut links: Vec<NicSpeed> =
         entries.take(DEVICES_MAX).filter_map(|entry| one(&entry.ok()?.path())).collect();
     links.sort_by(|a, b| a.device.cmp(&b.device));
     links
 }
 
 /// An interface name may contain any byte except `/`; interfaces with unusual names are skipped.
-fn one(path: &Path) -> Option<Link> {
+fn one(path: &Path) -> Option<NicSpeed> {
     let device = path.file_name()?.to_str()?;
     let usable = |c: char| c.is_ascii_alphanumeric() || ".-_:@".contains(c);
     let text = |name: &str| std::fs::read_to_string(path.join(name)).ok();
@@ -28,11 +47,11 @@ fn one(path: &Path) -> Option<Link> {
     }
     // Megabits per second, or -1 if unknown.
     let megabits: u64 = text("speed")?.trim().parse().ok().filter(|megabits| *megabits > 0)?;
-    Some(Link { device: device.to_owned(), bytes_per_s: megabits.saturating_mul(125_000) })
+    Some(NicSpeed { device: device.to_owned(), bytes_per_s: megabits.saturating_mul(125_000) })
 }
 
 /// The sysfs directory of network interfaces.
-pub(crate) const ROOT: &str = "/sys/class/net";
+const ROOT: &str = "/sys/class/net";
 const DEVICES_MAX: usize = 256;
 
 #[cfg(test)]
@@ -54,7 +73,7 @@ mod tests {
             std::fs::write(directory.join("operstate"), format!("{state}\n")).unwrap();
             std::fs::write(directory.join("speed"), format!("{speed}\n")).unwrap();
         }
-        assert_eq!(read(root.path()), [Link { device: "eth0".into(), bytes_per_s: 1_250_000_000 }]);
+        assert_eq!(read(root.path()), [NicSpeed { device: "eth0".into(), bytes_per_s: 1_250_000_000 }]);
         assert_eq!(read(&root.path().join("nowhere")), []);
     }
 }

@@ -1,23 +1,13 @@
-//! `dwcp-control --copy judge|restore`, which implements `dwcp backup verify` and `dwcp restore state` while control is
+//! `dwcp-control --backup verify|restore`, which implements `dwcp backup verify` and `dwcp restore state` while control is
 //! not running. It reads the backup from standard input, prints the result and exits.
 use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use clap::ValueEnum;
 use dwcp_api::BackupVerdict;
 
-use crate::arguments::STORE_NAME;
+use crate::arguments::{BackupCommand, STORE_NAME};
 use crate::store::{BACKUP_BYTES_MAX, TempFile, inspect, is_in_use, stage_restore};
-
-/// What to do with a backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum BackupCommand {
-    /// Verify the backup and describe its contents
-    Judge,
-    /// Verify the backup and restore it at the next start
-    Restore,
-}
 
 /// Reads and verifies a backup, and stages it if requested.
 ///
@@ -27,7 +17,7 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
     let store = state_dir.join(STORE_NAME);
     let temp = match command {
         // A user who only verifies may not have write access to the state directory.
-        BackupCommand::Judge => TempFile::beside(&std::env::temp_dir().join(STORE_NAME)),
+        BackupCommand::Verify => TempFile::beside(&std::env::temp_dir().join(STORE_NAME)),
         BackupCommand::Restore => TempFile::beside(&store),
     };
     if command == BackupCommand::Restore && is_in_use(&store) {
@@ -37,11 +27,11 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
         );
     }
     receive(temp.path()).with_context(|| format!("{} cannot be written", temp.path().display()))?;
-    let facts = inspect(temp.path())?;
+    let summary = inspect(temp.path())?;
     if command == BackupCommand::Restore {
         stage_restore(&temp, &store)?;
     }
-    Ok(facts.verdict(command == BackupCommand::Restore))
+    Ok(summary.check(command == BackupCommand::Restore))
 }
 
 fn receive(target: &Path) -> std::io::Result<()> {

@@ -6,15 +6,16 @@ use dwcp_abi::ipc::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
 use dwcp_api::{BreakerState, PathLimit, PathMode, PeerFigures, PeerPath, PeerState, Timestamp};
 use dwcp_config::Config;
 
-use crate::health::FromPolicy;
 use crate::history::{Allocation, Scope};
-use crate::jobs::{BreakerStats, Now};
+use crate::jobs::BreakerStats;
 use crate::path_status::Decided;
+use crate::util::FromPolicy;
+use crate::util::Now;
 
 /// All configured peers.
 #[derive(Default)]
 pub(crate) struct Peers {
-    known: BTreeMap<String, PeerStatus>,
+    by_name: BTreeMap<String, PeerStatus>,
 }
 
 struct PeerStatus {
@@ -37,51 +38,51 @@ struct PeerStatus {
 impl Peers {
     /// Applies a new peer list, preserving the status of peers that remain.
     pub(crate) fn handle_config(&mut self, config: &Config) {
-        let mut before = std::mem::take(&mut self.known);
+        let mut before = std::mem::take(&mut self.by_name);
         for peer in &config.peers {
             let (address, fingerprint) = (peer.address.clone(), peer.identity.to_string());
-            let known = match before.remove(&peer.name) {
-                Some(known) if known.fingerprint == fingerprint => PeerStatus { address, ..known },
+            let status = match before.remove(&peer.name) {
+                Some(status) if status.fingerprint == fingerprint => PeerStatus { address, ..status },
                 _ => PeerStatus::new(address, fingerprint),
             };
-            self.known.insert(peer.name.clone(), known);
+            self.by_name.insert(peer.name.clone(), status);
         }
     }
 
     /// Handles a lane opening or closing, or a repeated lane count. Returns true if this is the peer's first lane.
     pub(crate) fn handle_lane(&mut self, worker: usize, change: &LaneChange<'_>, now: Now) -> bool {
         let Ok(name) = std::str::from_utf8(change.peer) else { return false };
-        let Some(known) = self.known.get_mut(name) else { return false };
-        let had_none = known.total() == 0;
-        let before = known.lanes.insert(worker, change.lanes).unwrap_or(0);
-        let text = crate::jobs::clean(change.text);
-        let is_back = change.up && known.total() <= known.lanes_before;
-        let begins_to_fail = !text.is_empty() && !known.is_failing && known.state() != PeerState::Up;
+        let Some(status) = self.by_name.get_mut(name) else { return false };
+        let had_none = status.total() == 0;
+        let before = status.lanes.insert(worker, change.lanes).unwrap_or(0);
+        let text = crate::util::clean(change.text);
+        let is_back = change.up && status.total() <= status.lanes_before;
+        let begins_to_fail = !text.is_empty() && !status.is_failing && status.state() != PeerState::Up;
         if before != change.lanes && !is_back || begins_to_fail {
-            (known.changed_ms, known.lanes_before) = (Some(now.unix_ms), 0);
+            (status.changed_ms, status.lanes_before) = (Some(now.unix_ms), 0);
         }
         if change.up {
-            (known.is_encrypted, known.is_failing) = (change.encrypted, false);
+            (status.is_encrypted, status.is_failing) = (change.encrypted, false);
         } else if !text.is_empty() {
-            known.last_error = Some((text, now.unix_ms));
-            known.is_failing = known.total() == 0 && known.tunnel_lanes == 0;
+            status.last_error = Some((text, now.unix_ms));
+            status.is_failing = status.total() == 0 && status.tunnel_lanes == 0;
         }
-        had_none && known.total() > 0
+        had_none && status.total() > 0
     }
 
     /// Updates the number of lanes for tunnels and pings. The first such lane shows that the peer is reachable.
-    pub(crate) fn handle_tunnels(&mut self, figures: &TunnelPeerStats<'_>) {
-        let Ok(name) = std::str::from_utf8(figures.peer) else { return };
-        let Some(known) = self.known.get_mut(name) else { return };
-        let before = std::mem::replace(&mut known.tunnel_lanes, figures.lanes);
-        known.is_failing &= before > 0 || figures.lanes == 0;
+    pub(crate) fn handle_tunnels(&mut self, stats: &TunnelPeerStats<'_>) {
+        let Ok(name) = std::str::from_utf8(stats.peer) else { return };
+        let Some(status) = self.by_name.get_mut(name) else { return };
+        let before = std::mem::replace(&mut status.tunnel_lanes, stats.lanes);
+        status.is_failing &= before > 0 || stats.lanes == 0;
     }
 
     /// Records a path measurement.
     pub(crate) fn handle_path(&mut self, path: &PathStats<'_>, now: Now) {
         let Ok(name) = std::str::from_utf8(path.peer) else { return };
-        let Some(known) = self.known.get_mut(name) else { return };
-        known.path = Some(PeerPath {
+        let Some(status) = self.by_name.get_mut(name) else { return };
+        status.path = Some(PeerPath {
             mode: if path.internet { PathMode::Internet } else { PathMode::Datacenter },
             limit: crate::path_status::limit(path.limit),
             rtt_us: path.rtt_us,
@@ -90,7 +91,7 @@ impl Peers {
             delivered_bytes_per_s: path.delivered_bytes_per_s,
             ceiling_bytes_per_s: Some(path.ceiling_bytes_per_s).filter(|&rate| rate > 0),
             configured_bytes_per_s: Some(path.configured_bytes_per_s).filter(|&rate| rate > 0),
-            congestion: Some(crate::jobs::clean(path.congestion)).filter(|name| !name.is_empty()),
+            congestion: Some(crate::util::clean(path.congestion)).filter(|name| !name.is_empty()),
             busy_lanes: path.busy,
             mode_transitions: path.transitions,
             measured_at: Timestamp::from_unix_ms(now.unix_ms),
@@ -100,22 +101,22 @@ impl Peers {
     /// Logs an event for each change in a rate control decision.
     pub(crate) fn handle_decision(&mut self, decision: &PathDecision<'_>) {
         let Ok(name) = std::str::from_utf8(decision.peer) else { return };
-        if let Some(known) = self.known.get_mut(name) {
-            known.decided.follow(name, decision);
+        if let Some(status) = self.by_name.get_mut(name) {
+            status.decided.follow(name, decision);
         }
     }
 
     /// Clears the configured limit from paths that the new allocations no longer limit.
-    pub(crate) fn handle_given(&mut self, given: &[Allocation]) {
+    pub(crate) fn handle_allocations(&mut self, allocations: &[Allocation]) {
         let has_limit = |one: &&Allocation| match one.scope {
             Scope::Node | Scope::Peer => one.terms.is_some_and(|terms| terms.rate > 0),
             Scope::Class => one.name == "bulk" && one.terms.is_some_and(|terms| terms.flow_rate > 0),
         };
-        if given.iter().filter(has_limit).any(|one| one.scope != Scope::Peer) {
+        if allocations.iter().filter(has_limit).any(|one| one.scope != Scope::Peer) {
             return;
         }
-        for one in given.iter().filter(|one| one.scope == Scope::Peer && !has_limit(one)) {
-            let path = self.known.get_mut(&one.name).and_then(|known| known.path.as_mut());
+        for one in allocations.iter().filter(|one| one.scope == Scope::Peer && !has_limit(one)) {
+            let path = self.by_name.get_mut(&one.name).and_then(|status| status.path.as_mut());
             let Some(path) = path.filter(|path| path.configured_bytes_per_s.is_some()) else { continue };
             path.configured_bytes_per_s = None;
             if path.limit == PathLimit::Configured {
@@ -125,42 +126,42 @@ impl Peers {
     }
 
     /// The error of a peer that is down, if it is recent. An older error may have been fixed since.
-    pub(crate) fn trouble(&self, name: &str, now: Now) -> Option<&str> {
-        let known = self.known.get(name).filter(|known| known.state() == PeerState::Down)?;
-        let (text, unix_ms) = known.last_error.as_ref()?;
+    pub(crate) fn recent_error(&self, name: &str, now: Now) -> Option<&str> {
+        let status = self.by_name.get(name).filter(|status| status.state() == PeerState::Down)?;
+        let (text, unix_ms) = status.last_error.as_ref()?;
         (now.unix_ms.saturating_sub(*unix_ms) < ERROR_AGE_MS_MAX).then_some(text)
     }
 
     /// Mode changes of all paths since the dataplane started.
     pub(crate) fn mode_transitions(&self) -> u64 {
-        let paths = self.known.values().filter_map(|known| known.path.as_ref());
+        let paths = self.by_name.values().filter_map(|status| status.path.as_ref());
         paths.map(|path| u64::from(path.mode_transitions)).sum()
     }
 
     /// Resets the lane counts after the dataplane has detached.
     pub(crate) fn handle_detached(&mut self) {
-        for known in self.known.values_mut() {
-            known.lanes_before = known.total();
-            known.lanes.clear();
-            known.tunnel_lanes = 0;
-            known.decided = Decided::default();
+        for status in self.by_name.values_mut() {
+            status.lanes_before = status.total();
+            status.lanes.clear();
+            status.tunnel_lanes = 0;
+            status.decided = Decided::default();
         }
     }
 
     /// Number of peers in `state`.
     pub(crate) fn count(&self, state: PeerState) -> usize {
-        self.known.values().filter(|known| known.state() == state).count()
+        self.by_name.values().filter(|status| status.state() == state).count()
     }
 
     /// Sorted names of the peers that have a lane.
     pub(crate) fn up(&self) -> impl Iterator<Item = &str> {
-        let up = self.known.iter().filter(|(_, known)| known.state() == PeerState::Up);
+        let up = self.by_name.iter().filter(|(_, status)| status.state() == PeerState::Up);
         up.map(|(name, _)| name.as_str())
     }
 
     /// Sorted names of all peers.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.known.keys().map(String::as_str)
+        self.by_name.keys().map(String::as_str)
     }
 
     /// The configured name most similar to `name`.
@@ -169,14 +170,14 @@ impl Peers {
     }
 
     /// The status of every peer, for the API.
-    pub(crate) fn figures(&self, breakers: &BTreeMap<String, BreakerStats>) -> Vec<PeerFigures> {
+    pub(crate) fn stats(&self, breakers: &BTreeMap<String, BreakerStats>) -> Vec<PeerFigures> {
         let state = |name: &String| {
             breakers.get(name).map_or(dwcp_policy::BreakerState::Closed, |breaker| breaker.state)
         };
-        let one = |(name, known): (&String, &PeerStatus)| {
-            known.figures(name, BreakerState::from_policy(state(name)))
+        let one = |(name, status): (&String, &PeerStatus)| {
+            status.stats(name, BreakerState::from_policy(state(name)))
         };
-        self.known.iter().map(one).collect()
+        self.by_name.iter().map(one).collect()
     }
 }
 
@@ -209,7 +210,7 @@ impl PeerStatus {
         }
     }
 
-    fn figures(&self, name: &str, circuit_breaker: BreakerState) -> PeerFigures {
+    fn stats(&self, name: &str, circuit_breaker: BreakerState) -> PeerFigures {
         let last_error = self.last_error.as_ref();
         PeerFigures {
             name: name.to_owned(),
@@ -269,9 +270,9 @@ mod tests {
             if lanes > 0 {
                 peers.handle_lane(0, &failed, now);
             }
-            let figures = peers.figures(&BTreeMap::new()).remove(0);
-            assert_eq!(figures.last_error_at, Some(Timestamp::from_unix_ms(1_000)));
-            (figures.state, figures.lanes, figures.encrypted)
+            let stats = peers.stats(&BTreeMap::new()).remove(0);
+            assert_eq!(stats.last_error_at, Some(Timestamp::from_unix_ms(1_000)));
+            (stats.state, stats.lanes, stats.encrypted)
         });
         assert_eq!(states, [(PeerState::Up, 2, None), (PeerState::Idle, 0, None)]);
     }
@@ -283,10 +284,13 @@ mod tests {
         let down =
             LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, stood_ms: 0, text: b"no" };
         peers.handle_lane(0, &down, at(1_000));
-        assert_eq!(peers.trouble("paris", at(2_000)), Some("no"));
-        assert_eq!((peers.trouble("berlin", at(2_000)), peers.trouble("paris", at(70_000))), (None, None));
+        assert_eq!(peers.recent_error("paris", at(2_000)), Some("no"));
+        assert_eq!(
+            (peers.recent_error("berlin", at(2_000)), peers.recent_error("paris", at(70_000))),
+            (None, None)
+        );
         peers.handle_lane(0, &LaneChange { up: true, lanes: 1, text: b"", ..down }, at(2_000));
-        assert_eq!(peers.trouble("paris", at(2_000)), None);
+        assert_eq!(peers.recent_error("paris", at(2_000)), None);
     }
 
     #[test]
@@ -311,8 +315,8 @@ mod tests {
         let peer = dwcp_config::Peer { name: "paris".into(), identity, ..dwcp_config::Peer::default() };
         let config = Config { peers: vec![peer], ..Config::default() };
         let limits = [(1_000, 0), (0, 1_000), (0, 0)].map(|(total, rate)| {
-            peers.handle_given(&crate::history::given(&config, total, &[rate]));
-            let path = peers.figures(&BTreeMap::new()).remove(0).path.unwrap();
+            peers.handle_allocations(&crate::history::configured(&config, total, &[rate]));
+            let path = peers.stats(&BTreeMap::new()).remove(0).path.unwrap();
             (path.limit, path.configured_bytes_per_s)
         });
         let holds = (PathLimit::Configured, Some(1_000));
@@ -326,8 +330,8 @@ mod tests {
             let (up, encrypted) = (lanes > 0, lanes > 0);
             let change = LaneChange { peer: b"paris", up, lanes, encrypted, stood_ms: 0, text: b"" };
             peers.handle_lane(0, &change, Now { uptime: Duration::ZERO, unix_ms });
-            let figures = peers.figures(&BTreeMap::new()).remove(0);
-            (figures.state, figures.lanes, figures.changed_at)
+            let stats = peers.stats(&BTreeMap::new()).remove(0);
+            (stats.state, stats.lanes, stats.changed_at)
         };
         let at = |unix_ms| Some(Timestamp::from_unix_ms(unix_ms));
         assert_eq!(report(0, 1_000), (PeerState::Idle, 0, None));

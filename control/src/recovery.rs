@@ -5,7 +5,7 @@ use std::time::Duration;
 use dwcp_config::Config;
 use dwcp_policy::{Recovery, RecoveryLimits, RecoveryState};
 
-use crate::jobs::Now;
+use crate::util::Now;
 
 /// A component that can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -67,7 +67,7 @@ impl Roots {
     }
 
     /// Removes the files that a crash has left of jobs that are over.
-    pub(crate) fn keep_only(&self, is_unfinished: impl Fn(u64) -> bool) {
+    pub(crate) fn retain(&self, is_unfinished: impl Fn(u64) -> bool) {
         let ended = JobFiles::local_jobs(&self.state).into_iter().filter(|job| !is_unfinished(*job));
         ended.for_each(|job| remove(&self.state, job));
     }

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use dwcp_abi::ipc::{TunnelPeerStats, TunnelState as State, TunnelStats as Figures};
+use dwcp_abi::ipc::{TunnelPeerStats, TunnelState as State, TunnelStats as TunnelReport};
 use dwcp_api::{Timestamp, TunnelFigures, TunnelOrigin, TunnelPeer, TunnelState};
 use dwcp_config::{Config, Tunnel};
 
-use crate::jobs::Now;
+use crate::util::Now;
 
 /// All tunnels.
 #[derive(Default)]
 pub(crate) struct Tunnels {
     added: BTreeMap<SocketAddr, Tunnel>,
     /// The status reported by the dataplane, by listen address.
-    known: BTreeMap<String, TunnelStatus>,
+    statuses: BTreeMap<String, TunnelStatus>,
     peers: BTreeMap<String, TunnelPeer>,
 }
 
@@ -41,13 +41,13 @@ impl Tunnels {
     /// Adds an operator's tunnel that has been stored.
     pub(crate) fn add(&mut self, tunnel: Tunnel) {
         // Discard the status of a previous tunnel at this address.
-        self.known.remove(&tunnel.listen.to_string());
+        self.statuses.remove(&tunnel.listen.to_string());
         self.added.insert(tunnel.listen, tunnel);
     }
 
     /// Removes an operator-added tunnel.
     pub(crate) fn remove(&mut self, listen: SocketAddr) -> Option<Tunnel> {
-        self.known.remove(&listen.to_string());
+        self.statuses.remove(&listen.to_string());
         self.added.remove(&listen)
     }
 
@@ -74,9 +74,9 @@ impl Tunnels {
     }
 
     /// Records a listener's status. Reports for tunnels that control did not request are ignored.
-    pub(crate) fn handle_figures(&mut self, figures: &Figures<'_>, config: &Config, now: Now) {
+    pub(crate) fn handle_stats(&mut self, stats: &TunnelReport<'_>, config: &Config, now: Now) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let (listen, peer, target) = (text(figures.listen), text(figures.peer), text(figures.target));
+        let (listen, peer, target) = (text(stats.listen), text(stats.peer), text(stats.target));
         let is_requested = self.all(config).any(|(tunnel, origin)| {
             (&tunnel.peer, &tunnel.target) == (&peer, &target)
                 && tunnel.listen.to_string() == listen
@@ -85,72 +85,72 @@ impl Tunnels {
         if !is_requested {
             return;
         }
-        let last_error = Some(crate::jobs::clean(figures.text)).filter(|text| !text.is_empty());
-        let last_error_ms = match self.known.get(&listen) {
+        let last_error = Some(crate::util::clean(stats.text)).filter(|text| !text.is_empty());
+        let last_error_ms = match self.statuses.get(&listen) {
             // A failed listener is retried periodically, so its error is current.
-            _ if matches!(figures.state, State::Failed) => Some(now.unix_ms),
+            _ if matches!(stats.state, State::Failed) => Some(now.unix_ms),
             // Every report repeats the error until another connection is refused.
-            Some(known) if (known.refused_total, &known.last_error) == (figures.refused, &last_error) => {
-                known.last_error_ms
+            Some(status) if (status.refused_total, &status.last_error) == (stats.refused, &last_error) => {
+                status.last_error_ms
             }
-            Some(known) if known.state == TunnelState::Listening => Some(now.unix_ms),
+            Some(status) if status.state == TunnelState::Listening => Some(now.unix_ms),
             // The time is unknown: the error may predate this control process, or the tunnel has recovered.
             _ => None,
         };
-        let known = TunnelStatus {
+        let status = TunnelStatus {
             peer,
             target,
-            state: match figures.state {
+            state: match stats.state {
                 State::Listening => TunnelState::Listening,
                 State::Failed => TunnelState::Failed,
             },
             last_error_ms: last_error_ms.filter(|_| last_error.is_some()),
             last_error,
-            connections: figures.open,
-            connections_total: figures.opened,
-            refused_total: figures.refused,
-            bytes_sent: figures.bytes_sent,
-            bytes_received: figures.bytes_received,
+            connections: stats.open,
+            connections_total: stats.opened,
+            refused_total: stats.refused,
+            bytes_sent: stats.bytes_sent,
+            bytes_received: stats.bytes_received,
         };
-        self.known.insert(listen, known);
+        self.statuses.insert(listen, status);
     }
 
     /// Records a peer's tunnel statistics. Unconfigured peers are ignored.
-    pub(crate) fn handle_peer(&mut self, figures: &TunnelPeerStats<'_>, config: &Config) {
-        let Ok(peer) = std::str::from_utf8(figures.peer) else { return };
-        if !config.peers.iter().any(|known| known.name == peer) {
+    pub(crate) fn handle_peer(&mut self, stats: &TunnelPeerStats<'_>, config: &Config) {
+        let Ok(peer) = std::str::from_utf8(stats.peer) else { return };
+        if !config.peers.iter().any(|status| status.name == peer) {
             return;
         }
         let document = TunnelPeer {
             peer: peer.to_owned(),
-            lanes: figures.lanes,
-            lanes_lost: figures.lanes_lost,
-            rtt_us: Some(figures.rtt_us).filter(|&rtt| rtt > 0),
-            begun_connections: figures.begun_open,
-            accepted_connections: figures.accepted_open,
-            accepted_total: figures.accepted,
-            refused_total: figures.refused,
-            bytes_sent: figures.bytes_sent,
-            bytes_received: figures.bytes_received,
+            lanes: stats.lanes,
+            lanes_lost: stats.lanes_lost,
+            rtt_us: Some(stats.rtt_us).filter(|&rtt| rtt > 0),
+            begun_connections: stats.begun_open,
+            accepted_connections: stats.accepted_open,
+            accepted_total: stats.accepted,
+            refused_total: stats.refused,
+            bytes_sent: stats.bytes_sent,
+            bytes_received: stats.bytes_received,
         };
         self.peers.insert(peer.to_owned(), document);
     }
 
     /// Clears all status after the dataplane has detached.
     pub(crate) fn handle_detached(&mut self) {
-        self.known.clear();
+        self.statuses.clear();
         self.peers.clear();
     }
 
     /// Drops the status of tunnels and peers that a new configuration removes.
     pub(crate) fn handle_config(&mut self, config: &Config) {
         let in_force = self.in_force(config);
-        self.known.retain(|listen, _| in_force.iter().any(|tunnel| tunnel.listen.to_string() == *listen));
+        self.statuses.retain(|listen, _| in_force.iter().any(|tunnel| tunnel.listen.to_string() == *listen));
         self.peers.retain(|name, _| config.peers.iter().any(|peer| peer.name == *name));
     }
 
     /// The status of every tunnel, for the API.
-    pub(crate) fn figures(&self, config: &Config) -> Vec<TunnelFigures> {
+    pub(crate) fn stats(&self, config: &Config) -> Vec<TunnelFigures> {
         let mut all: Vec<TunnelFigures> =
             self.all(config).map(|(tunnel, origin)| self.one(tunnel, origin, config)).collect();
         all.sort_by(|a, b| a.listen.cmp(&b.listen));
@@ -173,21 +173,21 @@ impl Tunnels {
     pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelFigures {
         let listen = tunnel.listen.to_string();
         let blocker = blocker(tunnel, origin, config);
-        let known = self.known.get(&listen).filter(|_| blocker.is_none());
-        let known = known.filter(|known| known.peer == tunnel.peer && known.target == tunnel.target);
+        let status = self.statuses.get(&listen).filter(|_| blocker.is_none());
+        let status = status.filter(|status| status.peer == tunnel.peer && status.target == tunnel.target);
         TunnelFigures {
             listen,
             peer: tunnel.peer.clone(),
             target: tunnel.target.clone(),
             origin,
-            state: known.map_or(TunnelState::Waiting, |known| known.state),
-            last_error: blocker.or_else(|| known?.last_error.clone()),
-            last_error_at: known.and_then(|known| known.last_error_ms).map(Timestamp::from_unix_ms),
-            connections: known.map_or(0, |known| known.connections),
-            connections_total: known.map_or(0, |known| known.connections_total),
-            refused_total: known.map_or(0, |known| known.refused_total),
-            bytes_sent: known.map_or(0, |known| known.bytes_sent),
-            bytes_received: known.map_or(0, |known| known.bytes_received),
+            state: status.map_or(TunnelState::Waiting, |status| status.state),
+            last_error: blocker.or_else(|| status?.last_error.clone()),
+            last_error_at: status.and_then(|status| status.last_error_ms).map(Timestamp::from_unix_ms),
+            connections: status.map_or(0, |status| status.connections),
+            connections_total: status.map_or(0, |status| status.connections_total),
+            refused_total: status.map_or(0, |status| status.refused_total),
+            bytes_sent: status.map_or(0, |status| status.bytes_sent),
+            bytes_received: status.map_or(0, |status| status.bytes_received),
         }
     }
 }
@@ -202,7 +202,7 @@ fn blocker(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<Str
         None
     } else if config.tunnels.listen.iter().any(|other| other.listen == *listen) {
         Some("tunnels.listen of the configuration has another tunnel at this address".to_owned())
-    } else if !config.peers.iter().any(|known| known.name == *peer) {
+    } else if !config.peers.iter().any(|status| status.name == *peer) {
         Some(format!("`{peer}` is not in `peers:` any more"))
     } else if !listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
         Some(
@@ -242,9 +242,9 @@ mod tests {
             (Config { enabled: false, ..open }, Some("enabled: false")),
             (Config { tunnels: listen(vec![tunnel], true), ..usual }, Some("another tunnel at this address")),
         ] {
-            let figures = tunnels.figures(&config).pop().unwrap();
-            assert_eq!((figures.origin, figures.state), (TunnelOrigin::Operator, TunnelState::Waiting));
-            let why = figures.last_error.as_deref();
+            let stats = tunnels.stats(&config).pop().unwrap();
+            assert_eq!((stats.origin, stats.state), (TunnelOrigin::Operator, TunnelState::Waiting));
+            let why = stats.last_error.as_deref();
             assert_eq!(why.is_some(), reason.is_some(), "{why:?}");
             assert!(reason.is_none_or(|reason| why.unwrap().contains(reason)), "{why:?}");
         }
@@ -256,7 +256,7 @@ mod tests {
         let config = Config { peers: vec![peer], ..Config::default() };
         let mut tunnels = Tunnels::new(vec![Tunnel::new("15432", "paris:db:5432").unwrap()]);
         let mut report = |refused, text: &[u8], unix_ms| {
-            let figures = Figures {
+            let stats = TunnelReport {
                 listen: b"127.0.0.1:15432",
                 peer: b"paris",
                 target: b"db:5432",
@@ -268,10 +268,10 @@ mod tests {
                 bytes_received: 0,
                 text,
             };
-            tunnels.handle_figures(&figures, &config, Now { uptime: Duration::ZERO, unix_ms });
-            let figures = tunnels.figures(&config).remove(0);
-            assert_eq!(figures.last_error.is_some(), !text.is_empty());
-            figures.last_error_at
+            tunnels.handle_stats(&stats, &config, Now { uptime: Duration::ZERO, unix_ms });
+            let stats = tunnels.stats(&config).remove(0);
+            assert_eq!(stats.last_error.is_some(), !text.is_empty());
+            stats.last_error_at
         };
         let at = |unix_ms| Some(Timestamp::from_unix_ms(unix_ms));
         assert_eq!(report(1, b"no route", 1_000), None, "it may be from before");

@@ -5,15 +5,15 @@ use dwcp_api::client::{Client, ClientError, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
-use support::https::{Authority, ask, certify, secure};
-use support::{Control, DEADLINE, ORDER, Site, wait_for};
+use support::https::{Authority, certify, request, secure};
+use support::{Control, DEADLINE, Site, TRANSFER, wait_for};
 
 const KEYS: &str = "/api/v1/auth/keys";
 
 fn key(control: &Control, role: &str) -> (String, String) {
-    let answer = control.ask("POST", KEYS, &format!(r#"{{"name": "a test", "role": "{role}"}}"#));
-    assert_eq!(answer.status, 201, "{}", answer.text());
-    let text = |name: &str| answer.json()[name].as_str().unwrap().to_owned();
+    let response = control.request("POST", KEYS, &format!(r#"{{"name": "a test", "role": "{role}"}}"#));
+    assert_eq!(response.status, 201, "{}", response.text());
+    let text = |name: &str| response.json()[name].as_str().unwrap().to_owned();
     (text("id"), text("key"))
 }
 
@@ -23,20 +23,20 @@ fn api_keys_are_limited_to_their_role() {
     let trusted = secure(&site, "");
     let mut control = site.start();
     let status = |control: &Control, method: &str, path: &str, key: &str, body: &str| {
-        ask(control, &trusted, method, path, key, body).unwrap().0
+        request(control, &trusted, method, path, key, body).unwrap().0
     };
     let (read_id, read) = key(&control, "read");
     let (_, operate) = key(&control, "operate");
     let (_, admin) = key(&control, "admin");
     let own = "/api/v1/dwcp/status";
     assert_eq!(status(&control, "GET", "/live", "", ""), 200, "probes need no authentication");
-    let (code, head, body) = ask(&control, &trusted, "GET", own, "", "").unwrap();
+    let (code, head, body) = request(&control, &trusted, "GET", own, "", "").unwrap();
     assert!(code == 401 && head.contains("www-authenticate: bearer"), "{code} {head}");
     assert!(body.contains("urn:dwcp:problem:unauthenticated"), "{body}");
     assert_eq!(status(&control, "GET", own, &read.replace("dwcp_", "dwcp_0"), ""), 401);
     assert_eq!(status(&control, "GET", own, &read, ""), 200);
-    assert_eq!(status(&control, "POST", "/api/v1/dwcp/transfers", &read, ORDER), 403);
-    assert_eq!(status(&control, "POST", "/api/v1/dwcp/transfers", &operate, ORDER), 201);
+    assert_eq!(status(&control, "POST", "/api/v1/dwcp/transfers", &read, TRANSFER), 403);
+    assert_eq!(status(&control, "POST", "/api/v1/dwcp/transfers", &operate, TRANSFER), 201);
     assert_eq!(status(&control, "PATCH", "/api/v1/dwcp/config", &operate, r#"{"mode": "internet"}"#), 403);
     assert_eq!(status(&control, "PATCH", "/api/v1/dwcp/config", &admin, r#"{"mode": "internet"}"#), 200);
     assert_eq!(status(&control, "GET", KEYS, &operate, ""), 403);
@@ -44,7 +44,7 @@ fn api_keys_are_limited_to_their_role() {
     assert!(!listed.text().contains(&read) && listed.json()["keys"].as_array().unwrap().len() == 3);
 
     // A ping changes nothing, so it is not audited.
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/peers/nobody/ping", "").status, 404);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/peers/nobody/ping", "").status, 404);
     let audit = control.get("/api/v1/dwcp/audit").json();
     let newest = &audit["entries"][1];
     assert_eq!(
@@ -71,15 +71,15 @@ fn api_keys_are_limited_to_their_role() {
 
     let control = site.start();
     assert_eq!(status(&control, "GET", own, &read, ""), 200, "a key did not survive the restart");
-    assert_eq!(control.ask("DELETE", &format!("{KEYS}/{read_id}"), "").status, 200);
-    assert_eq!(control.ask("DELETE", &format!("{KEYS}/{read_id}"), "").status, 404);
+    assert_eq!(control.request("DELETE", &format!("{KEYS}/{read_id}"), "").status, 200);
+    assert_eq!(control.request("DELETE", &format!("{KEYS}/{read_id}"), "").status, 404);
     assert_eq!(status(&control, "GET", own, &read, ""), 401);
     for body in [
         r#"{"name": "", "role": "read"}"#,
         r#"{"name": "a", "role": "king"}"#,
         r#"{"name": "a", "role": "read", "ttl_seconds": 0}"#,
     ] {
-        assert_eq!(control.ask("POST", KEYS, body).status, 400, "{body}");
+        assert_eq!(control.request("POST", KEYS, body).status, 400, "{body}");
     }
     let database = std::fs::read(site.path("state/control.db")).unwrap();
     let secret = operate.rsplit('_').next().unwrap().as_bytes();
@@ -97,7 +97,7 @@ fn peers_and_exports_can_only_be_changed_locally() {
     let control = site.start();
     let (_, admin) = key(&control, "admin");
     let remotely = |key: &str, method: &str, path: &str, body: &str| {
-        let (code, _, text) = ask(&control, &trusted, method, path, key, body).unwrap();
+        let (code, _, text) = request(&control, &trusted, method, path, key, body).unwrap();
         (code, text)
     };
     let (export, body) = ("/api/v1/dwcp/exports/all", r#"{"path": "/"}"#);
@@ -111,10 +111,10 @@ fn peers_and_exports_can_only_be_changed_locally() {
         let (code, text) = remotely(&admin, method, path, body);
         assert!(code == 403 && text.contains("only on the node itself"), "{method} {path}: {code} {text}");
     }
-    assert_eq!(control.ask("PUT", export, body).status, 200);
+    assert_eq!(control.request("PUT", export, body).status, 200);
     assert_eq!(remotely(&admin, "DELETE", export, "").0, 403);
 
-    assert_eq!(control.ask("PUT", peer, &rome).status, 200);
+    assert_eq!(control.request("PUT", peer, &rome).status, 200);
     let audit = control.get("/api/v1/dwcp/audit").json();
     let detail = audit["entries"][0]["detail"].as_str().unwrap();
     assert!(detail.starts_with(r#"peers.rome: absent -> listed {"identity":"sha256:abab"#), "{detail}");
@@ -148,8 +148,8 @@ fn client_rejects_untrusted_certificates() {
             other => panic!("{other:?}"),
         }
     }
-    let stranger = status(Some(pinned), None);
-    assert!(matches!(stranger, Err(ClientError::Refused(problem)) if problem.status == 401));
+    let outsider = status(Some(pinned), None);
+    assert!(matches!(outsider, Err(ClientError::Refused(problem)) if problem.status == 401));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn rate_limited_requests_get_retry_after() {
     let trusted = secure(&site, ", rate_limit: 2");
     let control = site.start();
     let (_, text) = key(&control, "read");
-    let own = |key: &str| ask(&control, &trusted, "GET", "/api/v1/dwcp/status", key, "").unwrap();
+    let own = |key: &str| request(&control, &trusted, "GET", "/api/v1/dwcp/status", key, "").unwrap();
     let codes: Vec<u16> = (0..3).map(|_| own(&text).0).collect();
     assert_eq!(codes, [200, 200, 429]);
     let (_, head, body) = own(&text);
@@ -169,7 +169,7 @@ fn rate_limited_requests_get_retry_after() {
     let guesses: Vec<u16> = (0..3).map(|_| own("dwcp_0011_22").0).collect();
     assert_eq!(guesses, [401, 401, 429]);
     for _ in 0..20 {
-        assert_ne!(ask(&control, &trusted, "GET", "/health", "", "").unwrap().0, 429);
+        assert_ne!(request(&control, &trusted, "GET", "/health", "", "").unwrap().0, 429);
         assert_eq!(control.get("/api/v1/dwcp/status").status, 200);
     }
     assert!(!control.get("/metrics").text().contains("\ndwcp_http_rate_limited_total 0\n"));
@@ -181,7 +181,7 @@ fn a_new_certificate_is_used_without_a_restart_and_a_wrong_one_is_not() {
     let first = secure(&site, "");
     let control = site.start();
     let is_served = |trusted: &CertificateDer<'static>| {
-        ask(&control, trusted, "GET", "/live", "", "").is_ok_and(|answer| answer.0 == 200)
+        request(&control, trusted, "GET", "/live", "", "").is_ok_and(|response| response.0 == 200)
     };
     assert!(is_served(&first));
     assert!(
@@ -215,7 +215,7 @@ fn invalid_certificate_is_reported_and_does_not_block_startup() {
         error["type"] == "certificate" && message.contains("server.key contains no valid PEM data")
     };
     assert!(document["recent_errors"].as_array().unwrap().iter().any(is_it), "{document}");
-    assert_eq!(control.order(), 1, "the socket still accepts transfers");
+    assert_eq!(control.submit(), 1, "the socket still accepts transfers");
     let trusted = certify(&site);
     let address = wait_for("HTTPS", || {
         let log = control.get("/api/v1/dwcp/logs?component=http").json();
@@ -223,7 +223,7 @@ fn invalid_certificate_is_reported_and_does_not_block_startup() {
         line["fields"]["address"].as_str().map(str::to_owned)
     });
     control.tls_address = Some(address);
-    assert_eq!(ask(&control, &trusted, "GET", "/live", "", "").unwrap().0, 200);
+    assert_eq!(request(&control, &trusted, "GET", "/live", "", "").unwrap().0, 200);
 }
 
 /// Checks every API response, and therefore every support bundle, as well as what other local users can read.
@@ -235,13 +235,15 @@ fn secrets_are_in_no_document_no_log_and_no_environment() {
     std::fs::write(site.path("dwcp.yaml"), config.replace("log_level: info", "log_level: trace")).unwrap();
     let control = site.start();
     let (_, key) = key(&control, "admin");
-    let made = control.ask("POST", "/api/v1/auth/token", r#"{"name": "ci", "role": "read"}"#).json();
+    let made = control.request("POST", "/api/v1/auth/token", r#"{"name": "ci", "role": "read"}"#).json();
     let token = made["token"].as_str().unwrap().to_owned();
     for bearer in [&key, &token] {
-        assert_eq!(ask(&control, &trusted, "GET", "/api/v1/dwcp/status", bearer, "").unwrap().0, 200);
+        assert_eq!(request(&control, &trusted, "GET", "/api/v1/dwcp/status", bearer, "").unwrap().0, 200);
         // An almost correct credential must not be logged either.
         assert_eq!(
-            ask(&control, &trusted, "GET", "/api/v1/dwcp/status", &bearer[..bearer.len() - 1], "").unwrap().0,
+            request(&control, &trusted, "GET", "/api/v1/dwcp/status", &bearer[..bearer.len() - 1], "")
+                .unwrap()
+                .0,
             401
         );
     }

@@ -12,18 +12,18 @@ const DRAIN: &str = "/api/v1/dwcp/drain";
 const KEYS: &str = "/api/v1/auth/keys";
 
 fn backup_of(control: &Control) -> Vec<u8> {
-    let answer = control.ask("POST", BACKUP, "");
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert_eq!(answer.header("content-length").unwrap(), answer.body.len().to_string());
-    let digest = blake3::hash(&answer.body).to_hex();
-    assert_eq!(answer.header("etag").unwrap(), format!("\"{digest}\""));
-    answer.body
+    let response = control.request("POST", BACKUP, "");
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert_eq!(response.header("content-length").unwrap(), response.body.len().to_string());
+    let digest = blake3::hash(&response.body).to_hex();
+    assert_eq!(response.header("etag").unwrap(), format!("\"{digest}\""));
+    response.body
 }
 
 /// Runs `dwcp-control --copy` on a backup.
-fn offer(site: &Site, order: &str, copy: &[u8]) -> Output {
+fn offer(site: &Site, submit: &str, copy: &[u8]) -> Output {
     let mut command = site.command();
-    command.args(["--copy", order]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.args(["--copy", submit]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     // The process may have exited already.
     drop(child.stdin.take().unwrap().write_all(copy));
@@ -46,11 +46,11 @@ fn requests_are_served_during_a_backup_upload() {
     .unwrap();
     stream.write_all(first).unwrap();
     assert_eq!(control.get("/live").status, 200);
-    assert_eq!(control.order(), 1);
+    assert_eq!(control.submit(), 1);
     stream.write_all(rest).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("\"transfers\":0"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("\"transfers\":0"), "{response}");
 }
 
 /// Otherwise the alert for stale backups would stop working after a restart.
@@ -72,9 +72,9 @@ fn last_backup_time_survives_a_restart() {
 fn backup_is_restored_offline() {
     let site = Site::new();
     let mut control = site.start();
-    let first = control.order();
+    let first = control.submit();
     let copy = backup_of(&control);
-    let second = control.order();
+    let second = control.submit();
     let refused = offer(&site, "restore", &copy);
     assert!(!refused.status.success() && refused.stdout.is_empty());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("control.db"), "{refused:?}");
@@ -116,9 +116,9 @@ fn restore(site: &Site, copy: &[u8], midway: impl FnOnce()) -> String {
     });
     midway();
     stream.write_all(rest).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
@@ -127,16 +127,16 @@ fn ending_a_drain_cancels_a_pending_restore() {
     let control = site.start();
     let copy = backup_of(&control);
     let pending = site.path("state/control.db.pending");
-    assert_eq!(control.ask("POST", DRAIN, "").status, 202);
-    let answer = restore(&site, &copy, || {});
-    assert!(answer.starts_with("HTTP/1.1 202") && pending.exists(), "{answer}");
-    assert_eq!(control.ask("DELETE", DRAIN, "").json()["restore_given_up"], true);
+    assert_eq!(control.request("POST", DRAIN, "").status, 202);
+    let response = restore(&site, &copy, || {});
+    assert!(response.starts_with("HTTP/1.1 202") && pending.exists(), "{response}");
+    assert_eq!(control.request("DELETE", DRAIN, "").json()["restore_given_up"], true);
     assert!(!pending.exists());
-    assert_eq!(control.ask("DELETE", DRAIN, "").json()["restore_given_up"], false);
+    assert_eq!(control.request("DELETE", DRAIN, "").json()["restore_given_up"], false);
 
-    assert_eq!(control.ask("POST", DRAIN, "").status, 202);
-    let answer = restore(&site, &copy, || assert_eq!(control.ask("DELETE", DRAIN, "").status, 200));
-    assert!(answer.starts_with("HTTP/1.1 503") && !pending.exists(), "{answer}");
+    assert_eq!(control.request("POST", DRAIN, "").status, 202);
+    let response = restore(&site, &copy, || assert_eq!(control.request("DELETE", DRAIN, "").status, 200));
+    assert!(response.starts_with("HTTP/1.1 503") && !pending.exists(), "{response}");
 }
 
 #[test]
@@ -144,12 +144,12 @@ fn restore_does_not_revive_a_revoked_key() {
     let site = Site::new();
     let mut control = site.start();
     let key = |name: &str| {
-        let made = control.ask("POST", KEYS, &format!(r#"{{"name": "{name}", "role": "read"}}"#));
+        let made = control.request("POST", KEYS, &format!(r#"{{"name": "{name}", "role": "read"}}"#));
         made.json()["id"].as_str().unwrap().to_owned()
     };
     let (kept, revoked) = (key("kept"), key("revoked"));
     let copy = backup_of(&control);
-    assert_eq!(control.ask("DELETE", &format!("{KEYS}/{revoked}"), "").status, 200);
+    assert_eq!(control.request("DELETE", &format!("{KEYS}/{revoked}"), "").status, 200);
     // The audit log is written in order, so the revocation is durable once this entry appears.
     assert_eq!(control.get("/api/v1/dwcp/audit").json()["entries"][0]["method"], "DELETE");
     // The second time, the previous state is itself a restored backup.

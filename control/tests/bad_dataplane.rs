@@ -47,7 +47,7 @@ fn invalid_dataplane_is_reported_and_the_real_one_attached() {
     listener.set_nonblocking(true).unwrap();
     let control = site.start();
     let noise: Vec<u8> = (0..65_536_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-    let answers: [Vec<u8>; 8] = [
+    let responses: [Vec<u8>; 8] = [
         Vec::new(),
         vec![0],
         u32::MAX.to_le_bytes().to_vec(),
@@ -57,10 +57,10 @@ fn invalid_dataplane_is_reported_and_the_real_one_attached() {
         attached(u16::MAX),
         noise,
     ];
-    for answer in &answers {
+    for response in &responses {
         let mut stream = accept(&listener);
         // Control may close the connection before it has read everything.
-        drop(stream.write_all(answer));
+        drop(stream.write_all(response));
         drop(stream);
         assert_eq!(control.get("/live").status, 200);
         assert_eq!(control.get("/api/v1/dwcp/status").json()["dataplane"]["connected"], false);
@@ -68,7 +68,7 @@ fn invalid_dataplane_is_reported_and_the_real_one_attached() {
     // A listener that never responds blocks nothing else.
     let silent = accept(&listener);
     assert_eq!(control.get("/ready").status, 503);
-    let id = control.order();
+    let id = control.submit();
     drop((silent, listener));
     std::fs::remove_file(&socket).unwrap();
     let mut dataplane = FakeDataplane::start(socket, 77, 1);

@@ -7,12 +7,13 @@ use support::{Control, Response, Site, wait_for};
 const BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 
 /// Repeats the request until the dataplane responds.
-fn ask(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &str) -> Response {
+fn request(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &str) -> Response {
     let path = format!("{BASELINES}{query}");
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
-            let ask = || Some(control.ask(method, &path, "")).filter(|answer| answer.status == 200);
-            wait_for("the dataplane's list", ask)
+            let request =
+                || Some(control.request(method, &path, "")).filter(|response| response.status == 200);
+            wait_for("the dataplane's list", request)
         });
         while !asking.is_finished() {
             dataplane.answer_some();
@@ -28,12 +29,12 @@ fn list_is_reassembled_from_its_parts() {
     assert_eq!(control.get(BASELINES).status, 503, "there is no dataplane");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     dataplane.plans.recv().unwrap();
-    let list = ask(&control, &mut dataplane, "GET", "").json();
+    let list = request(&control, &mut dataplane, "GET", "").json();
     assert_eq!((&list["versions"], &list["bytes"]), (&4.into(), &1400.into()), "{list}");
     assert_eq!(list["objects"][0]["path"], "/srv/a");
     assert_eq!(list["objects"][1]["path"], serde_json::Value::Null);
     assert_eq!(list["objects"][0]["used"], "2023-11-14T23:13:20.000Z");
-    let left = ask(&control, &mut dataplane, "DELETE", "?keep_bytes=999").json();
+    let left = request(&control, &mut dataplane, "DELETE", "?keep_bytes=999").json();
     assert_eq!((&left["deleted_versions"], &left["versions"]), (&1.into(), &2.into()), "{left}");
     let entries = control.get("/api/v1/dwcp/audit").json()["entries"].clone();
     assert!(entries.to_string().contains(BASELINES), "{entries}");
@@ -44,7 +45,7 @@ fn nothing_is_deleted_by_accident() {
     let site = Site::new();
     let control = site.start();
     for query in ["", "?", "?keep=5", "?keep_bytes=x", "?path=", "?path=%00"] {
-        let answer = control.ask("DELETE", &format!("{BASELINES}{query}"), "");
-        assert_eq!(answer.status, 400, "{query}: {}", answer.text());
+        let response = control.request("DELETE", &format!("{BASELINES}{query}"), "");
+        assert_eq!(response.status, 400, "{query}: {}", response.text());
     }
 }

@@ -1,7 +1,7 @@
 //! Clusters of real controls over TLS: init, join, consensus, recovery from `kill -9`, protocol changes and leaving.
 //! Each control listens on its own loopback address.
 #[path = "support/byzantine.rs"]
-mod liar;
+mod byzantine;
 mod support;
 
 use std::io::{Read as _, Write as _};
@@ -17,13 +17,14 @@ use support::{DEADLINE, wait_for};
 #[test]
 fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
     let node = Node::new(1);
-    let (status, problem) = node.ask("GET", MEMBERS, &Value::Null);
+    let (status, problem) = node.request("GET", MEMBERS, &Value::Null);
     assert_eq!(status, 404, "{problem}");
     assert!(problem["detail"].as_str().unwrap().contains("dwcp cluster init"), "{problem}");
-    let (status, problem) = node.ask("POST", MEMBERS, &json!({ "peer": "127.0.0.1:1", "token": "dwcp1-00" }));
+    let (status, problem) =
+        node.request("POST", MEMBERS, &json!({ "peer": "127.0.0.1:1", "token": "dwcp1-00" }));
     assert_eq!(status, 400, "{problem}");
     let token = format!("dwcp1-{}", "0".repeat(96));
-    let (status, problem) = node.ask("POST", MEMBERS, &json!({ "peer": "127.0.0.1:1", "token": token }));
+    let (status, problem) = node.request("POST", MEMBERS, &json!({ "peer": "127.0.0.1:1", "token": token }));
     assert_eq!(status, 503, "{problem}");
     // Imitates the transfer port, which speaks TLS but rejects the cluster's ALPN.
     let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -33,12 +34,12 @@ fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
         assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
         stream.write_all(&[21, 3, 3, 0, 2, 2, 120]).unwrap();
     });
-    let (_, problem) = node.ask("POST", MEMBERS, &json!({ "peer": peer, "token": token }));
+    let (_, problem) = node.request("POST", MEMBERS, &json!({ "peer": peer, "token": token }));
     assert!(problem["detail"].as_str().unwrap().contains("usually port 6000"), "{problem}");
     refusing.join().unwrap();
     let strange = json!({ "peer": "127.0.0.1:1", "token": token, "zone": 1 });
     for (path, body) in [(MEMBERS, strange), ("/api/v1/dwcp/cluster", json!({ "zone": 1 }))] {
-        let (status, problem) = node.ask("POST", path, &body);
+        let (status, problem) = node.request("POST", path, &body);
         assert!(status == 400 && problem["detail"].as_str().unwrap().contains("zone"), "{problem}");
     }
 }
@@ -46,7 +47,7 @@ fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
 #[test]
 fn four_nodes_make_progress_while_one_restarts() {
     let mut nodes = cluster(4);
-    let (_, list) = nodes[3].ask("GET", MEMBERS, &Value::Null);
+    let (_, list) = nodes[3].request("GET", MEMBERS, &Value::Null);
     assert_eq!(list["members"].as_array().unwrap().len(), 4, "{list}");
     assert_eq!(list["epoch"], 3, "each admission began an epoch: {list}");
 
@@ -90,12 +91,13 @@ fn four_nodes_make_progress_while_one_restarts() {
 fn member_keeps_its_records_while_its_port_is_in_use() {
     let mut nodes = cluster(1);
     nodes[0].put("before", "kept").expect("decided");
-    let (_, before) = nodes[0].ask("GET", MEMBERS, &Value::Null);
+    let (_, before) = nodes[0].request("GET", MEMBERS, &Value::Null);
     nodes[0].kill();
     let address = before["members"][0]["address"].as_str().expect("an address");
     let thief = std::net::TcpListener::bind(address).unwrap();
     nodes[0].start();
-    let consensus = || nodes[0].ask("GET", "/health", &Value::Null).1["components"]["acp_consensus"].clone();
+    let consensus =
+        || nodes[0].request("GET", "/health", &Value::Null).1["components"]["acp_consensus"].clone();
     let component = wait_for("health to say so", || {
         Some(consensus()).filter(|consensus| consensus["status"] == "degraded")
     });
@@ -104,13 +106,13 @@ fn member_keeps_its_records_while_its_port_is_in_use() {
         ("/api/v1/dwcp/cluster", json!({})),
         (MEMBERS, json!({ "peer": "127.0.0.1:1", "token": format!("dwcp1-{}", "0".repeat(96)) })),
     ] {
-        let (status, problem) = nodes[0].ask("POST", path, &body);
+        let (status, problem) = nodes[0].request("POST", path, &body);
         assert_eq!(status, 503, "{problem}");
         assert!(problem["detail"].as_str().unwrap().contains("do not delete its records in"), "{problem}");
     }
     drop(thief);
     let after = wait_for("the member to start", || {
-        let (status, members) = nodes[0].ask("GET", MEMBERS, &Value::Null);
+        let (status, members) = nodes[0].request("GET", MEMBERS, &Value::Null);
         (status == 200).then_some(members)
     });
     assert_eq!(after["cluster"], before["cluster"]);
@@ -140,7 +142,7 @@ fn member_with_stale_records_catches_up() {
     nodes[3].start();
     let begin = Instant::now();
     // Read once per iteration, because the member catches up through the decisions that the others make in between.
-    let known = || nodes[3].ask("GET", "/api/v1/dwcp/cluster/values/since/then", &Value::Null).1;
+    let known = || nodes[3].request("GET", "/api/v1/dwcp/cluster/values/since/then", &Value::Null).1;
     while known()["value"] != "kept" {
         assert!(begin.elapsed() < DEADLINE, "{}", nodes[3].consensus());
         nodes[0].put("meanwhile", "decided").expect("three of four are enough");
@@ -157,26 +159,26 @@ fn member_without_a_quorum_can_force_leave_and_init_again() {
     // A client that sets a wait time is told within it which members are unreachable.
     let headers = ["host: localhost", "prefer: wait=1"];
     let put = r#"{"value": "1"}"#;
-    let answer = nodes[0].control().ask_tcp("PUT", "/api/v1/dwcp/cluster/values/alone", &headers, put);
-    let detail = answer.json()["detail"].to_string();
-    assert_eq!(answer.status, 503, "{detail}");
+    let response = nodes[0].control().request_tcp("PUT", "/api/v1/dwcp/cluster/values/alone", &headers, put);
+    let detail = response.json()["detail"].to_string();
+    assert_eq!(response.status, 503, "{detail}");
     for part in ["no quorum", "Reachable: node-1;", "unreachable: node-2."] {
         assert!(detail.contains(part), "{detail}");
     }
-    let (_, list) = nodes[0].ask("GET", MEMBERS, &Value::Null);
+    let (_, list) = nodes[0].request("GET", MEMBERS, &Value::Null);
     let reached = list["members"].as_array().unwrap().iter().map(|member| member["reached"].clone());
     assert_eq!(reached.collect::<Vec<_>>(), [Value::Null, json!(false)], "{list}");
     for (path, hint) in [
         (MEMBERS.to_owned(), "dwcp cluster leave --force"),
         (format!("{MEMBERS}?node=node-2"), "unreachable: node-2."),
     ] {
-        let answer = nodes[0].control().ask_tcp("DELETE", &path, &headers, "");
-        let detail = answer.json()["detail"].to_string();
-        assert!(answer.status == 503 && detail.contains(hint), "{detail}");
+        let response = nodes[0].control().request_tcp("DELETE", &path, &headers, "");
+        let detail = response.json()["detail"].to_string();
+        assert!(response.status == 503 && detail.contains(hint), "{detail}");
     }
-    let (status, before) = nodes[0].ask("DELETE", &format!("{MEMBERS}?force=true"), &Value::Null);
+    let (status, before) = nodes[0].request("DELETE", &format!("{MEMBERS}?force=true"), &Value::Null);
     assert_eq!((status, before["members"].as_array().map(Vec::len)), (200, Some(2)), "{before}");
-    assert_eq!(nodes[0].ask("POST", "/api/v1/dwcp/cluster", &json!({})).0, 201);
+    assert_eq!(nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({})).0, 201);
     nodes[0].put("anew", "yes").expect("decided");
 }
 
@@ -184,9 +186,9 @@ fn member_without_a_quorum_can_force_leave_and_init_again() {
 #[test]
 fn one_of_two_members_leaves_cleanly() {
     let nodes = cluster(2);
-    let (status, answer) = nodes[1].ask("DELETE", MEMBERS, &Value::Null);
-    assert_eq!(status, 200, "{answer}");
-    assert_eq!(nodes[1].ask("GET", MEMBERS, &Value::Null).0, 404, "it is alone again");
+    let (status, response) = nodes[1].request("DELETE", MEMBERS, &Value::Null);
+    assert_eq!(status, 200, "{response}");
+    assert_eq!(nodes[1].request("GET", MEMBERS, &Value::Null).0, 404, "it is alone again");
     nodes[0].put("alone", "yes").expect("it is the only member");
 }
 
@@ -200,14 +202,14 @@ fn node_with_an_unreachable_address_is_not_admitted() {
     for address in [json!("127.0.0.1:1"), peer] {
         let mut request = nodes[0].invitation();
         request["address"] = address.clone();
-        let (status, problem) = newcomer.ask("POST", MEMBERS, &request);
+        let (status, problem) = newcomer.request("POST", MEMBERS, &request);
         let detail = problem["detail"].as_str().unwrap_or_default();
         assert_eq!(status, 422, "{problem}");
         assert!(detail.contains(address.as_str().unwrap()) && detail.contains("--address"), "{problem}");
     }
     nodes[0].put("alone", "yes").expect("it is the only member");
-    let (status, answer) = newcomer.ask("POST", MEMBERS, &nodes[0].invitation());
-    assert_eq!(status, 201, "{answer}");
+    let (status, response) = newcomer.request("POST", MEMBERS, &nodes[0].invitation());
+    assert_eq!(status, 201, "{response}");
     assert_eq!(newcomer.value("alone").as_deref(), Some("yes"));
 }
 
@@ -216,12 +218,13 @@ fn node_with_an_unreachable_address_is_not_admitted() {
 fn a_node_that_does_not_reach_the_address_of_a_member_is_not_admitted() {
     let nodes = cluster(1);
     let typed = nodes[0].invitation()["peer"].clone();
-    assert_eq!(nodes[0].ask("DELETE", MEMBERS, &Value::Null).0, 200);
-    let (status, answer) = nodes[0].ask("POST", "/api/v1/dwcp/cluster", &json!({ "address": "127.0.0.1:1" }));
-    assert_eq!(status, 201, "{answer}");
+    assert_eq!(nodes[0].request("DELETE", MEMBERS, &Value::Null).0, 200);
+    let (status, response) =
+        nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({ "address": "127.0.0.1:1" }));
+    assert_eq!(status, 201, "{response}");
     let mut request = nodes[0].invitation();
     request["peer"] = typed;
-    let (status, problem) = Node::new(2).ask("POST", MEMBERS, &request);
+    let (status, problem) = Node::new(2).request("POST", MEMBERS, &request);
     let detail = problem["detail"].as_str().unwrap_or_default();
     assert_eq!(status, 422, "{problem}");
     assert!(detail.contains("127.0.0.1:1:") && detail.contains("--address"), "{problem}");
@@ -240,8 +243,8 @@ fn a_member_that_lost_its_records_is_not_dialled_before_it_comes_back() {
     wait_for("the member to be back", || {
         let mut request = nodes[0].invitation();
         request["address"] = json!("127.0.0.1:1");
-        let (status, answer) = nodes[2].ask("POST", MEMBERS, &request);
-        assert!(!answer["detail"].to_string().contains("cannot reach"), "{answer}");
+        let (status, response) = nodes[2].request("POST", MEMBERS, &request);
+        assert!(!response["detail"].to_string().contains("cannot reach"), "{response}");
         (status == 201).then_some(())
     });
 }
@@ -262,8 +265,8 @@ fn node_joins_a_cluster_with_a_large_state() {
         }
     });
     let newcomer = Node::new(2);
-    let (status, answer) = newcomer.ask("POST", MEMBERS, &nodes[0].invitation());
-    assert_eq!(status, 201, "{answer}");
+    let (status, response) = newcomer.request("POST", MEMBERS, &nodes[0].invitation());
+    assert_eq!(status, 201, "{response}");
     assert_eq!(wait_for("the newcomer to know it", || newcomer.value("much/7/149")), long);
 }
 
@@ -275,11 +278,11 @@ fn values_survive_protocol_changes_and_a_removal() {
         // The others approve the first change automatically, possibly after this request returns. They approve no more
         // for a while, and never a change to a protocol that does not tolerate Byzantine faults.
         let wanted = json!({ "algorithm": algorithm });
-        let (status, answer) = nodes[2].ask("PUT", GROUP, &wanted);
-        assert!([200, 409].contains(&status), "{answer}");
+        let (status, response) = nodes[2].request("PUT", GROUP, &wanted);
+        assert!([200, 409].contains(&status), "{response}");
         if status == 409 && epoch > 4 {
-            let (status, answer) = nodes[1].ask("PUT", GROUP, &wanted);
-            assert_eq!(status, 200, "{answer}");
+            let (status, response) = nodes[1].request("PUT", GROUP, &wanted);
+            assert_eq!(status, 200, "{response}");
         }
         for node in &nodes {
             wait_for("the epoch everywhere", || (node.epoch() >= epoch).then_some(()));
@@ -291,12 +294,12 @@ fn values_survive_protocol_changes_and_a_removal() {
     for algorithm in ["bullshark", "tpbft", "raft", "probft", "pbft"] {
         assert_eq!(nodes[3].value(algorithm).as_deref(), Some("said"));
     }
-    let (status, answer) = nodes[2].ask("DELETE", MEMBERS, &Value::Null);
-    assert_eq!(status, 200, "{answer}");
-    assert_eq!(nodes[2].ask("GET", MEMBERS, &Value::Null).0, 404, "it is alone again");
+    let (status, response) = nodes[2].request("DELETE", MEMBERS, &Value::Null);
+    assert_eq!(status, 200, "{response}");
+    assert_eq!(nodes[2].request("GET", MEMBERS, &Value::Null).0, 404, "it is alone again");
     wait_for("the others to go on", || nodes[3].put("after", "three"));
     wait_for("three members", || {
-        let (_, list) = nodes[0].ask("GET", MEMBERS, &Value::Null);
+        let (_, list) = nodes[0].request("GET", MEMBERS, &Value::Null);
         (list["members"].as_array()?.len() == 3).then_some(())
     });
 }
@@ -308,7 +311,7 @@ fn the_same_request_is_applied_once() {
     let body = json!({ "value": "1" }).to_string();
     let put = |name: &str| {
         let headers = ["host: localhost", &format!("idempotency-key: {name}")];
-        control.ask_tcp("PUT", "/api/v1/dwcp/cluster/values/once", &headers, &body).json()
+        control.request_tcp("PUT", "/api/v1/dwcp/cluster/values/once", &headers, &body).json()
     };
     let first = put("request-1");
     assert_eq!((&first["repeated"], first["version"].is_u64()), (&json!(false), true), "{first}");
@@ -317,17 +320,17 @@ fn the_same_request_is_applied_once() {
     assert_eq!(again["repeated"], json!(true), "{again}");
     assert_eq!(nodes[0].value("once").as_deref(), Some("2"), "the repetition changed nothing");
     let expected = json!({ "value": "3", "expected_version": 0 });
-    let (status, problem) = nodes[0].ask("PUT", "/api/v1/dwcp/cluster/values/once", &expected);
+    let (status, problem) = nodes[0].request("PUT", "/api/v1/dwcp/cluster/values/once", &expected);
     assert_eq!(status, 409, "{problem}");
     let long = json!({ "value": "x".repeat(70_000) });
-    let (status, problem) = nodes[0].ask("PUT", "/api/v1/dwcp/cluster/values/once", &long);
+    let (status, problem) = nodes[0].request("PUT", "/api/v1/dwcp/cluster/values/once", &long);
     assert_eq!(status, 413, "it will never be taken: {problem}");
 }
 
 #[test]
 fn garbage_and_used_or_forged_tokens_are_rejected() {
     let nodes = cluster(2);
-    let (_, token) = nodes[0].ask("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
+    let (_, token) = nodes[0].request("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
     let peer = token["peer"].as_str().expect("an address").to_owned();
     // Open connections that send garbage or nothing.
     let noise = vec![0xa5; 4096];
@@ -343,18 +346,18 @@ fn garbage_and_used_or_forged_tokens_are_rejected() {
         .collect();
     nodes[1].put("through/noise", "yes").expect("decided");
     drop(held);
-    let stranger = Node::new(9);
+    let outsider = Node::new(9);
     let request = json!({ "peer": peer, "token": token["token"] });
-    let (status, answer) = stranger.ask("POST", MEMBERS, &request);
-    assert_eq!(status, 201, "{answer}");
+    let (status, response) = outsider.request("POST", MEMBERS, &request);
+    assert_eq!(status, 201, "{response}");
     let other = Node::new(10);
-    let (status, problem) = other.ask("POST", MEMBERS, &request);
+    let (status, problem) = other.request("POST", MEMBERS, &request);
     assert_eq!(status, 422, "{problem}");
     assert!(problem["detail"].as_str().unwrap_or_default().contains("used"), "{problem}");
     // A token with another fingerprint: the node rejects the member's certificate.
     let text = token["token"].as_str().unwrap_or_default();
     let forged = format!("{}{}", &text[..text.len() - 2], if text.ends_with("00") { "01" } else { "00" });
-    let (status, problem) = other.ask("POST", MEMBERS, &json!({ "peer": peer, "token": forged }));
+    let (status, problem) = other.request("POST", MEMBERS, &json!({ "peer": peer, "token": forged }));
     assert_eq!(status, 503, "{problem}");
     nodes[0].put("afterwards", "yes").expect("decided");
 }
@@ -364,7 +367,7 @@ fn gossip_works_without_a_quorum() {
     let mut nodes = cluster(3);
     let all = [("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "fresh")];
     nodes.iter().for_each(|node| node.wait_for_freshness(&all));
-    let (_, state) = nodes[0].ask("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
+    let (_, state) = nodes[0].request("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
     assert_eq!(state["nodes"][2]["presence"]["version"], env!("CARGO_PKG_VERSION"), "{state}");
     assert!(state["nodes"][1]["report"]["health"].is_string(), "{state}");
     assert!(state["exchange"]["answered"].as_u64() > Some(0), "{state}");
@@ -380,7 +383,7 @@ fn gossip_works_without_a_quorum() {
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "fresh")]);
     nodes[2].kill();
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "stale")]);
-    let health = || nodes[0].ask("GET", "/health", &Value::Null).1["components"]["ass_sync"].clone();
+    let health = || nodes[0].request("GET", "/health", &Value::Null).1["components"]["ass_sync"].clone();
     wait_for("health to say so", || (health()["status"] == "degraded").then_some(()));
     nodes[1].control().signal(Signal::SIGCONT);
     let begin = Instant::now();
@@ -391,7 +394,7 @@ fn gossip_works_without_a_quorum() {
     nodes[2].start();
     nodes.iter().for_each(|node| node.wait_for_freshness(&all));
     wait_for("health to be back", || {
-        (nodes[0].ask("GET", "/health", &Value::Null).1["components"]["ass_sync"]["status"] == "healthy")
+        (nodes[0].request("GET", "/health", &Value::Null).1["components"]["ass_sync"]["status"] == "healthy")
             .then_some(())
     });
 }
@@ -403,19 +406,20 @@ fn byzantine_member_does_not_stop_consensus() {
         let mut nodes = cluster(4);
         if algorithm != "pbft" {
             // The others approve automatically, possibly after this request returns.
-            let status = nodes[0].ask("PUT", GROUP, &json!({ "algorithm": algorithm })).0;
+            let status = nodes[0].request("PUT", GROUP, &json!({ "algorithm": algorithm })).0;
             assert!([200, 409].contains(&status), "{status}");
             nodes.iter().for_each(|node| wait_for("the epoch", || (node.epoch() >= 4).then_some(())));
         }
         nodes[1].put("before", "all").expect("decided");
         // The view determines the leader.
         let mark = nodes[1].consensus()["mark"].as_u64().expect("a view or a round");
-        let liar = (mark as usize / 2) % 4;
-        nodes[liar].kill();
-        let state = nodes[liar].site.path("state");
+        let byzantine = (mark as usize / 2) % 4;
+        nodes[byzantine].kill();
+        let state = nodes[byzantine].site.path("state");
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let lies = scope.spawn(|| liar::lie(&state, liar::all_lies(), &is_over));
+            let behaviour =
+                scope.spawn(|| byzantine::run_byzantine(&state, byzantine::all_behaviours(), &is_over));
             let honest: Vec<&Node> = nodes.iter().filter(|node| node.control.is_some()).collect();
             for round in 0..30 {
                 let (key, value) = (format!("despite/{round}"), round.to_string());
@@ -427,12 +431,12 @@ fn byzantine_member_does_not_stop_consensus() {
             }
             // The Byzantine member may not have sent anything yet.
             wait_for("an invalid message to be refused", || {
-                let heard = nodes[(liar + 1) % 4].consensus();
-                (heard["messages"]["refused"].as_u64() > Some(0)).then_some(())
+                let received = nodes[(byzantine + 1) % 4].consensus();
+                (received["messages"]["refused"].as_u64() > Some(0)).then_some(())
             });
-            assert!(!lies.is_finished(), "the Byzantine member ran throughout");
+            assert!(!behaviour.is_finished(), "the Byzantine member ran throughout");
             is_over.store(true, Ordering::Relaxed);
-            lies.join().expect("no panic").expect("it could lie");
+            behaviour.join().expect("no panic").expect("it could lie");
         });
     }
 }
@@ -444,25 +448,25 @@ fn malformed_messages_do_not_stop_the_cluster() {
     let all = [("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "fresh")];
     nodes[0].wait_for_freshness(&all);
     nodes[2].kill();
-    let (_, list) = nodes[0].ask("GET", MEMBERS, &Value::Null);
+    let (_, list) = nodes[0].request("GET", MEMBERS, &Value::Null);
     let address = list["members"][0]["address"].as_str().expect("an address").to_owned();
     let state = nodes[2].site.path("state");
-    let mut liar = support::member::connect(&state, &address);
+    let mut byzantine = support::member::connect(&state, &address);
     for number in 0..2000_u32 {
         let body: Vec<u8> = (0..number % 97).map(|at| (at * number) as u8).collect();
-        liar.say(&body);
+        byzantine.say(&body);
         // The start of a response that claims a huge number of entries.
-        liar.say(&[1, 1, 0, 0, 0, 0, 0, 0, 0, 255, 255]);
-        liar.vote(&body);
+        byzantine.say(&[1, 1, 0, 0, 0, 0, 0, 0, 0, 255, 255]);
+        byzantine.vote(&body);
     }
     let refused = || {
-        let (_, state) = nodes[0].ask("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
+        let (_, state) = nodes[0].request("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
         state["exchange"]["refused"].as_u64().filter(|refused| *refused > 0)
     };
     println!("{} refused", wait_for("garbage to be refused", refused));
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
     nodes[1].put("through/garbage", "yes").expect("decided");
-    drop(liar);
+    drop(byzantine);
     nodes[2].start();
     nodes.iter().for_each(|node| node.wait_for_freshness(&all));
 }

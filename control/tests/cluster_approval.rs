@@ -1,6 +1,6 @@
 //! Cluster-wide changes: a single member cannot make one, even if it is compromised, but operators can.
 #[path = "support/byzantine.rs"]
-mod liar;
+mod byzantine;
 mod support;
 
 use std::io::Write as _;
@@ -13,12 +13,12 @@ use support::nodes::{GROUP, MEMBERS, Node, cluster, unite};
 use support::wait_for;
 
 fn members(node: &Node) -> usize {
-    node.ask("GET", MEMBERS, &Value::Null).1["members"].as_array().map_or(0, Vec::len)
+    node.request("GET", MEMBERS, &Value::Null).1["members"].as_array().map_or(0, Vec::len)
 }
 
 /// A node's effective value of a setting, and its origin.
 fn setting(node: &Node, key: &str) -> (Value, Value) {
-    let document = node.ask("GET", "/api/v1/dwcp/config?origin=true", &Value::Null).1;
+    let document = node.request("GET", "/api/v1/dwcp/config?origin=true", &Value::Null).1;
     (document["config"][key].clone(), document["origins"][key].clone())
 }
 
@@ -30,10 +30,11 @@ fn one_member_changes_nothing_for_the_others() {
     let state = nodes[3].site.path("state");
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let lies = scope.spawn(|| liar::lie(&state, ByzantineBehaviour::default(), &is_over));
+        let behaviour =
+            scope.spawn(|| byzantine::run_byzantine(&state, ByzantineBehaviour::default(), &is_over));
         // By then it has submitted each proposal several times.
-        let heard = || nodes[0].value(liar::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
-        wait_for("the Byzantine member's commands", heard);
+        let received = || nodes[0].value(byzantine::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
+        wait_for("the Byzantine member's commands", received);
         for node in &nodes[..3] {
             assert_eq!(members(node), 4, "it had a member removed");
             let consensus = node.consensus();
@@ -41,66 +42,70 @@ fn one_member_changes_nothing_for_the_others() {
             assert_eq!(setting(node, "enabled").0, true);
         }
         is_over.store(true, Ordering::Relaxed);
-        lies.join().expect("no panic").expect("it could speak");
+        behaviour.join().expect("no panic").expect("it could speak");
     });
     // Operators on two members can, because one of the two is honest.
     for (member, expected) in [(0, 409), (1, 200)] {
-        let (status, answer) = nodes[member].ask("DELETE", &format!("{MEMBERS}?node=node-4"), &Value::Null);
-        assert_eq!(status, expected, "{answer}");
-        let is_gone = answer["members"].as_array().is_some_and(|members| members.len() == 3);
-        assert_eq!(is_gone, status == 200, "{answer}");
+        let (status, response) =
+            nodes[member].request("DELETE", &format!("{MEMBERS}?node=node-4"), &Value::Null);
+        assert_eq!(status, expected, "{response}");
+        let is_gone = response["members"].as_array().is_some_and(|members| members.len() == 3);
+        assert_eq!(is_gone, status == 200, "{response}");
     }
     wait_for("the member to go", || (members(&nodes[2]) == 3).then_some(()));
     // The removed member was down, and learns of its removal when it reconnects.
     nodes[3].start();
     wait_for("it to know", || {
-        let health = nodes[3].ask("GET", "/health", &Value::Null).1;
+        let health = nodes[3].request("GET", "/health", &Value::Null).1;
         let detail = health["components"]["acp_consensus"]["detail"].as_str().unwrap_or_default().to_owned();
         detail.contains("was removed from the cluster").then_some(())
     });
     wait_for("commands to say so", || {
         let (headers, put) = (["host: localhost", "prefer: wait=1"], r#"{"value": "1"}"#);
         let path = "/api/v1/dwcp/cluster/values/late";
-        let answer = nodes[3].control().ask_tcp("PUT", path, &headers, put).json();
-        let list = nodes[3].ask("GET", MEMBERS, &Value::Null).1;
+        let response = nodes[3].control().request_tcp("PUT", path, &headers, put).json();
+        let list = nodes[3].request("GET", MEMBERS, &Value::Null).1;
         let is_reported =
-            answer["detail"].as_str()?.contains("was removed from the cluster") && list["let_go"] == true;
+            response["detail"].as_str()?.contains("was removed from the cluster") && list["let_go"] == true;
         is_reported.then_some(())
     });
     // It reconnects periodically, and during an attempt it does not know that it was removed.
-    wait_for("it to be alone", || (nodes[3].ask("DELETE", MEMBERS, &Value::Null).0 == 200).then_some(()));
-    assert_eq!(nodes[3].ask("GET", MEMBERS, &Value::Null).0, 404);
+    wait_for("it to be alone", || (nodes[3].request("DELETE", MEMBERS, &Value::Null).0 == 200).then_some(()));
+    assert_eq!(nodes[3].request("GET", MEMBERS, &Value::Null).0, 404);
 }
 
 #[test]
 fn unknown_node_needs_two_of_four_approvals() {
     let nodes = cluster(4);
-    let stranger = Node::new(5);
-    let (status, answer) = stranger.ask("POST", MEMBERS, &nodes[0].invitation());
-    assert_eq!(status, 422, "{answer}");
-    assert!(answer["detail"].as_str().unwrap_or_default().contains("1 of 2 required approvals"), "{answer}");
-    let (status, answer) = stranger.ask("POST", MEMBERS, &nodes[1].invitation());
-    assert_eq!(status, 201, "{answer}");
+    let outsider = Node::new(5);
+    let (status, response) = outsider.request("POST", MEMBERS, &nodes[0].invitation());
+    assert_eq!(status, 422, "{response}");
+    assert!(
+        response["detail"].as_str().unwrap_or_default().contains("1 of 2 required approvals"),
+        "{response}"
+    );
+    let (status, response) = outsider.request("POST", MEMBERS, &nodes[1].invitation());
+    assert_eq!(status, 201, "{response}");
     assert_eq!(wait_for("the new member", || nodes[2].put("said/by", "two")).min(1), 1);
-    assert_eq!(members(&stranger), 5);
+    assert_eq!(members(&outsider), 5);
 }
 
 #[test]
 fn cluster_settings_need_two_of_four_approvals() {
     let mut nodes = cluster(4);
     let set = |node: &Node, key: &str, value: &str| {
-        node.ask("PUT", &format!("/api/v1/dwcp/cluster/values/config/{key}"), &json!({ "value": value }))
+        node.request("PUT", &format!("/api/v1/dwcp/cluster/values/config/{key}"), &json!({ "value": value }))
     };
     for (key, value) in
         [("transport.max_streams", "none"), ("transport.max_streems", "1"), ("api.listen", ":1")]
     {
-        let (status, answer) = set(&nodes[0], key, value);
-        assert_eq!(status, 422, "{key}: {answer}");
+        let (status, response) = set(&nodes[0], key, value);
+        assert_eq!(status, 422, "{key}: {response}");
     }
-    let (status, answer) = set(&nodes[0], "transport.max_streams", "300");
-    assert_eq!(status, 409, "{answer}");
-    let (status, answer) = set(&nodes[1], "transport.max_streams", "300");
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = set(&nodes[0], "transport.max_streams", "300");
+    assert_eq!(status, 409, "{response}");
+    let (status, response) = set(&nodes[1], "transport.max_streams", "300");
+    assert_eq!(status, 200, "{response}");
     let is_used = |node: &Node| setting(node, "transport.max_streams") == (json!(300), json!("cluster"));
     for node in &nodes {
         wait_for("the setting everywhere", || is_used(node).then_some(()));
@@ -111,11 +116,11 @@ fn cluster_settings_need_two_of_four_approvals() {
     assert!(is_used(&nodes[3]));
 
     let percent = "/api/v1/dwcp/cluster/values/rollout/percent";
-    assert_eq!(nodes[0].ask("PUT", percent, &json!({ "value": "101" })).0, 400);
+    assert_eq!(nodes[0].request("PUT", percent, &json!({ "value": "101" })).0, 400);
     for (member, expected) in [(0, 409), (2, 200)] {
-        assert_eq!(nodes[member].ask("PUT", percent, &json!({ "value": "25" })).0, expected);
+        assert_eq!(nodes[member].request("PUT", percent, &json!({ "value": "25" })).0, expected);
     }
-    let shown = |node: &Node| node.ask("GET", "/api/v1/dwcp/status", &Value::Null).1;
+    let shown = |node: &Node| node.request("GET", "/api/v1/dwcp/status", &Value::Null).1;
     wait_for("the percentage", || (shown(&nodes[1])["rollout_percentage"] == 25).then_some(()));
 }
 
@@ -134,7 +139,7 @@ fn the_protocol_changes_when_the_policy_says_so() {
     println!("changed after {:?}", begin.elapsed());
     assert_eq!(wait_for("the next epoch", || nodes[3].value("before")), "pbft");
     // In this mode the others approve automatically.
-    assert_eq!(nodes[1].ask("PUT", GROUP, &json!({ "algorithm": "bullshark" })).0, 200);
+    assert_eq!(nodes[1].request("PUT", GROUP, &json!({ "algorithm": "bullshark" })).0, 200);
 }
 
 #[test]
@@ -150,7 +155,7 @@ fn member_with_a_full_disk_stops_until_space_is_freed() {
     while file.write_all(&[1; 4096]).is_ok() {}
     let long = "x".repeat(8000);
     let health = || {
-        let health = nodes[3].ask("GET", "/health", &Value::Null).1;
+        let health = nodes[3].request("GET", "/health", &Value::Null).1;
         health["components"]["acp_consensus"]["status"].as_str().unwrap_or_default().to_owned()
     };
     let detail = wait_for("the member to notice", || {

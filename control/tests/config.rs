@@ -17,7 +17,7 @@ fn setting_applies_immediately_and_survives_a_restart() {
     let mut control = site.start();
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
     let before = control.get(CONFIG).json();
-    let change = control.ask(
+    let change = control.request(
         "PATCH",
         CONFIG,
         r#"{"transport.max_streams": 512, "hde.level": "high", "api.listen": ":1"}"#,
@@ -49,7 +49,7 @@ fn setting_applies_immediately_and_survives_a_restart() {
 
     let control = site.start();
     assert_eq!(control.get(CONFIG).json()["config"]["transport.max_streams"], 512);
-    let back = control.ask("PATCH", CONFIG, r#"{"transport.max_streams": null}"#).json();
+    let back = control.request("PATCH", CONFIG, r#"{"transport.max_streams": null}"#).json();
     assert_eq!(back["changes"][0]["to"], "256", "{back}");
 }
 
@@ -62,23 +62,23 @@ fn added_peer_is_usable_immediately_and_after_a_restart() {
     let [rome, paris] = ["rome", "paris"].map(|name| format!("/api/v1/dwcp/peers/{name}"));
     let identity = format!("sha256:{}", "ab".repeat(32));
     let entry = format!(r#"{{"address": "rome:9000", "identity": "{identity}", "stay_connected": null}}"#);
-    let added = control.ask("PUT", &rome, &entry);
+    let added = control.request("PUT", &rome, &entry);
     assert_eq!(added.status, 200, "{}", added.text());
     assert_eq!(added.json()["applied"], serde_json::json!(["peers.rome"]));
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "rome"]);
-    let again = control.ask("PUT", &rome, &entry).json();
+    let again = control.request("PUT", &rome, &entry).json();
     assert_eq!(again["changes"], serde_json::json!([]), "{again}");
-    let order = support::ORDER.replace("paris", "rome");
-    let ordered = control.ask("POST", "/api/v1/dwcp/transfers", &order);
+    let submit = support::TRANSFER.replace("paris", "rome");
+    let ordered = control.request("POST", "/api/v1/dwcp/transfers", &submit);
     assert_eq!(ordered.status, 201, "{}", ordered.text());
     let received = dataplane.next();
     assert!(matches!(&received, Received::Start { peer, .. } if peer == "rome"), "{received:?}");
 
-    let wrong = control.ask("PUT", &rome, r#"{"adress": "rome:9000"}"#);
+    let wrong = control.request("PUT", &rome, r#"{"adress": "rome:9000"}"#);
     let finding = "peers.rome.adress: unknown key, did you mean `address`?";
     assert!(wrong.status == 422 && wrong.text().contains(finding), "{}", wrong.text());
     for (method, body) in [("PUT", entry.as_str()), ("DELETE", "")] {
-        let refused = control.ask(method, &paris, body);
+        let refused = control.request(method, &paris, body);
         assert!(refused.status == 409 && refused.text().contains("dwcp.yaml:1"), "{}", refused.text());
     }
     control.kill();
@@ -88,7 +88,7 @@ fn added_peer_is_usable_immediately_and_after_a_restart() {
     let control = site.start();
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "rome"]);
     for changes in [1, 0] {
-        let removed = control.ask("DELETE", &rome, "").json();
+        let removed = control.request("DELETE", &rome, "").json();
         assert_eq!(removed["changes"].as_array().unwrap().len(), changes, "{removed}");
     }
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
@@ -101,7 +101,7 @@ fn startup_settings_apply_only_when_the_dataplane_restarts() {
     let mut control = site.start();
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
     let waiting = serde_json::json!(["dataplane.workers"]);
-    let change = control.ask("PATCH", CONFIG, r#"{"dataplane.workers": 2}"#).json();
+    let change = control.request("PATCH", CONFIG, r#"{"dataplane.workers": 2}"#).json();
     assert_eq!(change["restart_required"], waiting, "{change}");
     control.kill();
     drop(control);
@@ -112,9 +112,9 @@ fn startup_settings_apply_only_when_the_dataplane_restarts() {
         (control.get(CONFIG).json()["restart_required"] == waiting).then_some(())
     });
     let back =
-        control.ask("PATCH", &format!("{CONFIG}?dry_run=true"), r#"{"dataplane.workers": null}"#).json();
+        control.request("PATCH", &format!("{CONFIG}?dry_run=true"), r#"{"dataplane.workers": null}"#).json();
     assert_eq!(back["restart_required"], serde_json::json!([]), "{back}");
-    assert_eq!(control.ask("PATCH", CONFIG, r#"{"dataplane.workers": 3}"#).status, 200);
+    assert_eq!(control.request("PATCH", CONFIG, r#"{"dataplane.workers": 3}"#).status, 200);
     drop(dataplane);
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 2, 3);
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
@@ -131,7 +131,7 @@ fn log_level_reaches_the_dataplane_immediately() {
         wait_for("a plan", || (*dataplane.log_level.lock().unwrap() == Some(level)).then_some(()));
     };
     wait_for_level(LogLevel::Info);
-    assert_eq!(control.ask("PATCH", CONFIG, r#"{"monitoring.log_level": "debug"}"#).status, 200);
+    assert_eq!(control.request("PATCH", CONFIG, r#"{"monitoring.log_level": "debug"}"#).status, 200);
     wait_for_level(LogLevel::Debug);
 }
 
@@ -150,15 +150,15 @@ fn invalid_change_is_rejected_with_every_error() {
         ("{}", 400, "1 to 100 keys"),
         ("[]", 400, "not an object of keys"),
     ] {
-        let answer = control.ask("PATCH", CONFIG, body);
-        assert_eq!(answer.status, status, "{body}: {}", answer.text());
-        assert!(answer.text().contains(part), "{body}: {}", answer.text());
+        let response = control.request("PATCH", CONFIG, body);
+        assert_eq!(response.status, status, "{body}: {}", response.text());
+        assert!(response.text().contains(part), "{body}: {}", response.text());
     }
-    let two = control.ask("PATCH", CONFIG, r#"{"transport.max_streams": 0, "mode": "fast"}"#).json();
+    let two = control.request("PATCH", CONFIG, r#"{"transport.max_streams": 0, "mode": "fast"}"#).json();
     assert_eq!(two["errors"].as_array().unwrap().len(), 2, "{two}");
     assert_eq!(two["type"], "urn:dwcp:problem:configuration");
     let stale = format!("{CONFIG}?dry_run=true");
-    assert_eq!(control.ask("PATCH", &stale, r#"{"mode": "internet"}"#).json()["dry_run"], true);
+    assert_eq!(control.request("PATCH", &stale, r#"{"mode": "internet"}"#).json()["dry_run"], true);
     assert_eq!(control.get(CONFIG).json(), before);
     assert!(!site.path("state/overrides.yaml").exists());
 }
@@ -170,15 +170,15 @@ fn a_change_that_was_meant_for_another_configuration_is_refused() {
     let hash = control.get(CONFIG).json()["hash"].as_str().unwrap().to_owned();
     let patch = |tag: &str, mode: &str| {
         let headers = ["host: localhost", &format!("if-match: \"{tag}\"")];
-        control.ask_tcp("PATCH", CONFIG, &headers, &format!(r#"{{"mode": "{mode}"}}"#)).status
+        control.request_tcp("PATCH", CONFIG, &headers, &format!(r#"{{"mode": "{mode}"}}"#)).status
     };
     assert_eq!(patch(&hash, "internet"), 200);
     assert_eq!(patch(&hash, "datacenter"), 412);
     assert_eq!(control.get("/api/v1/dwcp/mode").json()["mode"], "internet");
-    assert_eq!(control.ask("PUT", "/api/v1/dwcp/mode", r#"{"mode": "datacenter"}"#).status, 200);
+    assert_eq!(control.request("PUT", "/api/v1/dwcp/mode", r#"{"mode": "datacenter"}"#).status, 200);
     assert_eq!(control.get("/api/v1/dwcp/status").json()["mode"], "datacenter");
-    assert_eq!(control.ask("PUT", "/api/v1/dwcp/mode", r#"{"mode": "fast"}"#).status, 400);
-    assert_eq!(control.ask("PUT", "/api/v1/dwcp/mode", r#"{"mode": "hybrid", "until": 1}"#).status, 400);
+    assert_eq!(control.request("PUT", "/api/v1/dwcp/mode", r#"{"mode": "fast"}"#).status, 400);
+    assert_eq!(control.request("PUT", "/api/v1/dwcp/mode", r#"{"mode": "hybrid", "until": 1}"#).status, 400);
 }
 
 #[test]
@@ -187,19 +187,19 @@ fn files_are_validated_and_reloaded_over_http() {
     let control = site.start();
     let validate = |text: &str| {
         let body = serde_json::json!({ "text": text }).to_string();
-        control.ask("POST", "/api/v1/dwcp/config/validate", &body).json()
+        control.request("POST", "/api/v1/dwcp/config/validate", &body).json()
     };
     assert_eq!(validate("mode: internet\n")["valid"], true);
     let verdict = validate("mod: internet\n");
     assert_eq!(verdict["findings"][0], "config.yaml:1:1 mod: unknown key, did you mean `mode`?");
     site.configure("mode: internet\n");
-    let diff = control.ask("POST", "/api/v1/dwcp/config/reload?dry_run=true", "").json();
+    let diff = control.request("POST", "/api/v1/dwcp/config/reload?dry_run=true", "").json();
     assert_eq!((&diff["dry_run"], &diff["changes"][0]["key"]), (&true.into(), &"mode".into()));
     assert_eq!(control.get("/api/v1/dwcp/mode").json()["mode"], "hybrid");
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/config/reload", "").status, 200);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/config/reload", "").status, 200);
     assert_eq!(control.get("/api/v1/dwcp/mode").json()["mode"], "internet");
     site.configure("mode: [\n");
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/config/reload", "").status, 422);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/config/reload", "").status, 422);
     assert!(control.get("/metrics").text().contains("\ndwcp_config_loaded 0\n"));
     assert_eq!(control.get("/api/v1/dwcp/mode").json()["mode"], "internet");
 }
@@ -209,7 +209,7 @@ fn enabled_false_in_a_file_cannot_be_overridden() {
     let site = Site::new();
     site.configure("enabled: false\n");
     let control = site.start();
-    let change = control.ask("PATCH", CONFIG, r#"{"enabled": true}"#).json();
+    let change = control.request("PATCH", CONFIG, r#"{"enabled": true}"#).json();
     assert_eq!(change["changes"], serde_json::json!([]), "{change}");
     assert!(change["warnings"][0].as_str().unwrap().contains("stays false"), "{change}");
     assert_eq!(control.get("/api/v1/dwcp/status").json()["enabled"], false);
@@ -237,11 +237,11 @@ fn invalid_files_fall_back_to_the_last_good_configuration() {
     let shown = control.get("/api/v1/dwcp/config?origin=true").json();
     assert!(shown["source"].as_str().unwrap().ends_with("/dwcp.yaml"), "{shown}");
     assert_eq!(shown["origins"]["mode"], "last good configuration");
-    let refused = control.ask("PATCH", CONFIG, r#"{"mode": "hybrid"}"#);
+    let refused = control.request("PATCH", CONFIG, r#"{"mode": "hybrid"}"#);
     assert!(refused.status == 422 && refused.text().contains("max_strems"), "{}", refused.text());
 
     site.configure("mode: datacenter\n");
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/config/reload", "").status, 200);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/config/reload", "").status, 200);
     assert_eq!(control.get("/api/v1/dwcp/mode").json()["mode"], "datacenter");
     wait_for("health to forget it", || {
         let health = control.get("/health?verbose=true").json();
@@ -266,14 +266,14 @@ fn drain_refuses_transfers_until_it_ends() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let id = control.order();
+    let id = control.submit();
     dataplane.next();
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
-    let draining = control.ask("POST", "/api/v1/dwcp/drain", "").json();
+    let draining = control.request("POST", "/api/v1/dwcp/drain", "").json();
     assert_eq!(draining["under_way"], 1);
     assert_eq!(draining["transfers"], serde_json::json!([{"id": id, "peer": "paris"}]));
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "admission closed"]);
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", support::ORDER).status, 503);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/transfers", support::TRANSFER).status, 503);
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains("draining"), "{}", ready.text());
     dataplane.finish(id, 1, dwcp_abi::ipc::Outcome::Done);
@@ -300,16 +300,16 @@ fn drain_refuses_transfers_until_it_ends() {
         let is_reported = others == (Some(2), Some(3)) && status["peers"][0] == "paris";
         (status["drained"] == false && is_reported).then_some(())
     });
-    assert_eq!(control.ask("DELETE", "/api/v1/dwcp/drain", "").json()["draining"], false);
+    assert_eq!(control.request("DELETE", "/api/v1/dwcp/drain", "").json()["draining"], false);
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
-    control.order();
+    control.submit();
 }
 
 #[test]
 fn a_drain_outlasts_a_crash_and_ends_with_an_orderly_stop() {
     let site = Site::new();
     let control = site.start();
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/drain", "").status, 202);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/drain", "").status, 202);
     // Dropping sends SIGKILL.
     drop(control);
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
@@ -335,7 +335,7 @@ fn events_can_be_listed_and_awaited() {
         let waiting = scope.spawn(|| {
             control.get(&format!("/api/v1/dwcp/events?after={last}&component=breaker&wait=20")).json()
         });
-        control.ask("POST", "/circuit-breaker/reset", "");
+        control.request("POST", "/circuit-breaker/reset", "");
         waiting.join().unwrap()
     });
     assert_eq!(waiting["events"][0]["message"], "circuit breaker reset by an operator", "{waiting}");

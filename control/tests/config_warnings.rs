@@ -2,13 +2,13 @@
 mod support;
 
 use serde_json::{Value, json};
-use support::https::{Authority, ask_as, certify};
+use support::https::{Authority, certify, request_as};
 use support::{Control, Site};
 
 const CONFIG: &str = "/api/v1/dwcp/config";
 
 fn set(control: &Control, changes: &Value) -> support::Response {
-    control.ask("PATCH", CONFIG, &changes.to_string())
+    control.request("PATCH", CONFIG, &changes.to_string())
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn warnings_are_printed_by_validate_and_logged_at_the_start() {
     let events = control.get("/api/v1/dwcp/events").text();
     assert!(events.contains("resources: has no effect"), "{events}");
     let verdict =
-        control.ask("POST", "/api/v1/dwcp/config/validate", &json!({"text": text}).to_string()).json();
+        control.request("POST", "/api/v1/dwcp/config/validate", &json!({"text": text}).to_string()).json();
     assert_eq!((&verdict["valid"], &verdict["findings"]), (&json!(true), &json!([])));
     assert!(verdict["warnings"][0].as_str().unwrap().contains("resources: has no effect"), "{verdict}");
 }
@@ -64,9 +64,12 @@ fn a_top_level_authentication_section_requires_client_certificates() {
          authentication: {{mechanism: mutual_tls, client_cert_required: true, allowed_subjects: ['CN=node-*.example']}}\n"
     ));
     let control = site.start();
-    assert!(ask_as(&control, &trusted, None, "GET", "/health", "", "").is_err());
+    assert!(request_as(&control, &trusted, None, "GET", "/health", "", "").is_err());
     let node = authority.issue("node-1.example", &[], 2100);
-    assert_eq!(ask_as(&control, &trusted, Some(&node), "GET", "/api/v1/dwcp/status", "", "").unwrap().0, 200);
+    assert_eq!(
+        request_as(&control, &trusted, Some(&node), "GET", "/api/v1/dwcp/status", "", "").unwrap().0,
+        200
+    );
 }
 
 #[test]
@@ -79,16 +82,20 @@ fn a_postgres_password_is_neither_stored_nor_shown() {
         ["postgres://dwcp:s3cret@127.0.0.1/dwcp", "host=127.0.0.1 password=s3cret", "mysql://u:s3cret@db"]
     {
         for backend in ["embedded", "postgres"] {
-            let answer = set(&control, &json!({"state.backend": backend, "state.postgres_url": url}));
-            assert_eq!(answer.status, 422, "{}", answer.text());
-            shown += &answer.text();
+            let response = set(&control, &json!({"state.backend": backend, "state.postgres_url": url}));
+            assert_eq!(response.status, 422, "{}", response.text());
+            shown += &response.text();
         }
     }
-    let answer = set(&control, &json!({"state.backend": "postgres"}));
-    assert!(answer.status == 422 && answer.text().contains("postgres_password_file"), "{}", answer.text());
-    shown += &answer.text();
+    let response = set(&control, &json!({"state.backend": "postgres"}));
+    assert!(
+        response.status == 422 && response.text().contains("postgres_password_file"),
+        "{}",
+        response.text()
+    );
+    shown += &response.text();
     assert_eq!(set(&control, &json!({"mode": "internet"})).status, 200);
-    shown += &control.ask("POST", "/api/v1/dwcp/config/reload", "").text();
+    shown += &control.request("POST", "/api/v1/dwcp/config/reload", "").text();
     for path in ["config?origin=true", "audit", "events", "logs", "status"] {
         shown += &control.get(&format!("/api/v1/dwcp/{path}")).text();
     }

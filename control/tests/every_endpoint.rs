@@ -2,7 +2,7 @@
 mod support;
 
 use serde_json::Value;
-use support::https::{ask, secure};
+use support::https::{request, secure};
 use support::{Control, Site};
 
 /// The method, path and description of each endpoint, with sample values for the parameters.
@@ -43,13 +43,13 @@ fn anonymous_clients_reach_only_public_endpoints() {
         let is_public = PUBLIC.contains(&path.as_str());
         assert_eq!(operation["security"].is_array(), is_public, "{method} {path}");
         for bearer in ["", token, "dwcp_000000000000_00"] {
-            let (code, ..) = ask(&control, &trusted, &method, &path, bearer, "").unwrap();
+            let (code, ..) = request(&control, &trusted, &method, &path, bearer, "").unwrap();
             let fits = if is_public { [200, 503].contains(&code) } else { code == 401 };
             assert!(fits, "{method} {path} with {bearer:?}: {code}");
         }
         let page = ["host: evil.example", "origin: http://evil.example"];
-        let answer = control.ask_tcp(&method, &path, &page, "");
-        assert!(is_public || answer.status == 403, "{method} {path} from a page: {}", answer.status);
+        let response = control.request_tcp(&method, &path, &page, "");
+        assert!(is_public || response.status == 403, "{method} {path} from a page: {}", response.status);
     }
     let audit = control.get("/api/v1/dwcp/audit").json();
     assert_eq!(audit["entries"], serde_json::json!([]), "anonymous requests must not be audited");
@@ -70,18 +70,18 @@ fn invalid_bodies_are_rejected_everywhere() {
         asked += 1;
         for body in ["{", "[]", "null", "7", "\"\"", "\u{0}", "{}{}", &deep, &wide, r#"{"a":1e999999}"#] {
             let shown: String = body.chars().take(20).collect();
-            let answer = control.ask(&method, &path, body);
+            let response = control.request(&method, &path, body);
             assert!(
-                [400, 404, 413, 415, 422].contains(&answer.status),
+                [400, 404, 413, 415, 422].contains(&response.status),
                 "{method} {path} {shown}: {} {}",
-                answer.status,
-                answer.text()
+                response.status,
+                response.text()
             );
-            assert!(answer.head.contains("application/problem+json"), "{method} {path}: {}", answer.head);
+            assert!(response.head.contains("application/problem+json"), "{method} {path}: {}", response.head);
         }
         let headers = ["host: localhost", "content-type: text/plain"];
-        let answer = control.ask_tcp(&method, &path, &headers, "");
-        assert!([400, 404, 411, 415].contains(&answer.status), "{method} {path}: {}", answer.status);
+        let response = control.request_tcp(&method, &path, &headers, "");
+        assert!([400, 404, 411, 415].contains(&response.status), "{method} {path}: {}", response.status);
     }
     assert!(asked >= 10, "{asked}");
     assert_eq!(control.get("/live").status, 200);
@@ -91,7 +91,7 @@ fn invalid_bodies_are_rejected_everywhere() {
 fn concurrent_and_repeated_requests_are_idempotent() {
     let site = Site::new();
     let control = site.start();
-    let status = |method: &str, path: &str, body: &str| control.ask(method, path, body).status;
+    let status = |method: &str, path: &str, body: &str| control.request(method, path, body).status;
     std::thread::scope(|scope| {
         for number in 0..24 {
             let status = &status;

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use support::{ORDER, Site};
+use support::{Site, TRANSFER};
 
 /// Seeded mutations of real requests. `DWCP_FUZZ_ROUNDS` sets their number.
 #[test]
@@ -15,7 +15,7 @@ fn mutated_requests_are_answered_or_hung_up_on() {
     let control = site.start();
     let socket = site.path("run/control.sock");
     let requests = [
-        request("POST", "/api/v1/dwcp/transfers", ORDER),
+        request("POST", "/api/v1/dwcp/transfers", TRANSFER),
         request(
             "PATCH",
             "/api/v1/dwcp/config?dry_run=true",
@@ -36,12 +36,12 @@ fn mutated_requests_are_answered_or_hung_up_on() {
         // The server may close the connection before it has read everything.
         let _ = stream.write_all(&bytes);
         stream.shutdown(std::net::Shutdown::Write).unwrap_or(());
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer);
-        if answer.is_empty() {
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response);
+        if response.is_empty() {
             continue;
         }
-        let head = String::from_utf8_lossy(&answer[..answer.len().min(15)]).into_owned();
+        let head = String::from_utf8_lossy(&response[..response.len().min(15)]).into_owned();
         let status: u16 = head.split(' ').nth(1).and_then(|text| text.parse().ok()).unwrap_or_else(|| {
             panic!("seed {seed}: no HTTP: {head:?} for {:?}", String::from_utf8_lossy(&bytes))
         });
@@ -115,30 +115,34 @@ fn mutate(source: &[u8], seed: u64) -> Vec<u8> {
 fn repeated_idempotency_key_creates_one_transfer() {
     let site = Site::new();
     let mut control = site.start();
-    let order = |control: &support::Control, key: &str, body: &str| {
+    let submit = |control: &support::Control, key: &str, body: &str| {
         let headers = ["host: localhost", &format!("idempotency-key: {key}")];
-        control.ask_tcp("POST", "/api/v1/dwcp/transfers", &headers, body)
+        control.request_tcp("POST", "/api/v1/dwcp/transfers", &headers, body)
     };
-    let first = order(&control, "night-1", ORDER);
+    let first = submit(&control, "night-1", TRANSFER);
     assert_eq!(first.status, 201, "{}", first.text());
-    let again = order(&control, "night-1", ORDER);
+    let again = submit(&control, "night-1", TRANSFER);
     assert_eq!((again.status, &again.json()["id"]), (201, &first.json()["id"]));
     assert_eq!(again.header("idempotent-replayed").as_deref(), Some("true"));
-    let other = order(&control, "night-1", &ORDER.replace("in/x", "in/y"));
+    let other = submit(&control, "night-1", &TRANSFER.replace("in/x", "in/y"));
     assert_eq!((other.status, other.json()["type"].as_str()), (409, Some("urn:dwcp:problem:conflict")));
-    assert_ne!(order(&control, "night-2", ORDER).json()["id"], first.json()["id"]);
+    assert_ne!(submit(&control, "night-2", TRANSFER).json()["id"], first.json()["id"]);
     for key in ["", "a b", &"x".repeat(65)] {
-        assert_eq!(order(&control, key, ORDER).status, 400, "{key:?}");
+        assert_eq!(submit(&control, key, TRANSFER).status, 400, "{key:?}");
     }
     control.kill();
     drop(control);
     let control = site.start();
-    assert_eq!(order(&control, "night-1", ORDER).json()["id"], first.json()["id"], "the key did not survive");
+    assert_eq!(
+        submit(&control, "night-1", TRANSFER).json()["id"],
+        first.json()["id"],
+        "the key did not survive"
+    );
     let path = format!("/api/v1/dwcp/transfers/{}", first.json()["id"]);
-    assert_eq!(control.ask("DELETE", &path, "").status, 202);
+    assert_eq!(control.request("DELETE", &path, "").status, 202);
     control.wait_for_state(first.json()["id"].as_u64().unwrap(), "cancelled");
     assert_eq!(
-        order(&control, "night-1", ORDER).json()["id"],
+        submit(&control, "night-1", TRANSFER).json()["id"],
         first.json()["id"],
         "the key ended with the transfer"
     );
@@ -149,13 +153,13 @@ fn concurrent_requests_with_one_key_create_one_transfer() {
     let site = Site::new();
     let control = site.start();
     let ids: std::collections::BTreeSet<String> = std::thread::scope(|scope| {
-        let order = || {
+        let submit = || {
             let headers = ["host: localhost", "idempotency-key: once"];
-            let answer = control.ask_tcp("POST", "/api/v1/dwcp/transfers", &headers, ORDER);
-            assert!([201, 409].contains(&answer.status), "{}", answer.text());
-            (answer.status == 201).then(|| answer.json()["id"].to_string())
+            let response = control.request_tcp("POST", "/api/v1/dwcp/transfers", &headers, TRANSFER);
+            assert!([201, 409].contains(&response.status), "{}", response.text());
+            (response.status == 201).then(|| response.json()["id"].to_string())
         };
-        let threads: Vec<_> = (0..16).map(|_| scope.spawn(order)).collect();
+        let threads: Vec<_> = (0..16).map(|_| scope.spawn(submit)).collect();
         threads.into_iter().filter_map(|thread| thread.join().unwrap()).collect()
     });
     assert_eq!(ids.len(), 1, "{ids:?}");
@@ -174,9 +178,9 @@ fn documented_get_endpoints_are_served() {
         }
         // This endpoint has a required parameter.
         let query = if path.ends_with("/debug/transport") { "?mode=rdma" } else { "" };
-        let answer = control.get(&format!("{path}{query}"));
+        let response = control.get(&format!("{path}{query}"));
         // Cluster endpoints return 404 on a standalone node.
-        let is_alone = answer.status == 404 && answer.json()["title"] == "No cluster";
-        assert!(is_alone || [200, 503].contains(&answer.status), "{path}: {}", answer.status);
+        let is_alone = response.status == 404 && response.json()["title"] == "No cluster";
+        assert!(is_alone || [200, 503].contains(&response.status), "{path}: {}", response.status);
     }
 }

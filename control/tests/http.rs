@@ -11,12 +11,12 @@ use dwcp_abi::ipc::{FOR_PEERS_DSCP, Outcome};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
 use nix::sys::socket::{setsockopt, sockopt};
 use support::dataplane::{FakeDataplane, Received};
-use support::{ORDER, Site, wait_for};
+use support::{Site, TRANSFER, wait_for};
 
 const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 
 fn filtered(filters: &str) -> String {
-    ORDER.replace(r#""direction""#, &format!(r#""options":{{"filters":[{filters}]}},"direction""#))
+    TRANSFER.replace(r#""direction""#, &format!(r#""options":{{"filters":[{filters}]}},"direction""#))
 }
 
 fn exclude(bytes: usize) -> String {
@@ -37,15 +37,15 @@ fn every_error_is_a_problem_document() {
         ("GET", "/api/v1/dwcp/transfers?colour=red", "", 400, "urn:dwcp:problem:invalid-request"),
         ("POST", TRANSFERS, "{", 400, "urn:dwcp:problem:invalid-request"),
         ("POST", TRANSFERS, r#"{"direction":"send"}"#, 400, "urn:dwcp:problem:invalid-request"),
-        ("POST", TRANSFERS, &ORDER.replace("/srv/a", "srv/a"), 422, "urn:dwcp:problem:invalid-request"),
+        ("POST", TRANSFERS, &TRANSFER.replace("/srv/a", "srv/a"), 422, "urn:dwcp:problem:invalid-request"),
         (
             "POST",
             TRANSFERS,
-            &ORDER.replace(r#""/srv/a","/srv/b""#, ""),
+            &TRANSFER.replace(r#""/srv/a","/srv/b""#, ""),
             422,
             "urn:dwcp:problem:invalid-request",
         ),
-        ("POST", TRANSFERS, &ORDER.replace("paris", "pariss"), 422, "urn:dwcp:problem:unknown-peer"),
+        ("POST", TRANSFERS, &TRANSFER.replace("paris", "pariss"), 422, "urn:dwcp:problem:unknown-peer"),
         ("POST", TRANSFERS, &filtered(r#"{"exclude":""}"#), 400, "urn:dwcp:problem:invalid-request"),
         ("POST", TRANSFERS, &filtered(r#"{"include":"x[y"}"#), 400, "urn:dwcp:problem:invalid-request"),
         ("POST", TRANSFERS, &filtered(&exclude(1024)), 400, "urn:dwcp:problem:invalid-request"),
@@ -59,27 +59,30 @@ fn every_error_is_a_problem_document() {
         (
             "POST",
             TRANSFERS,
-            &ORDER.replace("/srv/a", &"/x".repeat(5000)),
+            &TRANSFER.replace("/srv/a", &"/x".repeat(5000)),
             400,
             "urn:dwcp:problem:invalid-request",
         ),
     ];
     for (method, path, body, status, kind) in cases {
-        let answer = control.ask(method, path, body);
-        assert_eq!(answer.status, status, "{method} {path} {body:.80}: {}", answer.text());
-        assert_eq!(answer.header("content-type").unwrap(), "application/problem+json");
-        let problem = answer.json();
+        let response = control.request(method, path, body);
+        assert_eq!(response.status, status, "{method} {path} {body:.80}: {}", response.text());
+        assert_eq!(response.header("content-type").unwrap(), "application/problem+json");
+        let problem = response.json();
         assert_eq!(problem["type"], kind, "{problem}");
         assert_eq!(problem["status"], status);
-        assert_eq!(problem["request_id"].as_str(), answer.header("x-request-id").as_deref());
+        assert_eq!(problem["request_id"].as_str(), response.header("x-request-id").as_deref());
     }
-    assert_eq!(control.ask("GET", "/helth", "").json()["nearest"], "/health");
-    assert_eq!(control.ask("POST", TRANSFERS, &ORDER.replace("paris", "pariss")).json()["nearest"], "paris");
+    assert_eq!(control.request("GET", "/helth", "").json()["nearest"], "/health");
+    assert_eq!(
+        control.request("POST", TRANSFERS, &TRANSFER.replace("paris", "pariss")).json()["nearest"],
+        "paris"
+    );
     let large = format!("{{\"peer\":\"{}\"}}", "x".repeat(2 << 20));
-    assert_eq!(control.ask("POST", TRANSFERS, &large).status, 413);
+    assert_eq!(control.request("POST", TRANSFERS, &large).status, 413);
     let long: Vec<String> = (0..10).map(|n| format!("\"/{n}{}\"", "x".repeat(4000))).collect();
-    let sources = ORDER.replace(r#""/srv/a","/srv/b""#, &long.join(","));
-    assert_eq!(control.ask("POST", TRANSFERS, &sources).status, 422);
+    let sources = TRANSFER.replace(r#""/srv/a","/srv/b""#, &long.join(","));
+    assert_eq!(control.request("POST", TRANSFERS, &sources).status, 422);
 }
 
 #[test]
@@ -87,24 +90,27 @@ fn cross_origin_and_untrusted_requests_are_rejected() {
     let site = Site::new();
     let control = site.start();
     let status = "/api/v1/dwcp/status";
-    let ask = |headers: &[&str]| control.ask_tcp("GET", status, headers, "").status;
-    assert_eq!(ask(&["host: localhost:8080"]), 200);
-    assert_eq!(ask(&["host: evil.example"]), 403);
-    assert_eq!(ask(&["host: localhost", "origin: https://evil.example"]), 403);
-    assert_eq!(ask(&["host: localhost", "sec-fetch-site: cross-site"]), 403);
-    assert_eq!(control.ask_tcp("POST", TRANSFERS, &["host: evil.example"], ORDER).status, 403);
-    assert_eq!(control.ask_tcp("POST", "/circuit-breaker/reset", &["host: evil.example"], "").status, 403);
+    let request = |headers: &[&str]| control.request_tcp("GET", status, headers, "").status;
+    assert_eq!(request(&["host: localhost:8080"]), 200);
+    assert_eq!(request(&["host: evil.example"]), 403);
+    assert_eq!(request(&["host: localhost", "origin: https://evil.example"]), 403);
+    assert_eq!(request(&["host: localhost", "sec-fetch-site: cross-site"]), 403);
+    assert_eq!(control.request_tcp("POST", TRANSFERS, &["host: evil.example"], TRANSFER).status, 403);
+    assert_eq!(
+        control.request_tcp("POST", "/circuit-breaker/reset", &["host: evil.example"], "").status,
+        403
+    );
     for public in ["/health", "/live", "/metrics", "/circuit-breaker/state"] {
-        assert_eq!(control.ask_tcp("GET", public, &["host: evil.example"], "").status, 200, "{public}");
+        assert_eq!(control.request_tcp("GET", public, &["host: evil.example"], "").status, 200, "{public}");
     }
-    let form = control.ask_tcp("POST", TRANSFERS, &["host: localhost", "content-type: text/plain"], "");
+    let form = control.request_tcp("POST", TRANSFERS, &["host: localhost", "content-type: text/plain"], "");
     assert_eq!(form.status, 415);
 
     site.configure("security: {trust_loopback: false}\n");
     let strict = Site::new();
     strict.configure("security: {trust_loopback: false}\n");
     let control = strict.start();
-    assert_eq!(control.ask_tcp("GET", status, &["host: localhost"], "").status, 403);
+    assert_eq!(control.request_tcp("GET", status, &["host: localhost"], "").status, 403);
     assert_eq!(control.get(status).status, 200);
 }
 
@@ -113,7 +119,7 @@ fn cross_origin_and_untrusted_requests_are_rejected() {
 fn tunnelled_requests_are_not_trusted_as_local() {
     let site = Site::new();
     let control = site.start();
-    let ask = |path: &str, dscp: u8| {
+    let request = |path: &str, dscp: u8| {
         let mut stream = TcpStream::connect(&control.address).unwrap();
         setsockopt(&stream, sockopt::Ipv4Tos, &(i32::from(dscp) << 2)).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
@@ -121,10 +127,10 @@ fn tunnelled_requests_are_not_trusted_as_local() {
         BufReader::new(stream).read_line(&mut line).unwrap();
         line.split(' ').nth(1).unwrap().parse::<u16>().unwrap()
     };
-    assert_eq!(ask("/api/v1/auth/keys", 0), 200);
-    assert_eq!(ask("/api/v1/auth/keys", FOR_PEERS_DSCP), 403);
-    assert_eq!(ask("/api/v1/dwcp/status", FOR_PEERS_DSCP), 403);
-    assert_eq!(ask("/live", FOR_PEERS_DSCP), 200);
+    assert_eq!(request("/api/v1/auth/keys", 0), 200);
+    assert_eq!(request("/api/v1/auth/keys", FOR_PEERS_DSCP), 403);
+    assert_eq!(request("/api/v1/dwcp/status", FOR_PEERS_DSCP), 403);
+    assert_eq!(request("/live", FOR_PEERS_DSCP), 200);
 }
 
 /// Every local user can connect to the port, but other users get only read access.
@@ -135,7 +141,7 @@ fn other_local_users_have_read_access() {
     }
     let site = Site::new();
     let control = site.start();
-    let ask = |method: &str, path: &str| {
+    let request = |method: &str, path: &str| {
         let (host, port) = control.address.rsplit_once(':').unwrap();
         let script = format!(
             "exec 3<>/dev/tcp/{host}/{port}; \
@@ -146,21 +152,21 @@ fn other_local_users_have_read_access() {
         let line = String::from_utf8_lossy(&output.stdout).into_owned();
         line.split(' ').nth(1).unwrap_or_else(|| panic!("{output:?}")).parse::<u16>().unwrap()
     };
-    assert_eq!(ask("GET", "/api/v1/dwcp/status"), 200);
-    assert_eq!(ask("POST", "/api/v1/dwcp/drain"), 403);
-    assert_eq!(ask("GET", "/api/v1/auth/keys"), 403);
-    assert_eq!(ask("POST", "/circuit-breaker/reset"), 200);
-    assert_eq!(control.ask_tcp("POST", "/api/v1/dwcp/drain", &["host: localhost"], "").status, 202);
+    assert_eq!(request("GET", "/api/v1/dwcp/status"), 200);
+    assert_eq!(request("POST", "/api/v1/dwcp/drain"), 403);
+    assert_eq!(request("GET", "/api/v1/auth/keys"), 403);
+    assert_eq!(request("POST", "/circuit-breaker/reset"), 200);
+    assert_eq!(control.request_tcp("POST", "/api/v1/dwcp/drain", &["host: localhost"], "").status, 202);
     let audit = control.get("/api/v1/dwcp/audit").json();
     assert_eq!(
         (&audit["entries"][2]["who"], &audit["entries"][2]["role"]),
         (&"uid 65534".into(), &"read".into())
     );
     assert_eq!(
-        control.ask("PATCH", "/api/v1/dwcp/config", r#"{"security.loopback_role": "operate"}"#).status,
+        control.request("PATCH", "/api/v1/dwcp/config", r#"{"security.loopback_role": "operate"}"#).status,
         200
     );
-    assert_eq!(ask("DELETE", "/api/v1/dwcp/drain"), 200);
+    assert_eq!(request("DELETE", "/api/v1/dwcp/drain"), 200);
 }
 
 /// Settings that detect a failure and give up quickly.
@@ -177,9 +183,9 @@ fn health_never_changes_its_length() {
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let until = |what: &str, wanted: &dyn Fn(&serde_json::Value) -> bool| {
         wait_for(what, || {
-            let answer = control.get("/health");
-            assert_eq!(answer.body.len(), length);
-            Some(answer.json()).filter(wanted)
+            let response = control.get("/health");
+            assert_eq!(response.body.len(), length);
+            Some(response.json()).filter(wanted)
         })
     };
     let healthy = until("healthy", &|health| health["status"] == "healthy");
@@ -284,16 +290,16 @@ fn an_open_breaker_holds_transfers_back_and_fails_none() {
     wait_for("the breaker to open", || {
         (control.get("/circuit-breaker/state").json() == "open").then_some(())
     });
-    let id = control.order();
+    let id = control.submit();
     let breakers = control.get("/api/v1/dwcp/circuit-breakers").json();
     assert_eq!(
         (&breakers["node"]["state"], &breakers["peers"][0]["peer"]),
         (&"open".into(), &"paris".into())
     );
     assert!(breakers["node"]["probes_in_seconds"].as_u64().unwrap() <= 30, "{breakers}");
-    assert_eq!(control.ask("POST", "/circuit-breaker/reset?peer=rome", "").status, 404);
-    assert_eq!(control.ask("GET", "/circuit-breaker/reset", "").status, 405);
-    let reset = control.ask("POST", "/circuit-breaker/reset", "").json();
+    assert_eq!(control.request("POST", "/circuit-breaker/reset?peer=rome", "").status, 404);
+    assert_eq!(control.request("GET", "/circuit-breaker/reset", "").status, 405);
+    let reset = control.request("POST", "/circuit-breaker/reset", "").json();
     assert_eq!((&reset["previous"], &reset["state"]), (&"open".into(), &"closed".into()));
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 2, 1);
     assert_eq!(dataplane.next(), Received::Start { job: id, attempt: 1, peer: "paris".into() });
@@ -319,14 +325,14 @@ fn documents_and_metrics_show_the_dataplane() {
     let metrics = control.get("/metrics").text();
     assert!(metrics.contains("dwcp_http_requests_total{route=\"/metrics\",method=\"GET\",code=\"200\"}"));
     // Long polls are excluded from the latency histogram.
-    let answers = || {
+    let responses = || {
         let metrics = control.get("/metrics").text();
         let line = metrics.lines().find_map(|line| line.strip_prefix("dwcp_latency_seconds_count "));
         line.unwrap().parse::<u64>().unwrap()
     };
-    let before = answers();
+    let before = responses();
     assert_eq!(control.get("/api/v1/dwcp/events?wait=20").status, 200);
-    assert_eq!(answers(), before + 1, "only the previous scrape is counted");
+    assert_eq!(responses(), before + 1, "only the previous scrape is counted");
     let status = control.get("/api/v1/dwcp/status").json();
     assert_eq!((status["schema"].as_str(), status["streams"].as_u64()), (Some("dwcp.status/1"), Some(10)));
     assert_eq!(status["fingerprint"], format!("sha256:{}", "07".repeat(32)));
@@ -365,7 +371,7 @@ fn a_transfer_can_be_followed_to_its_end() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert!(matches!(dataplane.next(), Received::Start { .. }));
     let mut stream = UnixStream::connect(site.path("run/control.sock")).unwrap();
     write!(stream, "GET {TRANSFERS}/{id}/events HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();

@@ -9,7 +9,7 @@ use dwcp_abi::wire::{JobChanges, TreeOptions};
 use dwcp_sys::ipc::{Link, receive_message};
 use nix::sys::signal::Signal;
 use support::dataplane::{FakeDataplane, Received};
-use support::{ORDER, Site, wait_for};
+use support::{Site, TRANSFER, wait_for};
 
 const FIRST: u64 = 0x1111;
 const SECOND: u64 = 0x2222;
@@ -25,7 +25,7 @@ fn job_runs_from_submission_to_completion() {
     let control = site.start();
     dataplane.wait_for_snapshots(2);
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     dataplane.progress(id, 1, 40);
     let running = control.wait_for_state(id, "running");
@@ -39,13 +39,13 @@ fn job_runs_from_submission_to_completion() {
     let listed = control.get("/api/v1/dwcp/transfers?state=done").json();
     assert_eq!(listed["transfers"][0]["id"].as_u64(), Some(id));
     // Add an unfinished job, which is listed from memory and not only from the store.
-    control.order();
+    control.submit();
     let with = |peer: &str| {
         let listed = control.get(&format!("/api/v1/dwcp/transfers?peer={peer}")).json();
         listed["transfers"].as_array().unwrap().len()
     };
     assert_eq!((with("paris"), with("rome")), (2, 0));
-    assert_eq!(control.ask("DELETE", &format!("/api/v1/dwcp/transfers/{id}"), "").status, 409);
+    assert_eq!(control.request("DELETE", &format!("/api/v1/dwcp/transfers/{id}"), "").status, 409);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_transfer_says_why_no_dataplane_can_start() {
     Link::decline(&socket, "192.0.2.1:7433 is no address of this host").unwrap();
     // The dataplane exits, and nothing listens until its successor starts.
     drop((socket, listener));
-    let id = control.order();
+    let id = control.submit();
     let waiting = wait_for("the reason", || Some(control.transfer(id)).filter(|it| it["error"].is_string()));
     let error = waiting["error"].as_str().unwrap();
     assert!(error.contains("the dataplane cannot start: 192.0.2.1:7433"), "{error}");
@@ -75,7 +75,7 @@ fn a_transfer_to_a_peer_that_is_known_to_be_down_says_why_before_it_is_dialled_a
     let text = b"no route to it";
     let down = LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, stood_ms: 0, text };
     dataplane.emit(0, &Event::Lane(down));
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     let (state, counts) = (JobState::Connecting, Counts::NOTHING);
     let waits = JobProgress { job: id, attempt: 1, state, scanned: false, lanes: 0, counts };
@@ -89,7 +89,7 @@ fn kill_9_of_control_loses_nothing_at_any_step() {
     let site = Site::new();
     // An accepted job is durable even without a dataplane.
     let mut control = site.start();
-    let id = control.order();
+    let id = control.submit();
     control.kill();
     drop(control);
 
@@ -119,20 +119,20 @@ fn kill_9_of_control_loses_nothing_at_any_step() {
 
     let control = site.start();
     assert_eq!(control.transfer(id)["state"], "done");
-    assert_eq!(control.order(), id + 1);
+    assert_eq!(control.submit(), id + 1);
 }
 
 /// An attempt after a restart uses the same filters and options.
 #[test]
 fn filters_and_changes_survive_kill_9_of_control() {
     let filters = r#"[{"include":"keep.o"},{"exclude":{"base64":"Ki7/"}}]"#;
-    let order = ORDER.replace(
+    let submit = TRANSFER.replace(
         r#""direction""#,
         &format!(r#""options":{{"filters":{filters},"delete":true,"dry_run":true}},"direction""#),
     );
     let site = Site::new();
     let mut control = site.start();
-    let id = control.ask("POST", "/api/v1/dwcp/transfers", &order).json()["id"].as_u64().unwrap();
+    let id = control.request("POST", "/api/v1/dwcp/transfers", &submit).json()["id"].as_u64().unwrap();
     control.kill();
     drop(control);
     let control = site.start();
@@ -165,7 +165,7 @@ fn a_new_dataplane_gets_unfinished_jobs_as_a_new_attempt() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     drop(dataplane);
     control.wait_for_state(id, "interrupted");
@@ -190,7 +190,7 @@ fn job_lost_by_the_same_dataplane_is_resubmitted() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let mut control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     control.kill();
     drop(control);
@@ -203,26 +203,26 @@ fn job_lost_by_the_same_dataplane_is_resubmitted() {
 fn cancelling_is_durable_and_reaches_the_dataplane() {
     let site = Site::new();
     let mut control = site.start();
-    let waiting = control.order();
+    let waiting = control.submit();
     let path = |id: u64| format!("/api/v1/dwcp/transfers/{id}");
-    assert_eq!(control.ask("DELETE", &path(waiting), "").status, 202);
+    assert_eq!(control.request("DELETE", &path(waiting), "").status, 202);
     control.wait_for_state(waiting, "cancelled");
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
-    let id = control.order();
+    let id = control.submit();
     let received = wait_for("the start", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 1));
-    assert_eq!(control.ask("DELETE", &path(id), "").status, 202);
+    assert_eq!(control.request("DELETE", &path(id), "").status, 202);
     control.kill();
     drop(control);
     let control = site.start();
     assert_eq!(dataplane.next(), Received::Cancel(id));
     dataplane.finish(id, 1, Outcome::Cancelled);
     control.wait_for_state(id, "cancelled");
-    assert_eq!(control.ask("DELETE", &path(id), "").status, 409);
-    assert_eq!(control.ask("DELETE", &path(999), "").status, 404);
+    assert_eq!(control.request("DELETE", &path(id), "").status, 409);
+    assert_eq!(control.request("DELETE", &path(999), "").status, 404);
 }
 
 #[test]
@@ -230,13 +230,13 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let mut control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
-    let order = |control: &support::Control, what: &str| {
-        control.ask("POST", &format!("/api/v1/dwcp/transfers/{id}/{what}"), "").status
+    let submit = |control: &support::Control, what: &str| {
+        control.request("POST", &format!("/api/v1/dwcp/transfers/{id}/{what}"), "").status
     };
     // Control is killed before the dataplane has stopped the attempt, so the pause is resent.
-    assert_eq!(order(&control, "pause"), 202);
+    assert_eq!(submit(&control, "pause"), 202);
     control.kill();
     drop(control);
     let mut control = site.start();
@@ -259,16 +259,16 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
         dataplane.answer_some();
         (control.transfer(id)["state"] == "paused").then_some(())
     });
-    assert_eq!(order(&control, "pause"), 202);
-    assert_eq!(order(&control, "resume"), 202);
+    assert_eq!(submit(&control, "pause"), 202);
+    assert_eq!(submit(&control, "resume"), 202);
     let received = wait_for("the second attempt", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
     assert_eq!(received, start(id, 2));
     dataplane.finish(id, 2, Outcome::Done);
     control.wait_for_state(id, "done");
-    assert_eq!(order(&control, "pause"), 409);
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers/999/resume", "").status, 404);
+    assert_eq!(submit(&control, "pause"), 409);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/transfers/999/resume", "").status, 404);
 }
 
 #[test]
@@ -276,22 +276,22 @@ fn priority_and_limit_changes_reach_every_attempt() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     let path = |id: u64| format!("/api/v1/dwcp/transfers/{id}");
-    let change = |body: &str| control.ask("PATCH", &path(id), body);
+    let change = |body: &str| control.request("PATCH", &path(id), body);
     assert_eq!(change(r#"{"priority":"low"}"#).status, 202);
     assert_eq!(dataplane.next(), Received::Share(id, 1, 0));
-    let answer = change(r#"{"bandwidth_limit":"8Mbps"}"#);
-    assert_eq!((answer.status, &answer.json()["options"]["priority"]), (202, &"low".into()));
+    let response = change(r#"{"bandwidth_limit":"8Mbps"}"#);
+    assert_eq!((response.status, &response.json()["options"]["priority"]), (202, &"low".into()));
     assert_eq!(dataplane.next(), Received::Share(id, 1, 1_000_000));
 
     // Invalid requests change nothing.
     for body in [r#"{"bandwidth_limit":"fast"}"#, r#"{"priority":"highest"}"#, r#"{"weight":4}"#] {
-        let answer = change(body);
-        assert!([400, 422].contains(&answer.status), "{body}: {}", answer.status);
+        let response = change(body);
+        assert!([400, 422].contains(&response.status), "{body}: {}", response.status);
     }
-    assert_eq!(control.ask("PATCH", &path(999), "{}").status, 404);
+    assert_eq!(control.request("PATCH", &path(999), "{}").status, 404);
     assert_eq!(control.transfer(id)["options"]["bandwidth_limit"], "8Mbps");
 
     dataplane.finish(id, 1, Outcome::Interrupted);
@@ -310,14 +310,14 @@ fn interrupted_job_is_retried() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 2);
     let control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     // A draining node starts nothing, which holds the job between attempts while the test inspects it.
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/drain", "").status, 202);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/drain", "").status, 202);
     dataplane.finish(id, 1, Outcome::Interrupted);
     assert_eq!(dataplane.next(), Received::Forget(id));
     assert_eq!(control.transfer(id)["state"], "interrupted");
-    assert_eq!(control.ask("DELETE", "/api/v1/dwcp/drain", "").status, 200);
+    assert_eq!(control.request("DELETE", "/api/v1/dwcp/drain", "").status, 200);
     let received = wait_for("the second attempt", || {
         Some(dataplane.next()).filter(|received| matches!(received, Received::Start { .. }))
     });
@@ -332,7 +332,7 @@ fn garbage_in_the_event_ring_is_counted_and_survived() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 2);
     let control = site.start();
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     let snapshots = dataplane.snapshots;
     for length in 0..64 {
@@ -360,7 +360,7 @@ fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let control = site.start();
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     std::fs::write(site.path("dwcp.yaml"), "peers: [\n").unwrap();
     control.signal(Signal::SIGHUP);
@@ -381,9 +381,9 @@ fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
     });
     let config = control.get("/api/v1/dwcp/config").json();
     assert!(config["restart_required"].as_array().unwrap().iter().any(|key| key == "api.listen"), "{config}");
-    let order = control.ask("POST", "/api/v1/dwcp/transfers", support::ORDER);
+    let submit = control.request("POST", "/api/v1/dwcp/transfers", support::TRANSFER);
     assert_eq!(
-        (order.status, order.json()["type"].as_str().unwrap().to_owned()),
+        (submit.status, submit.json()["type"].as_str().unwrap().to_owned()),
         (422, "urn:dwcp:problem:unknown-peer".into())
     );
 }

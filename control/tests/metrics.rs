@@ -23,13 +23,13 @@ const NOT_HERE: &[&str] = &["dwcp_acp_", "dwcp_ass_", "dwcp_tls_", "dwcp_tunnel_
 /// Exercises everything that creates a series, and returns the metrics page.
 fn page(control: &Control, dataplane: &mut FakeDataplane, copy: &Path) -> String {
     wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
-    let id = control.order();
+    let id = control.submit();
     dataplane.next();
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");
     let body = format!("{{\"output\": {:?}}}", copy.display().to_string());
-    let answer = control.ask("POST", "/api/v1/dwcp/backup", &body);
-    assert!(answer.status < 300, "{}", answer.text());
+    let response = control.request("POST", "/api/v1/dwcp/backup", &body);
+    assert!(response.status < 300, "{}", response.text());
     control.get("/metrics").text()
 }
 

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use dwcp_api::client::{Client, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
 use rustls::pki_types::CertificateDer;
-use support::https::{Authority, ClientIdentity, ask_as, secure};
+use support::https::{Authority, ClientIdentity, request_as, secure};
 use support::{Control, DEADLINE, Site, wait_for};
 
 const STATUS: &str = "/api/v1/dwcp/status";
@@ -37,10 +37,11 @@ fn code(
     bearer: &str,
 ) -> Option<u16> {
     let (method, path, body) = request;
-    ask_as(control, trusted, shown, method, path, bearer, body).ok().map(|answer| answer.0)
+    request_as(control, trusted, shown, method, path, bearer, body).ok().map(|response| response.0)
 }
 
-fn asks_with(control: &Control, trusted: &CertificateDer<'static>, (chain, key): &ClientIdentity) -> bool {
+fn is_accepted(control: &Control, trusted: &CertificateDer<'static>, identity: &ClientIdentity) -> bool {
+    let (chain, key) = identity;
     let pem = |what: &str, der: &[u8]| {
         format!("-----BEGIN {what}-----\n{}\n-----END {what}-----\n", STANDARD.encode(der))
     };
@@ -97,13 +98,13 @@ fn client_certificates_are_required_and_map_to_roles() {
     for (name, dns) in
         [("guest.example", &[][..]), ("node-1.evil.example", &[]), ("node-1.example", &["other.example"])]
     {
-        let stranger = authority.issue(name, dns, 2100);
-        assert_eq!(code(Some(&stranger), get, ""), Some(401), "{name} {dns:?}");
+        let outsider = authority.issue(name, dns, 2100);
+        assert_eq!(code(Some(&outsider), get, ""), Some(401), "{name} {dns:?}");
     }
-    assert!(asks_with(&control, &trusted, &node), "the typed client, with the same certificate");
+    assert!(is_accepted(&control, &trusted, &node), "the typed client, with the same certificate");
     // A bearer credential takes precedence, even if the certificate alone would suffice.
     assert_eq!(code(Some(&ops), get, "dwcp_00_00"), Some(401));
-    let key = control.ask("POST", "/api/v1/auth/keys", r#"{"name": "a", "role": "read"}"#).json();
+    let key = control.request("POST", "/api/v1/auth/keys", r#"{"name": "a", "role": "read"}"#).json();
     let key = key["key"].as_str().unwrap();
     assert_eq!(code(Some(&ops), put, key), Some(403));
 
@@ -126,11 +127,11 @@ fn subjects_and_ca_change_without_a_restart() {
     assert_eq!(code(Some(&node)), Some(200));
     assert_eq!(code(None), Some(401), "no certificate is needed, but something is");
     let nobody = r#"{"security.authentication.allowed_subjects": []}"#;
-    let answer = control.ask("PATCH", "/api/v1/dwcp/config", nobody);
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let response = control.request("PATCH", "/api/v1/dwcp/config", nobody);
+    assert_eq!(response.status, 200, "{}", response.text());
     assert_eq!(code(Some(&node)), Some(401));
     let again = r#"{"security.authentication.allowed_subjects": null}"#;
-    assert_eq!(control.ask("PATCH", "/api/v1/dwcp/config", again).status, 200);
+    assert_eq!(control.request("PATCH", "/api/v1/dwcp/config", again).status, 200);
     assert_eq!(code(Some(&node)), Some(200));
 
     let next = Authority::new();

@@ -5,7 +5,7 @@ mod support;
 use std::process::{Command, Stdio};
 
 use support::dataplane::FakeDataplane;
-use support::{Control, ORDER, Site, wait_for};
+use support::{Control, Site, TRANSFER, wait_for};
 
 /// The page's DOM a few seconds after loading; `None` without a browser.
 fn opened(control: &Control) -> Option<String> {
@@ -47,10 +47,10 @@ fn the_page_fills_itself_and_shows_names_as_text() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);
     let control = site.start();
     wait_for("ready", || (control.get("/ready").status == 200).then_some(()));
-    let id = control.order();
+    let id = control.submit();
     dataplane.next();
-    let dry_run = ORDER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", &dry_run).status, 201);
+    let dry_run = TRANSFER.replace(r#""direction""#, r#""options":{"dry_run":true},"direction""#);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/transfers", &dry_run).status, 201);
     dataplane.emit(0, &dwcp_abi::ipc::Event::Incoming(support::incoming::running(1)));
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");

@@ -4,7 +4,7 @@ mod support;
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::Value;
-use support::https::{ask, secure};
+use support::https::{request, secure};
 use support::{Site, wait_for};
 
 #[test]
@@ -25,7 +25,7 @@ fn taken_ports_are_named_and_served_once_they_are_free() {
         };
         assert!(errors.iter().any(|error| is_it(&error)), "{document}");
     }
-    assert_eq!(control.order(), 1, "the socket still accepts transfers");
+    assert_eq!(control.submit(), 1, "the socket still accepts transfers");
 
     drop((http, https));
     wait_for("both ports to be taken", || {
@@ -34,6 +34,6 @@ fn taken_ports_are_named_and_served_once_they_are_free() {
     });
     control.address = http_address;
     control.tls_address = Some(https_address);
-    assert_eq!(control.ask_tcp("GET", "/live", &["host: localhost"], "").status, 200);
-    assert_eq!(ask(&control, &trusted, "GET", "/live", "", "").unwrap().0, 200);
+    assert_eq!(control.request_tcp("GET", "/live", &["host: localhost"], "").status, 200);
+    assert_eq!(request(&control, &trusted, "GET", "/live", "", "").unwrap().0, 200);
 }

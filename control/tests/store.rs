@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::Outcome;
 use support::dataplane::{FakeDataplane, Received};
-use support::{Control, ORDER, Site, wait_for};
+use support::{Control, Site, TRANSFER, wait_for};
 
 const INSTANCE: u64 = 0x2222;
 const QUICK: &str = "recovery: {backoff: [200ms], max_retries: 100}\n";
@@ -25,7 +25,7 @@ fn assert_store_fails(control: &Control, reason: &str) {
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains(reason), "{}", ready.text());
     assert_eq!(control.get("/metrics").status, 200);
-    let refused = control.ask("POST", "/api/v1/dwcp/transfers", ORDER);
+    let refused = control.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
     assert!(refused.status == 507 && refused.text().contains(reason), "{}", refused.text());
 }
 
@@ -43,7 +43,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     site.configure(QUICK);
     let Some(control) = site.start_behind("mount -t tmpfs -o size=4m none \"$state\"") else { return };
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), INSTANCE, 1);
-    let first = control.order();
+    let first = control.submit();
     assert_eq!(dataplane.next(), start(first, 1));
     dataplane.progress(first, 1, 40);
     control.wait_for_state(first, "running");
@@ -53,11 +53,11 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     let page = [1; 4096];
     while file.write_all(&page).is_ok() {}
     let taken = wait_for("an order to be refused", || {
-        let answer = control.ask("POST", "/api/v1/dwcp/transfers", ORDER);
-        if answer.status == 201 {
+        let response = control.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
+        if response.status == 201 {
             assert!(matches!(dataplane.next(), Received::Start { .. }), "an accepted job is started");
         }
-        (answer.status != 201).then_some(answer)
+        (response.status != 201).then_some(response)
     });
     assert_eq!(taken.status, 507, "{}", taken.text());
     assert_store_fails(&control, "full");
@@ -75,7 +75,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     assert_eq!(dataplane.next(), Received::Forget(first));
     recovered(&control);
     control.wait_for_state(first, "done");
-    let next = control.order();
+    let next = control.submit();
     assert_eq!(dataplane.next(), start(next, 1));
 }
 
@@ -85,7 +85,7 @@ fn read_only_state_directory_does_not_stop_running_jobs() {
     site.configure(QUICK);
     let mut control = site.start();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), INSTANCE, 1);
-    let id = control.order();
+    let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     dataplane.progress(id, 1, 40);
     control.wait_for_state(id, "running");
@@ -115,7 +115,7 @@ fn read_only_state_directory_does_not_stop_running_jobs() {
     dataplane.finish(id, 1, Outcome::Done);
     assert_eq!(dataplane.next(), Received::Forget(id));
     control.wait_for_state(id, "done");
-    assert_eq!(control.order(), id + 1);
+    assert_eq!(control.submit(), id + 1);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_damaged_file_is_moved_away_while_control_runs() {
     let site = Site::new();
     site.configure(QUICK);
     let mut control = site.start();
-    let id = control.order();
+    let id = control.submit();
     control.kill();
     drop(control);
     let file = site.path("state/control.db");
@@ -139,5 +139,5 @@ fn a_damaged_file_is_moved_away_while_control_runs() {
     assert_eq!(std::fs::read(&file).unwrap(), bytes, "the corrupt file is left untouched");
     assert!(Command::new("sh").args(["-c", &away]).status().unwrap().success());
     recovered(&control);
-    assert_eq!(control.order(), id + 1, "IDs are not reused after the store is lost");
+    assert_eq!(control.submit(), id + 1, "IDs are not reused after the store is lost");
 }

@@ -29,16 +29,16 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
     let site = Site::new();
     site.configure("tunnels: {listen: ['9000 paris:web:80']}\n");
     let mut control = site.start();
-    let added = control.ask("POST", TUNNELS, DATABASE);
+    let added = control.request("POST", TUNNELS, DATABASE);
     assert_eq!(added.status, 201, "{}", added.text());
     assert_eq!(added.json()["state"], "waiting", "there is no dataplane: {}", added.text());
     // Adding is idempotent, even for a tunnel from the configuration, so provisioning can run twice.
     let configured = r#"{"listen":"9000","peer":"paris","target":"web:80"}"#;
     for (body, origin) in [(DATABASE, "operator"), (configured, "configuration")] {
-        let again = control.ask("POST", TUNNELS, body);
+        let again = control.request("POST", TUNNELS, body);
         assert_eq!((again.status, &again.json()["origin"]), (200, &origin.into()), "{}", again.text());
     }
-    assert_eq!(control.ask("POST", TUNNELS, &DATABASE.replace("5432\"}", "5433\"}")).status, 409);
+    assert_eq!(control.request("POST", TUNNELS, &DATABASE.replace("5432\"}", "5433\"}")).status, 409);
     control.kill();
     drop(control);
 
@@ -79,13 +79,13 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
 
-    let removed = control.ask("DELETE", &format!("{TUNNELS}?listen=15432"), "");
+    let removed = control.request("DELETE", &format!("{TUNNELS}?listen=15432"), "");
     assert_eq!(removed.status, 200, "{}", removed.text());
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "127.0.0.1:9000 paris:web:80"]);
     // Its connections stay open, and a drain waits for them.
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["connections"], 4);
-    assert_eq!(control.ask("DELETE", &format!("{TUNNELS}?listen=15432"), "").status, 404);
-    let configured = control.ask("DELETE", &format!("{TUNNELS}?listen=9000"), "");
+    assert_eq!(control.request("DELETE", &format!("{TUNNELS}?listen=15432"), "").status, 404);
+    let configured = control.request("DELETE", &format!("{TUNNELS}?listen=9000"), "");
     assert_eq!(configured.status, 409);
     assert!(configured.text().contains("tunnels.listen"), "{}", configured.text());
 }
@@ -93,14 +93,14 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
 /// Adds a tunnel whose address the dataplane finds in use, and returns the error response.
 fn add_with_address_in_use(control: &Control, dataplane: &mut FakeDataplane) -> Response {
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
-    let answer = std::thread::scope(|scope| {
-        let asking = scope.spawn(|| control.ask("POST", TUNNELS, DATABASE));
+    let response = std::thread::scope(|scope| {
+        let asking = scope.spawn(|| control.request("POST", TUNNELS, DATABASE));
         assert_eq!(dataplane.plans.recv().unwrap().len(), 2);
         dataplane.emit(0, &stats(TunnelState::Failed, b"127.0.0.1:15432 is taken by another program"));
         asking.join().unwrap()
     });
-    assert_eq!(answer.status, 409, "{}", answer.text());
-    answer
+    assert_eq!(response.status, 409, "{}", response.text());
+    response
 }
 
 #[test]
@@ -108,8 +108,8 @@ fn an_address_that_is_taken_is_an_error_and_nothing_is_left_of_the_tunnel() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let answer = add_with_address_in_use(&control, &mut dataplane);
-    assert!(answer.text().contains("127.0.0.1:15432 is taken"), "{}", answer.text());
+    let response = add_with_address_in_use(&control, &mut dataplane);
+    assert!(response.text().contains("127.0.0.1:15432 is taken"), "{}", response.text());
     assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
     assert_eq!(control.get(TUNNELS).json()["tunnels"], serde_json::json!([]));
 }
@@ -120,8 +120,8 @@ fn conflict_with_the_nodes_own_port_is_reported() {
     site.configure("api: {listen: '127.0.0.1:15432'}\n");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let answer = add_with_address_in_use(&control, &mut dataplane);
-    assert!(answer.text().contains("used by this node's `api.listen`"), "{}", answer.text());
+    let response = add_with_address_in_use(&control, &mut dataplane);
+    assert!(response.text().contains("used by this node's `api.listen`"), "{}", response.text());
 }
 
 /// Duplicate series would make every scrape fail.
@@ -129,9 +129,9 @@ fn conflict_with_the_nodes_own_port_is_reported() {
 fn a_port_that_is_added_and_configured_is_listed_twice_and_measured_once() {
     let site = Site::new();
     let control = site.start();
-    assert_eq!(control.ask("POST", TUNNELS, DATABASE).status, 201);
+    assert_eq!(control.request("POST", TUNNELS, DATABASE).status, 201);
     site.configure("tunnels: {listen: ['15432 paris:127.0.0.1:5432']}\n");
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/config/reload", "").status, 200);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/config/reload", "").status, 200);
     let origins = |list: serde_json::Value| {
         let tunnels = list["tunnels"].as_array().unwrap().clone();
         tunnels.iter().map(|tunnel| tunnel["origin"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
@@ -139,7 +139,7 @@ fn a_port_that_is_added_and_configured_is_listed_twice_and_measured_once() {
     assert_eq!(origins(control.get(TUNNELS).json()), ["configuration", "operator"]);
     let metrics = control.get("/metrics").text();
     assert_eq!(metrics.matches("\ndwcp_tunnel_up{").count(), 1, "{metrics}");
-    let removed = control.ask("DELETE", &format!("{TUNNELS}?listen=15432"), "");
+    let removed = control.request("DELETE", &format!("{TUNNELS}?listen=15432"), "");
     assert_eq!((removed.status, origins(removed.json())), (200, vec!["configuration".to_owned()]));
 }
 
@@ -147,14 +147,14 @@ fn a_port_that_is_added_and_configured_is_listed_twice_and_measured_once() {
 fn ping_reports_the_rtt_or_an_error() {
     let site = Site::new();
     let control = site.start();
-    let ping = |peer: &str| control.ask("POST", &format!("/api/v1/dwcp/peers/{peer}/ping"), "");
+    let ping = |peer: &str| control.request("POST", &format!("/api/v1/dwcp/peers/{peer}/ping"), "");
     assert_eq!(ping("pari").status, 404);
     assert_eq!(ping("paris").status, 503, "there is no dataplane");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     dataplane.plans.recv().unwrap();
     // Retry pings that time out.
-    let is_answer = |answer: &Response| answer.status == 200 && answer.json()["rtt_ns"].is_u64();
-    let answer = std::thread::scope(|scope| {
+    let is_answer = |response: &Response| response.status == 200 && response.json()["rtt_ns"].is_u64();
+    let response = std::thread::scope(|scope| {
         let asking = scope.spawn(|| wait_for("a dataplane", || Some(ping("paris")).filter(is_answer)));
         while !asking.is_finished() {
             dataplane.answer_some();
@@ -162,9 +162,9 @@ fn ping_reports_the_rtt_or_an_error() {
         asking.join().unwrap().json()
     });
     assert_eq!(
-        (&answer["rtt_ns"], &answer["error"]),
+        (&response["rtt_ns"], &response["error"]),
         (&1_500_000.into(), &serde_json::Value::Null),
-        "{answer}"
+        "{response}"
     );
 }
 
@@ -185,10 +185,10 @@ fn invalid_tunnel_is_rejected_with_a_hint() {
         (r#"{"listen":"80"}"#.to_owned(), 400, "missing field"),
         (r#"{"listen":"80","peer":"paris","target":"x:1","udp":true}"#.to_owned(), 400, "unknown field"),
     ] {
-        let answer = control.ask("POST", TUNNELS, &body);
-        assert_eq!(answer.status, status, "{body}: {}", answer.text());
-        assert!(answer.text().contains(part), "{body}: {}", answer.text());
+        let response = control.request("POST", TUNNELS, &body);
+        assert_eq!(response.status, status, "{body}: {}", response.text());
+        assert!(response.text().contains(part), "{body}: {}", response.text());
     }
-    assert_eq!(control.ask("DELETE", &format!("{TUNNELS}?listen=x"), "").status, 400);
-    assert_eq!(control.ask("DELETE", TUNNELS, "").status, 400);
+    assert_eq!(control.request("DELETE", &format!("{TUNNELS}?listen=x"), "").status, 400);
+    assert_eq!(control.request("DELETE", TUNNELS, "").status, 400);
 }

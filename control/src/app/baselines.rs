@@ -1,6 +1,6 @@
 //! Pending requests for the dataplane's list of baselines.
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use dwcp_abi::codec::{CodecError, Encoded as _, Reader};
 use dwcp_abi::ipc::{self, BaselinesQuery};
@@ -8,12 +8,17 @@ use dwcp_api::{BaselineList, BaselineObject, PathText, Timestamp};
 use tokio::sync::oneshot;
 
 use super::App;
+use crate::util::lock;
+
+/// The baseline lists that the dataplane has not sent in full yet.
+#[derive(Debug, Default)]
+pub(crate) struct PendingBaselineLists(Mutex<Table>);
 
 /// Incomplete responses, by request token.
 #[derive(Debug, Default)]
-pub(super) struct PendingLists {
+struct Table {
     lists: HashMap<u64, (oneshot::Sender<BaselineList>, Vec<BaselineObject>)>,
-    next_token: u64,
+    last_token: u64,
 }
 
 /// Maximum number of concurrent requests.
@@ -22,36 +27,43 @@ const REQUESTS_MAX: usize = 16;
 const OBJECTS_MAX: usize = 1 << 20;
 
 impl App {
-    /// Asks the dataplane to prune as `ask` specifies and to list what remains. Returns `None` if no dataplane is
+    /// Asks the dataplane to prune as `query` specifies and to list what remains. Returns `None` if no dataplane is
     /// attached or too many requests are pending.
     pub(crate) fn request_baselines(
         self: &Arc<Self>,
-        ask: BaselinesQuery<'_>,
+        query: BaselinesQuery<'_>,
     ) -> Option<oneshot::Receiver<BaselineList>> {
         let (sender, response) = oneshot::channel();
-        let mut awaited = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
-        // Drop requests that have timed out.
-        awaited.lists.retain(|_, (sender, _)| !sender.is_closed());
-        if awaited.lists.len() >= REQUESTS_MAX {
-            return None;
-        }
-        awaited.next_token += 1;
-        let token = awaited.next_token;
-        awaited.lists.insert(token, (sender, Vec::new()));
-        drop(awaited);
-        self.change(|shared, _| shared.jobs.command_baselines(BaselinesQuery { token, ..ask }))
+        let token = self.baseline_lists.register(sender)?;
+        self.change(|state, _| state.jobs.command_baselines(BaselinesQuery { token, ..query }))
             .then_some(response)
     }
+}
 
-    pub(super) fn handle_baselines(&self, part: &ipc::Baselines<'_>) {
-        let mut awaited = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((_, objects)) = awaited.lists.get_mut(&part.token) else { return };
+impl PendingBaselineLists {
+    /// Registers a request and returns its token; `None` if too many are pending.
+    fn register(&self, sender: oneshot::Sender<BaselineList>) -> Option<u64> {
+        let table = &mut *lock(&self.0);
+        // Drop requests that have timed out.
+        table.lists.retain(|_, (sender, _)| !sender.is_closed());
+        if table.lists.len() >= REQUESTS_MAX {
+            return None;
+        }
+        table.last_token += 1;
+        table.lists.insert(table.last_token, (sender, Vec::new()));
+        Some(table.last_token)
+    }
+
+    /// Adds one part of a list, and delivers the list after its last part.
+    pub(crate) fn handle_part(&self, part: &ipc::Baselines<'_>) {
+        let mut table = lock(&self.0);
+        let Some((_, objects)) = table.lists.get_mut(&part.token) else { return };
         let is_invalid = add(part.objects, objects).is_err() || objects.len() > OBJECTS_MAX;
         if !is_invalid && part.parts_left > 0 {
             return;
         }
-        let Some((sender, objects)) = awaited.lists.remove(&part.token) else { return };
-        drop(awaited);
+        let Some((sender, objects)) = table.lists.remove(&part.token) else { return };
+        drop(table);
         if is_invalid {
             // Dropping the sender notifies the requester that the response was lost.
             return tracing::warn!(component = "hde", "dataplane sent an invalid baseline list");

@@ -1,19 +1,16 @@
 //! The state that each node publishes about itself, as keys and JSON values in the CRDT map. Readers ignore unknown
 //! fields, so that members of different versions interoperate.
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 use std::time::{Duration, Instant, SystemTime};
 
-use dwcp_abi::shm::WorkerCounter;
 use dwcp_api::{NodePresence, NodeReport, Timestamp};
 use dwcp_crdt::{NodeId, Store};
 use serde::Serialize;
 
 use super::replica::{GossipState, now};
-use crate::app::App;
 
 /// The counter of original bytes that all nodes have sent since the gossip state was created.
-pub(super) const CARRIED: &[u8] = b"carried";
+pub(super) const BYTES_SENT: &[u8] = b"carried";
 
 /// The state that one node has published.
 #[derive(Debug, Default)]
@@ -34,7 +31,7 @@ pub(super) fn published_by(store: &Store, node: NodeId) -> PublishedState {
         match key.get(prefix.len()..).unwrap_or_default() {
             b"presence" => {
                 published.presence = serde_json::from_slice(value).ok().map(|presence: NodePresence| {
-                    NodePresence { version: crate::jobs::clean(presence.version.as_bytes()), ..presence }
+                    NodePresence { version: crate::util::clean(presence.version.as_bytes()), ..presence }
                 });
             }
             b"report" => published.report = serde_json::from_slice(value).ok(),
@@ -49,79 +46,66 @@ pub(super) fn published_by(store: &Store, node: NodeId) -> PublishedState {
 
 /// Publishes changes of this node's state.
 #[derive(Debug)]
-pub(super) struct Publisher {
+pub(crate) struct Publisher {
     directory: PathBuf,
     since: Timestamp,
     baselines: Vec<String>,
     listed_at: Option<Instant>,
     /// The dataplane's count of sent bytes at the last sample. Bytes sent before the first sample are skipped, because
     /// a previous control has published them.
-    carried: Option<u64>,
+    bytes_sent: Option<u64>,
 }
 
 impl Publisher {
     /// `state` is the state directory, in which the dataplane stores its baselines.
-    pub(super) fn new(state: &Path) -> Self {
+    pub(crate) fn new(state: &Path) -> Self {
         Self {
             directory: state.join("baselines"),
             since: Timestamp::from(SystemTime::now()),
             baselines: Vec::new(),
             listed_at: None,
-            carried: None,
+            bytes_sent: None,
         }
     }
 
-    /// Samples this node's status. Occasionally lists the baselines, on a blocking thread.
-    pub(super) async fn sample(&mut self, app: &App) -> (NodeReport, u64) {
+    /// Lists the stored baselines on a blocking thread, unless the last list is recent.
+    pub(crate) async fn list_baselines(&mut self) {
         if self.listed_at.is_none_or(|listed_at| listed_at.elapsed() > BASELINES_INTERVAL) {
             self.listed_at = Some(Instant::now());
             let directory = self.directory.clone();
             let stored_baselines = tokio::task::spawn_blocking(move || stored_baselines(&directory)).await;
             self.baselines = stored_baselines.unwrap_or_default();
         }
-        let health = app.health.read().unwrap_or_else(PoisonError::into_inner).health.clone();
-        let shared = app.lock();
-        let deltas = shared.figures.deltas();
-        let report = NodeReport {
-            health: health.status,
-            circuit_breaker: health.circuit_breaker,
-            streams: shared.figures.sum(WorkerCounter::Lanes),
-            transfers: shared.jobs.active() as u64,
-            throughput_bytes_per_s: shared.rates.goodput(),
-            baselines: deltas.baselines,
-            baseline_bytes: deltas.baseline_bytes,
-        };
-        (report, shared.figures.sum(WorkerCounter::PlainBytesSent))
     }
 
-    /// Writes the sample to the map. The report is rewritten every time, so that it also serves as a heartbeat.
-    pub(super) fn publish(&mut self, live: &mut GossipState, (report, carried): (NodeReport, u64)) {
-        let prefix = prefix(live.me);
+    /// Writes this node's state to the map. The report is rewritten every time, so that it also serves as a heartbeat.
+    pub(crate) fn publish(&mut self, gossip: &mut GossipState, report: &NodeReport, bytes_sent: u64) {
+        let prefix = prefix(gossip.me);
         let version = env!("CARGO_PKG_VERSION").into();
         let presence = NodePresence { version, since: self.since };
         let presence = bytes(&presence);
         let key = format!("{prefix}presence");
         let is_published =
-            live.replica.store().get(key.as_bytes()).is_some_and(|(_, value)| value == presence);
-        let mut full = !is_published && live.replica.put(now(), key.as_bytes(), &presence).is_err();
-        full |= live.replica.put(now(), format!("{prefix}report").as_bytes(), &bytes(&report)).is_err();
+            gossip.replica.store().get(key.as_bytes()).is_some_and(|(_, value)| value == presence);
+        let mut full = !is_published && gossip.replica.put(now(), key.as_bytes(), &presence).is_err();
+        full |= gossip.replica.put(now(), format!("{prefix}report").as_bytes(), &bytes(report)).is_err();
         let inventory = format!("{prefix}baseline/");
         let published: Vec<Vec<u8>> =
-            live.replica.store().under(inventory.as_bytes()).map(|(key, ..)| key.to_vec()).collect();
-        let wanted: Vec<Vec<u8>> =
+            gossip.replica.store().under(inventory.as_bytes()).map(|(key, ..)| key.to_vec()).collect();
+        let current: Vec<Vec<u8>> =
             self.baselines.iter().map(|name| format!("{inventory}{name}").into_bytes()).collect();
-        for gone in published.iter().filter(|key| !wanted.contains(key)) {
-            live.replica.remove(now(), gone);
+        for gone in published.iter().filter(|key| !current.contains(key)) {
+            gossip.replica.remove(now(), gone);
         }
-        for new in wanted.iter().filter(|key| !published.contains(key)) {
-            full |= live.replica.put(now(), new, b"").is_err();
+        for new in current.iter().filter(|key| !published.contains(key)) {
+            full |= gossip.replica.put(now(), new, b"").is_err();
         }
         // The counter resets when the dataplane restarts.
-        let more = self.carried.map_or(0, |before| carried.checked_sub(before).unwrap_or(carried));
+        let more = self.bytes_sent.map_or(0, |before| bytes_sent.checked_sub(before).unwrap_or(bytes_sent));
         if more > 0 {
-            full |= live.replica.add(now(), CARRIED, i64::try_from(more).unwrap_or(i64::MAX)).is_err();
+            full |= gossip.replica.add(now(), BYTES_SENT, i64::try_from(more).unwrap_or(i64::MAX)).is_err();
         }
-        self.carried = Some(carried);
+        self.bytes_sent = Some(bytes_sent);
         if full {
             tracing::warn!(component = "ass", "this node's gossip state exceeds its size limit");
         }

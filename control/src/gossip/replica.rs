@@ -6,12 +6,12 @@ use std::time::Duration;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ClusterAbout;
 use dwcp_api::{ClusterNodeState, ClusterState, ExchangeFigures, NodeFreshness};
+use dwcp_cluster::{Latency, LocalMember};
 use dwcp_config::Sync as Settings;
 use dwcp_consensus::{Member, ReplicaId};
-use dwcp_crdt::{Input, NodeId, Now, RejectReason, Replica};
+use dwcp_crdt::{Input, NodeId, Now, Output, RejectReason, Replica};
 
-use super::{GossipHealth, SyncStats, node_state};
-use crate::cluster::{Latency, LocalMember};
+use super::{GossipHealth, GossipStats, node_state};
 use crate::stats::monotonic_ns;
 
 /// One member.
@@ -29,7 +29,7 @@ pub(super) struct GossipMember {
 
 /// This node's gossip state.
 #[derive(Debug)]
-pub(super) struct GossipState {
+pub(crate) struct GossipState {
     pub(super) replica: Replica,
     pub(super) me: NodeId,
     latency: Latency,
@@ -41,9 +41,9 @@ pub(super) struct GossipState {
 
 impl GossipState {
     /// Returns `None` if the current epoch does not include this node.
-    pub(super) fn new(running: &LocalMember, settings: &Settings) -> Option<Self> {
-        let plan = running.view().plan?;
-        let me = id(plan.members.iter().find(|member| member.replica == running.me)?);
+    pub(crate) fn new(local: &LocalMember, settings: &Settings) -> Option<Self> {
+        let epoch_config = local.view().epoch_config?;
+        let me = id(epoch_config.members.iter().find(|member| member.replica == local.me)?);
         let interval_ns = settings.sync_interval.as_nanos() as u64;
         let replica = Replica::new(dwcp_crdt::Settings::new(me, interval_ns), now());
         let (latency, recent) = Default::default();
@@ -51,7 +51,7 @@ impl GossipState {
     }
 
     /// Records the latency of a completed exchange.
-    pub(super) fn observe(&mut self, took: Duration) {
+    fn observe(&mut self, took: Duration) {
         self.latency.observe(took);
         self.recent.truncate(RECENT_MAX - 1);
         self.recent.push_front(took);
@@ -66,29 +66,29 @@ impl GossipState {
     }
 
     /// Applies the current member list and settings.
-    pub(super) fn follow(&mut self, running: &LocalMember, settings: &Settings) {
-        let reached = running.reached();
-        let plan = running.view().plan;
+    pub(crate) fn follow(&mut self, local: &LocalMember, settings: &Settings) {
+        let reached = local.reached();
+        let epoch_config = local.view().epoch_config;
         let now_ns = monotonic_ns();
-        let known = |member: &Member| {
+        let entry = |member: &Member| {
             let about = ClusterAbout::decode(&member.about).ok()?;
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let id = id(member);
-            let before = self.members.iter().find(|known| known.id == id);
+            let before = self.members.iter().find(|entry| entry.id == id);
             Some(GossipMember {
                 id,
                 replica: member.replica,
                 name: text(about.name),
                 address: text(about.address),
-                since_ns: before.map_or(now_ns, |known| known.since_ns),
+                since_ns: before.map_or(now_ns, |entry| entry.since_ns),
                 is_reached: reached.contains(&member.replica),
-                refused_ns: before.and_then(|known| known.refused_ns),
+                refused_ns: before.and_then(|entry| entry.refused_ns),
             })
         };
         let members: Vec<GossipMember> =
-            plan.iter().flat_map(|plan| &plan.members).filter_map(known).collect();
-        if !members.iter().map(|known| known.id).eq(self.members.iter().map(|known| known.id)) {
-            let ids: Vec<NodeId> = members.iter().map(|known| known.id).collect();
+            epoch_config.iter().flat_map(|epoch_config| &epoch_config.members).filter_map(entry).collect();
+        if !members.iter().map(|entry| entry.id).eq(self.members.iter().map(|entry| entry.id)) {
+            let ids: Vec<NodeId> = members.iter().map(|entry| entry.id).collect();
             // This input never fails.
             let _ = self.replica.handle(now(), Input::Members(&ids));
         }
@@ -97,30 +97,50 @@ impl GossipState {
         self.settings = settings.clone();
     }
 
-    pub(super) fn replica_of(&self, id: NodeId) -> Option<ReplicaId> {
-        self.members.iter().find(|known| known.id == id).map(|known| known.replica)
+    fn replica_of(&self, id: NodeId) -> Option<ReplicaId> {
+        self.members.iter().find(|entry| entry.id == id).map(|entry| entry.replica)
     }
 
     /// Handles a message from a member that was authenticated by its certificate.
-    pub(super) fn handle_message(&mut self, from: ReplicaId, bytes: &[u8]) {
-        let Some(known) = self.members.iter_mut().find(|known| known.replica == from) else { return };
-        let Err(error) = self.replica.handle(now(), Input::Message { from: known.id, bytes }) else { return };
-        let member = &known.name;
-        if error == RejectReason::Future && known.refused_ns.replace(monotonic_ns()).is_none() {
+    pub(crate) fn handle_message(&mut self, from: ReplicaId, bytes: &[u8]) {
+        let Some(entry) = self.members.iter_mut().find(|entry| entry.replica == from) else { return };
+        let Err(error) = self.replica.handle(now(), Input::Message { from: entry.id, bytes }) else { return };
+        let member = &entry.name;
+        if error == RejectReason::Future && entry.refused_ns.replace(monotonic_ns()).is_none() {
             tracing::warn!(component = "ass", member, %error, "message refused; later ones may be refused too");
         } else {
             tracing::debug!(component = "ass", member, %error, "message refused");
         }
     }
 
+    /// Starts the next exchange.
+    pub(crate) fn handle_timeout(&mut self) {
+        // This input never fails.
+        let _ = self.replica.handle(now(), Input::Timeout);
+    }
+
+    /// Sends the replica's pending messages and records completed exchanges.
+    pub(crate) fn dispatch_outputs(&mut self, local: &LocalMember) {
+        while let Some(output) = self.replica.poll_output() {
+            match output {
+                Output::Send { to, bytes } => {
+                    if let Some(to) = self.replica_of(to) {
+                        local.send_gossip(to, bytes);
+                    }
+                }
+                Output::Synchronised { took_ns, .. } => self.observe(Duration::from_nanos(took_ns)),
+            }
+        }
+    }
+
     /// The time since the last update from a member.
-    fn age(&self, known: &GossipMember, now_ns: u64) -> Duration {
-        let last_seen_ns = self.replica.changed_ns(known.id).unwrap_or(known.since_ns);
+    fn age(&self, entry: &GossipMember, now_ns: u64) -> Duration {
+        let last_seen_ns = self.replica.changed_ns(entry.id).unwrap_or(entry.since_ns);
         Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
     }
 
     fn others(&self) -> impl Iterator<Item = &GossipMember> {
-        self.members.iter().filter(|known| known.id != self.me)
+        self.members.iter().filter(|entry| entry.id != self.me)
     }
 
     /// Evaluates gossip health. An unreachable member is not this node's fault. A connected but silent member counts as
@@ -128,10 +148,10 @@ impl GossipState {
     pub(super) fn health(&self, now_ns: u64) -> GossipHealth {
         let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
         let late: Vec<&GossipMember> =
-            self.others().filter(|known| self.age(known, now_ns) > late_after).collect();
+            self.others().filter(|entry| self.age(entry, now_ns) > late_after).collect();
         let is_recent = |at_ns: u64| Duration::from_nanos(now_ns.saturating_sub(at_ns)) <= late_after;
-        let refused = late.iter().filter(|known| known.refused_ns.is_some_and(is_recent));
-        let refused: Vec<&str> = refused.map(|known| known.name.as_str()).collect();
+        let refused = late.iter().filter(|entry| entry.refused_ns.is_some_and(is_recent));
+        let refused: Vec<&str> = refused.map(|entry| entry.name.as_str()).collect();
         if !refused.is_empty() {
             let names = refused.join(", ");
             return GossipHealth::Stale(format!(
@@ -145,25 +165,25 @@ impl GossipState {
                     .into(),
             );
         }
-        if let Some(known) = late.iter().find(|known| known.is_reached) {
-            let (name, seconds) = (&known.name, self.age(known, now_ns).as_secs());
+        if let Some(entry) = late.iter().find(|entry| entry.is_reached) {
+            let (name, seconds) = (&entry.name, self.age(entry, now_ns).as_secs());
             return GossipHealth::Stale(format!(
                 "{name} is connected but has sent no update for {seconds} s; check its clock"
             ));
         }
-        let was_seen = |known: &GossipMember| self.replica.changed_ns(known.id).is_some();
+        let was_seen = |entry: &GossipMember| self.replica.changed_ns(entry.id).is_some();
         if late.is_empty() && self.others().next().is_some() && !self.others().any(was_seen) {
             return GossipHealth::Starting;
         }
         GossipHealth::Fresh
     }
 
-    pub(super) fn stats(&self, now_ns: u64) -> SyncStats {
-        let age = |known: &GossipMember| (known.name.clone(), self.age(known, now_ns).as_secs_f64());
-        SyncStats {
+    pub(super) fn stats(&self, now_ns: u64) -> GossipStats {
+        let age = |entry: &GossipMember| (entry.name.clone(), self.age(entry, now_ns).as_secs_f64());
+        GossipStats {
             latency: self.latency,
-            quantiles: [("0.5", 500), ("0.9", 900), ("0.99", 990)]
-                .map(|(name, per_mille)| (name, self.quantile_s(per_mille))),
+            quantiles: [(0.5, 500), (0.9, 900), (0.99, 990)]
+                .map(|(quantile, per_mille)| (quantile, self.quantile_s(per_mille))),
             exchanges: self.replica.stats(),
             size: self.replica.store().size(),
             ages: self.others().map(age).collect(),
@@ -177,7 +197,7 @@ impl GossipState {
         ClusterState {
             schema: ClusterState::SCHEMA,
             enabled: true,
-            carried_bytes: u64::try_from(self.replica.store().count(node_state::CARRIED)).unwrap_or(0),
+            carried_bytes: u64::try_from(self.replica.store().count(node_state::BYTES_SENT)).unwrap_or(0),
             exchange: Some(ExchangeFigures {
                 interval_seconds: self.settings.sync_interval.as_secs_f64(),
                 latency_seconds_p50: self.quantile_s(500),
@@ -189,19 +209,19 @@ impl GossipState {
                 entries: entries as u64,
                 bytes: bytes as u64,
             }),
-            nodes: self.members.iter().map(|known| self.node(known, now_ns)).collect(),
+            nodes: self.members.iter().map(|entry| self.node(entry, now_ns)).collect(),
         }
     }
 
-    fn node(&self, known: &GossipMember, now_ns: u64) -> ClusterNodeState {
-        let is_own = known.id == self.me;
-        let was_seen = is_own || self.replica.changed_ns(known.id).is_some();
-        let age = if is_own { Duration::ZERO } else { self.age(known, now_ns) };
-        let published = node_state::published_by(self.replica.store(), known.id);
+    fn node(&self, entry: &GossipMember, now_ns: u64) -> ClusterNodeState {
+        let is_own = entry.id == self.me;
+        let was_seen = is_own || self.replica.changed_ns(entry.id).is_some();
+        let age = if is_own { Duration::ZERO } else { self.age(entry, now_ns) };
+        let published = node_state::published_by(self.replica.store(), entry.id);
         ClusterNodeState {
-            name: known.name.clone(),
-            replica: known.replica.0,
-            address: known.address.clone(),
+            name: entry.name.clone(),
+            replica: entry.replica.0,
+            address: entry.address.clone(),
             freshness: match was_seen {
                 true if age <= self.settings.max_staleness => NodeFreshness::Fresh,
                 true => NodeFreshness::Stale,
@@ -235,7 +255,7 @@ mod tests {
 
     use super::*;
 
-    fn known(id: NodeId, name: &str) -> GossipMember {
+    fn entry(id: NodeId, name: &str) -> GossipMember {
         let (name, address) = (name.to_owned(), String::new());
         let replica = ReplicaId(id.0 as u16);
         GossipMember { id, replica, name, address, since_ns: 0, is_reached: true, refused_ns: None }
@@ -250,10 +270,10 @@ mod tests {
             replica
         };
         let (latency, recent) = Default::default();
-        let members = vec![known(me, "oslo"), known(other, "rome")];
+        let members = vec![entry(me, "oslo"), entry(other, "rome")];
         let settings = dwcp_config::Config::default().sync;
         let late_after = settings.max_staleness + settings.convergence_timeout;
-        let mut live = GossipState { replica: replica(me, now()), me, latency, recent, members, settings };
+        let mut gossip = GossipState { replica: replica(me, now()), me, latency, recent, members, settings };
 
         let ahead = Now { wall_ms: now().wall_ms + 120_000, ..now() };
         let mut wrong = replica(other, ahead);
@@ -261,8 +281,8 @@ mod tests {
         wrong.handle(ahead, Input::Timeout).unwrap();
         let Some(Output::Send { bytes, .. }) = wrong.poll_output() else { panic!("expected a request") };
         let later_ns = monotonic_ns() + late_after.as_nanos() as u64;
-        live.handle_message(ReplicaId(2), &bytes);
+        gossip.handle_message(ReplicaId(2), &bytes);
         let why = "messages are refused: compare the clocks of this node and rome";
-        assert_eq!(live.health(later_ns), GossipHealth::Stale(why.into()));
+        assert_eq!(gossip.health(later_ns), GossipHealth::Stale(why.into()));
     }
 }

@@ -3,16 +3,15 @@ use std::time::Duration;
 
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_api::{BreakerState, ComponentState, PartHealth, Ready};
+use dwcp_cluster::ClusterHealth;
 use dwcp_config::Config;
 use dwcp_policy::{Component, Overall, RecoveryState, Report};
 
-use super::convert::{FromPolicy, Translate};
-use crate::app::Shared;
-use crate::cluster::ClusterHealth;
 use crate::gossip::GossipHealth;
-use crate::jobs::Now;
 use crate::recovery::Part;
+use crate::state::NodeState;
 use crate::stats::monotonic_ns;
+use crate::util::{FromPolicy, Now, ToPolicy};
 
 /// What triggered a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +22,8 @@ pub(crate) enum Round {
     Changed,
 }
 
-pub(super) struct Evaluation {
+/// The health of every component.
+pub(crate) struct Evaluation {
     pub(super) overall: Overall,
     pub(super) breaker: BreakerState,
     pub(super) reports: Vec<(Component, ComponentState, Option<String>)>,
@@ -34,18 +34,18 @@ pub(super) struct Evaluation {
 }
 
 /// A consensus failure only degrades the node, because transfers do not depend on it.
-fn consensus(agreement: Option<&ClusterHealth>) -> (ComponentState, Option<String>) {
-    match agreement {
+fn consensus(health: Option<&ClusterHealth>) -> (ComponentState, Option<String>) {
+    match health {
         None => (ComponentState::Disabled, Some("not in a cluster: dwcp cluster init creates one".into())),
-        Some(ClusterHealth::Decides) => (ComponentState::Healthy, None),
-        Some(ClusterHealth::Starts) => (ComponentState::Starting, None),
-        Some(ClusterHealth::Fails(why)) => (ComponentState::Degraded, Some(why.clone())),
+        Some(ClusterHealth::Deciding) => (ComponentState::Healthy, None),
+        Some(ClusterHealth::Starting) => (ComponentState::Starting, None),
+        Some(ClusterHealth::Failing(why)) => (ComponentState::Degraded, Some(why.clone())),
     }
 }
 
 /// Stale gossip only degrades the node, because no decision depends on it.
-fn sync(news: Option<&GossipHealth>) -> (ComponentState, Option<String>) {
-    match news {
+fn sync(health: Option<&GossipHealth>) -> (ComponentState, Option<String>) {
+    match health {
         None => (ComponentState::Disabled, Some("not in a cluster, or sync.enabled is false".into())),
         Some(GossipHealth::Fresh) => (ComponentState::Healthy, None),
         Some(GossipHealth::Starting) => (ComponentState::Starting, None),
@@ -54,10 +54,12 @@ fn sync(news: Option<&GossipHealth>) -> (ComponentState, Option<String>) {
 }
 
 /// Control is as healthy as its store, and degraded while the configuration files are invalid.
-fn control(shared: &Shared, store: ComponentState) -> (ComponentState, Option<String>) {
-    match &shared.config_error {
-        Some(detail) if store == ComponentState::Healthy => (ComponentState::Degraded, Some(detail.clone())),
-        _ => (store, shared.store_error.clone()),
+fn control(state: &NodeState, store: ComponentState) -> (ComponentState, Option<String>) {
+    match state.faults.config_error() {
+        Some(detail) if store == ComponentState::Healthy => {
+            (ComponentState::Degraded, Some(detail.to_owned()))
+        }
+        _ => (store, state.faults.store_error().map(str::to_owned)),
     }
 }
 
@@ -71,69 +73,73 @@ fn compression(config: &Config, dataplane: ComponentState) -> (ComponentState, O
 }
 
 /// Checks all components and reports the results to recovery and to the circuit breaker.
-pub(super) fn evaluate(shared: &mut Shared, config: &Config, round: Round, now: Now) -> Evaluation {
-    let dataplane = check_dataplane(shared, now);
+pub(crate) fn evaluate(state: &mut NodeState, config: &Config, round: Round, now: Now) -> Evaluation {
+    let dataplane = check_dataplane(state, now);
     if dataplane.is_certain {
-        shared.recoveries.handle_check_result(
+        state.recoveries.handle_check_result(
             Part::Dataplane,
             dataplane.state != ComponentState::Unhealthy,
             now,
         );
     }
-    shared.recoveries.handle_check_result(Part::Store, shared.store_error.is_none(), now);
+    state.recoveries.handle_check_result(Part::Store, state.faults.store_error().is_none(), now);
     if dataplane.state == ComponentState::Healthy && round == Round::Scheduled {
-        shared.jobs.gate.node().handle_success(now.uptime);
+        state.jobs.breakers.node().handle_success(now.uptime);
     }
     let recovering = |state: ComponentState, recovery: RecoveryState| match (state, recovery) {
         (ComponentState::Unhealthy, RecoveryState::Recovering) => ComponentState::Recovering,
         (state, _) => state,
     };
-    let store = match &shared.store_error {
-        Some(_) => recovering(ComponentState::Unhealthy, shared.recoveries.state(Part::Store)),
+    let store = match state.faults.store_error() {
+        Some(_) => recovering(ComponentState::Unhealthy, state.recoveries.state(Part::Store)),
         None => ComponentState::Healthy,
     };
-    let (control, why) = control(shared, store);
-    let state = if dataplane.is_certain && shared.fingerprint.is_some() {
-        recovering(dataplane.state, shared.recoveries.state(Part::Dataplane))
+    let (control, why) = control(state, store);
+    let status = if dataplane.is_certain && state.dataplane.fingerprint().is_some() {
+        recovering(dataplane.state, state.recoveries.state(Part::Dataplane))
     } else {
         dataplane.state
     };
-    let stalled = stalled_storage(shared);
-    let held = stalled.clone().or_else(|| open_breakers(shared, now));
-    let (transport, detail) = match (state, &held) {
-        (ComponentState::Healthy, Some(held)) => (ComponentState::Degraded, Some(held.clone())),
-        _ => (state, dataplane.detail.clone()),
+    let stalled = stalled_storage(state);
+    let blocked = stalled.clone().or_else(|| open_breakers(state, now));
+    let (transport, detail) = match (status, &blocked) {
+        (ComponentState::Healthy, Some(blocked)) => (ComponentState::Degraded, Some(blocked.clone())),
+        _ => (status, dataplane.detail.clone()),
     };
-    let (compression, reason) = compression(config, state);
+    let (compression, reason) = compression(config, status);
     let mut reports = vec![
         (Component::Control, control, why),
         (Component::Transport, transport, detail),
         (Component::Compression, compression, reason),
     ];
-    let (consensus, detail) = consensus(shared.agreement.as_ref());
+    let (consensus, detail) = consensus(state.faults.cluster());
     reports.push((Component::Consensus, consensus, detail));
-    let (sync, detail) = sync(shared.news.as_ref());
+    let (sync, detail) = sync(state.faults.gossip());
     reports.push((Component::Sync, sync, detail));
     for component in [Component::Prediction, Component::Placement] {
         reports.push((component, ComponentState::Disabled, Some("not part of this version".into())));
     }
     let plain =
         reports.iter().map(|(component, state, _)| Report { component: *component, state: state.policy() });
-    let breaker = shared.jobs.gate.node().state(now.uptime);
+    let breaker = state.jobs.breakers.node().state(now.uptime);
     let overall = dwcp_policy::overall(&plain.collect::<Vec<_>>(), breaker);
     let mut parts = vec![
-        PartHealth { name: "store".into(), status: store, detail: shared.store_error.clone() },
-        PartHealth { name: "dataplane".into(), status: state, detail: dataplane.detail },
+        PartHealth {
+            name: "store".into(),
+            status: store,
+            detail: state.faults.store_error().map(str::to_owned),
+        },
+        PartHealth { name: "dataplane".into(), status, detail: dataplane.detail },
     ];
-    if let Some(detail) = &shared.config_error {
-        let (name, detail) = ("configuration".into(), Some(detail.clone()));
+    if let Some(detail) = state.faults.config_error() {
+        let (name, detail) = ("configuration".into(), Some(detail.to_owned()));
         parts.push(PartHealth { name, status: ComponentState::Degraded, detail });
     }
     if stalled.is_some() {
         parts.push(PartHealth { name: "storage".into(), status: ComponentState::Degraded, detail: stalled });
     }
     parts.extend(dataplane.cores);
-    let is_draining = shared.jobs.is_draining();
+    let is_draining = state.jobs.is_draining();
     Evaluation { overall, breaker: BreakerState::from_policy(breaker), reports, is_draining, parts }
 }
 
@@ -148,21 +154,25 @@ struct DataplaneHealth {
 }
 
 /// Checks that the dataplane is attached and that all its workers are responsive.
-fn check_dataplane(shared: &Shared, now: Now) -> DataplaneHealth {
-    if shared.dataplane.is_none() {
-        let absent =
-            if shared.fingerprint.is_some() { "the dataplane disconnected" } else { "no dataplane yet" };
-        let detail = shared.ipc_error.clone().unwrap_or_else(|| absent.into());
-        let is_starting =
-            shared.fingerprint.is_none() && !shared.is_version_mismatch && now.uptime < START_GRACE;
+fn check_dataplane(state: &NodeState, now: Now) -> DataplaneHealth {
+    if !state.dataplane.is_attached() {
+        let absent = if state.dataplane.fingerprint().is_some() {
+            "the dataplane disconnected"
+        } else {
+            "no dataplane yet"
+        };
+        let detail = state.dataplane.ipc_error().unwrap_or(absent).to_owned();
+        let is_starting = state.dataplane.fingerprint().is_none()
+            && !state.dataplane.is_version_mismatch()
+            && now.uptime < START_GRACE;
         return DataplaneHealth {
             state: if is_starting { ComponentState::Starting } else { ComponentState::Unhealthy },
             detail: Some(detail),
-            is_certain: !is_starting && !shared.is_version_mismatch,
+            is_certain: !is_starting && !state.dataplane.is_version_mismatch(),
             cores: Vec::new(),
         };
     }
-    let ages = heartbeat_ages(shared);
+    let ages = heartbeat_ages(state);
     let core = |(index, age): (usize, &Duration)| {
         let (status, seconds) = (heartbeat_health(*age), age.as_secs_f64());
         let detail = (status != ComponentState::Healthy)
@@ -171,29 +181,29 @@ fn check_dataplane(shared: &Shared, now: Now) -> DataplaneHealth {
     };
     let cores: Vec<PartHealth> = ages.iter().enumerate().map(core).collect();
     let slowest = ages.iter().enumerate().max_by_key(|(_, age)| **age);
-    let (state, detail) = slowest.map_or((ComponentState::Healthy, None), |(index, age)| {
+    let (status, detail) = slowest.map_or((ComponentState::Healthy, None), |(index, age)| {
         (heartbeat_health(*age), cores[index].detail.clone())
     });
-    let (state, detail) = match state {
-        ComponentState::Healthy if cannot_accept(shared) => {
+    let (status, detail) = match status {
+        ComponentState::Healthy if cannot_accept(state) => {
             (ComponentState::Degraded, Some(ACCEPT_FAILED.into()))
         }
-        _ => (state, detail),
+        _ => (status, detail),
     };
-    DataplaneHealth { state, detail, is_certain: true, cores }
+    DataplaneHealth { state: status, detail, is_certain: true, cores }
 }
 
 /// The exports and paths whose storage does not respond. The dataplane itself works, so nothing is recovered.
-fn stalled_storage(shared: &Shared) -> Option<String> {
-    let stalls = shared.dataplane.as_ref()?.node.stalls().ok()?;
+fn stalled_storage(state: &NodeState) -> Option<String> {
+    let stalls = state.dataplane.attachment()?.node.stalls().ok()?;
     let stalls: Vec<String> =
         stalls.lines().map(|line| format!("{} for {} s", line.name, line.state)).collect();
     (!stalls.is_empty()).then(|| format!("storage is stalled: {}", stalls.join(", ")))
 }
 
 /// Whether `accept` on the peer port failed recently. The dataplane retries at least every two seconds.
-fn cannot_accept(shared: &Shared) -> bool {
-    let failed_ns = shared.figures.node.value(NodeCounter::AcceptFailedNs);
+fn cannot_accept(state: &NodeState) -> bool {
+    let failed_ns = state.dataplane.stats().node.value(NodeCounter::AcceptFailedNs);
     let age = Duration::from_nanos(monotonic_ns().saturating_sub(failed_ns));
     failed_ns != 0 && age < ACCEPT_AGE_MIN
 }
@@ -208,54 +218,54 @@ fn heartbeat_health(age: Duration) -> ComponentState {
 }
 
 /// The current heartbeat age of each worker.
-fn heartbeat_ages(shared: &Shared) -> Vec<Duration> {
-    let Some(dataplane) = &shared.dataplane else { return Vec::new() };
+fn heartbeat_ages(state: &NodeState) -> Vec<Duration> {
+    let Some(dataplane) = state.dataplane.attachment() else { return Vec::new() };
     let clock = monotonic_ns();
     let age = |(index, region): (usize, &dwcp_sys::ipc::WorkerRegion)| {
         // A page that cannot be read consistently keeps its previous value, which shows as a stale heartbeat.
-        let seen = region.stats().ok().or_else(|| shared.figures.workers.get(index).cloned());
+        let seen = region.stats().ok().or_else(|| state.dataplane.stats().workers.get(index).cloned());
         let alive_ns = seen.map_or(0, |worker| worker.value(WorkerCounter::HeartbeatNs));
         // Right after attaching, a worker may not have written a heartbeat yet.
-        Duration::from_nanos(clock.saturating_sub(alive_ns.max(shared.attached_ns)))
+        Duration::from_nanos(clock.saturating_sub(alive_ns.max(state.dataplane.attached_ns())))
     };
     dataplane.workers.iter().enumerate().map(age).collect()
 }
 
 /// Whether any worker's health changed since the last check. Cheap enough to call several times a second.
-pub(crate) fn worker_health_changed(shared: &Shared, parts: &[PartHealth]) -> bool {
-    let ages = heartbeat_ages(shared);
+pub(crate) fn worker_health_changed(state: &NodeState, parts: &[PartHealth]) -> bool {
+    let ages = heartbeat_ages(state);
     let known = parts.iter().filter(|part| part.name.starts_with("worker "));
     known.zip(&ages).any(|(part, age)| part.status != heartbeat_health(*age))
 }
 
 /// Whether a worker has been unresponsive for so long that it is considered hung.
-pub(crate) fn is_stuck(shared: &Shared) -> bool {
-    heartbeat_ages(shared).into_iter().any(|age| age > STUCK_AGE_MIN)
+pub(crate) fn is_stuck(state: &NodeState) -> bool {
+    heartbeat_ages(state).into_iter().any(|age| age > STUCK_AGE_MIN)
 }
 
 /// Describes the peer circuit breakers that are not closed.
-fn open_breakers(shared: &mut Shared, now: Now) -> Option<String> {
-    let figures = shared.jobs.gate.peer_stats(now);
-    let held = figures.iter().filter(|(_, breaker)| breaker.state != dwcp_policy::BreakerState::Closed);
-    let held: Vec<String> = held
+fn open_breakers(state: &mut NodeState, now: Now) -> Option<String> {
+    let stats = state.jobs.breakers.peer_stats(now);
+    let blocked = stats.iter().filter(|(_, breaker)| breaker.state != dwcp_policy::BreakerState::Closed);
+    let blocked: Vec<String> = blocked
         .map(|(name, breaker)| format!("circuit breaker of {name} is {}", breaker.state.name()))
         .collect();
-    (!held.is_empty()).then(|| held.join(", "))
+    (!blocked.is_empty()).then(|| blocked.join(", "))
 }
 
 /// Whether the node accepts work, with the reasons if it does not.
-pub(super) fn readiness(is_enabled: bool, verdict: &Evaluation) -> Ready {
+pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation) -> Ready {
     let mut reasons = Vec::new();
     if !is_enabled {
         reasons.push("disabled by the configuration (enabled: false)".to_owned());
     }
-    if verdict.is_draining {
+    if evaluation.is_draining {
         reasons.push("the node is draining (`dwcp undrain` cancels the drain)".to_owned());
     }
-    if verdict.breaker == BreakerState::Open {
+    if evaluation.breaker == BreakerState::Open {
         reasons.push("the circuit breaker is open: transfers are waiting".into());
     }
-    for (component, state, detail) in &verdict.reports {
+    for (component, state, detail) in &evaluation.reports {
         let is_needed = matches!(component, Component::Control | Component::Transport);
         let works = matches!(state, ComponentState::Healthy | ComponentState::Degraded);
         if is_needed && !works {
@@ -266,11 +276,13 @@ pub(super) fn readiness(is_enabled: bool, verdict: &Evaluation) -> Ready {
     Ready { ready: reasons.is_empty(), reasons }
 }
 
+/// Interval between checks of the workers' heartbeats.
+pub(crate) const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time that the dataplane may take to start before its absence counts as a failure.
 const START_GRACE: Duration = Duration::from_secs(10);
 /// Heartbeat age above which a worker is degraded. Low enough to be reported within one second.
 const LATE_AGE_MIN: Duration = Duration::from_millis(700);
-const _: () = assert!(LATE_AGE_MIN.as_millis() + crate::monitor::HEARTBEAT_POLL_INTERVAL.as_millis() <= 1000);
+const _: () = assert!(LATE_AGE_MIN.as_millis() + HEARTBEAT_POLL_INTERVAL.as_millis() <= 1000);
 /// Heartbeat age above which a worker is unhealthy. A busy host can cause shorter delays.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(2);
 /// Heartbeat age above which a worker is considered hung and not just starved of CPU.

@@ -4,8 +4,8 @@ use std::time::Duration;
 use dwcp_api::{ComponentHealth, ComponentState, Components, Health, HealthStatus};
 use dwcp_policy::{Component, Overall};
 
-use super::convert::Translate;
 use super::evaluate::Evaluation;
+use crate::util::ToPolicy;
 
 impl Evaluation {
     fn state(&self, wanted: Component) -> (ComponentState, Option<String>) {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn degraded_node_reports_the_reason() {
         let report = |component, state, detail: Option<&str>| (component, state, detail.map(str::to_owned));
-        let verdict = Evaluation {
+        let evaluation = Evaluation {
             overall: Overall::Degraded,
             breaker: dwcp_api::BreakerState::Closed,
             reports: vec![
@@ -126,7 +126,7 @@ mod tests {
             is_draining: false,
             parts: Vec::new(),
         };
-        let health = verdict.document("1", true, Duration::ZERO);
+        let health = evaluation.document("1", true, Duration::ZERO);
         assert_eq!(health.error.as_deref(), Some("port 7000 is taken"));
     }
 
@@ -135,14 +135,14 @@ mod tests {
         for text in ["\u{1}", "\"", "x", "\\", "ä"] {
             let detail = Some(text.repeat(5000));
             let report = |component| (component, ComponentState::Recovering, detail.clone());
-            let verdict = Evaluation {
+            let evaluation = Evaluation {
                 overall: Overall::Unhealthy,
                 breaker: dwcp_api::BreakerState::HalfOpen,
                 reports: Component::ALL.map(report).to_vec(),
                 is_draining: false,
                 parts: Vec::new(),
             };
-            let mut long = verdict.document(&"9".repeat(500), true, Duration::from_secs(u64::MAX));
+            let mut long = evaluation.document(&"9".repeat(500), true, Duration::from_secs(u64::MAX));
             long.error = Some(truncate(&text.repeat(5000), DETAIL_BYTES_MAX));
             assert_eq!(padded(&long).len(), HEALTH_BYTES);
         }

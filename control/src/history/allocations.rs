@@ -48,7 +48,7 @@ pub(crate) struct Allocation {
 
 /// All allocations of a runtime configuration. `total` and `peers` are the current rate limits in bytes per second, for
 /// the node and for each peer in configuration order.
-pub(crate) fn given(config: &Config, total: u64, peers: &[u64]) -> Vec<Allocation> {
+pub(crate) fn configured(config: &Config, total: u64, peers: &[u64]) -> Vec<Allocation> {
     let transport = &config.transport;
     let (lanes_min, lanes_max) = (transport.min_streams.into(), transport.max_streams.into());
     let node = Terms { rate: total, flow_rate: 0, lanes_min, lanes_max };
@@ -65,20 +65,20 @@ pub(crate) fn given(config: &Config, total: u64, peers: &[u64]) -> Vec<Allocatio
 }
 
 /// The allocations that were added, changed or removed since `before`.
-pub(crate) fn changes(before: &[Allocation], given: &[Allocation]) -> Vec<Allocation> {
+pub(crate) fn changes(before: &[Allocation], configured: &[Allocation]) -> Vec<Allocation> {
     let is_same = |a: &Allocation, b: &Allocation| (a.scope, &a.name) == (b.scope, &b.name);
     let removed =
-        before.iter().filter(|old| old.terms.is_some() && !given.iter().any(|new| is_same(old, new)));
+        before.iter().filter(|old| old.terms.is_some() && !configured.iter().any(|new| is_same(old, new)));
     let removed = removed.map(|old| Allocation { terms: None, ..old.clone() });
-    given.iter().filter(|new| !before.contains(new)).cloned().chain(removed).collect()
+    configured.iter().filter(|new| !before.contains(new)).cloned().chain(removed).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn plan(text: &str, peers: &[u64]) -> Vec<Allocation> {
-        given(&dwcp_config::parse(text, "f.yaml").unwrap(), 1000, peers)
+    fn allocate(text: &str, peers: &[u64]) -> Vec<Allocation> {
+        configured(&dwcp_config::parse(text, "f.yaml").unwrap(), 1000, peers)
     }
 
     #[test]
@@ -88,11 +88,11 @@ mod tests {
             let entry = |(at, name): (usize, &str)| format!("{{name: {name}, {identity}{at:02x}'}}");
             format!("peers: [{}]\n", names.split(' ').enumerate().map(entry).collect::<Vec<_>>().join(", "))
         };
-        let first = plan(&peers("a b"), &[0, 5]);
+        let first = allocate(&peers("a b"), &[0, 5]);
         assert_eq!(first.len(), 1 + 2 + 4);
         assert_eq!(changes(&[], &first), first);
         assert_eq!(changes(&first, &first), []);
-        let second = plan(&format!("{}classes: {{bulk: {{flow_rate: 8Mbps}}}}\n", peers("b")), &[5]);
+        let second = allocate(&format!("{}classes: {{bulk: {{flow_rate: 8Mbps}}}}\n", peers("b")), &[5]);
         let changed = changes(&first, &second);
         let changed = changed.iter().map(|one| (one.name.as_str(), one.terms.map(|terms| terms.flow_rate)));
         assert_eq!(changed.collect::<Vec<_>>(), [("bulk", Some(1_000_000)), ("a", None)]);

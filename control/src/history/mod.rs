@@ -1,8 +1,10 @@
 //! Performance and allocation history. Does no I/O: the monitor polls it and the store persists the results.
 mod allocations;
+mod pending;
 mod performance;
 mod retention;
 
-pub(crate) use allocations::{Allocation, Scope, Terms, changes, given};
+pub(crate) use allocations::{Allocation, Scope, Terms, changes, configured};
+pub(crate) use pending::PendingHistory;
 pub(crate) use performance::{Sample, Sampler, merge};
 pub(crate) use retention::{Horizon, Retention};

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dwcp_abi::shm::{LATENCY_BOUNDS_US, LATENCY_BUCKETS, WorkerCounter};
 
-use crate::jobs::{Ends, Now};
-use crate::stats::Figures;
+use crate::jobs::FinishedCounts;
+use crate::stats::DataplaneStats;
+use crate::util::Now;
 
 /// Activity during one interval.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,31 +65,31 @@ pub(crate) struct Sampler {
     /// Counters and latencies of the previous snapshot.
     seen: Option<Sample>,
     current: Sample,
-    begun: Duration,
+    started_at: Duration,
     /// A write is pending. The current sample keeps accumulating until it completes.
     is_writing: bool,
 }
 
 impl Sampler {
     /// Adds a snapshot of the attached dataplane.
-    pub(crate) fn observe(&mut self, figures: &Figures, ends: Ends) {
+    pub(crate) fn observe(&mut self, stats: &DataplaneStats, finished: FinishedCounts) {
         let totals = [
-            figures.sum(WorkerCounter::PlainBytesSent),
-            figures.sum(WorkerCounter::PlainBytesReceived),
-            figures.sum(WorkerCounter::CompressBytesIn),
-            figures.sum(WorkerCounter::CompressBytesOut),
-            ends.all,
-            ends.failed,
+            stats.sum(WorkerCounter::PlainBytesSent),
+            stats.sum(WorkerCounter::PlainBytesReceived),
+            stats.sum(WorkerCounter::CompressBytesIn),
+            stats.sum(WorkerCounter::CompressBytesOut),
+            finished.all,
+            finished.failed,
         ];
         let mut now = Sample { totals, ..Sample::default() };
-        for worker in &figures.workers {
+        for worker in &stats.workers {
             for (sum, count) in now.latency.iter_mut().zip(worker.send_latency().buckets) {
                 *sum = sum.saturating_add(*count);
             }
         }
         // The first snapshot is only a reference: earlier activity does not belong to this interval.
         if let Some(seen) = &self.seen {
-            let mut growth = Sample { lanes: figures.sum(WorkerCounter::Lanes), ..Sample::default() };
+            let mut growth = Sample { lanes: stats.sum(WorkerCounter::Lanes), ..Sample::default() };
             for (delta, (new, old)) in growth.totals.iter_mut().zip(now.totals.iter().zip(seen.totals)) {
                 *delta = new.saturating_sub(old);
             }
@@ -108,14 +109,14 @@ impl Sampler {
 
     /// Returns a sample to store, once a minute. The caller must then call [`Self::handle_written`].
     pub(crate) fn poll(&mut self, now: Now) -> Option<Sample> {
-        let span = now.uptime.saturating_sub(self.begun);
+        let span = now.uptime.saturating_sub(self.started_at);
         if self.is_writing || span < INTERVAL {
             return None;
         }
         let mut sample = std::mem::take(&mut self.current);
         sample.span_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         sample.at_ms = now.unix_ms.saturating_sub(sample.span_ms);
-        (self.begun, self.is_writing) = (now.uptime, true);
+        (self.started_at, self.is_writing) = (now.uptime, true);
         Some(sample)
     }
 
@@ -124,7 +125,7 @@ impl Sampler {
         self.is_writing = false;
         if let Some(sample) = refused {
             self.current.add(sample);
-            self.begun = self.begun.saturating_sub(Duration::from_millis(sample.span_ms));
+            self.started_at = self.started_at.saturating_sub(Duration::from_millis(sample.span_ms));
         }
     }
 }
@@ -138,14 +139,17 @@ mod tests {
     use super::*;
 
     /// Statistics of one worker that has sent `bytes` in `sends` sends of 60 µs each.
-    fn figures(bytes: u64, sends: u32) -> Figures {
+    fn stats(bytes: u64, sends: u32) -> DataplaneStats {
         let memory: Vec<_> = std::iter::repeat_with(dwcp_abi::shm::AtomicU64::default).take(1024).collect();
-        let mut figures = WorkerStats::default();
-        figures.set(WorkerCounter::PlainBytesSent, bytes);
-        figures.set(WorkerCounter::Lanes, 4);
-        (0..sends).for_each(|_| figures.observe_send_latency_ns(60_000));
-        WorkerStatsWriter::attach(&memory[..]).publish(&figures);
-        Figures { workers: vec![WorkerSnapshot::read(&memory[..]).unwrap()], ..Figures::default() }
+        let mut stats = WorkerStats::default();
+        stats.set(WorkerCounter::PlainBytesSent, bytes);
+        stats.set(WorkerCounter::Lanes, 4);
+        (0..sends).for_each(|_| stats.observe_send_latency_ns(60_000));
+        WorkerStatsWriter::attach(&memory[..]).publish(&stats);
+        DataplaneStats {
+            workers: vec![WorkerSnapshot::read(&memory[..]).unwrap()],
+            ..DataplaneStats::default()
+        }
     }
 
     fn at(seconds: u64) -> Now {
@@ -155,11 +159,11 @@ mod tests {
     #[test]
     fn sample_holds_counter_increases_across_dataplane_restarts() {
         let mut sampler = Sampler::default();
-        sampler.observe(&figures(1_000_000, 5), Ends { all: 9, failed: 3 });
+        sampler.observe(&stats(1_000_000, 5), FinishedCounts { all: 9, failed: 3 });
         assert_eq!(sampler.poll(at(59)), None);
-        sampler.observe(&figures(1_000_100, 7), Ends { all: 10, failed: 3 });
+        sampler.observe(&stats(1_000_100, 7), FinishedCounts { all: 10, failed: 3 });
         sampler.handle_replacement();
-        sampler.observe(&figures(30, 1), Ends { all: 12, failed: 4 });
+        sampler.observe(&stats(30, 1), FinishedCounts { all: 12, failed: 4 });
         let sample = sampler.poll(at(60)).unwrap();
         assert_eq!((sample.at_ms, sample.span_ms), (1_800_000_000_000, 60_000));
         assert_eq!((sample.totals, sample.lanes), ([130, 0, 0, 0, 3, 1], 4));
@@ -172,9 +176,9 @@ mod tests {
     fn failed_write_is_merged_into_the_next_sample() {
         let mut sampler = Sampler::default();
         sampler.handle_replacement();
-        sampler.observe(&figures(50, 0), Ends::default());
+        sampler.observe(&stats(50, 0), FinishedCounts::default());
         let refused = sampler.poll(at(60)).unwrap();
-        sampler.observe(&figures(70, 0), Ends::default());
+        sampler.observe(&stats(70, 0), FinishedCounts::default());
         assert_eq!(sampler.poll(at(600)), None, "one at a time");
         sampler.handle_written(Some(&refused));
         let next = sampler.poll(at(600)).unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dwcp_config::State;
 
-use crate::jobs::Now;
+use crate::util::Now;
 
 /// The time of the last retention check.
 #[derive(Debug, Default)]

@@ -11,8 +11,8 @@ use dwcp_api::{AuditList, AuditQuery, KeyChange, Problem, Role, paths};
 use super::authn::{Caller, PeerKind};
 use super::problem::ApiError;
 use super::status::json;
-use crate::api_keys::AuditRecord;
 use crate::app::App;
+use crate::auth::api_keys::AuditRecord;
 
 /// Describes what a request changed. Passed to the middleware as a response extension.
 #[derive(Debug, Clone)]

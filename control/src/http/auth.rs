@@ -11,15 +11,15 @@ use super::audit::changed;
 use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
-use crate::api_keys::KEYS_MAX;
-use crate::api_keys::{ApiKey, RANDOM_BYTES, new_key};
 use crate::app::App;
+use crate::auth::api_keys::KEYS_MAX;
+use crate::auth::api_keys::{ApiKey, RANDOM_BYTES, new_key};
 
 /// Lists the API keys, without their secrets.
 #[utoipa::path(get, path = paths::AUTH_KEYS, tag = "access",
     responses((status = 200, body = KeyList), (status = 403, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
-    let keys = app.lock().keys.list().map(figures).collect();
+    let keys = app.lock().keys.list().map(stats).collect();
     json(StatusCode::OK, &KeyList { schema: KeyList::SCHEMA, keys })
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn create(
     let expires_ms = request.ttl_seconds.map(|seconds| now_ms.saturating_add(seconds * 1000));
     let (key, text) = new_key(request.name, request.role, expires_ms, &random, now_ms);
     app.store.insert_key(key.clone()).await.map_err(not_stored)?;
-    let document = KeyCreated { schema: KeyCreated::SCHEMA, key: text, figures: figures(&key) };
+    let document = KeyCreated { schema: KeyCreated::SCHEMA, key: text, figures: stats(&key) };
     let detail = format!("key {} '{}': {}", key.id, key.name, key.role.name());
     app.lock().keys.insert(key);
     Ok(changed(json(StatusCode::CREATED, &document), detail))
@@ -72,7 +72,7 @@ pub(super) async fn revoke(
     Ok(changed(list(State(app)).await, detail))
 }
 
-fn figures(key: &ApiKey) -> KeyFigures {
+fn stats(key: &ApiKey) -> KeyFigures {
     KeyFigures {
         id: key.id.clone(),
         name: key.name.clone(),

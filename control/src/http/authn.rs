@@ -52,13 +52,13 @@ impl CertificateNames {
         let mut names = parsed.subject().iter_common_name();
         let first = names.next().and_then(|name| name.as_str().ok()).map(str::to_owned);
         let common_name = if names.next().is_none() { first } else { None };
-        let dns_names = crate::certificates::dns_names(&parsed);
+        let dns_names = crate::auth::certificates::dns_names(&parsed);
         Some(Arc::new(Self { common_name, dns_names }))
     }
 
     fn name(&self) -> String {
         let name = self.common_name.as_ref().or(self.dns_names.first());
-        name.map_or_else(|| "without a name".into(), |name| crate::jobs::clean(name.as_bytes()))
+        name.map_or_else(|| "without a name".into(), |name| crate::util::clean(name.as_bytes()))
     }
 }
 
@@ -93,7 +93,7 @@ impl Caller {
         Self { client: name.clone(), name, auth_method: AuthMethod::Nothing, role: None, why: None }
     }
 
-    fn known(name: String, auth_method: AuthMethod, role: Role) -> Self {
+    fn authenticated(name: String, auth_method: AuthMethod, role: Role) -> Self {
         Self { client: name.clone(), name, auth_method, role: Some(role), why: None }
     }
 
@@ -106,7 +106,7 @@ impl Caller {
 pub(super) fn identify(
     app: &App,
     kind: PeerKind,
-    shown: Option<&CertificateNames>,
+    client_certificate: Option<&CertificateNames>,
     headers: &HeaderMap,
 ) -> Caller {
     let settings = app.settings();
@@ -135,10 +135,9 @@ pub(super) fn identify(
                     Some(text) => by_bearer(app, security, text).unwrap_or_else(|why| anonymous.because(why)),
                     None => anonymous.because("Authorization must be `Bearer` and an API key or a token"),
                 },
-                None => match shown {
-                    Some(shown) => {
-                        by_certificate(security, shown).unwrap_or_else(|why| anonymous.because(why))
-                    }
+                None => match client_certificate {
+                    Some(client_certificate) => by_certificate(security, client_certificate)
+                        .unwrap_or_else(|why| anonymous.because(why)),
                     None if security.mechanisms.0 == [Mechanism::MutualTls] => {
                         anonymous.because(ONLY_CERTIFICATES)
                     }
@@ -153,7 +152,7 @@ pub(super) fn identify(
 fn local(uid: Option<u32>, others: Role) -> Caller {
     let is_ours = uid.is_some_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw());
     let name = uid.map_or_else(|| "loopback".to_owned(), |uid| format!("uid {uid}"));
-    Caller::known(name, AuthMethod::Local, if is_ours { Role::Admin } else { others })
+    Caller::authenticated(name, AuthMethod::Local, if is_ours { Role::Admin } else { others })
 }
 
 fn role(configured: SubjectRole) -> Role {
@@ -177,32 +176,41 @@ fn by_bearer(app: &App, security: &Security, text: &str) -> Result<Caller, Strin
         if !is_enabled(Mechanism::Jwt) {
             return Err("tokens are disabled (security.authentication.mechanism)".into());
         }
-        let verdict = app.tokens().verify(text, &app.node_id, now_ms);
-        let claims = verdict.map_err(|error| format!("invalid token: {error}"))?;
-        let caller =
-            Caller::known(format!("token {} {}", claims.sub, claims.jti), AuthMethod::Token, claims.role);
+        let result = app.tokens().verify(text, &app.node_id, now_ms);
+        let claims = result.map_err(|error| format!("invalid token: {error}"))?;
+        let caller = Caller::authenticated(
+            format!("token {} {}", claims.sub, claims.jti),
+            AuthMethod::Token,
+            claims.role,
+        );
         return Ok(Caller { client: format!("token {}", claims.sub), ..caller });
     }
     if !is_enabled(Mechanism::ApiKey) {
         return Err("API keys are disabled (security.authentication.mechanism)".into());
     }
-    let shared = app.lock();
-    let key = shared.keys.verify(text, now_ms).ok_or("invalid API key")?;
-    Ok(Caller::known(format!("key {}", key.id), AuthMethod::ApiKey, key.role))
+    let state = app.lock();
+    let key = state.keys.verify(text, now_ms).ok_or("invalid API key")?;
+    Ok(Caller::authenticated(format!("key {}", key.id), AuthMethod::ApiKey, key.role))
 }
 
-fn by_certificate(security: &Security, shown: &CertificateNames) -> Result<Caller, String> {
+fn by_certificate(security: &Security, client_certificate: &CertificateNames) -> Result<Caller, String> {
     if !security.mechanisms.0.contains(&Mechanism::MutualTls) {
         return Err("certificates are disabled (security.authentication.mechanism)".into());
     }
     let rules = &security.allowed_subjects;
-    match dwcp_config::subject_role(rules, shown.common_name.as_deref(), &shown.dns_names) {
-        Some(found) => {
-            Ok(Caller::known(format!("certificate {}", shown.name()), AuthMethod::Certificate, role(found)))
-        }
+    match dwcp_config::subject_role(
+        rules,
+        client_certificate.common_name.as_deref(),
+        &client_certificate.dns_names,
+    ) {
+        Some(found) => Ok(Caller::authenticated(
+            format!("certificate {}", client_certificate.name()),
+            AuthMethod::Certificate,
+            role(found),
+        )),
         None => Err(format!(
             "the certificate of {} is not mapped to a role (security.authentication.allowed_subjects)",
-            shown.name()
+            client_certificate.name()
         )),
     }
 }
@@ -228,9 +236,9 @@ mod tests {
         let mut params = rcgen::CertificateParams::new(["node-1.example".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, "node-1");
         let key = rcgen::KeyPair::generate().unwrap();
-        let shown = CertificateNames::of(params.self_signed(&key).unwrap().der()).unwrap();
-        assert_eq!(shown.common_name.as_deref(), Some("node-1"));
-        assert_eq!(shown.dns_names, ["node-1.example"]);
+        let client_certificate = CertificateNames::of(params.self_signed(&key).unwrap().der()).unwrap();
+        assert_eq!(client_certificate.common_name.as_deref(), Some("node-1"));
+        assert_eq!(client_certificate.dns_names, ["node-1.example"]);
         assert_eq!(CertificateNames::of(b"nothing"), None);
     }
 }

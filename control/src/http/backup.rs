@@ -26,7 +26,7 @@ use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_re
 #[utoipa::path(post, path = paths::BACKUP, tag = "state",
     responses((status = 200, content_type = "application/vnd.sqlite3", body = Vec<u8>), (status = 507, body = Problem)))]
 pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let temp = TempFile::beside(&app.store_file);
+    let temp = TempFile::beside(&app.files.store);
     app.store.copy(temp.path().to_owned()).await.map_err(|error| write_failed(&error.to_string()))?;
     let copy = run_blocking(move || BackupFile::open(&temp))
         .await?
@@ -64,46 +64,46 @@ pub(super) async fn restore(
     }
     // Transfers started by peers do not have to finish first.
     let is_drained = {
-        let shared = app.lock();
-        shared.jobs.is_draining() && shared.jobs.under_way() == 0
+        let state = app.lock();
+        state.jobs.is_draining() && state.jobs.in_progress() == 0
     };
     if !query.dry_run && !is_drained {
         return Err(ApiError::refused("the node must be drained first: `dwcp shutdown --drain`"));
     }
-    let temp = TempFile::beside(&app.store_file);
+    let temp = TempFile::beside(&app.files.store);
     receive(body, temp.path()).await?;
-    let verdict = run_blocking(move || take(&app, &temp, query.dry_run)).await??;
+    let check = run_blocking(move || take(&app, &temp, query.dry_run)).await??;
     if query.dry_run {
-        return Ok(json(StatusCode::OK, &verdict));
+        return Ok(json(StatusCode::OK, &check));
     }
-    let detail = format!("{} transfers, at the next start", verdict.transfers);
-    Ok(changed(json(StatusCode::ACCEPTED, &verdict), detail))
+    let detail = format!("{} transfers, at the next start", check.transfers);
+    Ok(changed(json(StatusCode::ACCEPTED, &check), detail))
 }
 
 /// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
 fn take(app: &App, temp: &TempFile, dry_run: bool) -> Result<BackupVerdict, ApiError> {
-    let facts = inspect(temp.path()).map_err(|error| ApiError::impossible(error.to_string()))?;
+    let summary = inspect(temp.path()).map_err(|error| ApiError::impossible(error.to_string()))?;
     if dry_run {
-        return Ok(facts.verdict(false));
+        return Ok(summary.check(false));
     }
-    stage_restore(temp, &app.store_file).map_err(|error| write_failed(&error.to_string()))?;
+    stage_restore(temp, &app.files.store).map_err(|error| write_failed(&error.to_string()))?;
     // The drain may have been cancelled during the upload. Undraining clears the flag and then deletes a staged backup,
     // so one of the two checks always sees the other's change.
     if !app.lock().jobs.is_draining() {
-        delete_staged(&app.store_file)?;
+        delete_staged(&app.files.store)?;
         return Err(ApiError::refused("the drain was cancelled: nothing is restored"));
     }
     tracing::warn!(
         component = "store",
-        transfers = facts.transfers,
+        transfers = summary.transfers,
         "backup staged; it will be restored when control next starts"
     );
-    Ok(facts.verdict(true))
+    Ok(summary.check(true))
 }
 
 /// Deletes a staged backup. Returns whether one existed.
 pub(super) async fn cancel_restore(app: &App) -> Result<bool, ApiError> {
-    let store = app.store_file.clone();
+    let store = app.files.store.clone();
     run_blocking(move || delete_staged(&store)).await?
 }
 
@@ -190,21 +190,16 @@ const PIECE_BYTES: usize = 256 << 10;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{Location, Store};
 
     /// If the client has disconnected, the result of [`take`] is ignored, so it must clean up itself.
     #[tokio::test]
     async fn backup_is_staged_only_while_draining() {
         let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("control.db");
-        let (store, recovered) = Store::open(Location::File(file.clone())).unwrap();
-        let wake = dwcp_sys::doorbell::Doorbell::create().unwrap();
-        let mut app = App::new(crate::Start::of_defaults(), store, recovered, wake);
-        app.store_file = file;
+        let app = App::for_test(directory.path());
         for is_draining in [true, false] {
             let now = app.now();
             app.lock().jobs.set_draining(is_draining, now);
-            let temp = TempFile::beside(&app.store_file);
+            let temp = TempFile::beside(&app.files.store);
             app.store.copy(temp.path().to_owned()).await.unwrap();
             assert_eq!(take(&app, &temp, false).is_ok(), is_draining);
             assert_eq!(directory.path().join("control.db.pending").exists(), is_draining);

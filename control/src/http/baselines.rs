@@ -17,7 +17,7 @@ use crate::app::App;
 #[utoipa::path(get, path = paths::HDE_BASELINES, tag = "node",
     responses((status = 200, body = BaselineList), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    answer(&app, BaselinesQuery { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
+    respond(&app, BaselinesQuery { token: 0, keep_bytes: u64::MAX, unused_s: 0, path: b"" }).await
 }
 
 /// Deletes the baselines that match all given criteria, least recently used first, and lists the rest. At least one
@@ -36,22 +36,22 @@ pub(super) async fn prune(
     }
     let path = query.path.map(PathText::new).transpose();
     let path = path.map_err(|error| ApiError::invalid(format!("path: {error}")))?;
-    let ask = BaselinesQuery {
+    let baselines = BaselinesQuery {
         token: 0,
         keep_bytes: query.keep_bytes.unwrap_or(0),
         unused_s: query.unused_seconds.unwrap_or(0),
         path: path.as_ref().map_or(b"", PathText::as_bytes),
     };
-    answer(&app, ask).await
+    respond(&app, baselines).await
 }
 
-async fn answer(app: &Arc<App>, ask: BaselinesQuery<'_>) -> Result<Response, ApiError> {
-    let Some(answer) = app.request_baselines(ask) else {
+async fn respond(app: &Arc<App>, baselines: BaselinesQuery<'_>) -> Result<Response, ApiError> {
+    let Some(response) = app.request_baselines(baselines) else {
         return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 16 concurrent baseline requests is reached; retry",
         ));
     };
-    match tokio::time::timeout(TIMEOUT, answer).await {
+    match tokio::time::timeout(TIMEOUT, response).await {
         Ok(Ok(list)) => Ok(json(StatusCode::OK, &list)),
         Ok(Err(_)) => Err(ApiError::refused("the dataplane's response was lost; retry")),
         Err(_) => Err(ApiError::refused(format!("no response within {} s; retry", TIMEOUT.as_secs()))),

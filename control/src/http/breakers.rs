@@ -13,14 +13,15 @@ use dwcp_api::{
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::health::{FromPolicy, Round};
+use crate::health::Round;
+use crate::util::FromPolicy;
 
 /// Returns the state of the node's circuit breaker as a JSON string, or as plain text with `Accept: text/plain`.
 #[utoipa::path(get, path = paths::BREAKER_STATE, tag = "circuit breakers",
     responses((status = 200, content((BreakerState = "application/json"), (String = "text/plain")))))]
 pub(super) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Response {
     let now = app.now();
-    let state = app.lock().jobs.gate.node_stats(now).state.name();
+    let state = app.lock().jobs.breakers.node_stats(now).state.name();
     let wants_text =
         headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain"));
     if wants_text { format!("{state}\n").into_response() } else { json(StatusCode::OK, &state) }
@@ -30,16 +31,16 @@ pub(super) async fn state(State(app): State<Arc<App>>, headers: HeaderMap) -> Re
 #[utoipa::path(get, path = paths::BREAKERS, tag = "circuit breakers", responses((status = 200, body = CircuitBreakers)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
-    let mut shared = app.lock();
-    let node = figures(&shared.jobs.gate.node_stats(now));
-    let peers = shared.jobs.gate.peer_stats(now);
-    drop(shared);
+    let mut state = app.lock();
+    let node = stats(&state.jobs.breakers.node_stats(now));
+    let peers = state.jobs.breakers.peer_stats(now);
+    drop(state);
     let peers =
-        peers.into_iter().map(|(peer, breaker)| PeerBreaker { peer, breaker: figures(&breaker) }).collect();
+        peers.into_iter().map(|(peer, breaker)| PeerBreaker { peer, breaker: stats(&breaker) }).collect();
     json(StatusCode::OK, &CircuitBreakers { schema: CircuitBreakers::SCHEMA, node, peers })
 }
 
-fn figures(breaker: &crate::jobs::BreakerStats) -> BreakerFigures {
+fn stats(breaker: &crate::jobs::BreakerStats) -> BreakerFigures {
     BreakerFigures {
         state: BreakerState::from_policy(breaker.state),
         failures: breaker.failures_total,
@@ -56,16 +57,16 @@ pub(super) async fn reset(
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let peer = query.peer.as_deref();
-    let previous = app.change(|shared, now| {
+    let previous = app.change(|state, now| {
         let before = match peer {
-            Some(peer) => shared.jobs.gate.peer_stats(now).remove(peer)?.state,
-            None => shared.jobs.gate.node_stats(now).state,
+            Some(peer) => state.jobs.breakers.peer_stats(now).remove(peer)?.state,
+            None => state.jobs.breakers.node_stats(now).state,
         };
         if peer.is_none() {
-            shared.recoveries.reset(now);
+            state.recoveries.reset(now);
         }
-        let is_known = shared.jobs.gate.reset(peer, now);
-        shared.jobs.handle_tick(now);
+        let is_known = state.jobs.breakers.reset(peer, now);
+        state.jobs.handle_tick(now);
         is_known.then_some(before)
     });
     let Some(previous) = previous else {
@@ -81,7 +82,7 @@ pub(super) async fn reset(
         from = previous.name(),
         "circuit breaker reset by an operator"
     );
-    crate::health::check(&app, Round::Changed);
+    app.check_health(Round::Changed);
     app.monitor_wake.notify_one();
     let previous = BreakerState::from_policy(previous);
     let document = BreakerReset { schema: BreakerReset::SCHEMA, previous, state: BreakerState::Closed };

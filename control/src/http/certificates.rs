@@ -9,14 +9,14 @@ use dwcp_api::{CertificateList, Problem, paths};
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::certificates::{Files, check_files};
+use crate::auth::certificates::{Files, check_files};
 
 /// Lists the HTTPS certificates with their expiry dates and any problems.
 #[utoipa::path(get, path = paths::CERTIFICATES, tag = "access",
     responses((status = 200, body = CertificateList), (status = 403, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let files = Files::of(&app.settings().config.security);
-    let (in_use, now_ms) = (app.lock().certificates.clone(), app.now().unix_ms);
+    let (in_use, now_ms) = (app.listeners.certificates(), app.now().unix_ms);
     // The files may be on unresponsive storage.
     let checked = tokio::task::spawn_blocking(move || check_files(&files, &in_use, now_ms)).await;
     let list = checked.map_err(|_| ApiError::refused("the certificates could not be read; see the log"))?;

@@ -14,6 +14,10 @@ use dwcp_api::{
     ClusterState, ClusterToken, ClusterValue, ConsensusChange, ConsensusMessages, ConsensusStatus,
     ConsensusSuspects, Problem, paths,
 };
+use dwcp_cluster::{
+    ClusterError, CommandResponse, JoinToken, Latency, LocalMember, MemberStatus, NodeInfo, Outcome,
+    ROLLOUT_PERCENT, SETTINGS, SubmitError, advertise_address, is_key,
+};
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
 use super::audit::changed;
@@ -21,10 +25,6 @@ use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::cluster::{
-    About, ClusterError, CommandResponse, Latency, LocalMember, Outcome, ROLLOUT_PERCENT, SETTINGS,
-    SubmitError, Token, View, is_key, reached_at,
-};
 
 /// Creates a cluster with this node as its only member.
 #[utoipa::path(post, path = paths::CLUSTER, tag = "cluster", request_body = ClusterNode,
@@ -42,18 +42,18 @@ pub(super) async fn init(
     let consensus = &settings.config.consensus;
     let (protocol, rotation) = algorithm(&app, consensus.algorithm.as_str())?;
     app.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
-    let running = app.cluster.member().map_err(failure)?;
-    running.read("").await.map_err(|error| failure(error.into()))?;
-    Ok(json(StatusCode::CREATED, &members(&running)))
+    let local = app.cluster.member().map_err(failure)?;
+    local.read("").await.map_err(|error| failure(error.into()))?;
+    Ok(json(StatusCode::CREATED, &members(&local)))
 }
 
 /// Lists the members of this node's cluster.
 #[utoipa::path(get, path = paths::CLUSTER_MEMBERS, tag = "cluster",
     responses((status = 200, body = ClusterMembers), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let running = app.cluster.member().map_err(failure)?;
-    let (mut list, reached) = (members(&running), running.reached());
-    for other in list.members.iter_mut().filter(|member| member.replica != running.me.0) {
+    let local = app.cluster.member().map_err(failure)?;
+    let (mut list, reached) = (members(&local), local.reached());
+    for other in list.members.iter_mut().filter(|member| member.replica != local.me.0) {
         other.reached = Some(reached.contains(&ReplicaId(other.replica)));
     }
     Ok(json(StatusCode::OK, &list))
@@ -69,13 +69,13 @@ pub(super) async fn join(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: ClusterJoinRequest = read_json(&headers, body, "a request to join").await?;
-    let token: Token = request.token.parse().map_err(ApiError::invalid)?;
+    let token: JoinToken = request.token.parse().map_err(ApiError::invalid)?;
     let ClusterJoinRequest { node_id, address, region, .. } = request;
     let about = about(&app, ClusterNode { node_id, address, region }, &[request.peer.as_str()]).await?;
     let listen = app.settings().config.consensus.listen;
     app.cluster.join(&about, listen, &request.peer, &token).await.map_err(failure)?;
-    let running = app.cluster.member().map_err(failure)?;
-    Ok(changed(json(StatusCode::CREATED, &members(&running)), format!("admitted by {}", request.peer)))
+    let local = app.cluster.member().map_err(failure)?;
+    Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", request.peer)))
 }
 
 /// Removes this node, or the named member, from the cluster.
@@ -93,9 +93,9 @@ pub(super) async fn leave(
     if query.force {
         return forget(&app, query.node.as_deref()).await;
     }
-    let running = app.cluster.member().map_err(failure)?;
-    let before = members(&running);
-    let own = before.members.iter().find(|member| member.replica == running.me.0);
+    let local = app.cluster.member().map_err(failure)?;
+    let before = members(&local);
+    let own = before.members.iter().find(|member| member.replica == local.me.0);
     let named = query.node.filter(|name| own.is_none_or(|own| own.name != *name));
     let Some(name) = named else {
         app.cluster.leave(client_timeout(&headers)).await.map_err(failure)?;
@@ -109,8 +109,8 @@ pub(super) async fn leave(
         let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
         return Err(failure.with_nearest(near));
     };
-    done(await_decision(&running, &headers, running.remove(ReplicaId(member.replica))).await?)?;
-    Ok(json(StatusCode::OK, &members(&running)))
+    done(await_decision(&local, &headers, local.remove(ReplicaId(member.replica))).await?)?;
+    Ok(json(StatusCode::OK, &members(&local)))
 }
 
 /// Discards this node's membership without consensus, even if the member is not running.
@@ -118,7 +118,7 @@ async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, ApiErro
     if other.is_some() {
         return Err(ApiError::invalid("force applies only to this node; remove other members without it"));
     }
-    let before = app.cluster.member().ok().map(|running| members(&running));
+    let before = app.cluster.member().ok().map(|local| members(&local));
     app.cluster.forget().await.map_err(failure)?;
     app.use_common(Default::default());
     Ok(json(StatusCode::OK, &before.unwrap_or_else(unknown)))
@@ -136,16 +136,16 @@ pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, ApiEr
         exchange: None,
         nodes: Vec::new(),
     };
-    Ok(json(StatusCode::OK, &app.sync.state().unwrap_or_else(nothing)))
+    Ok(json(StatusCode::OK, &app.gossip.state().unwrap_or_else(nothing)))
 }
 
 /// Creates a join token, valid for one node at this member for one hour.
 #[utoipa::path(post, path = paths::CLUSTER_TOKEN, tag = "cluster",
     responses((status = 201, body = ClusterToken), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let running = app.cluster.member().map_err(failure)?;
-    let token = running.token(&app.cluster).map_err(failure)?.to_string();
-    let peer = running.address().unwrap_or_default();
+    let local = app.cluster.member().map_err(failure)?;
+    let token = app.cluster.issue_token(&local).map_err(failure)?.to_string();
+    let peer = local.address().unwrap_or_default();
     let document = ClusterToken { schema: ClusterToken::SCHEMA, token, peer, expires_in_seconds: 3600 };
     Ok(json(StatusCode::CREATED, &document))
 }
@@ -160,9 +160,9 @@ pub(super) async fn read_value(
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let running = app.cluster.member().map_err(failure)?;
+    let local = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
-    let value = await_decision(&running, &headers, running.read(&key)).await?;
+    let value = await_decision(&local, &headers, local.read(&key)).await?;
     let version = value.as_ref().map(|value| value.version);
     let value = value.map(|value| String::from_utf8_lossy(&value.bytes).into_owned());
     let schema = ClusterValue::SCHEMA;
@@ -186,16 +186,18 @@ pub(super) async fn put_value(
     body: Body,
 ) -> Result<Response, ApiError> {
     let put: ClusterPut = read_json(&headers, body, "a value").await?;
-    let running = app.cluster.member().map_err(failure)?;
+    let local = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
     if let Some(setting) = key.strip_prefix(SETTINGS) {
-        app.judge_common(setting, Some(&put.value)).map_err(|findings| super::config::wrong(&findings))?;
+        app.config
+            .validate_common(setting, Some(&put.value))
+            .map_err(|diagnostics| super::config::wrong(&diagnostics))?;
     } else if key == ROLLOUT_PERCENT && !put.value.parse().is_ok_and(|percent: u8| percent <= 100) {
         return Err(ApiError::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
     }
     let expected = put.expected_version.unwrap_or(u64::MAX);
     let command = ReplicatedPut { key: key.as_bytes(), value: put.value.as_bytes(), expected };
-    change(&running, &ReplicatedCommand::Put(command), &headers, &key, Some(&put.value)).await
+    change(&local, &ReplicatedCommand::Put(command), &headers, &key, Some(&put.value)).await
 }
 
 /// Removes a replicated value.
@@ -210,21 +212,21 @@ pub(super) async fn delete_value(
     Path(key): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let running = app.cluster.member().map_err(failure)?;
+    let local = app.cluster.member().map_err(failure)?;
     let key = checked(key)?;
-    change(&running, &ReplicatedCommand::Delete(key.as_bytes()), &headers, &key, None).await
+    change(&local, &ReplicatedCommand::Delete(key.as_bytes()), &headers, &key, None).await
 }
 
 async fn change(
-    running: &LocalMember,
+    local: &LocalMember,
     command: &ReplicatedCommand<'_>,
     headers: &HeaderMap,
     key: &str,
     value: Option<&str>,
 ) -> Result<Response, ApiError> {
     let name = name(headers)?;
-    let answer = await_decision(running, headers, running.submit(command, name)).await?;
-    let (version, repeated) = match answer {
+    let response = await_decision(local, headers, local.submit(command, name)).await?;
+    let (version, repeated) = match response {
         CommandResponse::Repeated => (None, true),
         other => (Some(done(other)?), false),
     };
@@ -239,8 +241,8 @@ pub(super) async fn consensus(
     State(app): State<Arc<App>>,
     Path(group): Path<String>,
 ) -> Result<Response, ApiError> {
-    let running = member_of(&app, &group)?;
-    Ok(json(StatusCode::OK, &status(&running)))
+    let local = member_of(&app, &group)?;
+    Ok(json(StatusCode::OK, &status(&local)))
 }
 
 /// Switches the consensus algorithm, starting with the next epoch.
@@ -256,11 +258,11 @@ pub(super) async fn change_consensus(
     body: Body,
 ) -> Result<Response, ApiError> {
     let wanted: ConsensusChange = read_json(&headers, body, "a change of consensus").await?;
-    let running = member_of(&app, &group)?;
+    let local = member_of(&app, &group)?;
     let (protocol, rotation) = algorithm(&app, &wanted.algorithm)?;
     let command = ReplicatedCommand::Protocol(wire(protocol, rotation));
-    done(await_decision(&running, &headers, running.submit(&command, None)).await?)?;
-    Ok(changed(json(StatusCode::OK, &status(&running)), format!("algorithm: {}", wanted.algorithm)))
+    done(await_decision(&local, &headers, local.submit(&command, None)).await?)?;
+    Ok(changed(json(StatusCode::OK, &status(&local)), format!("algorithm: {}", wanted.algorithm)))
 }
 
 /// Lists the members with proven Byzantine behaviour.
@@ -270,8 +272,8 @@ pub(super) async fn suspects(
     State(app): State<Arc<App>>,
     Path(group): Path<String>,
 ) -> Result<Response, ApiError> {
-    let running = member_of(&app, &group)?;
-    let suspects = members(&running).members.into_iter().filter(|member| member.suspect).collect();
+    let local = member_of(&app, &group)?;
+    let suspects = members(&local).members.into_iter().filter(|member| member.suspect).collect();
     Ok(json(StatusCode::OK, &ConsensusSuspects { schema: ConsensusSuspects::SCHEMA, suspects }))
 }
 
@@ -284,13 +286,13 @@ fn member_of(app: &App, group: &str) -> Result<Arc<LocalMember>, ApiError> {
 }
 
 /// This node's advertised name, address and region, from the request and the configuration.
-async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, ApiError> {
+async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<NodeInfo, ApiError> {
     let settings = app.settings();
     let consensus = &settings.config.consensus;
     let configured = Some(consensus.address.clone()).filter(|address| !address.is_empty());
     let address = match node.address.or(configured) {
         Some(address) => Some(address),
-        None => reached_at(consensus.listen, others).await.map(|address| address.to_string()),
+        None => advertise_address(consensus.listen, others).await.map(|address| address.to_string()),
     };
     let address = address.ok_or_else(|| {
         ApiError::impossible(
@@ -299,7 +301,7 @@ async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<About, A
         )
     })?;
     let name = node.node_id.unwrap_or_else(|| app.node_id.clone());
-    Ok(About { name, address, region: node.region.unwrap_or_default() })
+    Ok(NodeInfo { name, address, region: node.region.unwrap_or_default() })
 }
 
 fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
@@ -346,17 +348,17 @@ fn client_timeout(headers: &HeaderMap) -> Duration {
 
 /// Waits for a decision until the client's timeout, then reports why there is none.
 async fn await_decision<T>(
-    running: &LocalMember,
+    local: &LocalMember,
     headers: &HeaderMap,
     deciding: impl Future<Output = Result<T, SubmitError>>,
 ) -> Result<T, ApiError> {
     let decided = tokio::time::timeout(client_timeout(headers), deciding).await;
-    decided.unwrap_or_else(|_| Err(running.timeout_error())).map_err(|error| failure(error.into()))
+    decided.unwrap_or_else(|_| Err(local.timeout_error())).map_err(|error| failure(error.into()))
 }
 
 /// The log position of an applied command.
-fn done(answer: CommandResponse) -> Result<u64, ApiError> {
-    match answer {
+fn done(response: CommandResponse) -> Result<u64, ApiError> {
+    match response {
         CommandResponse::Outcome(Outcome::Done(position)) => Ok(position),
         CommandResponse::Outcome(Outcome::Changed(version)) => {
             let detail = format!("the value has version {version}");
@@ -373,18 +375,18 @@ fn done(answer: CommandResponse) -> Result<u64, ApiError> {
     }
 }
 
-fn members(running: &LocalMember) -> ClusterMembers {
-    let view = running.view();
-    let plan = view.plan.as_ref();
+fn members(local: &LocalMember) -> ClusterMembers {
+    let view = local.view();
+    let epoch_config = view.epoch_config.as_ref();
     ClusterMembers {
         schema: ClusterMembers::SCHEMA,
-        cluster: running.cluster().iter().map(|byte| format!("{byte:02x}")).collect(),
-        replica: running.me.0,
-        let_go: running.is_removed(),
-        epoch: plan.map_or(0, |plan| plan.epoch),
-        algorithm: plan.map_or("", |plan| plan.protocol.name()).into(),
-        members: plan
-            .map(|plan| plan.members.iter().map(|one| member(one, &view)).collect())
+        cluster: local.cluster().iter().map(|byte| format!("{byte:02x}")).collect(),
+        replica: local.me.0,
+        let_go: local.is_removed(),
+        epoch: epoch_config.map_or(0, |epoch_config| epoch_config.epoch),
+        algorithm: epoch_config.map_or("", |epoch_config| epoch_config.protocol.name()).into(),
+        members: epoch_config
+            .map(|epoch_config| epoch_config.members.iter().map(|one| member(one, &view)).collect())
             .unwrap_or_default(),
     }
 }
@@ -395,7 +397,7 @@ fn unknown() -> ClusterMembers {
     ClusterMembers { schema: ClusterMembers::SCHEMA, cluster, replica, let_go, epoch, algorithm, members }
 }
 
-fn member(member: &dwcp_consensus::Member, view: &View) -> ClusterMember {
+fn member(member: &dwcp_consensus::Member, view: &MemberStatus) -> ClusterMember {
     let about = ClusterAbout::decode(&member.about).ok();
     let text = |part: fn(&ClusterAbout<'_>) -> Vec<u8>| {
         about.as_ref().map(|about| String::from_utf8_lossy(&part(about)).into_owned()).unwrap_or_default()
@@ -407,7 +409,10 @@ fn member(member: &dwcp_consensus::Member, view: &View) -> ClusterMember {
         address: text(|about| about.address.to_vec()),
         region: text(|about| about.region.to_vec()),
         identity: about.map(|about| dwcp_config::Identity(about.fingerprint).to_string()).unwrap_or_default(),
-        votes: view.plan.as_ref().is_some_and(|plan| plan.committee.contains(&member.replica)),
+        votes: view
+            .epoch_config
+            .as_ref()
+            .is_some_and(|epoch_config| epoch_config.committee.contains(&member.replica)),
         trust: trust.map(|(_, millionths)| f64::from(*millionths) / 1e6),
         suspect: view.suspects.contains(&member.replica.0),
         // Left unknown: a member that has just joined is not connected yet.
@@ -415,8 +420,8 @@ fn member(member: &dwcp_consensus::Member, view: &View) -> ClusterMember {
     }
 }
 
-fn status(running: &LocalMember) -> ConsensusStatus {
-    let view = running.view();
+fn status(local: &LocalMember) -> ConsensusStatus {
+    let view = local.view();
     let message = |kind: usize| view.messages.iter().map(|counts| counts[kind]).sum::<u64>();
     let messages = ConsensusMessages {
         sent: message(0),
@@ -424,9 +429,9 @@ fn status(running: &LocalMember) -> ConsensusStatus {
         dropped: message(2),
         refused: message(3),
     };
-    let figures = view.figures;
-    let plan = view.plan.as_ref();
-    let committee = plan.map(|plan| plan.committee.clone()).unwrap_or_default();
+    let stats = view.stats;
+    let epoch_config = view.epoch_config.as_ref();
+    let committee = epoch_config.map(|epoch_config| epoch_config.committee.clone()).unwrap_or_default();
     let latency = Latency::sum(&view.latency);
     let milliseconds = |per_mille| {
         latency.quantile_s(per_mille).filter(|bound| bound.is_finite()).map(|bound| bound * 1000.0)
@@ -434,22 +439,22 @@ fn status(running: &LocalMember) -> ConsensusStatus {
     ConsensusStatus {
         schema: ConsensusStatus::SCHEMA,
         group: GROUP.into(),
-        epoch: figures.epoch,
-        algorithm: plan.map_or("", |plan| plan.protocol.name()).into(),
+        epoch: stats.epoch,
+        algorithm: epoch_config.map_or("", |epoch_config| epoch_config.protocol.name()).into(),
         deciding: view.is_deciding,
         running: view.is_running,
-        position: figures.position,
-        stable: figures.stable,
-        mark: figures.mark,
+        position: stats.position,
+        stable: stats.stable,
+        mark: stats.mark,
         committee: committee.iter().map(|replica| replica.0).collect(),
         faulty_max: Committee::new(committee).map_or(0, |committee| committee.faulty_max()),
-        reached: running.reached().len() as u64,
+        reached: local.reached().len() as u64,
         messages,
-        leaders_given_up: figures.leaders_given_up,
-        transfers: figures.transfers,
-        conflicts: figures.conflicts,
-        log_length: figures.log_length,
-        batches: figures.batches,
+        leaders_given_up: stats.leaders_given_up,
+        transfers: stats.transfers,
+        conflicts: stats.conflicts,
+        log_length: stats.log_length,
+        batches: stats.batches,
         values: view.values,
         waiting: view.waiting,
         latency_ms_p50: milliseconds(500),

@@ -34,7 +34,7 @@ pub(super) async fn show(
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let settings = app.settings();
-    let mut document = settings.document(app.restart_required(&settings.config));
+    let mut document = settings.document(app.config.restart_required(&settings.config));
     document.origins = query.origin.then(|| settings.origins.clone());
     let mut response = json(StatusCode::OK, &document);
     if let Ok(tag) = HeaderValue::from_str(&format!("\"{}\"", settings.hash)) {
@@ -109,9 +109,9 @@ pub(super) async fn patch(
     let changes: Changes = changes.collect::<Result<_, ApiError>>()?;
     let expected = headers.get(header::IF_MATCH).and_then(|tag| tag.to_str().ok());
     let expected = expected.map(|tag| tag.trim_matches('"').to_owned());
-    let keep = if query.dry_run { Persist::No } else { Persist::Yes };
-    let change = set(app, &caller, changes, expected, keep).await?;
-    if keep == Persist::Yes {
+    let persist = if query.dry_run { Persist::No } else { Persist::Yes };
+    let change = set(app, &caller, changes, expected, persist).await?;
+    if persist == Persist::Yes {
         for KeyText { key, from, to } in change.changes.iter().map(KeyText::from) {
             tracing::info!(component = "control", key, from, to, "configuration set");
         }
@@ -126,7 +126,7 @@ pub(super) async fn set(
     caller: &Caller,
     changes: Changes,
     expected_hash: Option<String>,
-    keep: Persist,
+    persist: Persist,
 ) -> Result<ConfigChange, ApiError> {
     if caller.auth_method != AuthMethod::Local
         && changes.keys().any(|key| dwcp_config::entry_of(key).is_some())
@@ -135,7 +135,7 @@ pub(super) async fn set(
             "peers and exports can be changed only on the node itself, or through its socket with `ssh -L`",
         )?;
     }
-    super::run_blocking(move || app.set(&changes, expected_hash.as_deref(), keep)).await?.map_err(not_set)
+    super::run_blocking(move || app.set(&changes, expected_hash.as_deref(), persist)).await?.map_err(not_set)
 }
 
 /// Builds the response and attaches the changes for the audit log.
@@ -184,7 +184,7 @@ fn text(value: Value) -> Result<Option<String>, ApiError> {
 
 fn not_set(error: SetError) -> ApiError {
     match error {
-        SetError::Invalid(findings) => wrong(&findings),
+        SetError::Invalid(diagnostics) => wrong(&diagnostics),
         SetError::Stale => {
             let status = StatusCode::PRECONDITION_FAILED;
             ApiError::new(status, Problem::CONFLICT, "Concurrent change", error.to_string())
@@ -193,8 +193,8 @@ fn not_set(error: SetError) -> ApiError {
     }
 }
 
-pub(super) fn wrong(findings: &Diagnostics) -> ApiError {
-    let errors: Vec<String> = findings.0.iter().map(ToString::to_string).collect();
+pub(super) fn wrong(diagnostics: &Diagnostics) -> ApiError {
+    let errors: Vec<String> = diagnostics.0.iter().map(ToString::to_string).collect();
     let detail = format!("the configuration would be invalid, nothing was changed: {}", errors.join("; "));
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
         .with_errors(errors)
@@ -206,14 +206,18 @@ pub(super) fn wrong(findings: &Diagnostics) -> ApiError {
         (status = 415, body = Problem)))]
 pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
     let ConfigText { text } = read_json(&headers, body, "a configuration").await?;
-    let lines = |findings: &[Diagnostic]| findings.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let (findings, warnings) = match dwcp_config::parse_with_warnings(&text, "config.yaml") {
+    let lines = |diagnostics: &[Diagnostic]| diagnostics.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let (diagnostics, warnings) = match dwcp_config::parse_with_warnings(&text, "config.yaml") {
         Ok(loaded) => (Vec::new(), lines(&loaded.warnings)),
-        Err(findings) => (lines(&findings.0), Vec::new()),
+        Err(diagnostics) => (lines(&diagnostics.0), Vec::new()),
     };
-    let verdict =
-        ConfigVerdict { schema: ConfigVerdict::SCHEMA, valid: findings.is_empty(), findings, warnings };
-    Ok(json(StatusCode::OK, &verdict))
+    let check = ConfigVerdict {
+        schema: ConfigVerdict::SCHEMA,
+        valid: diagnostics.is_empty(),
+        findings: diagnostics,
+        warnings,
+    };
+    Ok(json(StatusCode::OK, &check))
 }
 
 /// Reloads files, overrides and environment, as SIGHUP does. An invalid configuration changes nothing.
@@ -224,8 +228,9 @@ pub(super) async fn reload(
     query: QueryResult<ConfigChangeQuery>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    let change = super::run_blocking(move || if query.dry_run { app.reload_dry() } else { app.reload() });
-    Ok(respond(&change.await?.map_err(|findings| wrong(&findings))?))
+    let change =
+        super::run_blocking(move || if query.dry_run { app.config.reload_dry() } else { app.reload() });
+    Ok(respond(&change.await?.map_err(|diagnostics| wrong(&diagnostics))?))
 }
 
 /// Returns the network mode.

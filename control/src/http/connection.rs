@@ -64,8 +64,10 @@ pub(super) async fn serve_tls(listener: TcpListener, tls: Arc<Tls>, router: Rout
                     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                         Ok(Ok(stream)) => {
                             let certificates = stream.get_ref().1.peer_certificates();
-                            let shown = certificates.and_then(|chain| CertificateNames::of(chain.first()?));
-                            serve(stream, router.layer(Extension(kind)).layer(Extension(shown))).await;
+                            let client_certificate =
+                                certificates.and_then(|chain| CertificateNames::of(chain.first()?));
+                            serve(stream, router.layer(Extension(kind)).layer(Extension(client_certificate)))
+                                .await;
                         }
                         Ok(Err(error)) => tracing::debug!(component = "http", %error, "TLS handshake failed"),
                         Err(_) => tracing::debug!(component = "http", "TLS handshake timed out"),

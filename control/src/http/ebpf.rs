@@ -11,22 +11,22 @@ use dwcp_api::{FlowFigures, FlowList, KernelEntry, KernelReport, paths};
 
 use super::status::json;
 use crate::app::App;
-use crate::jobs::clean;
 use crate::stats::monotonic_ns;
+use crate::util::clean;
 
 /// Lists the connections that the eBPF programs track, busiest first.
 #[utoipa::path(get, path = paths::FLOWS, tag = "node", responses((status = 200, body = FlowList)))]
 pub(super) async fn flows(State(app): State<Arc<App>>) -> Response {
-    let shared = app.lock();
-    let followed = shared.figures.node.has_program(ProgramFlag::SocketOperations);
-    let page = shared.dataplane.as_ref().and_then(|dataplane| dataplane.node.flows().ok());
-    drop(shared);
+    let state = app.lock();
+    let followed = state.dataplane.stats().node.has_program(ProgramFlag::SocketOperations);
+    let page = state.dataplane.attachment().and_then(|dataplane| dataplane.node.flows().ok());
+    drop(state);
     let now_ns = monotonic_ns();
     let document = FlowList {
         schema: FlowList::SCHEMA,
         followed,
         total: page.as_ref().map_or(0, |page| page.total()),
-        flows: page.iter().flat_map(|page| page.iter()).map(|record| figures(&record, now_ns)).collect(),
+        flows: page.iter().flat_map(|page| page.iter()).map(|record| stats(&record, now_ns)).collect(),
     };
     json(StatusCode::OK, &document)
 }
@@ -34,7 +34,7 @@ pub(super) async fn flows(State(app): State<Arc<App>>) -> Response {
 /// Lists the eBPF programs, maps and attachments, and any deviations from the configuration.
 #[utoipa::path(get, path = paths::KERNEL, tag = "node", responses((status = 200, body = KernelReport)))]
 pub(super) async fn kernel(State(app): State<Arc<App>>) -> Response {
-    let text = app.lock().dataplane.as_ref().and_then(|dataplane| dataplane.node.kernel().ok());
+    let text = app.lock().dataplane.attachment().and_then(|dataplane| dataplane.node.kernel().ok());
     let entry = |line: dwcp_abi::shm::Feature<'_>| KernelEntry {
         kind: clean(line.name.as_bytes()),
         name: clean(line.state.as_bytes()),
@@ -51,7 +51,7 @@ pub(super) async fn kernel(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &KernelReport { schema: KernelReport::SCHEMA, entries })
 }
 
-fn figures(record: &FlowRecord, now_ns: u64) -> FlowFigures {
+fn stats(record: &FlowRecord, now_ns: u64) -> FlowFigures {
     let (key, flow) = (&record.key, &record.flow);
     let end =
         |words, port| SocketAddr::new(IpAddr::from(address_bytes(words)).to_canonical(), port).to_string();
@@ -99,9 +99,9 @@ mod tests {
             protocol: 6,
         };
         let flow = Flow { class: 99, state: 1, last_ns: 5_000_000, rtt_us: 7, ..Flow::default() };
-        let figures = figures(&FlowRecord { key, flow, bytes_per_s: 3 }, 8_000_000);
-        assert_eq!((figures.local.as_str(), figures.remote.as_str()), ("10.0.0.1:5000", "[::1]:80"));
-        assert_eq!((figures.class.as_str(), figures.state.as_str(), figures.idle_ms), ("other", "open", 3));
-        assert_eq!((figures.rtt_us, figures.rtt_min_us, figures.ceiling_bytes_per_s), (Some(7), None, None));
+        let stats = stats(&FlowRecord { key, flow, bytes_per_s: 3 }, 8_000_000);
+        assert_eq!((stats.local.as_str(), stats.remote.as_str()), ("10.0.0.1:5000", "[::1]:80"));
+        assert_eq!((stats.class.as_str(), stats.state.as_str(), stats.idle_ms), ("other", "open", 3));
+        assert_eq!((stats.rtt_us, stats.rtt_min_us, stats.ceiling_bytes_per_s), (Some(7), None, None));
     }
 }

@@ -56,7 +56,7 @@ pub(super) async fn allocations(
     let seconds = seconds(query.seconds, AllocationQuery::SECONDS_DEFAULT)?;
     let from_ms = app.now().unix_ms.saturating_sub(seconds * 1000);
     // Store pending allocations first, so that the response includes them.
-    crate::monitor::store_history(&app);
+    crate::tasks::monitor::store_history(&app);
     let changes = app.store.allocations(from_ms, AllocationQuery::LIMIT).await;
     let changes = changes.map_err(|error| ApiError::refused(error.to_string()))?;
     let changes = changes.into_iter().map(|(at_ms, allocation)| change(at_ms, allocation)).collect();

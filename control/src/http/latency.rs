@@ -41,7 +41,7 @@ pub(super) async fn latency(
         query.job.is_none_or(|job| record.job == job && !record.foreign)
             && peer.is_none_or(|peer| record.peer_crc == peer)
     };
-    let attachment = app.lock().dataplane.clone();
+    let attachment = app.lock().dataplane.attachment().cloned();
     let regions = attachment.iter().flat_map(|attachment| attachment.workers.iter().enumerate());
     let pages = regions.filter_map(|(worker, region)| Some((worker as u16, region.traces().ok()?)));
     let mut chunks: Vec<(u16, TraceRecord)> = pages
@@ -66,7 +66,7 @@ fn breakdown(
     now_ns: u64,
 ) -> LatencyBreakdown {
     let count = stages.len();
-    let times = |index: usize| chunks.iter().map(move |(_, record)| record.stages_ns[index]).collect();
+    let durations = |index: usize| chunks.iter().map(move |(_, record)| record.stages_ns[index]).collect();
     let latest = chunks.iter().take(LATEST_MAX).map(|(worker, record)| ChunkTimes {
         worker: *worker,
         peer: names.get(&record.peer_crc).cloned(),
@@ -78,24 +78,24 @@ fn breakdown(
     });
     LatencyBreakdown {
         chunks: chunks.len() as u64,
-        stages: stages.iter().enumerate().map(|(index, stage)| summary(stage, times(index))).collect(),
+        stages: stages.iter().enumerate().map(|(index, stage)| summary(stage, durations(index))).collect(),
         total: summary("total", chunks.iter().map(|(_, record)| total(&record.stages_ns[..count])).collect()),
         latest: latest.collect(),
     }
 }
 
 /// Saturates, because values from the dataplane are untrusted.
-fn total(times: &[u64]) -> u64 {
-    times.iter().fold(0, |sum, time| sum.saturating_add(*time))
+fn total(durations: &[u64]) -> u64 {
+    durations.iter().fold(0, |sum, time| sum.saturating_add(*time))
 }
 
-fn summary(stage: &str, mut times: Vec<u64>) -> StageTimes {
-    times.sort_unstable();
+fn summary(stage: &str, mut durations: Vec<u64>) -> StageTimes {
+    durations.sort_unstable();
     let rank = |percent: usize| {
-        let index = (times.len() * percent).div_ceil(100).max(1) - 1;
-        times.get(index).copied().unwrap_or(0)
+        let index = (durations.len() * percent).div_ceil(100).max(1) - 1;
+        durations.get(index).copied().unwrap_or(0)
     };
-    StageTimes { stage: stage.to_owned(), p50_ns: rank(50), p99_ns: rank(99), sum_ns: total(&times) }
+    StageTimes { stage: stage.to_owned(), p50_ns: rank(50), p99_ns: rank(99), sum_ns: total(&durations) }
 }
 
 const LATEST_MAX: usize = 16;

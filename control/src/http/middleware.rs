@@ -20,7 +20,7 @@ use crate::app::App;
 /// The parts of a request that authorization depends on.
 struct RequestInfo<'a> {
     kind: PeerKind,
-    shown: Option<&'a CertificateNames>,
+    client_certificate: Option<&'a CertificateNames>,
     method: &'a Method,
     path: &'a str,
     is_public: bool,
@@ -53,10 +53,16 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
     let kind =
         request.extensions().get::<PeerKind>().copied().unwrap_or(PeerKind::Remote { ip: UNKNOWN_ADDRESS });
-    let shown = request.extensions().get::<Option<Arc<CertificateNames>>>().cloned().flatten();
+    let client_certificate = request.extensions().get::<Option<Arc<CertificateNames>>>().cloned().flatten();
     let mut caller = None;
     let is_public = is_public(&path) || request.extensions().get::<OnlyMetrics>().is_some();
-    let info = RequestInfo { kind, shown: shown.as_deref(), method: &method, path: &path, is_public };
+    let info = RequestInfo {
+        kind,
+        client_certificate: client_certificate.as_deref(),
+        method: &method,
+        path: &path,
+        is_public,
+    };
     let admitted = admit(&app, &info, request.headers(), &mut caller);
     if let Some(caller) = caller.clone() {
         request.extensions_mut().insert(caller);
@@ -129,7 +135,7 @@ fn admit(
         | PeerKind::Remote { .. }
         | PeerKind::Secure { .. } => {}
     }
-    let identity = caller.insert(identify(app, info.kind, info.shown, headers));
+    let identity = caller.insert(identify(app, info.kind, info.client_certificate, headers));
     limit(app, info.kind, identity)?;
     permit(info.kind, identity, info.method, info.path)
 }
@@ -142,16 +148,12 @@ fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), ApiError> {
         PeerKind::Remote { .. } | PeerKind::Secure { .. } => caller.client.clone(),
     };
     let now = app.now().uptime;
-    let verdict = {
-        let mut shared = app.lock();
-        let limiter = if caller.role.is_some() { &mut shared.limiter } else { &mut shared.anonymous_limiter };
-        limiter.handle_request(&client, now)
-    };
-    if verdict.is_served {
+    let decision = app.lock().rate_limits.for_role(caller.role).handle_request(&client, now);
+    if decision.is_served {
         return Ok(());
     }
     app.http.count_limited();
-    let seconds = (verdict.retry_after.as_secs_f64().ceil() as u64).max(1);
+    let seconds = (decision.retry_after.as_secs_f64().ceil() as u64).max(1);
     let per_minute = app.settings().config.security.rate_limit;
     Err(ApiError::limited(Limited { per_minute, seconds }))
 }
@@ -187,7 +189,7 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
     let needed = match path {
         // Old runbooks have any local user do this with curl. It only triggers another attempt.
         paths::BREAKER_RESET if caller.auth_method == AuthMethod::Local => Role::Read,
-        _ => crate::api_keys::required(method, path),
+        _ => crate::auth::api_keys::required(method, path),
     };
     if role >= needed {
         return Ok(());
@@ -318,8 +320,8 @@ mod tests {
         assert!(may(secure, Some(Role::Operate), &Method::POST, paths::TRANSFERS));
         assert!(!may(secure, Some(Role::Operate), &Method::PATCH, paths::CONFIG));
         assert!(may(secure, Some(Role::Admin), &Method::PATCH, paths::CONFIG));
-        let here = std::net::SocketAddr::new(IP, 1);
-        let loopback = PeerKind::Loopback { client: here, server: here };
+        let address = std::net::SocketAddr::new(IP, 1);
+        let loopback = PeerKind::Loopback { client: address, server: address };
         for kind in [secure, PeerKind::Remote { ip: IP }, loopback] {
             assert!(!may(kind, None, &Method::GET, paths::STATUS), "{kind:?}");
         }

@@ -47,21 +47,21 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use self::listeners::Endpoint;
-use crate::app::App;
+use crate::app::{App, MetricsListener};
 use crate::arguments::Locations;
 
 /// Binds all listeners and starts serving. Dropping the result removes the Unix socket.
 ///
 /// # Errors
 /// The Unix socket cannot be bound. Ports in use and missing certificates are retried in the background.
-pub(crate) async fn start(app: &Arc<App>, places: &Locations) -> anyhow::Result<SocketFile> {
+pub(crate) async fn start(app: &Arc<App>, locations: &Locations) -> anyhow::Result<SocketFile> {
     let router = router(app);
-    let (unix, file) = bind_socket(app, places)?;
-    let endpoint = Endpoint { address: places.listen, what: "HTTP", key: "api.listen" };
+    let (unix, file) = bind_socket(app, locations)?;
+    let endpoint = Endpoint { address: locations.listen, what: "HTTP", key: "api.listen" };
     let tcp = endpoint.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
-    start_metrics(app, places);
-    start_tls(app, places, &router).await;
+    start_metrics(app, locations);
+    start_tls(app, locations, &router).await;
     tracing::info!(component = "http", address, socket, "listening");
     tokio::spawn(connection::serve_unix(unix, router.clone(), Arc::clone(app)));
     let app = Arc::clone(app);
@@ -70,9 +70,10 @@ pub(crate) async fn start(app: &Arc<App>, places: &Locations) -> anyhow::Result<
 }
 
 /// Starts the HTTPS listener as soon as a usable certificate exists.
-async fn start_tls(app: &Arc<App>, places: &Locations, router: &Router) {
-    let mut files = tls::PendingTls::new(crate::certificates::Files::of(&app.settings().config.security));
-    let endpoint = Endpoint { address: places.tls_listen, what: "HTTPS", key: "api.tls_listen" };
+async fn start_tls(app: &Arc<App>, locations: &Locations, router: &Router) {
+    let mut files =
+        tls::PendingTls::new(crate::auth::certificates::Files::of(&app.settings().config.security));
+    let endpoint = Endpoint { address: locations.tls_listen, what: "HTTPS", key: "api.tls_listen" };
     let (app, router) = (Arc::clone(app), router.clone());
     if let Some(tls) = files.poll(&app) {
         return serve_tls(app, endpoint, tls, router).await;
@@ -84,7 +85,7 @@ async fn start_tls(app: &Arc<App>, places: &Locations, router: &Router) {
 }
 
 async fn serve_tls(app: Arc<App>, endpoint: Endpoint, tls: tls::Tls, router: Router) {
-    app.lock().certificates = tls.in_use();
+    app.listeners.set_certificates(tls.in_use());
     let listener = endpoint.bind(&app).await;
     let address = listeners::address_of(listener.as_ref());
     tracing::info!(component = "http", address, "HTTPS listening");
@@ -94,18 +95,18 @@ async fn serve_tls(app: Arc<App>, endpoint: Endpoint, tls: tls::Tls, router: Rou
 }
 
 /// Starts the dedicated metrics listener. Failure is not fatal, because Prometheus itself often uses this port.
-fn start_metrics(app: &Arc<App>, places: &Locations) {
+fn start_metrics(app: &Arc<App>, locations: &Locations) {
     let settings = app.settings();
     let monitoring = &settings.config.monitoring;
     let port = monitoring.metrics_port;
     // Never take the API or peer port: the dataplane cannot start without its port.
-    let is_reserved = [places.listen.port(), settings.config.peer_listen.port()].contains(&port);
+    let is_reserved = [locations.listen.port(), settings.config.peer_listen.port()].contains(&port);
     if port == 0 || !monitoring.prometheus_enabled || is_reserved {
         return;
     }
-    let address = SocketAddr::new(places.listen.ip(), port);
+    let address = SocketAddr::new(locations.listen.ip(), port);
     let result = listeners::bind_tcp(address);
-    app.lock().metrics_listener = Some((port, result.is_ok()));
+    app.listeners.set_metrics(MetricsListener { port, is_bound: result.is_ok() });
     match result {
         Ok(listener) => {
             let path = monitoring.metrics_path.clone();
@@ -115,7 +116,7 @@ fn start_metrics(app: &Arc<App>, places: &Locations) {
             tokio::spawn(connection::serve_tcp(listener, routes, Arc::clone(app)));
         }
         Err(error) => {
-            let (address, api) = (address.to_string(), places.listen.to_string());
+            let (address, api) = (address.to_string(), locations.listen.to_string());
             tracing::warn!(component = "http", address, %error, "cannot bind the dedicated metrics listener; /metrics stays on {api}");
             app.note_error("control", "metrics_listener", &format!("{address}: {error}"));
         }
@@ -225,9 +226,9 @@ impl Drop for SocketFile {
 }
 
 /// Falls back to the default socket if `api.socket` cannot be created, so that the operator can still correct the key.
-fn bind_socket(app: &App, places: &Locations) -> anyhow::Result<(UnixListener, SocketFile)> {
-    let is_served = || std::os::unix::net::UnixStream::connect(&places.socket).is_ok();
-    match (bind_unix(&places.socket), &places.fallback_socket) {
+fn bind_socket(app: &App, locations: &Locations) -> anyhow::Result<(UnixListener, SocketFile)> {
+    let is_served = || std::os::unix::net::UnixStream::connect(&locations.socket).is_ok();
+    match (bind_unix(&locations.socket), &locations.fallback_socket) {
         (Err(error), Some(fallback)) if !is_served() => {
             let line = format!("{error:#}; using {} until api.socket is corrected", fallback.display());
             tracing::error!(component = "http", "{line}");

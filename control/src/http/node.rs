@@ -1,6 +1,6 @@
 //! Routes for components, compression statistics, draining, events and logs.
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::rejection::QueryRejection;
@@ -16,15 +16,16 @@ use dwcp_policy::Component;
 
 use super::problem::ApiError;
 use super::status::json;
-use crate::app::{ActiveCounts, App};
+use crate::app::App;
 use crate::health::Round;
 use crate::log_buffer::Buffer;
-use crate::stats::Figures;
+use crate::state::ActiveCounts;
+use crate::stats::DataplaneStats;
 
 /// Lists the six components and their health.
 #[utoipa::path(get, path = paths::COMPONENTS, tag = "node", responses((status = 200, body = ComponentList)))]
 pub(super) async fn components(State(app): State<Arc<App>>) -> Response {
-    let health = app.health.read().unwrap_or_else(PoisonError::into_inner).health.components.clone();
+    let health = app.health.latest().health.components.clone();
     let one = |(component, name, function): &(Component, &str, &str)| {
         let ComponentHealth { status, detail } = of_component(&health, *component);
         ComponentFigures {
@@ -55,17 +56,17 @@ fn of_component(health: &Components, component: Component) -> ComponentHealth {
 #[utoipa::path(get, path = paths::HDE_STATS, tag = "node", responses((status = 200, body = CompressionStats)))]
 pub(super) async fn compression(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
-    let shared = app.lock();
-    let ratio = shared.rates.compression_ratio();
-    let deltas = shared.figures.deltas();
+    let state = app.lock();
+    let ratio = state.dataplane.rates().compression_ratio();
+    let deltas = state.dataplane.stats().deltas();
     let document = CompressionStats {
         schema: CompressionStats::SCHEMA,
         enabled: settings.config.compression.enabled,
         algorithm: settings.config.compression.algorithm.as_str().into(),
         ratio,
         savings_percent: ratio.map(|ratio| 100.0 * (1.0 - 1.0 / ratio)),
-        bytes_original: shared.figures.sum(WorkerCounter::CompressBytesIn),
-        bytes_compressed: shared.figures.sum(WorkerCounter::CompressBytesOut),
+        bytes_original: state.dataplane.stats().sum(WorkerCounter::CompressBytesIn),
+        bytes_compressed: state.dataplane.stats().sum(WorkerCounter::CompressBytesOut),
         delta_bytes_original: deltas.bytes_original,
         delta_bytes_sent: deltas.bytes_sent,
         delta_hit_rate: deltas.hit_rate(),
@@ -73,24 +74,24 @@ pub(super) async fn compression(State(app): State<Arc<App>>) -> Response {
         baselines_synced: deltas.baselines,
         baseline_bytes: deltas.baseline_bytes,
         dictionary_size_bytes: deltas.dictionary_bytes,
-        algorithms: algorithms(&shared.figures),
+        algorithms: algorithms(state.dataplane.stats()),
     };
-    drop(shared);
+    drop(state);
     json(StatusCode::OK, &document)
 }
 
 /// Statistics of the algorithms that have been used.
-fn algorithms(figures: &Figures) -> BTreeMap<String, AlgorithmFigures> {
-    let each = Algorithm::ALL.iter().map(|algorithm| (algorithm.name(), figures.algorithm(*algorithm)));
+fn algorithms(stats: &DataplaneStats) -> BTreeMap<String, AlgorithmFigures> {
+    let each = Algorithm::ALL.iter().map(|algorithm| (algorithm.name(), stats.algorithm(*algorithm)));
     let named = each.filter(|(_, stats)| stats.bytes_in > 0).map(|(name, stats)| {
-        let figures = AlgorithmFigures {
+        let stats = AlgorithmFigures {
             blocks: stats.blocks,
             bytes_in: stats.bytes_in,
             bytes_out: stats.bytes_out,
             ratio: stats.bytes_in as f64 / stats.bytes_out.max(1) as f64,
             ns_per_byte: stats.ns as f64 / stats.bytes_in as f64,
         };
-        (name.to_owned(), figures)
+        (name.to_owned(), stats)
     });
     named.collect()
 }
@@ -139,30 +140,30 @@ pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, Api
 }
 
 fn set_draining(app: &Arc<App>, is_draining: bool) {
-    app.drain_mark.keep(is_draining);
-    app.change(|shared, now| shared.jobs.set_draining(is_draining, now));
+    app.files.drain_mark.set(is_draining);
+    app.change(|state, now| state.jobs.set_draining(is_draining, now));
     // The dataplane must defer transfers that peers start.
-    app.renew_plan();
+    app.ipc.resend_config();
     tracing::warn!(component = "control", is_draining, "draining changed");
-    crate::health::check(app, Round::Changed);
+    app.check_health(Round::Changed);
 }
 
 fn drain_document(app: &App) -> DrainStatus {
-    let shared = app.lock();
-    let (draining, under_way) = (shared.jobs.is_draining(), shared.under_way());
-    let ActiveCounts { transfers, peer_transfers, connections } = under_way;
+    let state = app.lock();
+    let (draining, in_progress) = (state.jobs.is_draining(), state.active_counts());
+    let ActiveCounts { transfers, peer_transfers, connections } = in_progress;
     let named = |(id, peer): (u64, &str)| TransferUnderWay { id: TransferId(id), peer: peer.to_owned() };
     let is_with_peers = peer_transfers + connections > 0;
     DrainStatus {
         schema: DrainStatus::SCHEMA,
         draining,
-        drained: draining && under_way.is_empty(),
+        drained: draining && in_progress.is_empty(),
         under_way: transfers,
         peer_transfers,
         connections,
-        transfers: shared.jobs.each_under_way().take(NAMED_MAX).map(named).collect(),
-        peers: shared.peers.up().filter(|_| is_with_peers).map(str::to_owned).collect(),
-        waiting: shared.jobs.active() as u64 - transfers,
+        transfers: state.jobs.each_in_progress().take(NAMED_MAX).map(named).collect(),
+        peers: state.peers.up().filter(|_| is_with_peers).map(str::to_owned).collect(),
+        waiting: state.jobs.active() as u64 - transfers,
         restore_given_up: false,
     }
 }
@@ -202,11 +203,11 @@ async fn read(
     if query.wait.is_some_and(|wait| wait == 0 || wait > EventQuery::WAIT_MAX) {
         return Err(ApiError::invalid(format!("wait must be from 1 to {} seconds", EventQuery::WAIT_MAX)));
     }
-    let poll = || app.journal.read(buffer, query.after, query.component.as_deref(), usize::from(limit));
+    let poll = || app.log_buffer.read(buffer, query.after, query.component.as_deref(), usize::from(limit));
     let Some(wait) = query.wait else { return Ok(poll()) };
     let until = tokio::time::Instant::now() + Duration::from_secs(wait.into());
     loop {
-        let grown = app.journal.grown();
+        let grown = app.log_buffer.grown();
         let found = poll();
         if !found.is_empty() || tokio::time::timeout_at(until, grown).await.is_err() {
             return Ok(found);

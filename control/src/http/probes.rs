@@ -1,6 +1,6 @@
 //! Frequently polled routes: health, readiness, liveness and metrics. The health response is pre-rendered once a second
 //! to keep it cheap.
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
@@ -26,10 +26,10 @@ pub(super) struct HealthQuery {
 pub(super) async fn health(State(app): State<Arc<App>>, Query(query): Query<HealthQuery>) -> Response {
     let is_verbose = query.verbose.is_some_and(|text| matches!(text.as_str(), "true" | "1" | ""));
     if is_verbose {
-        let health = crate::health::verbose(&app);
+        let health = app.verbose_health();
         return json(status_of(health.status), &health);
     }
-    let rendered = Arc::clone(&app.health.read().unwrap_or_else(PoisonError::into_inner));
+    let rendered = app.health.latest();
     let mut response = Response::new(Body::from(rendered.body.clone()));
     *response.status_mut() = status_of(rendered.health.status);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -47,7 +47,7 @@ fn status_of(status: HealthStatus) -> StatusCode {
 #[utoipa::path(get, path = paths::READY, tag = "probes",
     responses((status = 200, body = Ready), (status = 503, body = Ready)))]
 pub(super) async fn ready(State(app): State<Arc<App>>) -> Response {
-    let ready = app.health.read().unwrap_or_else(PoisonError::into_inner).ready.clone();
+    let ready = app.health.latest().ready.clone();
     json(if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &ready)
 }
 

@@ -36,20 +36,20 @@ pub(super) async fn transport(
 ) -> Result<Response, ApiError> {
     let Query(Wanted { mode: TransportMode::Rdma }) =
         query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    let shared = app.lock();
-    let figures = shared.figures.clone();
-    let pid = shared.dataplane.as_ref().map(|dataplane| dataplane.attached.pid);
-    drop(shared);
+    let state = app.lock();
+    let stats = state.dataplane.stats().clone();
+    let pid = state.dataplane.attachment().map(|dataplane| dataplane.attached.pid);
+    drop(state);
     let settings = app.settings();
     let transport = &settings.config.transport;
-    let rdma = figures.features.iter().find(|feature| feature.name == "rdma").filter(|_| pid.is_some());
+    let rdma = stats.features.iter().find(|feature| feature.name == "rdma").filter(|_| pid.is_some());
     let mut entries = vec![
         entry("configuration", "transport.enable_rdma", transport.enable_rdma.to_string()),
         entry("configuration", "transport.rdma_device", device_text(&transport.rdma_device)),
         entry("configuration", "transport.rdma_port", port(transport.rdma_port)),
     ];
     if pid.is_some() {
-        let sum = |counter| figures.sum(counter);
+        let sum = |counter| stats.sum(counter);
         let bytes = |counter| format!("{} bytes", sum(counter));
         entries.extend([
             entry("lanes", "standing", sum(WorkerCounter::RdmaLanes).to_string()),

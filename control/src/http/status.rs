@@ -14,7 +14,8 @@ use dwcp_api::{
 };
 use serde::Serialize;
 
-use crate::app::{App, Shared};
+use crate::app::App;
+use crate::state::NodeState;
 use crate::stats::pinned;
 
 /// Builds a JSON response with a trailing newline.
@@ -35,8 +36,8 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
     let config = &settings.config;
     let uptime = app.now().uptime;
     let rollout_percent = app.cluster.member().ok().map(|member| member.view().rollout_percent);
-    let store = std::path::absolute(&app.store_file).unwrap_or_default();
-    let shared = app.lock();
+    let store = std::path::absolute(&app.files.store).unwrap_or_default();
+    let state = app.lock();
     let document = Status {
         schema: Status::SCHEMA,
         enabled: config.enabled,
@@ -44,24 +45,24 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
         phase: if rollout_percent.is_some() { "phase3" } else { "phase1" }.into(),
         mode: mode_in_use(config),
         node_id: app.node_id.clone(),
-        fingerprint: shared.fingerprint.map(|bytes| dwcp_config::Identity(bytes).to_string()),
+        fingerprint: state.dataplane.fingerprint().map(|bytes| dwcp_config::Identity(bytes).to_string()),
         environment: config.environment.as_str().into(),
         build_version: env!("CARGO_PKG_VERSION").into(),
         state_directory: store.parent().map(|directory| directory.to_string_lossy().into_owned()),
         uptime_seconds: uptime.as_secs(),
         rollout_percentage: rollout_percent.unwrap_or(0),
-        drained: shared.jobs.is_draining() && shared.under_way().is_empty(),
+        drained: state.jobs.is_draining() && state.active_counts().is_empty(),
         peers: PeersTotal {
             total: bounded(config.peers.len()),
-            up: bounded(shared.peers.count(PeerState::Up)),
+            up: bounded(state.peers.count(PeerState::Up)),
         },
-        dataplane: dataplane(&shared),
-        streams: bounded(usize::try_from(shared.streams()).unwrap_or(usize::MAX)),
-        transfers_active: shared.jobs.active() as u64,
-        incoming_active: shared.incoming.running().count() as u64,
-        cores: cores(&shared),
+        dataplane: dataplane(&state),
+        streams: bounded(usize::try_from(state.dataplane.lanes()).unwrap_or(usize::MAX)),
+        transfers_active: state.jobs.active() as u64,
+        incoming_active: state.incoming.running().count() as u64,
+        cores: cores(&state),
     };
-    drop(shared);
+    drop(state);
     json(StatusCode::OK, &document)
 }
 
@@ -74,23 +75,23 @@ pub(super) fn mode_in_use(config: &dwcp_config::Config) -> Mode {
     }
 }
 
-fn dataplane(shared: &Shared) -> DataplaneStatus {
-    let attached = shared.dataplane.as_ref().map(|dataplane| dataplane.attached);
+fn dataplane(state: &NodeState) -> DataplaneStatus {
+    let attached = state.dataplane.attachment().map(|dataplane| dataplane.attached);
     DataplaneStatus {
         connected: attached.is_some(),
         pid: attached.map(|attached| attached.pid),
-        restarts: shared.totals.dataplane_restarts,
+        restarts: state.dataplane.totals().restarts,
         workers: attached.map_or(0, |attached| attached.workers),
-        features: shared.figures.features.clone(),
+        features: state.dataplane.stats().features.clone(),
     }
 }
 
-fn cores(shared: &Shared) -> Vec<CoreFigures> {
-    if shared.dataplane.is_none() {
+fn cores(state: &NodeState) -> Vec<CoreFigures> {
+    if !state.dataplane.is_attached() {
         return Vec::new();
     }
-    let figures = shared.figures.workers.iter().enumerate().map(|(index, worker)| {
-        let rates = shared.rates.core(index);
+    let stats = state.dataplane.stats().workers.iter().enumerate().map(|(index, worker)| {
+        let rates = state.dataplane.rates().core(index);
         let rate = |meter: Option<f64>| meter.unwrap_or(0.0) as u64;
         CoreFigures {
             worker: index as u16,
@@ -105,15 +106,15 @@ fn cores(shared: &Shared) -> Vec<CoreFigures> {
                 .map(|ns| (ns / 1e9).clamp(0.0, 1.0)),
         }
     });
-    figures.collect()
+    stats.collect()
 }
 
 /// Returns all dataplane counters.
 #[utoipa::path(get, path = paths::STATS, tag = "node", responses((status = 200, body = Stats)))]
 pub(super) async fn stats(State(app): State<Arc<App>>) -> Response {
-    let shared = app.lock();
-    let figures = shared.figures.clone();
-    drop(shared);
+    let state = app.lock();
+    let stats = state.dataplane.stats().clone();
+    drop(state);
     let core = |(index, worker): (usize, &dwcp_abi::shm::WorkerSnapshot)| CoreStats {
         worker: index as u16,
         cpu: pinned(worker),
@@ -122,15 +123,13 @@ pub(super) async fn stats(State(app): State<Arc<App>>) -> Response {
             .map(|counter| (counter.name().into(), worker.value(*counter)))
             .collect(),
     };
-    let node: BTreeMap<String, u64> = NodeCounter::ALL
-        .iter()
-        .map(|counter| (counter.name().into(), figures.node.value(*counter)))
-        .collect();
+    let node: BTreeMap<String, u64> =
+        NodeCounter::ALL.iter().map(|counter| (counter.name().into(), stats.node.value(*counter))).collect();
     let document = Stats {
         schema: Stats::SCHEMA,
-        cores: figures.workers.iter().enumerate().map(core).collect(),
+        cores: stats.workers.iter().enumerate().map(core).collect(),
         node,
-        bpf: bpf(&figures.node, &figures.features),
+        bpf: bpf(&stats.node, &stats.features),
     };
     json(StatusCode::OK, &document)
 }
@@ -171,10 +170,10 @@ fn classes(node: &NodeStats) -> Vec<BpfClass> {
 #[utoipa::path(get, path = paths::PEERS, tag = "node", responses((status = 200, body = PeerList)))]
 pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
-    let mut shared = app.lock();
-    let breakers = shared.jobs.gate.peer_stats(now);
-    let peers = shared.peers.figures(&breakers);
-    drop(shared);
+    let mut state = app.lock();
+    let breakers = state.jobs.breakers.peer_stats(now);
+    let peers = state.peers.stats(&breakers);
+    drop(state);
     json(StatusCode::OK, &PeerList { schema: PeerList::SCHEMA, peers })
 }
 

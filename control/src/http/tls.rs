@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use tokio_rustls::TlsAcceptor;
 
 use crate::app::App;
-use crate::certificates::{Files, InUse, Loaded};
+use crate::auth::certificates::{Files, InUse, Loaded};
 
 /// The active TLS configuration.
 pub(super) struct Tls {
@@ -86,7 +86,7 @@ impl Tls {
             match self.files.read() {
                 Ok(loaded) => {
                     let expires_s = loaded.in_use.first().map(|first| first.expires_s);
-                    app.lock().certificates = loaded.in_use.clone();
+                    app.listeners.set_certificates(loaded.in_use.clone());
                     *self.inner.write().unwrap_or_else(PoisonError::into_inner) = (loaded, stamps);
                     tracing::info!(component = "http", expires_s, "certificates reloaded");
                 }

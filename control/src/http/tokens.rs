@@ -14,7 +14,7 @@ use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::tokens::{KeyInfo, KeyringError, TokenParams};
+use crate::auth::tokens::{KeyInfo, KeyringError, TokenParams};
 
 /// Issues a token (a JWT signed with EdDSA) for `Authorization: Bearer` over HTTPS. The token has at most the caller's
 /// role and cannot be used to issue further tokens.
@@ -58,7 +58,7 @@ pub(super) async fn keys(State(app): State<Arc<App>>) -> Response {
         signs,
     };
     let keys = tokens.keys().into_iter().map(key).collect();
-    let trouble = tokens.trouble().map(str::to_owned);
+    let trouble = tokens.load_error().map(str::to_owned);
     json(StatusCode::OK, &TokenKeyList { schema: TokenKeyList::SCHEMA, keys, trouble })
 }
 

@@ -19,8 +19,9 @@ use super::audit::changed;
 use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
-use crate::app::{App, Shared};
+use crate::app::App;
 use crate::jobs::{CommandResult, JobRequest, Pace, fits_the_ring, join_filters};
+use crate::state::NodeState;
 use crate::store::PageQuery;
 
 /// Submits a transfer. It is durable when the response is sent.
@@ -58,22 +59,22 @@ pub(super) async fn create(
         return Ok(response);
     }
     let is_enabled = app.settings().config.enabled;
-    let admitted = app.change(|shared, now| {
-        if !shared.jobs.is_recovered() {
-            return Err(not_stored(shared));
+    let admitted = app.change(|state, now| {
+        if !state.jobs.is_recovered() {
+            return Err(not_stored(state));
         }
-        if key.as_ref().is_some_and(|key| shared.jobs.find_key(key).is_some()) {
+        if key.as_ref().is_some_and(|key| state.jobs.find_key(key).is_some()) {
             return Err(conflict("another request with this Idempotency-Key is in progress; retry"));
         }
         let admission = Admission { active_max: JOBS_ACTIVE_MAX };
-        admission.admit(is_enabled, shared.jobs.is_draining(), shared.jobs.active()).map_err(refused)?;
-        Ok(shared.jobs.create(Arc::clone(&request), key, now))
+        admission.admit(is_enabled, state.jobs.is_draining(), state.jobs.active()).map_err(refused)?;
+        Ok(state.jobs.create(Arc::clone(&request), key, now))
     });
     let (id, durable) = admitted?;
     if durable.await != Ok(true) {
         return Err(not_stored(&app.lock()));
     }
-    if let Some(roots) = &app.roots {
+    if let Some(roots) = &app.files.roots {
         roots.pin(id, &request).await;
         if app.lock().jobs.watch(id).is_none() {
             // The job has ended before it was pinned.
@@ -83,14 +84,14 @@ pub(super) async fn create(
     created(&app, id).await
 }
 
-fn not_stored(shared: &Shared) -> ApiError {
-    let detail = format!("nothing was started: {}", store_error_text(shared));
+fn not_stored(state: &NodeState) -> ApiError {
+    let detail = format!("nothing was started: {}", store_error_text(state));
     ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
 }
 
 /// The store's error message, which includes the fix. The store may have recovered since.
-fn store_error_text(shared: &Shared) -> &str {
-    shared.store_error.as_deref().unwrap_or("the job store rejected the write; see /health?verbose=true")
+fn store_error_text(state: &NodeState) -> &str {
+    state.faults.store_error().unwrap_or("the job store rejected the write; see /health?verbose=true")
 }
 
 async fn created(app: &App, id: u64) -> Result<Response, ApiError> {
@@ -130,8 +131,8 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
 
 /// Replays the response to an earlier request with the same key.
 async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Response>, ApiError> {
-    let live = app.lock().jobs.find_key(key);
-    let found = match live {
+    let active_job = app.lock().jobs.find_key(key);
+    let found = match active_job {
         Some(found) => Some(found),
         None => app.store.by_key(key.to_owned()).await.map_err(unreadable)?,
     };
@@ -232,14 +233,14 @@ fn check_paths(request: &TransferRequest) -> Result<(), ApiError> {
 }
 
 fn check_peer(app: &App, peer: &str) -> Result<(), ApiError> {
-    let shared = app.lock();
-    if shared.peers.names().any(|name| name == peer) {
+    let state = app.lock();
+    if state.peers.names().any(|name| name == peer) {
         return Ok(());
     }
-    let nearest = dwcp_config::nearest(peer, shared.peers.names());
-    let shown: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
-    let detail = match shared.peers.names().next() {
-        Some(_) => format!("no peer is called '{shown}': `dwcp peers` lists them"),
+    let nearest = dwcp_config::nearest(peer, state.peers.names());
+    let name: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
+    let detail = match state.peers.names().next() {
+        Some(_) => format!("no peer is called '{name}': `dwcp peers` lists them"),
         None => "there are no peers yet: `dwcp peers add` adds one".to_owned(),
     };
     let failure =
@@ -285,10 +286,10 @@ pub(super) async fn list(
     let more = usize::from(limit) + 1;
     let mut transfers = stored(&app, &query, below, limit + 1).await?;
     let now_ms = app.now().unix_ms;
-    let live: Vec<Transfer> =
+    let active_job: Vec<Transfer> =
         app.lock().jobs.list().map(|(record, pace)| record.document(pace, now_ms)).collect();
-    transfers.retain(|stored| !live.iter().any(|live| live.id == stored.id));
-    transfers.extend(live.into_iter().filter(wanted));
+    transfers.retain(|stored| !active_job.iter().any(|active_job| active_job.id == stored.id));
+    transfers.extend(active_job.into_iter().filter(wanted));
     transfers.sort_by_key(|transfer| std::cmp::Reverse(transfer.id));
     transfers.truncate(more);
     let has_more = transfers.len() == more;
@@ -328,7 +329,7 @@ pub(super) async fn cancel(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let outcome = app.change(|shared, now| shared.jobs.cancel(id, now));
+    let outcome = app.change(|state, now| state.jobs.cancel(id, now));
     respond_when_durable(&app, id, outcome).await
 }
 
@@ -350,7 +351,7 @@ pub(super) async fn change(
     let priority = change.priority.map(|priority| format!("priority: {}", priority.name()));
     let limit = change.bandwidth_limit.as_ref().map(|limit| format!("bandwidth_limit: {limit}"));
     let detail = priority.into_iter().chain(limit).collect::<Vec<_>>().join("; ");
-    let outcome = app.change(|shared, _| shared.jobs.change(id, change));
+    let outcome = app.change(|state, _| state.jobs.change(id, change));
     Ok(changed(respond_when_durable(&app, id, outcome).await?, detail))
 }
 
@@ -359,7 +360,7 @@ pub(super) async fn change(
     responses((status = 202, body = Transfer), (status = 404, body = Problem), (status = 409, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn pause(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let outcome = app.change(|shared, _| shared.jobs.pause(id));
+    let outcome = app.change(|state, _| state.jobs.pause(id));
     respond_when_durable(&app, id, outcome).await
 }
 
@@ -371,7 +372,7 @@ pub(super) async fn resume(
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
-    let outcome = app.change(|shared, _| shared.jobs.resume(id));
+    let outcome = app.change(|state, _| state.jobs.resume(id));
     respond_when_durable(&app, id, outcome).await
 }
 
@@ -411,7 +412,7 @@ pub(super) fn parse_id(text: &str) -> Result<u64, ApiError> {
 
 /// One transfer, from memory or from the store.
 pub(super) async fn find(app: &App, id: u64) -> Result<Transfer, ApiError> {
-    if let Some((record, pace)) = live(app, id) {
+    if let Some((record, pace)) = active_job(app, id) {
         return Ok(record.document(pace, app.now().unix_ms));
     }
     let stored = app.store.one(id).await.map_err(unreadable)?;
@@ -419,7 +420,7 @@ pub(super) async fn find(app: &App, id: u64) -> Result<Transfer, ApiError> {
     Ok(record.document(Pace::default(), app.now().unix_ms))
 }
 
-fn live(app: &App, id: u64) -> Option<(crate::jobs::JobRecord, Pace)> {
+fn active_job(app: &App, id: u64) -> Option<(crate::jobs::JobRecord, Pace)> {
     app.lock().jobs.show(id)
 }
 

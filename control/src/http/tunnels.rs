@@ -27,10 +27,10 @@ use crate::tunnels::ADDED_MAX;
 #[utoipa::path(get, path = paths::TUNNELS, tag = "tunnels", responses((status = 200, body = TunnelList)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
-    let shared = app.lock();
-    let tunnels = shared.tunnels.figures(&settings.config);
-    let peers = shared.tunnels.peers().cloned().collect();
-    drop(shared);
+    let state = app.lock();
+    let tunnels = state.tunnels.stats(&settings.config);
+    let peers = state.tunnels.peers().cloned().collect();
+    drop(state);
     json(StatusCode::OK, &TunnelList { schema: TunnelList::SCHEMA, tunnels, peers })
 }
 
@@ -53,16 +53,16 @@ pub(super) async fn add(
         app.store.insert_tunnel(tunnel.clone()).await.map_err(not_stored)?;
         app.change_tunnels(|tunnels| tunnels.add(tunnel.clone()));
     }
-    let figures = await_status(&app, &tunnel).await;
-    if figures.state == TunnelState::Failed {
+    let stats = await_status(&app, &tunnel).await;
+    if stats.state == TunnelState::Failed {
         if is_new {
             // Roll back a new tunnel that could not listen.
             delete(&app, tunnel.listen).await?;
         }
-        let why = own_address(&app.settings().config, tunnel.listen).or(figures.last_error);
+        let why = own_address(&app.settings().config, tunnel.listen).or(stats.last_error);
         return Err(cannot_listen(why.unwrap_or_default()));
     }
-    let document = TunnelAnswer { schema: TunnelAnswer::SCHEMA, tunnel: figures };
+    let document = TunnelAnswer { schema: TunnelAnswer::SCHEMA, tunnel: stats };
     if !is_new {
         return Ok(json(StatusCode::OK, &document));
     }
@@ -103,10 +103,10 @@ pub(super) async fn remove(
 fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
     let settings = app.settings();
     let config = &settings.config;
-    let shared = app.lock();
+    let state = app.lock();
     if !config.peers.iter().any(|peer| peer.name == tunnel.peer) {
         let name: String = tunnel.peer.chars().filter(|c| !c.is_control()).take(64).collect();
-        let near = shared.peers.nearest(&name);
+        let near = state.peers.nearest(&name);
         let status = StatusCode::UNPROCESSABLE_ENTITY;
         let failure = ApiError::new(
             status,
@@ -122,7 +122,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
             tunnel.listen
         )));
     }
-    let other = shared.tunnels.all(config).find(|(other, _)| other.listen == tunnel.listen);
+    let other = state.tunnels.all(config).find(|(other, _)| other.listen == tunnel.listen);
     if let Some((other, origin)) = other {
         if other == tunnel {
             return Ok(false);
@@ -136,7 +136,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
             other.listen, other.peer, other.target
         )));
     }
-    if shared.tunnels.is_full() {
+    if state.tunnels.is_full() {
         return Err(ApiError::refused(format!("the limit of {ADDED_MAX} tunnels is reached; remove some")));
     }
     Ok(true)
@@ -146,15 +146,14 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
 async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelFigures {
     let listen = tunnel.listen.to_string();
     // A tunnel that waits with an error is not sent to the dataplane, so no report will come.
-    let waits =
-        |figures: &TunnelFigures| figures.state == TunnelState::Waiting && figures.last_error.is_none();
+    let waits = |stats: &TunnelFigures| stats.state == TunnelState::Waiting && stats.last_error.is_none();
     let mut tries = 0;
     loop {
         let (has_dataplane, found) = poll_status(app, &listen);
         tries += 1;
         match found {
-            Some(figures) if !waits(&figures) || !has_dataplane || tries > TRIES_MAX => {
-                return figures;
+            Some(stats) if !waits(&stats) || !has_dataplane || tries > TRIES_MAX => {
+                return stats;
             }
             Some(_) => tokio::time::sleep(TRY_INTERVAL).await,
             // It was removed concurrently.
@@ -169,9 +168,9 @@ async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelFigures {
 /// Returns whether a dataplane is attached, and the tunnel's status.
 fn poll_status(app: &App, listen: &str) -> (bool, Option<TunnelFigures>) {
     let settings = app.settings();
-    let shared = app.lock();
-    let tunnels = shared.tunnels.figures(&settings.config);
-    (shared.dataplane.is_some(), tunnels.into_iter().find(|figures| figures.listen == listen))
+    let state = app.lock();
+    let tunnels = state.tunnels.stats(&settings.config);
+    (state.dataplane.is_attached(), tunnels.into_iter().find(|stats| stats.listen == listen))
 }
 
 async fn delete(app: &Arc<App>, listen: SocketAddr) -> Result<(), ApiError> {

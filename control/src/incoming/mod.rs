@@ -13,13 +13,14 @@ use std::time::Duration;
 use dwcp_abi::ipc::{IncomingEnded, IncomingJob};
 use dwcp_api::{IncomingDirection, IncomingId, IncomingTransfer, TransferState};
 
-use crate::jobs::{Now, RateMeter};
+use crate::jobs::RateMeter;
+use crate::util::Now;
 pub(crate) use record::{AUDIT_ROLE, AttemptKey, IncomingRecord};
 
 /// Attempts that run or whose end is not stored yet, and the totals per peer.
 #[derive(Default)]
 pub(crate) struct Incoming {
-    live: BTreeMap<AttemptKey, Live>,
+    active: BTreeMap<AttemptKey, Live>,
     /// Attempts that have to be written.
     dirty: BTreeSet<AttemptKey>,
     writer: Writer,
@@ -97,17 +98,17 @@ impl Incoming {
     pub(crate) fn handle_recovered(&mut self, recovered: RecoveredIncoming) {
         self.next_id = recovered.last_id + 1;
         for record in recovered.running {
-            self.live.insert(record.key, Live { is_listed: true, ..Live::new(record) });
+            self.active.insert(record.key, Live { is_listed: true, ..Live::new(record) });
         }
     }
 
     /// A dataplane has attached. Attempts that ran in another dataplane process are over.
     pub(crate) fn handle_attached(&mut self, instance: u64) {
         self.instance = instance;
-        for (key, live) in self.live.iter_mut().filter(|(key, _)| key.instance != instance) {
-            live.worker = None;
-            if !live.record.has_ended() {
-                live.record.finish(TransferState::Interrupted, DATAPLANE_RESTARTED.to_owned());
+        for (key, active) in self.active.iter_mut().filter(|(key, _)| key.instance != instance) {
+            active.worker = None;
+            if !active.record.has_ended() {
+                active.record.finish(TransferState::Interrupted, DATAPLANE_RESTARTED.to_owned());
                 self.dirty.insert(*key);
             }
         }
@@ -115,28 +116,28 @@ impl Incoming {
 
     pub(crate) fn handle_progress(&mut self, job: &IncomingJob<'_>, now: Now) {
         let Some(key) = self.register(job) else { return };
-        let Some(live) = self.live.get_mut(&key) else { return };
-        live.record.apply_progress(job);
-        let moved = live.record.transfer.counts.bytes_moved;
-        if live.is_listed && live.written_at.is_none() {
+        let Some(active) = self.active.get_mut(&key) else { return };
+        active.record.apply_progress(job);
+        let moved = active.record.transfer.counts.bytes_moved;
+        if active.is_listed && active.written_at.is_none() {
             // The previous control process counted these bytes; adding them again would show as a burst of traffic.
-            live.counted_bytes = moved;
+            active.counted_bytes = moved;
         }
-        live.is_listed = true;
-        live.count_bytes(&mut self.totals);
-        live.rate.observe(Duration::from_millis(job.elapsed_ms), moved);
-        live.record.transfer.rate_bytes_per_s = live.rate.per_second().unwrap_or(0.0) as u64;
-        if live.written_at.is_none_or(|at| now.uptime.saturating_sub(at) >= CHECKPOINT_INTERVAL) {
-            live.written_at = Some(now.uptime);
+        active.is_listed = true;
+        active.count_bytes(&mut self.totals);
+        active.rate.observe(Duration::from_millis(job.elapsed_ms), moved);
+        active.record.transfer.rate_bytes_per_s = active.rate.per_second().unwrap_or(0.0) as u64;
+        if active.written_at.is_none_or(|at| now.uptime.saturating_sub(at) >= CHECKPOINT_INTERVAL) {
+            active.written_at = Some(now.uptime);
             self.dirty.insert(key);
         }
     }
 
     pub(crate) fn handle_end(&mut self, worker: usize, end: &IncomingEnded<'_>) {
         let Some(key) = self.register(&end.job) else { return };
-        let Some(live) = self.live.get_mut(&key) else { return };
-        live.record.apply_end(end);
-        live.worker = Some(worker);
+        let Some(active) = self.active.get_mut(&key) else { return };
+        active.record.apply_end(end);
+        active.worker = Some(worker);
         self.dirty.insert(key);
     }
 
@@ -146,12 +147,12 @@ impl Incoming {
             return None;
         }
         let key = AttemptKey { instance: self.instance, serial: job.serial };
-        let live = self.live.entry(key).or_insert_with(|| {
+        let active = self.active.entry(key).or_insert_with(|| {
             let id = IncomingId(self.next_id);
             self.next_id += 1;
             Live::new(IncomingRecord::new(key, id, job))
         });
-        (!live.record.has_ended()).then_some(key)
+        (!active.record.has_ended()).then_some(key)
     }
 
     pub(crate) fn handle_tick(&mut self) {
@@ -167,7 +168,7 @@ impl Incoming {
         }
         self.writer = Writer::Busy;
         let keys = std::iter::from_fn(|| self.dirty.pop_first()).take(BATCH_MAX);
-        Some(keys.filter_map(|key| Some(self.live.get(&key)?.record.clone())).collect())
+        Some(keys.filter_map(|key| Some(self.active.get(&key)?.record.clone())).collect())
     }
 
     /// The batch is durable.
@@ -175,13 +176,13 @@ impl Incoming {
         self.writer = Writer::Idle;
         let mut acknowledgements = Vec::new();
         for Written { record, is_new } in batch.iter().filter(|written| written.record.has_ended()) {
-            let Some(mut live) = self.live.remove(&record.key) else { continue };
+            let Some(mut active) = self.active.remove(&record.key) else { continue };
             if *is_new {
-                live.log_end();
-                live.count_end(&mut self.totals);
+                active.log_end();
+                active.count_end(&mut self.totals);
             }
             acknowledgements
-                .extend(live.worker.map(|worker| Acknowledgement { worker, serial: record.key.serial }));
+                .extend(active.worker.map(|worker| Acknowledgement { worker, serial: record.key.serial }));
         }
         acknowledgements
     }
@@ -190,26 +191,26 @@ impl Incoming {
     pub(crate) fn handle_write_failed(&mut self, keys: &[AttemptKey]) {
         self.writer = Writer::Failed;
         self.dirty.extend(keys);
-        self.live.values_mut().filter(|live| live.record.has_ended()).for_each(Live::log_end);
+        self.active.values_mut().filter(|active| active.record.has_ended()).for_each(Live::log_end);
     }
 
     /// Attempts that are not among the stored ends yet, newest first. An end is shown only once it is durable.
     pub(crate) fn list(&self) -> Vec<IncomingTransfer> {
-        let show = |live: &Live| {
-            let mut transfer = live.record.transfer.clone();
+        let show = |active: &Live| {
+            let mut transfer = active.record.transfer.clone();
             if transfer.finished_at.take().is_some() {
                 transfer.state = TransferState::Finishing;
             }
             transfer
         };
-        let mut all: Vec<_> = self.live.values().filter(|live| live.is_listed).map(show).collect();
+        let mut all: Vec<_> = self.active.values().filter(|active| active.is_listed).map(show).collect();
         all.sort_by_key(|transfer| std::cmp::Reverse(transfer.id));
         all
     }
 
     /// The attempts that are running.
     pub(crate) fn running(&self) -> impl Iterator<Item = &IncomingTransfer> {
-        self.live.values().filter(|live| !live.record.has_ended()).map(|live| &live.record.transfer)
+        self.active.values().filter(|active| !active.record.has_ended()).map(|active| &active.record.transfer)
     }
 
     pub(crate) fn totals(&self, peer: &str, direction: IncomingDirection) -> PeerTotals {

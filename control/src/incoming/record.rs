@@ -5,8 +5,8 @@ use dwcp_api::{
     Counts, IncomingDirection, IncomingId, IncomingTransfer, PathText, Timestamp, TransferState, paths,
 };
 
-use crate::api_keys::AuditRecord;
-use crate::jobs::clean;
+use crate::auth::api_keys::AuditRecord;
+use crate::util::clean;
 
 /// Identifies an attempt in the dataplane's reports, across restarts of control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

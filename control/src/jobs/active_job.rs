@@ -24,7 +24,7 @@ pub(super) struct ActiveJob {
     /// The error of the last write, if it failed.
     pub(super) write_error: Option<String>,
     /// When the current attempt was submitted; zero if a previous control submitted it.
-    pub(super) begun: Duration,
+    pub(super) started_at: Duration,
     /// The current attempt has transferred data or completed.
     pub(super) is_proven: bool,
     /// Attempts that do not count against the retry limit, because the peer's breaker was not closed or a later attempt
@@ -80,7 +80,7 @@ impl ActiveJob {
             counted: ipc::Counts::NOTHING,
             unstored: Vec::new(),
             write_error: None,
-            begun: Duration::ZERO,
+            started_at: Duration::ZERO,
             is_proven: false,
             excused: 0,
             reached: 0,

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use dwcp_policy::{Breaker, BreakerLimits, BreakerState, Breakers, Permit, Unproven};
 
+use super::Jobs;
 use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
-use super::{Jobs, Now};
+use crate::util::Now;
 
 /// The breakers, and the last logged state of each.
-pub(crate) struct Gate {
+pub(crate) struct CircuitBreakers {
     breakers: Breakers,
     logged: BTreeMap<String, BreakerState>,
 }
@@ -24,7 +25,7 @@ pub(crate) struct BreakerStats {
     pub(crate) left: Option<Duration>,
 }
 
-impl Gate {
+impl CircuitBreakers {
     pub(super) fn new(limits: BreakerLimits) -> Self {
         Self { breakers: Breakers::new(limits), logged: BTreeMap::new() }
     }
@@ -65,7 +66,7 @@ impl Gate {
     }
 
     /// Whether the peer is configured.
-    pub(super) fn knows(&self, peer: &str) -> bool {
+    pub(super) fn has_peer(&self, peer: &str) -> bool {
         self.breakers.has_peer(peer)
     }
 
@@ -118,12 +119,12 @@ struct InFlight {
 }
 
 impl InFlight {
-    fn count<'a>(live: impl Iterator<Item = &'a ActiveJob>) -> Self {
+    fn count<'a>(job: impl Iterator<Item = &'a ActiveJob>) -> Self {
         let mut in_flight = Self { all: 0, peers: BTreeMap::new() };
-        let is_running = |live: &&ActiveJob| matches!(live.phase, Phase::Storing | Phase::Submitted);
-        let starting = |live: &&ActiveJob| live.phase == Phase::Creating && live.record.attempt > 0;
-        for live in live.filter(|live| !live.is_proven && (is_running(live) || starting(live))) {
-            in_flight.add(&live.record.request.peer);
+        let is_running = |job: &&ActiveJob| matches!(job.phase, Phase::Storing | Phase::Submitted);
+        let starting = |job: &&ActiveJob| job.phase == Phase::Creating && job.record.attempt > 0;
+        for job in job.filter(|job| !job.is_proven && (is_running(job) || starting(job))) {
+            in_flight.add(&job.record.request.peer);
         }
         in_flight
     }
@@ -152,16 +153,16 @@ pub(super) enum PeerSignal {
 impl Jobs {
     /// Applies a new configuration. Jobs whose peer was removed stop and wait for it.
     pub(crate) fn handle_config(&mut self, config: &dwcp_config::Config, now: Now) {
-        self.gate.handle_config(config);
-        let ids: Vec<u64> = self.live.keys().copied().collect();
+        self.breakers.handle_config(config);
+        let ids: Vec<u64> = self.active.keys().copied().collect();
         ids.into_iter().for_each(|id| self.halt(id));
         self.submit_waiting(now);
     }
 
     /// Whether a job for this peer would start immediately.
     pub(super) fn would_start(&mut self, peer: &str, now: Now) -> bool {
-        let in_flight = InFlight::count(self.live.values());
-        !self.is_draining && self.gate.permit(peer, &in_flight, now) == Permit::Start
+        let in_flight = InFlight::count(self.active.values());
+        !self.is_draining && self.breakers.permit(peer, &in_flight, now) == Permit::Start
     }
 
     /// The waiting jobs that may start now, by priority and then by age. The others record why they wait.
@@ -169,22 +170,22 @@ impl Jobs {
         if self.is_draining {
             return Vec::new();
         }
-        let mut in_flight = InFlight::count(self.live.values());
+        let mut in_flight = InFlight::count(self.active.values());
         let mut permitted = Vec::new();
         let queue = self.queue(now);
         let mut waiting: Vec<_> =
-            self.live.iter_mut().filter(|(_, live)| live.phase == Phase::Waiting).collect();
-        waiting.sort_by_key(|(_, live)| live.queue_position());
-        for (id, live) in waiting {
-            let peer = live.record.request.peer.as_str();
-            let reason = match self.gate.permit(peer, &in_flight, now) {
+            self.active.iter_mut().filter(|(_, job)| job.phase == Phase::Waiting).collect();
+        waiting.sort_by_key(|(_, job)| job.queue_position());
+        for (id, job) in waiting {
+            let peer = job.record.request.peer.as_str();
+            let reason = match self.breakers.permit(peer, &in_flight, now) {
                 Permit::NoPeer => {
                     format!("waiting: peer {peer} is not in the configuration; add it with `dwcp peers add`")
                 }
-                Permit::Start if queue.outranks(&live.record) => {
-                    if live.held_by != OUTRANKED {
-                        OUTRANKED.clone_into(&mut live.held_by);
-                        live.changed.send_replace(());
+                Permit::Start if queue.outranks(&job.record) => {
+                    if job.held_by != OUTRANKED {
+                        OUTRANKED.clone_into(&mut job.held_by);
+                        job.changed.send_replace(());
                     }
                     continue;
                 }
@@ -203,10 +204,10 @@ impl Jobs {
                     )
                 }
             };
-            if live.held_by != reason {
-                live.held_since.get_or_insert(now.uptime);
-                live.held_by = reason;
-                live.changed.send_replace(());
+            if job.held_by != reason {
+                job.held_since.get_or_insert(now.uptime);
+                job.held_by = reason;
+                job.changed.send_replace(());
             }
         }
         permitted
@@ -216,18 +217,18 @@ impl Jobs {
     pub(super) fn time_out_blocked(&mut self, now: Now) {
         if self.is_draining || self.dataplane.is_none() {
             // Time for which this node itself blocks the jobs does not count.
-            let held = self.live.values_mut().filter_map(|live| live.held_since.as_mut());
+            let held = self.active.values_mut().filter_map(|job| job.held_since.as_mut());
             return held.for_each(|since| *since = now.uptime);
         }
-        let has_waited = |(id, live): (&u64, &mut ActiveJob)| live.count_held(now.uptime).then_some(*id);
-        let counted: Vec<u64> = self.live.iter_mut().filter_map(has_waited).collect();
+        let has_waited = |(id, job): (&u64, &mut ActiveJob)| job.count_held(now.uptime).then_some(*id);
+        let counted: Vec<u64> = self.active.iter_mut().filter_map(has_waited).collect();
         for id in counted {
-            let Some(live) = self.live.get(&id) else { continue };
-            if live.record.held_hours < HELD_HOURS_MAX {
+            let Some(job) = self.active.get(&id) else { continue };
+            if job.record.held_hours < HELD_HOURS_MAX {
                 self.store(id, AfterCommit::Change(None));
                 continue;
             }
-            let reason = live.show().0.error.unwrap_or_default();
+            let reason = job.show().0.error.unwrap_or_default();
             let text = format!("gave up after {HELD_HOURS_MAX} hours: {reason}");
             self.end(id, dwcp_api::TransferState::Failed, Some(text), now);
         }
@@ -236,19 +237,19 @@ impl Jobs {
     /// Handles a reconnected peer. Its breaker need not wait for its timeout.
     pub(crate) fn handle_peer_back(&mut self, peer: &[u8], now: Now) {
         let Ok(peer) = std::str::from_utf8(peer) else { return };
-        let Some(breaker) = self.gate.breakers.peer(peer) else { return };
+        let Some(breaker) = self.breakers.breakers.peer(peer) else { return };
         breaker.handle_replacement();
-        self.gate.log_changes(now);
+        self.breakers.log_changes(now);
         self.retry_refused(peer);
         self.submit_waiting(now);
     }
 
     /// Feeds an attempt's result to its peer's breaker.
     pub(super) fn handle_peer_signal(&mut self, id: u64, sign: PeerSignal, now: Now) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        let was_proven = live.is_proven;
-        live.is_proven |= sign != PeerSignal::Interrupted;
-        let Some(breaker) = self.gate.breakers.peer(&live.record.request.peer) else { return };
+        let Some(job) = self.active.get_mut(&id) else { return };
+        let was_proven = job.is_proven;
+        job.is_proven |= sign != PeerSignal::Interrupted;
+        let Some(breaker) = self.breakers.breakers.peer(&job.record.request.peer) else { return };
         if sign == PeerSignal::Progress && was_proven && breaker.state(now.uptime) != BreakerState::Open {
             // Count one success per attempt, however long it runs. The exception is an open breaker, because then no
             // other attempt can provide a success.
@@ -259,9 +260,9 @@ impl Jobs {
             // A completed transfer closes the breaker. Otherwise the node would stay degraded until the next transfer,
             // possibly for days.
             PeerSignal::Completed => breaker.reset(),
-            PeerSignal::Interrupted => breaker.handle_failure_of(live.begun, now.uptime),
+            PeerSignal::Interrupted => breaker.handle_failure_of(job.started_at, now.uptime),
         }
-        self.gate.log_changes(now);
+        self.breakers.log_changes(now);
         if sign != PeerSignal::Interrupted {
             self.submit_waiting(now);
         }
@@ -269,8 +270,8 @@ impl Jobs {
 
     /// Whether the breaker of the job's peer is open or half-open.
     pub(super) fn is_held_back(&mut self, id: u64, now: Now) -> bool {
-        let Some(live) = self.live.get(&id) else { return false };
-        let peer = self.gate.breakers.peer(&live.record.request.peer);
+        let Some(job) = self.active.get(&id) else { return false };
+        let peer = self.breakers.breakers.peer(&job.record.request.peer);
         peer.is_some_and(|breaker| breaker.state(now.uptime) != BreakerState::Closed)
     }
 }

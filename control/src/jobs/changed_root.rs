@@ -2,9 +2,10 @@
 //! is back. Part of the jobs' state machine.
 use std::time::Duration;
 
+use super::Jobs;
 use super::persist::AfterCommit;
 use super::retry::Pause;
-use super::{Jobs, Now};
+use crate::util::Now;
 
 impl Jobs {
     /// Handles an attempt that stopped because its root changed. This counts against neither the job nor its peer. The
@@ -13,9 +14,9 @@ impl Jobs {
         if self.stop_unless_retryable(id, reason, Pause::Policy, now) {
             return;
         }
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.excused = live.record.attempt;
-        let waited = now.uptime.saturating_sub(*live.held_since.get_or_insert(now.uptime));
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.excused = job.record.attempt;
+        let waited = now.uptime.saturating_sub(*job.held_since.get_or_insert(now.uptime));
         if waited.is_zero() {
             tracing::warn!(
                 component = "jobs",
@@ -24,7 +25,7 @@ impl Jobs {
                 "transfer is waiting for its original file system"
             );
         }
-        live.pause_until(now.uptime.saturating_add(waited.clamp(PAUSE_MIN, PAUSE_MAX)), reason);
+        job.pause_until(now.uptime.saturating_add(waited.clamp(PAUSE_MIN, PAUSE_MAX)), reason);
         self.store(id, AfterCommit::Forget);
     }
 }

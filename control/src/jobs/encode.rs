@@ -46,7 +46,7 @@ pub(crate) fn join_safeguards(safeguards: &Safeguards) -> Vec<u8> {
 
 /// Converts the tree options to the form used by the IPC and the store.
 pub(crate) fn tree_options(options: &TransferOptions) -> TreeOptions {
-    let wanted = [
+    let requested = [
         (TreeOptions::SKIP_UNCHANGED, options.skip_unchanged),
         (TreeOptions::CHECKSUM, options.checksum),
         (TreeOptions::DELETE, options.delete),
@@ -61,7 +61,7 @@ pub(crate) fn tree_options(options: &TransferOptions) -> TreeOptions {
         (TreeOptions::SPECIALS, options.specials),
         (TreeOptions::ONE_FILE_SYSTEM, options.one_file_system),
     ];
-    wanted.into_iter().fold(TreeOptions::NONE, |tree, (option, wanted)| tree.with(option, wanted))
+    requested.into_iter().fold(TreeOptions::NONE, |tree, (option, requested)| tree.with(option, requested))
 }
 
 /// The inverse of [`tree_options`].

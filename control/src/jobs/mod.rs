@@ -7,9 +7,9 @@
 //!                            └────────── Backoff ◄──────────────┘
 //! ```
 //!
-//! A waiting job starts when the circuit breakers of the node and the peer allow it ([`gate`]). [`attempts`] handles
-//! retries, [`room`] a full disk at the receiver, [`places`] the queue for slots, [`durable`] persistence, and
-//! [`orders`] cancel, pause and resume.
+//! A waiting job starts when the circuit breakers of the node and the peer allow it ([`breakers`]). [`retry`] handles
+//! retries, [`no_space`] a full disk at the receiver, [`slots`] the queue for slots, [`persist`] persistence, and
+//! [`operations`] cancel, pause and resume.
 mod active_job;
 mod breakers;
 mod changed_root;
@@ -29,14 +29,13 @@ mod timestamps;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use dwcp_api::TransferState;
 use dwcp_policy::RetryPolicy;
 use tokio::sync::{oneshot, watch};
 
 use active_job::{ActiveJob, Phase};
-pub(crate) use breakers::{BreakerStats, Gate};
+pub(crate) use breakers::{BreakerStats, CircuitBreakers};
 pub(crate) use encode::{
     fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
@@ -44,22 +43,23 @@ pub(crate) use operations::CommandResult;
 pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use progress::api_counts;
 pub(crate) use rate::RateMeter;
-pub(crate) use reconcile::{AttachedDataplane, clean};
+pub(crate) use reconcile::AttachedDataplane;
 pub(crate) use record::{JobRecord, JobRequest, Pace};
-pub(crate) use retry::Ends;
+pub(crate) use retry::FinishedCounts;
 
-/// The current time on the monotonic clock and the wall clock.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Now {
-    /// Since control started.
-    pub(crate) uptime: Duration,
-    /// Since the Unix epoch.
-    pub(crate) unix_ms: u64,
+use crate::util::Now;
+
+/// The jobs that were loaded when the store was opened.
+#[derive(Debug, Default)]
+pub(crate) struct RecoveredJobs {
+    pub(crate) unfinished: Vec<JobRecord>,
+    /// The first unused job ID.
+    pub(crate) next_id: u64,
 }
 
 /// All unfinished jobs.
 pub(crate) struct Jobs {
-    live: BTreeMap<u64, ActiveJob>,
+    active: BTreeMap<u64, ActiveJob>,
     /// Zero until the store has been read.
     next_id: u64,
     dataplane: Option<AttachedDataplane>,
@@ -69,11 +69,11 @@ pub(crate) struct Jobs {
     /// The last known wall-clock time, in seconds since the Unix epoch.
     unix_seconds: u64,
     /// The circuit breakers.
-    pub(crate) gate: Gate,
+    pub(crate) breakers: CircuitBreakers,
     is_draining: bool,
     /// Why no dataplane is attached.
-    absence: Option<String>,
-    ends: Ends,
+    unavailable_reason: Option<String>,
+    finished: FinishedCounts,
     /// Failed jobs whose request was at fault.
     request_errors: u64,
 }
@@ -81,26 +81,26 @@ pub(crate) struct Jobs {
 impl Jobs {
     /// Creates an empty table, which accepts and starts nothing before [`Self::handle_recovered`].
     pub(crate) fn new(config: &dwcp_config::Config) -> Self {
-        let mut gate = Gate::new(breakers::limits(config));
-        gate.handle_config(config);
+        let mut breakers = CircuitBreakers::new(breakers::limits(config));
+        breakers.handle_config(config);
         Self {
-            live: BTreeMap::new(),
+            active: BTreeMap::new(),
             next_id: 0,
             dataplane: None,
             effects: VecDeque::new(),
             retry: RetryPolicy::default(),
             tokens: 0,
             unix_seconds: 0,
-            gate,
+            breakers,
             is_draining: false,
-            absence: None,
-            ends: Ends::default(),
+            unavailable_reason: None,
+            finished: FinishedCounts::default(),
             request_errors: 0,
         }
     }
 
     /// Loads the stored jobs. Attempts that were running are reconciled when a dataplane attaches.
-    pub(crate) fn handle_recovered(&mut self, recovered: crate::store::Recovered) {
+    pub(crate) fn handle_recovered(&mut self, recovered: RecoveredJobs) {
         for mut record in recovered.unfinished {
             let phase = operations::phase_after_restart(&mut record);
             record.lanes = 0;
@@ -113,7 +113,7 @@ impl Jobs {
                 && job.record.is_cancelled
                 && job.record.attempt > 1
                 && job.record.state == TransferState::Queued;
-            self.live.insert(job.record.id, job);
+            self.active.insert(job.record.id, job);
         }
         self.next_id = recovered.next_id;
     }
@@ -125,24 +125,24 @@ impl Jobs {
 
     /// Number of unfinished jobs.
     pub(crate) fn active(&self) -> usize {
-        self.live.len()
+        self.active.len()
     }
 
     /// Number of jobs that a dataplane has or is about to get.
-    pub(crate) fn under_way(&self) -> usize {
-        self.each_under_way().count()
+    pub(crate) fn in_progress(&self) -> usize {
+        self.each_in_progress().count()
     }
 
     /// The IDs and peers of those jobs, oldest first.
-    pub(crate) fn each_under_way(&self) -> impl Iterator<Item = (u64, &str)> {
-        let has = |live: &ActiveJob| matches!(live.phase, Phase::Storing | Phase::Submitted | Phase::Ending);
-        let jobs = self.live.iter().filter(move |(_, live)| has(live));
-        jobs.map(|(id, live)| (*id, live.record.request.peer.as_str()))
+    pub(crate) fn each_in_progress(&self) -> impl Iterator<Item = (u64, &str)> {
+        let has = |job: &ActiveJob| matches!(job.phase, Phase::Storing | Phase::Submitted | Phase::Ending);
+        let jobs = self.active.iter().filter(move |(_, job)| has(job));
+        jobs.map(|(id, job)| (*id, job.record.request.peer.as_str()))
     }
 
     /// The counts of finished jobs.
-    pub(crate) fn ends(&self) -> Ends {
-        self.ends
+    pub(crate) fn finished(&self) -> FinishedCounts {
+        self.finished
     }
 
     /// How many jobs failed only because of an error in the request.
@@ -163,13 +163,13 @@ impl Jobs {
 
     /// The unfinished job with this idempotency key.
     pub(crate) fn find_key(&self, key: &str) -> Option<JobRecord> {
-        let has = |live: &&ActiveJob| live.record.key.as_deref() == Some(key);
-        self.live.values().find(has).map(|live| live.record.clone())
+        let has = |job: &&ActiveJob| job.record.key.as_deref() == Some(key);
+        self.active.values().find(has).map(|job| job.record.clone())
     }
 
     /// Number of unfinished jobs with a failed write.
     pub(crate) fn unstored(&self) -> usize {
-        self.live.values().filter(|live| !live.unstored.is_empty()).count()
+        self.active.values().filter(|job| !job.unstored.is_empty()).count()
     }
 
     /// The next write for the app to perform.
@@ -179,28 +179,28 @@ impl Jobs {
 
     /// One unfinished job.
     pub(crate) fn show(&self, id: u64) -> Option<(JobRecord, Pace)> {
-        self.live.get(&id).filter(|live| live.phase != Phase::Creating).map(|live| self.show_live(live))
+        self.active.get(&id).filter(|job| job.phase != Phase::Creating).map(|job| self.describe(job))
     }
 
     /// Unfinished jobs, newest first.
     pub(crate) fn list(&self) -> impl Iterator<Item = (JobRecord, Pace)> {
-        let shown = self.live.values().rev().filter(|live| live.phase != Phase::Creating);
-        shown.map(move |live| self.show_live(live))
+        let document = self.active.values().rev().filter(|job| job.phase != Phase::Creating);
+        document.map(move |job| self.describe(job))
     }
 
     /// Adds the reason to a job that is waiting because there is no dataplane.
-    fn show_live(&self, live: &ActiveJob) -> (JobRecord, Pace) {
-        let (mut record, pace) = live.show();
-        if let (Phase::Waiting, Some(absence)) = (live.phase, &self.absence) {
+    fn describe(&self, job: &ActiveJob) -> (JobRecord, Pace) {
+        let (mut record, pace) = job.show();
+        if let (Phase::Waiting, Some(unavailable_reason)) = (job.phase, &self.unavailable_reason) {
             let more = record.error.map_or_else(String::new, |error| format!("; {error}"));
-            record.error = Some(format!("waiting for the dataplane: {absence}{more}"));
+            record.error = Some(format!("waiting for the dataplane: {unavailable_reason}{more}"));
         }
         (record, pace)
     }
 
     /// A channel that signals each change of the job, and closes once its final state is durable.
     pub(crate) fn watch(&self, id: u64) -> Option<watch::Receiver<()>> {
-        self.live.get(&id).map(|live| live.changed.subscribe())
+        self.active.get(&id).map(|job| job.changed.subscribe())
     }
 
     /// Creates a job from a validated request. The returned channel reports whether it was stored.
@@ -220,7 +220,7 @@ impl Jobs {
             (record.attempt, record.instance) = (1, dataplane.instance);
         }
         let (done, stored) = oneshot::channel();
-        self.live.insert(id, ActiveJob::new(record, Phase::Creating));
+        self.active.insert(id, ActiveJob::new(record, Phase::Creating));
         self.store(id, AfterCommit::Created(done));
         (id, stored)
     }
@@ -234,19 +234,19 @@ impl Jobs {
         }
         self.time_out_blocked(now);
         self.submit_waiting(now);
-        self.gate.log_changes(now);
+        self.breakers.log_changes(now);
         self.catch_up();
         let unstored: Vec<(u64, Vec<AfterCommit>)> =
-            self.live.iter_mut().map(|(id, live)| (*id, std::mem::take(&mut live.unstored))).collect();
+            self.active.iter_mut().map(|(id, job)| (*id, std::mem::take(&mut job.unstored))).collect();
         for (id, all) in unstored {
             all.into_iter().for_each(|then| self.store(id, then));
         }
     }
 
     fn set_phase(&mut self, id: u64, phase: Phase) {
-        if let Some(live) = self.live.get_mut(&id) {
-            live.phase = phase;
-            live.changed.send_replace(());
+        if let Some(job) = self.active.get_mut(&id) {
+            job.phase = phase;
+            job.changed.send_replace(());
         }
     }
 }

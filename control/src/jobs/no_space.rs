@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use dwcp_api::Direction;
 
+use super::Jobs;
 use super::active_job::ActiveJob;
 use super::persist::AfterCommit;
 use super::retry::Pause;
-use super::{Jobs, Now};
+use crate::util::Now;
 
 impl Jobs {
     /// Handles an attempt that found the receiver's disk full. This is not a failure: the job waits until space is
@@ -16,26 +17,26 @@ impl Jobs {
         if self.stop_unless_retryable(id, reason, Pause::Policy, now) {
             return;
         }
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.excuse_progress();
-        live.excused = live.record.attempt;
-        live.held_since.get_or_insert(now.uptime);
-        live.lengthen_no_space_backoff(now);
-        let receiver = match live.record.request.direction {
-            Direction::Send => live.record.request.peer.as_str(),
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.excuse_progress();
+        job.excused = job.record.attempt;
+        job.held_since.get_or_insert(now.uptime);
+        job.lengthen_no_space_backoff(now);
+        let receiver = match job.record.request.direction {
+            Direction::Send => job.record.request.peer.as_str(),
             Direction::Fetch => "this node",
         };
         let text = format!(
             "waiting for disk space on {receiver}; the partial files use space there until the transfer is \
              cancelled: {reason}"
         );
-        if live.no_space_backoff == PAUSE_FIRST {
+        if job.no_space_backoff == PAUSE_FIRST {
             tracing::warn!(component = "jobs", job = id, reason, "transfer is waiting for disk space");
         } else {
             // Only the first retry is logged as a warning.
             tracing::debug!(component = "jobs", job = id, reason, "transfer is still waiting for disk space");
         }
-        live.pause_until(now.uptime.saturating_add(live.no_space_backoff), &text);
+        job.pause_until(now.uptime.saturating_add(job.no_space_backoff), &text);
         self.store(id, AfterCommit::Forget);
     }
 }
@@ -44,7 +45,7 @@ impl ActiveJob {
     /// Lengthens the backoff. An attempt may scan millions of files before it finds the disk still full, so attempts
     /// are limited to a fifth of the time, up to `PAUSE_LONGEST`.
     fn lengthen_no_space_backoff(&mut self, now: Now) {
-        let took = now.uptime.saturating_sub(self.begun);
+        let took = now.uptime.saturating_sub(self.started_at);
         self.no_space_backoff = if self.no_space_backoff.is_zero() {
             PAUSE_FIRST
         } else {

@@ -10,7 +10,8 @@ use tokio::sync::oneshot;
 
 use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
-use super::{JobRecord, Jobs, Now};
+use super::{JobRecord, Jobs};
+use crate::util::Now;
 
 /// The result of an operator's command.
 pub(crate) enum CommandResult {
@@ -29,13 +30,13 @@ pub(crate) enum CommandResult {
 impl Jobs {
     /// Cancels a job.
     pub(crate) fn cancel(&mut self, id: u64, now: Now) -> CommandResult {
-        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
-        if live.record.is_cancelled || live.phase == Phase::Ending || live.phase == Phase::Creating {
+        let Some(job) = self.active.get_mut(&id) else { return CommandResult::Unknown };
+        if job.record.is_cancelled || job.phase == Phase::Ending || job.phase == Phase::Creating {
             return CommandResult::Already;
         }
-        live.record.is_cancelled = true;
+        job.record.is_cancelled = true;
         let (done, stored) = oneshot::channel();
-        match live.phase {
+        match job.phase {
             Phase::Waiting | Phase::Backoff(_) | Phase::Paused => {
                 if self.begin_clearing(id, now) {
                     self.store(id, AfterCommit::Cancel(Some(done)));
@@ -57,8 +58,8 @@ impl Jobs {
     /// files. Returns false if there are none or the receiver cannot be notified; they then expire by age.
     pub(super) fn begin_clearing(&mut self, id: u64, now: Now) -> bool {
         let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return false };
-        let Some(live) = self.live.get(&id).filter(|live| live.record.attempt > 0) else { return false };
-        let request = Arc::clone(&live.record.request);
+        let Some(job) = self.active.get(&id).filter(|job| job.record.attempt > 0) else { return false };
+        let request = Arc::clone(&job.record.request);
         let needs_cleanup = match request.direction {
             Direction::Send => self.would_start(&request.peer, now),
             // The partial files are local, and a stream has none.
@@ -67,8 +68,8 @@ impl Jobs {
         if !needs_cleanup {
             return false;
         }
-        if let Some(live) = self.live.get_mut(&id) {
-            live.begin_clearing(instance);
+        if let Some(job) = self.active.get_mut(&id) {
+            job.begin_clearing(instance);
         }
         self.command_forget(id);
         true
@@ -76,19 +77,19 @@ impl Jobs {
 
     /// Pauses a job until it is resumed.
     pub(crate) fn pause(&mut self, id: u64) -> CommandResult {
-        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
-        if live.record.is_cancelled || live.phase == Phase::Ending {
+        let Some(job) = self.active.get_mut(&id) else { return CommandResult::Unknown };
+        if job.record.is_cancelled || job.phase == Phase::Ending {
             return CommandResult::Late;
         }
-        if live.record.request.is_stream() {
+        if job.record.request.is_stream() {
             return CommandResult::Stream;
         }
-        if live.record.is_paused {
+        if job.record.is_paused {
             return CommandResult::Already;
         }
-        live.record.is_paused = true;
-        if matches!(live.phase, Phase::Waiting | Phase::Backoff(_)) {
-            live.enter_paused();
+        job.record.is_paused = true;
+        if matches!(job.phase, Phase::Waiting | Phase::Backoff(_)) {
+            job.enter_paused();
         }
         let (done, stored) = oneshot::channel();
         self.store(id, AfterCommit::Pause(Some(done)));
@@ -97,20 +98,20 @@ impl Jobs {
 
     /// Resumes a paused job, or cuts short its backoff.
     pub(crate) fn resume(&mut self, id: u64) -> CommandResult {
-        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
-        if live.record.is_cancelled || live.phase == Phase::Ending {
+        let Some(job) = self.active.get_mut(&id) else { return CommandResult::Unknown };
+        if job.record.is_cancelled || job.phase == Phase::Ending {
             return CommandResult::Late;
         }
-        if !live.record.is_paused {
-            if let Phase::Backoff(_) = live.phase {
+        if !job.record.is_paused {
+            if let Phase::Backoff(_) = job.phase {
                 // The cause may have been fixed, so retry at the next tick.
-                live.phase = Phase::Waiting;
+                job.phase = Phase::Waiting;
             }
             return CommandResult::Already;
         }
-        live.record.is_paused = false;
-        if live.phase == Phase::Paused {
-            live.leave_paused();
+        job.record.is_paused = false;
+        if job.phase == Phase::Paused {
+            job.leave_paused();
         }
         let (done, stored) = oneshot::channel();
         self.store(id, AfterCommit::Resume(Some(done)));
@@ -120,23 +121,23 @@ impl Jobs {
     /// Tells the dataplane to stop the attempt if the job is paused or its peer is no longer configured. A stream may
     /// not be resumable, so it continues for as long as its dataplane waits for lanes.
     pub(super) fn halt(&mut self, id: u64) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        let JobRecord { request, is_paused, is_cancelled, .. } = &live.record;
-        let may_continue = *is_cancelled || request.is_stream() || self.gate.knows(&request.peer);
-        if live.phase == Phase::Submitted && (*is_paused || !may_continue) {
-            live.is_halted = true;
+        let Some(job) = self.active.get_mut(&id) else { return };
+        let JobRecord { request, is_paused, is_cancelled, .. } = &job.record;
+        let may_continue = *is_cancelled || request.is_stream() || self.breakers.has_peer(&request.peer);
+        if job.phase == Phase::Submitted && (*is_paused || !may_continue) {
+            job.is_halted = true;
             self.command_pause(id);
         }
     }
 
     /// Handles an attempt that stopped on request. Unless an operator paused the job, it waits for its next attempt.
     pub(super) fn handle_halted(&mut self, id: u64) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.enter_paused();
-        if live.record.is_paused {
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.enter_paused();
+        if job.record.is_paused {
             tracing::info!(component = "jobs", job = id, "transfer paused");
         } else {
-            live.leave_paused();
+            job.leave_paused();
         }
         self.store(id, AfterCommit::Forget);
     }

@@ -4,7 +4,8 @@ use dwcp_api::TransferState;
 use tokio::sync::oneshot;
 
 use super::active_job::Phase;
-use super::{JobRecord, Jobs, Now};
+use super::{JobRecord, Jobs};
+use crate::util::Now;
 
 /// A write for the app to perform: store `record`, then call [`Jobs::handle_stored`].
 pub(crate) struct Effect {
@@ -35,15 +36,15 @@ pub(crate) enum AfterCommit {
 impl Jobs {
     /// Queues a write of the job's current record.
     pub(super) fn store(&mut self, id: u64, then: AfterCommit) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.changed.send_replace(());
-        let mut record = live.record.clone();
-        if live.phase == Phase::Submitted && record.state == TransferState::Interrupted {
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.changed.send_replace(());
+        let mut record = job.record.clone();
+        if job.phase == Phase::Submitted && record.state == TransferState::Interrupted {
             // Only the IPC connection is lost, so a restarted control must ask the dataplane about the attempt.
             record.state = TransferState::Connecting;
         }
-        if live.phase == Phase::Submitted {
-            record.counts = live.counts_without_current();
+        if job.phase == Phase::Submitted {
+            record.counts = job.counts_without_current();
         }
         self.effects.push_back(Effect { record, then });
     }
@@ -54,13 +55,13 @@ impl Jobs {
         if let Err(reason) = stored {
             return self.handle_write_error(id, then, reason);
         }
-        if let Some(live) = self.live.get_mut(&id) {
-            live.write_error = None;
+        if let Some(job) = self.active.get_mut(&id) {
+            job.write_error = None;
         }
         match then {
             AfterCommit::Created(done) => {
-                answer(Some(done), true);
-                let is_decided = self.live.get(&id).is_some_and(|live| live.record.attempt > 0);
+                reply(Some(done), true);
+                let is_decided = self.active.get(&id).is_some_and(|job| job.record.attempt > 0);
                 if is_decided {
                     self.submit_attempt(id, now);
                 } else {
@@ -70,27 +71,27 @@ impl Jobs {
             }
             AfterCommit::Submit => self.submit_attempt(id, now),
             AfterCommit::Cancel(done) => {
-                answer(done, true);
-                if self.live.get(&id).is_some_and(|live| live.phase == Phase::Submitted) {
+                reply(done, true);
+                if self.active.get(&id).is_some_and(|job| job.phase == Phase::Submitted) {
                     self.command_cancel(id);
                 }
             }
             AfterCommit::Pause(done) => {
-                answer(done, true);
+                reply(done, true);
                 self.halt(id);
             }
             AfterCommit::Resume(done) => {
-                answer(done, true);
+                reply(done, true);
                 self.submit_waiting(now);
             }
             AfterCommit::Change(done) => {
-                answer(done, true);
+                reply(done, true);
                 self.send_share(id);
             }
             AfterCommit::Forget => self.command_forget(id),
             AfterCommit::End => {
-                let ended = self.live.remove(&id);
-                if ended.is_some_and(|live| live.record.request.is_outgoing_stream()) {
+                let ended = self.active.remove(&id);
+                if ended.is_some_and(|job| job.record.request.is_outgoing_stream()) {
                     // Between attempts, only this makes the dataplane release the stream's buffered data.
                     self.command_cancel(id);
                 }
@@ -102,8 +103,8 @@ impl Jobs {
     fn handle_write_error(&mut self, id: u64, then: AfterCommit, reason: String) {
         let (done, again) = match then {
             AfterCommit::Created(done) => {
-                self.live.remove(&id);
-                return answer(Some(done), false);
+                self.active.remove(&id);
+                return reply(Some(done), false);
             }
             AfterCommit::Cancel(done) => (done, AfterCommit::Cancel(None)),
             AfterCommit::Pause(done) => (done, AfterCommit::Pause(None)),
@@ -111,19 +112,19 @@ impl Jobs {
             AfterCommit::Change(done) => (done, AfterCommit::Change(None)),
             AfterCommit::Submit | AfterCommit::Forget | AfterCommit::End => (None, then),
         };
-        answer(done, false);
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.write_error = Some(reason);
-        live.changed.send_replace(());
+        reply(done, false);
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.write_error = Some(reason);
+        job.changed.send_replace(());
         let is_same = |then: &AfterCommit| std::mem::discriminant(then) == std::mem::discriminant(&again);
-        if !live.unstored.iter().any(is_same) {
-            live.unstored.push(again);
+        if !job.unstored.iter().any(is_same) {
+            job.unstored.push(again);
         }
     }
 }
 
 /// Responds to the requester, if there is one.
-fn answer(done: Option<oneshot::Sender<bool>>, is_durable: bool) {
+fn reply(done: Option<oneshot::Sender<bool>>, is_durable: bool) {
     if let Some(done) = done {
         // The requester may have gone away.
         let _ = done.send(is_durable);

@@ -10,24 +10,24 @@ use tokio::sync::oneshot;
 use super::active_job::{ActiveJob, Phase};
 use super::persist::AfterCommit;
 use super::{CommandResult, Jobs};
-use crate::ipc::week_time;
+use crate::util::week_time;
 
 impl Jobs {
     /// Changes a job's priority or limit. The caller has validated both.
     pub(crate) fn change(&mut self, id: u64, change: TransferChange) -> CommandResult {
-        let Some(live) = self.live.get_mut(&id) else { return CommandResult::Unknown };
-        if live.record.is_cancelled || live.phase == Phase::Ending {
+        let Some(job) = self.active.get_mut(&id) else { return CommandResult::Unknown };
+        if job.record.is_cancelled || job.phase == Phase::Ending {
             return CommandResult::Late;
         }
-        let options = &mut Arc::make_mut(&mut live.record.request).options;
+        let options = &mut Arc::make_mut(&mut job.record.request).options;
         let TransferChange { priority, bandwidth_limit } = change;
         options.priority = priority.unwrap_or(options.priority);
         if let Some(limit) = bandwidth_limit {
             options.bandwidth_limit = limit;
         }
-        if priority.is_some() && live.refused_by.is_some() && matches!(live.phase, Phase::Backoff(_)) {
+        if priority.is_some() && job.refused_by.is_some() && matches!(job.phase, Phase::Backoff(_)) {
             // Its new priority may entitle it to a slot.
-            live.phase = Phase::Waiting;
+            job.phase = Phase::Waiting;
         }
         let (done, stored) = oneshot::channel();
         self.store(id, AfterCommit::Change(Some(done)));
@@ -36,8 +36,8 @@ impl Jobs {
 
     /// Sends the share for a new attempt, which starts with the default share.
     pub(super) fn begin_share(&mut self, id: u64) {
-        if let Some(live) = self.live.get_mut(&id) {
-            live.sent_share = JobShare::default();
+        if let Some(job) = self.active.get_mut(&id) {
+            job.sent_share = JobShare::default();
         }
         self.send_share(id);
     }
@@ -48,18 +48,18 @@ impl Jobs {
             return;
         }
         let unix_seconds = self.unix_seconds;
-        let Some(live) = self.live.get_mut(&id).filter(|live| live.phase == Phase::Submitted) else { return };
-        let share = share_at(&live.record.request.options, unix_seconds);
-        if std::mem::replace(&mut live.sent_share, share) != share {
+        let Some(job) = self.active.get_mut(&id).filter(|job| job.phase == Phase::Submitted) else { return };
+        let share = share_at(&job.record.request.options, unix_seconds);
+        if std::mem::replace(&mut job.sent_share, share) != share {
             self.command_share(id, share);
         }
     }
 
     /// Re-evaluates the limits, which may depend on the time of day.
     pub(super) fn send_limits(&mut self) {
-        let has_limit = |live: &ActiveJob| !live.record.request.options.bandwidth_limit.is_empty();
+        let has_limit = |job: &ActiveJob| !job.record.request.options.bandwidth_limit.is_empty();
         let limited: Vec<u64> =
-            self.live.iter().filter(|(_, live)| has_limit(live)).map(|(id, _)| *id).collect();
+            self.active.iter().filter(|(_, job)| has_limit(job)).map(|(id, _)| *id).collect();
         for id in limited {
             self.send_share(id);
         }

@@ -15,7 +15,8 @@ use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
 use super::record::unmarked;
 use super::retry::{DATAPLANE_RESTARTED, Pause};
-use super::{Jobs, Now, encode};
+use super::{Jobs, encode};
+use crate::util::{Now, clean, printable};
 
 /// The attached dataplane.
 pub(crate) struct AttachedDataplane {
@@ -60,14 +61,14 @@ impl Jobs {
         }
         let workers = (0..workers.max(1)).map(|_| Worker::default()).collect();
         self.dataplane = Some(AttachedDataplane { instance, workers });
-        self.absence = None;
-        let ids: Vec<u64> = self.live.keys().copied().collect();
+        self.unavailable_reason = None;
+        let ids: Vec<u64> = self.active.keys().copied().collect();
         for id in ids {
-            let Some(live) = self.live.get(&id) else { continue };
-            let is_foreign = live.record.instance != instance;
+            let Some(job) = self.active.get(&id) else { continue };
+            let is_foreign = job.record.instance != instance;
             // A stream is tied to the dataplane that its client connected to, even between attempts.
-            let waits = matches!(live.phase, Phase::Waiting | Phase::Backoff(_)) && live.record.attempt > 0;
-            let is_lost = live.phase == Phase::Submitted || waits && live.record.request.is_stream();
+            let waits = matches!(job.phase, Phase::Waiting | Phase::Backoff(_)) && job.record.attempt > 0;
+            let is_lost = job.phase == Phase::Submitted || waits && job.record.request.is_stream();
             if is_lost && is_foreign {
                 self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
             }
@@ -83,20 +84,20 @@ impl Jobs {
     /// Handles a lost IPC connection. The dataplane's jobs may still be running.
     pub(crate) fn handle_detached(&mut self) {
         self.dataplane = None;
-        for live in self.live.values_mut().filter(|live| live.phase == Phase::Submitted) {
-            live.record.state = TransferState::Interrupted;
-            live.record.error =
+        for job in self.active.values_mut().filter(|job| job.phase == Phase::Submitted) {
+            job.record.state = TransferState::Interrupted;
+            job.record.error =
                 Some("no connection to the dataplane: the transfer continues when it is back".into());
-            live.record.lanes = 0;
-            live.changed.send_replace(());
+            job.record.lanes = 0;
+            job.changed.send_replace(());
         }
     }
 
     /// Records why control cannot attach to a dataplane.
-    pub(crate) fn handle_absence(&mut self, error_text: &str) {
-        self.absence = Some(error_text.to_owned());
-        for live in self.live.values().filter(|live| live.phase == Phase::Waiting) {
-            live.changed.send_replace(());
+    pub(crate) fn handle_unavailable(&mut self, error_text: &str) {
+        self.unavailable_reason = Some(error_text.to_owned());
+        for job in self.active.values().filter(|job| job.phase == Phase::Waiting) {
+            job.changed.send_replace(());
         }
     }
 
@@ -171,17 +172,17 @@ impl Jobs {
         now: Now,
     ) -> Result<(), InvalidEvent> {
         self.note_reported(worker, progress.job)?;
-        let Some(live) = self.live.get_mut(&progress.job) else {
+        let Some(job) = self.active.get_mut(&progress.job) else {
             // The job was abandoned here, or belongs to a previous database.
             self.command(worker, &Command::Cancel(CancelJob { job: progress.job }));
             return Ok(());
         };
-        let record = &mut live.record;
-        if live.phase != Phase::Submitted || record.attempt != progress.attempt || live.is_clearing {
+        let record = &mut job.record;
+        if job.phase != Phase::Submitted || record.attempt != progress.attempt || job.is_clearing {
             return Ok(());
         }
         // A stalled attempt does not show that the peer works.
-        let has_moved = progress.counts.bytes_done > live.counted.bytes_done || !live.is_proven;
+        let has_moved = progress.counts.bytes_done > job.counted.bytes_done || !job.is_proven;
         record.state = match progress.state {
             JobState::Connecting => TransferState::Connecting,
             JobState::Running => TransferState::Running,
@@ -192,13 +193,13 @@ impl Jobs {
             record.error = None;
         }
         record.lanes = progress.lanes;
-        live.count(&progress.counts, progress.scanned);
-        live.rate.observe(now.uptime, progress.counts.bytes_done);
-        live.note_start(now);
-        live.changed.send_replace(());
-        if live.record.held_hours > 0 && live.has_moved() {
+        job.count(&progress.counts, progress.scanned);
+        job.rate.observe(now.uptime, progress.counts.bytes_done);
+        job.note_start(now);
+        job.changed.send_replace(());
+        if job.record.held_hours > 0 && job.has_moved() {
             // Store this immediately, or a restarted control would time the job out too early.
-            live.reset_blocked();
+            job.reset_blocked();
             self.store(progress.job, AfterCommit::Change(None));
         }
         if progress.state != JobState::Connecting {
@@ -212,22 +213,22 @@ impl Jobs {
 
     /// Shows a connection error on the jobs that wait for that peer, long before their attempts time out.
     pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
-        let waiting = self.live.values_mut().filter(|live| live.misses_peer());
-        for live in waiting.filter(|live| live.record.request.peer.as_bytes() == peer) {
-            live.record.error = Some(text.to_owned());
-            live.changed.send_replace(());
+        let waiting = self.active.values_mut().filter(|job| job.misses_peer());
+        for job in waiting.filter(|job| job.record.request.peer.as_bytes() == peer) {
+            job.record.error = Some(text.to_owned());
+            job.changed.send_replace(());
         }
     }
 
     /// Shows an already known connection error on a job that has just started to wait for its peer.
     pub(crate) fn explain<'a>(&mut self, id: u64, error_text: impl FnOnce(&str) -> Option<&'a str>) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        if live.record.error.is_some() || !live.misses_peer() {
+        let Some(job) = self.active.get_mut(&id) else { return };
+        if job.record.error.is_some() || !job.misses_peer() {
             return;
         }
-        if let Some(text) = error_text(&live.record.request.peer) {
-            live.record.error = Some(text.to_owned());
-            live.changed.send_replace(());
+        if let Some(text) = error_text(&job.record.request.peer) {
+            job.record.error = Some(text.to_owned());
+            job.changed.send_replace(());
         }
     }
 
@@ -239,15 +240,15 @@ impl Jobs {
     ) -> Result<(), InvalidEvent> {
         self.note_reported(worker, finished.job)?;
         let id = finished.job;
-        let Some(live) = self.live.get_mut(&id) else {
+        let Some(job) = self.active.get_mut(&id) else {
             // Its result is already stored; the worker missed the first `Forget`.
             self.command(worker, &Command::Forget(ForgetJob { job: id }));
             return Ok(());
         };
-        if live.phase != Phase::Submitted || live.record.attempt != finished.attempt {
+        if job.phase != Phase::Submitted || job.record.attempt != finished.attempt {
             return Ok(());
         }
-        if live.is_clearing {
+        if job.is_clearing {
             self.end(id, TransferState::Cancelled, None, now);
             self.pass_slot_on(id, now);
             return Ok(());
@@ -259,11 +260,11 @@ impl Jobs {
             Outcome::Interrupted => finished.elapsed_ns == 0,
             outcome => outcome == Outcome::Postponed && !is_root_changed,
         };
-        live.count(&finished.counts, live.record.is_scanned);
-        live.record.lanes = finished.lanes;
-        live.record.changes = finished.changes.into();
+        job.count(&finished.counts, job.record.is_scanned);
+        job.record.lanes = finished.lanes;
+        job.record.changes = finished.changes.into();
         if !is_refused {
-            live.note_taken(Duration::from_nanos(finished.elapsed_ns), now);
+            job.note_taken(Duration::from_nanos(finished.elapsed_ns), now);
         }
         let is_nothing_done = finished.counts.entries_done == 0;
         let reported = clean_lines(finished.text);
@@ -297,12 +298,12 @@ impl Jobs {
             return Err(InvalidEvent::UnknownToken);
         };
         for id in taken.missing {
-            let Some(live) = self.live.get(&id).filter(|live| live.phase == Phase::Submitted) else {
+            let Some(job) = self.active.get(&id).filter(|job| job.phase == Phase::Submitted) else {
                 continue;
             };
-            if live.record.is_cancelled {
+            if job.record.is_cancelled {
                 self.end(id, TransferState::Cancelled, None, now);
-            } else if live.record.is_paused {
+            } else if job.record.is_paused {
                 self.handle_halted(id);
             } else {
                 tracing::info!(
@@ -323,14 +324,14 @@ impl Jobs {
         let (token, count) = (self.tokens, self.workers() as u64);
         let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return };
         let submitted: Vec<(u64, bool)> = self
-            .live
+            .active
             .iter()
-            .filter(|(id, live)| {
-                live.phase == Phase::Submitted
-                    && live.record.instance == instance
+            .filter(|(id, job)| {
+                job.phase == Phase::Submitted
+                    && job.record.instance == instance
                     && *id % count == worker as u64
             })
-            .map(|(id, live)| (*id, live.record.is_cancelled))
+            .map(|(id, job)| (*id, job.record.is_cancelled))
             .collect();
         let missing = submitted.iter().map(|(id, _)| *id).collect();
         let Some(state) = self.worker(worker) else { return };
@@ -358,10 +359,10 @@ impl Jobs {
 
     pub(super) fn command_start(&mut self, id: u64) {
         let Some(home) = &self.dataplane else { return };
-        let Some(live) = self.live.get(&id).filter(|live| live.record.instance == home.instance) else {
+        let Some(job) = self.active.get(&id).filter(|job| job.record.instance == home.instance) else {
             return;
         };
-        match encode::start(&live.record) {
+        match encode::start(&job.record) {
             Ok(bytes) => {
                 self.push(self.home_of(id), bytes);
                 self.begin_share(id);
@@ -402,9 +403,9 @@ impl Jobs {
     }
 
     /// Sends a baseline request to the dataplane. Returns false if none is attached.
-    pub(crate) fn command_baselines(&mut self, ask: BaselinesQuery<'_>) -> bool {
+    pub(crate) fn command_baselines(&mut self, query: BaselinesQuery<'_>) -> bool {
         let is_attached = self.workers() > 0;
-        self.command(LISTING_WORKER, &Command::Baselines(ask));
+        self.command(LISTING_WORKER, &Command::Baselines(query));
         is_attached
     }
 
@@ -438,15 +439,6 @@ impl Jobs {
     }
 }
 
-/// Sanitises untrusted text for display: valid UTF-8, bounded, and without control characters.
-pub(crate) fn clean(text: &[u8]) -> String {
-    printable(&String::from_utf8_lossy(text)).take(TEXT_CHARS_MAX).collect()
-}
-
-fn printable(text: &str) -> impl Iterator<Item = char> {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c })
-}
-
 /// Sanitises an error text with one line per failed entry. Removes duplicate lines and keeps the field separators.
 fn clean_lines(text: &[u8]) -> String {
     let one = |line: &str| match FailedEntry::parse(line) {
@@ -470,5 +462,4 @@ fn clean_lines(text: &[u8]) -> String {
 const PINGING_WORKER: usize = 0;
 /// Any worker would do, because the baseline store's thread responds.
 const LISTING_WORKER: usize = 0;
-const TEXT_CHARS_MAX: usize = 1024;
 const COMMANDS_WAITING_MAX: usize = 8192;

@@ -103,7 +103,7 @@ impl JobRecord {
     }
 
     /// The counts for display. A stream is one entry, although it is sent in parts.
-    fn shown_counts(&self) -> Counts {
+    fn reported_counts(&self) -> Counts {
         if !self.request.is_stream() {
             return self.counts;
         }
@@ -154,7 +154,7 @@ impl JobRecord {
             attempt: self.attempt.max(1),
             scanned: self.is_scanned,
             lanes: self.lanes,
-            counts: self.shown_counts(),
+            counts: self.reported_counts(),
             rate_bytes_per_s: rate,
             ratio: ratio(moved, self.counts.bytes_wire),
             eta_seconds: has_end.then(|| left.div_ceil(rate.max(1))),

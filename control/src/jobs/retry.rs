@@ -4,13 +4,14 @@ use std::time::Duration;
 use dwcp_api::{Priority, TransferState};
 use dwcp_policy::RetryDecision;
 
+use super::Jobs;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
 use super::record::unmarked;
 use super::request_errors::is_request_error;
 use super::slots::Full;
-use super::{Jobs, Now};
+use crate::util::Now;
 
 /// How an interrupted job backs off before its next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,9 +43,9 @@ impl Jobs {
         let Some(home) = &self.dataplane else { return };
         let instance = home.instance;
         for id in self.take_permitted(now) {
-            let Some(live) = self.live.get_mut(&id) else { continue };
-            let was_tried = live.record.attempt > 0;
-            live.begin_attempt(instance);
+            let Some(job) = self.active.get_mut(&id) else { continue };
+            let was_tried = job.record.attempt > 0;
+            job.begin_attempt(instance);
             if was_tried {
                 // A previous control may have stored the last attempt's result and died before it sent `Forget`.
                 self.command_forget(id);
@@ -56,15 +57,15 @@ impl Jobs {
     /// Submits a durable attempt to the dataplane. If that instance is gone, the job is retried on its successor,
     /// immediately or when that attaches.
     pub(super) fn submit_attempt(&mut self, id: u64, now: Now) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.begun = now.uptime;
-        let instance = live.record.instance;
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.started_at = now.uptime;
+        let instance = job.record.instance;
         self.set_phase(id, Phase::Submitted);
         if self.dataplane.as_ref().is_some_and(|home| home.instance != instance) {
             return self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
         }
         self.command_start(id);
-        if self.live.get(&id).is_some_and(|live| live.record.is_cancelled) {
+        if self.active.get(&id).is_some_and(|job| job.record.is_cancelled) {
             self.command_cancel(id);
         }
         self.halt(id);
@@ -75,33 +76,33 @@ impl Jobs {
         if self.stop_unless_retryable(id, reason, backoff, now) {
             return;
         }
-        let Some(live) = self.live.get_mut(&id) else { return };
-        let attempt = live.record.attempt;
-        live.no_space_backoff = Duration::ZERO;
-        live.excuse_progress();
+        let Some(job) = self.active.get_mut(&id) else { return };
+        let attempt = job.record.attempt;
+        job.no_space_backoff = Duration::ZERO;
+        job.excuse_progress();
         if backoff == Pause::Peer {
-            live.excused = attempt;
-            live.held_since.get_or_insert(now.uptime);
+            job.excused = attempt;
+            job.held_since.get_or_insert(now.uptime);
         } else if backoff == Pause::LocalRefusal {
             // The local worker had no free slot. That may last, and does not count against the job.
-            live.excused = attempt;
-            live.reset_blocked();
+            job.excused = attempt;
+            job.reset_blocked();
         }
         if backoff == Pause::Policy {
             self.handle_peer_signal(id, PeerSignal::Interrupted, now);
             let is_held_back = self.is_held_back(id, now);
-            if let Some(live) = self.live.get_mut(&id).filter(|_| is_held_back) {
+            if let Some(job) = self.active.get_mut(&id).filter(|_| is_held_back) {
                 // The peer is failing, not the job, so the job waits for it.
-                live.excused = live.excused.saturating_add(1).min(attempt);
-                live.held_since.get_or_insert(now.uptime);
+                job.excused = job.excused.saturating_add(1).min(attempt);
+                job.held_since.get_or_insert(now.uptime);
             }
         }
-        let Some(live) = self.live.get(&id) else { return };
-        let slot_pause = match live.record.request.options.priority {
+        let Some(job) = self.active.get(&id) else { return };
+        let slot_pause = match job.record.request.options.priority {
             Priority::High => slot_backoff(attempt).min(URGENT_PAUSE),
             Priority::Normal | Priority::Low => slot_backoff(attempt),
         };
-        let counted = attempt.saturating_sub(live.excused).max(1);
+        let counted = attempt.saturating_sub(job.excused).max(1);
         match self.retry.decide(counted, now.uptime) {
             RetryDecision::GiveUp => {
                 let text = format!("gave up after {attempt} attempts; last error: {reason}");
@@ -115,7 +116,7 @@ impl Jobs {
                     // The peer may only be short of slots for a moment.
                     Pause::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
                 };
-                self.pause_until(id, until, (backoff, reason), now);
+                self.pause_until(id, until, backoff, reason, now);
             }
         }
     }
@@ -123,20 +124,20 @@ impl Jobs {
     /// Handles the cases without an automatic retry: the job is cancelled or paused, or is a stream that cannot be read
     /// again. Returns whether one applied.
     pub(super) fn stop_unless_retryable(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) -> bool {
-        let Some(live) = self.live.get_mut(&id) else { return true };
+        let Some(job) = self.active.get_mut(&id) else { return true };
         // Only the dataplane instance that read an outgoing stream has its data.
-        let is_kept = live.record.request.is_outgoing_stream() && backoff != Pause::None;
-        if live.record.is_cancelled {
+        let is_kept = job.record.request.is_outgoing_stream() && backoff != Pause::None;
+        if job.record.is_cancelled {
             // No dataplane has the attempt, so the breakers must not count it as in flight.
-            live.phase = Phase::Waiting;
-            if !live.is_clearing && self.begin_clearing(id, now) {
+            job.phase = Phase::Waiting;
+            if !job.is_clearing && self.begin_clearing(id, now) {
                 self.store(id, AfterCommit::Submit);
             } else {
                 self.end(id, TransferState::Cancelled, None, now);
             }
-        } else if live.record.is_paused || live.is_halted {
+        } else if job.record.is_paused || job.is_halted {
             self.handle_halted(id);
-        } else if live.record.request.is_stream() && !is_kept && backoff != Pause::LocalRefusal {
+        } else if job.record.request.is_stream() && !is_kept && backoff != Pause::LocalRefusal {
             let text = format!("{reason}; a stream can be read only once: start it again from its beginning");
             self.end(id, TransferState::Failed, Some(text), now);
         } else {
@@ -145,13 +146,13 @@ impl Jobs {
         true
     }
 
-    fn pause_until(&mut self, id: u64, until: Duration, (backoff, reason): (Pause, &str), now: Now) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.pause_until(until, reason);
-        let attempt = live.record.attempt;
+    fn pause_until(&mut self, id: u64, until: Duration, backoff: Pause, reason: &str, now: Now) {
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.pause_until(until, reason);
+        let attempt = job.record.attempt;
         let pause_ms = until.saturating_sub(now.uptime).as_millis() as u64;
-        let refused_before = std::mem::replace(&mut live.refused_by, backoff.refused_by());
-        if live.refused_by.is_none() {
+        let refused_before = std::mem::replace(&mut job.refused_by, backoff.refused_by());
+        if job.refused_by.is_none() {
             tracing::warn!(
                 component = "jobs",
                 job = id,
@@ -176,14 +177,14 @@ impl Jobs {
     }
 
     pub(super) fn end(&mut self, id: u64, state: TransferState, error: Option<String>, now: Now) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        live.note_end(now);
-        live.phase = Phase::Ending;
-        let record = &mut live.record;
+        let Some(job) = self.active.get_mut(&id) else { return };
+        job.note_end(now);
+        job.phase = Phase::Ending;
+        let record = &mut job.record;
         record.state = state;
         record.error = error;
         if !record.request.options.dry_run {
-            self.ends.count(state);
+            self.finished.count(state);
             let blames_request = record.error.as_deref().is_some_and(is_request_error);
             self.request_errors += u64::from(has_failed(state) && blames_request);
         }
@@ -201,14 +202,14 @@ impl Jobs {
 
 /// Transfers that ended since control started. Control counts them because only it knows which attempt was the last.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Ends {
+pub(crate) struct FinishedCounts {
     /// Successful or not. Cancelled transfers and dry runs are not counted.
     pub(crate) all: u64,
     /// Failed completely or partially.
     pub(crate) failed: u64,
 }
 
-impl Ends {
+impl FinishedCounts {
     fn count(&mut self, state: TransferState) {
         let has_failed = has_failed(state);
         self.all += u64::from(has_failed || state == TransferState::Done);

@@ -8,7 +8,8 @@ use std::time::Duration;
 use dwcp_api::Priority;
 
 use super::active_job::{ActiveJob, Phase};
-use super::{JobRecord, Jobs, Now};
+use super::{JobRecord, Jobs};
+use crate::util::Now;
 
 /// Which end had no slot for an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,10 +37,10 @@ impl Queue {
 impl Jobs {
     pub(super) fn queue(&self, now: Now) -> Queue {
         let mut queue = Queue { workers: self.workers().max(1) as u64, best: BTreeMap::new() };
-        for live in self.live.values().filter(|live| live.wants_slot(now)) {
-            let of_peer = queue.best.entry(live.record.request.peer.clone()).or_default();
-            let best = of_peer.entry(live.record.id % queue.workers).or_insert(u8::MAX);
-            *best = rank(&live.record).min(*best);
+        for job in self.active.values().filter(|job| job.wants_slot(now)) {
+            let of_peer = queue.best.entry(job.record.request.peer.clone()).or_default();
+            let best = of_peer.entry(job.record.id % queue.workers).or_insert(u8::MAX);
+            *best = rank(&job.record).min(*best);
         }
         queue
     }
@@ -48,19 +49,18 @@ impl Jobs {
     /// only one per priority retries at a time: the one whose pause ended first, and none while another retries or
     /// pauses.
     pub(super) fn due(&self, now: Now) -> Vec<u64> {
-        let over = |live: &ActiveJob| match live.phase {
+        let over = |job: &ActiveJob| match job.phase {
             Phase::Backoff(until) if until <= now.uptime => Some(until),
             _ => None,
         };
         let mut due = Vec::new();
         let mut asking: BTreeMap<(&str, u8), (Option<Duration>, u64)> = BTreeMap::new();
-        for (id, live) in &self.live {
-            if live.refused_by == Some(Full::Peer) && !live.is_unanswered(now) {
+        for (id, job) in &self.active {
+            if job.refused_by == Some(Full::Peer) && !job.is_unanswered(now) {
                 // `None` sorts before any time.
-                let (class, next) =
-                    ((live.record.request.peer.as_str(), rank(&live.record)), (over(live), *id));
+                let (class, next) = ((job.record.request.peer.as_str(), rank(&job.record)), (over(job), *id));
                 asking.entry(class).and_modify(|first| *first = next.min(*first)).or_insert(next);
-            } else if over(live).is_some() {
+            } else if over(job).is_some() {
                 due.push(*id);
             }
         }
@@ -71,10 +71,10 @@ impl Jobs {
     /// The job has its slot, so the jobs that it outranked may try. If its peer had refused it before, there may be more
     /// slots: two other jobs retry immediately, and two for each of those that is accepted.
     pub(super) fn handle_taken(&mut self, id: u64, now: Now) {
-        let Some(live) = self.live.get_mut(&id) else { return };
-        let Some(full) = live.refused_by.take() else { return };
+        let Some(job) = self.active.get_mut(&id) else { return };
+        let Some(full) = job.refused_by.take() else { return };
         if full == Full::Peer {
-            let request = Arc::clone(&live.record.request);
+            let request = Arc::clone(&job.record.request);
             for id in self.refused(&request.peer, Full::Peer).into_iter().take(2) {
                 self.set_phase(id, Phase::Waiting);
             }
@@ -91,10 +91,10 @@ impl Jobs {
 
     /// The jobs for `peer` that are backing off after a refusal by that side, in queue order.
     fn refused(&self, peer: &str, by: Full) -> Vec<u64> {
-        let refused = self.live.values().filter(|live| {
-            live.refused_by == Some(by)
-                && matches!(live.phase, Phase::Backoff(_))
-                && live.record.request.peer == peer
+        let refused = self.active.values().filter(|job| {
+            job.refused_by == Some(by)
+                && matches!(job.phase, Phase::Backoff(_))
+                && job.record.request.peer == peer
         });
         let mut positions: Vec<_> = refused.map(ActiveJob::queue_position).collect();
         positions.sort_unstable();
@@ -119,20 +119,20 @@ impl Jobs {
     /// The best job that is certain to fit the freed slot: one for the same peer, or one that only our worker refused and
     /// whose peer has fewer jobs running. Another peer's job of still higher priority may fit too, and is submitted first.
     fn next_for_slot_of(&self, ended: u64) -> Vec<u64> {
-        let Some(peer) = self.live.get(&ended).map(|live| live.record.request.peer.as_str()) else {
+        let Some(peer) = self.active.get(&ended).map(|job| job.record.request.peer.as_str()) else {
             return Vec::new();
         };
         let home = self.home_of(ended);
         let mut running: BTreeMap<&str, usize> = BTreeMap::new();
         // The head of each peer's queue.
         let mut heads: BTreeMap<&str, (u8, u64)> = BTreeMap::new();
-        for (_, live) in self.live.iter().filter(|(id, _)| self.home_of(**id) == home) {
-            let of = live.record.request.peer.as_str();
-            match (live.phase, live.refused_by) {
+        for (_, job) in self.active.iter().filter(|(id, _)| self.home_of(**id) == home) {
+            let of = job.record.request.peer.as_str();
+            match (job.phase, job.refused_by) {
                 (Phase::Storing | Phase::Submitted, _) => *running.entry(of).or_default() += 1,
                 (Phase::Backoff(_), Some(full)) if of == peer || full == Full::Worker => {
                     let head = heads.entry(of).or_insert((u8::MAX, 0));
-                    *head = live.queue_position().min(*head);
+                    *head = job.queue_position().min(*head);
                 }
                 _ => {}
             }
@@ -160,7 +160,7 @@ impl ActiveJob {
 
     /// The peer does not answer this job, perhaps because its destination hangs. It must not hold up others for ever.
     fn is_unanswered(&self, now: Now) -> bool {
-        self.phase == Phase::Submitted && now.uptime.saturating_sub(self.begun) > ANSWER_TIMEOUT
+        self.phase == Phase::Submitted && now.uptime.saturating_sub(self.started_at) > RESPONSE_TIMEOUT
     }
 }
 
@@ -174,4 +174,4 @@ fn rank(record: &JobRecord) -> u8 {
 }
 
 /// Longer than a job waits for a silent peer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);

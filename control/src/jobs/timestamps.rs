@@ -2,8 +2,8 @@
 //! duration comes from the monotonic clock. Part of the jobs' state machine.
 use std::time::Duration;
 
-use super::Now;
 use super::active_job::ActiveJob;
+use crate::util::Now;
 
 impl ActiveJob {
     /// Records that an attempt is running.

@@ -1,11 +1,10 @@
 //! Consensus metrics. A node outside a cluster exports no `dwcp_acp_*` samples, so no alert fires.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ClusterAbout;
+use dwcp_cluster::{Cluster, LATENCY_BOUNDS_S, Latency, LocalMember, MESSAGE_KINDS};
 use dwcp_consensus::ProtocolKind;
 
-use super::families::FAMILIES;
-use super::text::Page;
-use crate::cluster::{Cluster, LATENCY_BOUNDS_S, Latency, LocalMember, MESSAGES};
+use super::page::{Buckets, Page};
 
 /// The label of the only consensus group.
 const GROUP: (&str, &str) = ("group", "cluster");
@@ -13,21 +12,16 @@ const GROUP: (&str, &str) = ("group", "cluster");
 /// Writes all consensus families.
 pub(super) fn cluster(page: &mut Page, cluster: &Cluster) {
     let member = cluster.member();
-    let rollout_percent = member.as_ref().map_or(0, |running| running.view().rollout_percent);
+    let rollout_percent = member.as_ref().map_or(0, |local| local.view().rollout_percent);
     page.one("dwcp_v3_rollout_percentage", u64::from(rollout_percent));
-    let Ok(running) = member else {
-        for family in FAMILIES.iter().filter(|family| family.name.starts_with("dwcp_acp_")) {
-            page.family(family.name);
-        }
-        return;
-    };
-    decisions(page, &running);
-    messages(page, &running);
-    members(page, &running);
+    let Ok(local) = member else { return };
+    decisions(page, &local);
+    messages(page, &local);
+    members(page, &local);
 }
 
-fn decisions(page: &mut Page, running: &LocalMember) {
-    let view = running.view();
+fn decisions(page: &mut Page, local: &LocalMember) {
+    let view = local.view();
     page.family("dwcp_acp_consensus_latency_seconds");
     by_algorithm(page, &view.latency);
     page.family("dwcp_acp_fault_recovery_seconds");
@@ -45,11 +39,11 @@ fn decisions(page: &mut Page, running: &LocalMember) {
         page.sample(&[("algorithm", kind.name())], count);
     }
     page.one("dwcp_acp_deciding", view.is_deciding);
-    page.one("dwcp_acp_epoch", view.figures.epoch);
+    page.one("dwcp_acp_epoch", view.stats.epoch);
     page.one("dwcp_acp_epochs_total", view.switches);
-    page.one("dwcp_acp_position", view.figures.position);
-    page.one("dwcp_acp_leaders_given_up_total", view.figures.leaders_given_up);
-    page.one("dwcp_acp_dag_depth_vertices", view.figures.vertices as u64);
+    page.one("dwcp_acp_position", view.stats.position);
+    page.one("dwcp_acp_leaders_given_up_total", view.stats.leaders_given_up);
+    page.one("dwcp_acp_dag_depth_vertices", view.stats.vertices as u64);
 }
 
 fn by_algorithm(page: &mut Page, latencies: &[Latency; ProtocolKind::ALL.len()]) {
@@ -59,34 +53,36 @@ fn by_algorithm(page: &mut Page, latencies: &[Latency; ProtocolKind::ALL.len()])
 }
 
 fn histogram(page: &mut Page, labels: &[(&str, &str)], latency: &Latency) {
-    let mut below = 0;
-    let bounds = LATENCY_BOUNDS_S.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
-    for (bound, count) in bounds.zip(latency.counts) {
-        below += count;
-        page.suffixed("_bucket", &[labels, &[("le", &bound)]].concat(), below);
-    }
-    page.suffixed("_sum", labels, latency.sum_s).suffixed("_count", labels, below);
+    page.histogram(labels, buckets(latency));
 }
 
-fn messages(page: &mut Page, running: &LocalMember) {
+pub(super) fn buckets(latency: &Latency) -> Buckets<'_> {
+    let count = latency.counts.iter().sum();
+    Buckets { bounds: &LATENCY_BOUNDS_S, counts: &latency.counts, count, sum: latency.sum_s }
+}
+
+fn messages(page: &mut Page, local: &LocalMember) {
     page.family("dwcp_acp_messages_total");
-    for (protocol, counts) in ProtocolKind::ALL.into_iter().zip(running.view().messages) {
-        for (kind, count) in MESSAGES.into_iter().zip(counts) {
+    for (protocol, counts) in ProtocolKind::ALL.into_iter().zip(local.view().messages) {
+        for (kind, count) in MESSAGE_KINDS.into_iter().zip(counts) {
             page.sample(&[("algorithm", protocol.name()), ("kind", kind)], count);
         }
     }
-    page.one("dwcp_acp_peers_reached", running.reached().len() as u64);
+    page.one("dwcp_acp_peers_reached", local.reached().len() as u64);
 }
 
-fn members(page: &mut Page, running: &LocalMember) {
-    let view = running.view();
-    let seats = view.plan.as_ref().map_or(0, |plan| plan.committee.len());
+fn members(page: &mut Page, local: &LocalMember) {
+    let view = local.view();
+    let seats = view.epoch_config.as_ref().map_or(0, |epoch_config| epoch_config.committee.len());
     page.one("dwcp_acp_committee_size", seats as u64);
     page.one("dwcp_acp_byzantine_suspects", view.suspects.len() as u64);
     page.family("dwcp_acp_trust");
     for (replica, millionths) in &view.trust {
-        let member =
-            view.plan.iter().flat_map(|plan| &plan.members).find(|member| member.replica == *replica);
+        let member = view
+            .epoch_config
+            .iter()
+            .flat_map(|epoch_config| &epoch_config.members)
+            .find(|member| member.replica == *replica);
         let about = member.and_then(|member| ClusterAbout::decode(&member.about).ok());
         let name = about.map(|about| String::from_utf8_lossy(about.name).into_owned());
         let name = name.unwrap_or_else(|| replica.0.to_string());

@@ -1,18 +1,18 @@
 //! Metrics of the transfers that peers start on this node. Every configured peer has all series, starting at zero.
 use dwcp_api::IncomingDirection;
 
-use super::text::Page;
-use crate::app::Shared;
+use super::page::Page;
 use crate::incoming::OUTCOMES;
+use crate::state::NodeState;
 
-pub(super) fn incoming(page: &mut Page, shared: &Shared) {
+pub(super) fn incoming(page: &mut Page, state: &NodeState) {
     let directions = |peer| IncomingDirection::ALL.map(|direction| (peer, direction));
-    let series = shared.peers.names().flat_map(directions);
+    let series = state.peers.names().flat_map(directions);
     let series: Vec<_> =
-        series.map(|(peer, direction)| (peer, direction, shared.incoming.totals(peer, direction))).collect();
+        series.map(|(peer, direction)| (peer, direction, state.incoming.totals(peer, direction))).collect();
     page.family("dwcp_incoming_transfers_active");
     for &(peer, direction, _) in &series {
-        let running = shared.incoming.running();
+        let running = state.incoming.running();
         let active =
             running.filter(|transfer| transfer.direction == direction && transfer.peer == peer).count();
         page.sample(&[("peer", peer), ("direction", direction.name())], active as u64);

@@ -1,16 +1,12 @@
-//! Prometheus metrics in text format 0.0.4. [`table`] declares every name once. [`render`] writes the monitor's latest
-//! snapshot, so a scrape adds no load to the dataplane.
+//! Prometheus metrics. [`families`] declares every name once. [`collector`] reads the monitor's latest snapshot at each
+//! scrape, so a scrape adds no load to the dataplane. The other modules each add the samples of one area to a [`page`].
 mod cluster;
+mod collector;
+mod dataplane;
 mod families;
-mod histogram;
-mod http;
+mod gossip;
 mod incoming;
-mod process;
-mod render;
-mod sync;
-mod text;
+mod node;
+mod page;
 
-pub(crate) use histogram::Histogram;
-pub(crate) use http::HttpCounters;
-pub(crate) use process::{cpu_ns, resident_bytes};
-pub(crate) use render::render;
+pub(crate) use collector::render;

@@ -74,7 +74,7 @@ fn last_good_configuration_replaces_invalid_files() {
     let instead = load_last_good(&sources, wrong(&sources)).unwrap();
     assert_eq!(instead.config, first.config);
     assert_eq!((&instead.source, instead.origins["mode"].as_str()), (&sources.file, LAST_GOOD));
-    assert!(instead.trouble.unwrap().to_string().contains("config.yaml:1:13 transport.max_strems"));
+    assert!(instead.load_error.unwrap().to_string().contains("config.yaml:1:13 transport.max_strems"));
 }
 
 #[test]
@@ -106,14 +106,14 @@ fn keys_from_a_newer_version_do_not_prevent_startup() {
     std::fs::write(last_good, format!("{text}    only_on: sundays\nwarp:\n  factor: 9\n")).unwrap();
 
     std::fs::write(sources.overrides.as_ref().unwrap(), "warp.factor: 9\n").unwrap();
-    let findings = load(&sources).unwrap_err();
-    let explanation = findings.to_string();
+    let diagnostics = load(&sources).unwrap_err();
+    let explanation = diagnostics.to_string();
     assert!(explanation.contains("overrides.yaml warp.factor: unknown key"), "{explanation}");
     assert!(
         explanation.contains("delete its line there, or `dwcp config unset warp.factor`"),
         "{explanation}"
     );
-    let instead = load_last_good(&sources, findings).unwrap();
+    let instead = load_last_good(&sources, diagnostics).unwrap();
     let names: Vec<_> = instead.config.exports.iter().map(|export| export.name.as_str()).collect();
     assert_eq!(names, ["in"], "an unknown key may have restricted the other export");
     assert_eq!(instead.warnings.len(), 2, "{:?}", instead.warnings);

@@ -3,8 +3,9 @@ use std::collections::BTreeSet;
 
 use dwcp_api::Role;
 
+use super::LastBackup;
 use super::database::{Database, Fault, Row, atomically};
-use crate::api_keys::{ApiKey, AuditRecord};
+use crate::auth::api_keys::{ApiKey, AuditRecord};
 
 pub(super) const TABLES: &str = "CREATE TABLE api_keys (
     id TEXT PRIMARY KEY,
@@ -150,15 +151,15 @@ pub(super) fn carry_revocations(previous: &mut dyn Database, copy: &mut dyn Data
     })
 }
 
-/// The time (Unix milliseconds) and size of the last backup, from the audit log.
-pub(super) fn last_backup(database: &mut dyn Database) -> Result<Option<(u64, u64)>, Fault> {
+/// The last backup, from the audit log.
+pub(super) fn last_backup(database: &mut dyn Database) -> Result<Option<LastBackup>, Fault> {
     let sql = "SELECT at_ms, detail FROM audit WHERE path = $1 AND status = 200 ORDER BY number DESC LIMIT 1";
     let rows = database.query(sql, &[dwcp_api::paths::BACKUP.into()])?;
     let Some(row) = rows.first() else { return Ok(None) };
     let (at_ms, detail) = (row.number("at_ms")?, row.text("detail")?);
     // For example, `86016 bytes`.
     let bytes = detail.split(' ').next().and_then(|bytes| bytes.parse().ok());
-    Ok(bytes.map(|bytes| (at_ms, bytes)))
+    Ok(bytes.map(|bytes| LastBackup { unix_ms: at_ms, bytes }))
 }
 
 const AUDIT_MAX: u64 = 100_000;
@@ -226,9 +227,9 @@ mod tests {
         let of_peer = AuditRecord { role: crate::incoming::AUDIT_ROLE.into(), ..line("RECEIVE", "/") };
         insert_audit(&mut database, &of_peer).unwrap();
         trim_requests(&mut database, 1).unwrap();
-        let numbers =
+        let last_id =
             audited(&mut database, None, 10).unwrap().iter().map(|it| it.number).collect::<Vec<_>>();
-        assert_eq!(numbers, [4, 3, 2], "an entry of a peer displaces no request");
+        assert_eq!(last_id, [4, 3, 2], "an entry of a peer displaces no request");
     }
 
     /// A downgrade restores a backup that the older version made.

@@ -15,11 +15,11 @@ pub(super) const TABLE: &str = "CREATE TABLE allocations (
 ) STRICT";
 
 /// Stores the allocations that have changed.
-pub(super) fn record(database: &mut dyn Database, at_ms: u64, given: &[Allocation]) -> Result<(), Fault> {
+pub(super) fn record(database: &mut dyn Database, at_ms: u64, current: &[Allocation]) -> Result<(), Fault> {
     atomically(database, |database| {
         let latest = database.query(LATEST, &[])?;
         let latest = latest.iter().map(allocation).collect::<Result<Vec<_>, _>>()?;
-        for change in changes(&latest, given) {
+        for change in changes(&latest, current) {
             let terms = change.terms.unwrap_or_default();
             let values = [
                 at_ms.into(),

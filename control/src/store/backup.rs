@@ -51,7 +51,7 @@ pub(crate) struct BackupSummary {
 
 impl BackupSummary {
     /// Converts the summary for the API.
-    pub(crate) fn verdict(self, waits_for_restart: bool) -> BackupVerdict {
+    pub(crate) fn check(self, waits_for_restart: bool) -> BackupVerdict {
         let Self { layout, transfers, unfinished } = self;
         let (schema, layout) = (BackupVerdict::SCHEMA, layout.unsigned_abs());
         BackupVerdict { schema, layout, transfers, unfinished, waits_for_restart }
@@ -83,7 +83,7 @@ fn copy_table(from: &mut dyn Database, to: &mut dyn Database, table: &str) -> Re
     for number in 0_u64.. {
         let rows = from.query(&page, &[PAGE_ROWS.into(), (number * PAGE_ROWS).into()])?;
         let Some(first) = rows.first() else { break };
-        let placeholders: Vec<String> = (1..=first.columns.len()).map(|place| format!("${place}")).collect();
+        let placeholders: Vec<String> = (1..=first.columns.len()).map(|index| format!("${index}")).collect();
         let (columns, placeholders) = (first.columns.join(", "), placeholders.join(", "));
         let insert = format!("INSERT INTO {table} ({columns}) VALUES ({placeholders})");
         for row in &rows {
@@ -141,10 +141,10 @@ pub(crate) fn inspect(file: &Path) -> Result<BackupSummary, StoreError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags).map_err(unusable)?;
     let query = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
-    let verdict = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0));
-    let verdict = verdict.map_err(unusable)?;
-    if verdict != "ok" {
-        return Err(StoreError::Copy(format!("it is damaged: {verdict}")));
+    let check = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0));
+    let check = check.map_err(unusable)?;
+    if check != "ok" {
+        return Err(StoreError::Copy(format!("it is damaged: {check}")));
     }
     let layout = query("PRAGMA user_version").map_err(unusable)?;
     let known = schema::newest();
@@ -234,7 +234,7 @@ pub(super) fn adopt_pending(store: &Path, now_ms: u64) -> Result<Option<PathBuf>
         return Err(error);
     }
     if store.exists()
-        && let Err(error) = keep_revoked(store, &pending)
+        && let Err(error) = apply_revocations(store, &pending)
     {
         if matches!(error, StoreError::Owned { .. }) {
             // Another control is using the store, so do not move it.
@@ -262,7 +262,7 @@ fn install_error(error: std::io::Error) -> StoreError {
     StoreError::Copy(format!("it cannot be moved into place: {error}"))
 }
 
-fn keep_revoked(store: &Path, copy: &Path) -> Result<(), StoreError> {
+fn apply_revocations(store: &Path, copy: &Path) -> Result<(), StoreError> {
     let mut previous = match Sqlite::open(store) {
         Err(StoreError::Newer { .. }) => Sqlite::open_without_migrating(store)?,
         opened => opened?,

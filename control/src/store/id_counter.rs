@@ -17,8 +17,8 @@ pub(super) struct LastId {
 
 impl LastId {
     /// Opens and reads the file.
-    pub(super) fn open(place: &Location) -> Self {
-        let (Location::File(store_path) | Location::Server { copies: store_path, .. }) = place;
+    pub(super) fn open(location: &Location) -> Self {
+        let (Location::File(store_path) | Location::Server { backup_path: store_path, .. }) = location;
         match read(&store_path.with_extension("last")) {
             Ok((file, last)) => Self { file: Some(file), last },
             Err(error) => {
@@ -67,16 +67,16 @@ mod tests {
     #[test]
     fn ids_are_not_reused_after_the_store_is_lost() {
         let directory = tempfile::tempdir().unwrap();
-        let place = Location::File(directory.path().join("control.db"));
-        let mut numbers = LastId::open(&place);
-        assert_eq!(numbers.next(1), 1);
-        numbers.note(1234);
-        numbers.note(7);
-        assert_eq!(LastId::open(&place).next(1), 1235);
-        assert_eq!(LastId::open(&place).next(2000), 2000);
+        let location = Location::File(directory.path().join("control.db"));
+        let mut last_id = LastId::open(&location);
+        assert_eq!(last_id.next(1), 1);
+        last_id.note(1234);
+        last_id.note(7);
+        assert_eq!(LastId::open(&location).next(1), 1235);
+        assert_eq!(LastId::open(&location).next(2000), 2000);
         for invalid in ["", "x", "-1", "99999999999999999999", "\u{0}\u{0}", "9007199254740993 "] {
             std::fs::write(directory.path().join("control.last"), invalid).unwrap();
-            assert_eq!(LastId::open(&place).next(5), 5, "{invalid:?}");
+            assert_eq!(LastId::open(&location).next(5), 5, "{invalid:?}");
         }
     }
 }

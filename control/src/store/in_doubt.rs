@@ -6,10 +6,11 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use dwcp_sys::fs::{Durability, PRIVATE, replace};
+
 use super::Change;
 use super::database::{Database, Fault, atomically};
 use crate::jobs::JobRecord;
-use crate::tokens::replace;
 
 /// The ID and creation time of each in-doubt job. Writes are blocked while there are any, so there is at most one
 /// batch.
@@ -27,9 +28,9 @@ impl InDoubt {
 
     /// Loads the list that the previous control left.
     pub(super) fn load(store_path: &Path) -> Self {
-        let mut doubts = Self::new(store_path);
-        match read(&doubts.file) {
-            Ok(jobs) => doubts.jobs = jobs,
+        let mut in_doubt = Self::new(store_path);
+        match read(&in_doubt.file) {
+            Ok(jobs) => in_doubt.jobs = jobs,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 let next = "check `dwcp transfers` and cancel unwanted transfers";
@@ -38,10 +39,10 @@ impl InDoubt {
                     %error,
                     next, "cannot read the in-doubt list; rejected transfers may run"
                 );
-                doubts.forget();
+                in_doubt.forget();
             }
         }
-        doubts
+        in_doubt
     }
 
     /// Records writes that failed with an unknown outcome. Only inserts matter, because updates are retried.
@@ -59,7 +60,8 @@ impl InDoubt {
             return;
         }
         let encoded = serde_json::to_vec(&self.jobs).map_err(Into::into);
-        if let Err(error) = encoded.and_then(|bytes| replace(&self.file, &bytes)) {
+        if let Err(error) = encoded.and_then(|bytes| replace(&self.file, &bytes, PRIVATE, Durability::Synced))
+        {
             tracing::warn!(
                 component = "store",
                 %error,

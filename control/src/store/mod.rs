@@ -24,7 +24,7 @@ use std::sync::mpsc;
 use dwcp_api::TransferState;
 use tokio::sync::oneshot;
 
-use crate::api_keys::{ApiKey, AuditRecord};
+use crate::auth::api_keys::{ApiKey, AuditRecord};
 use crate::history::{Allocation, Horizon, Sample};
 use crate::jobs::JobRecord;
 pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
@@ -159,8 +159,14 @@ pub(crate) struct Recovered {
     pub(crate) keys: Vec<ApiKey>,
     /// Tunnels that operators added.
     pub(crate) tunnels: Vec<dwcp_config::Tunnel>,
-    /// The time and size of the last backup.
-    pub(crate) backup: Option<(u64, u64)>,
+    pub(crate) backup: Option<LastBackup>,
+}
+
+/// The most recent successful backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LastBackup {
+    pub(crate) unix_ms: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Store {
@@ -169,8 +175,8 @@ impl Store {
     ///
     /// # Errors
     /// Another control has the store open, or a later version wrote it.
-    pub(crate) fn open(place: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
-        let (opening, found) = open::Opening::new(place)?;
+    pub(crate) fn open(location: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
+        let (opening, found) = open::Opening::new(location)?;
         let (requests, inbox) = mpsc::channel();
         let start =
             std::thread::Builder::new().name("store".into()).spawn(move || writer::run(opening, inbox));
@@ -239,12 +245,12 @@ impl Store {
     pub(crate) fn record_allocations(
         &self,
         at_ms: u64,
-        given: Vec<Allocation>,
+        current: Vec<Allocation>,
         done: impl FnOnce(Result<(), Vec<Allocation>>) + Send + 'static,
     ) {
-        let kept = given.clone();
+        let kept = current.clone();
         self.run_detached(
-            move |database| allocations::record(database, at_ms, &given),
+            move |database| allocations::record(database, at_ms, &current),
             |result| done(result.map_err(|_| kept)),
         );
     }
@@ -324,42 +330,42 @@ impl Store {
         &self,
         work: impl FnOnce(&mut dyn Database) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let work = move |database: &mut dyn Database| {
             let result = work(database).map_err(writer::operation);
             // The requester may have gone away.
             drop(reply.send(result));
         };
         self.requests.send(Request::Do { work: Box::new(work) }).map_err(|_| StoreError::Closed)?;
-        answer.await.map_err(|_| StoreError::Closed)?
+        response.await.map_err(|_| StoreError::Closed)?
     }
 
     /// Writes a consistent backup to `target`, which must not exist.
     pub(crate) async fn copy(&self, target: PathBuf) -> Result<(), StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.requests.send(Request::Copy { target, reply }).map_err(|_| StoreError::Closed)?;
-        answer.await.map_err(|_| StoreError::Closed)?
+        response.await.map_err(|_| StoreError::Closed)?
     }
 
     /// One job.
     pub(crate) async fn one(&self, id: u64) -> Result<Option<JobRecord>, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.requests.send(Request::One { id, reply }).map_err(|_| StoreError::Closed)?;
-        answer.await.map_err(|_| StoreError::Closed)?
+        response.await.map_err(|_| StoreError::Closed)?
     }
 
     /// The job with this idempotency key.
     pub(crate) async fn by_key(&self, key: String) -> Result<Option<JobRecord>, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.requests.send(Request::ByKey { key, reply }).map_err(|_| StoreError::Closed)?;
-        answer.await.map_err(|_| StoreError::Closed)?
+        response.await.map_err(|_| StoreError::Closed)?
     }
 
     /// Jobs, newest first.
     pub(crate) async fn page(&self, query: PageQuery) -> Result<Vec<JobRecord>, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.requests.send(Request::Page { query, reply }).map_err(|_| StoreError::Closed)?;
-        answer.await.map_err(|_| StoreError::Closed)?
+        response.await.map_err(|_| StoreError::Closed)?
     }
 }
 

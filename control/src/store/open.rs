@@ -12,15 +12,15 @@ use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlit
 pub(crate) enum Location {
     /// An SQLite file.
     File(PathBuf),
-    /// A PostgreSQL server. `copies` is the path that the SQLite file would have; staged backups are stored next to it.
-    Server { server: Server, copies: PathBuf },
+    /// A PostgreSQL server. `backup_path` is the path that the SQLite file would have; staged backups are stored next to it.
+    Server { server: Server, backup_path: PathBuf },
 }
 
 /// The database, or a placeholder until it can be opened.
 pub(super) struct Opening {
     pub(super) database: Box<dyn Database>,
-    pub(super) numbers: LastId,
-    place: Location,
+    pub(super) last_id: LastId,
+    location: Location,
     is_open: bool,
 }
 
@@ -29,15 +29,15 @@ impl Opening {
     ///
     /// # Errors
     /// Another control has the store open, or a later version wrote it.
-    pub(super) fn new(place: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
-        let (database, found): (Box<dyn Database>, _) = match open(&place) {
+    pub(super) fn new(location: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
+        let (database, found): (Box<dyn Database>, _) = match open(&location) {
             Ok((database, recovered)) => (database, Ok(recovered)),
             Err(error @ (StoreError::Owned { .. } | StoreError::Newer { .. })) => return Err(error),
             Err(error) => (Box::new(Unavailable(error.to_string())), Err(error)),
         };
-        let numbers = LastId::open(&place);
-        let found = found.map(|recovered| numbered(recovered, &numbers));
-        Ok((Self { database, numbers, place, is_open: found.is_ok() }, found))
+        let last_id = LastId::open(&location);
+        let found = found.map(|recovered| numbered(recovered, &last_id));
+        Ok((Self { database, last_id, location, is_open: found.is_ok() }, found))
     }
 
     /// Tests whether the store accepts writes. Returns the recovered state if this call opened it.
@@ -45,12 +45,12 @@ impl Opening {
         if self.is_open {
             return self.database.probe().map(|()| None).map_err(writer::operation);
         }
-        match open(&self.place) {
+        match open(&self.location) {
             Ok((database, recovered)) => {
                 (self.database, self.is_open) = (database, true);
-                self.numbers = LastId::open(&self.place);
+                self.last_id = LastId::open(&self.location);
                 tracing::info!(component = "store", "the store is open now");
-                Ok(Some(numbered(recovered, &self.numbers)))
+                Ok(Some(numbered(recovered, &self.last_id)))
             }
             Err(error) => {
                 self.database = Box::new(Unavailable(error.to_string()));
@@ -60,8 +60,8 @@ impl Opening {
     }
 
     /// An empty in-doubt list for this store.
-    pub(super) fn doubts(&self) -> InDoubt {
-        let (Location::File(store_path) | Location::Server { copies: store_path, .. }) = &self.place;
+    pub(super) fn in_doubt(&self) -> InDoubt {
+        let (Location::File(store_path) | Location::Server { backup_path: store_path, .. }) = &self.location;
         InDoubt::new(store_path)
     }
 
@@ -73,12 +73,12 @@ impl Opening {
     }
 }
 
-fn numbered(recovered: Recovered, numbers: &LastId) -> Recovered {
-    Recovered { next_id: numbers.next(recovered.next_id), ..recovered }
+fn numbered(recovered: Recovered, last_id: &LastId) -> Recovered {
+    Recovered { next_id: last_id.next(recovered.next_id), ..recovered }
 }
 
-fn open(place: &Location) -> Result<(Box<dyn Database>, Recovered), StoreError> {
-    let (mut database, name): (Box<dyn Database>, String) = match place {
+fn open(location: &Location) -> Result<(Box<dyn Database>, Recovered), StoreError> {
+    let (mut database, name): (Box<dyn Database>, String) = match location {
         Location::File(file) => {
             match backup::adopt_pending(file, now_ms()) {
                 // Stop here: if the other control exited now, the store would open without the restore.
@@ -87,16 +87,16 @@ fn open(place: &Location) -> Result<(Box<dyn Database>, Recovered), StoreError> 
             }
             (Box::new(sqlite::Sqlite::open(file)?), file.display().to_string())
         }
-        Location::Server { server, copies } => {
+        Location::Server { server, backup_path } => {
             let mut database = postgres::Postgres::open(server.clone())?;
             let unusable =
                 |fault: Fault| StoreError::Server { server: server.name(), reason: fault.to_string() };
-            InDoubt::load(copies).resolve(&mut database).map_err(unusable)?;
-            report(backup::import_pending(&mut database, copies, now_ms()));
+            InDoubt::load(backup_path).resolve(&mut database).map_err(unusable)?;
+            report(backup::import_pending(&mut database, backup_path, now_ms()));
             (Box::new(database), server.name())
         }
     };
-    let recovered = jobs::recover(&mut *database).map_err(|fault| match place {
+    let recovered = jobs::recover(&mut *database).map_err(|fault| match location {
         Location::File(_) => StoreError::unusable(&name, &fault),
         Location::Server { .. } => StoreError::unusable(&name, &fault).on_server(),
     })?;

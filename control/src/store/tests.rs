@@ -10,7 +10,7 @@ use super::{PageQuery, allocations, jobs, performance};
 use crate::history::{Allocation, Sample, Scope, Terms};
 use crate::jobs::{JobRecord, JobRequest};
 
-mod doubts;
+mod in_doubt;
 
 #[path = "../../tests/postgres/server.rs"]
 #[expect(dead_code, reason = "the behaviour tests use the rest")]
@@ -152,7 +152,7 @@ fn sample(minute: u64) -> Sample {
     }
 }
 
-fn given(name: &str, rate: u64) -> Allocation {
+fn allocation(name: &str, rate: u64) -> Allocation {
     Allocation { scope: Scope::Peer, name: name.into(), terms: Some(Terms { rate, ..Terms::default() }) }
 }
 
@@ -174,23 +174,23 @@ fn check_history(database: &mut dyn Database) {
     performance::prune(database, 62 * 60_000, 130 * 60_000).unwrap();
     assert_eq!(all(database), found, "pruning is idempotent");
 
-    let record = |database: &mut dyn Database, at_ms, given: &[Allocation]| {
-        allocations::record(database, at_ms, given).unwrap();
+    let record = |database: &mut dyn Database, at_ms, current: &[Allocation]| {
+        allocations::record(database, at_ms, current).unwrap();
         allocations::since(database, 0, 100).unwrap().len()
     };
-    assert_eq!(record(database, 10, &[given("a", 1), given("b", 1)]), 2);
-    assert_eq!(record(database, 20, &[given("a", 1), given("b", 1)]), 2, "nothing is new");
-    assert_eq!(record(database, 30, &[given("a", 2)]), 4);
+    assert_eq!(record(database, 10, &[allocation("a", 1), allocation("b", 1)]), 2);
+    assert_eq!(record(database, 20, &[allocation("a", 1), allocation("b", 1)]), 2, "nothing is new");
+    assert_eq!(record(database, 30, &[allocation("a", 2)]), 4);
     let newest = allocations::since(database, 30, 100).unwrap();
-    assert!(newest.contains(&(30, given("a", 2))));
-    assert!(newest.contains(&(30, Allocation { terms: None, ..given("b", 0) })));
+    assert!(newest.contains(&(30, allocation("a", 2))));
+    assert!(newest.contains(&(30, Allocation { terms: None, ..allocation("b", 0) })));
     allocations::prune(database, 1000).unwrap();
     assert_eq!(
         allocations::since(database, 0, 100).unwrap(),
-        [(30, given("a", 2))],
+        [(30, allocation("a", 2))],
         "the current allocation is kept"
     );
-    assert_eq!(record(database, 40, &[given("a", 2)]), 1);
+    assert_eq!(record(database, 40, &[allocation("a", 2)]), 1);
 }
 
 #[test]

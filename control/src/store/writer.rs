@@ -10,18 +10,18 @@ use crate::jobs::JobRecord;
 
 /// Serves requests until every handle is dropped.
 pub(super) fn run(mut store: Opening, inbox: Receiver<Request>) {
-    let mut doubts = store.doubts();
+    let mut in_doubt = store.in_doubt();
     while let Ok(first) = inbox.recv() {
         let mut batch = vec![first];
         batch.extend(inbox.try_iter().take(BATCH_MAX - 1));
-        match doubts.resolve(&mut *store.database) {
-            Ok(()) => serve(&mut store, &mut doubts, batch),
-            Err(fault) => store.refusing(&fault, |store| serve(store, &mut doubts, batch)),
+        match in_doubt.resolve(&mut *store.database) {
+            Ok(()) => serve(&mut store, &mut in_doubt, batch),
+            Err(fault) => store.refusing(&fault, |store| serve(store, &mut in_doubt, batch)),
         }
     }
 }
 
-fn serve(store: &mut Opening, doubts: &mut InDoubt, batch: Vec<Request>) {
+fn serve(store: &mut Opening, in_doubt: &mut InDoubt, batch: Vec<Request>) {
     let mut waiting: Vec<Done> = Vec::new();
     let mut reads = Vec::new();
     let mut writes = Vec::new();
@@ -36,8 +36,8 @@ fn serve(store: &mut Opening, doubts: &mut InDoubt, batch: Vec<Request>) {
     }
     let result = if writes.is_empty() { Ok(()) } else { write_all(&mut *store.database, &writes) };
     match &result {
-        Ok(()) => writes.iter().for_each(|(record, _)| store.numbers.note(record.id)),
-        Err(fault) => doubts.handle_refused(&writes, fault),
+        Ok(()) => writes.iter().for_each(|(record, _)| store.last_id.note(record.id)),
+        Err(fault) => in_doubt.handle_refused(&writes, fault),
     }
     for done in waiting {
         done(result.clone().map_err(operation));

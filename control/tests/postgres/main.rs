@@ -9,7 +9,7 @@ mod tls;
 use dwcp_abi::ipc::Outcome;
 use server::Server;
 use support::dataplane::{FakeDataplane, Received};
-use support::{Control, ORDER, Site, wait_for};
+use support::{Control, Site, TRANSFER, wait_for};
 
 const INSTANCE: u64 = 0x1111;
 
@@ -36,7 +36,7 @@ fn store_state(control: &Control) -> String {
 }
 
 /// Starts a control whose server is unusable, and returns it with the reported reason.
-fn trouble_at_start(site: &Site) -> (Control, String) {
+fn startup_error(site: &Site) -> (Control, String) {
     let control = site.start();
     let (status, detail) = control.part("store");
     assert_ne!(status, "healthy", "{detail}");
@@ -70,7 +70,7 @@ fn a_server_that_is_away_at_the_start_is_waited_for() {
     let site = site(&server, "late");
     let mut control = site.start();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), INSTANCE, 1);
-    let first = control.order();
+    let first = control.submit();
     assert_eq!(dataplane.next(), start(first, 1));
     dataplane.progress(first, 1, 40);
     control.wait_for_state(first, "running");
@@ -78,9 +78,9 @@ fn a_server_that_is_away_at_the_start_is_waited_for() {
     drop(control);
     server.crash();
 
-    let (control, message) = trouble_at_start(&site);
+    let (control, message) = startup_error(&site);
     assert!(message.contains("cannot be reached") && message.contains("state.postgres_url"), "{message}");
-    assert_eq!(control.ask("POST", "/api/v1/dwcp/transfers", ORDER).status, 507);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/transfers", TRANSFER).status, 507);
     assert!(
         dataplane.nothing_within(std::time::Duration::from_millis(600)),
         "jobs must not be reconciled without the store"
@@ -92,7 +92,7 @@ fn a_server_that_is_away_at_the_start_is_waited_for() {
     wait_for("health", || (store_state(&control) == "healthy").then_some(()));
     dataplane.finish(first, 1, Outcome::Done);
     assert_eq!(dataplane.next(), Received::Forget(first));
-    assert_eq!(control.order(), first + 1);
+    assert_eq!(control.submit(), first + 1);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     let Some(mut server) = Server::new() else { return };
     let site = site(&server, "deaths");
     let mut control = site.start();
-    let first = control.order();
+    let first = control.submit();
     control.kill();
     drop(control);
 
@@ -113,7 +113,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     control.wait_for_state(first, "running");
 
     server.crash();
-    let refused = control.ask("POST", "/api/v1/dwcp/transfers", ORDER);
+    let refused = control.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
     assert!(refused.status >= 500, "{}: {}", refused.status, refused.text());
     wait_for("health to say so", || {
         let health = control.get("/health").json();
@@ -127,7 +127,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     assert_eq!(dataplane.next(), Received::Forget(first));
     control.wait_for_state(first, "done");
     wait_for("health", || (store_state(&control) == "healthy").then_some(()));
-    let second = control.order();
+    let second = control.submit();
     assert!(second > first);
     assert_eq!(
         server.sql("deaths", "SELECT string_agg(state, ',' ORDER BY id) FROM jobs WHERE state = 'done'"),
@@ -157,7 +157,7 @@ fn a_database_that_refuses_the_tables_gets_no_advice_about_files() {
     let Some(server) = Server::new() else { return };
     let site = site(&server, "taken");
     server.sql("taken", "CREATE TABLE jobs (other TEXT)");
-    let (_control, reason) = trouble_at_start(&site);
+    let (_control, reason) = startup_error(&site);
     assert!(reason.contains("already exists") && reason.contains("state.postgres_url"), "{reason}");
     assert!(!reason.contains("disk") && !reason.contains("mv "), "{reason}");
 }
@@ -168,8 +168,8 @@ fn backups_move_state_between_sqlite_and_postgres() {
     // Start with the embedded backend.
     let embedded = Site::new();
     let mut control = embedded.start();
-    let ids = [control.order(), control.order()];
-    let copy = control.ask("POST", "/api/v1/dwcp/backup", "").body;
+    let ids = [control.submit(), control.submit()];
+    let copy = control.request("POST", "/api/v1/dwcp/backup", "").body;
     assert!(copy.starts_with(b"SQLite format 3\0"));
     control.kill();
     drop(control);
@@ -181,9 +181,9 @@ fn backups_move_state_between_sqlite_and_postgres() {
     for id in ids {
         assert_eq!(control.transfer(id)["state"], "queued");
     }
-    let third = control.order();
+    let third = control.submit();
     assert_eq!(third, ids[1] + 1, "IDs continue");
-    let copy = control.ask("POST", "/api/v1/dwcp/backup", "").body;
+    let copy = control.request("POST", "/api/v1/dwcp/backup", "").body;
     control.kill();
     drop(control);
     // The server's previous contents are saved too.
@@ -193,7 +193,7 @@ fn backups_move_state_between_sqlite_and_postgres() {
     std::fs::write(embedded.path("state/control.db.pending"), &copy).unwrap();
     let control = embedded.start();
     assert_eq!(control.transfer(third)["state"], "queued");
-    assert_eq!(control.order(), third + 1);
+    assert_eq!(control.submit(), third + 1);
 }
 
 #[test]
@@ -230,22 +230,22 @@ fn login_needs_a_trusted_certificate_and_the_right_password() {
     };
     configure(&site, &keys("ca.crt"));
     let mut control = site.start();
-    let id = control.order();
+    let id = control.submit();
     let ssl = "SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE ssl AND application_name = 'dwcp'";
     assert_eq!(server.sql("postgres", ssl), "1");
     control.kill();
     drop(control);
     assert_eq!(site.start().transfer(id)["state"], "queued");
 
-    let stranger = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
-    std::fs::write(site.path("other.crt"), stranger.cert.pem()).unwrap();
+    let outsider = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(site.path("other.crt"), outsider.cert.pem()).unwrap();
     configure(&site, &keys("other.crt"));
-    let (control, message) = trouble_at_start(&site);
+    let (control, message) = startup_error(&site);
     assert!(message.contains("certificate"), "{message}");
     drop(control);
     std::fs::write(site.path("password"), "wrong horse\n").unwrap();
     configure(&site, &keys("ca.crt"));
-    let (control, message) = trouble_at_start(&site);
+    let (control, message) = startup_error(&site);
     assert!(message.contains("password authentication failed"), "{message}");
     assert!(
         !control.get("/api/v1/dwcp/logs").text().contains("wrong horse"),

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::server::Server;
 use crate::support::{Site, wait_for};
-use crate::{configure, trouble_at_start};
+use crate::{configure, startup_error};
 
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 
@@ -55,11 +55,11 @@ fn only_a_pooler_in_session_mode_is_used() {
     };
     for database in ["transaction", "statement", "transaction"] {
         configure(&site, &url(database));
-        let (_control, reason) = trouble_at_start(&site);
+        let (_control, reason) = startup_error(&site);
         assert!(reason.contains("connection pooler in transaction") && !reason.contains("mv "), "{reason}");
     }
     for (database, job) in [("session", 1), ("session", 2), ("single", 3)] {
         configure(&site, &url(database));
-        assert_eq!(site.start().order(), job, "{database}");
+        assert_eq!(site.start().submit(), job, "{database}");
     }
 }

@@ -3,7 +3,7 @@ use std::process::Command;
 
 use crate::server::Server;
 use crate::support::Site;
-use crate::{configure, store_state, trouble_at_start};
+use crate::{configure, startup_error, store_state};
 
 /// A server with TLS, and a node that connects to it.
 struct Setup {
@@ -69,7 +69,7 @@ impl Setup {
 
     fn refusal(&self, parameters: &str) -> String {
         self.configure(parameters);
-        trouble_at_start(&self.site).1
+        startup_error(&self.site).1
     }
 }
 

@@ -16,6 +16,7 @@ use dwcp_abi::wire::{
     CLUSTER_FRAME_HEADER_BYTES, ClusterAbout, ClusterFrameKind, ReplicatedCommand, ReplicatedProtocol,
     ReplicatedPut, read_cluster_frame_header,
 };
+use dwcp_cluster::transport::{ConnectionPool, Tls};
 use dwcp_consensus::{
     Anchor, Bytes, ByzantineBehaviour, Config, Corrupt, Crypto, Digest, Ed25519, EpochConfig, EpochParts,
     Epochs, Input, Key, Output, Parts, ProtocolKind, Replica, ReplicaFactory, ReplicaId, Start, Time,
@@ -27,34 +28,25 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use links::Links;
-use tls::Tls;
-
-#[path = "../../src/cluster/connections.rs"]
-#[expect(dead_code, reason = "a liar needs less of it than a member")]
-mod links;
-#[path = "../../src/cluster/tls.rs"]
-mod tls;
-
 /// Acts as the node whose state directory is `state`, until `is_over` is set.
-pub(crate) fn lie(state: &Path, lies: ByzantineBehaviour, is_over: &AtomicBool) -> Result<()> {
-    let (seat, anchor, records) = Seat::read(state, lies)?;
+pub(crate) fn run_byzantine(state: &Path, behaviour: ByzantineBehaviour, is_over: &AtomicBool) -> Result<()> {
+    let (seat, anchor, records) = Seat::read(state, behaviour)?;
     let me = ReplicaId(seat.replica);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let tls = Tls::new(&Identity::load_or_create(state)?);
     let acceptor = tls.acceptor()?;
-    let links = Arc::new(Links::new(tls, runtime.handle().clone()));
+    let pool = Arc::new(ConnectionPool::new(tls, runtime.handle().clone()));
     let own = anchor
         .epoch_config
         .members
         .iter()
         .find(|member| member.replica == me)
-        .context("the plan has no such member")?;
+        .context("the epoch has no such member")?;
     let about = ClusterAbout::decode(&own.about).map_err(|error| anyhow!("{error}"))?;
     let address = std::str::from_utf8(about.address)?.to_owned();
     let listener = runtime.block_on(TcpListener::bind(&address)).context(address)?;
     let (received, inbox) = sync_channel(4096);
-    runtime.spawn(listen(listener, acceptor, Arc::clone(&links), received));
+    runtime.spawn(listen(listener, acceptor, Arc::clone(&pool), received));
     // The connections run on their own thread until `over` is dropped.
     let (over, ended) = tokio::sync::oneshot::channel::<()>();
     let connections = std::thread::spawn(move || runtime.block_on(ended));
@@ -73,15 +65,15 @@ pub(crate) fn lie(state: &Path, lies: ByzantineBehaviour, is_over: &AtomicBool) 
         }
         if begin.elapsed() > commands * COMMANDS_EVERY {
             commands += 1;
-            let client = u64::from(me.0) << 48 | LIAR;
+            let client = u64::from(me.0) << 48 | CLIENT_ID;
             let transaction = TransactionId { client, sequence: commands.into() };
             let payload = command(me, commands)?;
             replica.handle(time(), Input::Submit { transaction, payload: &payload });
         }
         while let Some(output) = replica.poll_output() {
             match output {
-                Output::Send { to, bytes } => links.send(to, ClusterFrameKind::Message, bytes),
-                Output::Began(began) => links.use_plan(me, &began.epoch_config),
+                Output::Send { to, bytes } => pool.send(to, ClusterFrameKind::Message, bytes),
+                Output::Began(began) => pool.set_epoch(me, &began.epoch_config),
                 Output::TakeSnapshot { position } => {
                     replica.handle(time(), Input::Snapshot { position, state: b"another state"[..].into() });
                 }
@@ -115,7 +107,7 @@ fn command(me: ReplicaId, count: u32) -> Result<Vec<u8>> {
 }
 
 /// All Byzantine behaviours.
-pub(crate) fn all_lies() -> ByzantineBehaviour {
+pub(crate) fn all_behaviours() -> ByzantineBehaviour {
     ByzantineBehaviour {
         equivocates: true,
         half: 0x5555_5555,
@@ -137,12 +129,12 @@ struct Seat {
     cluster: [u8; 32],
     signing: [u8; 32],
     random: [u8; 32],
-    lies: ByzantineBehaviour,
+    behaviour: ByzantineBehaviour,
 }
 
 impl Seat {
     /// Reads the identity and the records from the node's database.
-    fn read(state: &Path, lies: ByzantineBehaviour) -> Result<(Self, Anchor, Records)> {
+    fn read(state: &Path, behaviour: ByzantineBehaviour) -> Result<(Self, Anchor, Records)> {
         let file = state.join("cluster.db");
         let connection = Connection::open(&file).with_context(|| file.display().to_string())?;
         let sql = "SELECT replica, cluster, signing, random, anchor FROM identity";
@@ -152,7 +144,7 @@ impl Seat {
                 cluster: row.get(1)?,
                 signing: row.get(2)?,
                 random: row.get(3)?,
-                lies,
+                behaviour,
             };
             Ok((seat, row.get::<_, Vec<u8>>(4)?))
         })?;
@@ -170,17 +162,17 @@ impl Seat {
 }
 
 impl ReplicaFactory for Seat {
-    fn config(&self, plan: &EpochConfig, binding: Digest) -> Option<Config> {
-        Config::for_epoch(ReplicaId(self.replica), plan, binding, Digest(self.cluster))
+    fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
+        Config::for_epoch(ReplicaId(self.replica), epoch_config, binding, Digest(self.cluster))
     }
 
-    fn crypto(&self, plan: &EpochConfig) -> Box<dyn Crypto> {
-        let keys = Ed25519::new(&self.signing, &self.random, &plan.members, |_| true);
+    fn crypto(&self, epoch_config: &EpochConfig) -> Box<dyn Crypto> {
+        let keys = Ed25519::new(&self.signing, &self.random, &epoch_config.members, |_| true);
         Box::new(keys.expect("a member's keys"))
     }
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
-        start_byzantine(kind, parts, now, self.lies, 7)
+        start_byzantine(kind, parts, now, self.behaviour, 7)
     }
 }
 
@@ -188,28 +180,28 @@ impl ReplicaFactory for Seat {
 async fn listen(
     listener: TcpListener,
     acceptor: TlsAcceptor,
-    links: Arc<Links>,
+    pool: Arc<ConnectionPool>,
     received: SyncSender<(ReplicaId, Vec<u8>)>,
 ) {
     while let Ok((stream, _)) = listener.accept().await {
-        tokio::spawn(receive(stream, acceptor.clone(), Arc::clone(&links), received.clone()));
+        tokio::spawn(receive(stream, acceptor.clone(), Arc::clone(&pool), received.clone()));
     }
 }
 
 async fn receive(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    links: Arc<Links>,
+    pool: Arc<ConnectionPool>,
     received: SyncSender<(ReplicaId, Vec<u8>)>,
 ) -> Result<()> {
     let mut stream = acceptor.accept(stream).await?;
-    let shown = stream
+    let certificates = stream
         .get_ref()
         .1
         .peer_certificates()
-        .and_then(|shown| shown.first())
+        .and_then(|certificates| certificates.first())
         .context("no client certificate")?;
-    let from = links.member(&Fingerprint::of_certificate(shown)).context("not a member")?;
+    let from = pool.member(&Fingerprint::of_certificate(certificates)).context("not a member")?;
     loop {
         let mut header = [0; CLUSTER_FRAME_HEADER_BYTES];
         stream.read_exact(&mut header).await?;
@@ -226,5 +218,5 @@ async fn receive(
 /// A key that it writes repeatedly, so that tests can see that its commands are ordered.
 pub(crate) const TRACE: &str = "liar/was/here";
 /// The low bits of its client ID.
-const LIAR: u64 = 0x6c69_6172;
+const CLIENT_ID: u64 = 0x6c69_6172;
 const COMMANDS_EVERY: Duration = Duration::from_millis(100);

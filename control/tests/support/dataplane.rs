@@ -102,7 +102,7 @@ impl FakeDataplane {
                     if is_stopping.load(Ordering::Acquire) {
                         return;
                     }
-                    serve(&socket, &link, &attached, &plan, (&level, &wanted));
+                    serve(&socket, &link, &attached, &plan, &level, &wanted);
                 }
             })
         };
@@ -209,7 +209,7 @@ impl FakeDataplane {
             let mut buffer = vec![0; RECORD_BYTES_MAX];
             while let Some(length) = self.commands[worker].pop(&mut buffer).unwrap() {
                 match Command::decode(&buffer[..length]).unwrap() {
-                    Command::Snapshot(snapshot) => self.answer(worker, snapshot.token),
+                    Command::Snapshot(snapshot) => self.response(worker, snapshot.token),
                     Command::Send(send) => {
                         self.filters = send.filters.to_vec();
                         self.tree = send.options.tree;
@@ -221,12 +221,16 @@ impl FakeDataplane {
                         let pong = Pong { token: ping.token, rtt_ns: 1_500_000, text };
                         self.emit(worker, &Event::Pong(pong));
                     }
-                    Command::Baselines(ask) => self.report_baselines(worker, &ask),
+                    Command::Baselines(request) => self.report_baselines(worker, &request),
                     Command::ForgetIncoming(forget) => return Some(Received::ForgetIncoming(forget.serial)),
                     Command::Cancel(cancel) => return Some(Received::Cancel(cancel.job)),
                     Command::Pause(pause) => return Some(Received::Pause(pause.job)),
-                    Command::Share(order) => {
-                        return Some(Received::Share(order.job, order.share.weight, order.share.bytes_per_s));
+                    Command::Share(submit) => {
+                        return Some(Received::Share(
+                            submit.job,
+                            submit.share.weight,
+                            submit.share.bytes_per_s,
+                        ));
                     }
                     Command::Forget(forget) => {
                         self.known.remove(&forget.job);
@@ -248,8 +252,8 @@ impl FakeDataplane {
     }
 
     /// Reports two files in two parts. A small `keep_bytes` deletes one of them.
-    fn report_baselines(&mut self, worker: usize, ask: &BaselinesQuery<'_>) {
-        let deleted = u32::from(ask.keep_bytes < 1000);
+    fn report_baselines(&mut self, worker: usize, request: &BaselinesQuery<'_>) {
+        let deleted = u32::from(request.keep_bytes < 1000);
         let files = [&b"/srv/a"[..], b""];
         for (parts_left, path) in [(1, files[0]), (0, files[1])].into_iter().skip(deleted as usize) {
             let (versions, bytes, kept_at_s, used_at_s) = (2, 700, 1_700_000_000, 1_700_003_600);
@@ -258,7 +262,7 @@ impl FakeDataplane {
             let length = object.encode(&mut objects).unwrap();
             objects.truncate(length);
             let part =
-                Baselines { token: ask.token, parts_left, deleted, deleted_bytes: 9, objects: &objects };
+                Baselines { token: request.token, parts_left, deleted, deleted_bytes: 9, objects: &objects };
             self.emit(worker, &Event::Baselines(part));
         }
     }
@@ -268,7 +272,7 @@ impl FakeDataplane {
         Received::Start { job, attempt, peer: String::from_utf8_lossy(peer).into_owned() }
     }
 
-    fn answer(&mut self, worker: usize, token: u64) {
+    fn response(&mut self, worker: usize, token: u64) {
         self.snapshots += 1;
         let known: Vec<(u64, Known)> = self.known.iter().map(|(job, known)| (*job, *known)).collect();
         for (job, known) in known {
@@ -336,7 +340,8 @@ fn serve(
     link: &Link,
     attached: &Attached,
     plan: &mpsc::Sender<Vec<String>>,
-    (log_level, workers_wanted): (&Mutex<Option<LogLevel>>, &AtomicU64),
+    log_level: &Mutex<Option<LogLevel>>,
+    workers_wanted: &AtomicU64,
 ) {
     let mut peers = Vec::new();
     let mut buffer = Vec::new();

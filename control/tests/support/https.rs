@@ -30,7 +30,7 @@ pub(crate) fn secure(site: &Site, more: &str) -> CertificateDer<'static> {
 }
 
 /// Sends one request over TLS. Returns the error if the handshake fails.
-pub(crate) fn ask(
+pub(crate) fn request(
     control: &Control,
     trusted: &CertificateDer<'static>,
     method: &str,
@@ -38,11 +38,11 @@ pub(crate) fn ask(
     bearer: &str,
     body: &str,
 ) -> std::io::Result<(u16, String, String)> {
-    ask_as(control, trusted, None, method, path, bearer, body)
+    request_as(control, trusted, None, method, path, bearer, body)
 }
 
-/// Like [`ask`], with an optional client certificate.
-pub(crate) fn ask_as(
+/// Like [`request`], with an optional client certificate.
+pub(crate) fn request_as(
     control: &Control,
     trusted: &CertificateDer<'static>,
     shown: Option<&ClientIdentity>,
@@ -72,13 +72,13 @@ pub(crate) fn ask_as(
         stream,
         "{method} {path} HTTP/1.1\r\nhost: node-1\r\nconnection: close\r\n{bearer}content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
     )?;
-    let mut answer = Vec::new();
-    match stream.read_to_end(&mut answer) {
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
         Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => return Err(error),
         _ => {}
     }
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
+    let response = String::from_utf8_lossy(&response).into_owned();
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
     Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), head.to_ascii_lowercase(), body.to_owned()))
 }
 

@@ -162,17 +162,17 @@ impl Control {
     }
 
     /// A request over the unix socket.
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Response {
+    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Response {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\n{}", body_headers(body));
         exchange(UnixStream::connect(&self.socket).unwrap(), &head, body)
     }
 
     pub(crate) fn get(&self, path: &str) -> Response {
-        self.ask("GET", path, "")
+        self.request("GET", path, "")
     }
 
     /// A request over TCP with these header lines.
-    pub(crate) fn ask_tcp(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
+    pub(crate) fn request_tcp(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
         let lines: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let head = format!("{method} {path} HTTP/1.1\r\n{lines}{}", body_headers(body));
         exchange(TcpStream::connect(&self.address).unwrap(), &head, body)
@@ -195,11 +195,11 @@ impl Control {
     }
 
     /// Submits a transfer and returns its ID.
-    pub(crate) fn order(&self) -> u64 {
-        let answer = self.ask("POST", "/api/v1/dwcp/transfers", ORDER);
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        let id = answer.json()["id"].as_u64().unwrap();
-        assert_eq!(answer.header("location").unwrap(), format!("/api/v1/dwcp/transfers/{id}"));
+    pub(crate) fn submit(&self) -> u64 {
+        let response = self.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
+        assert_eq!(response.status, 201, "{}", response.text());
+        let id = response.json()["id"].as_u64().unwrap();
+        assert_eq!(response.header("location").unwrap(), format!("/api/v1/dwcp/transfers/{id}"));
         id
     }
 
@@ -215,7 +215,7 @@ impl Control {
     }
 }
 
-pub(crate) const ORDER: &str =
+pub(crate) const TRANSFER: &str =
     r#"{"direction":"send","peer":"paris","sources":["/srv/a","/srv/b"],"destination":"in/x"}"#;
 
 fn body_headers(body: &str) -> String {

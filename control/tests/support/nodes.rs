@@ -61,24 +61,24 @@ impl Node {
         self.control = Some(self.site.start());
     }
 
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    pub(crate) fn request(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = self.control().ask(method, path, &body);
-        (answer.status, answer.json())
+        let response = self.control().request(method, path, &body);
+        (response.status, response.json())
     }
 
     /// Sends a request for a replicated value. Retries after a timeout, as clients do, because four members share this
     /// machine and its disk.
     fn agree(&self, method: &str, key: &str, body: &Value) -> (u16, Value) {
         wait_for("an agreement", || {
-            let answer = self.ask(method, &format!("/api/v1/dwcp/cluster/values/{key}"), body);
-            (!timed_out(&answer.1)).then_some(answer)
+            let response = self.request(method, &format!("/api/v1/dwcp/cluster/values/{key}"), body);
+            (!timed_out(&response.1)).then_some(response)
         })
     }
 
     pub(crate) fn put(&self, key: &str, value: &str) -> Option<u64> {
-        let (status, answer) = self.agree("PUT", key, &json!({ "value": value }));
-        (status == 200).then(|| answer["version"].as_u64()).flatten()
+        let (status, response) = self.agree("PUT", key, &json!({ "value": value }));
+        (status == 200).then(|| response["version"].as_u64()).flatten()
     }
 
     pub(crate) fn value(&self, key: &str) -> Option<String> {
@@ -86,19 +86,19 @@ impl Node {
     }
 
     pub(crate) fn consensus(&self) -> Value {
-        self.ask("GET", GROUP, &Value::Null).1
+        self.request("GET", GROUP, &Value::Null).1
     }
 
     /// A join request with a new token from this member.
     pub(crate) fn invitation(&self) -> Value {
-        let (status, token) = self.ask("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
+        let (status, token) = self.request("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
         assert_eq!(status, 201, "{token}");
         json!({ "peer": token["peer"], "token": token["token"] })
     }
 
     /// The freshness of each member's gossip state on this node, by name.
     pub(crate) fn freshness(&self) -> BTreeMap<String, String> {
-        let (_, state) = self.ask("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
+        let (_, state) = self.request("GET", "/api/v1/dwcp/cluster/state", &Value::Null);
         let nodes = state["nodes"].as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         nodes.iter().map(|node| (text(&node["name"]), text(&node["freshness"]))).collect()
@@ -125,25 +125,25 @@ pub(crate) fn cluster(count: u8) -> Vec<Node> {
 
 /// Joins the nodes into one cluster.
 pub(crate) fn unite(nodes: &[Node]) {
-    let (status, answer) = nodes[0].ask("POST", "/api/v1/dwcp/cluster", &json!({ "region": "here" }));
-    assert_eq!(status, 201, "{answer}");
+    let (status, response) = nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({ "region": "here" }));
+    assert_eq!(status, 201, "{response}");
     for node in &nodes[1..] {
         let request = wait_for("a node to be admitted", || {
             let request = nodes[0].invitation();
-            let (status, answer) = node.ask("POST", MEMBERS, &request);
-            assert!(status == 201 || timed_out(&answer), "{answer}");
+            let (status, response) = node.request("POST", MEMBERS, &request);
+            assert!(status == 201 || timed_out(&response), "{response}");
             (status == 201).then_some(request)
         });
-        let (status, _) = node.ask("POST", MEMBERS, &request);
+        let (status, _) = node.request("POST", MEMBERS, &request);
         assert_eq!(status, 409, "it is a member already");
     }
 }
 
 /// Whether the request timed out, so that its outcome is unknown.
-fn timed_out(answer: &Value) -> bool {
-    let timed_out = answer["detail"].as_str().is_some_and(|detail| detail.contains(" in time"));
+fn timed_out(response: &Value) -> bool {
+    let timed_out = response["detail"].as_str().is_some_and(|detail| detail.contains(" in time"));
     if timed_out {
-        println!("retrying: {answer}");
+        println!("retrying: {response}");
     }
     timed_out
 }

@@ -4,7 +4,10 @@ use crate::{File, holds};
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
     ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "sys"]),
-    ("control", &["abi", "api", "config", "consensus", "crdt", "hde", "learn", "log", "policy", "sys"]),
+    (
+        "control",
+        &["abi", "api", "cluster", "config", "consensus", "crdt", "hde", "learn", "log", "policy", "sys"],
+    ),
     ("dataplane", &["abi", "baselines", "engine", "fstree", "hde", "log", "sys"]),
     ("ebpf", &["abi"]),
     ("train", &["abi", "evaluate", "hde", "learn"]),
@@ -16,6 +19,7 @@ const MAP: &[(&str, &[&str])] = &[
     // Clients validate filter patterns with the parser that the dataplane uses.
     ("crates/api", &["abi"]),
     ("crates/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
+    ("crates/cluster", &["abi", "config", "consensus", "sys"]),
     ("crates/config", &[]),
     // Its tests depend on it with the feature that enables Byzantine replicas.
     ("crates/consensus", &["consensus"]),

@@ -1,13 +1,13 @@
 //! A harness that runs the job table in virtual time, with a scripted store and dataplane.
-mod attempts;
-mod counts;
-mod durable;
-mod gate;
-mod orders;
-mod places;
+mod breakers;
+mod no_space;
+mod operations;
+mod persist;
 mod priorities;
+mod progress;
 mod reconcile;
-mod room;
+mod retry;
+mod slots;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ fn config() -> dwcp_config::Config {
 impl Bench {
     fn new() -> Self {
         let mut jobs = Jobs::new(&config());
-        jobs.handle_recovered(crate::store::Recovered { next_id: 1, ..Default::default() });
+        jobs.handle_recovered(crate::jobs::RecoveredJobs { next_id: 1, ..Default::default() });
         let now = Now { uptime: Duration::ZERO, unix_ms: 1_000_000 };
         Self { jobs, now, stored: BTreeMap::new(), store_works: true, elapsed_ns: 5, bytes_done: 0 }
     }
@@ -126,16 +126,16 @@ impl Bench {
     }
 
     fn finish(&mut self, job: u64, attempt: u32, outcome: Outcome) {
-        self.finish_with_text(job, attempt, outcome, (0, b"no route"));
+        self.finish_with_text(job, attempt, outcome, 0, b"no route");
     }
 
     /// Finishes an attempt with this count of entries done and this error text.
-    fn finish_with_text(&mut self, job: u64, attempt: u32, outcome: Outcome, (entries, text): (u64, &[u8])) {
+    fn finish_with_text(&mut self, job: u64, attempt: u32, outcome: Outcome, entries: u64, text: &[u8]) {
         let counts = Counts { bytes_done: self.bytes_done, entries_done: entries, ..Counts::NOTHING };
-        self.finish_counted(job, attempt, (outcome, text), counts);
+        self.finish_counted(job, attempt, outcome, text, counts);
     }
 
-    fn finish_counted(&mut self, job: u64, attempt: u32, (outcome, text): (Outcome, &[u8]), counts: Counts) {
+    fn finish_counted(&mut self, job: u64, attempt: u32, outcome: Outcome, text: &[u8], counts: Counts) {
         let finished = JobFinished {
             job,
             attempt,

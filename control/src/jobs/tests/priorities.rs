@@ -3,7 +3,7 @@ use dwcp_api::{Priority, TransferChange};
 
 use super::*;
 
-fn order(bench: &mut Bench, peer: &str, options: TransferOptions) -> u64 {
+fn submit(bench: &mut Bench, peer: &str, options: TransferOptions) -> u64 {
     let request = JobRequest {
         safeguards: dwcp_api::Safeguards::default(),
         direction: Direction::Send,
@@ -22,7 +22,7 @@ fn with(priority: Priority) -> TransferOptions {
 }
 
 fn attempt(bench: &Bench, id: u64) -> u32 {
-    bench.jobs.live[&id].record.attempt
+    bench.jobs.active[&id].record.attempt
 }
 
 /// Our own worker refuses with `Interrupted`, the peer with `Postponed`.
@@ -33,7 +33,7 @@ fn refuse(bench: &mut Bench, id: u64, outcome: Outcome) {
 }
 
 fn refused(bench: &mut Bench, peer: &str, priority: Priority, outcome: Outcome) -> u64 {
-    let id = order(bench, peer, with(priority));
+    let id = submit(bench, peer, with(priority));
     refuse(bench, id, outcome);
     id
 }
@@ -72,7 +72,7 @@ fn neither_a_retry_nor_a_new_job_overtakes_a_higher_priority() {
         let old = refused(&mut bench, "paris", Priority::Low, outcome);
         let normal = refused(&mut bench, "paris", Priority::Normal, outcome);
         started(&mut bench);
-        let new = order(&mut bench, "paris", with(Priority::Low));
+        let new = submit(&mut bench, "paris", with(Priority::Low));
         bench.advance(20);
         assert_eq!(started(&mut bench), [normal], "{outcome:?}");
         assert!(bench.jobs.show(new).unwrap().0.error.unwrap().contains("higher priority"));
@@ -85,7 +85,7 @@ fn neither_a_retry_nor_a_new_job_overtakes_a_higher_priority() {
 fn a_cancelled_job_outranks_none() {
     let mut bench = Bench::attached();
     let high = refused(&mut bench, "paris", Priority::High, Outcome::Interrupted);
-    let low = order(&mut bench, "paris", with(Priority::Low));
+    let low = submit(&mut bench, "paris", with(Priority::Low));
     bench.jobs.cancel(high, bench.now);
     bench.settle();
     bench.finish(high, 2, Outcome::Cancelled);
@@ -101,7 +101,7 @@ fn an_urgent_job_for_a_busier_peer_is_offered_the_slot_first() {
     bench.jobs.handle_config(&config, bench.now);
     bench.attach(7);
     let running = bench.create_job();
-    order(&mut bench, "berlin", with(Priority::Normal));
+    submit(&mut bench, "berlin", with(Priority::Normal));
     let low = refused(&mut bench, "paris", Priority::Low, Outcome::Interrupted);
     let high = refused(&mut bench, "berlin", Priority::High, Outcome::Interrupted);
     started(&mut bench);
@@ -113,7 +113,7 @@ fn an_urgent_job_for_a_busier_peer_is_offered_the_slot_first() {
 fn jobs_that_waited_together_start_by_priority() {
     let mut bench = Bench::new();
     let [low, normal, high] = [Priority::Low, Priority::Normal, Priority::High]
-        .map(|priority| order(&mut bench, "paris", with(priority)));
+        .map(|priority| submit(&mut bench, "paris", with(priority)));
     bench.attach(7);
     assert_eq!(started(&mut bench), [high, normal, low]);
 }
@@ -138,9 +138,9 @@ fn dry_runs_are_not_counted_and_typos_are_counted_separately() {
     let mut bench = Bench::attached();
     let typo = &b"/srv/a: cannot open: No such file or directory"[..];
     for (dry_run, text) in [(true, typo), (false, typo), (false, b"/srv/a: cannot read: I/O error")] {
-        let id = order(&mut bench, "paris", TransferOptions { dry_run, ..TransferOptions::default() });
-        bench.finish_with_text(id, 1, Outcome::Failed, (0, text));
+        let id = submit(&mut bench, "paris", TransferOptions { dry_run, ..TransferOptions::default() });
+        bench.finish_with_text(id, 1, Outcome::Failed, 0, text);
     }
-    let ends = bench.jobs.ends();
-    assert_eq!((ends.all, ends.failed, bench.jobs.request_errors()), (2, 2, 1));
+    let finished = bench.jobs.finished();
+    assert_eq!((finished.all, finished.failed, bench.jobs.request_errors()), (2, 2, 1));
 }

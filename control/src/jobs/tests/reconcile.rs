@@ -4,8 +4,8 @@ use dwcp_abi::ipc::{Command, Event, SnapshotEnd};
 
 use super::{Bench, config};
 use crate::jobs::Jobs;
+use crate::jobs::RecoveredJobs;
 use crate::jobs::reconcile::InvalidEvent;
-use crate::store::Recovered;
 
 /// The token of the first snapshot request to the only worker.
 fn snapshot_token(bench: &Bench) -> u64 {
@@ -26,7 +26,7 @@ fn snapshot_for_a_previous_control_is_ignored() {
     bench.now.unix_ms += 1;
     bench.jobs = Jobs::new(&config());
     let unfinished = vec![killed.stored[&id].clone()];
-    bench.jobs.handle_recovered(Recovered { next_id: id + 1, unfinished, ..Recovered::default() });
+    bench.jobs.handle_recovered(RecoveredJobs { next_id: id + 1, unfinished });
     bench.attach(7);
     let own = snapshot_token(&bench);
     assert_eq!(bench.commands(), ["snapshot"]);
@@ -45,7 +45,7 @@ fn waiting_job_shows_why_there_is_no_dataplane() {
     assert_eq!(error(&bench), None, "it may just be starting");
     let mut changes = bench.jobs.watch(id).unwrap();
     changes.mark_unchanged();
-    bench.jobs.handle_absence("nobody listens there");
+    bench.jobs.handle_unavailable("nobody listens there");
     assert!(changes.has_changed().unwrap());
     assert_eq!(error(&bench).unwrap(), "waiting for the dataplane: nobody listens there");
     bench.attach(1);

@@ -1,0 +1,57 @@
+//! Sends the writes of jobs and incoming transfers to the store, and feeds their results back into the state.
+use std::sync::Arc;
+
+use super::App;
+use crate::health::Round;
+use crate::incoming::{AttemptKey, IncomingRecord, Written};
+use crate::jobs::{AfterCommit, JobRecord};
+use crate::store::{Change, StoreError};
+
+impl App {
+    pub(super) fn write_job(self: &Arc<Self>, record: JobRecord, then: AfterCommit) {
+        let change = if matches!(then, AfterCommit::Created(_)) { Change::Insert } else { Change::Update };
+        let (app, id) = (Arc::clone(self), record.id);
+        self.store.write(record, change, move |result| app.handle_stored(id, then, result));
+    }
+
+    fn handle_stored(self: &Arc<Self>, id: u64, then: AfterCommit, result: Result<(), StoreError>) {
+        let has_ended = matches!(then, AfterCommit::End) && result.is_ok();
+        let is_changed = self.change(|state, now| {
+            let stored = result.as_ref().copied().map_err(ToString::to_string);
+            state.jobs.handle_stored(id, then, stored, now);
+            state.handle_store_result(result)
+        });
+        if let Some(roots) = self.files.roots.as_ref().filter(|_| has_ended) {
+            roots.release(id);
+        }
+        if is_changed {
+            self.check_health(Round::Changed);
+        }
+    }
+
+    pub(super) fn write_incoming(self: &Arc<Self>, batch: Vec<IncomingRecord>) {
+        let (app, keys): (_, Vec<_>) = (Arc::clone(self), batch.iter().map(|record| record.key).collect());
+        self.store.write_incoming(batch, move |result| app.handle_incoming_written(&keys, result));
+    }
+
+    fn handle_incoming_written(
+        self: &Arc<Self>,
+        keys: &[AttemptKey],
+        result: Result<Vec<Written>, StoreError>,
+    ) {
+        let is_changed = self.change(|state, _| {
+            match &result {
+                Ok(written) => {
+                    for end in state.incoming.handle_written(written) {
+                        state.jobs.command_forget_incoming(end.worker, end.serial);
+                    }
+                }
+                Err(_) => state.incoming.handle_write_failed(keys),
+            }
+            state.handle_store_result(result.map(drop))
+        });
+        if is_changed {
+            self.check_health(Round::Changed);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Automatic approval of other members' proposals. A cluster-wide change needs f + 1 approvals, but an operator submits
+//! it on only one member. The others approve it if they can verify it themselves. Changes that they cannot verify, such
+//! as settings, must be submitted by an operator on several members.
+use std::future::pending;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::ReplicatedCommand;
+use dwcp_cluster::{Approver, LocalMember};
+
+use crate::app::App;
+
+/// Reviews open proposals until the process exits.
+pub(crate) async fn run(app: Arc<App>) {
+    let mut approver = Approver::new(Instant::now());
+    loop {
+        let Ok(local) = app.cluster.member() else {
+            approver = Approver::new(Instant::now());
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        let mut proposals = local.watch_proposals();
+        let open = proposals.borrow_and_update().clone();
+        let view = local.view();
+        approver.handle_reached(Instant::now(), &view, local.me, &local.reached());
+        for proposal in open.iter().filter(|proposal| !proposal.members.contains(&local.me)) {
+            let Ok(command) = ReplicatedCommand::decode(&proposal.command) else { continue };
+            if approver.approves(&command, &app.settings().config, &view) {
+                approve(&local, &command).await;
+            }
+        }
+        // Wake up for a new proposal, or periodically because some conditions depend on time. A stopped replica closes
+        // the channel, which is not a change.
+        let changed = async {
+            if proposals.changed().await.is_err() {
+                pending::<()>().await;
+            }
+        };
+        drop(tokio::time::timeout(POLL_INTERVAL, changed).await);
+    }
+}
+
+async fn approve(local: &LocalMember, command: &ReplicatedCommand<'_>) {
+    let what = match command {
+        ReplicatedCommand::Admit(_) => "admit a node",
+        ReplicatedCommand::Remove(_) => "remove a member",
+        ReplicatedCommand::Protocol(_) => "change the protocol",
+        ReplicatedCommand::Put(_) | ReplicatedCommand::Delete(_) => "change a cluster-wide setting",
+        ReplicatedCommand::Pass(_) | ReplicatedCommand::Named(_) => return,
+    };
+    match local.submit(command, None).await {
+        Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),
+        Err(error) => tracing::warn!(component = "acp", what, %error, "cannot submit approval"),
+    }
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,35 @@
+//! Applies the cluster-wide settings (`dwcp config set --cluster`) to this node.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_cluster::ClusterError;
+use dwcp_config::Overrides;
+use tokio::sync::watch;
+
+use crate::app::App;
+
+/// Tracks the settings until the process exits.
+pub(crate) async fn run(app: Arc<App>) {
+    loop {
+        let settings = app.cluster.member().map(|local| local.watch_settings());
+        match settings {
+            Ok(settings) => follow(&app, settings).await,
+            // A node outside a cluster has no cluster-wide settings.
+            Err(ClusterError::NotMember) => app.use_common(Overrides::default()),
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns when the member stops.
+async fn follow(app: &Arc<App>, mut settings: watch::Receiver<Option<Overrides>>) {
+    while settings.changed().await.is_ok() {
+        let agreed = settings.borrow_and_update().clone();
+        if let Some(agreed) = agreed {
+            app.use_common(agreed);
+        }
+    }
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

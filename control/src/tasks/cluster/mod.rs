@@ -1,0 +1,5 @@
+//! The tasks that connect this node's cluster member to its configuration.
+pub(super) mod auto_approve;
+pub(super) mod config_sync;
+pub(super) mod protocol_switch;
+pub(super) mod rejoin;

@@ -1,0 +1,34 @@
+//! Restarts the member after control starts, retrying while its port is in use or its disk is full. A failure
+//! degrades health but does not affect anything else.
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::app::App;
+
+/// Makes one attempt before it returns, then keeps retrying in the background, because a member that joins later may
+/// also fail to start.
+pub(crate) async fn start(app: &Arc<App>) {
+    let mut reported = None;
+    attempt(app, &mut reported).await;
+    let app = Arc::clone(app);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            attempt(&app, &mut reported).await;
+        }
+    });
+}
+
+/// Makes one attempt with the currently configured address, so that changing it can fix the failure. Each error is
+/// logged once.
+async fn attempt(app: &App, reported: &mut Option<String>) {
+    let listen = app.settings().config.consensus.listen;
+    let start_error = app.cluster.resume(listen).await.err().map(|error| error.to_string());
+    if let Some(error) = start_error.as_deref().filter(|_| start_error != *reported) {
+        tracing::error!(component = "acp", error, "cannot start the cluster member; retrying");
+        app.note_error("acp", "cluster", error);
+    }
+    *reported = start_error;
+}
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);

@@ -1,0 +1,22 @@
+//! Control's background work. Each task takes the `App` and drives state that is defined below it. No task calls the
+//! HTTP layer.
+mod cluster;
+mod gossip;
+pub(crate) mod ipc;
+pub(crate) mod monitor;
+
+use std::sync::Arc;
+
+use dwcp_sys::service::Notifier;
+
+use crate::app::App;
+
+/// Spawns the tasks that run on the async runtime until the process exits. The IPC thread is started separately.
+pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
+    cluster::rejoin::start(app).await;
+    tokio::spawn(cluster::protocol_switch::run(Arc::clone(app)));
+    tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
+    tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
+    tokio::spawn(gossip::run(Arc::clone(app)));
+    tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(notifier)));
+}

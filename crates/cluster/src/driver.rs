@@ -1,0 +1,441 @@
+//! The thread that drives the replica: it takes inputs, persists records, performs the other outputs and responds to
+//! pending commands.
+//!
+//! Safety rests on one rule: no output of a loop iteration is released before all of that iteration's records are on
+//! disk. Many inputs share one iteration and one flush. A disk error is treated as a crash: the replica restarts from
+//! its durable records.
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use dwcp_abi::wire::ClusterFrameKind;
+use dwcp_config::Overrides;
+use dwcp_consensus::{
+    Anchor, Apply, Began, Bytes, Config, Crypto, Digest, Ed25519, EpochConfig, EpochParts, Epochs, Input,
+    MILLISECOND, Output, Replica, ReplicaFactory, ReplicaId, Start, Time, TransactionId,
+};
+use tokio::sync::{oneshot, watch};
+
+use crate::command_id;
+use crate::connections::ConnectionPool;
+use crate::error::SubmitError;
+use crate::ingress_quota::Permit;
+use crate::pending::{CommandResponse, PendingCommands, Submission};
+use crate::proposals::{Proposal, Voters};
+use crate::state_machine::{OrderedCommand, Outcome, ROLLOUT_PERCENT, State, is_common_value};
+use crate::status::MemberStatus;
+use crate::store::{Change, Identity, Store, StoreError};
+
+/// A request to the driver thread.
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// A message from a member, with its queue permit.
+    Message { from: ReplicaId, bytes: Bytes, permit: Permit },
+    /// A command to be ordered.
+    Submit { submission: Submission, permit: Permit },
+    /// Stops the thread.
+    Stop,
+}
+
+/// The state of the driver thread.
+pub(crate) struct Driver {
+    pub(crate) file: PathBuf,
+    pub(crate) identity: Identity,
+    pub(crate) inbox: Receiver<Request>,
+    pub(crate) connections: Arc<ConnectionPool>,
+    pub(crate) view: Arc<Mutex<MemberStatus>>,
+    pub(crate) anchor: watch::Sender<Anchor>,
+    /// Proposals that still lack approvals.
+    pub(crate) proposals: watch::Sender<Vec<Proposal>>,
+    /// The cluster-wide settings; `None` until this member has caught up.
+    pub(crate) settings: watch::Sender<Option<Overrides>>,
+    /// The client ID of this process. Each incarnation has a different one.
+    pub(crate) client: u64,
+}
+
+/// Provides the configuration and keys for each epoch.
+#[derive(Debug)]
+struct EpochFactory {
+    identity: Identity,
+}
+
+impl ReplicaFactory for EpochFactory {
+    fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
+        Config::for_epoch(
+            ReplicaId(self.identity.replica),
+            epoch_config,
+            binding,
+            Digest(self.identity.cluster),
+        )
+    }
+
+    fn crypto(&self, epoch_config: &EpochConfig) -> Box<dyn Crypto> {
+        let Identity { signing, random, .. } = &self.identity;
+        let keys = Ed25519::new(signing, random, &epoch_config.members, command_id::are_authorized);
+        Box::new(keys.expect("keys are checked before their member is admitted"))
+    }
+}
+
+struct Incarnation {
+    store: Store,
+    epochs: Epochs,
+    state: State,
+    /// The voters of the epoch that is being applied.
+    voters: Voters,
+    sessions: PendingCommands,
+    requested_epoch_config: Option<EpochConfig>,
+    probe: Option<Probe>,
+    next_probe: Instant,
+    /// Whether a write has succeeded since the replica started, which shows that the disk works.
+    has_written: bool,
+    /// Whether the cluster-wide settings may have changed since they were last published.
+    settings_changed: bool,
+    /// When the current fault was first seen.
+    fault: Option<Instant>,
+    view_changes: u64,
+}
+
+/// A pending no-op command.
+struct Probe {
+    name: TransactionId,
+    since: Instant,
+    /// Kept open, because a command without a waiter is dropped.
+    _answer: oneshot::Receiver<Result<CommandResponse, SubmitError>>,
+}
+
+impl Driver {
+    /// Runs until it is asked to stop or all senders are dropped.
+    pub(crate) fn run(mut self) {
+        let start = Instant::now();
+        let mut sessions = PendingCommands::new(self.client);
+        loop {
+            match self.run_replica(start, &mut sessions) {
+                Ok(()) => return,
+                Err(error) => {
+                    let mut view = self.view();
+                    let before = view.error.replace(error.to_string());
+                    view.is_deciding = false;
+                    // Log each error once, because a disk may stay full for days.
+                    if before != view.error {
+                        tracing::error!(component = "acp", %error, "replica stopped; restarting it from its records");
+                    }
+                }
+            }
+            if self.wait_out(Duration::from_secs(1)) {
+                return;
+            }
+        }
+    }
+
+    /// Rejects requests for the duration of `pause`. Returns true if asked to stop.
+    fn wait_out(&mut self, pause: Duration) -> bool {
+        let end = Instant::now() + pause;
+        loop {
+            match self.inbox.recv_timeout(end.saturating_duration_since(Instant::now())) {
+                Ok(Request::Stop) | Err(RecvTimeoutError::Disconnected) => return true,
+                Ok(Request::Submit { submission, .. }) => {
+                    drop(submission.reply.send(Err(SubmitError::Busy)));
+                }
+                Ok(Request::Message { .. }) => {}
+                Err(RecvTimeoutError::Timeout) => return false,
+            }
+        }
+    }
+
+    fn view(&self) -> MutexGuard<'_, MemberStatus> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs one incarnation of the replica.
+    fn run_replica(&mut self, start: Instant, sessions: &mut PendingCommands) -> Result<(), StoreError> {
+        let Some((store, identity)) = Store::open(&self.file)? else { return Ok(()) };
+        let records = store.records()?;
+        let found = if records.is_empty() { Start::Fresh } else { Start::Resume(records) };
+        let parts = EpochParts {
+            me: ReplicaId(identity.replica),
+            maker: Box::new(EpochFactory { identity: identity.clone() }),
+            anchor: identity.anchor.clone(),
+            start: found,
+        };
+        let epoch_config = &identity.anchor.epoch_config;
+        let voters = Voters::of(epoch_config).ok_or_else(|| store.damaged("invalid anchor"))?;
+        let state = State::of_epoch(epoch_config);
+        let epochs = Epochs::start(parts, time(start)).map_err(|_| store.damaged("invalid replica state"))?;
+        let mut incarnation = Incarnation {
+            store,
+            epochs,
+            state,
+            voters,
+            sessions: std::mem::take(sessions),
+            requested_epoch_config: None,
+            probe: None,
+            next_probe: Instant::now(),
+            has_written: false,
+            settings_changed: true,
+            fault: None,
+            view_changes: 0,
+        };
+        let ended = self.work(&mut incarnation, start);
+        *sessions = incarnation.sessions;
+        ended
+    }
+
+    /// Runs the event loop until the thread must stop or the disk fails.
+    fn work(&mut self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
+        self.dispatch_outputs(incarnation, start)?;
+        loop {
+            let now = time(start);
+            let due = incarnation.epochs.poll_timeout().min(now + 50 * MILLISECOND);
+            let wait = Duration::from_nanos(due.saturating_sub(now));
+            match self.inbox.recv_timeout(wait) {
+                Ok(first) => {
+                    for request in std::iter::once(first).chain(self.inbox.try_iter().take(REQUESTS_MAX)) {
+                        if !take(incarnation, request, time(start)) {
+                            return Ok(());
+                        }
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            if incarnation.epochs.poll_timeout() <= time(start) {
+                incarnation.epochs.handle(time(start), Input::Tick);
+            }
+            incarnation.probe(&self.view, time(start));
+            incarnation.resubmit_overdue(time(start));
+            // Bring the state up to date with the epoch first. A stale state would propose removed members again.
+            self.dispatch_outputs(incarnation, start)?;
+            self.request_next_epoch(incarnation, time(start));
+            self.dispatch_outputs(incarnation, start)?;
+            self.publish(incarnation);
+        }
+    }
+
+    /// Requests the next epoch that the state calls for, which is the same on every member.
+    fn request_next_epoch(&self, incarnation: &mut Incarnation, now: Time) {
+        let wanted = incarnation.state.next_epoch_config(incarnation.epochs.epoch_config());
+        if wanted.is_some() && wanted != incarnation.requested_epoch_config {
+            incarnation.requested_epoch_config.clone_from(&wanted);
+            if let Some(epoch_config) = wanted {
+                incarnation.epochs.handle(now, Input::ProposeEpoch(epoch_config));
+            }
+        }
+    }
+
+    /// Persists records and then performs the other outputs, until none are left.
+    fn dispatch_outputs(&self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
+        loop {
+            let mut changes = Vec::new();
+            let mut rest = Vec::new();
+            while let Some(output) = incarnation.epochs.poll_output() {
+                match output {
+                    Output::Persist { key, value } => changes.push(Change::Put(key, value)),
+                    Output::Forget { key } => changes.push(Change::Remove(key)),
+                    other => rest.push(other),
+                }
+            }
+            if changes.is_empty() && rest.is_empty() {
+                return Ok(());
+            }
+            if !changes.is_empty() {
+                incarnation.store.commit(&changes)?;
+                incarnation.has_written = true;
+            }
+            for output in rest {
+                self.perform(incarnation, output, start)?;
+            }
+        }
+    }
+
+    fn perform(
+        &self,
+        incarnation: &mut Incarnation,
+        output: Output,
+        start: Instant,
+    ) -> Result<(), StoreError> {
+        match output {
+            Output::Send { to, bytes } => self.connections.send(to, ClusterFrameKind::Message, bytes),
+            Output::Apply(apply) => incarnation.apply(&apply, &self.view),
+            Output::TakeSnapshot { position } => {
+                let state = incarnation.state.snapshot().into();
+                incarnation.epochs.handle(time(start), Input::Snapshot { position, state });
+            }
+            Output::Restore { position, state } => {
+                incarnation.state = match state {
+                    None => State::of_epoch(&self.identity.anchor.epoch_config),
+                    Some(state) => State::from_snapshot(&state)
+                        .map_err(|_| incarnation.store.damaged("invalid checkpoint"))?,
+                };
+                incarnation.settings_changed = true;
+                tracing::info!(component = "acp", position, "state restored from a checkpoint");
+            }
+            Output::Refused { transaction, refusal } => {
+                incarnation.sessions.handle_refused(&transaction, refusal)
+            }
+            Output::Evidence(evidence) => {
+                let culprit = evidence.culprit.0;
+                if self.view().suspects.insert(culprit) {
+                    tracing::error!(component = "acp", culprit, "a member signed two conflicting statements");
+                }
+            }
+            Output::Began(began) => self.begin(incarnation, &began),
+            Output::Probable(probable) => {
+                let mut view = self.view();
+                view.forecasts += 1;
+                for name in &probable.transactions {
+                    if let Some(since) = incarnation.sessions.since(name) {
+                        view.probable_after.observe(since.elapsed());
+                    }
+                }
+            }
+            Output::Reached(reached) => self.view().reached(reached),
+            Output::Persist { .. } | Output::Forget { .. } | Output::Ended(_) => {}
+        }
+        Ok(())
+    }
+
+    fn begin(&self, incarnation: &mut Incarnation, began: &Began) {
+        let (epoch, protocol) = (began.epoch_config.epoch, began.epoch_config.protocol.name());
+        let (members, voting) = (began.epoch_config.members.len(), began.epoch_config.committee.len());
+        tracing::info!(component = "acp", epoch, protocol, members, voting, "epoch began");
+        self.connections.set_epoch(ReplicaId(self.identity.replica), &began.epoch_config);
+        let mut view = self.view();
+        view.switches +=
+            u64::from(view.epoch_config.as_ref().is_some_and(|epoch_config| epoch_config.epoch < epoch));
+        view.began(began);
+        drop(view);
+        incarnation.requested_epoch_config = None;
+        if let Some(voters) = Voters::of(&began.epoch_config) {
+            incarnation.voters = voters;
+        }
+        self.anchor.send_replace(incarnation.epochs.anchor().clone());
+    }
+
+    fn publish(&self, incarnation: &mut Incarnation) {
+        let [sent, received, dropped] = self.connections.counters.load();
+        let mut view = self.view();
+        view.stats = incarnation.epochs.stats();
+        let refused = view.stats.refused;
+        view.count_messages(incarnation.epochs.epoch_config().protocol, [sent, received, dropped, refused]);
+        view.is_running = incarnation.epochs.is_running();
+        view.waiting = incarnation.sessions.len();
+        view.values = incarnation.state.values.len();
+        if incarnation.has_written {
+            view.error = None;
+        }
+        if view.stats.leaders_given_up > incarnation.view_changes {
+            incarnation.view_changes = view.stats.leaders_given_up;
+            incarnation.fault.get_or_insert_with(Instant::now);
+        }
+        let is_deciding = view.is_deciding;
+        drop(view);
+        self.proposals.send_if_modified(|proposals| {
+            let is_new = *proposals != incarnation.state.proposals.open();
+            if is_new {
+                *proposals = incarnation.state.proposals.open().to_vec();
+            }
+            is_new
+        });
+        // Until a probe succeeds, this member may be catching up and its settings may be long out of date.
+        if is_deciding && incarnation.settings_changed {
+            incarnation.settings_changed = false;
+            self.publish_settings(&incarnation.state);
+        }
+    }
+
+    /// Publishes the cluster-wide settings and the rollout percentage.
+    fn publish_settings(&self, state: &State) {
+        self.settings.send_replace(Some(state.values.settings()));
+        let percent = state.values.get(ROLLOUT_PERCENT);
+        let percent = percent.and_then(|value| std::str::from_utf8(&value.bytes).ok()?.parse().ok());
+        self.view().rollout_percent = percent.unwrap_or(0);
+    }
+}
+
+/// Handles one request. Returns false if asked to stop.
+fn take(incarnation: &mut Incarnation, request: Request, now: Time) -> bool {
+    match request {
+        Request::Message { from, bytes, permit } => {
+            incarnation.epochs.handle(now, Input::Message { from, bytes: &bytes });
+            drop(permit);
+        }
+        Request::Submit { submission, permit } => {
+            incarnation.submit(submission, now);
+            drop(permit);
+        }
+        Request::Stop => return false,
+    }
+    true
+}
+
+impl Incarnation {
+    fn submit(&mut self, submission: Submission, now: Time) -> Option<TransactionId> {
+        let name = self.sessions.add(submission, now)?;
+        self.propose(name, now);
+        Some(name)
+    }
+
+    fn propose(&mut self, name: TransactionId, now: Time) {
+        let payload = self.sessions.command(&name);
+        self.epochs.handle(now, Input::Submit { transaction: name, payload });
+    }
+
+    fn resubmit_overdue(&mut self, now: Time) {
+        for name in self.sessions.take_overdue(now) {
+            self.propose(name, now);
+        }
+    }
+
+    fn apply(&mut self, apply: &Apply, view: &Mutex<MemberStatus>) {
+        let author = apply.batch.name().author;
+        let (mut count, mut waited) = (0, Vec::new());
+        for (name, command) in apply.transactions() {
+            let ordered = OrderedCommand { position: apply.position, author, voters: &self.voters, command };
+            let outcome = self.state.apply(&ordered);
+            count += 1;
+            self.settings_changed |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
+            waited.extend(self.sessions.handle_applied(&name, command, &outcome, &self.state));
+        }
+        let protocol = self.epochs.epoch_config().protocol as usize;
+        let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
+        view.applied[protocol] += count;
+        waited.into_iter().for_each(|took| view.latency[protocol].observe(took));
+        if let Some(since) = self.fault.take() {
+            view.recovery[protocol].observe(since.elapsed());
+        }
+    }
+
+    /// Periodically submits a no-op command, to measure whether and how fast the cluster makes progress.
+    fn probe(&mut self, view: &Mutex<MemberStatus>, at: Time) {
+        let now = Instant::now();
+        let is_over =
+            |probe: &mut Probe| !self.sessions.is_waiting(&probe.name) || now > probe.since + PROBE_TIMEOUT;
+        if let Some(probe) = self.probe.take_if(is_over) {
+            let is_deciding = !self.sessions.is_waiting(&probe.name);
+            let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
+            view.failures += u64::from(!is_deciding);
+            view.is_deciding = is_deciding;
+            if !is_deciding {
+                self.fault.get_or_insert(probe.since);
+            }
+        }
+        if now >= self.next_probe && self.probe.is_none() {
+            self.next_probe = now + PROBE_INTERVAL;
+            let (reply, response) = oneshot::channel();
+            let submission = Submission { command: vec![0, 0], name: None, then: None, reply };
+            let name = self.submit(submission, at);
+            self.probe = name.map(|name| Probe { name, since: now, _answer: response });
+        }
+    }
+}
+
+/// Nanoseconds since the thread started; never 0.
+fn time(start: Instant) -> Time {
+    u64::try_from(start.elapsed().as_nanos()).unwrap_or(Time::MAX).saturating_add(1)
+}
+
+/// The most requests per loop iteration, and therefore per flush.
+const REQUESTS_MAX: usize = 512;
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,0 +1,105 @@
+//! The errors of cluster operations and commands. Their messages are shown to the operator.
+use std::net::SocketAddr;
+
+use dwcp_sys::identity::IdentityError;
+
+use crate::store::StoreError;
+
+/// Why a cluster operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// This node is already a member.
+    #[error("this node is already in a cluster; run `dwcp cluster leave` first")]
+    Member,
+    /// The member cannot start. The fields are the reason and the path of its records.
+    #[error(
+        "this node is in a cluster, but its member cannot start: {0}. Control retries every few seconds; do not \
+         delete its records in {1}"
+    )]
+    StartFailed(String, String),
+    /// This node is not a member.
+    #[error("this node is not in a cluster; create one with `dwcp cluster init`, or run `dwcp cluster join`")]
+    NotMember,
+    /// The node's certificate cannot be loaded or created.
+    #[error("{0}")]
+    Identity(#[from] IdentityError),
+    /// The member's records cannot be used.
+    #[error("{0}")]
+    Store(#[from] StoreError),
+    /// The consensus port cannot be bound.
+    #[error(
+        "cannot listen for members on {address}: {error}. Free the port (see `ss -ltnp`), or set consensus.listen"
+    )]
+    Listen {
+        /// The listen address.
+        address: SocketAddr,
+        /// The underlying error.
+        error: std::io::Error,
+    },
+    /// The member that issued the join token is unreachable.
+    #[error("cannot contact {peer}: {error}. Check that it is the member that issued the token")]
+    Peer {
+        /// The member's address.
+        peer: String,
+        /// The underlying error.
+        error: std::io::Error,
+    },
+    /// The service at this address is not a cluster member.
+    #[error("another service answers at {0}: members listen at `consensus.listen`, usually port 6000")]
+    Foreign(String),
+    /// The cluster refused the join request, for this reason.
+    #[error("not admitted: {0}")]
+    Refused(String),
+    /// A command has no result.
+    #[error("{0}")]
+    Submit(#[from] SubmitError),
+    /// The other members did not confirm the removal of this node.
+    #[error(
+        "{0}. `dwcp cluster leave --force` leaves anyway; this node then counts towards the quorum until it is removed"
+    )]
+    LeaveFailed(SubmitError),
+    /// The request is invalid in the current state, for this reason.
+    #[error("{0}")]
+    Impossible(String),
+    /// The system's random number generator failed.
+    #[error("cannot read random bytes: {0}")]
+    Random(std::io::Error),
+    /// TLS cannot be set up.
+    #[error("{0}")]
+    Tls(#[from] rustls::Error),
+}
+
+/// Why a command has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum SubmitError {
+    /// This node has too many pending commands.
+    #[error("too many pending cluster commands on this node (the limit is 128); retry later")]
+    Busy,
+    /// The key or the value exceeds its limit.
+    #[error("the command is too large: a key is limited to 128 bytes and a value to 8192 bytes")]
+    TooLarge,
+    /// No decision arrived in time, although a quorum is connected.
+    #[error(
+        "the cluster did not decide in time: more than a third of its members may be down. The command may \
+         still be applied"
+    )]
+    Timeout,
+    /// No decision arrived in time, and too few members are connected.
+    #[error(
+        "the cluster has no quorum: {needed} of {voters} members must respond in time. Reachable: {reached}; \
+         unreachable: {missing}. The command may still be applied"
+    )]
+    NoQuorum {
+        /// The size of a quorum.
+        needed: usize,
+        /// The number of voting members.
+        voters: usize,
+        /// The names of the connected members.
+        reached: String,
+        /// The names of the other members.
+        missing: String,
+    },
+    /// This node is no longer a member.
+    #[error("this node was removed from the cluster; run `dwcp cluster leave`, then join again")]
+    Removed,
+}

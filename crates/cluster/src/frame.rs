@@ -1,0 +1,21 @@
+//! Reads the length-prefixed frames that members and joining nodes exchange.
+use dwcp_abi::wire::{CLUSTER_FRAME_HEADER_BYTES, ClusterFrameKind, read_cluster_frame_header};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Reads one frame of at most `bytes_max` bytes.
+pub(crate) async fn read_frame(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
+) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
+    let mut header = [0; CLUSTER_FRAME_HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let invalid = |_| std::io::Error::from(std::io::ErrorKind::InvalidData);
+    let (kind, length) = read_cluster_frame_header(&header).map_err(invalid)?;
+    if length > bytes_max {
+        return Err(std::io::ErrorKind::InvalidData.into());
+    }
+    // The buffer grows as data arrives, so a length field alone allocates nothing.
+    let mut body = Vec::new();
+    stream.take(length as u64).read_to_end(&mut body).await?;
+    if body.len() < length { Err(std::io::ErrorKind::UnexpectedEof.into()) } else { Ok((kind, body)) }
+}

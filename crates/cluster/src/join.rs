@@ -1,0 +1,272 @@
+//! The joining node's side of a join: its description, its keys and its signed request. It contacts one member; the
+//! others verify the signature, so they need not trust that member.
+use std::time::{Duration, SystemTime};
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{
+    CLUSTER_TEXT_BYTES_MAX, ClusterAbout, ClusterAdmitted, ClusterFrameKind, ClusterJoin,
+    ReplicatedCandidate, ReplicatedNode, cluster_frame_header,
+};
+use dwcp_consensus::{Anchor, Ed25519, PublicKeys};
+use dwcp_sys::identity::{Fingerprint, Identity, has_signed};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+
+use crate::error::ClusterError;
+use crate::frame::read_frame;
+use crate::join_token::JoinToken;
+use crate::tls::Tls;
+use crate::{connections, store};
+
+/// The description that this node gives to a cluster.
+#[derive(Debug, Clone)]
+pub struct NodeInfo {
+    /// The node's name.
+    pub name: String,
+    /// The address at which other members reach this node.
+    pub address: String,
+    /// The node's region; may be empty.
+    pub region: String,
+}
+
+/// Secret and public keys of a replica.
+#[derive(Debug, Clone)]
+pub(crate) struct Keys {
+    pub(crate) signing: [u8; 32],
+    pub(crate) random: [u8; 32],
+    pub(crate) public: PublicKeys,
+}
+
+/// This node's signed join request and the keys that it will use.
+#[derive(Debug, Clone)]
+pub(crate) struct Candidate {
+    pub(crate) keys: Keys,
+    about: Vec<u8>,
+    asked_at: u64,
+    signature: [u8; 64],
+}
+
+impl NodeInfo {
+    pub(crate) fn encoded(&self, fingerprint: Fingerprint) -> Result<Vec<u8>, ClusterError> {
+        for (what, text) in [("name", &self.name), ("address", &self.address), ("region", &self.region)] {
+            let printable = text.chars().all(|c| !c.is_control());
+            if text.len() > CLUSTER_TEXT_BYTES_MAX || !printable || (text.is_empty() && what != "region") {
+                let detail = format!("the {what} must be printable and 1 to {CLUSTER_TEXT_BYTES_MAX} bytes");
+                return Err(ClusterError::Impossible(detail));
+            }
+        }
+        let about = ClusterAbout {
+            fingerprint: fingerprint.0,
+            name: self.name.as_bytes(),
+            address: self.address.as_bytes(),
+            region: self.region.as_bytes(),
+        };
+        encoded(&about)
+    }
+}
+
+impl Keys {
+    pub(crate) fn generate() -> Result<Self, ClusterError> {
+        let (signing, mut random) = (secret()?, secret()?);
+        // Clear the top bits so that the scalar is below the group order (RFC 9496).
+        random[31] &= 0x0f;
+        let public = Ed25519::public_keys(&signing, &random);
+        let public = public
+            .ok_or_else(|| ClusterError::Impossible("cannot derive keys from the random bytes".into()))?;
+        Ok(Self { signing, random, public })
+    }
+}
+
+impl Candidate {
+    pub(crate) fn new(node: &Identity, about: Vec<u8>) -> Result<Self, ClusterError> {
+        let keys = Keys::generate()?;
+        let asked_at = unix_s();
+        let (signing, random) = keys.public;
+        let statement = statement(&ReplicatedNode { signing, random, about: &about }, asked_at);
+        let signature = statement.and_then(|statement| node.sign(&statement));
+        let signature =
+            signature.ok_or_else(|| ClusterError::Impossible("cannot sign with the node's key".into()))?;
+        Ok(Self { keys, about, asked_at, signature })
+    }
+
+    /// Whether this request can be reused. Approvals add up only if all members submit the identical request.
+    pub(crate) fn is_reusable(&self, about: &[u8]) -> bool {
+        self.about == about && is_recent(self.asked_at, REQUEST_LIFETIME / 2)
+    }
+
+    pub(crate) fn join(&self, secret: [u8; 16]) -> ClusterJoin<'_> {
+        let (signing, random) = self.keys.public;
+        let Self { about, asked_at, signature, .. } = self;
+        ClusterJoin { secret, signing, random, about, asked_at: *asked_at, signature: *signature }
+    }
+
+    /// Sends the request to the member that issued the token, and returns its response. Both sides first check
+    /// reachability at the addresses that all members will use: this node connects to the member's advertised address,
+    /// and the member dials back before it responds.
+    pub(crate) async fn request_join(
+        &self,
+        tls: &Tls,
+        listener: TcpListener,
+        peer: &str,
+        token: &JoinToken,
+    ) -> Result<(ClusterFrameKind, Vec<u8>), ClusterError> {
+        let acceptor = tls.acceptor()?;
+        let join = self.join(token.secret);
+        let failed = |error| {
+            let peer = peer.to_owned();
+            if is_foreign(&error) { ClusterError::Foreign(peer) } else { ClusterError::Peer { peer, error } }
+        };
+        let stream = connections::connect(tls, token.fingerprint, peer).await.map_err(failed)?;
+        let address_query = ClusterJoin { about: &[], ..join };
+        let response = exchange(&address_query, stream).await.map_err(failed)?;
+        if response.0 != ClusterFrameKind::Admitted {
+            return Ok(response);
+        }
+        let address = crate::text::clean(&response.1);
+        let stream = connections::connect(tls, token.fingerprint, &address).await.map_err(|error| {
+            ClusterError::Refused(format!(
+                "this node cannot reach the member at its advertised address {address}: {error}. Open that port \
+                 to this node, or change the address: on that member, run `dwcp cluster leave`, then `dwcp \
+                 cluster init` or `join` with --address HOST:PORT"
+            ))
+        })?;
+        let mut response = std::pin::pin!(exchange(&join, stream));
+        let response = tokio::select! {
+            response = &mut response => response,
+            () = accept_dial_back(listener, acceptor, token.fingerprint) => response.await,
+        };
+        response.map_err(failed)
+    }
+}
+
+/// Whether the remote side speaks no TLS, or another protocol over TLS (as the dataplane does).
+fn is_foreign(error: &std::io::Error) -> bool {
+    use rustls::{AlertDescription, Error};
+    let error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    matches!(
+        error,
+        Some(Error::InvalidMessage(_) | Error::AlertReceived(AlertDescription::NoApplicationProtocol))
+    )
+}
+
+async fn exchange(
+    join: &ClusterJoin<'_>,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
+    let body = encoded(join).map_err(std::io::Error::other)?;
+    let header = cluster_frame_header(ClusterFrameKind::Join, body.len()).map_err(std::io::Error::other)?;
+    stream.write_all(&header).await?;
+    stream.write_all(&body).await?;
+    stream.flush().await?;
+    let response = tokio::time::timeout(JOIN_TIMEOUT, read_frame(&mut stream, JOIN_RESPONSE_BYTES_MAX)).await;
+    response.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))?
+}
+
+/// Accepts connections until the member has dialled back once, then closes the listener. Messages for the admitted node
+/// then stay queued at their senders until its replica starts.
+async fn accept_dial_back(listener: TcpListener, acceptor: TlsAcceptor, member: Fingerprint) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // Probably out of file descriptors; closing connections will free some.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let handshake = tokio::time::timeout(DIAL_TIMEOUT, acceptor.accept(stream)).await;
+        let Ok(Ok(stream)) = handshake else { continue };
+        let shown = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
+        if shown.is_some_and(|shown| Fingerprint::of_certificate(shown) == member) {
+            return;
+        }
+    }
+}
+
+/// Converts a join request to the form in which the receiving member submits it to consensus.
+pub(crate) fn replicated_candidate<'a>(
+    join: &ClusterJoin<'a>,
+    certificate: &'a [u8],
+) -> ReplicatedCandidate<'a> {
+    let ClusterJoin { signing, random, about, asked_at, signature, .. } = *join;
+    ReplicatedCandidate { node: ReplicatedNode { signing, random, about }, asked_at, certificate, signature }
+}
+
+/// Whether the certificate's owner signed a join request for exactly these keys.
+pub(crate) fn is_proven(candidate: &ReplicatedCandidate<'_>) -> bool {
+    let ReplicatedCandidate { node, asked_at, certificate, signature } = candidate;
+    let fingerprint = Fingerprint::of_certificate(certificate).0;
+    ClusterAbout::decode(node.about).is_ok_and(|about| about.fingerprint == fingerprint)
+        && statement(node, *asked_at).is_some_and(|signed| has_signed(certificate, &signed, signature))
+}
+
+/// Whether the request has not expired.
+pub(crate) fn is_fresh(candidate: &ReplicatedCandidate<'_>) -> bool {
+    is_recent(candidate.asked_at, REQUEST_LIFETIME)
+}
+
+/// The bytes that a joining node signs. They start with a domain separator, because the key also signs TLS handshakes.
+fn statement(node: &ReplicatedNode<'_>, asked_at: u64) -> Option<Vec<u8>> {
+    let node = encoded(node).ok()?;
+    Some([b"dwcp cluster admission", &asked_at.to_le_bytes()[..], &node].concat())
+}
+
+/// Parses the response to a successful join.
+pub(crate) fn read_admitted(body: &[u8]) -> Result<(ClusterAdmitted, Anchor), ClusterError> {
+    let malformed = || ClusterError::Refused("the member sent an invalid join response".into());
+    let (head, rest) = body.split_at_checked(ADMITTED_BYTES).ok_or_else(malformed)?;
+    let admitted = ClusterAdmitted::decode(head).map_err(|_| malformed())?;
+    Ok((admitted, store::read_anchor(rest).ok_or_else(malformed)?))
+}
+
+pub(crate) fn secret() -> Result<[u8; 32], ClusterError> {
+    use std::io::Read;
+    let mut bytes = [0; 32];
+    let read = std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
+    read.map(|()| bytes).map_err(ClusterError::Random)
+}
+
+fn encoded<'a>(record: &impl Encoded<'a>) -> Result<Vec<u8>, ClusterError> {
+    let mut bytes = vec![0; 4096];
+    let length = record.encode(&mut bytes).map_err(|error| ClusterError::Impossible(error.to_string()))?;
+    bytes.truncate(length);
+    Ok(bytes)
+}
+
+fn unix_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
+}
+
+fn is_recent(at: u64, within: Duration) -> bool {
+    unix_s().abs_diff(at) <= within.as_secs()
+}
+
+/// Lifetime of a join request, allowing for clock skew.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
+const ADMITTED_BYTES: usize = 34;
+const JOIN_RESPONSE_BYTES_MAX: usize = 1 << 20;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(45);
+/// Timeout for one handshake, so that a silent client cannot block the member's dial-back until that times out.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forged_join_requests_are_rejected() {
+        let [node, attacker] = [1, 2].map(|_| Identity::generate().unwrap());
+        let about = NodeInfo { name: "paris".into(), address: "10.0.0.1:6000".into(), region: String::new() };
+        let candidate = Candidate::new(&node, about.encoded(node.fingerprint()).unwrap()).unwrap();
+        let join = candidate.join([0; 16]);
+        let sound = replicated_candidate(&join, node.certificate_der());
+        assert!(is_proven(&sound) && is_fresh(&sound));
+        let other_keys = ReplicatedNode { signing: [7; 32], ..sound.node };
+        for forged in [
+            ReplicatedCandidate { node: other_keys, ..sound },
+            ReplicatedCandidate { asked_at: sound.asked_at + 1, ..sound },
+            ReplicatedCandidate { certificate: attacker.certificate_der(), ..sound },
+        ] {
+            assert!(!is_proven(&forged), "{forged:?}");
+        }
+        assert!(!is_fresh(&ReplicatedCandidate { asked_at: sound.asked_at - 700, ..sound }));
+    }
+}

@@ -1,0 +1,301 @@
+//! The running local member: the channels to its driver, and its status. [`Cluster`](crate::Cluster) starts and stops
+//! it, and the HTTP API queries it.
+pub(crate) mod listener;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::mpsc::{SyncSender, TrySendError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, ReplicatedCommand, ReplicatedNamed};
+use dwcp_config::Overrides;
+use dwcp_consensus::{Anchor, EpochConfig, Member, ReplicaId, TransactionId};
+use dwcp_sys::identity::Identity;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use crate::connections::ConnectionPool;
+use crate::driver::{Driver, Request};
+use crate::error::{ClusterError, SubmitError};
+use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
+use crate::kv::Value;
+use crate::pending::{CommandResponse, Submission};
+use crate::proposals::Proposal;
+use crate::state_machine::{Outcome, needs_approval};
+use crate::status::MemberStatus;
+use crate::tls::Tls;
+use crate::{command_id, gossip_inbox, join, store};
+
+/// This node as a running cluster member.
+#[derive(Debug)]
+pub struct LocalMember {
+    /// This member's replica ID.
+    pub me: ReplicaId,
+    pub(crate) cluster: [u8; 32],
+    pub(crate) inbox: SyncSender<Request>,
+    pub(crate) quotas: IngressQuotas,
+    pub(crate) connections: Arc<ConnectionPool>,
+    view: Arc<Mutex<MemberStatus>>,
+    anchor: watch::Receiver<Anchor>,
+    proposals: watch::Receiver<Vec<Proposal>>,
+    settings: watch::Receiver<Option<Overrides>>,
+    pub(crate) tokens: listener::Tokens,
+    /// Incoming gossip.
+    pub(crate) gossip: gossip_inbox::GossipInbox,
+    listener_task: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+}
+
+impl LocalMember {
+    /// Starts a member from its records.
+    pub(crate) async fn start(
+        file: &Path,
+        identity: store::Identity,
+        node: &Identity,
+        listen: SocketAddr,
+    ) -> Result<Arc<Self>, ClusterError> {
+        let tls = Tls::new(node);
+        let acceptor = tls.acceptor()?;
+        let listener = listener::bind(listen).await?;
+        let connections = Arc::new(ConnectionPool::new(tls, tokio::runtime::Handle::current()));
+        let (inbox, requests) = std::sync::mpsc::sync_channel(QUEUE_MAX);
+        let (anchor_sender, anchor) = watch::channel(identity.anchor.clone());
+        let (proposals_sender, proposals) = watch::channel(Vec::new());
+        let (settings_sender, settings) = watch::channel(None);
+        let epoch_config = Some(identity.anchor.epoch_config.clone());
+        let view = Arc::new(Mutex::new(MemberStatus { epoch_config, ..MemberStatus::default() }));
+        let [a, b, c, d, e, f, g, h, ..] = join::secret()?;
+        let (me, cluster) = (ReplicaId(identity.replica), identity.cluster);
+        let driver = Driver {
+            file: file.to_owned(),
+            identity,
+            inbox: requests,
+            connections: Arc::clone(&connections),
+            view: Arc::clone(&view),
+            anchor: anchor_sender,
+            proposals: proposals_sender,
+            settings: settings_sender,
+            client: command_id::of_incarnation(me, u64::from_le_bytes([a, b, c, d, e, f, g, h])),
+        };
+        let thread = std::thread::Builder::new().name("cluster".into()).spawn(move || driver.run());
+        let thread = thread
+            .map_err(|error| ClusterError::Impossible(format!("cannot start the cluster thread: {error}")))?;
+        let local = Arc::new(Self {
+            me,
+            cluster,
+            inbox,
+            quotas: IngressQuotas::default(),
+            connections,
+            view,
+            anchor,
+            proposals,
+            settings,
+            tokens: listener::Tokens::default(),
+            gossip: gossip_inbox::GossipInbox::default(),
+            listener_task: Mutex::default(),
+            thread: Mutex::new(Some(thread)),
+        });
+        let task = tokio::spawn(listener::serve(listener, acceptor, Arc::clone(&local)));
+        *local.listener_task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        let (replica, address) = (me.0, listen.to_string());
+        tracing::info!(component = "acp", replica, address, "cluster member started");
+        Ok(local)
+    }
+
+    /// A snapshot of the member's status.
+    pub fn view(&self) -> MemberStatus {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The proposals that still lack approvals.
+    pub fn watch_proposals(&self) -> watch::Receiver<Vec<Proposal>> {
+        self.proposals.clone()
+    }
+
+    /// The cluster-wide settings; `None` until this member has caught up.
+    pub fn watch_settings(&self) -> watch::Receiver<Option<Overrides>> {
+        self.settings.clone()
+    }
+
+    /// Subscribes to incoming gossip, replacing any previous subscriber.
+    pub fn subscribe_to_gossip(&self) -> tokio::sync::mpsc::Receiver<gossip_inbox::GossipMessage> {
+        self.gossip.listen()
+    }
+
+    /// The cluster's ID.
+    pub fn cluster(&self) -> &[u8; 32] {
+        &self.cluster
+    }
+
+    /// This member's advertised address; `None` once it has been removed.
+    pub fn address(&self) -> Option<String> {
+        let epoch_config = self.view().epoch_config?;
+        let own = epoch_config.members.iter().find(|member| member.replica == self.me)?;
+        let about = ClusterAbout::decode(&own.about).ok()?;
+        Some(crate::text::clean(about.address))
+    }
+
+    /// The other members that are connected.
+    pub fn reached(&self) -> Vec<ReplicaId> {
+        self.connections.reached()
+    }
+
+    /// Sends a gossip message on a best-effort basis.
+    pub fn send_gossip(&self, to: ReplicaId, bytes: Vec<u8>) {
+        self.connections.send(to, ClusterFrameKind::State, bytes.into());
+    }
+
+    /// Whether this node has been removed: either the epoch excludes it, or f + 1 members reject it and a probe has
+    /// failed. Rejections alone are not enough, because members briefly reject a new node that they do not know yet.
+    pub fn is_removed(&self) -> bool {
+        let view = self.view();
+        let Some(epoch_config) = view.epoch_config else { return false };
+        let is_stalled = !view.is_deciding && view.failures > 0;
+        !epoch_config.contains(self.me) || is_stalled && self.is_refused(&epoch_config)
+    }
+
+    fn is_refused(&self, epoch_config: &EpochConfig) -> bool {
+        epoch_config.voters().is_some_and(|voters| self.connections.refusing().len() >= voters.one_correct())
+    }
+
+    /// Whether the driver has exited because its records were deleted.
+    pub(crate) fn has_ended(&self) -> bool {
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        thread.as_ref().is_none_or(std::thread::JoinHandle::is_finished)
+    }
+
+    /// Submits a command to consensus. Returns once it is applied locally, or once it is clear that it needs more
+    /// approvals. A command with a `name` is applied once however often it is submitted. Commands that need approval
+    /// ignore the name.
+    pub async fn submit(
+        &self,
+        command: &ReplicatedCommand<'_>,
+        name: Option<[u8; 16]>,
+    ) -> Result<CommandResponse, SubmitError> {
+        let bytes = encoded(command)?;
+        let Some(name) = name.filter(|_| !needs_approval(command)) else {
+            return self.request(bytes, None, None).await;
+        };
+        let named = encoded(&ReplicatedCommand::Named(ReplicatedNamed { name, command: &bytes }))?;
+        let name = command_id::of_command(&named);
+        self.request(named, Some(name), None).await
+    }
+
+    /// Reads a value linearisably: the read is ordered like a write, so it sees every command that any member has
+    /// acknowledged.
+    pub async fn read(&self, key: &str) -> Result<Option<Value>, SubmitError> {
+        match self.request(vec![0, 0], None, Some(key.to_owned())).await? {
+            CommandResponse::Value(value) => Ok(value),
+            CommandResponse::Outcome(_) | CommandResponse::Repeated => Err(SubmitError::Timeout),
+        }
+    }
+
+    async fn request(
+        &self,
+        command: Vec<u8>,
+        name: Option<TransactionId>,
+        then: Option<String>,
+    ) -> Result<CommandResponse, SubmitError> {
+        let (reply, response) = oneshot::channel();
+        let permit = self.quotas.try_acquire_own().ok_or(SubmitError::Busy)?;
+        let submission = Submission { command, name, then, reply };
+        let request = Request::Submit { submission, permit };
+        self.inbox.try_send(request).map_err(|error| match error {
+            TrySendError::Full(_) | TrySendError::Disconnected(_) => SubmitError::Busy,
+        })?;
+        match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) => Err(SubmitError::Busy),
+            Err(_) => Err(self.timeout_error()),
+        }
+    }
+
+    /// Returns the error for a timeout. If there is no quorum, it lists the reachable and unreachable members.
+    pub fn timeout_error(&self) -> SubmitError {
+        if self.is_removed() {
+            return SubmitError::Removed;
+        }
+        let Some(epoch_config) = self.view().epoch_config else { return SubmitError::Timeout };
+        let Some(voters) = epoch_config.voters() else { return SubmitError::Timeout };
+        let reached = self.reached();
+        let is_reachable = |member: &&Member| member.replica == self.me || reached.contains(&member.replica);
+        let voting = epoch_config.members.iter().filter(|member| voters.contains(member.replica));
+        let (reachable, unreachable): (Vec<&Member>, Vec<&Member>) = voting.partition(is_reachable);
+        if reachable.len() >= voters.quorum() {
+            return SubmitError::Timeout;
+        }
+        SubmitError::NoQuorum {
+            needed: voters.quorum(),
+            voters: reachable.len() + unreachable.len(),
+            reached: listed(&reachable),
+            missing: listed(&unreachable),
+        }
+    }
+
+    /// Waits for the first epoch that includes a member with these keys, and returns its anchor.
+    pub(crate) async fn epoch_with(&self, replica: ReplicaId, keys: ([u8; 32], [u8; 32])) -> Option<Anchor> {
+        let has = |anchor: &Anchor| {
+            anchor.epoch_config.members.iter().any(|member| member.replica == replica && member.keys == keys)
+        };
+        self.epoch(has).await
+    }
+
+    /// Proposes to remove a member. The removal takes effect when the next epoch begins.
+    pub async fn remove(&self, replica: ReplicaId) -> Result<CommandResponse, SubmitError> {
+        let response = self.submit(&ReplicatedCommand::Remove(replica.0), None).await?;
+        let is_refused =
+            matches!(response, CommandResponse::Outcome(Outcome::Rejected(_) | Outcome::NeedsApproval(_)));
+        let is_over =
+            is_refused || self.epoch(|anchor| !anchor.epoch_config.contains(replica)).await.is_some();
+        // A member that asked to leave and is now rejected by the others has only missed the end of the epoch.
+        let has_gone = || {
+            replica == self.me
+                && self.view().epoch_config.is_some_and(|epoch_config| self.is_refused(&epoch_config))
+        };
+        if is_over || has_gone() { Ok(response) } else { Err(SubmitError::Timeout) }
+    }
+
+    async fn epoch(&self, wanted: impl Fn(&Anchor) -> bool) -> Option<Anchor> {
+        let mut anchor = self.anchor.clone();
+        let found = tokio::time::timeout(EPOCH_TIMEOUT, anchor.wait_for(|anchor| wanted(anchor))).await;
+        Some(found.ok()?.ok()?.clone())
+    }
+
+    pub(crate) fn stop(&self) {
+        if let Some(task) = self.listener_task.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            task.abort();
+        }
+        // The queue reserves space for this request. Sending fails only if the thread has already exited.
+        drop(self.inbox.send(Request::Stop));
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if thread.is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!(component = "acp", "the replica's thread panicked");
+        }
+        // Close only after the thread has exited: a final epoch would open new connections, and the others would keep
+        // sending to this node.
+        self.connections.close();
+    }
+}
+
+/// Formats the members' names for an error message.
+fn listed(members: &[&Member]) -> String {
+    let name = |member: &&Member| match ClusterAbout::decode(&member.about) {
+        Ok(about) => crate::text::clean(about.name),
+        Err(_) => member.replica.0.to_string(),
+    };
+    let names: Vec<String> = members.iter().map(name).collect();
+    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+}
+
+fn encoded(command: &ReplicatedCommand<'_>) -> Result<Vec<u8>, SubmitError> {
+    let mut bytes = vec![0; COMMAND_BYTES_MAX];
+    let length = command.encode(&mut bytes).map_err(|_| SubmitError::TooLarge)?;
+    bytes.truncate(length);
+    Ok(bytes)
+}
+
+const COMMAND_BYTES_MAX: usize = 16 << 10;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+const EPOCH_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,0 +1,496 @@
+//! The replicated state machine: members, protocol and a key-value map. It is deterministic: it applies commands in
+//! consensus order, and reads neither a clock nor local state.
+//!
+//! Each command arrives in the batch of one member, which may be Byzantine. A cluster-wide change is therefore only a
+//! proposal until enough members submit the same command ([`proposals`](crate::proposals)). A member may remove itself
+//! without approval.
+use std::collections::BTreeMap;
+
+use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
+use dwcp_abi::wire::{
+    ClusterAbout, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
+    ReplicatedCommand, ReplicatedFact, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
+    ReplicatedSeat, ReplicatedValue,
+};
+use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
+
+use crate::join::is_proven;
+use crate::kv::{Limits, SETTINGS, Value, Values};
+use crate::proposals::{Approvals, Proposals, Voters};
+
+/// The state after some position in the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct State {
+    pub(crate) protocol: ProtocolKind,
+    pub(crate) rotation: Option<Rotation>,
+    pub(crate) members: BTreeMap<ReplicaId, Member>,
+    pub(crate) values: Values,
+    pub(crate) proposals: Proposals,
+}
+
+/// A command and its position in the log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OrderedCommand<'a> {
+    pub(crate) position: u64,
+    /// The member that submitted it.
+    pub(crate) author: ReplicaId,
+    /// The voters of the epoch that contains the position.
+    pub(crate) voters: &'a Voters,
+    pub(crate) command: &'a [u8],
+}
+
+/// The outcome of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// Applied at this position.
+    Done(u64),
+    /// The node was admitted with this replica ID.
+    Admitted(ReplicaId),
+    /// The value has this version instead of the expected one.
+    Changed(u64),
+    /// Rejected, for this reason.
+    Rejected(&'static str),
+    /// The command needs more approvals.
+    NeedsApproval(Approvals),
+}
+
+/// The effect of a valid command.
+enum Change<'a> {
+    Nothing,
+    Put(&'a str, &'a [u8]),
+    Delete(&'a str),
+    Seat(Member),
+    Remove(ReplicaId),
+    Protocol(ProtocolKind, Option<Rotation>),
+}
+
+/// The key of the rollout percentage, for use by deployment tools.
+pub const ROLLOUT_PERCENT: &str = "rollout/percent";
+
+/// Whether a command is a cluster-wide change, which needs approvals.
+pub(crate) fn needs_approval(command: &ReplicatedCommand<'_>) -> bool {
+    match command {
+        ReplicatedCommand::Admit(_) | ReplicatedCommand::Remove(_) | ReplicatedCommand::Protocol(_) => true,
+        ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key) => is_common(key),
+        ReplicatedCommand::Pass(_) | ReplicatedCommand::Named(_) => false,
+    }
+}
+
+/// Whether a command changes a cluster-wide setting.
+pub(crate) fn is_common_value(command: &[u8]) -> bool {
+    match ReplicatedCommand::decode(command) {
+        Ok(ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key)) => {
+            is_common(key)
+        }
+        _ => false,
+    }
+}
+
+fn is_common(key: &[u8]) -> bool {
+    key.starts_with(SETTINGS.as_bytes()) || key == ROLLOUT_PERCENT.as_bytes()
+}
+
+/// Decodes a command, unwrapping it if it is named. A command that needs approvals must not be named, because several
+/// members submit it.
+fn read(bytes: &[u8]) -> Option<ReplicatedCommand<'_>> {
+    let ReplicatedCommand::Named(named) = ReplicatedCommand::decode(bytes).ok()? else {
+        return ReplicatedCommand::decode(bytes).ok();
+    };
+    let inner = ReplicatedCommand::decode(named.command).ok()?;
+    (!needs_approval(&inner) && !matches!(inner, ReplicatedCommand::Named(_))).then_some(inner)
+}
+
+impl State {
+    /// The initial state of a cluster.
+    pub(crate) fn of_epoch(epoch_config: &EpochConfig) -> Self {
+        let members = epoch_config.members.iter().map(|member| (member.replica, member.clone())).collect();
+        let (values, proposals) = Default::default();
+        Self { protocol: epoch_config.protocol, rotation: epoch_config.rotation, members, values, proposals }
+    }
+
+    /// Applies a command.
+    pub(crate) fn apply(&mut self, ordered: &OrderedCommand<'_>) -> Outcome {
+        let Some(command) = read(ordered.command) else {
+            return Outcome::Rejected("unknown command");
+        };
+        let change = match self.validate(ordered.position, &command) {
+            Ok(change) => change,
+            Err(outcome) => return outcome,
+        };
+        let leaves = matches!(change, Change::Remove(replica) if replica == ordered.author);
+        if needs_approval(&command) && !leaves {
+            if ordered.command.len() > PROPOSAL_BYTES_MAX {
+                return Outcome::Rejected("the proposal exceeds the limit of 9216 bytes");
+            }
+            let approvals = self.proposals.approve(ordered.author, ordered.voters, ordered.command);
+            if !approvals.is_enough() {
+                return Outcome::NeedsApproval(approvals);
+            }
+        }
+        self.commit(ordered.position, change)
+    }
+
+    /// Returns the change that a command would make, or its outcome if it changes nothing.
+    fn validate<'a>(&self, position: u64, command: &ReplicatedCommand<'a>) -> Result<Change<'a>, Outcome> {
+        match command {
+            ReplicatedCommand::Pass(_) => Ok(Change::Nothing),
+            ReplicatedCommand::Put(put) => self.validate_put(put),
+            ReplicatedCommand::Delete(name) => {
+                let known = key(name).filter(|key| self.values.get(key).is_some());
+                known.map(Change::Delete).ok_or(Outcome::Rejected("there is no such value"))
+            }
+            ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate),
+            ReplicatedCommand::Remove(_) if self.members.len() == 1 => {
+                Err(Outcome::Rejected("the last member cannot be removed"))
+            }
+            ReplicatedCommand::Remove(replica) => {
+                let known = self.members.get(&ReplicaId(*replica));
+                let gone = known.map(|member| Change::Remove(member.replica));
+                gone.ok_or(Outcome::Rejected("there is no such member"))
+            }
+            ReplicatedCommand::Protocol(next_epoch_config) => {
+                self.validate_protocol(position, *next_epoch_config)
+            }
+            ReplicatedCommand::Named(_) => Err(Outcome::Rejected("named commands cannot be nested")),
+        }
+    }
+
+    fn commit(&mut self, position: u64, change: Change<'_>) -> Outcome {
+        match change {
+            Change::Nothing => {}
+            Change::Put(key, value) => {
+                self.values.put(key.to_owned(), Value { bytes: value.to_vec(), version: position });
+            }
+            Change::Delete(key) => self.values.remove(key),
+            Change::Seat(member) => {
+                let replica = member.replica;
+                self.members.insert(replica, member);
+                return Outcome::Admitted(replica);
+            }
+            Change::Remove(replica) => drop(self.members.remove(&replica)),
+            Change::Protocol(protocol, rotation) => (self.protocol, self.rotation) = (protocol, rotation),
+        }
+        Outcome::Done(position)
+    }
+
+    fn validate_put<'a>(&self, put: &ReplicatedPut<'a>) -> Result<Change<'a>, Outcome> {
+        let key = key(put.key).ok_or(Outcome::Rejected("invalid key"))?;
+        if put.value.len() > REPLICATED_VALUE_BYTES_MAX {
+            return Err(Outcome::Rejected("the value exceeds the limit of 8192 bytes"));
+        }
+        let present = self.values.get(key);
+        let version = present.map_or(0, |value| value.version);
+        if put.expected != u64::MAX && put.expected != version {
+            return Err(Outcome::Changed(version));
+        }
+        let is_common = is_common(put.key);
+        if is_common && present.is_some_and(|value| value.bytes == put.value) {
+            return Err(Outcome::Done(version));
+        }
+        let limits = if is_common { Limits::SETTINGS } else { Limits::ORDINARY };
+        self.values.check_capacity(key, put.value.len(), limits).map_err(Outcome::Rejected)?;
+        Ok(Change::Put(key, put.value))
+    }
+
+    /// An existing member that lost its keys keeps its replica ID and gets the new keys.
+    fn validate_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
+        let node = &candidate.node;
+        let about = ClusterAbout::decode(node.about)
+            .map_err(|_| Outcome::Rejected("the node's description is invalid"))?;
+        if !Ed25519::are_valid_keys(&(node.signing, node.random)) {
+            return Err(Outcome::Rejected("the node's public keys are invalid"));
+        }
+        if !is_proven(candidate) {
+            return Err(Outcome::Rejected("the join request is not signed by the node"));
+        }
+        let fingerprint =
+            |member: &Member| ClusterAbout::decode(&member.about).map(|about| about.fingerprint);
+        let known = self.members.values().find(|member| fingerprint(member) == Ok(about.fingerprint));
+        let is_named =
+            |member: &Member| ClusterAbout::decode(&member.about).is_ok_and(|other| other.name == about.name);
+        if self.members.values().any(|member| Some(member) != known && is_named(member)) {
+            return Err(Outcome::Rejected("another member has this name"));
+        }
+        let free =
+            || (0..REPLICAS_MAX as u16).map(ReplicaId).find(|number| !self.members.contains_key(number));
+        let replica = known.map(|member| member.replica).or_else(free);
+        let replica = replica.ok_or(Outcome::Rejected("the cluster has reached its limit of 128 members"))?;
+        let member = Member { replica, keys: (node.signing, node.random), about: node.about.into() };
+        if known == Some(&member) {
+            return Err(Outcome::Admitted(replica));
+        }
+        let mut members = self.members.clone();
+        members.insert(replica, member.clone());
+        if EpochConfig::new(0, self.protocol, members.into_values().collect(), self.rotation).is_none() {
+            return Err(Outcome::Rejected("adding this member would make the epoch invalid"));
+        }
+        Ok(Change::Seat(member))
+    }
+
+    fn validate_protocol<'a>(
+        &self,
+        position: u64,
+        next_epoch_config: ReplicatedProtocol,
+    ) -> Result<Change<'a>, Outcome> {
+        let protocol = ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == next_epoch_config.protocol);
+        let protocol = protocol.ok_or(Outcome::Rejected("unknown protocol"))?;
+        let rotation = Rotation { positions: next_epoch_config.positions, seats: next_epoch_config.seats };
+        let rotation = (protocol == ProtocolKind::TPbft).then_some(rotation);
+        if (protocol, rotation) == (self.protocol, self.rotation) {
+            return Err(Outcome::Done(position));
+        }
+        let members = self.members.values().cloned().collect();
+        if EpochConfig::new(0, protocol, members, rotation).is_none() {
+            return Err(Outcome::Rejected("this protocol needs positions and seats for its committees"));
+        }
+        Ok(Change::Protocol(protocol, rotation))
+    }
+
+    /// Returns the plan of the next epoch, if the current one does not match the state.
+    pub(crate) fn next_epoch_config(&self, present: &EpochConfig) -> Option<EpochConfig> {
+        let members: Vec<Member> = self.members.values().cloned().collect();
+        let is_current = present.protocol == self.protocol
+            && present.rotation == self.rotation
+            && present.members == members;
+        if is_current {
+            None
+        } else {
+            EpochConfig::new(present.epoch + 1, self.protocol, members, self.rotation)
+        }
+    }
+
+    /// Serialises the state as a sequence of records.
+    pub(crate) fn snapshot(&self) -> Vec<u8> {
+        let rotation = self.rotation.unwrap_or(Rotation { positions: 0, seats: 0 });
+        let protocol = ReplicatedProtocol {
+            protocol: self.protocol as u8,
+            positions: rotation.positions,
+            seats: rotation.seats,
+        };
+        let mut bytes = fact(&ReplicatedFact::Protocol(protocol));
+        for member in self.members.values() {
+            let (signing, random) = member.keys;
+            let node = ReplicatedNode { signing, random, about: &member.about };
+            bytes.extend(fact(&ReplicatedFact::Seat(ReplicatedSeat { replica: member.replica.0, node })));
+        }
+        for (key, value) in self.values.iter() {
+            let value = ReplicatedValue { key: key.as_bytes(), version: value.version, value: &value.bytes };
+            bytes.extend(fact(&ReplicatedFact::Value(value)));
+        }
+        for (member, epoch, command) in self.proposals.approvals() {
+            bytes.extend(fact(&ReplicatedFact::Proposal(ReplicatedProposal {
+                replica: member.0,
+                epoch,
+                command,
+            })));
+        }
+        bytes
+    }
+
+    /// Restores a state from a snapshot.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is malformed.
+    pub(crate) fn from_snapshot(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut state = Self {
+            protocol: ProtocolKind::Pbft,
+            rotation: None,
+            members: BTreeMap::new(),
+            values: Values::default(),
+            proposals: Proposals::default(),
+        };
+        let mut reader = Reader::new(bytes);
+        while reader.remaining() > 0 {
+            match ReplicatedFact::read(&mut reader)? {
+                ReplicatedFact::Protocol(next_epoch_config) => {
+                    let known =
+                        ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == next_epoch_config.protocol);
+                    let unknown = CodecError::Unknown {
+                        field: "protocol",
+                        value: u64::from(next_epoch_config.protocol),
+                    };
+                    state.protocol = known.ok_or(unknown)?;
+                    let rotation =
+                        Rotation { positions: next_epoch_config.positions, seats: next_epoch_config.seats };
+                    state.rotation = (state.protocol == ProtocolKind::TPbft).then_some(rotation);
+                }
+                ReplicatedFact::Seat(seat) => {
+                    let replica = ReplicaId(seat.replica);
+                    let keys = (seat.node.signing, seat.node.random);
+                    state.members.insert(replica, Member { replica, keys, about: seat.node.about.into() });
+                }
+                ReplicatedFact::Value(value) => {
+                    let key = key(value.key).unwrap_or_default().to_owned();
+                    let value = Value { bytes: value.value.to_vec(), version: value.version };
+                    state.values.put(key, value);
+                }
+                ReplicatedFact::Proposal(proposal) => {
+                    state.proposals.add(ReplicaId(proposal.replica), proposal.epoch, proposal.command);
+                }
+            }
+        }
+        Ok(state)
+    }
+}
+
+/// Returns the key as text, if it is valid.
+fn key(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    is_key(text).then_some(text)
+}
+
+/// Whether `text` is a valid key: letters, digits and `._-/`.
+pub fn is_key(text: &str) -> bool {
+    let usable = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
+    (1..=REPLICATED_KEY_BYTES_MAX).contains(&text.len()) && text.chars().all(usable)
+}
+
+fn fact(fact: &ReplicatedFact<'_>) -> Vec<u8> {
+    let mut bytes = vec![0; FACT_BYTES_MAX];
+    let mut writer = Writer::new(&mut bytes);
+    // Sizes are checked before anything enters the state, so every record fits.
+    let length = fact.write(&mut writer).map_or(0, |()| writer.written());
+    bytes.truncate(length);
+    bytes
+}
+
+/// The largest value, plus its key and framing.
+const PROPOSAL_BYTES_MAX: usize = REPLICATED_VALUE_BYTES_MAX + 1024;
+const FACT_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::join::{Candidate, NodeInfo, replicated_candidate};
+    use dwcp_abi::wire::ReplicatedNamed;
+    use dwcp_sys::identity::Identity;
+
+    fn command(command: &ReplicatedCommand<'_>) -> Vec<u8> {
+        let mut bytes = vec![0; 16 << 10];
+        let length = command.encode(&mut bytes).unwrap();
+        bytes.truncate(length);
+        bytes
+    }
+
+    fn put(key: &str, value: &[u8], expected: u64) -> Vec<u8> {
+        command(&ReplicatedCommand::Put(ReplicatedPut { key: key.as_bytes(), value, expected }))
+    }
+
+    /// Encodes a node's join request.
+    fn admission(node: &Identity, name: &str) -> Vec<u8> {
+        let about = NodeInfo { name: name.into(), address: "127.0.0.1:1".into(), region: String::new() };
+        let candidate = Candidate::new(node, about.encoded(node.fingerprint()).unwrap()).unwrap();
+        command(&ReplicatedCommand::Admit(replicated_candidate(
+            &candidate.join([0; 16]),
+            node.certificate_der(),
+        )))
+    }
+
+    /// A state and its voters.
+    struct Cluster {
+        state: State,
+        voters: Voters,
+    }
+
+    impl Cluster {
+        fn of(members: u16) -> Self {
+            let member = |number| {
+                let name = format!("node-{number}");
+                let about = NodeInfo { name, address: "127.0.0.1:1".into(), region: String::new() };
+                let about = about.encoded(dwcp_sys::identity::Fingerprint([number as u8; 32])).unwrap();
+                Member { replica: ReplicaId(number), keys: ([0; 32], [0; 32]), about: about.into() }
+            };
+            let epoch_config =
+                EpochConfig::new(0, ProtocolKind::Pbft, (0..members).map(member).collect(), None);
+            let epoch_config = epoch_config.unwrap();
+            Self { state: State::of_epoch(&epoch_config), voters: Voters::of(&epoch_config).unwrap() }
+        }
+
+        fn apply(&mut self, author: u16, position: u64, command: &[u8]) -> Outcome {
+            let author = ReplicaId(author);
+            self.state.apply(&OrderedCommand { position, author, voters: &self.voters, command })
+        }
+    }
+
+    #[test]
+    fn values_are_set_by_version_and_removed() {
+        let mut one = Cluster::of(1);
+        assert_eq!(one.apply(0, 5, &put("a/b", b"1", 0)), Outcome::Done(5));
+        assert_eq!(one.apply(0, 6, &put("a/b", b"1", 0)), Outcome::Changed(5));
+        assert_eq!(one.apply(0, 7, &put("a/b", b"1", 5)), Outcome::Done(7));
+        assert_eq!(one.apply(0, 8, &put("a/b", b"1", u64::MAX)), Outcome::Done(8));
+        assert_eq!(one.apply(0, 9, &command(&ReplicatedCommand::Delete(b"a/b"))), Outcome::Done(9));
+        assert!(matches!(one.apply(0, 9, b"\xff"), Outcome::Rejected(_)));
+    }
+
+    #[test]
+    fn members_get_the_lowest_free_number_and_keep_it_with_new_keys() {
+        let mut one = Cluster::of(1);
+        let [first, second, third] = [1, 2, 3].map(|_| Identity::generate().unwrap());
+        let epoch_config =
+            EpochConfig::new(0, ProtocolKind::Pbft, one.state.members.values().cloned().collect(), None);
+        assert_eq!(one.state.next_epoch_config(&epoch_config.clone().unwrap()), None);
+        assert_eq!(one.apply(0, 1, &admission(&first, "first")), Outcome::Admitted(ReplicaId(1)));
+        assert_eq!(one.apply(0, 1, &admission(&second, "second")), Outcome::Admitted(ReplicaId(2)));
+        assert!(matches!(one.apply(0, 1, &admission(&third, "second")), Outcome::Rejected(_)));
+        assert_eq!(one.apply(0, 1, &admission(&first, "first")), Outcome::Admitted(ReplicaId(1)));
+        assert_eq!(one.apply(0, 3, &command(&ReplicatedCommand::Remove(1))), Outcome::Done(3));
+        assert_eq!(one.apply(0, 4, &admission(&third, "third")), Outcome::Admitted(ReplicaId(1)));
+        let epoch_config = one.state.next_epoch_config(&epoch_config.unwrap()).unwrap();
+        assert_eq!((epoch_config.epoch, epoch_config.committee.len()), (1, 3));
+    }
+
+    #[test]
+    fn one_member_of_four_cannot_make_cluster_wide_changes() {
+        let raft = ReplicatedProtocol { protocol: ProtocolKind::Raft as u8, positions: 0, seats: 0 };
+        for wanted in [
+            admission(&Identity::generate().unwrap(), "accomplice"),
+            command(&ReplicatedCommand::Remove(1)),
+            command(&ReplicatedCommand::Protocol(raft)),
+            put("config/enabled", b"false", u64::MAX),
+            put(ROLLOUT_PERCENT, b"100", u64::MAX),
+        ] {
+            let mut four = Cluster::of(4);
+            let before = four.state.clone();
+            for position in 1..4 {
+                let outcome = four.apply(3, position, &wanted);
+                assert_eq!(outcome, Outcome::NeedsApproval(Approvals { given: 1, needed: 2 }));
+            }
+            four.state.proposals = Proposals::default();
+            assert_eq!(four.state, before);
+            // Two members suffice, because one of them is honest.
+            four.apply(3, 5, &wanted);
+            let outcome = four.apply(2, 6, &wanted);
+            assert!(matches!(outcome, Outcome::Done(6) | Outcome::Admitted(ReplicaId(4))), "{outcome:?}");
+        }
+        let mut four = Cluster::of(4);
+        assert_eq!(four.apply(3, 1, &command(&ReplicatedCommand::Remove(3))), Outcome::Done(1), "it leaves");
+    }
+
+    #[test]
+    fn named_command_cannot_be_nested_or_cluster_wide() {
+        let mut one = Cluster::of(1);
+        let named = |inner: &[u8]| {
+            command(&ReplicatedCommand::Named(ReplicatedNamed { name: [1; 16], command: inner }))
+        };
+        assert_eq!(one.apply(0, 1, &named(&put("a", b"1", 0))), Outcome::Done(1));
+        for refused in [named(&put("a", b"2", u64::MAX)), command(&ReplicatedCommand::Remove(0))] {
+            assert!(matches!(one.apply(0, 2, &named(&refused)), Outcome::Rejected(_)));
+        }
+    }
+
+    #[test]
+    fn snapshot_round_trips() {
+        let mut four = Cluster::of(4);
+        four.apply(0, 2, &put("x", &[7; REPLICATED_VALUE_BYTES_MAX], 0));
+        let tpbft = ReplicatedProtocol { protocol: ProtocolKind::TPbft as u8, positions: 9, seats: 4 };
+        for author in [0, 1] {
+            four.apply(author, 3, &command(&ReplicatedCommand::Protocol(tpbft)));
+        }
+        four.apply(1, 4, &put("config/mode", &[b'x'; REPLICATED_VALUE_BYTES_MAX], u64::MAX));
+        let snapshot = four.state.snapshot();
+        assert_eq!(four.state.proposals.open().len(), 1);
+        assert_eq!(State::from_snapshot(&snapshot), Ok(four.state));
+        assert!(State::from_snapshot(&snapshot[..snapshot.len() - 1]).is_err());
+    }
+}
