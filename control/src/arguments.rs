@@ -66,7 +66,7 @@ pub(crate) struct Locations {
 impl Locations {
     /// Resolves the paths and creates their directories.
     pub(crate) fn new(arguments: &Arguments, config: &Config) -> anyhow::Result<Self> {
-        make_directory(&arguments.state_dir, STATE_MODE)?;
+        create_directory(&arguments.state_dir, STATE_MODE)?;
         let runtime_dir = runtime_dir(arguments.runtime_dir.as_deref())?;
         let from_config = Some(&config.api.socket).filter(|path| !path.as_os_str().is_empty()).cloned();
         let is_reserved =
@@ -97,7 +97,7 @@ impl Locations {
 
 fn runtime_dir(requested: Option<&Path>) -> anyhow::Result<PathBuf> {
     if let Some(directory) = requested {
-        make_directory(directory, RUNTIME_MODE)?;
+        create_directory(directory, RUNTIME_MODE)?;
         return Ok(directory.to_owned());
     }
     if let Some(directories) = std::env::var_os("RUNTIME_DIRECTORY")
@@ -107,7 +107,7 @@ fn runtime_dir(requested: Option<&Path>) -> anyhow::Result<PathBuf> {
     }
     let mut last = None;
     for directory in ["/run/dwcp", "/var/lib/dwcp/run"].map(PathBuf::from) {
-        match make_directory(&directory, RUNTIME_MODE) {
+        match create_directory(&directory, RUNTIME_MODE) {
             Ok(()) => return Ok(directory),
             Err(error) => last = Some(error),
         }
@@ -115,7 +115,7 @@ fn runtime_dir(requested: Option<&Path>) -> anyhow::Result<PathBuf> {
     Err(last.unwrap_or_else(|| anyhow::anyhow!("no runtime directory")).context("specify --runtime-dir DIR"))
 }
 
-fn make_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
+fn create_directory(directory: &Path, mode: u32) -> anyhow::Result<()> {
     let shown = directory.display();
     if let Some(warning) = state_dir::make(directory, mode).with_context(|| format!("cannot use {shown}"))? {
         tracing::warn!(component = "control", directory = %shown, "{warning}");

@@ -14,7 +14,7 @@ use tracing_subscriber::layer::Context;
 /// Recent log lines and, separately, the subset that are events.
 pub(crate) struct LogBuffer {
     inner: Mutex<Inner>,
-    grown: Notify,
+    appended: Notify,
 }
 
 struct Inner {
@@ -37,7 +37,7 @@ impl LogBuffer {
     /// average, so numbers increase across restarts and a client that polls with `after` misses nothing.
     pub(crate) fn new(now: Timestamp) -> Self {
         let inner = Inner { last_number: now.unix_ms(), lines: VecDeque::new(), events: VecDeque::new() };
-        Self { inner: Mutex::new(inner), grown: Notify::new() }
+        Self { inner: Mutex::new(inner), appended: Notify::new() }
     }
 
     /// Returns at most `limit` records, oldest first, optionally of one component. With `after`, returns the first
@@ -54,21 +54,22 @@ impl LogBuffer {
             Buffer::Lines => &inner.lines,
             Buffer::Events => &inner.events,
         };
-        let is_wanted = |event: &&NodeEvent| component.is_none_or(|component| event.component == component);
+        let is_selected = |event: &&NodeEvent| component.is_none_or(|component| event.component == component);
         if let Some(after) = after {
             // A cursor above all our numbers was issued while the clock was ahead and would never match, so start over.
             let after = if after > inner.last_number { 0 } else { after };
             let newer = buffer.iter().filter(|event| event.number > after);
-            return newer.filter(is_wanted).take(limit).cloned().collect();
+            return newer.filter(is_selected).take(limit).cloned().collect();
         }
-        let mut newest: Vec<NodeEvent> = buffer.iter().rev().filter(is_wanted).take(limit).cloned().collect();
+        let mut newest: Vec<NodeEvent> =
+            buffer.iter().rev().filter(is_selected).take(limit).cloned().collect();
         newest.reverse();
         newest
     }
 
     /// Resolves when a record is added after this call, even if that happens before the first poll.
-    pub(crate) fn grown(&self) -> impl Future<Output = ()> {
-        self.grown.notified()
+    pub(crate) fn wait_for_record(&self) -> impl Future<Output = ()> {
+        self.appended.notified()
     }
 
     fn add(&self, level: Level, fields: Fields) {
@@ -91,7 +92,7 @@ impl LogBuffer {
         }
         push(&mut inner.lines, event, LINES_MAX);
         drop(inner);
-        self.grown.notify_waiters();
+        self.appended.notify_waiters();
     }
 }
 
@@ -166,9 +167,9 @@ mod tests {
     #[test]
     fn record_added_before_the_first_poll_wakes_the_waiter() {
         let log_buffer = LogBuffer::new(Timestamp::from_unix_ms(0));
-        let grown = std::pin::pin!(log_buffer.grown());
+        let appended = std::pin::pin!(log_buffer.wait_for_record());
         log(&log_buffer, Level::INFO, "jobs", "just now");
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(grown.poll(&mut context).is_ready());
+        assert!(appended.poll(&mut context).is_ready());
     }
 }

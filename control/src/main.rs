@@ -132,7 +132,7 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
     resume_previous_run(&app);
     tracing::info!(component = "control", version = env!("CARGO_PKG_VERSION"), "control started");
     let ipc_thread =
-        tasks::ipc::start(Arc::clone(&app), locations.dataplane_socket.clone()).context("link thread")?;
+        tasks::ipc::start(Arc::clone(&app), locations.dataplane_socket.clone()).context("IPC thread")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
     let result = runtime.block_on(serve(&app, &locations));
     if result.is_ok() {
@@ -141,7 +141,7 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
     app.ipc.stop();
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if ipc_thread.join().is_err() {
-        tracing::error!(component = "link", "link thread panicked");
+        tracing::error!(component = "link", "IPC thread panicked");
     }
     result
 }

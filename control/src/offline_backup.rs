@@ -17,8 +17,8 @@ pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<B
     let store = state_dir.join(STORE_NAME);
     let temp = match command {
         // A user who only verifies may not have write access to the state directory.
-        BackupCommand::Verify => TempFile::beside(&std::env::temp_dir().join(STORE_NAME)),
-        BackupCommand::Restore => TempFile::beside(&store),
+        BackupCommand::Verify => TempFile::next_to(&std::env::temp_dir().join(STORE_NAME)),
+        BackupCommand::Restore => TempFile::next_to(&store),
     };
     if command == BackupCommand::Restore && is_in_use(&store) {
         bail!(

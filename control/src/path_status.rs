@@ -22,14 +22,14 @@ pub(crate) fn limit(limit: Measured) -> PathLimit {
 
 /// The last rate control decision reported for a peer. A path starts in datacenter mode with BBR.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Decided {
+pub(crate) struct LastDecision {
     is_long: bool,
     is_cubic: bool,
     target: u16,
     rate: u64,
 }
 
-impl Decided {
+impl LastDecision {
     /// Records a decision and logs an event for each change.
     pub(crate) fn follow(&mut self, peer: &str, decision: &PathDecision<'_>) {
         let &PathDecision { internet, congestion, active, target, rate_bytes_per_s, .. } = decision;
@@ -98,10 +98,10 @@ mod tests {
             rtt_min_us: 1,
             rate_bytes_per_s: 0,
         };
-        let mut decided = Decided::default();
+        let mut last_decision = LastDecision::default();
         for (reported, is_cubic) in [(1, false), (2, true), (0, true), (1, false), (0, false)] {
-            decided.follow("paris", &decision(reported));
-            assert_eq!(decided.is_cubic, is_cubic, "{reported}");
+            last_decision.follow("paris", &decision(reported));
+            assert_eq!(last_decision.is_cubic, is_cubic, "{reported}");
         }
     }
 }

@@ -8,7 +8,7 @@ use dwcp_config::Config;
 
 use crate::history::{Allocation, Scope};
 use crate::jobs::BreakerStats;
-use crate::path_status::Decided;
+use crate::path_status::LastDecision;
 use crate::util::FromPolicy;
 use crate::util::Now;
 
@@ -32,7 +32,7 @@ struct PeerStatus {
     last_error: Option<(String, u64)>,
     is_failing: bool,
     path: Option<PeerPath>,
-    decided: Decided,
+    last_decision: LastDecision,
 }
 
 impl Peers {
@@ -102,15 +102,15 @@ impl Peers {
     pub(crate) fn handle_decision(&mut self, decision: &PathDecision<'_>) {
         let Ok(name) = std::str::from_utf8(decision.peer) else { return };
         if let Some(status) = self.by_name.get_mut(name) {
-            status.decided.follow(name, decision);
+            status.last_decision.follow(name, decision);
         }
     }
 
     /// Clears the configured limit from paths that the new allocations no longer limit.
     pub(crate) fn handle_allocations(&mut self, allocations: &[Allocation]) {
         let has_limit = |one: &&Allocation| match one.scope {
-            Scope::Node | Scope::Peer => one.terms.is_some_and(|terms| terms.rate > 0),
-            Scope::Class => one.name == "bulk" && one.terms.is_some_and(|terms| terms.flow_rate > 0),
+            Scope::Node | Scope::Peer => one.limits.is_some_and(|limits| limits.rate > 0),
+            Scope::Class => one.name == "bulk" && one.limits.is_some_and(|limits| limits.flow_rate > 0),
         };
         if allocations.iter().filter(has_limit).any(|one| one.scope != Scope::Peer) {
             return;
@@ -144,7 +144,7 @@ impl Peers {
             status.lanes_before = status.total();
             status.lanes.clear();
             status.tunnel_lanes = 0;
-            status.decided = Decided::default();
+            status.last_decision = LastDecision::default();
         }
     }
 
@@ -194,7 +194,7 @@ impl PeerStatus {
             last_error: None,
             is_failing: false,
             path: None,
-            decided: Decided::default(),
+            last_decision: LastDecision::default(),
         }
     }
 

@@ -68,8 +68,9 @@ impl Tunnels {
     }
 
     /// The tunnels that should be listening.
-    pub(crate) fn in_force(&self, config: &Config) -> Vec<Tunnel> {
-        let allowed = self.all(config).filter(|(tunnel, origin)| blocker(tunnel, *origin, config).is_none());
+    pub(crate) fn effective_tunnels(&self, config: &Config) -> Vec<Tunnel> {
+        let allowed =
+            self.all(config).filter(|(tunnel, origin)| blocked_reason(tunnel, *origin, config).is_none());
         allowed.map(|(tunnel, _)| tunnel.clone()).collect()
     }
 
@@ -80,7 +81,7 @@ impl Tunnels {
         let is_requested = self.all(config).any(|(tunnel, origin)| {
             (&tunnel.peer, &tunnel.target) == (&peer, &target)
                 && tunnel.listen.to_string() == listen
-                && blocker(tunnel, origin, config).is_none()
+                && blocked_reason(tunnel, origin, config).is_none()
         });
         if !is_requested {
             return;
@@ -144,8 +145,9 @@ impl Tunnels {
 
     /// Drops the status of tunnels and peers that a new configuration removes.
     pub(crate) fn handle_config(&mut self, config: &Config) {
-        let in_force = self.in_force(config);
-        self.statuses.retain(|listen, _| in_force.iter().any(|tunnel| tunnel.listen.to_string() == *listen));
+        let effective_tunnels = self.effective_tunnels(config);
+        self.statuses
+            .retain(|listen, _| effective_tunnels.iter().any(|tunnel| tunnel.listen.to_string() == *listen));
         self.peers.retain(|name, _| config.peers.iter().any(|peer| peer.name == *name));
     }
 
@@ -172,8 +174,8 @@ impl Tunnels {
     /// The status of one tunnel, which may already have been removed.
     pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelFigures {
         let listen = tunnel.listen.to_string();
-        let blocker = blocker(tunnel, origin, config);
-        let status = self.statuses.get(&listen).filter(|_| blocker.is_none());
+        let blocked_reason = blocked_reason(tunnel, origin, config);
+        let status = self.statuses.get(&listen).filter(|_| blocked_reason.is_none());
         let status = status.filter(|status| status.peer == tunnel.peer && status.target == tunnel.target);
         TunnelFigures {
             listen,
@@ -181,7 +183,7 @@ impl Tunnels {
             target: tunnel.target.clone(),
             origin,
             state: status.map_or(TunnelState::Waiting, |status| status.state),
-            last_error: blocker.or_else(|| status?.last_error.clone()),
+            last_error: blocked_reason.or_else(|| status?.last_error.clone()),
             last_error_at: status.and_then(|status| status.last_error_ms).map(Timestamp::from_unix_ms),
             connections: status.map_or(0, |status| status.connections),
             connections_total: status.map_or(0, |status| status.connections_total),
@@ -194,7 +196,7 @@ impl Tunnels {
 
 /// Why a tunnel must not listen yet, if there is a reason. A configured tunnel takes precedence over an added one at
 /// the same address, and was already validated at load.
-fn blocker(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
+fn blocked_reason(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
     let Tunnel { listen, peer, .. } = tunnel;
     if !config.enabled {
         Some("the node is disabled (enabled: false in the configuration)".to_owned())

@@ -176,7 +176,7 @@ fn rate_limited_requests_get_retry_after() {
 }
 
 #[test]
-fn a_new_certificate_is_used_without_a_restart_and_a_wrong_one_is_not() {
+fn valid_certificate_is_reloaded_and_invalid_one_is_ignored() {
     let site = Site::new();
     let first = secure(&site, "");
     let control = site.start();
@@ -228,7 +228,7 @@ fn invalid_certificate_is_reported_and_does_not_block_startup() {
 
 /// Checks every API response, and therefore every support bundle, as well as what other local users can read.
 #[test]
-fn secrets_are_in_no_document_no_log_and_no_environment() {
+fn secrets_never_appear_in_responses_logs_or_the_environment() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let config = std::fs::read_to_string(site.path("dwcp.yaml")).unwrap();

@@ -10,15 +10,15 @@ const BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 fn request(control: &Control, dataplane: &mut FakeDataplane, method: &str, query: &str) -> Response {
     let path = format!("{BASELINES}{query}");
     std::thread::scope(|scope| {
-        let asking = scope.spawn(|| {
+        let requester = scope.spawn(|| {
             let request =
                 || Some(control.request(method, &path, "")).filter(|response| response.status == 200);
             wait_for("the dataplane's list", request)
         });
-        while !asking.is_finished() {
+        while !requester.is_finished() {
             dataplane.answer_some();
         }
-        asking.join().unwrap()
+        requester.join().unwrap()
     })
 }
 
@@ -28,7 +28,7 @@ fn list_is_reassembled_from_its_parts() {
     let control = site.start();
     assert_eq!(control.get(BASELINES).status, 503, "there is no dataplane");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
-    dataplane.plans.recv().unwrap();
+    dataplane.runtime_configs.recv().unwrap();
     let list = request(&control, &mut dataplane, "GET", "").json();
     assert_eq!((&list["versions"], &list["bytes"]), (&4.into(), &1400.into()), "{list}");
     assert_eq!(list["objects"][0]["path"], "/srv/a");
@@ -41,7 +41,7 @@ fn list_is_reassembled_from_its_parts() {
 }
 
 #[test]
-fn nothing_is_deleted_by_accident() {
+fn prune_requires_a_valid_selection() {
     let site = Site::new();
     let control = site.start();
     for query in ["", "?", "?keep=5", "?keep_bytes=x", "?path=", "?path=%00"] {

@@ -37,8 +37,8 @@ fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
     let (_, problem) = node.request("POST", MEMBERS, &json!({ "peer": peer, "token": token }));
     assert!(problem["detail"].as_str().unwrap().contains("usually port 6000"), "{problem}");
     refusing.join().unwrap();
-    let strange = json!({ "peer": "127.0.0.1:1", "token": token, "zone": 1 });
-    for (path, body) in [(MEMBERS, strange), ("/api/v1/dwcp/cluster", json!({ "zone": 1 }))] {
+    let unknown_field = json!({ "peer": "127.0.0.1:1", "token": token, "zone": 1 });
+    for (path, body) in [(MEMBERS, unknown_field), ("/api/v1/dwcp/cluster", json!({ "zone": 1 }))] {
         let (status, problem) = node.request("POST", path, &body);
         assert!(status == 400 && problem["detail"].as_str().unwrap().contains("zone"), "{problem}");
     }
@@ -59,13 +59,13 @@ fn four_nodes_make_progress_while_one_restarts() {
 
     for victim in [1_usize, 0, 3] {
         nodes[victim].kill();
-        let speaker = (victim + 1) % 4;
+        let sender = (victim + 1) % 4;
         let begin = Instant::now();
         let key = format!("while/{victim}/gone");
-        wait_for("a decision without one of four", || nodes[speaker].put(&key, "yes"));
+        wait_for("a decision without one of four", || nodes[sender].put(&key, "yes"));
         println!("decided {:?} after member {victim} was killed", begin.elapsed());
         for count in 0..10 {
-            nodes[speaker].put(&format!("while/{victim}/{count}"), "more").expect("decided");
+            nodes[sender].put(&format!("while/{victim}/{count}"), "more").expect("decided");
         }
         nodes[victim].start();
         let back = wait_for("the member to be back", || nodes[victim].value(&key));
@@ -98,7 +98,7 @@ fn member_keeps_its_records_while_its_port_is_in_use() {
     nodes[0].start();
     let consensus =
         || nodes[0].request("GET", "/health", &Value::Null).1["components"]["acp_consensus"].clone();
-    let component = wait_for("health to say so", || {
+    let component = wait_for("health to report it", || {
         Some(consensus()).filter(|consensus| consensus["status"] == "degraded")
     });
     assert!(component["detail"].as_str().unwrap().contains(address), "{component}");
@@ -196,33 +196,33 @@ fn one_of_two_members_leaves_cleanly() {
 #[test]
 fn node_with_an_unreachable_address_is_not_admitted() {
     let nodes = cluster(1);
-    let newcomer = Node::new(2);
+    let joiner = Node::new(2);
     // The address has no listener, or belongs to another node, as behind NAT.
-    let peer = nodes[0].invitation()["peer"].clone();
+    let peer = nodes[0].join_token()["peer"].clone();
     for address in [json!("127.0.0.1:1"), peer] {
-        let mut request = nodes[0].invitation();
+        let mut request = nodes[0].join_token();
         request["address"] = address.clone();
-        let (status, problem) = newcomer.request("POST", MEMBERS, &request);
+        let (status, problem) = joiner.request("POST", MEMBERS, &request);
         let detail = problem["detail"].as_str().unwrap_or_default();
         assert_eq!(status, 422, "{problem}");
         assert!(detail.contains(address.as_str().unwrap()) && detail.contains("--address"), "{problem}");
     }
     nodes[0].put("alone", "yes").expect("it is the only member");
-    let (status, response) = newcomer.request("POST", MEMBERS, &nodes[0].invitation());
+    let (status, response) = joiner.request("POST", MEMBERS, &nodes[0].join_token());
     assert_eq!(status, 201, "{response}");
-    assert_eq!(newcomer.value("alone").as_deref(), Some("yes"));
+    assert_eq!(joiner.value("alone").as_deref(), Some("yes"));
 }
 
 /// As a member it would dial the advertised address, not the one that the operator gave to `join`.
 #[test]
-fn a_node_that_does_not_reach_the_address_of_a_member_is_not_admitted() {
+fn node_that_cannot_reach_a_member_is_not_admitted() {
     let nodes = cluster(1);
-    let typed = nodes[0].invitation()["peer"].clone();
+    let typed = nodes[0].join_token()["peer"].clone();
     assert_eq!(nodes[0].request("DELETE", MEMBERS, &Value::Null).0, 200);
     let (status, response) =
         nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({ "address": "127.0.0.1:1" }));
     assert_eq!(status, 201, "{response}");
-    let mut request = nodes[0].invitation();
+    let mut request = nodes[0].join_token();
     request["peer"] = typed;
     let (status, problem) = Node::new(2).request("POST", MEMBERS, &request);
     let detail = problem["detail"].as_str().unwrap_or_default();
@@ -233,7 +233,7 @@ fn a_node_that_does_not_reach_the_address_of_a_member_is_not_admitted() {
 
 /// It already counts towards the quorum, reachable or not.
 #[test]
-fn a_member_that_lost_its_records_is_not_dialled_before_it_comes_back() {
+fn member_that_lost_its_records_is_not_dialled_until_it_rejoins() {
     let mut nodes = cluster(3);
     nodes[2].kill();
     for file in ["cluster.db", "cluster.db-wal", "cluster.db-shm"] {
@@ -241,7 +241,7 @@ fn a_member_that_lost_its_records_is_not_dialled_before_it_comes_back() {
     }
     nodes[2].start();
     wait_for("the member to be back", || {
-        let mut request = nodes[0].invitation();
+        let mut request = nodes[0].join_token();
         request["address"] = json!("127.0.0.1:1");
         let (status, response) = nodes[2].request("POST", MEMBERS, &request);
         assert!(!response["detail"].to_string().contains("cannot reach"), "{response}");
@@ -264,10 +264,10 @@ fn node_joins_a_cluster_with_a_large_state() {
             });
         }
     });
-    let newcomer = Node::new(2);
-    let (status, response) = newcomer.request("POST", MEMBERS, &nodes[0].invitation());
+    let joiner = Node::new(2);
+    let (status, response) = joiner.request("POST", MEMBERS, &nodes[0].join_token());
     assert_eq!(status, 201, "{response}");
-    assert_eq!(wait_for("the newcomer to know it", || newcomer.value("much/7/149")), long);
+    assert_eq!(wait_for("the newcomer to know it", || joiner.value("much/7/149")), long);
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn values_survive_protocol_changes_and_a_removal() {
     let (status, response) = nodes[2].request("DELETE", MEMBERS, &Value::Null);
     assert_eq!(status, 200, "{response}");
     assert_eq!(nodes[2].request("GET", MEMBERS, &Value::Null).0, 404, "it is alone again");
-    wait_for("the others to go on", || nodes[3].put("after", "three"));
+    wait_for("the others to continue", || nodes[3].put("after", "three"));
     wait_for("three members", || {
         let (_, list) = nodes[0].request("GET", MEMBERS, &Value::Null);
         (list["members"].as_array()?.len() == 3).then_some(())
@@ -384,7 +384,7 @@ fn gossip_works_without_a_quorum() {
     nodes[2].kill();
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "stale"), ("node-3", "stale")]);
     let health = || nodes[0].request("GET", "/health", &Value::Null).1["components"]["ass_sync"].clone();
-    wait_for("health to say so", || (health()["status"] == "degraded").then_some(()));
+    wait_for("health to report it", || (health()["status"] == "degraded").then_some(()));
     nodes[1].control().signal(Signal::SIGCONT);
     let begin = Instant::now();
     nodes[0].wait_for_freshness(&[("node-1", "fresh"), ("node-2", "fresh"), ("node-3", "stale")]);
@@ -423,8 +423,8 @@ fn byzantine_member_does_not_stop_consensus() {
             let honest: Vec<&Node> = nodes.iter().filter(|node| node.control.is_some()).collect();
             for round in 0..30 {
                 let (key, value) = (format!("despite/{round}"), round.to_string());
-                let speaker = honest[round % 3];
-                wait_for("a decision despite the Byzantine member", || speaker.put(&key, &value));
+                let sender = honest[round % 3];
+                wait_for("a decision despite the Byzantine member", || sender.put(&key, &value));
                 let reader = honest[(round + 1) % 3];
                 let read = wait_for("an answer despite the Byzantine member", || reader.value(&key));
                 assert_eq!(read, value, "{algorithm}: two members, two answers");
@@ -454,10 +454,10 @@ fn malformed_messages_do_not_stop_the_cluster() {
     let mut byzantine = support::member::connect(&state, &address);
     for number in 0..2000_u32 {
         let body: Vec<u8> = (0..number % 97).map(|at| (at * number) as u8).collect();
-        byzantine.say(&body);
+        byzantine.send_gossip(&body);
         // The start of a response that claims a huge number of entries.
-        byzantine.say(&[1, 1, 0, 0, 0, 0, 0, 0, 0, 255, 255]);
-        byzantine.vote(&body);
+        byzantine.send_gossip(&[1, 1, 0, 0, 0, 0, 0, 0, 0, 255, 255]);
+        byzantine.send_consensus(&body);
     }
     let refused = || {
         let (_, state) = nodes[0].request("GET", "/api/v1/dwcp/cluster/state", &Value::Null);

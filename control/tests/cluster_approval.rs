@@ -24,7 +24,7 @@ fn setting(node: &Node, key: &str) -> (Value, Value) {
 
 /// A compromised control follows the protocol, but proposes to remove members, to switch to Raft and to disable nodes.
 #[test]
-fn one_member_changes_nothing_for_the_others() {
+fn one_member_cannot_change_the_cluster_alone() {
     let mut nodes = cluster(4);
     nodes[3].kill();
     let state = nodes[3].site.path("state");
@@ -60,7 +60,7 @@ fn one_member_changes_nothing_for_the_others() {
         let detail = health["components"]["acp_consensus"]["detail"].as_str().unwrap_or_default().to_owned();
         detail.contains("was removed from the cluster").then_some(())
     });
-    wait_for("commands to say so", || {
+    wait_for("commands to report it", || {
         let (headers, put) = (["host: localhost", "prefer: wait=1"], r#"{"value": "1"}"#);
         let path = "/api/v1/dwcp/cluster/values/late";
         let response = nodes[3].control().request_tcp("PUT", path, &headers, put).json();
@@ -78,13 +78,13 @@ fn one_member_changes_nothing_for_the_others() {
 fn unknown_node_needs_two_of_four_approvals() {
     let nodes = cluster(4);
     let outsider = Node::new(5);
-    let (status, response) = outsider.request("POST", MEMBERS, &nodes[0].invitation());
+    let (status, response) = outsider.request("POST", MEMBERS, &nodes[0].join_token());
     assert_eq!(status, 422, "{response}");
     assert!(
         response["detail"].as_str().unwrap_or_default().contains("1 of 2 required approvals"),
         "{response}"
     );
-    let (status, response) = outsider.request("POST", MEMBERS, &nodes[1].invitation());
+    let (status, response) = outsider.request("POST", MEMBERS, &nodes[1].join_token());
     assert_eq!(status, 201, "{response}");
     assert_eq!(wait_for("the new member", || nodes[2].put("said/by", "two")).min(1), 1);
     assert_eq!(members(&outsider), 5);
@@ -126,7 +126,7 @@ fn cluster_settings_need_two_of_four_approvals() {
 
 /// Datacenter mode assumes crash faults only, so the policy chooses Raft after a few samples.
 #[test]
-fn the_protocol_changes_when_the_policy_says_so() {
+fn adaptive_policy_switches_the_protocol() {
     let more = "mode: datacenter\nconsensus.adaptive_mode: true\n";
     let nodes: Vec<Node> = (1..=4).map(|number| Node::with(number, more)).collect();
     unite(&nodes);
@@ -159,11 +159,11 @@ fn member_with_a_full_disk_stops_until_space_is_freed() {
         health["components"]["acp_consensus"]["status"].as_str().unwrap_or_default().to_owned()
     };
     let detail = wait_for("the member to notice", || {
-        wait_for("the others to go on", || nodes[0].put("more", &long));
+        wait_for("the others to continue", || nodes[0].put("more", &long));
         nodes[3].consensus()["trouble"].as_str().map(str::to_owned)
     });
     assert!(detail.contains("Free disk space"), "{detail}");
-    wait_for("health to say so", || (health() == "degraded").then_some(()));
+    wait_for("health to report it", || (health() == "degraded").then_some(()));
     assert_eq!(nodes[3].consensus()["deciding"], false);
     nodes[0].put("without", "the fourth").expect("decided");
 

@@ -15,7 +15,7 @@ fn setting_applies_immediately_and_survives_a_restart() {
     let site = Site::new();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let before = control.get(CONFIG).json();
     let change = control.request(
         "PATCH",
@@ -30,7 +30,7 @@ fn setting_applies_immediately_and_survives_a_restart() {
         change["changes"][0],
         serde_json::json!({"key": "transport.max_streams", "from": "256", "to": "512"})
     );
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"], "no new plan came");
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"], "no new plan came");
     let shown = control.get(&format!("{CONFIG}?origin=true")).json();
     assert_eq!(
         (&shown["config"]["transport.max_streams"], &shown["config"]["compression.level"]),
@@ -58,14 +58,14 @@ fn added_peer_is_usable_immediately_and_after_a_restart() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let [rome, paris] = ["rome", "paris"].map(|name| format!("/api/v1/dwcp/peers/{name}"));
     let identity = format!("sha256:{}", "ab".repeat(32));
     let entry = format!(r#"{{"address": "rome:9000", "identity": "{identity}", "stay_connected": null}}"#);
     let added = control.request("PUT", &rome, &entry);
     assert_eq!(added.status, 200, "{}", added.text());
     assert_eq!(added.json()["applied"], serde_json::json!(["peers.rome"]));
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "rome"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris", "rome"]);
     let again = control.request("PUT", &rome, &entry).json();
     assert_eq!(again["changes"], serde_json::json!([]), "{again}");
     let submit = support::TRANSFER.replace("paris", "rome");
@@ -86,12 +86,12 @@ fn added_peer_is_usable_immediately_and_after_a_restart() {
 
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 2, 1);
     let control = site.start();
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "rome"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris", "rome"]);
     for changes in [1, 0] {
         let removed = control.request("DELETE", &rome, "").json();
         assert_eq!(removed["changes"].as_array().unwrap().len(), changes, "{removed}");
     }
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn startup_settings_apply_only_when_the_dataplane_restarts() {
     let site = Site::new();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let waiting = serde_json::json!(["dataplane.workers"]);
     let change = control.request("PATCH", CONFIG, r#"{"dataplane.workers": 2}"#).json();
     assert_eq!(change["restart_required"], waiting, "{change}");
@@ -117,8 +117,8 @@ fn startup_settings_apply_only_when_the_dataplane_restarts() {
     assert_eq!(control.request("PATCH", CONFIG, r#"{"dataplane.workers": 3}"#).status, 200);
     drop(dataplane);
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 2, 3);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
-    assert_eq!(dataplane.workers_wanted.load(Ordering::Relaxed), 3);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.workers_requested.load(Ordering::Relaxed), 3);
     assert_eq!(control.get(CONFIG).json()["restart_required"], serde_json::json!([]));
 }
 
@@ -164,7 +164,7 @@ fn invalid_change_is_rejected_with_every_error() {
 }
 
 #[test]
-fn a_change_that_was_meant_for_another_configuration_is_refused() {
+fn change_with_a_stale_configuration_hash_is_rejected() {
     let site = Site::new();
     let control = site.start();
     let hash = control.get(CONFIG).json()["hash"].as_str().unwrap().to_owned();
@@ -251,7 +251,7 @@ fn invalid_files_fall_back_to_the_last_good_configuration() {
 }
 
 #[test]
-fn damaged_overrides_keep_control_from_starting_and_are_named() {
+fn corrupt_overrides_prevent_startup_and_are_reported() {
     let site = Site::new();
     std::fs::create_dir_all(site.path("state")).unwrap();
     std::fs::write(site.path("state/overrides.yaml"), "mode: [\n").unwrap();
@@ -268,11 +268,11 @@ fn drain_refuses_transfers_until_it_ends() {
     let control = site.start();
     let id = control.submit();
     dataplane.next();
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let draining = control.request("POST", "/api/v1/dwcp/drain", "").json();
     assert_eq!(draining["under_way"], 1);
     assert_eq!(draining["transfers"], serde_json::json!([{"id": id, "peer": "paris"}]));
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "admission closed"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris", "admission closed"]);
     assert_eq!(control.request("POST", "/api/v1/dwcp/transfers", support::TRANSFER).status, 503);
     let ready = control.get("/ready");
     assert!(ready.status == 503 && ready.text().contains("draining"), "{}", ready.text());
@@ -301,12 +301,12 @@ fn drain_refuses_transfers_until_it_ends() {
         (status["drained"] == false && is_reported).then_some(())
     });
     assert_eq!(control.request("DELETE", "/api/v1/dwcp/drain", "").json()["draining"], false);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     control.submit();
 }
 
 #[test]
-fn a_drain_outlasts_a_crash_and_ends_with_an_orderly_stop() {
+fn drain_survives_a_crash_and_ends_with_a_clean_stop() {
     let site = Site::new();
     let control = site.start();
     assert_eq!(control.request("POST", "/api/v1/dwcp/drain", "").status, 202);
@@ -315,14 +315,14 @@ fn a_drain_outlasts_a_crash_and_ends_with_an_orderly_stop() {
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let mut control = site.start();
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["draining"], true);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "admission closed"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris", "admission closed"]);
     wait_for("the reason", || control.get("/ready").text().contains("draining").then_some(()));
     control.signal(nix::sys::signal::Signal::SIGTERM);
     assert!(control.child.wait().unwrap().success());
     drop(control);
     let control = site.start();
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["draining"], false);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use support::{Site, TRANSFER};
 
 /// Seeded mutations of real requests. `DWCP_FUZZ_ROUNDS` sets their number.
 #[test]
-fn mutated_requests_are_answered_or_hung_up_on() {
+fn mutated_requests_get_a_response_or_a_closed_connection() {
     let site = Site::new();
     let control = site.start();
     let socket = site.path("run/control.sock");

@@ -174,7 +174,7 @@ const FAIL_FAST: &str =
     "recovery: {max_retries: 2, backoff: [100ms]}\ncircuit_breaker: {failure_threshold: 3}\n";
 
 #[test]
-fn health_never_changes_its_length() {
+fn health_response_has_a_fixed_length() {
     let site = Site::new();
     site.configure_with("health_check_interval: 1s", FAIL_FAST);
     let control = site.start();
@@ -209,7 +209,7 @@ fn health_never_changes_its_length() {
 
 /// The next periodic check is ten minutes away, so the failure itself must trigger the update.
 #[test]
-fn a_dataplane_that_dies_is_noticed_at_once() {
+fn dataplane_exit_is_detected_immediately() {
     let site = Site::new();
     site.configure_with("health_check_interval: 10m", "recovery: {backoff: [10m]}\n");
     let control = site.start();
@@ -280,7 +280,7 @@ fn stalled_storage_degrades_the_node_and_is_named_until_it_responds() {
 }
 
 #[test]
-fn an_open_breaker_holds_transfers_back_and_fails_none() {
+fn open_breaker_delays_transfers_without_failing_them() {
     let site = Site::new();
     site.configure_with("health_check_interval: 1s", FAIL_FAST);
     let control = site.start();
@@ -311,7 +311,7 @@ fn an_open_breaker_holds_transfers_back_and_fails_none() {
 }
 
 #[test]
-fn documents_and_metrics_show_the_dataplane() {
+fn responses_and_metrics_report_the_dataplane() {
     let site = Site::new();
     let control = site.start();
     let _dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);

@@ -14,7 +14,7 @@ fn page(control: &Control, query: &str) -> (Vec<String>, Value) {
 }
 
 #[test]
-fn running_attempts_lead_the_first_page_and_ended_ones_are_paged() {
+fn running_attempts_are_listed_first_and_ended_ones_are_paged() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
@@ -49,7 +49,7 @@ fn running_attempts_lead_the_first_page_and_ended_ones_are_paged() {
 }
 
 #[test]
-fn an_end_that_is_repeated_after_a_crash_is_recorded_once() {
+fn result_repeated_after_a_crash_is_recorded_once() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     for _ in 0..2 {

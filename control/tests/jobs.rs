@@ -24,7 +24,7 @@ fn job_runs_from_submission_to_completion() {
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 2);
     let control = site.start();
     dataplane.wait_for_snapshots(2);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     dataplane.progress(id, 1, 40);
@@ -49,7 +49,7 @@ fn job_runs_from_submission_to_completion() {
 }
 
 #[test]
-fn a_transfer_says_why_no_dataplane_can_start() {
+fn transfer_reports_why_the_dataplane_cannot_start() {
     let site = Site::new();
     std::fs::create_dir(site.path("run")).unwrap();
     let listener = UnixListener::bind(site.dataplane_socket()).unwrap();
@@ -67,7 +67,7 @@ fn a_transfer_says_why_no_dataplane_can_start() {
 }
 
 #[test]
-fn a_transfer_to_a_peer_that_is_known_to_be_down_says_why_before_it_is_dialled_again() {
+fn transfer_to_a_down_peer_reports_the_last_dial_error() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let control = site.start();
@@ -355,11 +355,11 @@ fn garbage_in_the_event_ring_is_counted_and_survived() {
 }
 
 #[test]
-fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
+fn reload_sends_a_runtime_config_only_if_it_is_valid() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), FIRST, 1);
     let control = site.start();
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));
     std::fs::write(site.path("dwcp.yaml"), "peers: [\n").unwrap();
@@ -371,11 +371,11 @@ fn a_reload_sends_a_new_plan_and_a_wrong_one_changes_nothing() {
     let peers = format!("peers: [{{name: berlin, identity: 'sha256:{digits}'}}]\napi: {{listen: ':1'}}\n");
     std::fs::write(site.path("dwcp.yaml"), peers).unwrap();
     control.signal(Signal::SIGHUP);
-    assert_eq!(dataplane.plans.recv().unwrap(), ["berlin"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["berlin"]);
     // The running job's peer was removed, so the job waits for it.
     assert_eq!(dataplane.next(), Received::Pause(id));
     dataplane.finish(id, 1, Outcome::Interrupted);
-    wait_for("the job to say what it waits for", || {
+    wait_for("the job to report what it waits for", || {
         let error = control.transfer(id)["error"].as_str().unwrap_or_default().to_owned();
         error.contains("paris is not in the configuration").then_some(())
     });

@@ -18,7 +18,8 @@ const ALLOWED: &[&str] = &[
 
 /// Families in the alert tests that this node lacks: it has no cluster, certificate or tunnel, and the machine may have
 /// no interface that reports its speed.
-const NOT_HERE: &[&str] = &["dwcp_acp_", "dwcp_ass_", "dwcp_tls_", "dwcp_tunnel_", "dwcp_link_capacity_"];
+const EXTERNAL_SERIES: &[&str] =
+    &["dwcp_acp_", "dwcp_ass_", "dwcp_tls_", "dwcp_tunnel_", "dwcp_link_capacity_"];
 
 /// Exercises everything that creates a series, and returns the metrics page.
 fn page(control: &Control, dataplane: &mut FakeDataplane, copy: &Path) -> String {
@@ -45,7 +46,7 @@ fn promtool() -> Option<Command> {
 }
 
 /// promtool's warnings, one per line.
-fn complaints(mut promtool: Command, page: &str) -> Vec<String> {
+fn lint_output(mut promtool: Command, page: &str) -> Vec<String> {
     let mut child = promtool
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
@@ -85,13 +86,13 @@ fn prometheus_accepts_the_page_and_finds_every_series_of_the_alerts() {
         labels.retain(|label| label != "job" && label != "instance");
         let is_scraped = scraped.iter().any(|(other, has)| *other == name && labels == *has);
         assert!(
-            is_scraped || NOT_HERE.iter().any(|prefix| name.starts_with(prefix)),
+            is_scraped || EXTERNAL_SERIES.iter().any(|prefix| name.starts_with(prefix)),
             "no scrape has {series}"
         );
     }
 
     let Some(promtool) = promtool() else { return };
-    let reported = complaints(promtool, &page);
+    let reported = lint_output(promtool, &page);
     let new: Vec<&String> = reported.iter().filter(|line| !ALLOWED.contains(&line.as_str())).collect();
     assert!(new.is_empty(), "{new:#?}");
 }

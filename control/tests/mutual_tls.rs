@@ -28,16 +28,26 @@ fn mutual(site: &Site, authority: &Authority, more: &str) -> CertificateDer<'sta
     trusted
 }
 
+/// An HTTP request.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    method: &'a str,
+    path: &'a str,
+    body: &'a str,
+}
+
+const GET_STATUS: Request<'static> = Request { method: "GET", path: STATUS, body: "" };
+
 /// The response status, or `None` if the connection failed.
 fn code(
     control: &Control,
     trusted: &CertificateDer<'static>,
-    shown: Option<&ClientIdentity>,
-    request: (&str, &str, &str),
+    identity: Option<&ClientIdentity>,
+    request: Request<'_>,
     bearer: &str,
 ) -> Option<u16> {
-    let (method, path, body) = request;
-    request_as(control, trusted, shown, method, path, bearer, body).ok().map(|response| response.0)
+    let Request { method, path, body } = request;
+    request_as(control, trusted, identity, method, path, bearer, body).ok().map(|response| response.0)
 }
 
 fn is_accepted(control: &Control, trusted: &CertificateDer<'static>, identity: &ClientIdentity) -> bool {
@@ -67,7 +77,7 @@ fn cross_origin_requests_cannot_use_a_client_certificate() {
     let drain = |header: &str| {
         // Turn the rest of the request line into a header too.
         let path = format!("/api/v1/dwcp/drain HTTP/1.1\r\n{header}\r\nx-rest:");
-        code(&control, &trusted, Some(&ops), ("POST", &path, ""), "")
+        code(&control, &trusted, Some(&ops), Request { method: "POST", path: &path, body: "" }, "")
     };
     assert_eq!(drain("origin: https://evil.example"), Some(403));
     assert_eq!(drain("sec-fetch-site: cross-site"), Some(403));
@@ -80,17 +90,22 @@ fn client_certificates_are_required_and_map_to_roles() {
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, "");
     let control = site.start();
-    let code = |shown: Option<&ClientIdentity>, request, bearer: &str| {
-        code(&control, &trusted, shown, request, bearer)
+    let code = |identity: Option<&ClientIdentity>, request, bearer: &str| {
+        code(&control, &trusted, identity, request, bearer)
     };
-    let (get, put) = (("GET", STATUS, ""), ("PUT", MODE, r#"{"mode": "internet"}"#));
+    let get = GET_STATUS;
+    let put = Request { method: "PUT", path: MODE, body: r#"{"mode": "internet"}"# };
     let node = authority.issue("node-1.example", &["node-1.example"], 2100);
     let ops = authority.issue("ops.example", &[], 2100);
     assert_eq!(code(Some(&node), get, ""), Some(200));
     assert_eq!(code(Some(&node), put, ""), Some(403));
     assert_eq!(code(Some(&ops), put, ""), Some(200));
 
-    assert_eq!(code(None, ("GET", "/live", ""), ""), None, "no certificate, and served");
+    assert_eq!(
+        code(None, Request { path: "/live", ..get }, ""),
+        None,
+        "a client without a certificate was served"
+    );
     let foreign = Authority::new().issue("ops.example", &[], 2100);
     assert_eq!(code(Some(&foreign), get, ""), None, "a foreign authority");
     let expired = authority.issue("ops.example", &[], 2001);
@@ -121,13 +136,12 @@ fn subjects_and_ca_change_without_a_restart() {
     let authority = Authority::new();
     let trusted = mutual(&site, &authority, ", client_cert_required: false");
     let control = site.start();
-    let get = ("GET", STATUS, "");
-    let code = |shown: Option<&ClientIdentity>| code(&control, &trusted, shown, get, "");
+    let code = |identity: Option<&ClientIdentity>| code(&control, &trusted, identity, GET_STATUS, "");
     let node = authority.issue("node-1.example", &[], 2100);
     assert_eq!(code(Some(&node)), Some(200));
-    assert_eq!(code(None), Some(401), "no certificate is needed, but something is");
-    let nobody = r#"{"security.authentication.allowed_subjects": []}"#;
-    let response = control.request("PATCH", "/api/v1/dwcp/config", nobody);
+    assert_eq!(code(None), Some(401), "a client without a certificate needs another credential");
+    let no_subjects = r#"{"security.authentication.allowed_subjects": []}"#;
+    let response = control.request("PATCH", "/api/v1/dwcp/config", no_subjects);
     assert_eq!(response.status, 200, "{}", response.text());
     assert_eq!(code(Some(&node)), Some(401));
     let again = r#"{"security.authentication.allowed_subjects": null}"#;

@@ -41,7 +41,7 @@ fn browse(control: &Control, what: &[String]) -> Option<String> {
 }
 
 #[test]
-fn the_page_fills_itself_and_shows_names_as_text() {
+fn page_loads_its_data_and_escapes_names() {
     let site = Site::new();
     site.configure("node: {name: '<b id=x>berlin</b>'}\n");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 2);

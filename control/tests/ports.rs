@@ -8,7 +8,7 @@ use support::https::{request, secure};
 use support::{Site, wait_for};
 
 #[test]
-fn taken_ports_are_named_and_served_once_they_are_free() {
+fn ports_in_use_are_reported_and_bound_once_they_are_free() {
     let site = Site::new();
     let trusted = secure(&site, "");
     let (http, https) =

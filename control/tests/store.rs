@@ -16,7 +16,7 @@ const QUICK: &str = "recovery: {backoff: [200ms], max_retries: 100}\n";
 
 /// Asserts that the store fails for this reason and that everything else is still served.
 fn assert_store_fails(control: &Control, reason: &str) {
-    let reported = wait_for("health to say so", || {
+    let reported = wait_for("health to report it", || {
         let (status, detail) = control.part("store");
         (status != "healthy").then_some(detail)
     });
@@ -64,7 +64,7 @@ fn full_disk_refuses_transfers_until_space_is_freed() {
     // The result cannot be stored, so the dataplane must not forget it.
     dataplane.finish(first, 1, Outcome::Done);
     assert!(dataplane.nothing_within(Duration::from_millis(600)), "forgotten too early");
-    wait_for("the transfer to say why it waits", || {
+    wait_for("the transfer to report why it waits", || {
         let transfer = control.transfer(first);
         let error = transfer["error"].as_str()?;
         (transfer["state"] == "finishing" && error.contains("full. Free disk space in /")).then_some(())

@@ -44,8 +44,11 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
 
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
-    let plan = dataplane.plans.recv().unwrap();
-    assert_eq!(plan, ["paris", "127.0.0.1:9000 paris:web:80", "127.0.0.1:15432 paris:127.0.0.1:5432"]);
+    let runtime_config = dataplane.runtime_configs.recv().unwrap();
+    assert_eq!(
+        runtime_config,
+        ["paris", "127.0.0.1:9000 paris:web:80", "127.0.0.1:15432 paris:127.0.0.1:5432"]
+    );
     dataplane.emit(0, &stats(TunnelState::Listening, b""));
     dataplane.emit(
         0,
@@ -81,7 +84,7 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
 
     let removed = control.request("DELETE", &format!("{TUNNELS}?listen=15432"), "");
     assert_eq!(removed.status, 200, "{}", removed.text());
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris", "127.0.0.1:9000 paris:web:80"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris", "127.0.0.1:9000 paris:web:80"]);
     // Its connections stay open, and a drain waits for them.
     assert_eq!(control.get("/api/v1/dwcp/drain").json()["connections"], 4);
     assert_eq!(control.request("DELETE", &format!("{TUNNELS}?listen=15432"), "").status, 404);
@@ -92,25 +95,25 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
 
 /// Adds a tunnel whose address the dataplane finds in use, and returns the error response.
 fn add_with_address_in_use(control: &Control, dataplane: &mut FakeDataplane) -> Response {
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     let response = std::thread::scope(|scope| {
-        let asking = scope.spawn(|| control.request("POST", TUNNELS, DATABASE));
-        assert_eq!(dataplane.plans.recv().unwrap().len(), 2);
+        let requester = scope.spawn(|| control.request("POST", TUNNELS, DATABASE));
+        assert_eq!(dataplane.runtime_configs.recv().unwrap().len(), 2);
         dataplane.emit(0, &stats(TunnelState::Failed, b"127.0.0.1:15432 is taken by another program"));
-        asking.join().unwrap()
+        requester.join().unwrap()
     });
     assert_eq!(response.status, 409, "{}", response.text());
     response
 }
 
 #[test]
-fn an_address_that_is_taken_is_an_error_and_nothing_is_left_of_the_tunnel() {
+fn tunnel_on_an_address_in_use_is_rejected_and_removed() {
     let site = Site::new();
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
     let control = site.start();
     let response = add_with_address_in_use(&control, &mut dataplane);
     assert!(response.text().contains("127.0.0.1:15432 is taken"), "{}", response.text());
-    assert_eq!(dataplane.plans.recv().unwrap(), ["paris"]);
+    assert_eq!(dataplane.runtime_configs.recv().unwrap(), ["paris"]);
     assert_eq!(control.get(TUNNELS).json()["tunnels"], serde_json::json!([]));
 }
 
@@ -126,7 +129,7 @@ fn conflict_with_the_nodes_own_port_is_reported() {
 
 /// Duplicate series would make every scrape fail.
 #[test]
-fn a_port_that_is_added_and_configured_is_listed_twice_and_measured_once() {
+fn port_both_added_and_configured_is_listed_twice_and_counted_once() {
     let site = Site::new();
     let control = site.start();
     assert_eq!(control.request("POST", TUNNELS, DATABASE).status, 201);
@@ -151,15 +154,15 @@ fn ping_reports_the_rtt_or_an_error() {
     assert_eq!(ping("pari").status, 404);
     assert_eq!(ping("paris").status, 503, "there is no dataplane");
     let mut dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
-    dataplane.plans.recv().unwrap();
+    dataplane.runtime_configs.recv().unwrap();
     // Retry pings that time out.
     let is_answer = |response: &Response| response.status == 200 && response.json()["rtt_ns"].is_u64();
     let response = std::thread::scope(|scope| {
-        let asking = scope.spawn(|| wait_for("a dataplane", || Some(ping("paris")).filter(is_answer)));
-        while !asking.is_finished() {
+        let requester = scope.spawn(|| wait_for("a dataplane", || Some(ping("paris")).filter(is_answer)));
+        while !requester.is_finished() {
             dataplane.answer_some();
         }
-        asking.join().unwrap().json()
+        requester.join().unwrap().json()
     });
     assert_eq!(
         (&response["rtt_ns"], &response["error"]),

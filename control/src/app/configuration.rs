@@ -22,7 +22,7 @@ impl App {
         match settings::load(self.config.sources()) {
             Ok(settings) => {
                 settings.log_warnings();
-                let change = self.use_settings(settings);
+                let change = self.apply_settings(settings);
                 let restart_required = change.restart_required.join(", ");
                 tracing::info!(component = "control", restart_required, "configuration reloaded");
                 Ok(change)
@@ -55,7 +55,7 @@ impl App {
         let settings = settings::set(self.config.sources(), changes, persist)?;
         let warnings = settings.warnings_about(changes, &current);
         let change = match persist {
-            Persist::Yes => self.use_settings(settings),
+            Persist::Yes => self.apply_settings(settings),
             Persist::No => {
                 settings.change_from(&current, persist, self.config.restart_required(&settings.config))
             }
@@ -64,11 +64,11 @@ impl App {
     }
 
     /// Stores and applies new cluster-wide settings.
-    pub(crate) fn use_common(self: &Arc<Self>, common: Overrides) {
+    pub(crate) fn apply_cluster_settings(self: &Arc<Self>, common: Overrides) {
         if self.settings().common == common {
             return;
         }
-        if let Err(error) = settings::save_common(self.config.sources(), &common) {
+        if let Err(error) = settings::save_cluster_settings(self.config.sources(), &common) {
             tracing::error!(component = "control", %error, "cannot store the cluster settings");
             return self.note_error("control", "configuration", &error.to_string());
         }
@@ -77,7 +77,7 @@ impl App {
     }
 
     /// Makes `settings` the active configuration.
-    fn use_settings(self: &Arc<Self>, settings: Settings) -> dwcp_api::ConfigChange {
+    fn apply_settings(self: &Arc<Self>, settings: Settings) -> dwcp_api::ConfigChange {
         let restart_required = self.config.restart_required(&settings.config);
         let change = settings.change_from(&self.settings(), Persist::Yes, restart_required);
         self.config.set_log_level(settings.config.monitoring.log_level);

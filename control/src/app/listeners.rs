@@ -1,13 +1,13 @@
 //! The status of the HTTP listeners, which the API and metrics report.
 use std::sync::Mutex;
 
-use crate::auth::certificates::InUse;
+use crate::auth::certificates::LoadedCertificate;
 use crate::util::lock;
 
 /// The status of the HTTPS listener and of the dedicated metrics listener.
 #[derive(Default)]
 pub(crate) struct ListenerStatus {
-    certificates: Mutex<Vec<InUse>>,
+    certificates: Mutex<Vec<LoadedCertificate>>,
     metrics: Mutex<Option<MetricsListener>>,
 }
 
@@ -20,11 +20,11 @@ pub(crate) struct MetricsListener {
 
 impl ListenerStatus {
     /// The certificates that the HTTPS listener has loaded; empty if HTTPS is off.
-    pub(crate) fn certificates(&self) -> Vec<InUse> {
+    pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
         lock(&self.certificates).clone()
     }
 
-    pub(crate) fn set_certificates(&self, certificates: Vec<InUse>) {
+    pub(crate) fn set_certificates(&self, certificates: Vec<LoadedCertificate>) {
         *lock(&self.certificates) = certificates;
     }
 

@@ -39,8 +39,9 @@ pub(crate) struct GossipStats {
     /// Three quantiles, each with its value over the recent latencies in seconds.
     pub(crate) quantiles: [(f64, Option<f64>); 3],
     pub(crate) exchanges: dwcp_crdt::Stats,
-    /// The number of keys, tombstones and bytes.
-    pub(crate) size: (usize, usize, usize),
+    pub(crate) entries: usize,
+    pub(crate) tombstones: usize,
+    pub(crate) bytes: usize,
     /// The name of each other member, and the age of its last update in seconds.
     pub(crate) ages: Vec<(String, f64)>,
 }

@@ -180,12 +180,15 @@ impl GossipState {
 
     pub(super) fn stats(&self, now_ns: u64) -> GossipStats {
         let age = |entry: &GossipMember| (entry.name.clone(), self.age(entry, now_ns).as_secs_f64());
+        let (entries, tombstones, bytes) = self.replica.store().size();
         GossipStats {
             latency: self.latency,
             quantiles: [(0.5, 500), (0.9, 900), (0.99, 990)]
                 .map(|(quantile, per_mille)| (quantile, self.quantile_s(per_mille))),
             exchanges: self.replica.stats(),
-            size: self.replica.store().size(),
+            entries,
+            tombstones,
+            bytes,
             ages: self.others().map(age).collect(),
         }
     }

@@ -16,16 +16,16 @@ pub(crate) use evaluate::{HEARTBEAT_POLL_INTERVAL, Round, evaluate, is_stuck, wo
 use response::padded;
 
 /// Holds the result of the last health check.
-pub(crate) struct HealthCache(Mutex<Arc<Rendered>>);
+pub(crate) struct HealthCache(Mutex<Arc<HealthSnapshot>>);
 
 impl Default for HealthCache {
     fn default() -> Self {
-        Self(Mutex::new(Arc::new(Rendered::starting())))
+        Self(Mutex::new(Arc::new(HealthSnapshot::starting())))
     }
 }
 
 impl HealthCache {
-    pub(crate) fn latest(&self) -> Arc<Rendered> {
+    pub(crate) fn latest(&self) -> Arc<HealthSnapshot> {
         Arc::clone(&lock(&self.0))
     }
 
@@ -33,7 +33,7 @@ impl HealthCache {
     pub(crate) fn update(&self, evaluation: Evaluation, config: &Config, uptime: Duration) {
         let ready = evaluate::readiness(config.enabled, &evaluation);
         let health = evaluation.document(&config.version, config.enabled, uptime);
-        let rendered = Arc::new(Rendered::new(health, ready, evaluation));
+        let rendered = Arc::new(HealthSnapshot::new(health, ready, evaluation));
         let mut latest = lock(&self.0);
         if latest.health.status != rendered.health.status {
             let (status, error) = (rendered.health.status.name(), rendered.health.error.as_deref());
@@ -45,7 +45,7 @@ impl HealthCache {
 
 /// The result of a health check.
 #[derive(Debug, Clone)]
-pub(crate) struct Rendered {
+pub(crate) struct HealthSnapshot {
     /// The fixed-length response body.
     pub(crate) body: axum::body::Bytes,
     pub(crate) health: Health,
@@ -54,7 +54,7 @@ pub(crate) struct Rendered {
     pub(crate) parts: Vec<PartHealth>,
 }
 
-impl Rendered {
+impl HealthSnapshot {
     /// The state before the first check.
     pub(crate) fn starting() -> Self {
         let reports = Component::ALL.map(|component| (component, ComponentState::Starting, None)).to_vec();

@@ -146,6 +146,6 @@ mod tests {
             long.error = Some(truncate(&text.repeat(5000), DETAIL_BYTES_MAX));
             assert_eq!(padded(&long).len(), HEALTH_BYTES);
         }
-        assert_eq!(crate::health::Rendered::starting().body.len(), HEALTH_BYTES);
+        assert_eq!(crate::health::HealthSnapshot::starting().body.len(), HEALTH_BYTES);
     }
 }

@@ -25,7 +25,7 @@ impl Scope {
 
 /// Limits; 0 means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct AllocationLimits {
     /// Aggregate rate in bytes per second.
     pub(crate) rate: u64,
     /// Per-connection rate in bytes per second.
@@ -43,7 +43,7 @@ pub(crate) struct Allocation {
     /// Empty for the node.
     pub(crate) name: String,
     /// `None` if the entry was removed.
-    pub(crate) terms: Option<Terms>,
+    pub(crate) limits: Option<AllocationLimits>,
 }
 
 /// All allocations of a runtime configuration. `total` and `peers` are the current rate limits in bytes per second, for
@@ -51,15 +51,19 @@ pub(crate) struct Allocation {
 pub(crate) fn configured(config: &Config, total: u64, peers: &[u64]) -> Vec<Allocation> {
     let transport = &config.transport;
     let (lanes_min, lanes_max) = (transport.min_streams.into(), transport.max_streams.into());
-    let node = Terms { rate: total, flow_rate: 0, lanes_min, lanes_max };
-    let one = |scope, name: &str, terms| Allocation { scope, name: name.to_owned(), terms: Some(terms) };
+    let node = AllocationLimits { rate: total, flow_rate: 0, lanes_min, lanes_max };
+    let one = |scope, name: &str, limits| Allocation { scope, name: name.to_owned(), limits: Some(limits) };
     let mut all = vec![one(Scope::Node, "", node)];
     for (peer, &rate) in config.peers.iter().zip(peers) {
-        all.push(one(Scope::Peer, &peer.name, Terms { rate, ..Terms::default() }));
+        all.push(one(Scope::Peer, &peer.name, AllocationLimits { rate, ..AllocationLimits::default() }));
     }
     for (name, class) in config.classes.named() {
         let (rate, flow_rate) = (class.peer_rate.bytes_per_s(), class.flow_rate.bytes_per_s());
-        all.push(one(Scope::Class, name, Terms { rate, flow_rate, ..Terms::default() }));
+        all.push(one(
+            Scope::Class,
+            name,
+            AllocationLimits { rate, flow_rate, ..AllocationLimits::default() },
+        ));
     }
     all
 }
@@ -68,8 +72,8 @@ pub(crate) fn configured(config: &Config, total: u64, peers: &[u64]) -> Vec<Allo
 pub(crate) fn changes(before: &[Allocation], configured: &[Allocation]) -> Vec<Allocation> {
     let is_same = |a: &Allocation, b: &Allocation| (a.scope, &a.name) == (b.scope, &b.name);
     let removed =
-        before.iter().filter(|old| old.terms.is_some() && !configured.iter().any(|new| is_same(old, new)));
-    let removed = removed.map(|old| Allocation { terms: None, ..old.clone() });
+        before.iter().filter(|old| old.limits.is_some() && !configured.iter().any(|new| is_same(old, new)));
+    let removed = removed.map(|old| Allocation { limits: None, ..old.clone() });
     configured.iter().filter(|new| !before.contains(new)).cloned().chain(removed).collect()
 }
 
@@ -94,7 +98,8 @@ mod tests {
         assert_eq!(changes(&first, &first), []);
         let second = allocate(&format!("{}classes: {{bulk: {{flow_rate: 8Mbps}}}}\n", peers("b")), &[5]);
         let changed = changes(&first, &second);
-        let changed = changed.iter().map(|one| (one.name.as_str(), one.terms.map(|terms| terms.flow_rate)));
+        let changed =
+            changed.iter().map(|one| (one.name.as_str(), one.limits.map(|limits| limits.flow_rate)));
         assert_eq!(changed.collect::<Vec<_>>(), [("bulk", Some(1_000_000)), ("a", None)]);
     }
 }

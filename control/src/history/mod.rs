@@ -4,7 +4,7 @@ mod pending;
 mod performance;
 mod retention;
 
-pub(crate) use allocations::{Allocation, Scope, Terms, changes, configured};
+pub(crate) use allocations::{Allocation, AllocationLimits, Scope, changes, configured};
 pub(crate) use pending::PendingHistory;
 pub(crate) use performance::{Sample, Sampler, merge};
 pub(crate) use retention::{Horizon, Retention};

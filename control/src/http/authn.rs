@@ -97,7 +97,7 @@ impl Caller {
         Self { client: name.clone(), name, auth_method, role: Some(role), why: None }
     }
 
-    fn because(self, why: impl Into<String>) -> Self {
+    fn with_reason(self, why: impl Into<String>) -> Self {
         Self { why: Some(why.into()), ..self }
     }
 }
@@ -117,7 +117,7 @@ pub(super) fn identify(
             let owner = dwcp_sys::sock_diag::owner(client, server).unwrap_or_default();
             if owner.dscp == FOR_PEERS_DSCP {
                 return Caller::anonymous("tunnel")
-                    .because("requests through a peer's tunnel are not trusted as local");
+                    .with_reason("requests through a peer's tunnel are not trusted as local");
             }
             // A socket without a known owner could be anything, including a tunnel connection that was reset after its
             // request.
@@ -132,14 +132,16 @@ pub(super) fn identify(
                 // An Authorization header takes precedence, even if it is invalid and the certificate would have
                 // sufficed.
                 Some(value) => match value.to_str().ok().and_then(bearer) {
-                    Some(text) => by_bearer(app, security, text).unwrap_or_else(|why| anonymous.because(why)),
-                    None => anonymous.because("Authorization must be `Bearer` and an API key or a token"),
+                    Some(text) => {
+                        by_bearer(app, security, text).unwrap_or_else(|why| anonymous.with_reason(why))
+                    }
+                    None => anonymous.with_reason("Authorization must be `Bearer` and an API key or a token"),
                 },
                 None => match client_certificate {
                     Some(client_certificate) => by_certificate(security, client_certificate)
-                        .unwrap_or_else(|why| anonymous.because(why)),
+                        .unwrap_or_else(|why| anonymous.with_reason(why)),
                     None if security.mechanisms.0 == [Mechanism::MutualTls] => {
-                        anonymous.because(ONLY_CERTIFICATES)
+                        anonymous.with_reason(ONLY_CERTIFICATES)
                     }
                     None => anonymous,
                 },

@@ -26,14 +26,14 @@ use crate::store::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, stage_re
 #[utoipa::path(post, path = paths::BACKUP, tag = "state",
     responses((status = 200, content_type = "application/vnd.sqlite3", body = Vec<u8>), (status = 507, body = Problem)))]
 pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    let temp = TempFile::beside(&app.files.store);
+    let temp = TempFile::next_to(&app.files.store);
     app.store.copy(temp.path().to_owned()).await.map_err(|error| write_failed(&error.to_string()))?;
     let copy = run_blocking(move || BackupFile::open(&temp))
         .await?
         .map_err(|error| write_failed(&error.to_string()))?;
     tracing::info!(component = "store", bytes = copy.length, "state backed up");
     app.note_backup(copy.length);
-    let mut response = Response::new(Body::from_stream(pieces(copy.file)));
+    let mut response = Response::new(Body::from_stream(file_stream(copy.file)));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(SQLITE));
     // Content-Length lets the client detect a truncated download.
@@ -70,7 +70,7 @@ pub(super) async fn restore(
     if !query.dry_run && !is_drained {
         return Err(ApiError::refused("the node must be drained first: `dwcp shutdown --drain`"));
     }
-    let temp = TempFile::beside(&app.files.store);
+    let temp = TempFile::next_to(&app.files.store);
     receive(body, temp.path()).await?;
     let check = run_blocking(move || take(&app, &temp, query.dry_run)).await??;
     if query.dry_run {
@@ -82,7 +82,7 @@ pub(super) async fn restore(
 
 /// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
 fn take(app: &App, temp: &TempFile, dry_run: bool) -> Result<BackupVerdict, ApiError> {
-    let summary = inspect(temp.path()).map_err(|error| ApiError::impossible(error.to_string()))?;
+    let summary = inspect(temp.path()).map_err(|error| ApiError::unprocessable(error.to_string()))?;
     if dry_run {
         return Ok(summary.check(false));
     }
@@ -136,7 +136,7 @@ impl BackupFile {
 }
 
 /// Streams the file with backpressure. A read error aborts the response.
-fn pieces(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
+fn file_stream(file: std::fs::File) -> ReceiverStream<std::io::Result<Bytes>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     tokio::spawn(async move {
         let mut file = tokio::fs::File::from_std(file);
@@ -199,7 +199,7 @@ mod tests {
         for is_draining in [true, false] {
             let now = app.now();
             app.lock().jobs.set_draining(is_draining, now);
-            let temp = TempFile::beside(&app.files.store);
+            let temp = TempFile::next_to(&app.files.store);
             app.store.copy(temp.path().to_owned()).await.unwrap();
             assert_eq!(take(&app, &temp, false).is_ok(), is_draining);
             assert_eq!(directory.path().join("control.db.pending").exists(), is_draining);

@@ -99,7 +99,7 @@ pub(super) async fn leave(
     let named = query.node.filter(|name| own.is_none_or(|own| own.name != *name));
     let Some(name) = named else {
         app.cluster.leave(client_timeout(&headers)).await.map_err(failure)?;
-        app.use_common(Default::default());
+        app.apply_cluster_settings(Default::default());
         return Ok(json(StatusCode::OK, &before));
     };
     let Some(member) = before.members.iter().find(|member| member.name == name) else {
@@ -109,7 +109,7 @@ pub(super) async fn leave(
         let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
         return Err(failure.with_nearest(near));
     };
-    done(await_decision(&local, &headers, local.remove(ReplicaId(member.replica))).await?)?;
+    applied_position(await_decision(&local, &headers, local.remove(ReplicaId(member.replica))).await?)?;
     Ok(json(StatusCode::OK, &members(&local)))
 }
 
@@ -120,7 +120,7 @@ async fn forget(app: &Arc<App>, other: Option<&str>) -> Result<Response, ApiErro
     }
     let before = app.cluster.member().ok().map(|local| members(&local));
     app.cluster.forget().await.map_err(failure)?;
-    app.use_common(Default::default());
+    app.apply_cluster_settings(Default::default());
     Ok(json(StatusCode::OK, &before.unwrap_or_else(unknown)))
 }
 
@@ -161,7 +161,7 @@ pub(super) async fn read_value(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let local = app.cluster.member().map_err(failure)?;
-    let key = checked(key)?;
+    let key = validate_key(key)?;
     let value = await_decision(&local, &headers, local.read(&key)).await?;
     let version = value.as_ref().map(|value| value.version);
     let value = value.map(|value| String::from_utf8_lossy(&value.bytes).into_owned());
@@ -187,11 +187,11 @@ pub(super) async fn put_value(
 ) -> Result<Response, ApiError> {
     let put: ClusterPut = read_json(&headers, body, "a value").await?;
     let local = app.cluster.member().map_err(failure)?;
-    let key = checked(key)?;
+    let key = validate_key(key)?;
     if let Some(setting) = key.strip_prefix(SETTINGS) {
         app.config
-            .validate_common(setting, Some(&put.value))
-            .map_err(|diagnostics| super::config::wrong(&diagnostics))?;
+            .validate_cluster_settings(setting, Some(&put.value))
+            .map_err(|diagnostics| super::config::invalid_config(&diagnostics))?;
     } else if key == ROLLOUT_PERCENT && !put.value.parse().is_ok_and(|percent: u8| percent <= 100) {
         return Err(ApiError::invalid(format!("{ROLLOUT_PERCENT} must be an integer from 0 to 100")));
     }
@@ -213,7 +213,7 @@ pub(super) async fn delete_value(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let local = app.cluster.member().map_err(failure)?;
-    let key = checked(key)?;
+    let key = validate_key(key)?;
     change(&local, &ReplicatedCommand::Delete(key.as_bytes()), &headers, &key, None).await
 }
 
@@ -228,7 +228,7 @@ async fn change(
     let response = await_decision(local, headers, local.submit(command, name)).await?;
     let (version, repeated) = match response {
         CommandResponse::Repeated => (None, true),
-        other => (Some(done(other)?), false),
+        other => (Some(applied_position(other)?), false),
     };
     let (schema, key, value) = (ClusterValue::SCHEMA, key.to_owned(), value.map(str::to_owned));
     Ok(json(StatusCode::OK, &ClusterValue { schema, key, value, version, repeated }))
@@ -260,8 +260,8 @@ pub(super) async fn change_consensus(
     let wanted: ConsensusChange = read_json(&headers, body, "a change of consensus").await?;
     let local = member_of(&app, &group)?;
     let (protocol, rotation) = algorithm(&app, &wanted.algorithm)?;
-    let command = ReplicatedCommand::Protocol(wire(protocol, rotation));
-    done(await_decision(&local, &headers, local.submit(&command, None)).await?)?;
+    let command = ReplicatedCommand::Protocol(wire_protocol(protocol, rotation));
+    applied_position(await_decision(&local, &headers, local.submit(&command, None)).await?)?;
     Ok(changed(json(StatusCode::OK, &status(&local)), format!("algorithm: {}", wanted.algorithm)))
 }
 
@@ -295,7 +295,7 @@ async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<NodeInfo
         None => advertise_address(consensus.listen, others).await.map(|address| address.to_string()),
     };
     let address = address.ok_or_else(|| {
-        ApiError::impossible(
+        ApiError::unprocessable(
             "cannot determine the address at which other members reach this node; specify address (--address \
          HOST:PORT) or set consensus.address",
         )
@@ -316,12 +316,12 @@ fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), 
 }
 
 /// Converts a protocol to its wire representation.
-fn wire(protocol: ProtocolKind, rotation: Option<Rotation>) -> ReplicatedProtocol {
+fn wire_protocol(protocol: ProtocolKind, rotation: Option<Rotation>) -> ReplicatedProtocol {
     let rotation = rotation.unwrap_or(Rotation { positions: 0, seats: 0 });
     ReplicatedProtocol { protocol: protocol as u8, positions: rotation.positions, seats: rotation.seats }
 }
 
-fn checked(key: String) -> Result<String, ApiError> {
+fn validate_key(key: String) -> Result<String, ApiError> {
     if is_key(&key) {
         Ok(key)
     } else {
@@ -357,7 +357,7 @@ async fn await_decision<T>(
 }
 
 /// The log position of an applied command.
-fn done(response: CommandResponse) -> Result<u64, ApiError> {
+fn applied_position(response: CommandResponse) -> Result<u64, ApiError> {
     match response {
         CommandResponse::Outcome(Outcome::Done(position)) => Ok(position),
         CommandResponse::Outcome(Outcome::Changed(version)) => {
@@ -368,7 +368,7 @@ fn done(response: CommandResponse) -> Result<u64, ApiError> {
             let (status, detail) = (StatusCode::CONFLICT, approvals.to_string());
             Err(ApiError::new(status, Problem::CONFLICT, "More approvals required", detail))
         }
-        CommandResponse::Outcome(Outcome::Rejected(why)) => Err(ApiError::impossible(why)),
+        CommandResponse::Outcome(Outcome::Rejected(why)) => Err(ApiError::unprocessable(why)),
         CommandResponse::Outcome(Outcome::Admitted(_))
         | CommandResponse::Value(_)
         | CommandResponse::Repeated => Ok(0),
@@ -472,7 +472,7 @@ fn failure(error: ClusterError) -> ApiError {
         ClusterError::Member => {
             ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
         }
-        ClusterError::Impossible(_) | ClusterError::Refused(_) => ApiError::impossible(detail),
+        ClusterError::Impossible(_) | ClusterError::Refused(_) => ApiError::unprocessable(detail),
         ClusterError::Submit(SubmitError::TooLarge) => {
             ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
         }

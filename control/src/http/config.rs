@@ -184,7 +184,7 @@ fn text(value: Value) -> Result<Option<String>, ApiError> {
 
 fn not_set(error: SetError) -> ApiError {
     match error {
-        SetError::Invalid(diagnostics) => wrong(&diagnostics),
+        SetError::Invalid(diagnostics) => invalid_config(&diagnostics),
         SetError::Stale => {
             let status = StatusCode::PRECONDITION_FAILED;
             ApiError::new(status, Problem::CONFLICT, "Concurrent change", error.to_string())
@@ -193,7 +193,7 @@ fn not_set(error: SetError) -> ApiError {
     }
 }
 
-pub(super) fn wrong(diagnostics: &Diagnostics) -> ApiError {
+pub(super) fn invalid_config(diagnostics: &Diagnostics) -> ApiError {
     let errors: Vec<String> = diagnostics.0.iter().map(ToString::to_string).collect();
     let detail = format!("the configuration would be invalid, nothing was changed: {}", errors.join("; "));
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::CONFIGURATION, "Invalid configuration", detail)
@@ -229,8 +229,8 @@ pub(super) async fn reload(
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let change =
-        super::run_blocking(move || if query.dry_run { app.config.reload_dry() } else { app.reload() });
-    Ok(respond(&change.await?.map_err(|diagnostics| wrong(&diagnostics))?))
+        super::run_blocking(move || if query.dry_run { app.config.reload_dry_run() } else { app.reload() });
+    Ok(respond(&change.await?.map_err(|diagnostics| invalid_config(&diagnostics))?))
 }
 
 /// Returns the network mode.

@@ -12,26 +12,26 @@ use super::middleware::network;
 /// The connection slots of a listener.
 pub(super) struct ConnectionLimits {
     slots: Arc<Semaphore>,
-    taken: Taken,
+    taken: SlotCounts,
     /// Whether reaching the limit has been logged.
     is_logged: AtomicBool,
 }
 
 /// Connection counts by network. Zero counts are removed, so the map never has more entries than there are slots.
-type Taken = Arc<Mutex<BTreeMap<String, usize>>>;
+type SlotCounts = Arc<Mutex<BTreeMap<String, usize>>>;
 
 /// A connection slot, released on drop.
 pub(super) struct Slot {
     _permit: OwnedSemaphorePermit,
     /// The client's network; `None` on the Unix socket.
     network: Option<String>,
-    taken: Taken,
+    taken: SlotCounts,
 }
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { slots, taken: Taken::default(), is_logged: AtomicBool::default() }
+        Self { slots, taken: SlotCounts::default(), is_logged: AtomicBool::default() }
     }
 }
 

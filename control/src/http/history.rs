@@ -91,17 +91,17 @@ fn point(sample: &Sample) -> PerformancePoint {
 }
 
 fn change(at_ms: u64, allocation: Allocation) -> AllocationChange {
-    let terms = allocation.terms.unwrap_or_default();
+    let limits = allocation.limits.unwrap_or_default();
     let limit = |value: u64| Some(value).filter(|value| *value > 0);
     AllocationChange {
         timestamp: Timestamp::from_unix_ms(at_ms),
         scope: allocation.scope.name().into(),
         name: allocation.name,
-        given: allocation.terms.is_some(),
-        rate_bytes_per_s: limit(terms.rate),
-        flow_rate_bytes_per_s: limit(terms.flow_rate),
-        lanes_min: limit(terms.lanes_min),
-        lanes_max: limit(terms.lanes_max),
+        given: allocation.limits.is_some(),
+        rate_bytes_per_s: limit(limits.rate),
+        flow_rate_bytes_per_s: limit(limits.flow_rate),
+        lanes_min: limit(limits.lanes_min),
+        lanes_max: limit(limits.lanes_max),
     }
 }
 

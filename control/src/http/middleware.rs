@@ -14,7 +14,7 @@ use dwcp_api::{Problem, Role, paths};
 
 use super::audit;
 use super::authn::{AuthMethod, Caller, CertificateNames, PeerKind, identify};
-use super::problem::{ApiError, Limited};
+use super::problem::{ApiError, RateLimited};
 use crate::app::App;
 
 /// The parts of a request that authorization depends on.
@@ -28,15 +28,15 @@ struct RequestInfo<'a> {
 
 /// Marks requests to the dedicated metrics listener, which serves only this path.
 #[derive(Debug, Clone)]
-pub(super) struct OnlyMetrics(pub(super) Arc<str>);
+pub(super) struct MetricsOnly(pub(super) Arc<str>);
 
 /// Wraps every handler. Mutating requests run in their own task, so that they complete and are audited even if the
 /// client disconnects and hyper drops the future.
 pub(super) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     if !is_change(request.method()) {
-        return pass(app, request, next).await;
+        return handle_request(app, request, next).await;
     }
-    let passed = tokio::spawn(pass(app, request, next)).await;
+    let passed = tokio::spawn(handle_request(app, request, next)).await;
     passed.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
@@ -44,7 +44,7 @@ fn is_change(method: &Method) -> bool {
     ![Method::GET, Method::HEAD, Method::OPTIONS].contains(method)
 }
 
-async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
+async fn handle_request(app: Arc<App>, mut request: Request, next: Next) -> Response {
     let begin = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let method = request.method().clone();
@@ -55,7 +55,7 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
         request.extensions().get::<PeerKind>().copied().unwrap_or(PeerKind::Remote { ip: UNKNOWN_ADDRESS });
     let client_certificate = request.extensions().get::<Option<Arc<CertificateNames>>>().cloned().flatten();
     let mut caller = None;
-    let is_public = is_public(&path) || request.extensions().get::<OnlyMetrics>().is_some();
+    let is_public = is_public(&path) || request.extensions().get::<MetricsOnly>().is_some();
     let info = RequestInfo {
         kind,
         client_certificate: client_certificate.as_deref(),
@@ -95,7 +95,7 @@ async fn pass(app: Arc<App>, mut request: Request, next: Next) -> Response {
     }
     let took = begin.elapsed();
     app.http.count(route, &method, response.status(), took);
-    if !is_long_poll(&query) && !waits_for_others(route) {
+    if !is_long_poll(&query) && !is_excluded_from_latency(route) {
         app.http.observe(app.now().uptime, took);
     }
     response
@@ -107,7 +107,7 @@ fn is_long_poll(query: &str) -> bool {
 }
 
 /// Whether the route's latency depends on other hosts or on the size of a backup.
-fn waits_for_others(route: &str) -> bool {
+fn is_excluded_from_latency(route: &str) -> bool {
     let remote_routes = [paths::PING_PATTERN, paths::CLUSTER_VALUE_PATTERN, paths::CONSENSUS_PATTERN];
     timeout_of(route) != REQUEST_TIMEOUT || remote_routes.contains(&route)
 }
@@ -126,10 +126,10 @@ fn admit(
     let is_bare = !headers.contains_key(header::AUTHORIZATION);
     match info.kind {
         PeerKind::Loopback { .. } if app.settings().config.security.trust_loopback => {
-            no_foreign_host(headers)?;
-            no_web_page(headers)?;
+            reject_foreign_host(headers)?;
+            reject_cross_origin(headers)?;
         }
-        PeerKind::Secure { .. } if is_bare && is_change(info.method) => no_web_page(headers)?,
+        PeerKind::Secure { .. } if is_bare && is_change(info.method) => reject_cross_origin(headers)?,
         PeerKind::Unix { .. }
         | PeerKind::Loopback { .. }
         | PeerKind::Remote { .. }
@@ -155,7 +155,7 @@ fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), ApiError> {
     app.http.count_limited();
     let seconds = (decision.retry_after.as_secs_f64().ceil() as u64).max(1);
     let per_minute = app.settings().config.security.rate_limit;
-    Err(ApiError::limited(Limited { per_minute, seconds }))
+    Err(ApiError::limited(RateLimited { per_minute, seconds }))
 }
 
 /// The rate-limiting key of an address. IPv6 uses the /64, because one site controls all of it.
@@ -204,14 +204,14 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
     refuse(&format!("this needs the role {}, {} has {}: {hint}", needed.name(), caller.name, role.name()))
 }
 
-fn no_foreign_host(headers: &HeaderMap) -> Result<(), ApiError> {
+fn reject_foreign_host(headers: &HeaderMap) -> Result<(), ApiError> {
     if host_is_local(headers) {
         return Ok(());
     }
     refuse("the Host header must be localhost, 127.0.0.1 or [::1]")
 }
 
-fn no_web_page(headers: &HeaderMap) -> Result<(), ApiError> {
+fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_foreign =
         headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
     if headers.contains_key(header::ORIGIN) || is_foreign {
@@ -277,7 +277,7 @@ mod tests {
     fn web_pages_are_not_trusted_as_local() {
         let ok = |pairs: &[(&'static str, &'static str)]| {
             let headers = headers(pairs);
-            no_foreign_host(&headers).and_then(|()| no_web_page(&headers)).is_ok()
+            reject_foreign_host(&headers).and_then(|()| reject_cross_origin(&headers)).is_ok()
         };
         for host in ["localhost", "localhost:8080", "127.0.0.1:1", "[::1]", "[::1]:8080"] {
             assert!(ok(&[("host", host)]), "{host}");
@@ -305,9 +305,9 @@ mod tests {
         for route in
             [paths::PING_PATTERN, paths::CLUSTER_MEMBERS, paths::RESTORE, paths::CLUSTER_VALUE_PATTERN]
         {
-            assert!(waits_for_others(route), "{route}");
+            assert!(is_excluded_from_latency(route), "{route}");
         }
-        assert!(!waits_for_others(paths::STATUS) && !waits_for_others("other"));
+        assert!(!is_excluded_from_latency(paths::STATUS) && !is_excluded_from_latency("other"));
     }
 
     #[test]

@@ -111,7 +111,7 @@ fn start_metrics(app: &Arc<App>, locations: &Locations) {
         Ok(listener) => {
             let path = monitoring.metrics_path.clone();
             let routes = Router::new().route(&path, get(probes::metrics)).with_state(Arc::clone(app));
-            let only = middleware::OnlyMetrics(path.into());
+            let only = middleware::MetricsOnly(path.into());
             let routes = with_fallbacks(routes, app).layer(Extension(only));
             tokio::spawn(connection::serve_tcp(listener, routes, Arc::clone(app)));
         }

@@ -119,7 +119,7 @@ pub(super) async fn stats_of(
 /// Returns the drain status.
 #[utoipa::path(get, path = paths::DRAIN, tag = "node", responses((status = 200, body = DrainStatus)))]
 pub(super) async fn drain_status(State(app): State<Arc<App>>) -> Response {
-    json(StatusCode::OK, &drain_document(&app))
+    json(StatusCode::OK, &drain_response(&app))
 }
 
 /// Starts draining: the node accepts and starts no new transfers, and running ones finish. Lasts until `DELETE` or a
@@ -127,7 +127,7 @@ pub(super) async fn drain_status(State(app): State<Arc<App>>) -> Response {
 #[utoipa::path(post, path = paths::DRAIN, tag = "node", responses((status = 202, body = DrainStatus)))]
 pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
     set_draining(&app, true);
-    json(StatusCode::ACCEPTED, &drain_document(&app))
+    json(StatusCode::ACCEPTED, &drain_response(&app))
 }
 
 /// Cancels the drain. Also deletes a staged backup, because restoring it would lose the new transfers.
@@ -136,7 +136,7 @@ pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
 pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     set_draining(&app, false);
     let restore_given_up = super::backup::cancel_restore(&app).await?;
-    Ok(json(StatusCode::OK, &DrainStatus { restore_given_up, ..drain_document(&app) }))
+    Ok(json(StatusCode::OK, &DrainStatus { restore_given_up, ..drain_response(&app) }))
 }
 
 fn set_draining(app: &Arc<App>, is_draining: bool) {
@@ -148,7 +148,7 @@ fn set_draining(app: &Arc<App>, is_draining: bool) {
     app.check_health(Round::Changed);
 }
 
-fn drain_document(app: &App) -> DrainStatus {
+fn drain_response(app: &App) -> DrainStatus {
     let state = app.lock();
     let (draining, in_progress) = (state.jobs.is_draining(), state.active_counts());
     let ActiveCounts { transfers, peer_transfers, connections } = in_progress;
@@ -207,9 +207,9 @@ async fn read(
     let Some(wait) = query.wait else { return Ok(poll()) };
     let until = tokio::time::Instant::now() + Duration::from_secs(wait.into());
     loop {
-        let grown = app.log_buffer.grown();
+        let appended = app.log_buffer.wait_for_record();
         let found = poll();
-        if !found.is_empty() || tokio::time::timeout_at(until, grown).await.is_err() {
+        if !found.is_empty() || tokio::time::timeout_at(until, appended).await.is_err() {
             return Ok(found);
         }
     }

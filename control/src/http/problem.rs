@@ -5,15 +5,15 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::{Problem, paths};
 
-use super::middleware::OnlyMetrics;
+use super::middleware::MetricsOnly;
 
 /// An error response.
 #[derive(Debug)]
-pub(super) struct ApiError(Box<Problem>, Option<Limited>);
+pub(super) struct ApiError(Box<Problem>, Option<RateLimited>);
 
 /// Details of a rate-limit rejection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limited {
+pub(super) struct RateLimited {
     /// The limit in requests per minute.
     pub(super) per_minute: u32,
     /// Time until the next request is allowed.
@@ -31,7 +31,7 @@ impl ApiError {
     }
 
     /// 422: the request is well formed but cannot be carried out.
-    pub(super) fn impossible(detail: impl Into<String>) -> Self {
+    pub(super) fn unprocessable(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, Problem::INVALID_REQUEST, "Invalid request", detail)
     }
 
@@ -47,7 +47,7 @@ impl ApiError {
     }
 
     /// 429: the rate limit is exceeded.
-    pub(super) fn limited(limited: Limited) -> Self {
+    pub(super) fn limited(limited: RateLimited) -> Self {
         let detail = format!("too many requests: retry in {} s (security.rate_limit)", limited.seconds);
         let status = StatusCode::TOO_MANY_REQUESTS;
         let Self(problem, _) = Self::new(status, Problem::RATE_LIMITED, "Too many requests", detail);
@@ -70,7 +70,7 @@ impl IntoResponse for ApiError {
         let mut response = Response::new(Body::empty());
         *response.status_mut() =
             StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        if let Some(Limited { per_minute, seconds }) = self.1 {
+        if let Some(RateLimited { per_minute, seconds }) = self.1 {
             let headers = response.headers_mut();
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
             // The headers of draft-ietf-httpapi-ratelimit-headers-07, which most clients understand.
@@ -97,12 +97,12 @@ pub(super) fn render(response: Response, problem: &Problem) -> Response {
 }
 
 /// 404: no route matches.
-pub(super) async fn unknown_endpoint(only: Option<Extension<OnlyMetrics>>, uri: Uri) -> ApiError {
+pub(super) async fn unknown_endpoint(only: Option<Extension<MetricsOnly>>, uri: Uri) -> ApiError {
     let unknown = |detail: String| {
         ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown endpoint", detail)
     };
     match only {
-        Some(Extension(OnlyMetrics(path))) => unknown(format!("this port serves only {path}")),
+        Some(Extension(MetricsOnly(path))) => unknown(format!("this port serves only {path}")),
         None => unknown(format!("no such endpoint; `{}` lists all", paths::OPENAPI))
             .with_nearest(dwcp_config::nearest(uri.path(), paths::ALL)),
     }
@@ -120,7 +120,7 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_endpoint_suggests_alternatives() {
-        let only = Some(Extension(OnlyMetrics("/figures".into())));
+        let only = Some(Extension(MetricsOnly("/figures".into())));
         for (only, detail, nearest) in [
             (None, "no such endpoint; `/openapi.json` lists all", Some("/health")),
             (only, "this port serves only /figures", None),

@@ -19,7 +19,7 @@ use crate::app::App;
 
 /// Selects the transport to diagnose.
 #[derive(Debug, Deserialize, IntoParams)]
-pub(super) struct Wanted {
+pub(super) struct TransportQuery {
     /// Only `rdma`.
     #[param(inline)]
     mode: TransportMode,
@@ -27,14 +27,14 @@ pub(super) struct Wanted {
 
 /// Reports whether lanes can use RDMA, why not, and the host's RDMA devices and limits.
 #[utoipa::path(
-    get, path = paths::DEBUG_TRANSPORT, tag = "node", params(Wanted),
+    get, path = paths::DEBUG_TRANSPORT, tag = "node", params(TransportQuery),
     responses((status = 200, body = TransportReport), (status = 400, body = Problem))
 )]
 pub(super) async fn transport(
     State(app): State<Arc<App>>,
-    query: Result<Query<Wanted>, QueryRejection>,
+    query: Result<Query<TransportQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let Query(Wanted { mode: TransportMode::Rdma }) =
+    let Query(TransportQuery { mode: TransportMode::Rdma }) =
         query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
     let state = app.lock();
     let stats = state.dataplane.stats().clone();
@@ -77,7 +77,7 @@ fn host(pid: Option<u32>) -> Vec<KernelEntry> {
         entries.push(entry("port", "none", "this host has no RDMA device (`rdma link`)".into()));
     }
     for port in &found {
-        entries.extend(of_port(port));
+        entries.extend(port_entries(port));
     }
     for name in MODULES {
         let loaded = Path::new("/sys/module").join(name).exists();
@@ -97,7 +97,7 @@ fn host(pid: Option<u32>) -> Vec<KernelEntry> {
     entries
 }
 
-fn of_port(port: &PortInfo) -> Vec<KernelEntry> {
+fn port_entries(port: &PortInfo) -> Vec<KernelEntry> {
     let name = format!("{}/{}", port.device, port.port);
     let mut entries = vec![entry("port", &name, format!("{}, {}", port.state, port.link_layer))];
     entries.extend(port.gids.iter().map(|gid| {

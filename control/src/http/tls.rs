@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use tokio_rustls::TlsAcceptor;
 
 use crate::app::App;
-use crate::auth::certificates::{Files, InUse, Loaded};
+use crate::auth::certificates::{Files, Loaded, LoadedCertificate};
 
 /// The active TLS configuration.
 pub(super) struct Tls {
@@ -65,7 +65,7 @@ impl PendingTls {
 
 impl Tls {
     /// The certificates in use.
-    pub(super) fn in_use(&self) -> Vec<InUse> {
+    pub(super) fn in_use(&self) -> Vec<LoadedCertificate> {
         self.inner.read().unwrap_or_else(PoisonError::into_inner).0.in_use.clone()
     }
 

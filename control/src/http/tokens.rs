@@ -40,7 +40,7 @@ pub(super) async fn issue(
     let (name, role) = (request.name, request.role);
     let request = TokenParams { issuer: app.node_id.clone(), subject: name.clone(), role, lifetime_s };
     let (token, claims) =
-        on_disk(&app, move |app, now_ms| app.tokens().issue(request, now_ms)).await?.map_err(failure)?;
+        with_keyring(&app, move |app, now_ms| app.tokens().issue(request, now_ms)).await?.map_err(failure)?;
     let expires_at = Timestamp::from_unix_ms(claims.exp.saturating_mul(1000));
     let detail = format!("token {} '{name}': {}, until {expires_at}", claims.jti, role.name());
     let issued = TokenIssued { schema: TokenIssued::SCHEMA, token, id: claims.jti, name, role, expires_at };
@@ -67,7 +67,7 @@ pub(super) async fn keys(State(app): State<Arc<App>>) -> Response {
     responses((status = 200, body = TokenKeyList), (status = 403, body = Problem), (status = 503, body = Problem),
         (status = 507, body = Problem)))]
 pub(super) async fn rotate(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
-    on_disk(&app, |app, now_ms| app.tokens().rotate(now_ms)).await?.map_err(failure)?;
+    with_keyring(&app, |app, now_ms| app.tokens().rotate(now_ms)).await?.map_err(failure)?;
     tracing::warn!(component = "http", "token signing key rotated; all earlier tokens are invalid");
     Ok(keys(State(app)).await)
 }
@@ -93,7 +93,7 @@ fn authorize(caller: &Caller, request: &TokenRequest) -> Result<(), ApiError> {
 }
 
 /// Runs `work` on a blocking thread, because it may fsync a new key.
-async fn on_disk<T: Send + 'static>(
+async fn with_keyring<T: Send + 'static>(
     app: &Arc<App>,
     work: impl FnOnce(&App, u64) -> T + Send + 'static,
 ) -> Result<T, ApiError> {

@@ -20,7 +20,7 @@ use super::body::read_json;
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::jobs::{CommandResult, JobRequest, Pace, fits_the_ring, join_filters};
+use crate::jobs::{CommandResult, JobRequest, LiveStats, fits_the_ring, join_filters};
 use crate::state::NodeState;
 use crate::store::PageQuery;
 
@@ -49,7 +49,7 @@ pub(super) async fn create(
     check_peer(&app, &request.peer)?;
     let request = Arc::new(JobRequest::from(request.with_safeguards(safeguards)));
     if !fits_the_ring(&request) {
-        return Err(ApiError::impossible(
+        return Err(ApiError::unprocessable(
             "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
         ));
     }
@@ -158,12 +158,12 @@ fn conflict(detail: &str) -> ApiError {
 
 fn check_options(request: &TransferRequest) -> Result<(), ApiError> {
     if request.options.streams > STREAMS_MAX {
-        return Err(ApiError::impossible(format!(
+        return Err(ApiError::unprocessable(format!(
             "options.streams must be at most {STREAMS_MAX}; 0 = as configured"
         )));
     }
     if request.sources.is_empty() || request.sources.len() > SOURCES_MAX {
-        return Err(ApiError::impossible(format!("sources must be 1 to {SOURCES_MAX} paths")));
+        return Err(ApiError::unprocessable(format!("sources must be 1 to {SOURCES_MAX} paths")));
     }
     check_limit(&request.options.bandwidth_limit)?;
     check_patterns(&request.options.filters)?;
@@ -172,14 +172,14 @@ fn check_options(request: &TransferRequest) -> Result<(), ApiError> {
 
 fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Result<(), ApiError> {
     if request.is_stream() && !safeguards.is_empty() {
-        return Err(ApiError::impossible("safeguards do not apply to a stream (`-`): omit them"));
+        return Err(ApiError::unprocessable("safeguards do not apply to a stream (`-`): omit them"));
     }
     match safeguards.max_delete {
         Some(_) if !request.options.delete => {
-            Err(ApiError::impossible("safeguards.max_delete needs options.delete"))
+            Err(ApiError::unprocessable("safeguards.max_delete needs options.delete"))
         }
         Some(u64::MAX) => {
-            Err(ApiError::impossible(format!("safeguards.max_delete must be below {}", u64::MAX)))
+            Err(ApiError::unprocessable(format!("safeguards.max_delete must be below {}", u64::MAX)))
         }
         Some(_) | None => Ok(()),
     }
@@ -187,7 +187,7 @@ fn check_safeguards(request: &TransferRequest, safeguards: &Safeguards) -> Resul
 
 fn check_limit(text: &str) -> Result<(), ApiError> {
     let parsed: Result<Schedule, String> = text.parse();
-    parsed.map(drop).map_err(|error| ApiError::impossible(format!("bandwidth_limit: {error}")))
+    parsed.map(drop).map_err(|error| ApiError::unprocessable(format!("bandwidth_limit: {error}")))
 }
 
 fn check_patterns(filters: &[Filter]) -> Result<(), ApiError> {
@@ -199,7 +199,7 @@ fn check_patterns(filters: &[Filter]) -> Result<(), ApiError> {
 
 fn check_filters(list: &[u8]) -> Result<(), ApiError> {
     match filter_rules(list).find_map(Result::err) {
-        Some(_) => Err(ApiError::impossible(format!(
+        Some(_) => Err(ApiError::unprocessable(format!(
             "options.filters must be at most {FILTERS_MAX} patterns of at most {FILTER_PATTERN_BYTES_MAX} bytes, and \
              {FILTER_LIST_BYTES_MAX} bytes together; use fewer, more general patterns"
         ))),
@@ -210,12 +210,12 @@ fn check_filters(list: &[u8]) -> Result<(), ApiError> {
 /// A stream is a single file with no metadata, so tree options do not apply.
 fn check_stream(request: &TransferRequest) -> Result<(), ApiError> {
     if request.sources.len() > 1 {
-        return Err(ApiError::impossible("a stream (`-`) must be the only source of a transfer"));
+        return Err(ApiError::unprocessable("a stream (`-`) must be the only source of a transfer"));
     }
     let TransferOptions { streams, priority, bandwidth_limit, .. } = request.options.clone();
     let allowed = TransferOptions { streams, priority, bandwidth_limit, ..TransferOptions::default() };
     if request.options != allowed {
-        return Err(ApiError::impossible("tree options do not apply to a stream (`-`): omit them"));
+        return Err(ApiError::unprocessable("tree options do not apply to a stream (`-`): omit them"));
     }
     Ok(())
 }
@@ -227,7 +227,7 @@ fn check_paths(request: &TransferRequest) -> Result<(), ApiError> {
         Direction::Fetch => std::slice::from_ref(&request.destination),
     };
     match local.iter().find(|path| !is_absolute(path)) {
-        Some(path) => Err(ApiError::impossible(format!("local paths must be absolute: {path}"))),
+        Some(path) => Err(ApiError::unprocessable(format!("local paths must be absolute: {path}"))),
         None => Ok(()),
     }
 }
@@ -287,7 +287,7 @@ pub(super) async fn list(
     let mut transfers = stored(&app, &query, below, limit + 1).await?;
     let now_ms = app.now().unix_ms;
     let active_job: Vec<Transfer> =
-        app.lock().jobs.list().map(|(record, pace)| record.document(pace, now_ms)).collect();
+        app.lock().jobs.list().map(|(record, live)| record.document(live, now_ms)).collect();
     transfers.retain(|stored| !active_job.iter().any(|active_job| active_job.id == stored.id));
     transfers.extend(active_job.into_iter().filter(wanted));
     transfers.sort_by_key(|transfer| std::cmp::Reverse(transfer.id));
@@ -310,7 +310,7 @@ async fn stored(
     }
     let query = PageQuery { state: query.state, peer: query.peer.clone(), below, limit };
     let page = app.store.page(query).await.map_err(unreadable)?;
-    Ok(page.iter().map(|record| record.document(Pace::default(), app.now().unix_ms)).collect())
+    Ok(page.iter().map(|record| record.document(LiveStats::default(), app.now().unix_ms)).collect())
 }
 
 /// Returns one transfer.
@@ -412,15 +412,15 @@ pub(super) fn parse_id(text: &str) -> Result<u64, ApiError> {
 
 /// One transfer, from memory or from the store.
 pub(super) async fn find(app: &App, id: u64) -> Result<Transfer, ApiError> {
-    if let Some((record, pace)) = active_job(app, id) {
-        return Ok(record.document(pace, app.now().unix_ms));
+    if let Some((record, live)) = active_job(app, id) {
+        return Ok(record.document(live, app.now().unix_ms));
     }
     let stored = app.store.one(id).await.map_err(unreadable)?;
     let record = stored.ok_or_else(|| ApiError::unknown_transfer(&id.to_string()))?;
-    Ok(record.document(Pace::default(), app.now().unix_ms))
+    Ok(record.document(LiveStats::default(), app.now().unix_ms))
 }
 
-fn active_job(app: &App, id: u64) -> Option<(crate::jobs::JobRecord, Pace)> {
+fn active_job(app: &App, id: u64) -> Option<(crate::jobs::JobRecord, LiveStats)> {
     app.lock().jobs.show(id)
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn add(
 ) -> Result<Response, ApiError> {
     let request: TunnelRequest = read_json(&headers, body, "a request for a tunnel").await?;
     let destination = format!("{}:{}", request.peer, request.target);
-    let tunnel = Tunnel::new(&request.listen, &destination).map_err(ApiError::impossible)?;
+    let tunnel = Tunnel::new(&request.listen, &destination).map_err(ApiError::unprocessable)?;
     let is_new = validate(&app, &tunnel)?;
     if is_new {
         app.store.insert_tunnel(tunnel.clone()).await.map_err(not_stored)?;
@@ -117,7 +117,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
         return Err(failure.with_nearest(near.as_deref()));
     }
     if !tunnel.listen.ip().is_loopback() && !config.tunnels.listen_beyond_loopback {
-        return Err(ApiError::impossible(format!(
+        return Err(ApiError::unprocessable(format!(
             "{} is reachable from other hosts: set tunnels.listen_beyond_loopback to true to allow this",
             tunnel.listen
         )));
@@ -152,7 +152,7 @@ async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelFigures {
         let (has_dataplane, found) = poll_status(app, &listen);
         tries += 1;
         match found {
-            Some(stats) if !waits(&stats) || !has_dataplane || tries > TRIES_MAX => {
+            Some(stats) if !waits(&stats) || !has_dataplane || tries > POLLS_MAX => {
                 return stats;
             }
             Some(_) => tokio::time::sleep(TRY_INTERVAL).await,
@@ -203,4 +203,4 @@ fn cannot_listen(detail: String) -> ApiError {
 
 const TRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Eight seconds in total; the CLI times out after ten.
-const TRIES_MAX: u32 = 400;
+const POLLS_MAX: u32 = 400;

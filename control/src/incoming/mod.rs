@@ -20,7 +20,7 @@ pub(crate) use record::{AUDIT_ROLE, AttemptKey, IncomingRecord};
 /// Attempts that run or whose end is not stored yet, and the totals per peer.
 #[derive(Default)]
 pub(crate) struct Incoming {
-    active: BTreeMap<AttemptKey, Live>,
+    active: BTreeMap<AttemptKey, ActiveAttempt>,
     /// Attempts that have to be written.
     dirty: BTreeSet<AttemptKey>,
     writer: Writer,
@@ -31,7 +31,7 @@ pub(crate) struct Incoming {
     totals: BTreeMap<(String, IncomingDirection), PeerTotals>,
 }
 
-struct Live {
+struct ActiveAttempt {
     record: IncomingRecord,
     /// The worker that waits for an acknowledgement of the end.
     worker: Option<usize>,
@@ -98,7 +98,7 @@ impl Incoming {
     pub(crate) fn handle_recovered(&mut self, recovered: RecoveredIncoming) {
         self.next_id = recovered.last_id + 1;
         for record in recovered.running {
-            self.active.insert(record.key, Live { is_listed: true, ..Live::new(record) });
+            self.active.insert(record.key, ActiveAttempt { is_listed: true, ..ActiveAttempt::new(record) });
         }
     }
 
@@ -150,7 +150,7 @@ impl Incoming {
         let active = self.active.entry(key).or_insert_with(|| {
             let id = IncomingId(self.next_id);
             self.next_id += 1;
-            Live::new(IncomingRecord::new(key, id, job))
+            ActiveAttempt::new(IncomingRecord::new(key, id, job))
         });
         (!active.record.has_ended()).then_some(key)
     }
@@ -191,12 +191,12 @@ impl Incoming {
     pub(crate) fn handle_write_failed(&mut self, keys: &[AttemptKey]) {
         self.writer = Writer::Failed;
         self.dirty.extend(keys);
-        self.active.values_mut().filter(|active| active.record.has_ended()).for_each(Live::log_end);
+        self.active.values_mut().filter(|active| active.record.has_ended()).for_each(ActiveAttempt::log_end);
     }
 
     /// Attempts that are not among the stored ends yet, newest first. An end is shown only once it is durable.
     pub(crate) fn list(&self) -> Vec<IncomingTransfer> {
-        let show = |active: &Live| {
+        let show = |active: &ActiveAttempt| {
             let mut transfer = active.record.transfer.clone();
             if transfer.finished_at.take().is_some() {
                 transfer.state = TransferState::Finishing;
@@ -220,7 +220,7 @@ impl Incoming {
 
 type Totals = BTreeMap<(String, IncomingDirection), PeerTotals>;
 
-impl Live {
+impl ActiveAttempt {
     fn new(record: IncomingRecord) -> Self {
         Self {
             counted_bytes: record.transfer.counts.bytes_moved,

@@ -7,8 +7,8 @@ use dwcp_api::{Counts, TransferState};
 use tokio::sync::watch;
 
 use super::persist::AfterCommit;
-use super::slots::Full;
-use super::{JobRecord, Pace, RateMeter};
+use super::slots::FullSide;
+use super::{JobRecord, LiveStats, RateMeter};
 
 pub(super) struct ActiveJob {
     pub(super) record: JobRecord,
@@ -29,11 +29,11 @@ pub(super) struct ActiveJob {
     pub(super) is_proven: bool,
     /// Attempts that do not count against the retry limit, because the peer's breaker was not closed or a later attempt
     /// made progress.
-    pub(super) excused: u32,
+    pub(super) exempt_attempts: u32,
     /// The most bytes that the receiver had after an interrupted attempt.
     reached: u64,
     /// Which side refused the last attempt before it started, if either did.
-    pub(super) refused_by: Option<Full>,
+    pub(super) refused_by: Option<FullSide>,
     /// The current backoff if the last attempt found the receiver's disk full, otherwise zero.
     pub(super) no_space_backoff: Duration,
     /// The uptime at which the job first started; negative if that was under a previous control, `None` if unknown.
@@ -82,7 +82,7 @@ impl ActiveJob {
             write_error: None,
             started_at: Duration::ZERO,
             is_proven: false,
-            excused: 0,
+            exempt_attempts: 0,
             reached: 0,
             refused_by: None,
             no_space_backoff: Duration::ZERO,
@@ -95,7 +95,7 @@ impl ActiveJob {
         }
     }
 
-    pub(super) fn show(&self) -> (JobRecord, Pace) {
+    pub(super) fn show(&self) -> (JobRecord, LiveStats) {
         let rate = self.rate.per_second().unwrap_or(0.0);
         let mut record = self.record.clone();
         if self.phase == Phase::Ending {
@@ -113,7 +113,7 @@ impl ActiveJob {
         if let Some(reason) = self.waits_for() {
             record.error = Some(reason);
         }
-        (record, Pace { rate_bytes_per_s: rate as u64 })
+        (record, LiveStats { rate_bytes_per_s: rate as u64 })
     }
 
     /// Whether the job has only ever been refused a slot.
@@ -156,27 +156,27 @@ impl ActiveJob {
     }
 
     /// Whether the attempt has no lane to the peer.
-    pub(super) fn misses_peer(&self) -> bool {
+    pub(super) fn has_no_lane(&self) -> bool {
         let waits = matches!(self.record.state, TransferState::Connecting | TransferState::Running);
         waits && self.record.lanes == 0
     }
 
     /// Resets the retry count if the attempt got further than earlier ones, so a job survives any number of failures on
     /// a bad link. The size of the transfer bounds the attempts.
-    pub(super) fn excuse_progress(&mut self) {
+    pub(super) fn exempt_if_progressed(&mut self) {
         let bytes = self.counted.bytes_done;
-        if self.has_moved() {
+        if self.made_progress() {
             self.reset_blocked();
             self.no_space_backoff = Duration::ZERO;
         }
         if bytes > self.reached {
             self.reached = bytes;
-            self.excused = self.record.attempt;
+            self.exempt_attempts = self.record.attempt;
         }
     }
 
     /// Whether the attempt made progress. After a full disk, data that had already arrived does not count.
-    pub(super) fn has_moved(&self) -> bool {
+    pub(super) fn made_progress(&self) -> bool {
         let already_received = if self.no_space_backoff.is_zero() { 0 } else { self.reached };
         self.counted.bytes_done > already_received
     }
@@ -203,7 +203,7 @@ impl ActiveJob {
     }
 
     /// Starts a cleanup attempt, which is cancelled before it sends any data.
-    pub(super) fn begin_clearing(&mut self, instance: u64) {
+    pub(super) fn begin_cleanup(&mut self, instance: u64) {
         self.begin_attempt(instance);
         (self.record.is_paused, self.record.error) = (false, None);
         self.is_clearing = true;

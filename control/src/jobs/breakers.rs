@@ -269,7 +269,7 @@ impl Jobs {
     }
 
     /// Whether the breaker of the job's peer is open or half-open.
-    pub(super) fn is_held_back(&mut self, id: u64, now: Now) -> bool {
+    pub(super) fn is_blocked_by_breaker(&mut self, id: u64, now: Now) -> bool {
         let Some(job) = self.active.get(&id) else { return false };
         let peer = self.breakers.breakers.peer(&job.record.request.peer);
         peer.is_some_and(|breaker| breaker.state(now.uptime) != BreakerState::Closed)

@@ -44,7 +44,7 @@ pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use progress::api_counts;
 pub(crate) use rate::RateMeter;
 pub(crate) use reconcile::AttachedDataplane;
-pub(crate) use record::{JobRecord, JobRequest, Pace};
+pub(crate) use record::{JobRecord, JobRequest, LiveStats};
 pub(crate) use retry::FinishedCounts;
 
 use crate::util::Now;
@@ -106,7 +106,7 @@ impl Jobs {
             record.lanes = 0;
             let mut job = ActiveJob::new(record, phase);
             // Excused attempts are not stored, and the peer may have been down throughout, so restart the retry count.
-            job.excused = job.record.attempt;
+            job.exempt_attempts = job.record.attempt;
             // The dataplane's current share is unknown. No real share has weight zero, so this forces a resend.
             job.sent_share.weight = 0;
             job.is_clearing = phase == Phase::Submitted
@@ -178,24 +178,24 @@ impl Jobs {
     }
 
     /// One unfinished job.
-    pub(crate) fn show(&self, id: u64) -> Option<(JobRecord, Pace)> {
+    pub(crate) fn show(&self, id: u64) -> Option<(JobRecord, LiveStats)> {
         self.active.get(&id).filter(|job| job.phase != Phase::Creating).map(|job| self.describe(job))
     }
 
     /// Unfinished jobs, newest first.
-    pub(crate) fn list(&self) -> impl Iterator<Item = (JobRecord, Pace)> {
+    pub(crate) fn list(&self) -> impl Iterator<Item = (JobRecord, LiveStats)> {
         let document = self.active.values().rev().filter(|job| job.phase != Phase::Creating);
         document.map(move |job| self.describe(job))
     }
 
     /// Adds the reason to a job that is waiting because there is no dataplane.
-    fn describe(&self, job: &ActiveJob) -> (JobRecord, Pace) {
-        let (mut record, pace) = job.show();
+    fn describe(&self, job: &ActiveJob) -> (JobRecord, LiveStats) {
+        let (mut record, live) = job.show();
         if let (Phase::Waiting, Some(unavailable_reason)) = (job.phase, &self.unavailable_reason) {
             let more = record.error.map_or_else(String::new, |error| format!("; {error}"));
             record.error = Some(format!("waiting for the dataplane: {unavailable_reason}{more}"));
         }
-        (record, pace)
+        (record, live)
     }
 
     /// A channel that signals each change of the job, and closes once its final state is durable.

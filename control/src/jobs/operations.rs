@@ -38,7 +38,7 @@ impl Jobs {
         let (done, stored) = oneshot::channel();
         match job.phase {
             Phase::Waiting | Phase::Backoff(_) | Phase::Paused => {
-                if self.begin_clearing(id, now) {
+                if self.begin_cleanup(id, now) {
                     self.store(id, AfterCommit::Cancel(Some(done)));
                     self.store(id, AfterCommit::Submit);
                 } else {
@@ -56,7 +56,7 @@ impl Jobs {
 
     /// Starts a cleanup attempt for a cancelled job that no dataplane has, so that the receiver deletes its partial
     /// files. Returns false if there are none or the receiver cannot be notified; they then expire by age.
-    pub(super) fn begin_clearing(&mut self, id: u64, now: Now) -> bool {
+    pub(super) fn begin_cleanup(&mut self, id: u64, now: Now) -> bool {
         let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return false };
         let Some(job) = self.active.get(&id).filter(|job| job.record.attempt > 0) else { return false };
         let request = Arc::clone(&job.record.request);
@@ -69,7 +69,7 @@ impl Jobs {
             return false;
         }
         if let Some(job) = self.active.get_mut(&id) {
-            job.begin_clearing(instance);
+            job.begin_cleanup(instance);
         }
         self.command_forget(id);
         true
@@ -152,7 +152,7 @@ impl ActiveJob {
         self.refused_by = None;
         self.reset_blocked();
         // A pause is not a failure, so restart the retry count.
-        self.excused = self.record.attempt;
+        self.exempt_attempts = self.record.attempt;
     }
 
     fn leave_paused(&mut self) {

@@ -13,8 +13,8 @@ use dwcp_api::TransferState;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
-use super::record::unmarked;
-use super::retry::{DATAPLANE_RESTARTED, Pause};
+use super::record::strip_separators;
+use super::retry::{Backoff, DATAPLANE_RESTARTED};
 use super::{Jobs, encode};
 use crate::util::{Now, clean, printable};
 
@@ -70,7 +70,7 @@ impl Jobs {
             let waits = matches!(job.phase, Phase::Waiting | Phase::Backoff(_)) && job.record.attempt > 0;
             let is_lost = job.phase == Phase::Submitted || waits && job.record.request.is_stream();
             if is_lost && is_foreign {
-                self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
+                self.interrupt(id, DATAPLANE_RESTARTED, Backoff::None, now);
             }
         }
         // Responses to a previous control may still arrive, so tokens must be unique across restarts.
@@ -171,7 +171,7 @@ impl Jobs {
         progress: &JobProgress,
         now: Now,
     ) -> Result<(), InvalidEvent> {
-        self.note_reported(worker, progress.job)?;
+        self.record_reported(worker, progress.job)?;
         let Some(job) = self.active.get_mut(&progress.job) else {
             // The job was abandoned here, or belongs to a previous database.
             self.command(worker, &Command::Cancel(CancelJob { job: progress.job }));
@@ -182,7 +182,7 @@ impl Jobs {
             return Ok(());
         }
         // A stalled attempt does not show that the peer works.
-        let has_moved = progress.counts.bytes_done > job.counted.bytes_done || !job.is_proven;
+        let made_progress = progress.counts.bytes_done > job.counted.bytes_done || !job.is_proven;
         record.state = match progress.state {
             JobState::Connecting => TransferState::Connecting,
             JobState::Running => TransferState::Running,
@@ -195,9 +195,9 @@ impl Jobs {
         record.lanes = progress.lanes;
         job.count(&progress.counts, progress.scanned);
         job.rate.observe(now.uptime, progress.counts.bytes_done);
-        job.note_start(now);
+        job.record_start(now);
         job.changed.send_replace(());
-        if job.record.held_hours > 0 && job.has_moved() {
+        if job.record.held_hours > 0 && job.made_progress() {
             // Store this immediately, or a restarted control would time the job out too early.
             job.reset_blocked();
             self.store(progress.job, AfterCommit::Change(None));
@@ -205,7 +205,7 @@ impl Jobs {
         if progress.state != JobState::Connecting {
             self.handle_taken(progress.job, now);
         }
-        if has_moved && progress.state != JobState::Connecting && progress.lanes > 0 {
+        if made_progress && progress.state != JobState::Connecting && progress.lanes > 0 {
             self.handle_peer_signal(progress.job, PeerSignal::Progress, now);
         }
         Ok(())
@@ -213,7 +213,7 @@ impl Jobs {
 
     /// Shows a connection error on the jobs that wait for that peer, long before their attempts time out.
     pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
-        let waiting = self.active.values_mut().filter(|job| job.misses_peer());
+        let waiting = self.active.values_mut().filter(|job| job.has_no_lane());
         for job in waiting.filter(|job| job.record.request.peer.as_bytes() == peer) {
             job.record.error = Some(text.to_owned());
             job.changed.send_replace(());
@@ -223,7 +223,7 @@ impl Jobs {
     /// Shows an already known connection error on a job that has just started to wait for its peer.
     pub(crate) fn explain<'a>(&mut self, id: u64, error_text: impl FnOnce(&str) -> Option<&'a str>) {
         let Some(job) = self.active.get_mut(&id) else { return };
-        if job.record.error.is_some() || !job.misses_peer() {
+        if job.record.error.is_some() || !job.has_no_lane() {
             return;
         }
         if let Some(text) = error_text(&job.record.request.peer) {
@@ -238,7 +238,7 @@ impl Jobs {
         finished: &JobFinished<'_>,
         now: Now,
     ) -> Result<(), InvalidEvent> {
-        self.note_reported(worker, finished.job)?;
+        self.record_reported(worker, finished.job)?;
         let id = finished.job;
         let Some(job) = self.active.get_mut(&id) else {
             // Its result is already stored; the worker missed the first `Forget`.
@@ -250,7 +250,7 @@ impl Jobs {
         }
         if job.is_clearing {
             self.end(id, TransferState::Cancelled, None, now);
-            self.pass_slot_on(id, now);
+            self.hand_over_slot(id, now);
             return Ok(());
         }
         let is_root_changed = finished.text.starts_with(ROOT_CHANGED.as_bytes());
@@ -264,11 +264,11 @@ impl Jobs {
         job.record.lanes = finished.lanes;
         job.record.changes = finished.changes.into();
         if !is_refused {
-            job.note_taken(Duration::from_nanos(finished.elapsed_ns), now);
+            job.record_taken(Duration::from_nanos(finished.elapsed_ns), now);
         }
         let is_nothing_done = finished.counts.entries_done == 0;
         let reported = clean_lines(finished.text);
-        let text = unmarked(&reported);
+        let text = strip_separators(&reported);
         let error = Some(reported).filter(|reported| !reported.is_empty());
         if matches!(finished.outcome, Outcome::Done | Outcome::Partial) {
             self.handle_peer_signal(id, PeerSignal::Completed, now);
@@ -279,15 +279,15 @@ impl Jobs {
             Outcome::Partial => self.end(id, TransferState::Partial, error, now),
             Outcome::Failed => self.end(id, TransferState::Failed, error, now),
             Outcome::Cancelled => self.end(id, TransferState::Cancelled, error, now),
-            Outcome::Interrupted if is_refused => self.interrupt(id, &text, Pause::LocalRefusal, now),
-            Outcome::Interrupted => self.interrupt(id, &text, Pause::Policy, now),
+            Outcome::Interrupted if is_refused => self.interrupt(id, &text, Backoff::LocalRefusal, now),
+            Outcome::Interrupted => self.interrupt(id, &text, Backoff::Policy, now),
             Outcome::Postponed if is_root_changed => self.wait_for_root(id, &text, now),
-            Outcome::Postponed => self.interrupt(id, &text, Pause::Peer, now),
+            Outcome::Postponed => self.interrupt(id, &text, Backoff::Peer, now),
             Outcome::NoSpace => self.wait_for_space(id, &text, now),
         }
         if !is_refused {
             self.handle_taken(id, now);
-            self.pass_slot_on(id, now);
+            self.hand_over_slot(id, now);
         }
         Ok(())
     }
@@ -347,7 +347,7 @@ impl Jobs {
     }
 
     /// Checks that the worker is the job's home, and marks the job as reported in the snapshot.
-    fn note_reported(&mut self, worker: usize, job: u64) -> Result<(), InvalidEvent> {
+    fn record_reported(&mut self, worker: usize, job: u64) -> Result<(), InvalidEvent> {
         if job % self.workers().max(1) as u64 != worker as u64 {
             return Err(InvalidEvent::WrongWorker);
         }

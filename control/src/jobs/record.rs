@@ -50,7 +50,7 @@ pub(crate) struct JobRequest {
 
 /// Statistics of a running job, which are not stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct Pace {
+pub(crate) struct LiveStats {
     pub(crate) rate_bytes_per_s: u64,
 }
 
@@ -120,11 +120,11 @@ impl JobRecord {
             self.state == TransferState::Failed && arrived == 0 && failed >= lines.len() as u64;
         let are_entries = self.state == TransferState::Partial || none_arrived;
         let entries = if are_entries { &lines[..] } else { lines.get(1..).unwrap_or(&[]) };
-        (lines.first().map(|line| unmarked(line)), entries.iter().map(|line| failure(line)).collect())
+        (lines.first().map(|line| strip_separators(line)), entries.iter().map(|line| failure(line)).collect())
     }
 
     /// Converts the record for the API. `pace` is used for a running job.
-    pub(crate) fn document(&self, pace: Pace, now_ms: u64) -> Transfer {
+    pub(crate) fn document(&self, live: LiveStats, now_ms: u64) -> Transfer {
         let timestamp = dwcp_api::Timestamp::from_unix_ms;
         let end_ms = self.finished_ms.unwrap_or(now_ms);
         let elapsed_seconds =
@@ -133,7 +133,7 @@ impl JobRecord {
         let rate = if self.state.is_final() && elapsed_seconds > 0.0 {
             (moved as f64 / elapsed_seconds) as u64
         } else if matches!(self.state, TransferState::Running | TransferState::Finishing) {
-            pace.rate_bytes_per_s
+            live.rate_bytes_per_s
         } else {
             // A paused or waiting job has no rate.
             0
@@ -177,13 +177,13 @@ fn failure(line: &str) -> TransferFailure {
     // A backslash may be an escape, so such a path is not exact and is reported only as text.
     let named = entry.filter(|entry| !entry.path.contains('\\'));
     match named.and_then(|entry| Some((PathText::new(entry.path).ok()?, entry.why))) {
-        Some((path, why)) => TransferFailure { path: Some(path), error: unmarked(why), left_out },
-        None => TransferFailure { path: None, error: unmarked(line), left_out },
+        Some((path, why)) => TransferFailure { path: Some(path), error: strip_separators(why), left_out },
+        None => TransferFailure { path: None, error: strip_separators(line), left_out },
     }
 }
 
 /// Replaces the field separators with spaces, for display.
-pub(super) fn unmarked(text: &str) -> String {
+pub(super) fn strip_separators(text: &str) -> String {
     text.replace(FailedEntry::MARKS, " ")
 }
 

@@ -1,4 +1,4 @@
-//! Tells failures that the request caused, such as a mistyped path, from faults of a node or its storage. The shipped
+//! Separates failures that the request caused, such as a mistyped path, from faults of a node or its storage. The shipped
 //! alerts page only for faults.
 //!
 //! Failed entries are reported as text, also by peers, so the text is all there is to go by. An unknown cause counts as

@@ -8,14 +8,14 @@ use super::Jobs;
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
-use super::record::unmarked;
+use super::record::strip_separators;
 use super::request_errors::is_request_error;
-use super::slots::Full;
+use super::slots::FullSide;
 use crate::util::Now;
 
 /// How an interrupted job backs off before its next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pause {
+pub(super) enum Backoff {
     /// No backoff, because the cause is already gone.
     None,
     /// Back off according to the retry policy.
@@ -26,13 +26,13 @@ pub(super) enum Pause {
     Peer,
 }
 
-impl Pause {
+impl Backoff {
     /// Which side refused the attempt before it started.
-    fn refused_by(self) -> Option<Full> {
+    fn refused_by(self) -> Option<FullSide> {
         match self {
             Self::None | Self::Policy => None,
-            Self::LocalRefusal => Some(Full::Worker),
-            Self::Peer => Some(Full::Peer),
+            Self::LocalRefusal => Some(FullSide::Worker),
+            Self::Peer => Some(FullSide::Peer),
         }
     }
 }
@@ -62,7 +62,7 @@ impl Jobs {
         let instance = job.record.instance;
         self.set_phase(id, Phase::Submitted);
         if self.dataplane.as_ref().is_some_and(|home| home.instance != instance) {
-            return self.interrupt(id, DATAPLANE_RESTARTED, Pause::None, now);
+            return self.interrupt(id, DATAPLANE_RESTARTED, Backoff::None, now);
         }
         self.command_start(id);
         if self.active.get(&id).is_some_and(|job| job.record.is_cancelled) {
@@ -72,28 +72,28 @@ impl Jobs {
     }
 
     /// Handles an interrupted attempt: schedules a retry, or fails the job.
-    pub(super) fn interrupt(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) {
+    pub(super) fn interrupt(&mut self, id: u64, reason: &str, backoff: Backoff, now: Now) {
         if self.stop_unless_retryable(id, reason, backoff, now) {
             return;
         }
         let Some(job) = self.active.get_mut(&id) else { return };
         let attempt = job.record.attempt;
         job.no_space_backoff = Duration::ZERO;
-        job.excuse_progress();
-        if backoff == Pause::Peer {
-            job.excused = attempt;
+        job.exempt_if_progressed();
+        if backoff == Backoff::Peer {
+            job.exempt_attempts = attempt;
             job.held_since.get_or_insert(now.uptime);
-        } else if backoff == Pause::LocalRefusal {
+        } else if backoff == Backoff::LocalRefusal {
             // The local worker had no free slot. That may last, and does not count against the job.
-            job.excused = attempt;
+            job.exempt_attempts = attempt;
             job.reset_blocked();
         }
-        if backoff == Pause::Policy {
+        if backoff == Backoff::Policy {
             self.handle_peer_signal(id, PeerSignal::Interrupted, now);
-            let is_held_back = self.is_held_back(id, now);
-            if let Some(job) = self.active.get_mut(&id).filter(|_| is_held_back) {
+            let is_blocked_by_breaker = self.is_blocked_by_breaker(id, now);
+            if let Some(job) = self.active.get_mut(&id).filter(|_| is_blocked_by_breaker) {
                 // The peer is failing, not the job, so the job waits for it.
-                job.excused = job.excused.saturating_add(1).min(attempt);
+                job.exempt_attempts = job.exempt_attempts.saturating_add(1).min(attempt);
                 job.held_since.get_or_insert(now.uptime);
             }
         }
@@ -102,7 +102,7 @@ impl Jobs {
             Priority::High => slot_backoff(attempt).min(URGENT_PAUSE),
             Priority::Normal | Priority::Low => slot_backoff(attempt),
         };
-        let counted = attempt.saturating_sub(job.excused).max(1);
+        let counted = attempt.saturating_sub(job.exempt_attempts).max(1);
         match self.retry.decide(counted, now.uptime) {
             RetryDecision::GiveUp => {
                 let text = format!("gave up after {attempt} attempts; last error: {reason}");
@@ -110,11 +110,11 @@ impl Jobs {
             }
             RetryDecision::At(until) => {
                 let until = match backoff {
-                    Pause::None => now.uptime,
-                    Pause::Policy => until,
-                    Pause::LocalRefusal => now.uptime.saturating_add(slot_pause),
+                    Backoff::None => now.uptime,
+                    Backoff::Policy => until,
+                    Backoff::LocalRefusal => now.uptime.saturating_add(slot_pause),
                     // The peer may only be short of slots for a moment.
-                    Pause::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
+                    Backoff::Peer => now.uptime.saturating_add(slot_pause.min(POSTPONED_PAUSE)),
                 };
                 self.pause_until(id, until, backoff, reason, now);
             }
@@ -123,21 +123,27 @@ impl Jobs {
 
     /// Handles the cases without an automatic retry: the job is cancelled or paused, or is a stream that cannot be read
     /// again. Returns whether one applied.
-    pub(super) fn stop_unless_retryable(&mut self, id: u64, reason: &str, backoff: Pause, now: Now) -> bool {
+    pub(super) fn stop_unless_retryable(
+        &mut self,
+        id: u64,
+        reason: &str,
+        backoff: Backoff,
+        now: Now,
+    ) -> bool {
         let Some(job) = self.active.get_mut(&id) else { return true };
         // Only the dataplane instance that read an outgoing stream has its data.
-        let is_kept = job.record.request.is_outgoing_stream() && backoff != Pause::None;
+        let is_data_buffered = job.record.request.is_outgoing_stream() && backoff != Backoff::None;
         if job.record.is_cancelled {
             // No dataplane has the attempt, so the breakers must not count it as in flight.
             job.phase = Phase::Waiting;
-            if !job.is_clearing && self.begin_clearing(id, now) {
+            if !job.is_clearing && self.begin_cleanup(id, now) {
                 self.store(id, AfterCommit::Submit);
             } else {
                 self.end(id, TransferState::Cancelled, None, now);
             }
         } else if job.record.is_paused || job.is_halted {
             self.handle_halted(id);
-        } else if job.record.request.is_stream() && !is_kept && backoff != Pause::LocalRefusal {
+        } else if job.record.request.is_stream() && !is_data_buffered && backoff != Backoff::LocalRefusal {
             let text = format!("{reason}; a stream can be read only once: start it again from its beginning");
             self.end(id, TransferState::Failed, Some(text), now);
         } else {
@@ -146,7 +152,7 @@ impl Jobs {
         true
     }
 
-    fn pause_until(&mut self, id: u64, until: Duration, backoff: Pause, reason: &str, now: Now) {
+    fn pause_until(&mut self, id: u64, until: Duration, backoff: Backoff, reason: &str, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         job.pause_until(until, reason);
         let attempt = job.record.attempt;
@@ -178,7 +184,7 @@ impl Jobs {
 
     pub(super) fn end(&mut self, id: u64, state: TransferState, error: Option<String>, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
-        job.note_end(now);
+        job.record_end(now);
         job.phase = Phase::Ending;
         let record = &mut job.record;
         record.state = state;
@@ -189,7 +195,7 @@ impl Jobs {
             self.request_errors += u64::from(has_failed(state) && blames_request);
         }
         let (peer, bytes) = (record.request.peer.as_str(), record.counts.bytes_done);
-        let error = record.error.as_deref().map(unmarked);
+        let error = record.error.as_deref().map(strip_separators);
         let state = state.name();
         if has_failed(record.state) {
             tracing::warn!(component = "jobs", job = id, state, peer, bytes, error, "transfer ended");

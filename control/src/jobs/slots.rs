@@ -13,7 +13,7 @@ use crate::util::Now;
 
 /// Which end had no slot for an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Full {
+pub(super) enum FullSide {
     /// The worker of our own dataplane.
     Worker,
     /// The peer, which may also be draining.
@@ -21,12 +21,12 @@ pub(super) enum Full {
 }
 
 /// The best rank among the jobs that wait for a slot, by peer and worker.
-pub(super) struct Queue {
+pub(super) struct SlotQueue {
     workers: u64,
     best: BTreeMap<String, BTreeMap<u64, u8>>,
 }
 
-impl Queue {
+impl SlotQueue {
     /// Whether a job of higher priority waits for the slot that this job would take.
     pub(super) fn outranks(&self, record: &JobRecord) -> bool {
         let best = self.best.get(&record.request.peer).and_then(|best| best.get(&(record.id % self.workers)));
@@ -35,8 +35,8 @@ impl Queue {
 }
 
 impl Jobs {
-    pub(super) fn queue(&self, now: Now) -> Queue {
-        let mut queue = Queue { workers: self.workers().max(1) as u64, best: BTreeMap::new() };
+    pub(super) fn queue(&self, now: Now) -> SlotQueue {
+        let mut queue = SlotQueue { workers: self.workers().max(1) as u64, best: BTreeMap::new() };
         for job in self.active.values().filter(|job| job.wants_slot(now)) {
             let of_peer = queue.best.entry(job.record.request.peer.clone()).or_default();
             let best = of_peer.entry(job.record.id % queue.workers).or_insert(u8::MAX);
@@ -54,17 +54,17 @@ impl Jobs {
             _ => None,
         };
         let mut due = Vec::new();
-        let mut asking: BTreeMap<(&str, u8), (Option<Duration>, u64)> = BTreeMap::new();
+        let mut probes: BTreeMap<(&str, u8), (Option<Duration>, u64)> = BTreeMap::new();
         for (id, job) in &self.active {
-            if job.refused_by == Some(Full::Peer) && !job.is_unanswered(now) {
+            if job.refused_by == Some(FullSide::Peer) && !job.is_unanswered(now) {
                 // `None` sorts before any time.
                 let (class, next) = ((job.record.request.peer.as_str(), rank(&job.record)), (over(job), *id));
-                asking.entry(class).and_modify(|first| *first = next.min(*first)).or_insert(next);
+                probes.entry(class).and_modify(|first| *first = next.min(*first)).or_insert(next);
             } else if over(job).is_some() {
                 due.push(*id);
             }
         }
-        due.extend(asking.into_values().filter(|(over, _)| over.is_some()).map(|(_, id)| id));
+        due.extend(probes.into_values().filter(|(over, _)| over.is_some()).map(|(_, id)| id));
         due
     }
 
@@ -73,9 +73,9 @@ impl Jobs {
     pub(super) fn handle_taken(&mut self, id: u64, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         let Some(full) = job.refused_by.take() else { return };
-        if full == Full::Peer {
+        if full == FullSide::Peer {
             let request = Arc::clone(&job.record.request);
-            for id in self.refused(&request.peer, Full::Peer).into_iter().take(2) {
+            for id in self.refused(&request.peer, FullSide::Peer).into_iter().take(2) {
                 self.set_phase(id, Phase::Waiting);
             }
         }
@@ -84,13 +84,13 @@ impl Jobs {
 
     /// A peer has a lane again. The worker admits few jobs for a peer without one, so those that it refused retry.
     pub(super) fn retry_refused(&mut self, peer: &str) {
-        for id in self.refused(peer, Full::Worker) {
+        for id in self.refused(peer, FullSide::Worker) {
             self.set_phase(id, Phase::Waiting);
         }
     }
 
     /// The jobs for `peer` that are backing off after a refusal by that side, in queue order.
-    fn refused(&self, peer: &str, by: Full) -> Vec<u64> {
+    fn refused(&self, peer: &str, by: FullSide) -> Vec<u64> {
         let refused = self.active.values().filter(|job| {
             job.refused_by == Some(by)
                 && matches!(job.phase, Phase::Backoff(_))
@@ -103,7 +103,7 @@ impl Jobs {
 
     /// An attempt that held a slot has ended, and the next job retries. A refusal wakes no other job, so a full worker or
     /// peer is asked no more often than jobs end.
-    pub(super) fn pass_slot_on(&mut self, id: u64, now: Now) {
+    pub(super) fn hand_over_slot(&mut self, id: u64, now: Now) {
         if self.is_draining {
             return;
         }
@@ -130,7 +130,7 @@ impl Jobs {
             let of = job.record.request.peer.as_str();
             match (job.phase, job.refused_by) {
                 (Phase::Storing | Phase::Submitted, _) => *running.entry(of).or_default() += 1,
-                (Phase::Backoff(_), Some(full)) if of == peer || full == Full::Worker => {
+                (Phase::Backoff(_), Some(full)) if of == peer || full == FullSide::Worker => {
                     let head = heads.entry(of).or_insert((u8::MAX, 0));
                     *head = job.queue_position().min(*head);
                 }

@@ -7,16 +7,16 @@ use crate::util::Now;
 
 impl ActiveJob {
     /// Records that an attempt is running.
-    pub(super) fn note_start(&mut self, now: Now) {
+    pub(super) fn record_start(&mut self, now: Now) {
         if self.record.started_ms.is_none() {
             self.set_start(0, now);
         }
-        self.follow_clock(now);
+        self.adjust_for_clock_step(now);
     }
 
     /// Derives the start time from a finished attempt's duration. Short jobs end before their first progress event, or
     /// just after it.
-    pub(super) fn note_taken(&mut self, took: Duration, now: Now) {
+    pub(super) fn record_taken(&mut self, took: Duration, now: Now) {
         let took_ms = took.as_millis() as i64;
         let is_start = if self.record.attempt <= 1 {
             self.started_uptime_ms.is_none_or(|started_ms| uptime_ms(now) - took_ms < started_ms)
@@ -29,11 +29,11 @@ impl ActiveJob {
     }
 
     /// Records the end of the job.
-    pub(super) fn note_end(&mut self, now: Now) {
+    pub(super) fn record_end(&mut self, now: Now) {
         let created_ms = self.record.created_ms;
         if now.unix_ms >= created_ms {
             self.record.finished_ms = Some(now.unix_ms);
-            return self.follow_clock(now);
+            return self.adjust_for_clock_step(now);
         }
         // The clock was set back. A job must not end before it was created, so count its duration from its creation.
         // The duration is unknown if it started under a previous control.
@@ -48,7 +48,7 @@ impl ActiveJob {
     }
 
     /// Recomputes the start time if the wall clock was stepped.
-    fn follow_clock(&mut self, now: Now) {
+    fn adjust_for_clock_step(&mut self, now: Now) {
         let Some(took_ms) = self.took_ms(now) else { return };
         let start_ms = now.unix_ms.saturating_sub(took_ms);
         if self.record.started_ms.is_some_and(|recorded_ms| recorded_ms.abs_diff(start_ms) > CLOCK_STEP_MS) {

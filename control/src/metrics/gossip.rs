@@ -18,8 +18,7 @@ pub(super) fn gossip(page: &mut Page, gossip: &Gossip) {
     for (name, age) in &stats.ages {
         page.sample(&[("peer", name)], *age);
     }
-    let (entries, removals, bytes) = stats.size;
-    page.family("dwcp_ass_entries").sample(&[("kind", "value")], entries as u64);
-    page.sample(&[("kind", "removal")], removals as u64);
-    page.one("dwcp_ass_bytes", bytes as u64);
+    page.family("dwcp_ass_entries").sample(&[("kind", "value")], stats.entries as u64);
+    page.sample(&[("kind", "removal")], stats.tombstones as u64);
+    page.one("dwcp_ass_bytes", stats.bytes as u64);
 }

@@ -147,8 +147,8 @@ pub(super) fn components(page: &mut Page, reports: &[(Component, ComponentState)
     }
     page.family("dwcp_manager_component_healthy");
     for (component, state) in reports {
-        let is_shown = *component != Component::Control && *state != ComponentState::Disabled;
-        if is_shown {
+        let is_exported = *component != Component::Control && *state != ComponentState::Disabled;
+        if is_exported {
             page.sample(&[("component", component.name())], *state == ComponentState::Healthy);
         }
     }

@@ -74,7 +74,7 @@ impl ActiveConfig {
     ///
     /// # Errors
     /// All validation errors.
-    pub(crate) fn reload_dry(&self) -> Result<dwcp_api::ConfigChange, Diagnostics> {
+    pub(crate) fn reload_dry_run(&self) -> Result<dwcp_api::ConfigChange, Diagnostics> {
         let settings = super::load(&self.sources)?;
         let restart_required = self.restart_required(&settings.config);
         Ok(settings.change_from(&self.settings(), Persist::No, restart_required))
@@ -95,7 +95,11 @@ impl ActiveConfig {
     ///
     /// # Errors
     /// All validation errors.
-    pub(crate) fn validate_common(&self, key: &str, value: Option<&str>) -> Result<(), Diagnostics> {
-        super::validate_common(&self.sources, &self.settings(), key, value)
+    pub(crate) fn validate_cluster_settings(
+        &self,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<(), Diagnostics> {
+        super::validate_cluster_settings(&self.sources, &self.settings(), key, value)
     }
 }

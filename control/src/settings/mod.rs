@@ -266,7 +266,7 @@ fn canonical(key: &str) -> String {
 ///
 /// # Errors
 /// The file cannot be written.
-pub(crate) fn save_common(sources: &Sources, common: &Overrides) -> std::io::Result<()> {
+pub(crate) fn save_cluster_settings(sources: &Sources, common: &Overrides) -> std::io::Result<()> {
     sources
         .common
         .as_deref()
@@ -278,7 +278,7 @@ pub(crate) fn save_common(sources: &Sources, common: &Overrides) -> std::io::Res
 ///
 /// # Errors
 /// All validation errors.
-pub(crate) fn validate_common(
+pub(crate) fn validate_cluster_settings(
     sources: &Sources,
     current: &Settings,
     name: &str,

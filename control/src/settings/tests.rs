@@ -135,7 +135,7 @@ fn cluster_settings_take_precedence_and_never_prevent_startup() {
     let sources = sources(&directory);
     let first = load(&sources).unwrap();
     let common = Overrides::default().with(&change("transport.max_streams", Some("500")));
-    save_common(&sources, &common).unwrap();
+    save_cluster_settings(&sources, &common).unwrap();
     let second = load(&sources).unwrap();
     assert_eq!((second.config.transport.max_streams, &second.common), (500, &common));
     assert_eq!(second.origins["transport.max_streams"], "cluster");
@@ -150,11 +150,12 @@ fn cluster_settings_take_precedence_and_never_prevent_startup() {
         ("tls.ca_file", "/ca.crt"),
         ("exports.all", "{path: /}"),
     ] {
-        assert!(validate_common(&sources, &first, key, Some(value)).is_err(), "{key}");
-        save_common(&sources, &Overrides::default().with(&change(key, Some(value)))).unwrap();
+        assert!(validate_cluster_settings(&sources, &first, key, Some(value)).is_err(), "{key}");
+        save_cluster_settings(&sources, &Overrides::default().with(&change(key, Some(value)))).unwrap();
     }
     // A setting that was valid on the node that set it may be invalid with another version or other files.
-    save_common(&sources, &Overrides::default().with(&change("transport.max_streams", Some("2")))).unwrap();
+    save_cluster_settings(&sources, &Overrides::default().with(&change("transport.max_streams", Some("2"))))
+        .unwrap();
     let third = load(&sources).unwrap();
     assert_eq!(third.config.transport.max_streams, 300);
     assert!(third.warnings[0].contains("are ignored"), "{:?}", third.warnings);

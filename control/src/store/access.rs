@@ -133,7 +133,7 @@ fn record(row: &Row) -> Result<AuditRecord, Fault> {
 
 /// Applies to a backup the key revocations made since it was taken. Their audit entries are copied too, even for keys
 /// that the backup lacks, because a backup that is restored later may contain them.
-pub(super) fn carry_revocations(previous: &mut dyn Database, copy: &mut dyn Database) -> Result<(), Fault> {
+pub(super) fn copy_revocations(previous: &mut dyn Database, copy: &mut dyn Database) -> Result<(), Fault> {
     let sql = format!("SELECT * FROM audit WHERE {IS_REVOCATION} ORDER BY number");
     let revocations = previous.query(&sql, &[])?;
     let known = copy.query(&sql, &[])?;
@@ -209,11 +209,11 @@ mod tests {
         let mut older = Sqlite::open(&file("older")).unwrap();
         // The operation is idempotent.
         for _ in 0..2 {
-            carry_revocations(&mut previous, &mut older).unwrap();
+            copy_revocations(&mut previous, &mut older).unwrap();
             assert_eq!(audited(&mut older, None, 10).unwrap().len(), 1);
         }
         let mut newer = with_key(&file("newer"));
-        carry_revocations(&mut older, &mut newer).unwrap();
+        copy_revocations(&mut older, &mut newer).unwrap();
         assert!(keys(&mut newer).unwrap().is_empty());
     }
 
@@ -241,7 +241,7 @@ mod tests {
         audit(&mut later, &revocation()).unwrap();
         later.connection.pragma_update(None, "user_version", 999).unwrap();
         drop(later);
-        with_key(&directory.path().join("control.db.pending")).into_one_file().unwrap();
+        with_key(&directory.path().join("control.db.pending")).checkpoint_and_close().unwrap();
         assert!(adopt_pending(&file, 1).unwrap().is_some());
         assert!(keys(&mut Sqlite::open(&file).unwrap()).unwrap().is_empty());
     }

@@ -1,6 +1,6 @@
 //! The history of rate and lane allocations, with one row per change. Part of the store.
 use super::database::{Database, Fault, Row, atomically};
-use crate::history::{Allocation, Scope, Terms, changes};
+use crate::history::{Allocation, AllocationLimits, Scope, changes};
 
 pub(super) const TABLE: &str = "CREATE TABLE allocations (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -20,16 +20,16 @@ pub(super) fn record(database: &mut dyn Database, at_ms: u64, current: &[Allocat
         let latest = database.query(LATEST, &[])?;
         let latest = latest.iter().map(allocation).collect::<Result<Vec<_>, _>>()?;
         for change in changes(&latest, current) {
-            let terms = change.terms.unwrap_or_default();
+            let limits = change.limits.unwrap_or_default();
             let values = [
                 at_ms.into(),
                 change.scope.name().into(),
                 (&change.name).into(),
-                change.terms.is_some().into(),
-                terms.rate.into(),
-                terms.flow_rate.into(),
-                terms.lanes_min.into(),
-                terms.lanes_max.into(),
+                change.limits.is_some().into(),
+                limits.rate.into(),
+                limits.flow_rate.into(),
+                limits.lanes_min.into(),
+                limits.lanes_max.into(),
             ];
             database.execute(INSERT, &values)?;
         }
@@ -57,7 +57,7 @@ pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<(), F
 fn allocation(row: &Row) -> Result<Allocation, Fault> {
     let scope = row.text("scope")?;
     let known = Scope::ALL.into_iter().find(|known| known.name() == scope);
-    let terms = Terms {
+    let limits = AllocationLimits {
         rate: row.number("rate")?,
         flow_rate: row.number("flow_rate")?,
         lanes_min: row.number("lanes_min")?,
@@ -66,7 +66,7 @@ fn allocation(row: &Row) -> Result<Allocation, Fault> {
     Ok(Allocation {
         scope: known.ok_or_else(|| Fault::Damaged(format!("scope {scope:?}")))?,
         name: row.text("name")?,
-        terms: row.flag("is_given")?.then_some(terms),
+        limits: row.flag("is_given")?.then_some(limits),
     })
 }
 

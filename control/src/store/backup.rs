@@ -19,7 +19,7 @@ pub(crate) struct TempFile(PathBuf);
 
 impl TempFile {
     /// Picks a name in the store's directory, which is on a file system sized for the store.
-    pub(crate) fn beside(store: &Path) -> Self {
+    pub(crate) fn next_to(store: &Path) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         // Relaxed: the number only has to be unique.
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -110,7 +110,7 @@ pub(super) fn import_pending(
     let imported = inspect(&pending).and_then(|_| {
         copy(database, &kept)?;
         let mut file = Sqlite::open(&pending)?;
-        let replaced = access::carry_revocations(database, &mut file)
+        let replaced = access::copy_revocations(database, &mut file)
             .and_then(|()| atomically(database, |database| replace_rows(&mut file, database)));
         replaced.map_err(|fault| StoreError::Copy(fault.to_string()))
     });
@@ -268,8 +268,8 @@ fn apply_revocations(store: &Path, copy: &Path) -> Result<(), StoreError> {
         opened => opened?,
     };
     let mut copy = Sqlite::open(copy)?;
-    access::carry_revocations(&mut previous, &mut copy).map_err(operation)?;
-    copy.into_one_file().map_err(operation)
+    access::copy_revocations(&mut previous, &mut copy).map_err(operation)?;
+    copy.checkpoint_and_close().map_err(operation)
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -326,7 +326,7 @@ mod tests {
         for log in &logs {
             std::fs::write(log, "of another copy").unwrap();
         }
-        let temp = TempFile::beside(&file);
+        let temp = TempFile::next_to(&file);
         copy(&mut database, temp.path()).unwrap();
         stage_restore(&temp, &file).unwrap();
         assert!(pending(&file).exists() && logs.iter().all(|log| !log.exists()));
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn backup_error_omits_the_temporary_file_name() {
         let directory = tempfile::tempdir().unwrap();
-        let temp = TempFile::beside(&directory.path().join("control.db"));
+        let temp = TempFile::next_to(&directory.path().join("control.db"));
         std::fs::write(temp.path(), "no database at all").unwrap();
         let error = inspect(temp.path()).unwrap_err().to_string();
         assert!(error.starts_with("the backup cannot be used: ") && !error.contains("control.db"), "{error}");

@@ -176,10 +176,10 @@ impl Store {
     /// # Errors
     /// Another control has the store open, or a later version wrote it.
     pub(crate) fn open(location: Location) -> Result<(Self, Result<Recovered, StoreError>), StoreError> {
-        let (opening, found) = open::Opening::new(location)?;
+        let (handle, found) = open::DatabaseHandle::new(location)?;
         let (requests, inbox) = mpsc::channel();
         let start =
-            std::thread::Builder::new().name("store".into()).spawn(move || writer::run(opening, inbox));
+            std::thread::Builder::new().name("store".into()).spawn(move || writer::run(handle, inbox));
         start.map_err(|error| StoreError::Operation(error.to_string()))?;
         Ok((Self { requests }, found))
     }

@@ -17,14 +17,14 @@ pub(crate) enum Location {
 }
 
 /// The database, or a placeholder until it can be opened.
-pub(super) struct Opening {
+pub(super) struct DatabaseHandle {
     pub(super) database: Box<dyn Database>,
     pub(super) last_id: LastId,
     location: Location,
     is_open: bool,
 }
 
-impl Opening {
+impl DatabaseHandle {
     /// Opens the store, or installs the placeholder.
     ///
     /// # Errors
@@ -36,7 +36,7 @@ impl Opening {
             Err(error) => (Box::new(Unavailable(error.to_string())), Err(error)),
         };
         let last_id = LastId::open(&location);
-        let found = found.map(|recovered| numbered(recovered, &last_id));
+        let found = found.map(|recovered| with_next_id(recovered, &last_id));
         Ok((Self { database, last_id, location, is_open: found.is_ok() }, found))
     }
 
@@ -50,7 +50,7 @@ impl Opening {
                 (self.database, self.is_open) = (database, true);
                 self.last_id = LastId::open(&self.location);
                 tracing::info!(component = "store", "the store is open now");
-                Ok(Some(numbered(recovered, &self.last_id)))
+                Ok(Some(with_next_id(recovered, &self.last_id)))
             }
             Err(error) => {
                 self.database = Box::new(Unavailable(error.to_string()));
@@ -66,14 +66,14 @@ impl Opening {
     }
 
     /// Runs `work` with a database on which every operation fails with `fault`.
-    pub(super) fn refusing(&mut self, fault: &Fault, work: impl FnOnce(&mut Self)) {
+    pub(super) fn with_failing_database(&mut self, fault: &Fault, work: impl FnOnce(&mut Self)) {
         let database = std::mem::replace(&mut self.database, Box::new(Unavailable(fault.to_string())));
         work(self);
         self.database = database;
     }
 }
 
-fn numbered(recovered: Recovered, last_id: &LastId) -> Recovered {
+fn with_next_id(recovered: Recovered, last_id: &LastId) -> Recovered {
     Recovered { next_id: last_id.next(recovered.next_id), ..recovered }
 }
 

@@ -51,7 +51,7 @@ impl Sqlite {
     }
 
     /// Merges the write-ahead log into the main file, and closes the database.
-    pub(super) fn into_one_file(self) -> Result<(), Fault> {
+    pub(super) fn checkpoint_and_close(self) -> Result<(), Fault> {
         self.connection.pragma_update_and_check(None, "journal_mode", "DELETE", |_| Ok(()))?;
         self.connection.close().map_err(|(_, error)| error.into())
     }

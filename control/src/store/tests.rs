@@ -7,7 +7,7 @@ use dwcp_api::{Counts, Direction, PathText, TransferOptions, TransferState};
 use super::database::{Database, Fault, atomically};
 use super::sqlite::Sqlite;
 use super::{PageQuery, allocations, jobs, performance};
-use crate::history::{Allocation, Sample, Scope, Terms};
+use crate::history::{Allocation, AllocationLimits, Sample, Scope};
 use crate::jobs::{JobRecord, JobRequest};
 
 mod in_doubt;
@@ -153,7 +153,11 @@ fn sample(minute: u64) -> Sample {
 }
 
 fn allocation(name: &str, rate: u64) -> Allocation {
-    Allocation { scope: Scope::Peer, name: name.into(), terms: Some(Terms { rate, ..Terms::default() }) }
+    Allocation {
+        scope: Scope::Peer,
+        name: name.into(),
+        limits: Some(AllocationLimits { rate, ..AllocationLimits::default() }),
+    }
 }
 
 /// Checks the history tables of either backend.
@@ -183,7 +187,7 @@ fn check_history(database: &mut dyn Database) {
     assert_eq!(record(database, 30, &[allocation("a", 2)]), 4);
     let newest = allocations::since(database, 30, 100).unwrap();
     assert!(newest.contains(&(30, allocation("a", 2))));
-    assert!(newest.contains(&(30, Allocation { terms: None, ..allocation("b", 0) })));
+    assert!(newest.contains(&(30, Allocation { limits: None, ..allocation("b", 0) })));
     allocations::prune(database, 1000).unwrap();
     assert_eq!(
         allocations::since(database, 0, 100).unwrap(),

@@ -4,24 +4,24 @@ use std::sync::mpsc::Receiver;
 
 use super::database::{Database, Fault, atomically};
 use super::in_doubt::InDoubt;
-use super::open::Opening;
+use super::open::DatabaseHandle;
 use super::{Change, Done, Request, StoreError, backup, jobs};
 use crate::jobs::JobRecord;
 
 /// Serves requests until every handle is dropped.
-pub(super) fn run(mut store: Opening, inbox: Receiver<Request>) {
+pub(super) fn run(mut store: DatabaseHandle, inbox: Receiver<Request>) {
     let mut in_doubt = store.in_doubt();
     while let Ok(first) = inbox.recv() {
         let mut batch = vec![first];
         batch.extend(inbox.try_iter().take(BATCH_MAX - 1));
         match in_doubt.resolve(&mut *store.database) {
             Ok(()) => serve(&mut store, &mut in_doubt, batch),
-            Err(fault) => store.refusing(&fault, |store| serve(store, &mut in_doubt, batch)),
+            Err(fault) => store.with_failing_database(&fault, |store| serve(store, &mut in_doubt, batch)),
         }
     }
 }
 
-fn serve(store: &mut Opening, in_doubt: &mut InDoubt, batch: Vec<Request>) {
+fn serve(store: &mut DatabaseHandle, in_doubt: &mut InDoubt, batch: Vec<Request>) {
     let mut waiting: Vec<Done> = Vec::new();
     let mut reads = Vec::new();
     let mut writes = Vec::new();

@@ -65,7 +65,7 @@ fn incoming_transfers_are_recorded_once() {
 }
 
 #[test]
-fn a_server_that_is_away_at_the_start_is_waited_for() {
+fn control_waits_for_a_server_that_is_down_at_startup() {
     let Some(mut server) = Server::new() else { return };
     let site = site(&server, "late");
     let mut control = site.start();
@@ -115,7 +115,7 @@ fn nothing_acknowledged_is_lost_when_control_or_the_server_dies() {
     server.crash();
     let refused = control.request("POST", "/api/v1/dwcp/transfers", TRANSFER);
     assert!(refused.status >= 500, "{}: {}", refused.status, refused.text());
-    wait_for("health to say so", || {
+    wait_for("health to report it", || {
         let health = control.get("/health").json();
         (health["status"] != "healthy" && store_state(&control) != "healthy").then_some(())
     });
@@ -153,7 +153,7 @@ fn a_database_belongs_to_one_control() {
 }
 
 #[test]
-fn a_database_that_refuses_the_tables_gets_no_advice_about_files() {
+fn migration_error_on_postgres_has_no_hint_about_files() {
     let Some(server) = Server::new() else { return };
     let site = site(&server, "taken");
     server.sql("taken", "CREATE TABLE jobs (other TEXT)");

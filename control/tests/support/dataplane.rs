@@ -44,14 +44,14 @@ pub(crate) enum Received {
 
 /// The state of a job, for snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum KnownJob {
     Running { attempt: u32 },
     Finished { attempt: u32, outcome: Outcome },
 }
 
 pub(crate) struct FakeDataplane {
     pub(crate) link: Arc<Link>,
-    pub(crate) known: BTreeMap<u64, Known>,
+    pub(crate) known: BTreeMap<u64, KnownJob>,
     pub(crate) snapshots: usize,
     /// The filters of the last send command.
     pub(crate) filters: Vec<u8>,
@@ -60,11 +60,11 @@ pub(crate) struct FakeDataplane {
     /// The change report for jobs that finish from now on.
     pub(crate) changes: Vec<u8>,
     /// A summary of each runtime configuration: peer names, tunnels and admission.
-    pub(crate) plans: mpsc::Receiver<Vec<String>>,
+    pub(crate) runtime_configs: mpsc::Receiver<Vec<String>>,
     /// The number of peers' jobs that the first worker reports.
     pub(crate) jobs_of_peers: Arc<AtomicU64>,
     /// The number of workers that control requested when it last attached.
-    pub(crate) workers_wanted: Arc<AtomicU64>,
+    pub(crate) workers_requested: Arc<AtomicU64>,
     /// The log level of the latest runtime configuration.
     pub(crate) log_level: Arc<Mutex<Option<LogLevel>>>,
     commands: Vec<Consumer<Part>>,
@@ -87,11 +87,11 @@ impl FakeDataplane {
         let listener = UnixListener::bind(&socket).unwrap();
         let attached = Attached { version, workers, instance, pid: 4242, fingerprint: [7; 32] };
         let (is_stopping, stream) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(None)));
-        let (plan, plans) = mpsc::channel();
+        let (runtime_config, runtime_configs) = mpsc::channel();
         let log_level: Arc<Mutex<Option<LogLevel>>> = Arc::default();
-        let workers_wanted = Arc::new(AtomicU64::new(0));
+        let workers_requested = Arc::new(AtomicU64::new(0));
         let accept = {
-            let wanted = Arc::clone(&workers_wanted);
+            let wanted = Arc::clone(&workers_requested);
             let (link, is_stopping, stream) =
                 (Arc::clone(&link), Arc::clone(&is_stopping), Arc::clone(&stream));
             let level = Arc::clone(&log_level);
@@ -102,7 +102,7 @@ impl FakeDataplane {
                     if is_stopping.load(Ordering::Acquire) {
                         return;
                     }
-                    serve(&socket, &link, &attached, &plan, &level, &wanted);
+                    serve(&socket, &link, &attached, &runtime_config, &level, &wanted);
                 }
             })
         };
@@ -122,9 +122,9 @@ impl FakeDataplane {
             filters: Vec::new(),
             tree: TreeOptions::NONE,
             changes: Vec::new(),
-            plans,
+            runtime_configs,
             jobs_of_peers,
-            workers_wanted,
+            workers_requested,
             log_level,
             commands,
             events,
@@ -242,7 +242,7 @@ impl FakeDataplane {
         let is_quiet = self.commands.iter().all(Consumer::prepare_sleep);
         let doorbells = self.link.workers.iter().map(|worker| worker.command_doorbell.as_fd());
         let mut polled: Vec<PollFd<'_>> =
-            doorbells.map(|bell| PollFd::new(bell, PollFlags::POLLIN)).collect();
+            doorbells.map(|doorbell| PollFd::new(doorbell, PollFlags::POLLIN)).collect();
         poll(&mut polled, if is_quiet { PollTimeout::from(200_u8) } else { PollTimeout::ZERO }).unwrap();
         for (commands, worker) in self.commands.iter().zip(&self.link.workers) {
             commands.wake();
@@ -268,18 +268,18 @@ impl FakeDataplane {
     }
 
     fn started(&mut self, job: u64, attempt: u32, peer: &[u8]) -> Received {
-        self.known.insert(job, Known::Running { attempt });
+        self.known.insert(job, KnownJob::Running { attempt });
         Received::Start { job, attempt, peer: String::from_utf8_lossy(peer).into_owned() }
     }
 
     fn response(&mut self, worker: usize, token: u64) {
         self.snapshots += 1;
-        let known: Vec<(u64, Known)> = self.known.iter().map(|(job, known)| (*job, *known)).collect();
+        let known: Vec<(u64, KnownJob)> = self.known.iter().map(|(job, known)| (*job, *known)).collect();
         for (job, known) in known {
             match known {
                 _ if self.home(job) != worker => {}
-                Known::Running { attempt } => self.progress(job, attempt, 1),
-                Known::Finished { attempt, outcome } => self.finish(job, attempt, outcome),
+                KnownJob::Running { attempt } => self.progress(job, attempt, 1),
+                KnownJob::Finished { attempt, outcome } => self.finish(job, attempt, outcome),
             }
         }
         self.emit(worker, &Event::SnapshotEnd(SnapshotEnd { token }));
@@ -298,7 +298,7 @@ impl FakeDataplane {
     }
 
     pub(crate) fn finish(&mut self, job: u64, attempt: u32, outcome: Outcome) {
-        self.known.insert(job, Known::Finished { attempt, outcome });
+        self.known.insert(job, KnownJob::Finished { attempt, outcome });
         let text: &[u8] = if outcome == Outcome::Done { b"" } else { b"simulated failure" };
         let counts = counts(100);
         let changes = &self.changes.clone()[..];
@@ -339,16 +339,16 @@ fn serve(
     socket: &UnixStream,
     link: &Link,
     attached: &Attached,
-    plan: &mpsc::Sender<Vec<String>>,
+    runtime_config: &mpsc::Sender<Vec<String>>,
     log_level: &Mutex<Option<LogLevel>>,
-    workers_wanted: &AtomicU64,
+    workers_requested: &AtomicU64,
 ) {
     let mut peers = Vec::new();
     let mut buffer = Vec::new();
     while let Ok(Some(body)) = receive_message(socket, &mut buffer) {
         match Setup::decode(body).unwrap() {
             Setup::Attach(attach) => {
-                workers_wanted.store(attach.workers.into(), Ordering::Relaxed);
+                workers_requested.store(attach.workers.into(), Ordering::Relaxed);
                 if link.offer(socket, attached).is_err() {
                     return;
                 }
@@ -369,7 +369,7 @@ fn serve(
             Setup::Admission(_) => peers.push("admission closed".into()),
             Setup::Peer(peer) => peers.push(String::from_utf8_lossy(peer.name).into_owned()),
             // The test may have dropped the receiver.
-            Setup::PlanEnd(_) => drop(plan.send(std::mem::take(&mut peers))),
+            Setup::PlanEnd(_) => drop(runtime_config.send(std::mem::take(&mut peers))),
         }
     }
 }

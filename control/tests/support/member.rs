@@ -34,12 +34,12 @@ pub(crate) fn connect(state: &Path, address: &str) -> Member {
 
 impl Member {
     /// Sends a gossip frame.
-    pub(crate) fn say(&mut self, body: &[u8]) {
+    pub(crate) fn send_gossip(&mut self, body: &[u8]) {
         self.send(ClusterFrameKind::State, body);
     }
 
     /// Sends a consensus frame.
-    pub(crate) fn vote(&mut self, body: &[u8]) {
+    pub(crate) fn send_consensus(&mut self, body: &[u8]) {
         self.send(ClusterFrameKind::Message, body);
     }
 

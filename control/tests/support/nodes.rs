@@ -1,4 +1,4 @@
-//! Controls that are members of a cluster, each on a loopback address of its own. Shared by the behaviour tests.
+//! Controls that are members of a cluster, each on a separate loopback address. Shared by the behaviour tests.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -90,7 +90,7 @@ impl Node {
     }
 
     /// A join request with a new token from this member.
-    pub(crate) fn invitation(&self) -> Value {
+    pub(crate) fn join_token(&self) -> Value {
         let (status, token) = self.request("POST", "/api/v1/dwcp/cluster/token", &Value::Null);
         assert_eq!(status, 201, "{token}");
         json!({ "peer": token["peer"], "token": token["token"] })
@@ -129,7 +129,7 @@ pub(crate) fn unite(nodes: &[Node]) {
     assert_eq!(status, 201, "{response}");
     for node in &nodes[1..] {
         let request = wait_for("a node to be admitted", || {
-            let request = nodes[0].invitation();
+            let request = nodes[0].join_token();
             let (status, response) = node.request("POST", MEMBERS, &request);
             assert!(status == 201 || timed_out(&response), "{response}");
             (status == 201).then_some(request)

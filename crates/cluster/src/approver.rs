@@ -62,9 +62,9 @@ impl Approver {
             ReplicatedCommand::Admit(candidate) => self.may_admit(candidate, config, view),
             ReplicatedCommand::Remove(replica) => {
                 let member = ReplicaId(*replica);
-                let is_dispensable = || keeps_fault_tolerance_without(view, member).unwrap_or(false);
+                let is_removable = || keeps_fault_tolerance_without(view, member).unwrap_or(false);
                 view.suspects.contains(replica)
-                    || (self.is_unreachable(member, REMOVABLE_AFTER) && is_dispensable())
+                    || (self.is_unreachable(member, REMOVABLE_AFTER) && is_removable())
             }
             ReplicatedCommand::Protocol(wanted) => self.may_change_to(*wanted, config),
             ReplicatedCommand::Put(_)

@@ -122,14 +122,14 @@ impl Driver {
                     }
                 }
             }
-            if self.wait_out(Duration::from_secs(1)) {
+            if self.reject_requests_for(Duration::from_secs(1)) {
                 return;
             }
         }
     }
 
     /// Rejects requests for the duration of `pause`. Returns true if asked to stop.
-    fn wait_out(&mut self, pause: Duration) -> bool {
+    fn reject_requests_for(&mut self, pause: Duration) -> bool {
         let end = Instant::now() + pause;
         loop {
             match self.inbox.recv_timeout(end.saturating_duration_since(Instant::now())) {

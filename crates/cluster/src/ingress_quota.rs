@@ -43,7 +43,7 @@ impl IngressQuotas {
     /// Acquires permits for a member's message, in proportion to its length. If the member's quota is used up, its
     /// connection waits and TCP applies backpressure.
     pub(crate) async fn acquire(&self, member: ReplicaId, length: usize) -> Permit {
-        let permits = self.with(member, |inlet| Arc::clone(&inlet.permits));
+        let permits = self.with(member, |quota| Arc::clone(&quota.permits));
         let needed = (1 + length / PERMIT_BYTES).min(MEMBER_PERMITS);
         // The semaphore is never closed.
         Permit { _permit: permits.acquire_many_owned(needed as u32).await.ok() }
@@ -51,7 +51,7 @@ impl IngressQuotas {
 
     /// Acquires a permit for a gossip message, if the member has one left.
     pub(crate) fn try_acquire_gossip(&self, member: ReplicaId) -> Option<Permit> {
-        let permits = self.with(member, |inlet| Arc::clone(&inlet.gossip));
+        let permits = self.with(member, |quota| Arc::clone(&quota.gossip));
         Some(Permit { _permit: Some(permits.try_acquire_owned().ok()?) })
     }
 
@@ -64,7 +64,7 @@ impl IngressQuotas {
     /// Registers a member's connection, and closes its oldest if it has too many. The oldest goes because a peer that
     /// crashed leaves half-open connections behind.
     pub(crate) fn connect(&self, member: ReplicaId) -> oneshot::Receiver<()> {
-        self.with(member, |inlet| add(&mut inlet.connections, CONNECTIONS_PER_MEMBER_MAX))
+        self.with(member, |quota| add(&mut quota.connections, CONNECTIONS_PER_MEMBER_MAX))
     }
 
     /// Registers an unauthenticated connection, and closes the oldest if there are too many, so that silent clients

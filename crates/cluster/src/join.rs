@@ -115,7 +115,11 @@ impl Candidate {
         let join = self.join(token.secret);
         let failed = |error| {
             let peer = peer.to_owned();
-            if is_foreign(&error) { ClusterError::Foreign(peer) } else { ClusterError::Peer { peer, error } }
+            if is_other_protocol(&error) {
+                ClusterError::Foreign(peer)
+            } else {
+                ClusterError::Peer { peer, error }
+            }
         };
         let stream = connections::connect(tls, token.fingerprint, peer).await.map_err(failed)?;
         let address_query = ClusterJoin { about: &[], ..join };
@@ -141,7 +145,7 @@ impl Candidate {
 }
 
 /// Whether the remote side speaks no TLS, or another protocol over TLS (as the dataplane does).
-fn is_foreign(error: &std::io::Error) -> bool {
+fn is_other_protocol(error: &std::io::Error) -> bool {
     use rustls::{AlertDescription, Error};
     let error = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     matches!(

@@ -34,7 +34,7 @@ pub struct Approvals {
 }
 
 impl Approvals {
-    pub(crate) fn is_enough(self) -> bool {
+    pub(crate) fn is_sufficient(self) -> bool {
         self.given >= self.needed
     }
 }
@@ -77,7 +77,7 @@ impl Proposals {
         let at = self.0.iter().position(|proposal| proposal.command == command);
         let approvals = at.map(|at| voters.approvals(&self.0[at].members));
         let approvals = approvals.unwrap_or(Approvals { given: 0, needed: voters.committee.one_correct() });
-        if approvals.is_enough() {
+        if approvals.is_sufficient() {
             self.0.retain(|proposal| proposal.command != command);
         }
         approvals
@@ -137,11 +137,11 @@ mod tests {
             assert_eq!(proposals.approve(ReplicaId(1), &voters, b"x"), Approvals { given: 1, needed: 2 });
         }
         assert!(
-            !proposals.approve(ReplicaId(9), &voters, b"x").is_enough(),
+            !proposals.approve(ReplicaId(9), &voters, b"x").is_sufficient(),
             "a non-member's approval does not count"
         );
-        assert!(!proposals.approve(ReplicaId(2), &voters, b"y").is_enough());
-        assert!(proposals.approve(ReplicaId(2), &voters, b"x").is_enough());
+        assert!(!proposals.approve(ReplicaId(2), &voters, b"y").is_sufficient());
+        assert!(proposals.approve(ReplicaId(2), &voters, b"x").is_sufficient());
         assert_eq!(proposals.open().len(), 1, "an approved proposal is removed");
     }
 
@@ -149,11 +149,11 @@ mod tests {
     fn approvals_expire_with_their_epoch_and_are_bounded() {
         let mut proposals = Proposals::default();
         proposals.approve(ReplicaId(1), &voters(1), b"x");
-        assert!(!proposals.approve(ReplicaId(2), &voters(2), b"x").is_enough());
+        assert!(!proposals.approve(ReplicaId(2), &voters(2), b"x").is_sufficient());
         for command in 0..100_u8 {
             proposals.approve(ReplicaId(3), &voters(2), &[command]);
         }
         assert_eq!(proposals.open().len(), 1 + COST_PER_MEMBER_MAX / (APPROVAL_COST + 1));
-        assert!(proposals.approve(ReplicaId(3), &voters(2), b"x").is_enough());
+        assert!(proposals.approve(ReplicaId(3), &voters(2), b"x").is_sufficient());
     }
 }

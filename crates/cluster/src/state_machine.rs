@@ -123,7 +123,7 @@ impl State {
                 return Outcome::Rejected("the proposal exceeds the limit of 9216 bytes");
             }
             let approvals = self.proposals.approve(ordered.author, ordered.voters, ordered.command);
-            if !approvals.is_enough() {
+            if !approvals.is_sufficient() {
                 return Outcome::NeedsApproval(approvals);
             }
         }

@@ -51,16 +51,16 @@ impl Tls {
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 
-    fn verifier(&self, expected: Option<Fingerprint>) -> PinnedVerifier<Expected> {
-        PinnedVerifier::new(Expected(expected), self.provider.signature_verification_algorithms)
+    fn verifier(&self, expected: Option<Fingerprint>) -> PinnedVerifier<ExpectedFingerprint> {
+        PinnedVerifier::new(ExpectedFingerprint(expected), self.provider.signature_verification_algorithms)
     }
 }
 
 /// The expected fingerprint; `None` accepts any.
 #[derive(Debug)]
-struct Expected(Option<Fingerprint>);
+struct ExpectedFingerprint(Option<Fingerprint>);
 
-impl Accept for Expected {
+impl Accept for ExpectedFingerprint {
     fn accepts(&self, presented: &Fingerprint) -> bool {
         self.0.as_ref().is_none_or(|expected| expected == presented)
     }

@@ -12,11 +12,11 @@ use dwcp_sys::identity::Fingerprint;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-use super::{Files, InUse, alternatives, chain};
+use super::{Files, LoadedCertificate, alternatives, chain};
 
 /// Checks every file. `in_use` lists the certificates that the listener has loaded, and is empty if HTTPS is off.
-pub(crate) fn check_files(files: &Files, in_use: &[InUse], now_ms: u64) -> CertificateList {
-    let mut found = Report { certificates: Vec::new(), findings: Vec::new() };
+pub(crate) fn check_files(files: &Files, in_use: &[LoadedCertificate], now_ms: u64) -> CertificateList {
+    let mut found = CheckReport { certificates: Vec::new(), findings: Vec::new() };
     if !files.certificate.exists() && in_use.is_empty() {
         let detail = format!("{} does not exist: HTTPS is off", files.certificate.display());
         found.findings.push(finding("certificate", CertificateVerdict::Ok, detail, None));
@@ -25,20 +25,20 @@ pub(crate) fn check_files(files: &Files, in_use: &[InUse], now_ms: u64) -> Certi
         found.check_key_mode(&files.key);
         found.check_file("server", &files.certificate, 1, in_use, now_ms);
         if let Some(clients) = &files.clients {
-            found.check_file("ca", &clients.ca, AUTHORITIES_SHOWN, in_use, now_ms);
+            found.check_file("ca", &clients.ca, AUTHORITIES_LISTED_MAX, in_use, now_ms);
         }
     }
-    let Report { certificates, findings } = found;
+    let CheckReport { certificates, findings } = found;
     CertificateList { schema: CertificateList::SCHEMA, serving: !in_use.is_empty(), certificates, findings }
 }
 
 /// Accumulates the results.
-struct Report {
+struct CheckReport {
     certificates: Vec<CertificateFigures>,
     findings: Vec<CertificateFinding>,
 }
 
-impl Report {
+impl CheckReport {
     fn check_pair(&mut self, files: &Files) {
         self.findings.push(match files.read() {
             Ok(_) => {
@@ -72,7 +72,7 @@ impl Report {
         kind: &'static str,
         file: &Path,
         count_max: usize,
-        in_use: &[InUse],
+        in_use: &[LoadedCertificate],
         now_ms: u64,
     ) {
         for der in chain(file).unwrap_or_default().iter().take(count_max) {
@@ -123,7 +123,7 @@ fn stats(
     kind: &'static str,
     file: &Path,
     der: &[u8],
-    in_use: &[InUse],
+    in_use: &[LoadedCertificate],
     now_ms: u64,
 ) -> Option<CertificateFigures> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -153,7 +153,7 @@ fn names(parsed: &X509Certificate<'_>) -> Vec<String> {
         GeneralName::IPAddress(bytes) => address(bytes).map(|address| address.to_string()),
         _ => None,
     };
-    alternatives(parsed).iter().filter_map(name).take(NAMES_SHOWN).collect()
+    alternatives(parsed).iter().filter_map(name).take(NAMES_LISTED_MAX).collect()
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -167,8 +167,8 @@ fn finding(id: &str, verdict: CertificateVerdict, detail: String, next: Option<&
 
 const DAY_S: i64 = 24 * 3600;
 /// A CA file may contain all public CAs.
-const AUTHORITIES_SHOWN: usize = 16;
-const NAMES_SHOWN: usize = 64;
+const AUTHORITIES_LISTED_MAX: usize = 16;
+const NAMES_LISTED_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

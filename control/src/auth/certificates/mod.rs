@@ -35,7 +35,7 @@ pub(crate) struct Clients {
 
 /// A certificate that is in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct InUse {
+pub(crate) struct LoadedCertificate {
     /// `server` or `ca`.
     pub(crate) name: &'static str,
     /// Expiry in Unix seconds.
@@ -65,7 +65,7 @@ pub(crate) enum CertificateError {
 /// A TLS configuration and its certificates.
 pub(crate) struct Loaded {
     pub(crate) config: Arc<ServerConfig>,
-    pub(crate) in_use: Vec<InUse>,
+    pub(crate) in_use: Vec<LoadedCertificate>,
 }
 
 impl Files {
@@ -131,7 +131,7 @@ impl Clients {
     fn verifier(
         &self,
         provider: Arc<CryptoProvider>,
-    ) -> Result<(Arc<dyn ClientCertVerifier>, Vec<InUse>), CertificateError> {
+    ) -> Result<(Arc<dyn ClientCertVerifier>, Vec<LoadedCertificate>), CertificateError> {
         let to_error = |reason: String| CertificateError::Authority { file: name(&self.ca), reason };
         let mut roots = RootCertStore::empty();
         let mut authorities = Vec::new();
@@ -174,11 +174,11 @@ fn read(file: &Path) -> Result<Vec<u8>, CertificateError> {
     Ok(bytes)
 }
 
-fn in_use(kind: &'static str, file: &Path, der: &[u8]) -> Result<InUse, CertificateError> {
+fn in_use(kind: &'static str, file: &Path, der: &[u8]) -> Result<LoadedCertificate, CertificateError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der)
         .map_err(|_| CertificateError::Certificate { file: name(file) })?;
     let expires_s = parsed.validity().not_after.timestamp();
-    Ok(InUse { name: kind, expires_s, fingerprint: Fingerprint::of_certificate(der) })
+    Ok(LoadedCertificate { name: kind, expires_s, fingerprint: Fingerprint::of_certificate(der) })
 }
 
 /// The DNS subject alternative names of a certificate.

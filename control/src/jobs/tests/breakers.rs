@@ -4,18 +4,18 @@ use std::time::Duration;
 use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
-use super::{Bench, config};
+use super::{Fixture, config};
 use crate::jobs::Jobs;
 use crate::jobs::RecoveredJobs;
 
 /// The state of the breaker for paris.
-fn state(bench: &mut Bench) -> dwcp_policy::BreakerState {
+fn state(bench: &mut Fixture) -> dwcp_policy::BreakerState {
     bench.jobs.breakers.peer_stats(bench.now)["paris"].state
 }
 
 #[test]
 fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let first = bench.create_job();
     bench.commands();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {
@@ -53,7 +53,7 @@ fn jobs_wait_for_a_peer_whose_breaker_is_open_and_probes_go_one_by_one() {
 /// The next transfer to that peer may be days away.
 #[test]
 fn one_completed_transfer_closes_the_breaker() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     for attempt in 1..=5 {
         bench.finish(id, attempt, Outcome::Interrupted);
@@ -68,7 +68,7 @@ fn one_completed_transfer_closes_the_breaker() {
 /// A peer's restart interrupts all jobs for it at once.
 #[test]
 fn simultaneous_interruptions_count_as_one_failure() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids: Vec<u64> = (0..8).map(|_| bench.create_job()).collect();
     bench.now.uptime += Duration::from_secs(1);
     for id in ids {
@@ -81,7 +81,7 @@ fn simultaneous_interruptions_count_as_one_failure() {
 /// A job starts without waiting for a tick, and its first attempt counts like any other.
 #[test]
 fn a_job_waits_for_a_peer_that_has_failed_before() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     bench.advance(1);
     let before = bench.create_job();
     bench.finish(before, 1, Outcome::Interrupted);
@@ -101,7 +101,7 @@ fn a_job_waits_for_a_peer_that_has_failed_before() {
 /// Failing jobs open the breaker while another job for that peer is still making progress.
 #[test]
 fn progress_of_a_running_job_unblocks_waiting_jobs() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let works = bench.create_job();
     bench.progress(works, 1);
     for _ in 0..5 {
@@ -124,13 +124,13 @@ fn progress_of_a_running_job_unblocks_waiting_jobs() {
 
 #[test]
 fn blocked_retry_keeps_its_last_error() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids: Vec<u64> = (0..5).map(|_| bench.create_job()).collect();
     for id in &ids {
         bench.finish(*id, 1, Outcome::Interrupted);
     }
     bench.advance(5);
-    let error = |bench: &Bench| bench.jobs.show(ids[0]).unwrap().0.error.unwrap();
+    let error = |bench: &Fixture| bench.jobs.show(ids[0]).unwrap().0.error.unwrap();
     assert!(error(&bench).starts_with("waiting: "), "{}", error(&bench));
     bench.jobs.breakers.reset(Some("paris"), bench.now);
     bench.advance(1);
@@ -139,7 +139,7 @@ fn blocked_retry_keeps_its_last_error() {
 
 #[test]
 fn failed_probe_reopens_the_breaker_and_reset_closes_it() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids: Vec<u64> = (0..5).map(|_| bench.create_job()).collect();
     for id in &ids {
         bench.finish(*id, 1, Outcome::Interrupted);
@@ -161,7 +161,7 @@ fn failed_probe_reopens_the_breaker_and_reset_closes_it() {
 
 #[test]
 fn local_refusals_do_not_affect_the_peer_breaker() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     bench.elapsed_ns = 0;
     for _ in 0..20 {
         let id = bench.create_job();
@@ -174,7 +174,7 @@ fn local_refusals_do_not_affect_the_peer_breaker() {
 /// The job waits for hours, even though the breaker stays closed.
 #[test]
 fn job_waits_for_a_draining_peer_and_shows_why() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     for attempt in 1..=500 {
         assert!(bench.commands().contains(&format!("start {attempt}")));
@@ -191,7 +191,7 @@ fn job_waits_for_a_draining_peer_and_shows_why() {
 
 #[test]
 fn full_peer_is_retried_with_backoff() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8), (5, 15), (6, 15)] {
         bench.finish(id, attempt, Outcome::Postponed);
@@ -205,7 +205,7 @@ fn full_peer_is_retried_with_backoff() {
 
 #[test]
 fn job_times_out_if_its_peer_drains_forever() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     for attempt in 1..=3 {
         bench.finish(id, attempt, Outcome::Postponed);
@@ -219,7 +219,7 @@ fn job_times_out_if_its_peer_drains_forever() {
 }
 
 /// Interrupts every attempt for this many hours.
-fn interrupt_all(bench: &mut Bench, ids: &[u64], hours: u64) {
+fn interrupt_all(bench: &mut Fixture, ids: &[u64], hours: u64) {
     for _ in 0..hours * 120 {
         for id in ids {
             if let Some((record, _)) = bench.jobs.show(*id) {
@@ -235,7 +235,7 @@ fn interrupt_all(bench: &mut Bench, ids: &[u64], hours: u64) {
 
 #[test]
 fn a_job_does_not_wait_for_ever() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids: Vec<u64> = (0..5).map(|_| bench.create_job()).collect();
     interrupt_all(&mut bench, &ids, 23);
     assert_eq!(bench.jobs.active(), 5);
@@ -249,7 +249,7 @@ fn a_job_does_not_wait_for_ever() {
 
 #[test]
 fn job_with_occasional_progress_does_not_time_out() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     for day in 1..=3 {
         interrupt_all(&mut bench, &[id], 20);
@@ -264,7 +264,7 @@ fn job_with_occasional_progress_does_not_time_out() {
 #[test]
 fn blocked_time_survives_a_restart_and_is_reset_by_progress() {
     for (moves, active) in [(false, 0), (true, 1)] {
-        let mut bench = Bench::attached();
+        let mut bench = Fixture::attached();
         let id = bench.create_job();
         interrupt_all(&mut bench, &[id], 20);
         if moves {
@@ -285,7 +285,7 @@ fn blocked_time_survives_a_restart_and_is_reset_by_progress() {
 
 #[test]
 fn local_drain_does_not_time_jobs_out() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     interrupt_all(&mut bench, &[id], 1);
     bench.jobs.set_draining(true, bench.now);
@@ -295,7 +295,7 @@ fn local_drain_does_not_time_jobs_out() {
 
 #[test]
 fn draining_node_finishes_running_jobs_and_starts_none() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     bench.commands();
     bench.jobs.set_draining(true, bench.now);
@@ -313,7 +313,7 @@ fn draining_node_finishes_running_jobs_and_starts_none() {
 
 #[test]
 fn reconnected_peer_is_retried_immediately() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     for _ in 0..5 {
         let fails = bench.create_job();
         bench.finish(fails, 1, Outcome::Interrupted);

@@ -18,7 +18,7 @@ use dwcp_api::{Direction, PathText, TransferOptions, TransferState};
 
 use super::*;
 
-struct Bench {
+struct Fixture {
     jobs: Jobs,
     now: Now,
     /// The last stored record of each job.
@@ -37,7 +37,7 @@ fn config() -> dwcp_config::Config {
     dwcp_config::Config { peers: vec![peer], ..dwcp_config::Config::default() }
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let mut jobs = Jobs::new(&config());
         jobs.handle_recovered(crate::jobs::RecoveredJobs { next_id: 1, ..Default::default() });
@@ -151,6 +151,6 @@ impl Bench {
     }
 }
 
-fn state(bench: &Bench, id: u64) -> TransferState {
+fn state(bench: &Fixture, id: u64) -> TransferState {
     bench.stored[&id].state
 }

@@ -4,15 +4,15 @@ use std::time::Duration;
 use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
-use super::Bench;
+use super::Fixture;
 use crate::jobs::CommandResult;
 
 /// Fails an attempt for lack of space, and returns the seconds until the retry.
-fn seconds_to_next(bench: &mut Bench, id: u64, attempt: u32) -> u64 {
+fn seconds_to_next(bench: &mut Fixture, id: u64, attempt: u32) -> u64 {
     bench.finish(id, attempt, Outcome::NoSpace);
     bench.commands();
     let next = format!("start {}", attempt + 1);
-    let follows = |bench: &mut Bench| {
+    let follows = |bench: &mut Fixture| {
         bench.advance(1);
         bench.commands().contains(&next)
     };
@@ -21,7 +21,7 @@ fn seconds_to_next(bench: &mut Bench, id: u64, attempt: u32) -> u64 {
 
 #[test]
 fn full_disk_backs_off_exponentially_until_progress() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     // Each attempt reports the data that has already arrived.
     bench.bytes_done = 1000;
@@ -36,7 +36,7 @@ fn full_disk_backs_off_exponentially_until_progress() {
 /// An attempt may read all the data that has already arrived.
 #[test]
 fn slow_attempts_lengthen_the_full_disk_backoff() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     seconds_to_next(&mut bench, id, 1);
     bench.advance(600);
@@ -45,7 +45,7 @@ fn slow_attempts_lengthen_the_full_disk_backoff() {
 
 #[test]
 fn full_disk_is_reported_and_times_out() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     bench.bytes_done = 1000;
     let waits = "waiting for disk space on paris; the partial files use space there until the transfer is \
@@ -64,7 +64,7 @@ fn full_disk_is_reported_and_times_out() {
 
 #[test]
 fn resume_skips_the_full_disk_backoff() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     bench.finish(id, 1, Outcome::NoSpace);
     bench.commands();

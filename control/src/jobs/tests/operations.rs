@@ -2,12 +2,12 @@
 use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
-use super::{Bench, state};
-use crate::jobs::{CommandResult, Pace};
+use super::{Fixture, state};
+use crate::jobs::{CommandResult, LiveStats};
 
 #[test]
 fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.progress(id, 1);
@@ -29,7 +29,7 @@ fn job_is_paused_from_the_end_of_its_attempt_until_resumed() {
 
 #[test]
 fn pauses_do_not_count_against_the_retry_limit() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     for attempt in 1..100 {
@@ -50,7 +50,7 @@ fn pauses_do_not_count_against_the_retry_limit() {
 /// Resume races first with the write of the pause, and then with the end of the stopped attempt.
 #[test]
 fn resume_right_after_pause_continues_promptly() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.progress(id, 1);
@@ -71,7 +71,7 @@ fn resume_right_after_pause_continues_promptly() {
 
 #[test]
 fn waiting_job_pauses_immediately_and_can_be_cancelled() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
     bench.jobs.pause(id);
     bench.settle();
@@ -86,7 +86,7 @@ fn waiting_job_pauses_immediately_and_can_be_cancelled() {
 
 #[test]
 fn pause_survives_a_dataplane_crash() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.progress(id, 1);
@@ -106,7 +106,7 @@ fn pause_survives_a_dataplane_crash() {
 #[test]
 fn cancel_between_attempts_cleans_up_the_receiver() {
     for is_paused in [true, false] {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         bench.attach(7);
         let id = bench.create_job();
         bench.progress(id, 1);
@@ -132,7 +132,7 @@ fn cancel_between_attempts_cleans_up_the_receiver() {
 #[test]
 fn cancel_while_a_dataplane_is_down_cleans_up_the_receiver() {
     for is_own in [true, false] {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         bench.attach(7);
         let id = bench.create_job();
         bench.progress(id, 1);
@@ -156,7 +156,7 @@ fn cancel_while_a_dataplane_is_down_cleans_up_the_receiver() {
 
 #[test]
 fn cancel_is_immediate_if_the_peer_cannot_be_notified() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.finish(id, 1, Outcome::Interrupted);
@@ -170,7 +170,7 @@ fn cancel_is_immediate_if_the_peer_cannot_be_notified() {
 /// Otherwise the job would run after a crash.
 #[test]
 fn cancel_is_acknowledged_only_once_durable() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
     bench.store_works = false;
     let CommandResult::Accepted(mut durable) = bench.jobs.cancel(id, bench.now) else {
@@ -186,7 +186,7 @@ fn cancel_is_acknowledged_only_once_durable() {
 
 #[test]
 fn paused_job_has_no_rate_or_eta() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
     let mut record = bench.stored[&id].clone();
     (record.is_scanned, record.counts.bytes_total) = (true, 100);
@@ -196,7 +196,7 @@ fn paused_job_has_no_rate_or_eta() {
         (TransferState::Interrupted, 0, None),
     ] {
         record.state = state;
-        let document = record.document(Pace { rate_bytes_per_s: 10 }, 0);
+        let document = record.document(LiveStats { rate_bytes_per_s: 10 }, 0);
         assert_eq!((document.rate_bytes_per_s, document.eta_seconds), (rate, eta), "{state:?}");
     }
 }

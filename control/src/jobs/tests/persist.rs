@@ -2,11 +2,11 @@
 use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
-use super::Bench;
+use super::Fixture;
 
 #[test]
 fn failed_write_of_the_final_state_is_retried() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.commands();
@@ -25,7 +25,7 @@ fn failed_write_of_the_final_state_is_retried() {
 
 #[test]
 fn failed_cancel_write_does_not_replace_the_pending_start() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
     bench.store_works = false;
     bench.attach(7);
@@ -41,7 +41,7 @@ fn failed_cancel_write_does_not_replace_the_pending_start() {
 
 #[test]
 fn attempt_stored_late_goes_to_the_current_dataplane() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
     bench.store_works = false;
     bench.attach(7);
@@ -58,7 +58,7 @@ fn attempt_stored_late_goes_to_the_current_dataplane() {
 
 #[test]
 fn job_that_cannot_be_stored_is_not_created() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     bench.commands();
     bench.store_works = false;

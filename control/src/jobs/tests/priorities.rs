@@ -3,7 +3,7 @@ use dwcp_api::{Priority, TransferChange};
 
 use super::*;
 
-fn submit(bench: &mut Bench, peer: &str, options: TransferOptions) -> u64 {
+fn submit(bench: &mut Fixture, peer: &str, options: TransferOptions) -> u64 {
     let request = JobRequest {
         safeguards: dwcp_api::Safeguards::default(),
         direction: Direction::Send,
@@ -21,25 +21,25 @@ fn with(priority: Priority) -> TransferOptions {
     TransferOptions { priority, ..TransferOptions::default() }
 }
 
-fn attempt(bench: &Bench, id: u64) -> u32 {
+fn attempt(bench: &Fixture, id: u64) -> u32 {
     bench.jobs.active[&id].record.attempt
 }
 
 /// Our own worker refuses with `Interrupted`, the peer with `Postponed`.
-fn refuse(bench: &mut Bench, id: u64, outcome: Outcome) {
+fn refuse(bench: &mut Fixture, id: u64, outcome: Outcome) {
     let elapsed_ns = std::mem::take(&mut bench.elapsed_ns);
     bench.finish(id, attempt(bench, id), outcome);
     bench.elapsed_ns = elapsed_ns;
 }
 
-fn refused(bench: &mut Bench, peer: &str, priority: Priority, outcome: Outcome) -> u64 {
+fn refused(bench: &mut Fixture, peer: &str, priority: Priority, outcome: Outcome) -> u64 {
     let id = submit(bench, peer, with(priority));
     refuse(bench, id, outcome);
     id
 }
 
 /// The jobs that the worker was told to start since the last call, in order.
-fn started(bench: &mut Bench) -> Vec<u64> {
+fn started(bench: &mut Fixture) -> Vec<u64> {
     let mut ids = Vec::new();
     while let Some(bytes) = bench.jobs.next_command(0) {
         if let Command::Send(send) = Command::decode(bytes).unwrap() {
@@ -55,7 +55,7 @@ fn started(bench: &mut Bench) -> Vec<u64> {
 #[test]
 fn a_freed_slot_goes_to_the_highest_priority_whichever_end_was_full() {
     for outcome in [Outcome::Interrupted, Outcome::Postponed] {
-        let mut bench = Bench::attached();
+        let mut bench = Fixture::attached();
         let running = bench.create_job();
         let [_, _, high] = [Priority::Low, Priority::Normal, Priority::High]
             .map(|priority| refused(&mut bench, "paris", priority, outcome));
@@ -68,7 +68,7 @@ fn a_freed_slot_goes_to_the_highest_priority_whichever_end_was_full() {
 #[test]
 fn neither_a_retry_nor_a_new_job_overtakes_a_higher_priority() {
     for outcome in [Outcome::Interrupted, Outcome::Postponed] {
-        let mut bench = Bench::attached();
+        let mut bench = Fixture::attached();
         let old = refused(&mut bench, "paris", Priority::Low, outcome);
         let normal = refused(&mut bench, "paris", Priority::Normal, outcome);
         started(&mut bench);
@@ -83,7 +83,7 @@ fn neither_a_retry_nor_a_new_job_overtakes_a_higher_priority() {
 
 #[test]
 fn a_cancelled_job_outranks_none() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let high = refused(&mut bench, "paris", Priority::High, Outcome::Interrupted);
     let low = submit(&mut bench, "paris", with(Priority::Low));
     bench.jobs.cancel(high, bench.now);
@@ -95,7 +95,7 @@ fn a_cancelled_job_outranks_none() {
 
 #[test]
 fn an_urgent_job_for_a_busier_peer_is_offered_the_slot_first() {
-    let (mut bench, mut config) = (Bench::new(), config());
+    let (mut bench, mut config) = (Fixture::new(), config());
     let identity = dwcp_config::Identity([2; 32]);
     config.peers.push(dwcp_config::Peer { name: "berlin".into(), identity, ..dwcp_config::Peer::default() });
     bench.jobs.handle_config(&config, bench.now);
@@ -111,7 +111,7 @@ fn an_urgent_job_for_a_busier_peer_is_offered_the_slot_first() {
 
 #[test]
 fn jobs_that_waited_together_start_by_priority() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let [low, normal, high] = [Priority::Low, Priority::Normal, Priority::High]
         .map(|priority| submit(&mut bench, "paris", with(priority)));
     bench.attach(7);
@@ -120,7 +120,7 @@ fn jobs_that_waited_together_start_by_priority() {
 
 #[test]
 fn a_refused_job_retries_when_its_priority_is_raised_or_its_peer_connects() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = refused(&mut bench, "paris", Priority::Low, Outcome::Interrupted);
     for attempts in 2..6 {
         bench.jobs.handle_peer_back(b"paris", bench.now);
@@ -135,7 +135,7 @@ fn a_refused_job_retries_when_its_priority_is_raised_or_its_peer_connects() {
 
 #[test]
 fn dry_runs_are_not_counted_and_typos_are_counted_separately() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let typo = &b"/srv/a: cannot open: No such file or directory"[..];
     for (dry_run, text) in [(true, typo), (false, typo), (false, b"/srv/a: cannot read: I/O error")] {
         let id = submit(&mut bench, "paris", TransferOptions { dry_run, ..TransferOptions::default() });

@@ -1,9 +1,9 @@
 //! Tests of a job's progress over several attempts.
 use dwcp_abi::ipc::{Counts, Outcome};
 
-use super::{Bench, config};
+use super::{Fixture, config};
 use crate::jobs::RecoveredJobs;
-use crate::jobs::{Jobs, Pace};
+use crate::jobs::{Jobs, LiveStats};
 
 /// Counters for a 38-byte job with one retransmitted byte.
 fn counts(bytes_done: u64, bytes_resumed: u64, bytes_wire: u64) -> Counts {
@@ -12,15 +12,15 @@ fn counts(bytes_done: u64, bytes_resumed: u64, bytes_wire: u64) -> Counts {
 
 #[test]
 fn progress_accumulates_across_attempts_and_restarts() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     bench.count(id, 1, counts(6, 0, 3));
     bench.finish_counted(id, 1, Outcome::Interrupted, b"no route", counts(6, 0, 3));
     bench.advance(1);
     for attempt in [2, 3] {
         bench.count(id, attempt, Counts::NOTHING);
-        let (record, pace) = bench.jobs.show(id).unwrap();
-        let document = record.document(pace, 0);
+        let (record, live) = bench.jobs.show(id).unwrap();
+        let document = record.document(live, 0);
         assert_eq!(
             (document.attempt, document.counts.bytes_done, document.counts.bytes_total),
             (attempt, 6, 38)
@@ -42,7 +42,7 @@ fn progress_accumulates_across_attempts_and_restarts() {
     bench.jobs.handle_recovered(RecoveredJobs { next_id: id + 1, unfinished });
     bench.attach(7);
     bench.finish_counted(id, 3, Outcome::Done, b"", counts(38, 6, 16));
-    let done = bench.stored[&id].document(Pace::default(), 0);
+    let done = bench.stored[&id].document(LiveStats::default(), 0);
     let totals = (done.counts.bytes_moved, done.counts.bytes_wire, done.counts.bytes_resent);
     assert_eq!((totals, done.ratio), ((38, 19, 2), Some(2.0)));
 }

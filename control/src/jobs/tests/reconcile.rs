@@ -2,13 +2,13 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Command, Event, SnapshotEnd};
 
-use super::{Bench, config};
+use super::{Fixture, config};
 use crate::jobs::Jobs;
 use crate::jobs::RecoveredJobs;
 use crate::jobs::reconcile::InvalidEvent;
 
 /// The token of the first snapshot request to the only worker.
-fn snapshot_token(bench: &Bench) -> u64 {
+fn snapshot_token(bench: &Fixture) -> u64 {
     let command = bench.jobs.next_command(0).unwrap();
     let Ok(Command::Snapshot(snapshot)) = Command::decode(command) else { panic!("no snapshot") };
     snapshot.token
@@ -17,12 +17,12 @@ fn snapshot_token(bench: &Bench) -> u64 {
 /// The response may still be in the ring when the next control attaches, and it omits jobs submitted since.
 #[test]
 fn snapshot_for_a_previous_control_is_ignored() {
-    let mut killed = Bench::new();
+    let mut killed = Fixture::new();
     killed.attach(7);
     let stale = snapshot_token(&killed);
     let id = killed.create_job();
 
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.now.unix_ms += 1;
     bench.jobs = Jobs::new(&config());
     let unfinished = vec![killed.stored[&id].clone()];
@@ -39,9 +39,9 @@ fn snapshot_for_a_previous_control_is_ignored() {
 
 #[test]
 fn waiting_job_shows_why_there_is_no_dataplane() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
-    let error = |bench: &Bench| bench.jobs.show(id).unwrap().0.error;
+    let error = |bench: &Fixture| bench.jobs.show(id).unwrap().0.error;
     assert_eq!(error(&bench), None, "it may just be starting");
     let mut changes = bench.jobs.watch(id).unwrap();
     changes.mark_unchanged();

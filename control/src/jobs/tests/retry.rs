@@ -6,12 +6,12 @@ use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, Outcome};
 use dwcp_abi::wire::FailedEntry;
 use dwcp_api::{Direction, PathText, TransferFailure, TransferOptions, TransferState};
 
-use super::{Bench, config, state};
-use crate::jobs::{JobRequest, Jobs, Pace};
+use super::{Fixture, config, state};
+use crate::jobs::{JobRequest, Jobs, LiveStats};
 
 #[test]
 fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     assert_eq!(bench.commands(), ["snapshot", "start 1"]);
@@ -37,7 +37,7 @@ fn an_interrupted_job_is_tried_five_times_with_growing_pauses() {
 /// Alerts depend on these counters.
 #[test]
 fn job_counts_as_failed_only_after_its_last_attempt() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let (id, other, unwanted) = (bench.create_job(), bench.create_job(), bench.create_job());
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4), (4, 8)] {
@@ -54,7 +54,7 @@ fn job_counts_as_failed_only_after_its_last_attempt() {
 
 #[test]
 fn progress_resets_the_retry_count() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     for attempt in 1..=30 {
@@ -79,7 +79,7 @@ fn progress_resets_the_retry_count() {
 
 #[test]
 fn restart_while_the_peer_is_down_fails_no_job() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     for (attempt, pause_s) in [(1, 1), (2, 2), (3, 4)] {
@@ -88,7 +88,7 @@ fn restart_while_the_peer_is_down_fails_no_job() {
     }
     bench.finish(id, 4, Outcome::Interrupted);
     let unfinished = vec![bench.stored[&id].clone()];
-    let mut after = Bench::new();
+    let mut after = Fixture::new();
     after.jobs = Jobs::new(&config());
     after.jobs.handle_recovered(crate::jobs::RecoveredJobs { next_id: id + 1, unfinished });
     after.attach(8);
@@ -102,7 +102,7 @@ fn restart_while_the_peer_is_down_fails_no_job() {
 
 #[test]
 fn clocks_of_the_host_may_jump() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.commands();
@@ -124,7 +124,7 @@ fn clocks_of_the_host_may_jump() {
     bench.finish(id, 2, Outcome::Done);
     let record = &bench.stored[&id];
     assert!(record.finished_ms >= Some(record.created_ms), "{record:?}");
-    let document = record.document(Pace::default(), u64::MAX);
+    let document = record.document(LiveStats::default(), u64::MAX);
     assert!(document.elapsed_seconds >= 0.0 && document.elapsed_seconds.is_finite(), "{document:?}");
 }
 
@@ -134,7 +134,7 @@ fn clock_steps_do_not_affect_job_duration() {
     const LONG_MS: u64 = 400 * 24 * 3600 * 1000;
     for (before, after) in [(3 * LONG_MS, 2 * LONG_MS), (2 * LONG_MS, 3 * LONG_MS)] {
         for attempts in [1, 2] {
-            let mut bench = Bench::new();
+            let mut bench = Fixture::new();
             bench.now.unix_ms = before;
             bench.attach(7);
             let id = bench.create_job();
@@ -145,7 +145,7 @@ fn clock_steps_do_not_affect_job_duration() {
             bench.advance(10);
             bench.now.unix_ms = after;
             bench.finish(id, attempts, Outcome::Done);
-            let document = bench.stored[&id].document(Pace::default(), after);
+            let document = bench.stored[&id].document(LiveStats::default(), after);
             assert_eq!(document.elapsed_seconds, 10.0, "{document:?}");
         }
     }
@@ -153,7 +153,7 @@ fn clock_steps_do_not_affect_job_duration() {
 
 #[test]
 fn job_that_crashes_the_dataplane_is_tried_five_times() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let id = bench.create_job();
     for instance in 1..=10 {
         bench.attach(instance);
@@ -167,14 +167,14 @@ fn job_that_crashes_the_dataplane_is_tried_five_times() {
 
 #[test]
 fn entries_that_failed_are_listed_once_each() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let text: &[u8] = b"a: cannot be read\nb: vanished\na: cannot be read";
     let (some, none) = (bench.create_job(), bench.create_job());
     bench.finish_with_text(some, 1, Outcome::Partial, 3, text);
     bench.finish_with_text(none, 1, Outcome::Partial, 0, text);
     let document = |id: u64| {
-        let transfer = bench.stored[&id].document(Pace::default(), 0);
+        let transfer = bench.stored[&id].document(LiveStats::default(), 0);
         let failures: Vec<String> = transfer.failures.into_iter().map(|failure| failure.error).collect();
         (transfer.state, transfer.error.unwrap(), failures)
     };
@@ -185,12 +185,12 @@ fn entries_that_failed_are_listed_once_each() {
     // If the failure count covers all lines, they are all entries.
     let mut counted = bench.stored[&none].clone();
     counted.counts.failures = 2;
-    assert_eq!(counted.document(Pace::default(), 0).failures.len(), 2);
+    assert_eq!(counted.document(LiveStats::default(), 0).failures.len(), 2);
 }
 
 #[test]
 fn failed_entries_are_split_into_path_and_cause() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     let long = "d/".repeat(535);
@@ -202,7 +202,7 @@ fn failed_entries_are_split_into_path_and_cause() {
     ];
     let line = |(path, is_left_out, why)| FailedEntry { path, is_left_out, why }.to_string();
     bench.finish_with_text(id, 1, Outcome::Partial, 3, entries.map(line).join("\n").as_bytes());
-    let transfer = bench.stored[&id].document(Pace::default(), 0);
+    let transfer = bench.stored[&id].document(LiveStats::default(), 0);
     assert_eq!(transfer.error.as_deref(), Some("a: b: cannot be read"));
     let failure = |path, error: &str, left_out| TransferFailure { path, error: error.to_owned(), left_out };
     let [first, second, fourth] = ["a: b", "c", long.as_str()].map(|path| PathText::new(path).ok());
@@ -215,7 +215,7 @@ fn failed_entries_are_split_into_path_and_cause() {
 
 #[test]
 fn waiting_job_shows_the_connection_error() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     let counts = Counts::NOTHING;
@@ -233,7 +233,7 @@ fn waiting_job_shows_the_connection_error() {
 
 #[test]
 fn jobs_whose_peer_is_not_configured_wait_for_it() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let (runs, waits) = (bench.create_job(), bench.create_job());
     for attempt in 1..5 {
@@ -275,7 +275,7 @@ fn jobs_whose_peer_is_not_configured_wait_for_it() {
 
 #[test]
 fn job_retries_promptly_if_its_peer_is_removed_and_added_again() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let id = bench.create_job();
     bench.jobs.handle_config(&dwcp_config::Config::default(), bench.now);
@@ -285,7 +285,7 @@ fn job_retries_promptly_if_its_peer_is_removed_and_added_again() {
     assert!(bench.commands().contains(&"start 2".to_owned()));
 }
 
-fn submit_stream(bench: &mut Bench, direction: Direction) -> u64 {
+fn submit_stream(bench: &mut Fixture, direction: Direction) -> u64 {
     let (source, destination) = match direction {
         Direction::Send => ("-", "in/a"),
         Direction::Fetch => ("/srv/a", "-"),
@@ -306,7 +306,7 @@ fn submit_stream(bench: &mut Bench, direction: Direction) -> u64 {
 /// The dataplane buffers an outgoing stream until the receiver has it.
 #[test]
 fn outgoing_stream_is_retried_only_on_the_same_dataplane() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.attach(7);
     let fetched = submit_stream(&mut bench, Direction::Fetch);
     let [sent, cancelled] = [(); 2].map(|()| submit_stream(&mut bench, Direction::Send));
@@ -314,7 +314,7 @@ fn outgoing_stream_is_retried_only_on_the_same_dataplane() {
         bench.progress(id, 1);
         bench.finish(id, 1, Outcome::Interrupted);
     }
-    let failed_as_stream = |bench: &Bench, id: u64| {
+    let failed_as_stream = |bench: &Fixture, id: u64| {
         let record = &bench.stored[&id];
         record.state == TransferState::Failed && record.error.as_ref().unwrap().contains("only once")
     };

@@ -4,28 +4,28 @@ use std::sync::Arc;
 use dwcp_abi::ipc::Outcome;
 use dwcp_api::TransferState;
 
-use super::{Bench, config};
+use super::{Fixture, config};
 use crate::jobs::JobRequest;
 
 /// The peer refuses the attempt.
-fn refuse(bench: &mut Bench, id: u64, attempt: u32) {
+fn refuse(bench: &mut Fixture, id: u64, attempt: u32) {
     bench.finish(id, attempt, Outcome::Postponed);
 }
 
 /// The local worker refuses the attempt, which it reports with zero elapsed time.
-fn refuse_locally(bench: &mut Bench, id: u64, attempt: u32) {
+fn refuse_locally(bench: &mut Fixture, id: u64, attempt: u32) {
     let elapsed_ns = std::mem::take(&mut bench.elapsed_ns);
     bench.finish(id, attempt, Outcome::Interrupted);
     bench.elapsed_ns = elapsed_ns;
 }
 
-fn attempts(bench: &Bench, ids: &[u64]) -> Vec<u32> {
+fn attempts(bench: &Fixture, ids: &[u64]) -> Vec<u32> {
     ids.iter().map(|id| bench.jobs.active[id].record.attempt).collect()
 }
 
 #[test]
 fn freed_slot_goes_to_the_oldest_job_immediately() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let running = [bench.create_job(), bench.create_job()];
     let waiting = [bench.create_job(), bench.create_job(), bench.create_job()];
     refuse_locally(&mut bench, waiting[0], 1);
@@ -44,13 +44,13 @@ fn freed_slot_goes_to_the_oldest_job_immediately() {
 
 #[test]
 fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let mut config = config();
     let identity = dwcp_config::Identity([2; 32]);
     config.peers.push(dwcp_config::Peer { name: "berlin".into(), identity, ..dwcp_config::Peer::default() });
     bench.jobs.handle_config(&config, bench.now);
     bench.attach(7);
-    let to_berlin = |bench: &mut Bench| {
+    let to_berlin = |bench: &mut Fixture| {
         let like = bench.create_job();
         let request = (*bench.jobs.active[&like].record.request).clone();
         let request = JobRequest { peer: "berlin".into(), ..request };
@@ -77,13 +77,13 @@ fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
 
 #[test]
 fn refused_job_is_shown_as_queued_for_a_slot() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let id = bench.create_job();
     for attempt in 1..=5 {
         refuse_locally(&mut bench, id, attempt);
-        let (document, pace) = bench.jobs.show(id).unwrap();
+        let (document, live) = bench.jobs.show(id).unwrap();
         assert_eq!(document.error.as_deref(), Some("waiting for a free slot: no route"));
-        let document = document.document(pace, bench.now.unix_ms);
+        let document = document.document(live, bench.now.unix_ms);
         assert_eq!((document.state, document.attempt, document.started_at), (TransferState::Queued, 1, None));
         bench.advance(16);
     }
@@ -102,7 +102,7 @@ fn refused_job_is_shown_as_queued_for_a_slot() {
 /// Thousands may wait for a peer that drains.
 #[test]
 fn only_one_refused_job_per_peer_retries_at_a_time() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids: Vec<u64> = (0..6).map(|_| bench.create_job()).collect();
     for id in &ids {
         refuse(&mut bench, *id, 1);
@@ -125,7 +125,7 @@ fn only_one_refused_job_per_peer_retries_at_a_time() {
 
 #[test]
 fn jobs_queued_behind_others_time_out_with_them() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids = [bench.create_job(), bench.create_job()];
     ids.iter().for_each(|id| refuse(&mut bench, *id, 1));
     bench.now.uptime += std::time::Duration::from_secs(25 * 3600);
@@ -136,7 +136,7 @@ fn jobs_queued_behind_others_time_out_with_them() {
 /// The destination disk may be hanging.
 #[test]
 fn unanswered_job_blocks_others_only_until_a_timeout() {
-    let mut bench = Bench::attached();
+    let mut bench = Fixture::attached();
     let ids = [bench.create_job(), bench.create_job()];
     ids.iter().for_each(|id| refuse(&mut bench, *id, 1));
     bench.advance(100);

@@ -157,7 +157,7 @@ impl Database for Postgres {
         self.in_transaction = true;
         let copied = backup::copy_rows(self, &mut file);
         self.rollback();
-        copied.and_then(|()| file.into_one_file())
+        copied.and_then(|()| file.checkpoint_and_close())
     }
 
     fn sync_sequences(&mut self) -> Result<(), Fault> {

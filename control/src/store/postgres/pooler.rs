@@ -1,4 +1,4 @@
-//! Detects a connection pooler in transaction or statement mode. The store needs a session of its own for its advisory
+//! Detects a connection pooler in transaction or statement mode. The store needs a dedicated session for its advisory
 //! lock, its settings and its prepared statements. A pooler does not announce its mode, so this observes which server
 //! process answers each query. Only simple queries are used, which leave no state in a shared session.
 use std::time::Duration;

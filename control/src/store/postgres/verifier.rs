@@ -53,7 +53,7 @@ impl Roots {
 }
 
 /// What the server sent.
-struct Presented<'a> {
+struct PeerChain<'a> {
     der: &'a CertificateDer<'a>,
     leaf: X509Certificate<'a>,
     intermediates: &'a [CertificateDer<'a>],
@@ -68,7 +68,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let presented = Presented { der: end_entity, leaf: parse(end_entity)?, intermediates };
+        let presented = PeerChain { der: end_entity, leaf: parse(end_entity)?, intermediates };
         match &self.check {
             Check::Nothing => {}
             Check::Chain(roots) => self.verify_chain(&presented, roots, now)?,
@@ -115,8 +115,8 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl Verifier {
-    fn verify_chain(&self, presented: &Presented<'_>, roots: &Roots, now: UnixTime) -> Result<(), Error> {
-        let Presented { der, leaf, intermediates } = presented;
+    fn verify_chain(&self, presented: &PeerChain<'_>, roots: &Roots, now: UnixTime) -> Result<(), Error> {
+        let PeerChain { der, leaf, intermediates } = presented;
         let is_root = roots.certificates.iter().any(|root| root.as_ref() == der.as_ref());
         if !is_root && leaf.version() != X509Version::V1 {
             let parsed = ParsedCertificate::try_from(*der)?;
@@ -149,8 +149,8 @@ impl Verifier {
 }
 
 /// Matches the host against the subject alternative names or, if there is none of the host's kind, the common name.
-fn verify_name(presented: &Presented<'_>, roots: &Roots, server: &ServerName<'_>) -> Result<(), Error> {
-    let Presented { der, leaf, intermediates } = presented;
+fn verify_name(presented: &PeerChain<'_>, roots: &Roots, server: &ServerName<'_>) -> Result<(), Error> {
+    let PeerChain { der, leaf, intermediates } = presented;
     if ParsedCertificate::try_from(*der).and_then(|parsed| verify_server_name(&parsed, server)).is_ok() {
         return Ok(());
     }

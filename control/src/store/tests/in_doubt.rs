@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use super::job;
 use crate::store::database::{Database, Fault, Row, Value};
 use crate::store::in_doubt::InDoubt;
-use crate::store::open::{Location, Opening};
+use crate::store::open::{DatabaseHandle, Location};
 use crate::store::sqlite::Sqlite;
 use crate::store::{Change, PageQuery, Store, writer};
 
@@ -65,11 +65,11 @@ impl Database for LostAcks {
 
 /// A store on such a database.
 fn store(directory: &Path, answers: Vec<bool>) -> Store {
-    let (mut opening, _) = Opening::new(Location::File(directory.join("control.db"))).unwrap();
+    let (mut handle, _) = DatabaseHandle::new(Location::File(directory.join("control.db"))).unwrap();
     let database = Sqlite::open(&directory.join("server.db")).unwrap();
-    opening.database = Box::new(LostAcks { database, answers: answers.into_iter() });
+    handle.database = Box::new(LostAcks { database, answers: answers.into_iter() });
     let (requests, inbox) = mpsc::channel();
-    std::thread::spawn(move || writer::run(opening, inbox));
+    std::thread::spawn(move || writer::run(handle, inbox));
     Store { requests }
 }
 
@@ -139,11 +139,11 @@ fn in_doubt_job_is_not_recovered_at_start() {
     let state = dwcp_config::State { postgres_url: url, ..dwcp_config::State::default() };
     let backup_path = server.path("control.db");
     let location = Location::Server { server: crate::store::Server::new(&state).unwrap(), backup_path };
-    let (mut opening, _) = Opening::new(location.clone()).unwrap();
-    super::insert(&mut *opening.database, 1..3).unwrap();
-    opening.in_doubt().handle_refused(&[(job(2, None), Change::Insert)], &Fault::Unreachable("".into()));
-    drop(opening);
-    let (_opening, found) = Opening::new(location).unwrap();
+    let (mut handle, _) = DatabaseHandle::new(location.clone()).unwrap();
+    super::insert(&mut *handle.database, 1..3).unwrap();
+    handle.in_doubt().handle_refused(&[(job(2, None), Change::Insert)], &Fault::Unreachable("".into()));
+    drop(handle);
+    let (_handle, found) = DatabaseHandle::new(location).unwrap();
     let unfinished: Vec<u64> = found.unwrap().unfinished.iter().map(|job| job.id).collect();
     assert_eq!(unfinished, [1]);
 }

@@ -15,7 +15,7 @@ pub(crate) async fn run(app: Arc<App>) {
         match settings {
             Ok(settings) => follow(&app, settings).await,
             // A node outside a cluster has no cluster-wide settings.
-            Err(ClusterError::NotMember) => app.use_common(Overrides::default()),
+            Err(ClusterError::NotMember) => app.apply_cluster_settings(Overrides::default()),
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -27,7 +27,7 @@ async fn follow(app: &Arc<App>, mut settings: watch::Receiver<Option<Overrides>>
     while settings.changed().await.is_ok() {
         let agreed = settings.borrow_and_update().clone();
         if let Some(agreed) = agreed {
-            app.use_common(agreed);
+            app.apply_cluster_settings(agreed);
         }
     }
 }

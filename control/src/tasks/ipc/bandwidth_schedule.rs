@@ -35,17 +35,17 @@ impl LimitWatcher {
 
     /// Whether the limits have changed since they were sent. Checks at most once a second, which also catches clock
     /// changes.
-    pub(super) fn is_over(&mut self, config: &Config, now: Now) -> bool {
+    pub(super) fn has_expired(&mut self, config: &Config, now: Now) -> bool {
         if now.uptime.saturating_sub(self.last_poll) < POLL_INTERVAL {
             return false;
         }
         self.last_poll = now.uptime;
         // A configuration change triggers its own update.
-        let is_over = *config == self.config && Limits::at(config, now.unix_ms / 1000) != self.sent;
-        if is_over {
+        let has_expired = *config == self.config && Limits::at(config, now.unix_ms / 1000) != self.sent;
+        if has_expired {
             tracing::info!(component = "link", "scheduled bandwidth limits changed");
         }
-        is_over
+        has_expired
     }
 }
 
@@ -86,14 +86,14 @@ mod tests {
         // Time zone offsets are multiples of 15 minutes, so 7 minutes past a quarter hour is never a boundary.
         let begin = 1_800_000_000 / 900 * 900 + 420;
         let first = schedule.begin(&config, at(0, begin)).clone();
-        assert!(!schedule.is_over(&config, at(1, begin + 1)));
-        assert!(!schedule.is_over(&config, at(1, begin + 3600)), "polls once a second");
-        assert!(schedule.is_over(&config, at(2, begin + 3600)));
+        assert!(!schedule.has_expired(&config, at(1, begin + 1)));
+        assert!(!schedule.has_expired(&config, at(1, begin + 3600)), "polls once a second");
+        assert!(schedule.has_expired(&config, at(2, begin + 3600)));
         assert_ne!(*schedule.begin(&config, at(2, begin + 3600)), first);
-        assert!(!schedule.is_over(&config, at(4, begin + 3600)));
+        assert!(!schedule.has_expired(&config, at(4, begin + 3600)));
         let with_peer = Config { peers: vec![dwcp_config::Peer::default()], ..config.clone() };
-        assert!(!schedule.is_over(&with_peer, at(5, begin + 3600)), "only the configuration changed");
-        assert!(schedule.is_over(&config, at(6, begin)), "the clock was put back");
+        assert!(!schedule.has_expired(&with_peer, at(5, begin + 3600)), "only the configuration changed");
+        assert!(schedule.has_expired(&config, at(6, begin)), "the clock was put back");
     }
 
     #[test]

@@ -145,7 +145,7 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
         if app.ipc.take_reattach_request() {
             return Err(IpcError::Reattach);
         }
-        if schedule.is_over(&app.settings().config, app.now()) {
+        if schedule.has_expired(&app.settings().config, app.now()) {
             app.ipc.resend_config();
         }
         if app.ipc.generation() != generation {
@@ -156,17 +156,17 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
         }
         let mut is_busy = false;
         for (index, worker) in workers.iter_mut().enumerate() {
-            is_busy |= worker.take_events(app, index)?;
-            worker.give_commands(app, index)?;
+            is_busy |= worker.handle_events(app, index)?;
+            worker.send_commands(app, index)?;
         }
         sleep(app, &socket, &workers, is_busy)?;
-        if let Err(error) = expect_silence(&socket) {
+        if let Err(error) = check_for_eof(&socket) {
             // Drain the rings: they still hold the last events, including job completions.
             let is_closed = matches!(error, IpcError::Closed);
             for (index, worker) in workers.iter_mut().enumerate().filter(|_| is_closed) {
                 // The bound is many times a ring's capacity, and stops a writer that never ends.
                 for _ in 0..FINAL_BATCHES_MAX {
-                    if !worker.take_events(app, index)? {
+                    if !worker.handle_events(app, index)? {
                         break;
                     }
                 }
@@ -185,7 +185,7 @@ fn send_runtime_config(
     let settings = app.settings();
     let limits = schedule.begin(&settings.config, app.now());
     let admission = Admission { open: settings.config.enabled && !app.lock().jobs.is_draining() };
-    let tunnels = app.lock().tunnels.in_force(&settings.config);
+    let tunnels = app.lock().tunnels.effective_tunnels(&settings.config);
     runtime_config::send(socket, &settings.config, &tunnels, limits, admission, generation)?;
     let allocations = crate::history::configured(&settings.config, limits.total, &limits.peers);
     let mut state = app.lock();
@@ -198,7 +198,7 @@ fn send_runtime_config(
 /// connected. The PID must match the one that the dataplane reported, so that a process that only opened the socket for
 /// it is not killed.
 fn kill_dataplane(socket: &UnixStream, reported: u32) -> Result<(), IpcError> {
-    expect_silence(socket)?;
+    check_for_eof(socket)?;
     let pid = nix::sys::socket::getsockopt(&socket, nix::sys::socket::sockopt::PeerCredentials)?.pid();
     if u32::try_from(pid) == Ok(reported) {
         tracing::error!(
@@ -221,8 +221,8 @@ fn sleep(app: &App, socket: &UnixStream, workers: &[Worker], is_busy: bool) -> R
         (true, true) => PollTimeout::from(FULL_RING_PAUSE_MS),
         (true, false) => PollTimeout::from(IDLE_PAUSE_MS),
     };
-    let bells = workers.iter().map(|worker| worker.event_doorbell.as_fd());
-    wait_for(app.ipc.doorbell().as_fd(), std::iter::once(socket.as_fd()).chain(bells), timeout)?;
+    let doorbells = workers.iter().map(|worker| worker.event_doorbell.as_fd());
+    wait_for(app.ipc.doorbell().as_fd(), std::iter::once(socket.as_fd()).chain(doorbells), timeout)?;
     app.ipc.doorbell().reset()?;
     for worker in workers {
         worker.events.wake();
@@ -255,7 +255,7 @@ fn wait_for<'a>(
 }
 
 /// After setup the dataplane sends nothing on the socket, so only EOF can be read.
-fn expect_silence(mut socket: &UnixStream) -> Result<(), IpcError> {
+fn check_for_eof(mut socket: &UnixStream) -> Result<(), IpcError> {
     match socket.read(&mut [0; 16]) {
         Ok(0) => Err(IpcError::Closed),
         Ok(_) => Err(IpcError::UnexpectedData),
@@ -288,7 +288,7 @@ impl Worker {
     }
 
     /// Handles a batch of events. Returns whether more may be pending.
-    fn take_events(&mut self, app: &Arc<App>, index: usize) -> Result<bool, IpcError> {
+    fn handle_events(&mut self, app: &Arc<App>, index: usize) -> Result<bool, IpcError> {
         for _ in 0..EVENTS_PER_BATCH {
             match self.events.pop(&mut self.buffer) {
                 Ok(None) => return Ok(false),
@@ -310,7 +310,7 @@ impl Worker {
 
     /// Pushes pending commands and wakes the worker once at the end, so that a job's rate limit arrives before it
     /// starts sending.
-    fn give_commands(&mut self, app: &App, index: usize) -> Result<(), IpcError> {
+    fn send_commands(&mut self, app: &App, index: usize) -> Result<(), IpcError> {
         let mut wakes = false;
         while let Some(command) = next_command(app, index) {
             match self.commands.push(&command) {
@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dataplane_that_does_not_answer_yet_may_be_starting() {
+    fn unresponsive_dataplane_may_still_be_starting() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
         let attach = runtime_config::attach(&dwcp_config::Config::default(), &[], "");

@@ -240,7 +240,7 @@ async fn process_join(local: &LocalMember, certificate: &[u8], body: &[u8]) -> R
         Err(error) => return Err(error.to_string()),
     };
     let anchor = local
-        .epoch_with(replica, keys)
+        .wait_for_admission(replica, &join)
         .await
         .ok_or("the cluster admitted the node, but its first epoch did not start in time")?;
     let mut response = vec![0; 64];

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, ReplicatedCommand, ReplicatedNamed};
+use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, ClusterJoin, ReplicatedCommand, ReplicatedNamed};
 use dwcp_config::Overrides;
 use dwcp_consensus::{Anchor, EpochConfig, Member, ReplicaId, TransactionId};
 use dwcp_sys::identity::Identity;
@@ -234,8 +234,13 @@ impl LocalMember {
         }
     }
 
-    /// Waits for the first epoch that includes a member with these keys, and returns its anchor.
-    pub(crate) async fn epoch_with(&self, replica: ReplicaId, keys: ([u8; 32], [u8; 32])) -> Option<Anchor> {
+    /// Waits for the first epoch that includes the member with the keys in `request`, and returns its anchor.
+    pub(crate) async fn wait_for_admission(
+        &self,
+        replica: ReplicaId,
+        request: &ClusterJoin<'_>,
+    ) -> Option<Anchor> {
+        let keys = (request.signing, request.random);
         let has = |anchor: &Anchor| {
             anchor.epoch_config.members.iter().any(|member| member.replica == replica && member.keys == keys)
         };
@@ -250,11 +255,11 @@ impl LocalMember {
         let is_over =
             is_refused || self.epoch(|anchor| !anchor.epoch_config.contains(replica)).await.is_some();
         // A member that asked to leave and is now rejected by the others has only missed the end of the epoch.
-        let has_gone = || {
+        let has_left = || {
             replica == self.me
                 && self.view().epoch_config.is_some_and(|epoch_config| self.is_refused(&epoch_config))
         };
-        if is_over || has_gone() { Ok(response) } else { Err(SubmitError::Timeout) }
+        if is_over || has_left() { Ok(response) } else { Err(SubmitError::Timeout) }
     }
 
     async fn epoch(&self, wanted: impl Fn(&Anchor) -> bool) -> Option<Anchor> {
