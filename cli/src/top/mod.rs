@@ -1,12 +1,15 @@
-//! `dwcp top`: a live view of the node. [`frame`] renders the lines, [`terminal`] controls and restores the screen, and
-//! this file polls the daemon and reads the keyboard.
-mod frame;
+//! `dwcp top`: a live view of the node. This file polls the daemon and reads the keyboard. [`view`] holds the data,
+//! [`panes`] and [`screen`] render it, and [`terminal`] controls and restores the terminal.
+mod panes;
+mod screen;
 mod terminal;
+mod view;
 
 use std::io::{IsTerminal, Read};
 
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{TransferQuery, TransferState};
+use ratatui::layout::Size;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -14,8 +17,9 @@ use crate::arguments::Top;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output;
-use frame::{Size, Snapshot, View};
+use screen::Screen;
 use terminal::Terminal;
+use view::{Snapshot, View};
 
 /// Runs until the user presses `q`, or for the requested number of refreshes.
 pub(crate) async fn run(context: &Context, arguments: &Top) -> Result<Code, CliError> {
@@ -27,7 +31,7 @@ pub(crate) async fn run(context: &Context, arguments: &Top) -> Result<Code, CliE
         true => Some(Terminal::enter(std::io::stdin(), std::io::stdout())?),
         false => None,
     };
-    let mut top = Driver { context, client, terminal, view: View::default(), is_paused: false };
+    let mut top = Driver { context, client, terminal, view: View::default() };
     let code = top.follow(arguments).await;
     drop(top);
     code
@@ -38,7 +42,6 @@ struct Driver<'a> {
     client: Client,
     terminal: Option<Terminal>,
     view: View,
-    is_paused: bool,
 }
 
 impl Driver<'_> {
@@ -54,8 +57,8 @@ impl Driver<'_> {
         while left != Some(0) {
             tokio::select! {
                 _ = ticks.tick() => {
-                    if !self.is_paused {
-                        self.ask().await;
+                    if !self.view.is_paused {
+                        self.refresh().await;
                         left = left.map(|left| left - 1);
                     }
                 }
@@ -65,7 +68,7 @@ impl Driver<'_> {
                 key = next(&mut keys) => match key {
                     // 3 is Ctrl-C, which raises no signal in raw mode. `None` means that the terminal is gone.
                     Some(b'q' | b'Q' | 3) | None => return Ok(Code::Ok),
-                    Some(b'p' | b' ') => self.is_paused = !self.is_paused,
+                    Some(b'p' | b' ') => self.view.is_paused = !self.view.is_paused,
                     Some(_) => continue,
                 },
             }
@@ -75,18 +78,18 @@ impl Driver<'_> {
     }
 
     /// Polls the daemon. If it does not respond, the error is shown and the last snapshot stays on screen.
-    async fn ask(&mut self) {
+    async fn refresh(&mut self) {
         match snapshot(&self.client).await {
-            Ok(snapshot) => self.view.take(snapshot),
-            Err(error) => self.view.lose(CliError::from(error).message),
+            Ok(snapshot) => self.view.handle_snapshot(snapshot),
+            Err(error) => self.view.handle_error(CliError::from(error).message),
         }
     }
 
     fn draw(&mut self) -> Result<(), CliError> {
-        let lines = self.view.lines(size(), self.is_paused, self.context.colour);
+        let screen = Screen { view: &self.view, colour: self.context.colour };
         match &mut self.terminal {
-            Some(terminal) => terminal.draw(&lines),
-            None => output::result(&(lines.join("\n") + "\n\n")),
+            Some(terminal) => terminal.draw(screen, size()),
+            None => output::result(&(screen.text(size()) + "\n\n")),
         }
     }
 }
@@ -110,7 +113,7 @@ async fn snapshot(client: &Client) -> Result<Snapshot, ClientError> {
 fn size() -> Size {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     match terminal_size::terminal_size() {
-        Some((width, height)) => Size { width: width.0.into(), height: height.0.into() },
+        Some((width, height)) => Size { width: width.0, height: height.0 },
         None => Size { width: number("COLUMNS").unwrap_or(80), height: number("LINES").unwrap_or(24) },
     }
 }

@@ -1,10 +1,18 @@
 //! Terminal control for `dwcp top`: raw mode and the alternate screen. The terminal is restored however the command
 //! ends, even by a panic.
-use std::io::Write;
+//!
+//! `ratatui::Terminal` is not used, because its destructor panics if the terminal has been closed, and ratatui's panic
+//! hook leaves the cursor hidden.
+use std::fs::File;
+use std::io::{BufWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Mutex, PoisonError};
 
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use ratatui::backend::{Backend, CrosstermBackend};
+use ratatui::buffer::Buffer;
+use ratatui::layout::{Rect, Size};
+use ratatui::widgets::Widget;
 
 use crate::exit::CliError;
 
@@ -19,7 +27,9 @@ struct Before {
 
 /// Owns the terminal until it is dropped.
 pub(super) struct Terminal {
-    screen: std::fs::File,
+    screen: File,
+    /// The frame that is on the screen.
+    shown: Buffer,
 }
 
 impl Terminal {
@@ -35,23 +45,27 @@ impl Terminal {
         let screen = clone(&screen)?;
         *BEFORE.lock().unwrap_or_else(PoisonError::into_inner) = Some(before);
         restore_when_panicking();
-        let mut terminal = Self { screen: screen.into() };
+        let mut terminal = Self { screen: screen.into(), shown: Buffer::default() };
         tcsetattr(&keyboard, SetArg::TCSADRAIN, &raw).map_err(|error| failed(error.into()))?;
         terminal.screen.write_all(ENTER).map_err(failed)?;
         Ok(terminal)
     }
 
-    /// Draws lines from the top of the screen, overwriting the previous frame without flicker.
-    pub(super) fn draw(&mut self, lines: &[String]) -> Result<(), CliError> {
-        let mut text = String::from(HOME);
-        for (index, line) in lines.iter().enumerate() {
-            // A newline after the last line would scroll the screen.
-            text.push_str(if index == 0 { "" } else { "\r\n" });
-            text.push_str(line);
-            text.push_str(CLEAR_TO_RIGHT);
+    /// Renders a widget over the whole screen, and writes the cells that differ from the previous frame.
+    pub(super) fn draw(&mut self, widget: impl Widget, size: Size) -> Result<(), CliError> {
+        let area = Rect::new(0, 0, size.width, size.height);
+        let mut frame = Buffer::empty(area);
+        widget.render(area, &mut frame);
+        let mut backend = CrosstermBackend::new(BufWriter::new(&self.screen));
+        let mut written = Ok(());
+        if self.shown.area != area {
+            self.shown = Buffer::empty(area);
+            written = backend.clear();
         }
-        text.push_str(CLEAR_BELOW);
-        let written = self.screen.write_all(text.as_bytes());
+        let written = written
+            .and_then(|()| backend.draw(self.shown.diff(&frame).into_iter()))
+            .and_then(|()| Backend::flush(&mut backend));
+        self.shown = frame;
         written.map_err(|error| CliError::general(format!("cannot draw: {error}")))
     }
 }
@@ -67,7 +81,7 @@ fn restore() {
     let before = BEFORE.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(Before { keyboard, screen, settings }) = before else { return };
     // Errors are ignored, because the terminal may be gone.
-    drop(std::fs::File::from(screen).write_all(LEAVE));
+    drop(File::from(screen).write_all(LEAVE));
     let _ = tcsetattr(&keyboard, SetArg::TCSADRAIN, &settings);
 }
 
@@ -84,9 +98,6 @@ fn restore_when_panicking() {
 /// Switches to the alternate screen and hides the cursor (xterm's private modes 1049 and 25).
 const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[2J";
 const LEAVE: &[u8] = b"\x1b[?25h\x1b[?1049l";
-const HOME: &str = "\x1b[H";
-const CLEAR_TO_RIGHT: &str = "\x1b[K";
-const CLEAR_BELOW: &str = "\x1b[J";
 
 #[cfg(test)]
 mod tests {
@@ -100,7 +111,7 @@ mod tests {
     }
 
     /// The output written to the screen, up to and including the restore sequence.
-    fn seen(master: &mut std::fs::File) -> String {
+    fn seen(master: &mut File) -> String {
         let (mut text, mut bytes) = (Vec::new(), [0; 4096]);
         while !text.ends_with(LEAVE) {
             let count = master.read(&mut bytes).unwrap();
@@ -111,17 +122,20 @@ mod tests {
 
     /// A single test, because the saved terminal state and the panic hook are process-wide.
     #[test]
-    fn the_terminal_is_put_back_when_dropped_and_by_a_panic() {
+    fn the_terminal_is_restored_when_dropped_and_by_a_panic() {
         let pty = openpty(None, None).unwrap();
-        let mut master = std::fs::File::from(pty.master);
+        let mut master = File::from(pty.master);
         {
             let mut terminal = Terminal::enter(&pty.slave, &pty.slave).unwrap();
             assert!(is_raw(&pty.slave));
-            terminal.draw(&["one".to_owned(), "two".to_owned()]).unwrap();
+            for text in ["one two", "one six"] {
+                terminal.draw(text, Size::new(20, 2)).unwrap();
+            }
         }
         assert!(!is_raw(&pty.slave));
         let text = seen(&mut master);
-        assert!(text.contains("\x1b[?1049h") && text.contains("one\x1b[K\r\ntwo"), "{text:?}");
+        assert!(text.contains("\x1b[?1049h") && text.contains("two") && text.contains("six"), "{text:?}");
+        assert_eq!(text.matches("one").count(), 1, "unchanged cells are not redrawn: {text:?}");
         let terminal = std::mem::ManuallyDrop::new(Terminal::enter(&pty.slave, &pty.slave).unwrap());
         // As in a release build, no destructor runs.
         let panicked = std::panic::catch_unwind(|| panic!("intentional panic in a test"));

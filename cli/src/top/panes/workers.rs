@@ -1,0 +1,13 @@
+//! The workers, with their rates and load.
+use dwcp_api::CoreFigures;
+
+use super::gauge;
+use crate::cores::{self, Column};
+use crate::table::Align;
+
+pub(super) fn table(workers: &[CoreFigures]) -> String {
+    cores::table(workers, &[BUSY])
+}
+
+/// A worker's load as a gauge.
+const BUSY: Column = ("BUSY", Align::Left, |core| core.busy_ratio.map_or_else(|| "-".to_owned(), gauge));

@@ -1,0 +1,138 @@
+//! Stacks the panes above a status line, as a ratatui widget for terminals and as plain text for other output.
+use ratatui::buffer::Buffer;
+use ratatui::layout::{Constraint, Layout, Rect, Size};
+use ratatui::style::{Color, Style};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::Widget;
+
+use super::panes;
+use super::view::View;
+use crate::output::{Colour, Tone, plain};
+
+/// One frame of `dwcp top`.
+pub(super) struct Screen<'a> {
+    pub(super) view: &'a View,
+    pub(super) colour: Colour,
+}
+
+impl Widget for Screen<'_> {
+    fn render(self, area: Rect, buffer: &mut Buffer) {
+        let [mut rest, bottom] = Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(area);
+        for pane in panes::all(self.view, area.as_size()) {
+            let height = u16::try_from(pane.height()).unwrap_or(u16::MAX).min(rest.height);
+            pane.render(Rect { height, ..rest }, buffer);
+            rest = Rect { y: rest.y + height, height: rest.height - height, ..rest };
+        }
+        self.status_line().render(bottom, buffer);
+        if self.colour == Colour::Never {
+            buffer.set_style(area, Style::reset());
+        }
+    }
+}
+
+impl Screen<'_> {
+    /// The frame as lines of text, without a final newline.
+    pub(super) fn text(&self, size: Size) -> String {
+        let mut lines: Vec<Line<'_>> = panes::all(self.view, size).into_iter().flatten().collect();
+        lines.resize(usize::from(size.height).saturating_sub(1), Line::default());
+        lines.push(self.status_line());
+        lines.iter().map(|line| self.line_text(line, size.width.into())).collect::<Vec<_>>().join("\n")
+    }
+
+    fn status_line(&self) -> Line<'static> {
+        match (&self.view.error, self.view.is_paused) {
+            (Some(error), _) => Span::styled(plain(error), Color::Red).into(),
+            (None, true) => Span::styled("paused; p resumes, q quits", Color::Yellow).into(),
+            (None, false) => "q quits, p pauses".into(),
+        }
+    }
+
+    /// Truncates to `width` characters before it adds colours, so that no escape sequence is cut.
+    fn line_text(&self, line: &Line<'_>, mut width: usize) -> String {
+        let span_text = |span: &Span<'_>| {
+            let text: String = span.content.chars().take(width).collect();
+            width -= text.chars().count();
+            match span.style.fg {
+                Some(Color::Green) => self.colour.paint(Tone::Good, &text),
+                Some(Color::Yellow) => self.colour.paint(Tone::Odd, &text),
+                Some(Color::Red) => self.colour.paint(Tone::Bad, &text),
+                _ => text,
+            }
+        };
+        line.iter().map(span_text).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+
+    use super::*;
+    use crate::top::view::Snapshot;
+
+    fn draw(view: &View, colour: Colour, size: Size) -> Buffer {
+        let mut terminal = Terminal::new(TestBackend::new(size.width, size.height)).unwrap();
+        terminal.draw(|frame| frame.render_widget(Screen { view, colour }, frame.area())).unwrap();
+        terminal.backend().buffer().clone()
+    }
+
+    fn rows(buffer: &Buffer) -> Vec<String> {
+        let row = |y| (0..buffer.area.width).map(|x| buffer[(x, y)].symbol()).collect::<String>();
+        (0..buffer.area.height).map(|y| row(y).trim_end().to_owned()).collect()
+    }
+
+    fn view_with_peers(count: usize) -> View {
+        let peer = |number| {
+            let name = format!("peer{number}");
+            let peer = serde_json::json!({"name": name, "fingerprint": "", "state": "idle", "lanes": 0});
+            serde_json::from_value(peer).unwrap()
+        };
+        let mut view = View::default();
+        view.handle_snapshot(Snapshot {
+            status: serde_json::from_str(include_str!("../../tests/fixtures/status.json")).unwrap(),
+            health: serde_json::from_str(include_str!("../../tests/fixtures/health.json")).unwrap(),
+            peers: (0..count).map(peer).collect(),
+            transfers: Vec::new(),
+            incoming: Vec::new(),
+        });
+        view
+    }
+
+    #[test]
+    fn a_terminal_and_a_pipe_show_the_same_text_at_any_size() {
+        let view = view_with_peers(30);
+        for (width, height) in [(80, 24), (200, 60), (30, 8), (1, 1)] {
+            let size = Size::new(width, height);
+            let text = Screen { view: &view, colour: Colour::Never }.text(size);
+            let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
+            assert_eq!(rows(&draw(&view, Colour::Never, size)), lines, "{size}");
+        }
+    }
+
+    #[test]
+    fn many_peers_do_not_push_the_transfers_off_the_screen() {
+        let rows = rows(&draw(&view_with_peers(30), Colour::Never, Size::new(80, 24)));
+        assert!(rows.iter().any(|row| row == "… 26 more"), "{rows:#?}");
+        assert!(rows.iter().any(|row| row.starts_with("TRANSFER")), "{rows:#?}");
+    }
+
+    #[test]
+    fn the_health_is_coloured_unless_colour_is_off() {
+        let colours = |colour| {
+            let buffer = draw(&view_with_peers(0), colour, Size::new(80, 24));
+            let coloured = buffer.content.iter().filter(|cell| cell.fg != Color::Reset);
+            coloured.map(|cell| cell.symbol()).collect::<String>()
+        };
+        assert_eq!((colours(Colour::Always), colours(Colour::Never)), ("healthy".into(), String::new()));
+    }
+
+    #[test]
+    fn an_error_is_shown_with_its_control_characters_escaped() {
+        let mut view = View::default();
+        view.handle_error("control\x1b[2J is down".to_owned());
+        let rows = rows(&draw(&view, Colour::Never, Size::new(20, 4)));
+        assert_eq!(rows, ["no answer yet", "", "", "control\\u{1b}[2J is"]);
+        assert_eq!(Screen { view: &view, colour: Colour::Never }.text(Size::ZERO), "");
+    }
+}
