@@ -4,8 +4,6 @@ use std::process::ExitCode;
 use dwcp_api::client::{ClientError, Endpoint};
 use dwcp_api::{Problem, TransferState};
 
-use crate::output;
-
 /// Exit code of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -91,28 +89,6 @@ impl CliError {
     pub(crate) fn with_kind(mut self, problem: &Problem) -> Self {
         self.kind = Some(problem.kind.clone());
         self
-    }
-
-    /// Prints the error on stderr, even as JSON, so that stdout carries only results.
-    pub(crate) fn print(&self, is_json: bool) {
-        if self.message.is_empty() {
-            return;
-        }
-        if is_json {
-            let (code, message) = (self.code as u8, &self.message);
-            let mut document =
-                serde_json::json!({"schema": "dwcp.error/1", "code": code, "message": message});
-            for (name, text) in [("type", &self.kind), ("hint", &self.hint)] {
-                if let Some(text) = text {
-                    document[name] = text.as_str().into();
-                }
-            }
-            return output::error(&document.to_string());
-        }
-        output::error(&format!("dwcp: {}", self.message));
-        if let Some(hint) = &self.hint {
-            output::error(&format!("      {hint}"));
-        }
     }
 }
 

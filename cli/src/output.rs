@@ -34,6 +34,30 @@ pub(crate) fn error(line: &str) {
     drop(writeln!(stderr().lock(), "{line}"));
 }
 
+impl CliError {
+    /// Prints the error on stderr, even as JSON, so that stdout carries only results.
+    pub(crate) fn print(&self, is_json: bool) {
+        if self.message.is_empty() {
+            return;
+        }
+        if is_json {
+            let (code, message) = (self.code as u8, &self.message);
+            let mut document =
+                serde_json::json!({"schema": "dwcp.error/1", "code": code, "message": message});
+            for (name, text) in [("type", &self.kind), ("hint", &self.hint)] {
+                if let Some(text) = text {
+                    document[name] = text.as_str().into();
+                }
+            }
+            return error(&document.to_string());
+        }
+        error(&format!("dwcp: {}", self.message));
+        if let Some(hint) = &self.hint {
+            error(&format!("      {hint}"));
+        }
+    }
+}
+
 /// Whether stdout is a terminal.
 pub(crate) fn stdout_is_terminal() -> bool {
     stdout().is_terminal()

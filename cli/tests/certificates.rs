@@ -88,13 +88,13 @@ fn renewal_keeps_names_and_old_files_and_protects_the_key() {
     let mode = |name: &str| fs::metadata(site.path(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("certs/server.key"), mode("certs/server.crt")), (0o640, 0o644));
     let (_, names) = certificate(&site.path("certs/server.crt"));
-    let (former_key, former) = (site.text("certs/server.key"), site.text("certs/server.crt"));
+    let (previous_key, previous) = (site.text("certs/server.key"), site.text("certs/server.crt"));
     assert!(site.renew(&[]).status.success());
     assert_eq!(certificate(&site.path("certs/server.crt")).1, names);
     assert!(names.contains("a.example") && names.contains("[10, 0, 0, 1]"), "{names}");
-    assert_ne!(site.text("certs/server.key"), former_key);
-    assert_eq!(site.text("certs/server.key.old"), former_key);
-    assert_eq!(site.text("certs/server.crt.old"), former);
+    assert_ne!(site.text("certs/server.key"), previous_key);
+    assert_eq!(site.text("certs/server.key.old"), previous_key);
+    assert_eq!(site.text("certs/server.crt.old"), previous);
 }
 
 #[test]

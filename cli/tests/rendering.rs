@@ -238,7 +238,7 @@ fn completions_and_manual_pages() {
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     let page = std::fs::read_to_string(directory.path().join("dwcp-send.1")).unwrap();
     assert!(page.contains("skip"));
-    assert!(!directory.path().join("dwcp-half.1").exists());
+    assert!(!directory.path().join("dwcp-child.1").exists());
     assert_eq!(run(&["man", "/nonexistent"]).code, 1);
 }
 

@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use serde::{Deserialize, Serialize};
 
 use super::StateDirectory;
 
@@ -47,7 +48,7 @@ pub(crate) struct Tune {
     pub(crate) revert: bool,
     /// Only steps of these kinds
     #[arg(long, value_enum, value_name = "KIND", value_delimiter = ',')]
-    pub(crate) only: Vec<crate::tune::Kind>,
+    pub(crate) only: Vec<TuneKind>,
     /// Network interfaces to tune [default: all that have a device and are up]
     #[arg(long, value_name = "NAME")]
     pub(crate) interface: Vec<String>,
@@ -56,4 +57,38 @@ pub(crate) struct Tune {
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) state: StateDirectory,
+}
+
+/// Category of a step of `tune`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TuneKind {
+    /// Kernel parameters
+    Sysctl,
+    /// Hugepages for the dataplane's buffers
+    Hugepages,
+    /// The fq qdisc, which enforces departure times
+    Fq,
+    /// IRQ affinity of NICs
+    Irq,
+    /// Mapping of cores to transmit queues
+    Xps,
+    /// Ring sizes of NICs
+    Rings,
+    /// Cores reserved for the dataplane
+    Cpus,
+}
+
+impl TuneKind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Sysctl => "sysctl",
+            Self::Hugepages => "hugepages",
+            Self::Fq => "fq",
+            Self::Irq => "irq",
+            Self::Xps => "xps",
+            Self::Rings => "rings",
+            Self::Cpus => "cpus",
+        }
+    }
 }

@@ -25,7 +25,7 @@ pub(crate) use backup::{Backup, Restore};
 pub(crate) use baseline::{Baseline, Prune};
 pub(crate) use cluster::{Cluster, ClusterSelf};
 pub(crate) use config::Config;
-pub(crate) use host::{Analyze, Bench, Compress, Tune};
+pub(crate) use host::{Analyze, Bench, Compress, Tune, TuneKind};
 pub(crate) use node::{
     CircuitBreaker, Debug, DebugLatency, Doctor, Events, Flows, History, HistorySubject, HostRole, Level,
     Report, Stats, StatsSubject, StatusArguments, Top, TransportMode, WaitFor,
@@ -229,8 +229,8 @@ pub(crate) enum Command {
         directory: PathBuf,
     },
     /// Execute a daemon so that it terminates when its parent process does
-    #[command(hide = true)]
-    Half(Half),
+    #[command(hide = true, alias = "half")]
+    Child(Child),
 }
 
 /// Arguments of `server`.
@@ -263,9 +263,9 @@ pub(crate) struct StateDirectory {
     pub(crate) path: PathBuf,
 }
 
-/// Arguments of the hidden `half` subcommand.
+/// Arguments of the hidden `child` subcommand.
 #[derive(Debug, Args)]
-pub(crate) struct Half {
+pub(crate) struct Child {
     /// Process ID of the supervisor
     #[arg(long)]
     pub(crate) parent: i32,

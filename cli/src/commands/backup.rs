@@ -29,11 +29,11 @@ pub(super) async fn back_up(context: &Context, command: Backup) -> Result<Code, 
         }
         Backup::Verify { file, passphrase_file } => {
             let copy = read(&file, passphrase_file.as_deref())?;
-            let verdict = match context.is_stopped() {
-                true => offline_backup::judge(&file, &copy)?,
+            let check = match context.is_stopped() {
+                true => offline_backup::verify(&file, &copy)?,
                 false => offer(context, &file, copy, true).await?,
             };
-            show(context, &file, &verdict)
+            show(context, &file, &check)
         }
         Backup::List { directory } => list(context, &directory),
     }
@@ -84,13 +84,13 @@ pub(super) async fn restore(context: &Context, command: Restore) -> Result<Code,
     let Restore::State { input, passphrase_file, dry_run, state_dir } = command;
     let copy = read(&input, passphrase_file.as_deref())?;
     let is_stopped = context.is_stopped();
-    let verdict = match (is_stopped, dry_run) {
-        (true, true) => offline_backup::judge(&input, &copy)?,
+    let check = match (is_stopped, dry_run) {
+        (true, true) => offline_backup::verify(&input, &copy)?,
         (true, false) => offline_backup::restore(&input, &copy, state_dir)?,
         (false, _) => offer(context, &input, copy, dry_run).await?,
     };
-    show(context, &input, &verdict)?;
-    if verdict.waits_for_restart {
+    show(context, &input, &check)?;
+    if check.waits_for_restart {
         let when = if is_stopped {
             "the node is not running; the backup takes effect at its next start"
         } else {
@@ -200,11 +200,11 @@ fn backup_at(file: PathBuf) -> Option<BackupFile> {
     (is_sealed || head == SQLITE).then_some(BackupFile { file, bytes: metadata.len(), is_sealed, at })
 }
 
-fn show(context: &Context, file: &Path, verdict: &BackupVerdict) -> Result<Code, CliError> {
+fn show(context: &Context, file: &Path, check: &BackupVerdict) -> Result<Code, CliError> {
     if context.json {
-        output::json(verdict)?;
+        output::json(check)?;
     } else {
-        let BackupVerdict { layout, transfers, unfinished, .. } = verdict;
+        let BackupVerdict { layout, transfers, unfinished, .. } = check;
         let file = file.display();
         output::result(&format!(
             "{file}: whole, layout {layout}, {transfers} transfers, {unfinished} of them unfinished\n"

@@ -14,25 +14,25 @@ use crate::{output, units};
 
 pub(super) fn run(context: &Context, command: &Bench) -> Result<Code, CliError> {
     let Bench::Io { state } = command;
-    let mut figures: Vec<Result<Vec<Measurement>, String>> = IoMode::ALL.map(|_| Ok(Vec::new())).into();
+    let mut measured: Vec<Result<Vec<Measurement>, String>> = IoMode::ALL.map(|_| Ok(Vec::new())).into();
     for _ in 0..ROUNDS {
-        for (way, figures) in IoMode::ALL.into_iter().zip(&mut figures) {
-            let Ok(known) = figures else { continue };
+        for (way, measured) in IoMode::ALL.into_iter().zip(&mut measured) {
+            let Ok(found) = measured else { continue };
             match measure(way, ROUND_BYTES) {
-                Ok(measured) => known.push(measured),
-                Err(TrialError::NotOffered(why)) => *figures = Err(why),
+                Ok(measurement) => found.push(measurement),
+                Err(TrialError::NotOffered(why)) => *measured = Err(why),
                 Err(TrialError::System(error)) => {
                     return Err(CliError::general(format!("{}: {error}", way.name())));
                 }
             }
         }
     }
-    let figures: Vec<_> = figures.into_iter().map(|known| known.map(|known| median(&known))).collect();
-    let answer = answer(&figures, remembered(&state.path), features()?);
+    let measured: Vec<_> = measured.into_iter().map(|found| found.map(|found| median(&found))).collect();
+    let result = result(&measured, remembered(&state.path), features()?);
     if context.json {
-        output::json(&answer)?;
+        output::json(&result)?;
     } else {
-        output::result(&render(&answer))?;
+        output::result(&render(&result))?;
     }
     Ok(Code::Ok)
 }
@@ -64,26 +64,26 @@ struct Feature {
 }
 
 /// `chosen` is the dataplane's receive mode for large spans, if it has calibrated one.
-fn answer(
-    figures: &[Result<Measurement, String>],
+fn result(
+    measured: &[Result<Measurement, String>],
     chosen: Option<ReceiveMode>,
     features: Vec<Feature>,
 ) -> BenchResult {
-    let known = |way: IoMode| {
-        let at = IoMode::ALL.iter().position(|known| *known == way)?;
-        figures.get(at)?.as_ref().ok().copied()
+    let found = |way: IoMode| {
+        let at = IoMode::ALL.iter().position(|found| *found == way)?;
+        measured.get(at)?.as_ref().ok().copied()
     };
-    let selector = Selector { chosen, plain: known(IoMode::Plain), late: known(IoMode::LowWater) };
-    let ways = IoMode::ALL.into_iter().zip(figures).map(|(way, figures)| {
-        let (taken, reason) = match figures {
-            Ok(figures) => selector.verdict(way, figures.copied),
+    let selector = Selector { chosen, plain: found(IoMode::Plain), late: found(IoMode::LowWater) };
+    let ways = IoMode::ALL.into_iter().zip(measured).map(|(way, measured)| {
+        let (taken, reason) = match measured {
+            Ok(measured) => selector.decision(way, measured.copied),
             Err(why) => (false, format!("not supported here: {why}")),
         };
-        let figures = figures.as_ref().ok();
+        let measured = measured.as_ref().ok();
         Row {
             way: way.name(),
-            bytes_per_s: figures.map(|figures| figures.bytes_per_s as u64),
-            cpu_s_per_gib: figures.map(|figures| (figures.cpu_s_per_gib * 1000.0).round() / 1000.0),
+            bytes_per_s: measured.map(|measured| measured.bytes_per_s as u64),
+            cpu_s_per_gib: measured.map(|measured| (measured.cpu_s_per_gib * 1000.0).round() / 1000.0),
             taken,
             reason,
         }
@@ -100,7 +100,7 @@ struct Selector {
 
 impl Selector {
     /// Whether the dataplane uses this method, and why. `copied` is whether the kernel reported copying the data.
-    fn verdict(&self, way: IoMode, copied: bool) -> (bool, String) {
+    fn decision(&self, way: IoMode, copied: bool) -> (bool, String) {
         let (taken, reason) = match way {
             IoMode::Plain if self.waits() => (true, "used for small frames and all TLS records"),
             IoMode::Plain => (true, "no other method is cheaper"),
@@ -119,8 +119,8 @@ impl Selector {
 
     /// Whether large frames on plaintext lanes are received with a low-water mark.
     fn waits(&self) -> bool {
-        let by_figures = || Some(decide(self.plain?, self.late?));
-        self.chosen.or_else(by_figures) == Some(ReceiveMode::LowWater)
+        let measured_choice = || Some(decide(self.plain?, self.late?));
+        self.chosen.or_else(measured_choice) == Some(ReceiveMode::LowWater)
     }
 
     /// Describes the source of that choice and its cost in this run.
@@ -166,7 +166,7 @@ fn unused(name: &str, there: Result<String, String>, why_not: &str) -> Feature {
     Feature { name: name.into(), on: false, reason }
 }
 
-fn render(answer: &BenchResult) -> String {
+fn render(result: &BenchResult) -> String {
     let mut ways = Table::new(&[
         ("WAY", Align::Left),
         ("RATE", Align::Right),
@@ -174,7 +174,7 @@ fn render(answer: &BenchResult) -> String {
         ("TAKEN", Align::Left),
         ("WHY", Align::Left),
     ]);
-    for row in &answer.ways {
+    for row in &result.ways {
         ways.row([
             row.way.to_owned(),
             row.bytes_per_s.map_or("-".into(), units::rate),
@@ -184,7 +184,7 @@ fn render(answer: &BenchResult) -> String {
         ]);
     }
     let mut features = Table::new(&[("FEATURE", Align::Left), ("", Align::Left), ("WHY", Align::Left)]);
-    for feature in &answer.features {
+    for feature in &result.features {
         let state = if feature.on { "on" } else { "off" };
         features.row([feature.name.clone(), state.to_owned(), feature.reason.clone()]);
     }
@@ -208,11 +208,11 @@ mod tests {
 
     #[test]
     fn selection_follows_the_measurements() {
-        let figures = |cpu_s_per_gib| Ok(Measurement { bytes_per_s: 4e9, cpu_s_per_gib, copied: false });
-        let mut all: Vec<_> = IoMode::ALL.map(|_| figures(0.5)).into();
-        let late = |all: &[_], chosen| answer(all, chosen, Vec::new()).ways.remove(2);
+        let measured = |cpu_s_per_gib| Ok(Measurement { bytes_per_s: 4e9, cpu_s_per_gib, copied: false });
+        let mut all: Vec<_> = IoMode::ALL.map(|_| measured(0.5)).into();
+        let late = |all: &[_], chosen| result(all, chosen, Vec::new()).ways.remove(2);
         assert!(!late(&all, None).taken);
-        all[2] = figures(0.3);
+        all[2] = measured(0.3);
         let row = late(&all, None);
         assert!(
             row.taken && row.reason.contains("not measured yet") && row.reason.contains("0.60"),
@@ -221,17 +221,17 @@ mod tests {
         let row = late(&all, Some(ReceiveMode::WaitAll));
         assert!(!row.taken && row.reason.starts_with("as the dataplane has measured"), "{row:?}");
         all[2] = Err("no such call".to_owned());
-        let answer = answer(&all, Some(ReceiveMode::LowWater), Vec::new());
-        assert!(!answer.ways[2].taken);
-        let text = render(&answer);
+        let result = result(&all, Some(ReceiveMode::LowWater), Vec::new());
+        assert!(!result.ways[2].taken);
+        let text = render(&result);
         assert!(text.contains("not supported here: no such call") && text.contains("0.50"), "{text}");
     }
 
     #[test]
     fn zero_copy_reports_whether_the_kernel_copied() {
         let reason = |copied| {
-            let figures = Ok(Measurement { bytes_per_s: 4e9, cpu_s_per_gib: 0.5, copied });
-            answer(&[figures.clone(), figures], None, Vec::new()).ways.remove(1).reason
+            let measured = Ok(Measurement { bytes_per_s: 4e9, cpu_s_per_gib: 0.5, copied });
+            result(&[measured.clone(), measured], None, Vec::new()).ways.remove(1).reason
         };
         assert!(
             reason(true).ends_with("reports that it copies") && reason(false).ends_with("copies nothing")

@@ -190,7 +190,7 @@ pub(super) async fn debug(context: &Context) -> Result<Code, CliError> {
 }
 
 /// For `dwcp stats consensus`.
-pub(super) async fn figures(context: &Context) -> Result<Code, CliError> {
+pub(super) async fn stats(context: &Context) -> Result<Code, CliError> {
     show_consensus(context, &context.client()?.consensus().await?)?;
     Ok(Code::Ok)
 }

@@ -177,12 +177,12 @@ fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, CliError> {
     };
     let mut encoder = Encoder::new(limits(dwcp_hde::BLOCK_PLAIN_MAX as usize)?);
     let mut rows = vec![measure_delta("delta", &target, known, |out| {
-        in_chunks(&mut encoder, &target, (&against, None), out)
+        in_chunks(&mut encoder, &target, &against, None, out)
     })?];
     if ArchiveIndex::is_archive(&known) {
         rows.push(measure_delta("delta, unpacked", &target, known, |out| {
             let map = ArchiveIndex::build(&known).map_err(failed)?;
-            in_chunks(&mut encoder, &target, (&against, Some(&map)), out)
+            in_chunks(&mut encoder, &target, &against, Some(&map), out)
         })?);
     }
     let mut auto = Auto::new(LEVEL);
@@ -199,9 +199,11 @@ type Blocks = (Vec<u8>, Vec<Span>);
 fn in_chunks(
     encoder: &mut Encoder,
     target: &[u8],
-    (against, map): (&MatchContext<'_>, Option<&ArchiveIndex>),
-    (blocks, spans): &mut Blocks,
+    against: &MatchContext<'_>,
+    map: Option<&ArchiveIndex>,
+    out: &mut Blocks,
 ) -> Result<(), CliError> {
+    let (blocks, spans) = out;
     let (mut hint, mut repeats, mut block) =
         (0, Repeats::default(), vec![0; encoded_length_max(BLOCK_BYTES)]);
     for (offset, chunk) in (0..).step_by(BLOCK_BYTES).zip(target.chunks(BLOCK_BYTES)) {

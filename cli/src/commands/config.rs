@@ -39,7 +39,12 @@ pub(super) async fn run(context: &Context, command: Config) -> Result<Code, CliE
             super::cluster::settings(context, keys.into_iter().map(|key| (key, None))).await
         }
         Config::Set { assignments, dry_run, cluster: false } => {
-            change(context, assignments.into_iter().map(set).collect(), dry_run).await
+            change(
+                context,
+                assignments.into_iter().map(|(key, value)| (key, Value::String(value))).collect(),
+                dry_run,
+            )
+            .await
         }
         Config::Unset { keys, dry_run, cluster: false } => {
             let result =
@@ -108,10 +113,6 @@ async fn get(context: &Context, key: &str) -> Result<Code, CliError> {
     Ok(Code::Ok)
 }
 
-fn set((key, value): (String, String)) -> (String, Value) {
-    (key, Value::String(value))
-}
-
 async fn change(context: &Context, changes: Map<String, Value>, dry_run: bool) -> Result<Code, CliError> {
     let client = context.client()?;
     let is_set = !dry_run && changes.values().any(|value| !value.is_null());
@@ -132,12 +133,12 @@ async fn change(context: &Context, changes: Map<String, Value>, dry_run: bool) -
 
 /// The commands that revert a change. `unset` restores the value in the files, so an earlier override needs `set`.
 fn undo_commands(
-    asked: &Map<String, Value>,
+    requested: &Map<String, Value>,
     change: &ConfigChange,
     origins: &BTreeMap<String, String>,
 ) -> String {
     let (mut set, mut unset) = (Vec::new(), Vec::new());
-    for key in asked.keys() {
+    for key in requested.keys() {
         let name = dwcp_config::canonical(key).unwrap_or_else(|| key.clone());
         // Origins in other files end with a line number.
         let is_set = |origin: &String| Path::new(origin).ends_with(dwcp_config::OVERRIDES_NAME);
@@ -210,7 +211,7 @@ async fn preset(context: &Context, name: &str, dry_run: bool) -> Result<Code, Cl
     let Some(preset) = dwcp_config::PRESETS.iter().find(|preset| preset.name == name) else {
         return Err(CliError::usage(format!("unknown preset '{name}'")));
     };
-    let pair = |(key, value): &(&str, &str)| set(((*key).to_owned(), (*value).to_owned()));
+    let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), Value::from(*value));
     change(context, preset.keys.iter().map(pair).collect(), dry_run).await
 }
 
@@ -394,7 +395,7 @@ fn show(
         return Err(CliError::general("the daemon's configuration is not a JSON object"));
     };
     let mut text = String::new();
-    for (key, value) in members.iter().flat_map(lines) {
+    for (key, value) in members.iter().flat_map(|(key, value)| lines(key, value)) {
         let value = output::plain(&dwcp_config::text_of(&key, value));
         let list = key.split('.').next().unwrap_or_default();
         let origin = origins.map(|origins| origins.get(&key).or_else(|| origins.get(list)));
@@ -408,8 +409,8 @@ fn show(
 }
 
 /// The lines for one key. List entries get a line each, because their origins may differ.
-fn lines<'a>((key, value): (&String, &'a Value)) -> Vec<(String, &'a Value)> {
+fn lines<'a>(key: &str, value: &'a Value) -> Vec<(String, &'a Value)> {
     let named = |entry: &'a Value| Some((format!("{key}.{}", entry.get("name")?.as_str()?), entry));
     let entries: Vec<_> = value.as_array().into_iter().flatten().filter_map(named).collect();
-    if entries.is_empty() { vec![(key.clone(), value)] } else { entries }
+    if entries.is_empty() { vec![(key.to_owned(), value)] } else { entries }
 }

@@ -23,13 +23,13 @@ pub(super) async fn run(context: &Context, part: &Debug) -> Result<Code, CliErro
 /// Exits 1 if any part of the eBPF setup differs from the configuration.
 async fn ebpf(context: &Context) -> Result<Code, CliError> {
     let report = context.client()?.kernel().await?;
-    let has_trouble = report.entries.iter().any(|entry| entry.kind == "trouble");
+    let has_error = report.entries.iter().any(|entry| entry.kind == "trouble");
     if context.json {
         output::json(&report)?;
     } else {
         output::result(&render(&report.entries))?;
     }
-    Ok(if has_trouble { Code::General } else { Code::Ok })
+    Ok(if has_error { Code::General } else { Code::Ok })
 }
 
 /// Exits 1 if lanes cannot use RDMA.
@@ -38,12 +38,12 @@ async fn rdma(context: &Context) -> Result<Code, CliError> {
     if context.json {
         output::json(&report)?;
     } else {
-        output::result(&format!("{}\n\n{}", verdict(&report), render(&report.entries)))?;
+        output::result(&format!("{}\n\n{}", summary(&report), render(&report.entries)))?;
     }
     Ok(if report.usable { Code::Ok } else { Code::General })
 }
 
-fn verdict(report: &TransportReport) -> String {
+fn summary(report: &TransportReport) -> String {
     let state = if report.usable { "usable" } else { "not used, lanes are TCP connections" };
     format!("rdma: {state}: {}", plain(&report.why))
 }

@@ -94,6 +94,6 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Version => version::run(&context).await,
         Command::Completion { shell } => generate::completion(shell),
         Command::Man { directory } => generate::man(&directory),
-        Command::Half(arguments) => server::become_half(&context, &arguments),
+        Command::Child(arguments) => server::run_child(&context, &arguments),
     }
 }

@@ -11,7 +11,7 @@ use crate::exit::CliError;
 use crate::server::locate;
 
 /// Verifies a backup and summarizes its contents.
-pub(super) fn judge(file: &Path, backup: &[u8]) -> Result<BackupVerdict, CliError> {
+pub(super) fn verify(file: &Path, backup: &[u8]) -> Result<BackupVerdict, CliError> {
     run_control(file, backup, "judge", None)
 }
 

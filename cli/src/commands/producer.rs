@@ -41,8 +41,8 @@ impl Drop for Producer {
         }
         // If this fails, the process is already gone.
         let _ = kill(self.pid(), Signal::SIGTERM);
-        let asked = Instant::now();
-        while asked.elapsed() < TERM_TIMEOUT {
+        let signalled = Instant::now();
+        while signalled.elapsed() < TERM_TIMEOUT {
             if self.has_ended() {
                 return;
             }

@@ -14,7 +14,7 @@ pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code
     match arguments.subject {
         Some(StatsSubject::Compression) => return compression(context, arguments.detailed).await,
         Some(StatsSubject::Sync) => return super::cluster_state::exchange(context).await,
-        Some(StatsSubject::Consensus) => return super::cluster::figures(context).await,
+        Some(StatsSubject::Consensus) => return super::cluster::stats(context).await,
         Some(StatsSubject::Transport) | None => {}
     }
     let stats = context.client()?.stats().await?;

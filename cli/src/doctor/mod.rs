@@ -43,7 +43,7 @@ pub(crate) async fn findings(context: &Context) -> Result<impl Serialize + use<>
 async fn checks(context: &Context, arguments: &Doctor) -> Result<Vec<Check>, CliError> {
     let host = Host::new("/");
     let client = context.client()?;
-    let daemon = node::Daemon::ask(&client).await;
+    let daemon = node::Daemon::query(&client).await;
     // A daemon given by --addr may be on another host.
     let state = daemon.state_directory(&arguments.state.path).filter(|_| !context.has_address());
     let place = state.unwrap_or(&arguments.state.path);

@@ -80,8 +80,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    pub(super) async fn ask(client: &Client) -> Self {
-        let mut daemon = Self::new(client.endpoint().to_string(), ask(client).await);
+    pub(super) async fn query(client: &Client) -> Self {
+        let mut daemon = Self::new(client.endpoint().to_string(), query(client).await);
         if let Err(CliError { code: Code::Timeout, .. }) = &daemon.answer {
             // Every further request would time out too.
             return daemon;
@@ -240,7 +240,7 @@ fn in_kernel(entries: &[KernelEntry]) -> Vec<Check> {
     checks
 }
 
-async fn ask(client: &Client) -> Result<(Status, Health), CliError> {
+async fn query(client: &Client) -> Result<(Status, Health), CliError> {
     Ok((client.status().await?, client.health().await?))
 }
 
@@ -302,12 +302,12 @@ pub(super) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> 
         let next = "add one with `dwcp peers add`; `dwcp identity` on the peer prints its fingerprint";
         return vec![Check::warn("peers", "no peers are configured", next)];
     }
-    let mut asked = JoinSet::new();
+    let mut probes = JoinSet::new();
     for (number, peer) in config.peers.iter().enumerate() {
         let (name, address, node) = (peer.name.clone(), peer.address.clone(), node.cloned());
-        asked.spawn(async move { (number, peer_check(&name, &address, node.as_ref()).await) });
+        probes.spawn(async move { (number, peer_check(&name, &address, node.as_ref()).await) });
     }
-    let mut checks = asked.join_all().await;
+    let mut checks = probes.join_all().await;
     checks.sort_by_key(|(number, _)| *number);
     checks.into_iter().map(|(_, check)| check).collect()
 }
@@ -406,13 +406,13 @@ mod tests {
     fn a_running_node_reports_its_state_directory() {
         let status: Status = serde_json::from_str(include_str!("../../tests/fixtures/status.json")).unwrap();
         let health: Health = serde_json::from_str(include_str!("../../tests/fixtures/health.json")).unwrap();
-        let says = |state_directory: Option<&str>| {
+        let reported = |state_directory: Option<&str>| {
             let status = Status { state_directory: state_directory.map(str::to_owned), ..status.clone() };
             Ok((status, health.clone()))
         };
         for (answer, place) in [
-            (says(Some("/srv/state")), Some("/srv/state")),
-            (says(None), None),
+            (reported(Some("/srv/state")), Some("/srv/state")),
+            (reported(None), None),
             (Err(CliError::new(Code::Unreachable, "")), Some("/given")),
             (Err(CliError::new(Code::Permission, "")), None),
         ] {

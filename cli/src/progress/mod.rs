@@ -319,8 +319,8 @@ pub(crate) fn resumed_reason(transfer: &Transfer) -> &'static str {
     let leaves_out = transfer.options.skip_unchanged || transfer.options.checksum;
     match (transfer.attempt > 1, leaves_out) {
         (false, _) => "were there already",
-        (true, false) => "came from a former attempt",
-        (true, true) => "were there already or came from a former attempt",
+        (true, false) => "came from an earlier attempt",
+        (true, true) => "were there already or came from an earlier attempt",
     }
 }
 
@@ -385,8 +385,8 @@ mod tests {
         (transfer.counts.bytes_moved, transfer.counts.bytes_resumed) = (done, done - 355);
         for (attempt, skip_unchanged, expected) in [
             (1, true, ", of which 1.2 GiB were there already, "),
-            (2, false, ", of which 1.2 GiB came from a former attempt, "),
-            (2, true, ", of which 1.2 GiB were there already or came from a former attempt, "),
+            (2, false, ", of which 1.2 GiB came from an earlier attempt, "),
+            (2, true, ", of which 1.2 GiB were there already or came from an earlier attempt, "),
         ] {
             (transfer.attempt, transfer.options.skip_unchanged) = (attempt, skip_unchanged);
             let text = moved(&transfer);

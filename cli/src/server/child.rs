@@ -8,16 +8,16 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
 
-use crate::arguments::Half;
+use crate::arguments::Child;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 
 /// Returns only if it failed. Standard error is the node's log, so the failure is written as a log line.
-pub(crate) fn become_half(context: &Context, arguments: &Half) -> Result<Code, CliError> {
+pub(crate) fn run_child(context: &Context, arguments: &Child) -> Result<Code, CliError> {
     execute(arguments).map_err(|failure| super::log::report(context, failure))
 }
 
-fn execute(arguments: &Half) -> Result<Code, CliError> {
+fn execute(arguments: &Child) -> Result<Code, CliError> {
     // SIGKILL, because an orphaned daemon would hold the ports that its successor needs. Both daemons are crash-safe.
     set_pdeathsig(Signal::SIGKILL)
         .map_err(|error| CliError::general(format!("cannot bind this process to its parent: {error}")))?;

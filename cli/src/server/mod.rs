@@ -30,7 +30,7 @@ use crate::context::Context;
 use crate::endpoint::RUNTIME_DIRECTORIES;
 use crate::exit::{CliError, Code};
 use crate::output;
-pub(crate) use child::become_half;
+pub(crate) use child::run_child;
 use fd_store::DataplaneStore;
 use supervisor::{Backoff, Daemon, Input, Output, Reason, Supervisor};
 
@@ -170,7 +170,7 @@ impl Driver {
         // With a separate process group, Ctrl-C reaches only the supervisor, which stops the daemons in order. Setting
         // argv[0] prevents the multicall rewrite.
         command.arg0("dwcp").process_group(0).kill_on_drop(true).stdin(Stdio::null());
-        command.arg("half").arg("--parent").arg(std::process::id().to_string()).arg("--");
+        command.arg("child").arg("--parent").arg(std::process::id().to_string()).arg("--");
         // Socket activation variables that are meant for this process must not reach its children.
         command.env_remove("LISTEN_FDS").env_remove("LISTEN_PID").env_remove("LISTEN_FDNAMES");
         if daemon == Daemon::Dataplane {

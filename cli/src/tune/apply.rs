@@ -28,11 +28,11 @@ impl HostSettings for Host<'_> {
             Change::Discipline { interface, queues } if value == step.wanted => {
                 if let Err(reason) = discipline(interface, *queues) {
                     // Roll back, or the next run would mistake the partial setup for a manual configuration.
-                    kernels_discipline(self.0, interface, &step.current)?;
+                    restore_default_qdisc(self.0, interface, &step.current)?;
                     return Err(reason);
                 }
             }
-            Change::Discipline { interface, .. } => kernels_discipline(self.0, interface, value)?,
+            Change::Discipline { interface, .. } => restore_default_qdisc(self.0, interface, value)?,
             Change::Rings { interface } => rings(interface, value)?,
             Change::AllowedCores { unit } => allowed_cores(unit, value)?,
         }
@@ -86,10 +86,10 @@ fn discipline(interface: &str, queues: u32) -> Result<(), String> {
 }
 
 /// Restores the kernel's default qdisc on an interface. The kernel uses the current `default_qdisc`, so that is set to
-/// `former` temporarily.
-fn kernels_discipline(root: &Path, interface: &str, former: &str) -> Result<(), String> {
+/// `previous` temporarily.
+fn restore_default_qdisc(root: &Path, interface: &str, previous: &str) -> Result<(), String> {
     let remove = || run("tc", &["qdisc", "delete", "dev", interface, "root"]).map(drop);
-    let kind = tools::queue_kind(former);
+    let kind = tools::queue_kind(previous);
     let default = fs::read_to_string(root.join(DEFAULT_DISCIPLINE)).unwrap_or_default();
     // The kernel selects noqueue by itself, and a network namespace has no such parameter.
     if kind == "noqueue" || default.is_empty() || default.trim() == kind {

@@ -179,8 +179,8 @@ fn slices(root: &Path) -> Vec<(String, String)> {
     if !root.join("run/systemd/system").is_dir() {
         return Vec::new();
     }
-    let ask = |unit: &str| Some((unit.to_owned(), tools::allowed_cores(root, unit)?));
-    SLICES.iter().filter_map(|unit| ask(unit)).collect()
+    let query = |unit: &str| Some((unit.to_owned(), tools::allowed_cores(root, unit)?));
+    SLICES.iter().filter_map(|unit| query(unit)).collect()
 }
 
 /// The systemd units that contain all other processes.

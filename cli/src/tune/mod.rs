@@ -20,7 +20,7 @@ use crate::output::{self, plain};
 use crate::table::{Align, Table};
 use apply::{Host, HostSettings};
 use facts::HostInfo;
-pub(crate) use plan::{Kind, WINDOW_BYTES};
+pub(crate) use plan::WINDOW_BYTES;
 use plan::{Plan, Step};
 use saved::Store;
 
@@ -46,8 +46,8 @@ pub(crate) async fn run(context: &Context, arguments: &Tune) -> Result<Code, Cli
     } else {
         output::result(&render(&outcome))?;
     }
-    let is_whole = outcome.steps.iter().all(|done| done.trouble.is_none());
-    Ok(if is_whole { Code::Ok } else { Code::General })
+    let is_complete = outcome.steps.iter().all(|done| done.error.is_none());
+    Ok(if is_complete { Code::Ok } else { Code::General })
 }
 
 /// The configuration to tune for. Planning needs no privileges: if the file is unreadable, this returns the defaults
@@ -69,21 +69,22 @@ async fn target_config(context: &Context, arguments: &Tune) -> Result<(Config, O
 struct Outcome {
     schema: &'static str,
     done: &'static str,
-    steps: Vec<Done>,
+    steps: Vec<StepResult>,
     notes: Vec<String>,
 }
 
 /// A step and its error, if it failed.
 #[derive(Debug, Serialize)]
-struct Done {
+struct StepResult {
     #[serde(flatten)]
     step: Step,
-    trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    error: Option<String>,
 }
 
 impl Outcome {
     fn of(plan: Plan) -> Self {
-        let steps = plan.steps.into_iter().map(|step| Done { step, trouble: None }).collect();
+        let steps = plan.steps.into_iter().map(|step| StepResult { step, error: None }).collect();
         Self { schema: "dwcp.tune/1", done: "planned", steps, notes: plan.notes }
     }
 }
@@ -96,18 +97,18 @@ fn apply(host: &impl HostSettings, store: &Store, plan: Plan) -> Result<Outcome,
         let before = saved.clone();
         saved.note(&step, &step.wanted);
         store.keep(&saved)?;
-        let trouble = host.set(&step, &step.wanted).err();
+        let error = host.set(&step, &step.wanted).err();
         match host.now(&step) {
             // Record the value as read back, because the host may have applied less or normalized it, and a revert
             // compares with it.
-            Some(now) if trouble.is_none() || !step.change.is_same(&now, &step.current) => {
+            Some(now) if error.is_none() || !step.change.is_same(&now, &step.current) => {
                 saved.note(&step, &now);
             }
-            None if trouble.is_none() => {}
+            None if error.is_none() => {}
             Some(_) | None => saved = before,
         }
         store.keep(&saved)?;
-        outcome.steps.push(Done { step, trouble });
+        outcome.steps.push(StepResult { step, error });
     }
     Ok(outcome)
 }
@@ -118,7 +119,7 @@ fn revert(host: &impl HostSettings, store: &Store) -> Result<Outcome, CliError> 
     let mut outcome = Outcome { done: "reverted", ..Outcome::of(Plan::default()) };
     let (mut left, mut kept) = (saved.steps.clone(), Vec::new());
     while let Some(step) = left.pop() {
-        let trouble = match host.now(&step) {
+        let error = match host.now(&step) {
             Some(now) if step.change.is_same(&now, &step.current) => None,
             Some(now) if !step.change.is_same(&now, &step.wanted) => {
                 Some(format!("changed to {now} since it was applied: left alone"))
@@ -133,7 +134,7 @@ fn revert(host: &impl HostSettings, store: &Store) -> Result<Outcome, CliError> 
             }
         };
         let (current, wanted) = (step.wanted.clone(), step.current.clone());
-        outcome.steps.push(Done { step: Step { current, wanted, ..step }, trouble });
+        outcome.steps.push(StepResult { step: Step { current, wanted, ..step }, error });
         saved.steps = left.iter().chain(&kept).cloned().collect();
         store.keep(&saved)?;
     }
@@ -151,9 +152,9 @@ fn render(outcome: &Outcome) -> String {
         ("SHALL BE", Align::Left),
         ("WHY", Align::Left),
     ]);
-    for Done { step, trouble } in &outcome.steps {
-        let why = match trouble {
-            Some(trouble) => format!("REFUSED: {trouble}"),
+    for StepResult { step, error } in &outcome.steps {
+        let why = match error {
+            Some(error) => format!("REFUSED: {error}"),
             None => step.why.clone(),
         };
         let or_nothing = |value: &str| if value.is_empty() { "(empty)".to_owned() } else { plain(value) };
@@ -172,7 +173,7 @@ fn render(outcome: &Outcome) -> String {
     for note in &outcome.notes {
         text.push_str(&format!("note: {}\n", plain(note)));
     }
-    let refused = outcome.steps.iter().filter(|done| done.trouble.is_some()).count();
+    let refused = outcome.steps.iter().filter(|done| done.error.is_some()).count();
     let count = outcome.steps.len();
     text.push_str(&match (outcome.done, refused) {
         ("planned", _) if count == 0 => "nothing to do\n".to_owned(),
@@ -186,6 +187,7 @@ fn render(outcome: &Outcome) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::arguments::TuneKind;
 
     struct Host {
         root: tempfile::TempDir,
@@ -241,7 +243,7 @@ mod tests {
         let before = host.files();
         let applied = host.apply();
         assert!(
-            applied.steps.len() == 11 && applied.steps.iter().all(|done| done.trouble.is_none()),
+            applied.steps.len() == 11 && applied.steps.iter().all(|done| done.error.is_none()),
             "{applied:?}"
         );
         assert_eq!(host.value(RECEIVE), "33554432");
@@ -269,11 +271,8 @@ mod tests {
         host.apply();
         std::fs::write(host.root.path().join(RECEIVE), "99999999").unwrap();
         let reverted = host.revert();
-        let refused: Vec<&Done> = reverted.steps.iter().filter(|done| done.trouble.is_some()).collect();
-        assert!(
-            refused.len() == 1 && refused[0].trouble.as_ref().unwrap().contains("99999999"),
-            "{refused:?}"
-        );
+        let refused: Vec<&StepResult> = reverted.steps.iter().filter(|done| done.error.is_some()).collect();
+        assert!(refused.len() == 1 && refused[0].error.as_ref().unwrap().contains("99999999"), "{refused:?}");
         assert_eq!(host.value(RECEIVE), "99999999");
         assert_eq!(host.value("proc/sys/net/core/default_qdisc"), "pfifo_fast");
     }
@@ -299,7 +298,7 @@ mod tests {
         std::fs::create_dir(&place).unwrap();
         let plan = plan::plan(&facts, &Config::default(), &[]);
         let outcome = apply(&super::Host(host.root.path()), &host.store(), plan).unwrap();
-        let refused: Vec<&Done> = outcome.steps.iter().filter(|done| done.trouble.is_some()).collect();
+        let refused: Vec<&StepResult> = outcome.steps.iter().filter(|done| done.error.is_some()).collect();
         assert!(refused.len() == 1 && refused[0].step.change.name() == "net.core.rmem_max", "{refused:?}");
         assert!(render(&outcome).contains("10 of 11 steps applied, 1 refused"));
         assert!(host.store().load().unwrap().steps.len() == 10, "and not reverted later");
@@ -310,7 +309,7 @@ mod tests {
 
     impl HostSettings for Fragmented<'_> {
         fn set(&self, step: &Step, value: &str) -> Result<(), String> {
-            let granted = if step.kind == Kind::Hugepages && value == step.wanted { "17" } else { value };
+            let granted = if step.kind == TuneKind::Hugepages && value == step.wanted { "17" } else { value };
             self.0.set(step, granted)?;
             if granted == value {
                 Ok(())
@@ -330,10 +329,10 @@ mod tests {
         let before = host.files();
         let plan = plan::plan(&HostInfo::read(host.root.path(), &[]), &Config::default(), &[]);
         let applied = apply(&Fragmented(super::Host(host.root.path())), &host.store(), plan).unwrap();
-        assert_eq!(applied.steps.iter().filter(|done| done.trouble.is_some()).count(), 1);
+        assert_eq!(applied.steps.iter().filter(|done| done.error.is_some()).count(), 1);
         assert_eq!(host.value("proc/sys/vm/nr_hugepages"), "17");
         let reverted = host.revert();
-        assert!(reverted.steps.iter().all(|done| done.trouble.is_none()), "{reverted:?}");
+        assert!(reverted.steps.iter().all(|done| done.error.is_none()), "{reverted:?}");
         assert_eq!(host.files(), before);
     }
 

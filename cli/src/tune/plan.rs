@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::facts::{self, HostInfo, Interface};
 use super::tools;
+use crate::arguments::TuneKind;
 
 /// The steps to apply, and notes on settings that are suboptimal but left unchanged.
 #[derive(Debug, Clone, Default)]
@@ -16,7 +17,7 @@ pub(super) struct Plan {
 /// One change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Step {
-    pub(super) kind: Kind,
+    pub(super) kind: TuneKind,
     pub(super) change: Change,
     /// The current value.
     pub(super) current: String,
@@ -24,40 +25,6 @@ pub(super) struct Step {
     pub(super) wanted: String,
     /// The reason shown to the user.
     pub(super) why: String,
-}
-
-/// Category of a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
-    /// Kernel parameters
-    Sysctl,
-    /// Hugepages for the dataplane's buffers
-    Hugepages,
-    /// The fq qdisc, which enforces departure times
-    Fq,
-    /// IRQ affinity of NICs
-    Irq,
-    /// Mapping of cores to transmit queues
-    Xps,
-    /// Ring sizes of NICs
-    Rings,
-    /// Cores reserved for the dataplane
-    Cpus,
-}
-
-impl Kind {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Sysctl => "sysctl",
-            Self::Hugepages => "hugepages",
-            Self::Fq => "fq",
-            Self::Irq => "irq",
-            Self::Xps => "xps",
-            Self::Rings => "rings",
-            Self::Cpus => "cpus",
-        }
-    }
 }
 
 /// The setting that a step changes from `current` to `wanted`.
@@ -101,7 +68,7 @@ impl Change {
 }
 
 /// All useful steps for this host and configuration, restricted to the kinds in `only` unless that is empty.
-pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[Kind]) -> Plan {
+pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[TuneKind]) -> Plan {
     let mut plan = Plan::default();
     plan.sysctls(facts, config);
     plan.hugepages(facts, config);
@@ -128,7 +95,7 @@ pub(super) fn plan(facts: &HostInfo, config: &Config, only: &[Kind]) -> Plan {
 }
 
 impl Plan {
-    fn step(&mut self, kind: Kind, change: Change, current: &str, wanted: String, why: &str) {
+    fn step(&mut self, kind: TuneKind, change: Change, current: &str, wanted: String, why: &str) {
         if !change.is_same(current, &wanted) {
             self.steps.push(Step { kind, change, current: current.to_owned(), wanted, why: why.to_owned() });
         }
@@ -138,7 +105,7 @@ impl Plan {
         let Some(current) = facts.sysctls.get(name) else { return };
         let current = current.split_whitespace().collect::<Vec<_>>().join(" ");
         if let Some(wanted) = wanted(&current) {
-            self.step(Kind::Sysctl, Change::File(format!("proc/sys/{name}")), &current, wanted, why);
+            self.step(TuneKind::Sysctl, Change::File(format!("proc/sys/{name}")), &current, wanted, why);
         }
     }
 
@@ -188,7 +155,13 @@ impl Plan {
         if free < needed {
             let why = "the dataplane's buffers use them and need fewer TLB entries";
             let wanted = (total + needed - free).to_string();
-            self.step(Kind::Hugepages, Change::File(format!("proc/sys/{HUGEPAGES}")), current, wanted, why);
+            self.step(
+                TuneKind::Hugepages,
+                Change::File(format!("proc/sys/{HUGEPAGES}")),
+                current,
+                wanted,
+                why,
+            );
         }
     }
 
@@ -211,7 +184,7 @@ impl Plan {
         let change = Change::Discipline { interface: name.clone(), queues };
         let why = "enforces departure times, for per-peer rates and TCP pacing without per-socket timers";
         let wanted = if queues > 1 { "mq, fq on each queue" } else { "fq" };
-        self.step(Kind::Fq, change, &current, wanted.into(), why);
+        self.step(TuneKind::Fq, change, &current, wanted.into(), why);
     }
 
     fn interrupts(&mut self, facts: &HostInfo, interface: &Interface) {
@@ -227,7 +200,7 @@ impl Plan {
         for (place, (number, current)) in interface.interrupts.iter().enumerate() {
             let core = interface.near[place % interface.near.len()];
             let change = Change::File(format!("proc/irq/{number}/smp_affinity_list"));
-            self.step(Kind::Irq, change, current, core.to_string(), why);
+            self.step(TuneKind::Irq, change, current, core.to_string(), why);
         }
     }
 
@@ -241,7 +214,7 @@ impl Plan {
             // Distribute by position, not CPU number: the CPUs local to a NIC may all be even.
             let cores = interface.near.iter().copied().skip(queue).step_by(queues);
             let change = Change::File(format!("sys/class/net/{}/queues/tx-{queue}/xps_cpus", interface.name));
-            self.step(Kind::Xps, change, current, mask(cores, current), why);
+            self.step(TuneKind::Xps, change, current, mask(cores, current), why);
         }
     }
 
@@ -252,7 +225,7 @@ impl Plan {
         let change = Change::Rings { interface: interface.name.clone() };
         let why = "bursts of a fast link wait in the ring instead of being dropped";
         let (now, wanted) = (text(receive.0, transmit.0), text(wanted(receive), wanted(transmit)));
-        self.step(Kind::Rings, change, &now, wanted, why);
+        self.step(TuneKind::Rings, change, &now, wanted, why);
     }
 
     fn cores(&mut self, facts: &HostInfo, config: &Config) {
@@ -274,7 +247,7 @@ impl Plan {
         let why = "other processes stay off the workers' cores; the node's own slice may use all";
         for (unit, current) in &facts.slices {
             let change = Change::AllowedCores { unit: unit.clone() };
-            self.step(Kind::Cpus, change, current, others.join(" "), why);
+            self.step(TuneKind::Cpus, change, current, others.join(" "), why);
         }
     }
 }
@@ -358,8 +331,8 @@ mod tests {
     fn only_selected_kinds_are_planned() {
         let machine = facts::tests::machine();
         let facts = HostInfo::read(machine.path(), &[]);
-        let plan = plan(&facts, &Config::default(), &[Kind::Xps]);
-        assert!(plan.steps.len() == 2 && plan.steps.iter().all(|step| step.kind == Kind::Xps));
+        let plan = plan(&facts, &Config::default(), &[TuneKind::Xps]);
+        assert!(plan.steps.len() == 2 && plan.steps.iter().all(|step| step.kind == TuneKind::Xps));
     }
 
     fn with_interface(interface: Interface) -> Plan {
