@@ -1,14 +1,14 @@
 //! The table of cores that `dwcp status` and `dwcp top` share. Each adds its own columns.
-use dwcp_api::CoreFigures;
+use dwcp_api::CoreStatus;
 
 use crate::table::{Align, Table};
 use crate::units;
 
 /// A column: its heading, its alignment, and a function that formats its cell.
-pub(crate) type Column = (&'static str, Align, fn(&CoreFigures) -> String);
+pub(crate) type Column = (&'static str, Align, fn(&CoreStatus) -> String);
 
 /// One row for each core; the columns of `more` come last.
-pub(crate) fn table(cores: &[CoreFigures], more: &[Column]) -> String {
+pub(crate) fn table(cores: &[CoreStatus], more: &[Column]) -> String {
     let columns: Vec<&Column> = COMMON.iter().chain(more).collect();
     let heads: Vec<(&str, Align)> = columns.iter().map(|(head, side, _)| (*head, *side)).collect();
     let mut table = Table::new(&heads);

@@ -1,5 +1,5 @@
 //! `dwcp auth` and `dwcp audit`: API keys, tokens and the audit log.
-use dwcp_api::{AuditEntry, AuditQuery, KeyFigures, KeyRequest, Role, TokenRequest};
+use dwcp_api::{AuditEntry, AuditQuery, KeyRequest, KeyStats, Role, TokenRequest};
 
 use crate::arguments::{AuthKey, RoleName, TokenArguments};
 use crate::context::Context;
@@ -78,7 +78,7 @@ impl From<RoleName> for Role {
     }
 }
 
-fn table(keys: &[KeyFigures]) -> String {
+fn table(keys: &[KeyStats]) -> String {
     let columns = [
         ("ID", Align::Left),
         ("ROLE", Align::Left),

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use dwcp_api::client::ClientError;
-use dwcp_api::{BackupVerdict, Timestamp};
+use dwcp_api::{BackupCheck, Timestamp};
 use dwcp_sys::encrypted_file::{self, Sealer};
 use dwcp_sys::fs::{Durability, PRIVATE, Replacement};
 
@@ -107,7 +107,7 @@ async fn offer(
     file: &Path,
     copy: Vec<u8>,
     dry_run: bool,
-) -> Result<BackupVerdict, CliError> {
+) -> Result<BackupCheck, CliError> {
     match context.client()?.restore(copy, dry_run).await {
         Err(ClientError::Refused(problem)) if problem.status == UNUSABLE => {
             Err(CliError::general(format!("{}: {problem}", file.display())).with_kind(&problem))
@@ -200,11 +200,11 @@ fn backup_at(file: PathBuf) -> Option<BackupFile> {
     (is_sealed || head == SQLITE).then_some(BackupFile { file, bytes: metadata.len(), is_sealed, at })
 }
 
-fn show(context: &Context, file: &Path, check: &BackupVerdict) -> Result<Code, CliError> {
+fn show(context: &Context, file: &Path, check: &BackupCheck) -> Result<Code, CliError> {
     if context.json {
         output::json(check)?;
     } else {
-        let BackupVerdict { layout, transfers, unfinished, .. } = check;
+        let BackupCheck { layout, transfers, unfinished, .. } = check;
         let file = file.display();
         output::result(&format!(
             "{file}: whole, layout {layout}, {transfers} transfers, {unfinished} of them unfinished\n"

@@ -1,5 +1,5 @@
 //! `dwcp circuit-breaker`: shows and resets the circuit breakers.
-use dwcp_api::{BreakerFigures, BreakerState, CircuitBreakers};
+use dwcp_api::{BreakerState, BreakerStats, CircuitBreakers};
 
 use crate::arguments::CircuitBreaker;
 use crate::context::Context;
@@ -43,7 +43,7 @@ fn render(breakers: &CircuitBreakers) -> String {
         ("FAILURES", Align::Right),
         ("NEXT", Align::Left),
     ]);
-    let mut row = |name: String, breaker: &BreakerFigures| {
+    let mut row = |name: String, breaker: &BreakerStats| {
         let next = match (breaker.state, breaker.probes_in_seconds) {
             (BreakerState::Open, Some(seconds)) => format!("a probe in {seconds} s; transfers wait"),
             (BreakerState::Open, None) => "transfers wait".to_owned(),

@@ -1,5 +1,5 @@
 //! `dwcp cert`: lists, shows and checks the certificates of the HTTPS interface.
-use dwcp_api::{CertificateFigures, CertificateFinding, CertificateList, CertificateVerdict};
+use dwcp_api::{CertificateCheck, CertificateFinding, CertificateList, CertificateStats};
 
 use super::cert_renew;
 use crate::arguments::Cert;
@@ -27,7 +27,7 @@ pub(super) async fn run(context: &Context, command: Cert) -> Result<Code, CliErr
         let is_list = matches!(command, Cert::List);
         output::result(&if is_list { table(&list) } else { details(&list.certificates) })?;
     }
-    let is_bad = list.findings.iter().any(|finding| finding.verdict == CertificateVerdict::Fail);
+    let is_bad = list.findings.iter().any(|finding| finding.verdict == CertificateCheck::Fail);
     Ok(if is_check && is_bad { Code::General } else { Code::Ok })
 }
 
@@ -52,8 +52,8 @@ fn table(list: &CertificateList) -> String {
     table.render()
 }
 
-fn details(certificates: &[CertificateFigures]) -> String {
-    let one = |certificate: &CertificateFigures| {
+fn details(certificates: &[CertificateStats]) -> String {
+    let one = |certificate: &CertificateStats| {
         let names = if certificate.names.is_empty() { "none".into() } else { certificate.names.join(", ") };
         let lines = [
             ("Name", certificate.name.clone()),
@@ -76,9 +76,9 @@ fn findings(findings: &[CertificateFinding], colour: Colour) -> String {
     let mut text = String::new();
     for finding in findings {
         let (word, tone) = match finding.verdict {
-            CertificateVerdict::Ok => ("ok  ", Tone::Good),
-            CertificateVerdict::Warn => ("warn", Tone::Odd),
-            CertificateVerdict::Fail => ("FAIL", Tone::Bad),
+            CertificateCheck::Ok => ("ok  ", Tone::Good),
+            CertificateCheck::Warn => ("warn", Tone::Odd),
+            CertificateCheck::Fail => ("FAIL", Tone::Bad),
         };
         let (word, id) = (colour.paint(tone, word), plain(&finding.id));
         text.push_str(&format!("{word}  {id:<width$}  {}\n", plain(&finding.detail)));

@@ -2,7 +2,7 @@
 //! including those of peers. The processes keep running until the service manager stops them.
 use std::time::Duration;
 
-use dwcp_api::{DrainStatus, TransferUnderWay};
+use dwcp_api::{ActiveTransfer, DrainStatus};
 use tokio::time::Instant;
 
 use crate::context::Context;
@@ -37,7 +37,7 @@ pub(super) async fn drain(context: &Context) -> Result<Code, CliError> {
 
 /// Such as `2 transfers (7 with paris, 9 with rome), 3 tunnelled connections (with berlin or paris)`.
 pub(super) fn under_way(status: &DrainStatus) -> String {
-    let one = |transfer: &TransferUnderWay| format!("{} with {}", transfer.id, plain(&transfer.peer));
+    let one = |transfer: &ActiveTransfer| format!("{} with {}", transfer.id, plain(&transfer.peer));
     let ours: Vec<String> = status.transfers.iter().map(one).collect();
     let ours = if ours.is_empty() { String::new() } else { format!(" ({})", ours.join(", ")) };
     let counts = [

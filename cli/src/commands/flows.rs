@@ -1,5 +1,5 @@
 //! `dwcp flows`: the connections that the eBPF programs track.
-use dwcp_api::{FlowFigures, FlowList};
+use dwcp_api::{FlowList, FlowStats};
 
 use crate::arguments::Flows;
 use crate::context::Context;
@@ -26,11 +26,11 @@ pub(super) async fn run(context: &Context, arguments: &Flows) -> Result<Code, Cl
 }
 
 fn render(list: &FlowList, arguments: &Flows) -> String {
-    let wanted = |flow: &&FlowFigures| {
+    let wanted = |flow: &&FlowStats| {
         (arguments.all || flow.state != "closed")
             && arguments.class.as_ref().is_none_or(|class| flow.class == *class)
     };
-    let shown: Vec<&FlowFigures> = list.flows.iter().filter(wanted).collect();
+    let shown: Vec<&FlowStats> = list.flows.iter().filter(wanted).collect();
     if !list.followed {
         return "connections are not tracked: `dwcp debug ebpf` shows why\n".to_owned();
     }

@@ -4,14 +4,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use dwcp_api::BackupVerdict;
+use dwcp_api::BackupCheck;
 use dwcp_sys::identity::STATE_DIRECTORY;
 
 use crate::exit::CliError;
 use crate::server::locate;
 
 /// Verifies a backup and summarizes its contents.
-pub(super) fn verify(file: &Path, backup: &[u8]) -> Result<BackupVerdict, CliError> {
+pub(super) fn verify(file: &Path, backup: &[u8]) -> Result<BackupCheck, CliError> {
     run_control(file, backup, "judge", None)
 }
 
@@ -20,7 +20,7 @@ pub(super) fn restore(
     file: &Path,
     backup: &[u8],
     state_dir: Option<PathBuf>,
-) -> Result<BackupVerdict, CliError> {
+) -> Result<BackupCheck, CliError> {
     let usual = || Some(PathBuf::from(STATE_DIRECTORY)).filter(|place| place.join(STORE_NAME).exists());
     let state_dir = state_dir.or_else(usual).ok_or_else(|| {
         let text = format!("no node state found in {STATE_DIRECTORY}");
@@ -34,7 +34,7 @@ fn run_control(
     backup: &[u8],
     what: &str,
     state_dir: Option<&Path>,
-) -> Result<BackupVerdict, CliError> {
+) -> Result<BackupCheck, CliError> {
     let failed = |error: std::io::Error| CliError::general(format!("dwcp-control cannot be run: {error}"));
     let ourselves = std::env::current_exe().map_err(failed)?;
     let mut command = Command::new(locate::program("dwcp-control", &ourselves)?);

@@ -1,5 +1,5 @@
 //! `dwcp path PEER`: measurements of the network path to a peer, and its bottleneck.
-use dwcp_api::{LatencyQuery, LatencyReport, PathLimit, PathMode, PeerFigures, PeerPath, PeerState, Status};
+use dwcp_api::{LatencyQuery, LatencyReport, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Status};
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -60,7 +60,7 @@ fn slowest(path: &PeerPath, report: &LatencyReport, status: &Status) -> String {
     format!("slowest   {longest}\nworkers   the busiest works {:.0} % of the time\n", 100.0 * busy)
 }
 
-fn render(peer: &PeerFigures) -> String {
+fn render(peer: &PeerStats) -> String {
     let lanes = match &peer.path {
         Some(path) => format!("{} up, {} busy when last measured", peer.lanes, path.busy_lanes),
         None => format!("{} up", peer.lanes),
@@ -99,7 +99,7 @@ fn render(peer: &PeerFigures) -> String {
 }
 
 /// Describes the bottleneck, or the error if the peer is down.
-fn limit(peer: &PeerFigures, measured: PathLimit) -> String {
+fn limit(peer: &PeerStats, measured: PathLimit) -> String {
     if peer.state == PeerState::Down {
         let why = peer.last_error.as_deref().unwrap_or("no lane is established");
         return format!("the peer is unreachable: {}", plain(why));

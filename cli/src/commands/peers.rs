@@ -2,7 +2,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, SystemTime};
 
-use dwcp_api::{PeerFigures, Timestamp, paths};
+use dwcp_api::{PeerStats, Timestamp, paths};
 use serde_json::json;
 
 use super::{config, identity};
@@ -95,7 +95,7 @@ async fn list(context: &Context) -> Result<Code, CliError> {
     Ok(Code::Ok)
 }
 
-fn render(peers: &[PeerFigures]) -> String {
+fn render(peers: &[PeerStats]) -> String {
     let mut table = Table::new(&[
         ("PEER", Align::Left),
         ("STATE", Align::Left),

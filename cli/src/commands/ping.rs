@@ -1,7 +1,7 @@
 //! `dwcp ping PEER`: measures the RTT repeatedly over an authenticated connection and prints a summary.
 use std::time::Duration;
 
-use dwcp_api::PingAnswer;
+use dwcp_api::PingResponse;
 use serde_json::json;
 
 use crate::arguments::Ping;
@@ -46,7 +46,7 @@ pub(super) async fn run(context: &Context, arguments: &Ping) -> Result<Code, Cli
     Ok(if trips_ms.is_empty() { Code::General } else { Code::Ok })
 }
 
-fn print_reply(context: &Context, number: u32, answer: &PingAnswer) -> Result<(), CliError> {
+fn print_reply(context: &Context, number: u32, answer: &PingResponse) -> Result<(), CliError> {
     if context.json {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! `dwcp stats`: all counters, with the cores side by side.
 use std::collections::{BTreeMap, BTreeSet};
 
-use dwcp_api::{AlgorithmFigures, BpfStats, CompressionStats, CoreStats, Stats};
+use dwcp_api::{AlgorithmStats, BpfStats, CompressionStats, CoreStats, Stats};
 
 use crate::arguments::{Stats as Arguments, StatsSubject};
 use crate::context::Context;
@@ -61,7 +61,7 @@ fn render_compression(stats: &CompressionStats, detailed: bool) -> String {
     table.render()
 }
 
-fn algorithms(algorithms: &BTreeMap<String, AlgorithmFigures>) -> String {
+fn algorithms(algorithms: &BTreeMap<String, AlgorithmStats>) -> String {
     let mut table = Table::new(&[
         ("ALGORITHM", Align::Left),
         ("BLOCKS", Align::Right),

@@ -1,5 +1,5 @@
 //! `dwcp tunnel`: lists, adds and removes tunnels.
-use dwcp_api::{TunnelFigures, TunnelList, TunnelRequest, TunnelState};
+use dwcp_api::{TunnelList, TunnelRequest, TunnelState, TunnelStats};
 
 use super::peers::last_error;
 use crate::arguments::Tunnel;
@@ -26,7 +26,7 @@ async fn add(context: &Context, listen: &str, destination: &str) -> Result<Code,
         output::json(&added)?;
         return Ok(Code::Ok);
     }
-    let TunnelFigures { listen, peer, target, state, .. } = &added.tunnel;
+    let TunnelStats { listen, peer, target, state, .. } = &added.tunnel;
     let state = match state {
         TunnelState::Listening => "listening",
         TunnelState::Failed | TunnelState::Waiting => "saved; it will listen once the dataplane is running",
@@ -61,7 +61,7 @@ async fn remove(context: &Context, listen: &str) -> Result<Code, CliError> {
         .map_or_else(|_| listen.to_owned(), |tunnel| tunnel.listen.to_string());
     let stays = list.tunnels.iter().find(|tunnel| tunnel.listen == address);
     context.note(&match stays {
-        Some(TunnelFigures { peer, target, .. }) => format!(
+        Some(TunnelStats { peer, target, .. }) => format!(
             "{listen}: removed; the tunnel to {}:{} remains, because it is configured in tunnels.listen",
             plain(peer),
             plain(target)

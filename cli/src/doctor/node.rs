@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dwcp_api::client::Client;
 use dwcp_api::{
-    BreakerState, CertificateFinding, CertificateList, CertificateVerdict, CircuitBreakers, ConfigDocument,
-    FeatureState, Health, HealthStatus, KernelEntry, KernelReport, PeerState, PingAnswer, Status,
+    BreakerState, CertificateCheck, CertificateFinding, CertificateList, CircuitBreakers, ConfigDocument,
+    FeatureState, Health, HealthStatus, KernelEntry, KernelReport, PeerState, PingResponse, Status,
     TunnelState,
 };
 use dwcp_config::{Config, Diagnostics, Loaded};
@@ -198,9 +198,9 @@ impl Daemon {
 
 fn certificate(finding: &CertificateFinding) -> Check {
     let verdict = match finding.verdict {
-        CertificateVerdict::Ok => Verdict::Ok,
-        CertificateVerdict::Warn => Verdict::Warn,
-        CertificateVerdict::Fail => Verdict::Fail,
+        CertificateCheck::Ok => Verdict::Ok,
+        CertificateCheck::Warn => Verdict::Warn,
+        CertificateCheck::Fail => Verdict::Fail,
     };
     let check = Check::new(format!("https.{}", finding.id), verdict, finding.detail.clone());
     Check { next: finding.next.clone(), ..check }
@@ -339,10 +339,10 @@ async fn authenticate_peer(id: String, name: &str, address: &str, node: Option<&
         return Check::ok(id, format!("{accepts}; its identity can be checked only while this node runs"));
     };
     match tokio::time::timeout(PING_TIMEOUT, node.ping(name)).await {
-        Ok(Ok(PingAnswer { rtt_ns: Some(rtt_ns), .. })) => {
+        Ok(Ok(PingResponse { rtt_ns: Some(rtt_ns), .. })) => {
             Check::ok(id, format!("{address} answers in {:.1} ms", rtt_ns as f64 / 1e6))
         }
-        Ok(Ok(PingAnswer { error, .. })) => {
+        Ok(Ok(PingResponse { error, .. })) => {
             let why = error.as_deref().map_or_else(|| "no answer".to_owned(), plain);
             Check::fail(id, format!("{accepts}, but {name} does not answer: {why}"), ping_hint(name))
         }
@@ -370,7 +370,7 @@ const VERIFIER_LINES: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_api::{BreakerFigures, PeerBreaker};
+    use dwcp_api::{BreakerStats, PeerBreaker};
 
     use super::*;
 
@@ -434,7 +434,7 @@ mod tests {
         let mut health: Health =
             serde_json::from_str(include_str!("../../tests/fixtures/health.json")).unwrap();
         health.status = HealthStatus::Degraded;
-        let breaker = |state| BreakerFigures { state, failures: 5, probes_in_seconds: None };
+        let breaker = |state| BreakerStats { state, failures: 5, probes_in_seconds: None };
         let next = |state| {
             let peers = vec![PeerBreaker { peer: "paris".into(), breaker: breaker(state) }];
             let node = breaker(BreakerState::Closed);

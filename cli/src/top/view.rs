@@ -1,13 +1,13 @@
 //! The data that `dwcp top` shows: the daemon's latest responses and the history of its rates.
 use std::collections::VecDeque;
 
-use dwcp_api::{CoreFigures, Health, IncomingTransfer, PeerFigures, Status, Transfer};
+use dwcp_api::{CoreStatus, Health, IncomingTransfer, PeerStats, Status, Transfer};
 
 /// The daemon's responses from one refresh.
 pub(super) struct Snapshot {
     pub(super) status: Status,
     pub(super) health: Health,
-    pub(super) peers: Vec<PeerFigures>,
+    pub(super) peers: Vec<PeerStats>,
     /// Active transfers first.
     pub(super) transfers: Vec<Transfer>,
     /// Transfers that peers started, running ones first.
@@ -29,7 +29,7 @@ pub(super) struct View {
 impl View {
     /// Records a new snapshot.
     pub(super) fn handle_snapshot(&mut self, snapshot: Snapshot) {
-        let sum = |rate: fn(&CoreFigures) -> u64| snapshot.status.cores.iter().map(rate).sum();
+        let sum = |rate: fn(&CoreStatus) -> u64| snapshot.status.cores.iter().map(rate).sum();
         record(&mut self.sending, sum(|core| core.send_rate_bytes_per_s));
         record(&mut self.receiving, sum(|core| core.receive_rate_bytes_per_s));
         self.latest = Some(snapshot);

@@ -55,7 +55,8 @@ pub struct KeyRequest {
 
 /// An API key without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct KeyFigures {
+#[schema(as = KeyFigures)]
+pub struct KeyStats {
     /// The non-secret part of the key.
     pub id: String,
     /// Name of the client that uses the key.
@@ -77,7 +78,7 @@ pub struct KeyCreated {
     pub key: String,
     /// Details of the key.
     #[serde(flatten)]
-    pub figures: KeyFigures,
+    pub figures: KeyStats,
 }
 
 /// Response of `GET /api/v1/auth/keys`.
@@ -86,7 +87,7 @@ pub struct KeyList {
     /// `dwcp.api-keys/1`.
     pub schema: SchemaName,
     /// Sorted by ID.
-    pub keys: Vec<KeyFigures>,
+    pub keys: Vec<KeyStats>,
 }
 
 /// Body of `POST /api/v1/auth/token`.

@@ -5,11 +5,12 @@ use utoipa::ToSchema;
 use crate::SchemaName;
 use crate::schema::documents;
 
-documents!(BackupVerdict = "dwcp.backup-verdict/1");
+documents!(BackupCheck = "dwcp.backup-verdict/1");
 
 /// Response of `POST /api/v1/dwcp/restore`: the backup is intact and compatible with this version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct BackupVerdict {
+#[schema(as = BackupVerdict)]
+pub struct BackupCheck {
     /// `dwcp.backup-verdict/1`.
     pub schema: SchemaName,
     /// Version of its database schema.

@@ -13,14 +13,15 @@ pub struct CircuitBreakers {
     /// `dwcp.circuit-breakers/1`.
     pub schema: SchemaName,
     /// The node's breaker, which applies to every transfer. It opens if the dataplane fails repeatedly.
-    pub node: BreakerFigures,
+    pub node: BreakerStats,
     /// The peers' breakers, sorted by name. Each opens if attempts to its peer are interrupted repeatedly.
     pub peers: Vec<PeerBreaker>,
 }
 
 /// One circuit breaker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct BreakerFigures {
+#[schema(as = BreakerFigures)]
+pub struct BreakerStats {
     /// Its state.
     pub state: BreakerState,
     /// Failures since control started.
@@ -36,7 +37,7 @@ pub struct PeerBreaker {
     pub peer: String,
     /// Its breaker.
     #[serde(flatten)]
-    pub breaker: BreakerFigures,
+    pub breaker: BreakerStats,
 }
 
 /// Query of `POST /circuit-breaker/reset`.

@@ -15,14 +15,15 @@ pub struct CertificateList {
     /// Whether HTTPS is served.
     pub serving: bool,
     /// The server's leaf certificate, then the CAs that are trusted for client certificates.
-    pub certificates: Vec<CertificateFigures>,
+    pub certificates: Vec<CertificateStats>,
     /// Results of the checks.
     pub findings: Vec<CertificateFinding>,
 }
 
 /// One certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct CertificateFigures {
+#[schema(as = CertificateFigures)]
+pub struct CertificateStats {
     /// `server` or `ca`.
     pub name: String,
     /// Path of its file.
@@ -51,7 +52,7 @@ pub struct CertificateFinding {
     /// Stable name, such as `certificate.expiry`.
     pub id: String,
     /// Outcome of the check.
-    pub verdict: CertificateVerdict,
+    pub verdict: CertificateCheck,
     /// The finding.
     pub detail: String,
     /// The suggested fix.
@@ -61,7 +62,8 @@ pub struct CertificateFinding {
 /// Outcome of a certificate check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum CertificateVerdict {
+#[schema(as = CertificateVerdict)]
+pub enum CertificateCheck {
     /// No problem.
     Ok,
     /// It works, but will stop soon or does not work for every client.

@@ -129,14 +129,15 @@ pub struct ClusterState {
     /// Uncompressed bytes sent by all nodes, as far as any node has a record.
     pub carried_bytes: u64,
     /// Gossip statistics; null if gossip is disabled.
-    pub exchange: Option<ExchangeFigures>,
+    pub exchange: Option<ExchangeStats>,
     /// Every member.
     pub nodes: Vec<ClusterNodeState>,
 }
 
 /// Statistics of gossip requests to other members since gossip started on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct ExchangeFigures {
+#[schema(as = ExchangeFigures)]
+pub struct ExchangeStats {
     /// Interval between requests.
     pub interval_seconds: f64,
     /// Median time from a request to its complete response, over the last 512; null before the first.

@@ -11,7 +11,7 @@ documents!(
     ConfigDocument = "dwcp.config/1",
     ConfigSection = "dwcp.config-section/1",
     ConfigChange = "dwcp.config-change/1",
-    ConfigVerdict = "dwcp.config-verdict/1",
+    ConfigCheck = "dwcp.config-verdict/1",
 );
 
 /// Response of `GET /api/v1/dwcp/config`.
@@ -110,7 +110,8 @@ pub struct ConfigText {
 
 /// Response of `POST /api/v1/dwcp/config/validate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ConfigVerdict {
+#[schema(as = ConfigVerdict)]
+pub struct ConfigCheck {
     /// `dwcp.config-verdict/1`.
     pub schema: SchemaName,
     /// Whether the daemon would accept it.

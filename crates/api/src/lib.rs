@@ -43,8 +43,8 @@
 //! }
 //! ```
 mod access;
+mod aliases;
 mod backup;
-mod base64;
 mod baselines;
 mod breaker;
 mod certificate;
@@ -71,22 +71,24 @@ mod transfer_request;
 mod tunnel;
 
 pub use access::{
-    AuditEntry, AuditList, AuditQuery, KeyCreated, KeyFigures, KeyList, KeyRequest, Role, TokenIssued,
+    AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
     TokenKey, TokenKeyList, TokenRequest,
 };
-pub use backup::BackupVerdict;
+#[doc(hidden)]
+pub use aliases::*;
+pub use backup::BackupCheck;
 pub use baselines::{BaselineList, BaselineObject, BaselineQuery};
-pub use breaker::{BreakerFigures, BreakerReset, BreakerResetQuery, CircuitBreakers, PeerBreaker};
+pub use breaker::{BreakerReset, BreakerResetQuery, BreakerStats, CircuitBreakers, PeerBreaker};
 pub use certificate::{
-    CERTIFICATE_WARNING_DAYS, CertificateFigures, CertificateFinding, CertificateList, CertificateVerdict,
+    CERTIFICATE_WARNING_DAYS, CertificateCheck, CertificateFinding, CertificateList, CertificateStats,
 };
 pub use cluster::{
     ClusterJoinRequest, ClusterLeaveQuery, ClusterMember, ClusterMembers, ClusterNode, ClusterNodeState,
     ClusterPut, ClusterState, ClusterToken, ClusterValue, ConsensusChange, ConsensusMessages,
-    ConsensusStatus, ConsensusSuspects, ExchangeFigures, NodeFreshness, NodePresence, NodeReport,
+    ConsensusStatus, ConsensusSuspects, ExchangeStats, NodeFreshness, NodePresence, NodeReport,
 };
 pub use config::{
-    ConfigChange, ConfigChangeQuery, ConfigDocument, ConfigQuery, ConfigSection, ConfigText, ConfigVerdict,
+    ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     KeyChange,
 };
 pub use dwcp_abi::wire::FILTERS_MAX;
@@ -101,20 +103,20 @@ pub use history::{
 pub use incoming::{IncomingDirection, IncomingId, IncomingIdError, IncomingList, IncomingTransfer};
 pub use latency::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, StageTimes};
 pub use node::{
-    AlgorithmFigures, ComponentFigures, ComponentList, CompressionStats, DrainStatus, EventList, EventQuery,
-    LogLines, ModeDocument, NodeEvent, TransferUnderWay,
+    ActiveTransfer, AlgorithmStats, ComponentList, ComponentStats, CompressionStats, DrainStatus, EventList,
+    EventQuery, LogLines, ModeDocument, NodeEvent,
 };
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError};
-pub use peers::{PathLimit, PathMode, PeerFigures, PeerList, PeerPath, PeerState};
-pub use ping::PingAnswer;
+pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats};
+pub use ping::PingResponse;
 pub use problem::Problem;
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};
 pub use stats::{
-    BpfClass, BpfStats, CoreStats, FlowFigures, FlowList, KernelEntry, KernelReport, Stats, TransportMode,
+    BpfClass, BpfStats, CoreStats, FlowList, FlowStats, KernelEntry, KernelReport, Stats, TransportMode,
     TransportReport,
 };
-pub use status::{CoreFigures, DataplaneStatus, Feature, FeatureState, Mode, PeersTotal, Status};
+pub use status::{CoreStatus, DataplaneStatus, Feature, FeatureState, Mode, PeersTotal, Status};
 pub use timestamp::{Timestamp, TimestampError};
 pub use transfer::{
     Change, ChangedName, Changes, Counts, EVENT_FINISHED, EVENT_PROGRESS, FAILURES_MAX, Transfer,
@@ -125,6 +127,6 @@ pub use transfer_request::{
     TransferRequest, is_stream,
 };
 pub use tunnel::{
-    TunnelAnswer, TunnelFigures, TunnelList, TunnelOrigin, TunnelPeer, TunnelQuery, TunnelRequest,
-    TunnelState,
+    TunnelList, TunnelOrigin, TunnelPeer, TunnelQuery, TunnelRequest, TunnelResponse, TunnelState,
+    TunnelStats,
 };

@@ -22,12 +22,13 @@ pub struct ComponentList {
     /// `dwcp.components/1`.
     pub schema: SchemaName,
     /// The six components, in a fixed order.
-    pub components: Vec<ComponentFigures>,
+    pub components: Vec<ComponentStats>,
 }
 
 /// One component.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ComponentFigures {
+#[schema(as = ComponentFigures)]
+pub struct ComponentStats {
     /// amst, hde, pba, ass, acp or itp. Its metric names start with `dwcp_` and this ID.
     pub id: String,
     /// The full name behind the abbreviation.
@@ -76,12 +77,13 @@ pub struct CompressionStats {
     /// Statistics of chunks and packs by algorithm: raw, lz4, snappy, zstd, zstd-dictionary, delta or reference. Unused
     /// algorithms are omitted.
     #[serde(default)]
-    pub algorithms: BTreeMap<String, AlgorithmFigures>,
+    pub algorithms: BTreeMap<String, AlgorithmStats>,
 }
 
 /// Statistics of one algorithm.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct AlgorithmFigures {
+#[schema(as = AlgorithmFigures)]
+pub struct AlgorithmStats {
     /// Number of chunks and packs.
     pub blocks: u64,
     /// Input bytes.
@@ -113,7 +115,7 @@ pub struct DrainStatus {
     pub connections: u64,
     /// Up to ten of the oldest active transfers.
     #[serde(default)]
-    pub transfers: Vec<TransferUnderWay>,
+    pub transfers: Vec<ActiveTransfer>,
     /// While incoming transfers or tunnel connections are active: the peers with lanes, which include those
     /// responsible.
     #[serde(default)]
@@ -127,7 +129,8 @@ pub struct DrainStatus {
 
 /// A transfer that a draining node waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct TransferUnderWay {
+#[schema(as = TransferUnderWay)]
+pub struct ActiveTransfer {
     /// Transfer ID.
     pub id: TransferId,
     /// Name of the peer.

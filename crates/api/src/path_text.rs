@@ -4,11 +4,10 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
-
-use crate::base64;
 
 /// Longest path: `PATH_MAX` of linux/limits.h, less its NUL.
 pub const PATH_BYTES_MAX: usize = 4095;
@@ -132,7 +131,9 @@ impl TryFrom<Form> for PathText {
     fn try_from(form: Form) -> Result<Self, PathTextError> {
         match form {
             Form::Text(text) => Self::new(text),
-            Form::Bytes(bytes) => Self::new(base64::decode(&bytes.base64).ok_or(PathTextError::Base64)?),
+            Form::Bytes(bytes) => {
+                Self::new(BASE64_STANDARD.decode(&bytes.base64).map_err(|_| PathTextError::Base64)?)
+            }
         }
     }
 }
@@ -141,7 +142,7 @@ impl From<PathText> for Form {
     fn from(path: PathText) -> Self {
         match String::from_utf8(path.0) {
             Ok(text) => Self::Text(text),
-            Err(error) => Self::Bytes(FormBytes { base64: base64::encode(error.as_bytes()) }),
+            Err(error) => Self::Bytes(FormBytes { base64: BASE64_STANDARD.encode(error.as_bytes()) }),
         }
     }
 }
@@ -171,6 +172,14 @@ mod tests {
         for json in ["\"\"", "\"a\\u0000b\"", "{\"base64\":\"L3Ny=\"}", "{\"base64\":\"L3Ny\",\"x\":1}", "7"]
         {
             assert!(serde_json::from_str::<PathText>(json).is_err(), "{json}");
+        }
+    }
+
+    #[test]
+    fn only_canonical_base64_is_accepted() {
+        for text in ["Zg", "Zg=", "Z===", "Zh==", "Zm9v Zm9v", "Zm_v", "Zg==Zg==", "é=="] {
+            let error = serde_json::from_value::<PathText>(serde_json::json!({"base64": text})).unwrap_err();
+            assert_eq!(error.to_string(), PathTextError::Base64.to_string(), "{text}");
         }
     }
 

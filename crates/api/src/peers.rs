@@ -13,12 +13,13 @@ pub struct PeerList {
     /// `dwcp.peers/1`.
     pub schema: SchemaName,
     /// Sorted by name.
-    pub peers: Vec<PeerFigures>,
+    pub peers: Vec<PeerStats>,
 }
 
 /// One peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct PeerFigures {
+#[schema(as = PeerFigures)]
+pub struct PeerStats {
     /// Its name in the configuration.
     pub name: String,
     /// `host:port` to dial; null if the peer only dials this node.

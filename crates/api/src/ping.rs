@@ -5,11 +5,12 @@ use utoipa::ToSchema;
 use crate::SchemaName;
 use crate::schema::documents;
 
-documents!(PingAnswer = "dwcp.ping/1");
+documents!(PingResponse = "dwcp.ping/1");
 
 /// Response of `POST /api/v1/dwcp/peers/{name}/ping`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct PingAnswer {
+#[schema(as = PingAnswer)]
+pub struct PingResponse {
     /// `dwcp.ping/1`.
     pub schema: SchemaName,
     /// Name of the peer.

@@ -71,12 +71,13 @@ pub struct FlowList {
     /// Number of flows examined. The list holds at most 128.
     pub total: u64,
     /// The flows.
-    pub flows: Vec<FlowFigures>,
+    pub flows: Vec<FlowStats>,
 }
 
 /// One flow.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct FlowFigures {
+#[schema(as = FlowFigures)]
+pub struct FlowStats {
     /// `tcp`, `udp`, or the number of the protocol.
     pub protocol: String,
     /// Local address and port.

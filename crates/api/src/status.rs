@@ -49,7 +49,7 @@ pub struct Status {
     #[serde(default)]
     pub incoming_active: u64,
     /// Per worker, in order.
-    pub cores: Vec<CoreFigures>,
+    pub cores: Vec<CoreStatus>,
 }
 
 /// How links are treated.
@@ -137,7 +137,8 @@ impl FeatureState {
 
 /// Current status of one worker.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct CoreFigures {
+#[schema(as = CoreFigures)]
+pub struct CoreStatus {
     /// Number of the worker, from 0.
     pub worker: u16,
     /// The core that it is pinned to; null if it is not pinned.

@@ -3,6 +3,9 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use time::UtcDateTime;
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
 use utoipa::openapi::{KnownFormat, Object, RefOr, Schema, SchemaFormat, Type};
 use utoipa::{PartialSchema, ToSchema};
 
@@ -42,11 +45,9 @@ impl From<SystemTime> for Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = civil_of_day(self.unix_ms / MS_PER_DAY);
-        let of_day = self.unix_ms % MS_PER_DAY;
-        let (hour, minute) = (of_day / 3_600_000, of_day / 60_000 % 60);
-        let (second, ms) = (of_day / 1000 % 60, of_day % 1000);
-        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+        // Neither conversion fails, because the constructor limits the range.
+        let time = UtcDateTime::from_unix_timestamp_nanos(i128::from(self.unix_ms) * NS_PER_MS);
+        f.write_str(&time.ok().and_then(|time| time.format(OUTPUT_FORMAT).ok()).ok_or(fmt::Error)?)
     }
 }
 
@@ -77,77 +78,24 @@ impl std::str::FromStr for Timestamp {
     type Err = TimestampError;
 
     fn from_str(text: &str) -> Result<Self, TimestampError> {
-        let text = text.strip_suffix('Z').ok_or(TimestampError)?;
-        let (seconds, fraction) = text.split_once('.').unwrap_or((text, "0"));
-        let bytes = seconds.as_bytes();
-        let shape = bytes.len() == 19
-            && [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')]
-                .iter()
-                .all(|&(at, mark)| bytes[at] == mark);
-        if !shape {
+        // The parser would also accept a sign before the year and any number of decimals.
+        if text.starts_with('+') || text.len() > TEXT_BYTES_MAX {
             return Err(TimestampError);
         }
-        let (year, month, day) = (number(bytes, 0, 4)?, number(bytes, 5, 7)?, number(bytes, 8, 10)?);
-        let (hour, minute, second) = (number(bytes, 11, 13)?, number(bytes, 14, 16)?, number(bytes, 17, 19)?);
-        let days = day_of_civil(year, month, day);
-        // Converting back rejects dates such as 31 April.
-        if year < 1970 || civil_of_day(days) != (year, month, day) || hour > 23 || minute > 59 || second > 59
-        {
-            return Err(TimestampError);
-        }
-        let ms = milliseconds(fraction)?;
-        Ok(Self::from_unix_ms(days * MS_PER_DAY + hour * 3_600_000 + minute * 60_000 + second * 1000 + ms))
+        let time = UtcDateTime::parse(text, INPUT_FORMAT).map_err(|_| TimestampError)?;
+        let unix_ms = time.unix_timestamp_nanos().div_euclid(NS_PER_MS);
+        u64::try_from(unix_ms).map(Self::from_unix_ms).map_err(|_| TimestampError)
     }
 }
 
-fn number(bytes: &[u8], from: usize, to: usize) -> Result<u64, TimestampError> {
-    let mut value = 0;
-    for &byte in &bytes[from..to] {
-        if !byte.is_ascii_digit() {
-            return Err(TimestampError);
-        }
-        value = value * 10 + u64::from(byte - b'0');
-    }
-    Ok(value)
-}
-
-fn milliseconds(fraction: &str) -> Result<u64, TimestampError> {
-    let bytes = fraction.as_bytes();
-    if bytes.is_empty() || bytes.len() > 9 || !bytes.iter().all(u8::is_ascii_digit) {
-        return Err(TimestampError);
-    }
-    let digit = |at: usize| bytes.get(at).map_or(0, |byte| u64::from(byte - b'0'));
-    Ok(digit(0) * 100 + digit(1) * 10 + digit(2))
-}
-
-/// Year, month, day of a day since 1970: Howard Hinnant, "chrono-compatible low-level date algorithms",
-/// `civil_from_days`, for days after 1970 only.
-fn civil_of_day(day: u64) -> (u64, u64, u64) {
-    let shifted = day + 719_468;
-    let era = shifted / 146_097;
-    let of_era = shifted % 146_097;
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_shifted = (5 * of_year + 2) / 153;
-    let day_of_month = of_year - (153 * month_shifted + 2) / 5 + 1;
-    let month = if month_shifted < 10 { month_shifted + 3 } else { month_shifted - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day_of_month)
-}
-
-/// The inverse, `days_from_civil` in the same paper. Returns 0 for dates before 1970.
-fn day_of_civil(year: u64, month: u64, day: u64) -> u64 {
-    if year < 1970 || month == 0 || day == 0 {
-        return 0;
-    }
-    let year = year - u64::from(month <= 2);
-    let (era, year_of_era) = (year / 400, year % 400);
-    let month_shifted = (month + 9) % 12;
-    let of_year = (153 * month_shifted + 2) / 5 + day - 1;
-    let of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + of_year;
-    (era * 146_097 + of_era).saturating_sub(719_468)
-}
-
-const MS_PER_DAY: u64 = 86_400_000;
+const OUTPUT_FORMAT: &[BorrowedFormatItem<'_>] =
+    format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
+const INPUT_FORMAT: &[BorrowedFormatItem<'_>] = format_description!(
+    version = 2,
+    "[year]-[month]-[day]T[hour]:[minute]:[second][optional [.[subsecond]]]Z"
+);
+const TEXT_BYTES_MAX: usize = "2026-11-21T09:30:00.123456789Z".len();
+const NS_PER_MS: i128 = 1_000_000;
 /// 9999-12-31T23:59:59.999Z, because RFC 3339 years have four digits.
 const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 
@@ -171,10 +119,10 @@ mod tests {
     }
 
     #[test]
-    fn every_day_goes_there_and_back() {
-        for day in 0..150_000 {
-            let (year, month, of_month) = civil_of_day(day);
-            assert_eq!(day_of_civil(year, month, of_month), day);
+    fn decimals_are_truncated_to_milliseconds() {
+        for (decimals, unix_ms) in [("5", 500), ("25", 250), ("999999999", 999)] {
+            let text = format!("1970-01-01T00:00:00.{decimals}Z");
+            assert_eq!(text.parse(), Ok(Timestamp::from_unix_ms(unix_ms)));
         }
     }
 
@@ -194,6 +142,10 @@ mod tests {
             "2026-11-21T09:50:00.Z",
             "2026-11-21T09:50:00.1234567890Z",
             "2026-11-21T09:50:0éZ",
+            "2016-12-31T23:59:60Z",
+            "1969-12-31T23:59:59.9999Z",
+            "2026-11-21T09:50:00+01:00",
+            "+2026-11-21T09:50:00Z",
             "+026-11-21T09:50:00Z",
         ] {
             assert_eq!(text.parse::<Timestamp>(), Err(TimestampError), "{text}");

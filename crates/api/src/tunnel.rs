@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 use crate::schema::documents;
 use crate::{SchemaName, Timestamp};
 
-documents!(TunnelList = "dwcp.tunnels/1", TunnelAnswer = "dwcp.tunnel/1");
+documents!(TunnelList = "dwcp.tunnels/1", TunnelResponse = "dwcp.tunnel/1");
 
 /// Response of `GET /api/v1/dwcp/tunnels`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -13,19 +13,20 @@ pub struct TunnelList {
     /// `dwcp.tunnels/1`.
     pub schema: SchemaName,
     /// Sorted by address.
-    pub tunnels: Vec<TunnelFigures>,
+    pub tunnels: Vec<TunnelStats>,
     /// Tunnel connections in both directions, for each peer that has had any.
     pub peers: Vec<TunnelPeer>,
 }
 
 /// Response of `POST /api/v1/dwcp/tunnels`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct TunnelAnswer {
+#[schema(as = TunnelAnswer)]
+pub struct TunnelResponse {
     /// `dwcp.tunnel/1`.
     pub schema: SchemaName,
     /// The tunnel.
     #[serde(flatten)]
-    pub tunnel: TunnelFigures,
+    pub tunnel: TunnelStats,
 }
 
 /// Body of `POST /api/v1/dwcp/tunnels`.
@@ -51,7 +52,8 @@ pub struct TunnelQuery {
 
 /// One tunnel. Totals are since the dataplane started or the tunnel was added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct TunnelFigures {
+#[schema(as = TunnelFigures)]
+pub struct TunnelStats {
     /// `address:port`.
     pub listen: String,
     /// Name of the peer that connects to the target.

@@ -1,13 +1,13 @@
 //! The peers, with the state of the path to each.
-use dwcp_api::{PeerFigures, PeerState};
+use dwcp_api::{PeerState, PeerStats};
 
 use crate::output::plain;
 use crate::table::{Align, Table};
 use crate::units;
 
 /// Peers that are down come first, so that they stay visible if the table is truncated.
-pub(super) fn table(peers: &[PeerFigures]) -> String {
-    let mut peers: Vec<&PeerFigures> = peers.iter().collect();
+pub(super) fn table(peers: &[PeerStats]) -> String {
+    let mut peers: Vec<&PeerStats> = peers.iter().collect();
     peers.sort_by_key(|peer| peer.state != PeerState::Down);
     let mut table = Table::new(&[
         ("PEER", Align::Left),
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_is_down_is_not_hidden_behind_others() {
-        let peer = |(name, state): (&str, &str)| -> PeerFigures {
+        let peer = |(name, state): (&str, &str)| -> PeerStats {
             let peer = serde_json::json!({"name": name, "fingerprint": "", "state": state, "lanes": 0});
             serde_json::from_value(peer).unwrap()
         };

@@ -1,11 +1,11 @@
 //! The workers, with their rates and load.
-use dwcp_api::CoreFigures;
+use dwcp_api::CoreStatus;
 
 use super::gauge;
 use crate::cores::{self, Column};
 use crate::table::Align;
 
-pub(super) fn table(workers: &[CoreFigures]) -> String {
+pub(super) fn table(workers: &[CoreStatus]) -> String {
     cores::table(workers, &[BUSY])
 }
 

@@ -5,11 +5,11 @@ use hyper::{Method, StatusCode};
 use super::connection::{self, Reply};
 use super::{Client, ClientError, check, percent_encode, to_json};
 use crate::{
-    AllocationHistory, AllocationQuery, AuditList, AuditQuery, BackupVerdict, BaselineList, BaselineQuery,
+    AllocationHistory, AllocationQuery, AuditList, AuditQuery, BackupCheck, BaselineList, BaselineQuery,
     BreakerReset, CertificateList, CircuitBreakers, ComponentList, ConfigChange, ConfigDocument, Document,
     DrainStatus, EventList, EventQuery, FlowList, Health, KernelReport, KeyCreated, KeyList, KeyRequest,
-    LatencyQuery, LatencyReport, LogLines, PerformanceHistory, PerformanceQuery, PingAnswer, TokenIssued,
-    TokenKeyList, TokenRequest, TransportReport, TunnelAnswer, TunnelList, TunnelRequest, paths,
+    LatencyQuery, LatencyReport, LogLines, PerformanceHistory, PerformanceQuery, PingResponse, TokenIssued,
+    TokenKeyList, TokenRequest, TransportReport, TunnelList, TunnelRequest, TunnelResponse, paths,
 };
 
 impl Client {
@@ -37,7 +37,7 @@ impl Client {
     ///
     /// # Errors
     /// Any [`ClientError`]. A peer that does not answer is not an error.
-    pub async fn ping(&self, peer: &str) -> Result<PingAnswer, ClientError> {
+    pub async fn ping(&self, peer: &str) -> Result<PingResponse, ClientError> {
         let path = paths::PING_PATTERN.replace("{name}", &percent_encode(peer));
         self.change(Method::POST, &path, None, StatusCode::OK).await
     }
@@ -78,7 +78,7 @@ impl Client {
     ///
     /// # Errors
     /// Any [`ClientError`]; the tunnel is then not listening.
-    pub async fn add_tunnel(&self, request: &TunnelRequest) -> Result<TunnelAnswer, ClientError> {
+    pub async fn add_tunnel(&self, request: &TunnelRequest) -> Result<TunnelResponse, ClientError> {
         let reply = self.exchange(Method::POST, paths::TUNNELS, Some(to_json(request)?)).await?;
         check(reply.parse_with(&[StatusCode::CREATED, StatusCode::OK])?)
     }
@@ -348,7 +348,7 @@ impl Client {
     ///
     /// # Errors
     /// Any [`ClientError`]; then nothing has changed.
-    pub async fn restore(&self, copy: Vec<u8>, dry_run: bool) -> Result<BackupVerdict, ClientError> {
+    pub async fn restore(&self, copy: Vec<u8>, dry_run: bool) -> Result<BackupCheck, ClientError> {
         let path = format!("{}?dry_run={dry_run}", paths::RESTORE);
         let reply = self.send_bytes(&path, "application/vnd.sqlite3", copy).await?;
         check(reply.parse_with(&[StatusCode::OK, StatusCode::ACCEPTED])?)
