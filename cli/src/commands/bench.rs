@@ -1,8 +1,6 @@
 //! `dwcp bench io`: measures the kernel's I/O methods and shows which ones the dataplane uses. It needs no daemon and
 //! sends only over loopback.
-use dwcp_sys::io_calibration::{
-    IoMode, Measurement, TrialError, busy_polling, decide, measure, median, remembered, zero_copy_receive,
-};
+use dwcp_sys::io_calibration::{IoMode, Measurement, TrialError, decide, measure, median, remembered};
 use dwcp_sys::proactor::{Options, Proactor, ReceiveMode};
 use serde::Serialize;
 
@@ -48,7 +46,7 @@ struct BenchResult {
 #[derive(Debug, Serialize)]
 struct Row {
     way: &'static str,
-    /// Absent if the kernel does not support the method.
+    /// Absent if the kernel does not support the method or the dataplane never uses it.
     bytes_per_s: Option<u64>,
     cpu_s_per_gib: Option<f64>,
     taken: bool,
@@ -88,7 +86,14 @@ fn result(
             reason,
         }
     });
-    BenchResult { schema: "dwcp.bench-io/1", ways: ways.collect(), features }
+    let unused = UNUSED_WAYS.map(|(way, why)| Row {
+        way,
+        bytes_per_s: None,
+        cpu_s_per_gib: None,
+        taken: false,
+        reason: format!("not measured: {why}"),
+    });
+    BenchResult { schema: "dwcp.bench-io/1", ways: ways.chain(unused).collect(), features }
 }
 
 /// Determines the receive mode for large spans: the dataplane's choice, or else the one these results imply.
@@ -109,10 +114,7 @@ impl Selector {
             }
             IoMode::ZeroCopy => (true, "tried on each low-RTT connection; here the kernel copies nothing"),
             IoMode::LowWater => return (self.waits(), self.comparison()),
-            IoMode::Multishot => (false, "chunks have their own buffers, so it would add a copy"),
-            IoMode::KernelThread => (false, "occupies a core that a worker could use"),
             IoMode::FileRead => (true, "every byte is hashed and checked"),
-            IoMode::FileSplice => (false, "bypasses user space, so no hashing, checksums or TLS"),
         };
         (taken, reason.to_owned())
     }
@@ -146,24 +148,12 @@ fn features() -> Result<Vec<Feature>, CliError> {
         on: feature.refusal.is_none(),
         reason: feature.refusal.clone().unwrap_or_default(),
     });
-    let unused = [
-        unused(
-            "NAPI busy polling",
-            busy_polling(),
-            "occupies a core to save microseconds, which is negligible on long paths",
-        ),
-        unused("zero-copy receive", zero_copy_receive(), "needs exclusive use of a NIC queue"),
-    ];
+    let unused = UNUSED_FEATURES.map(|(name, why)| Feature {
+        name: name.into(),
+        on: false,
+        reason: format!("not used: {why}"),
+    });
     Ok([backend].into_iter().chain(of_proactor).chain(unused).collect())
-}
-
-/// A feature that is probed but never used, even if available.
-fn unused(name: &str, there: Result<String, String>, why_not: &str) -> Feature {
-    let reason = match there {
-        Ok(cards) => format!("supported by {cards}, not used: {why_not}"),
-        Err(lacking) => format!("not supported here: {lacking}"),
-    };
-    Feature { name: name.into(), on: false, reason }
 }
 
 fn render(result: &BenchResult) -> String {
@@ -191,20 +181,22 @@ fn render(result: &BenchResult) -> String {
     format!("{}\n{}", ways.render(), features.render())
 }
 
+/// Methods and features that the dataplane never uses, with the reasons. Scripts may look for these names in the output.
+const UNUSED_WAYS: [(&str, &str); 3] = [
+    ("SEND, multishot RECV", "chunks have their own buffers, so it would add a copy"),
+    ("SEND, RECV with SQPOLL", "occupies a core that a worker could use"),
+    ("file: splice", "bypasses user space, so no hashing, checksums or TLS"),
+];
+const UNUSED_FEATURES: [(&str, &str); 2] = [
+    ("NAPI busy polling", "occupies a core to save microseconds, which is negligible on long paths"),
+    ("zero-copy receive", "needs exclusive use of a NIC queue"),
+];
 const ROUNDS: usize = 5;
 const ROUND_BYTES: u64 = 128 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unused_features_report_nic_support() {
-        let there = unused("x", Ok("eth0, eth1".into()), "it costs a core");
-        assert_eq!(there.reason, "supported by eth0, eth1, not used: it costs a core");
-        let lacking = unused("x", Err("eth0: its driver gives no queue away".into()), "it costs a core");
-        assert_eq!(lacking.reason, "not supported here: eth0: its driver gives no queue away");
-    }
 
     #[test]
     fn selection_follows_the_measurements() {

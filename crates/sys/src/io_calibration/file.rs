@@ -1,6 +1,6 @@
-//! Measures sending a file to a socket, by read and send or by splice.
+//! Measures reading a file into buffers and sending them to a socket.
 use std::fs::File;
-use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -44,23 +44,6 @@ pub(super) fn read_and_send(
                 begun += 1;
             }
         }
-    }
-    Ok(thread_time().saturating_sub(began))
-}
-
-/// Copies a file to a socket within the kernel. The standard library uses sendfile(2), which splices.
-pub(super) fn splice(mut stream: TcpStream, count: u64) -> Result<Duration, TrialError> {
-    let mut file = source()?;
-    let began = thread_time();
-    let mut rest = count;
-    while rest > 0 {
-        let spans = rest.min(SPANS);
-        file.seek(SeekFrom::Start(0))?;
-        let wanted = spans * u64::from(SPAN_BYTES);
-        if io::copy(&mut Read::by_ref(&mut file).take(wanted), &mut stream)? != wanted {
-            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-        }
-        rest -= spans;
     }
     Ok(thread_time().saturating_sub(began))
 }

@@ -6,8 +6,6 @@
 
 mod cache;
 mod file;
-mod multishot;
-mod nic;
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -17,11 +15,9 @@ use std::time::{Duration, Instant};
 use nix::time::ClockId;
 
 pub use self::cache::{remember, remembered};
-pub use self::nic::{busy_polling, zero_copy_receive};
 
 use crate::proactor::{
-    BackendChoice, BufferId, Handle, IoModes, Options, Preference, Proactor, ReceiveMode, SendMode, Span,
-    Wait,
+    BackendChoice, BufferId, Handle, IoModes, Options, Proactor, ReceiveMode, SendMode, Span, Wait,
 };
 
 /// An I/O mode to measure.
@@ -33,27 +29,13 @@ pub enum IoMode {
     ZeroCopy,
     /// Receives with a low-water mark.
     LowWater,
-    /// Multishot receives into a provided buffer ring, followed by a copy to the destination.
-    Multishot,
-    /// Submission polling by a kernel thread (SQPOLL).
-    KernelThread,
     /// A file is read into buffers, which are sent.
     FileRead,
-    /// A file is spliced into the socket.
-    FileSplice,
 }
 
 impl IoMode {
     /// All modes.
-    pub const ALL: [Self; 7] = [
-        Self::Plain,
-        Self::ZeroCopy,
-        Self::LowWater,
-        Self::Multishot,
-        Self::KernelThread,
-        Self::FileRead,
-        Self::FileSplice,
-    ];
+    pub const ALL: [Self; 4] = [Self::Plain, Self::ZeroCopy, Self::LowWater, Self::FileRead];
 
     /// The display name, which lists the operations used.
     #[must_use]
@@ -62,10 +44,7 @@ impl IoMode {
             Self::Plain => "SEND, RECV",
             Self::ZeroCopy => "SEND_ZC, RECV",
             Self::LowWater => "SEND, RECV with SO_RCVLOWAT",
-            Self::Multishot => "SEND, multishot RECV",
-            Self::KernelThread => "SEND, RECV with SQPOLL",
             Self::FileRead => "file: READ, SEND",
-            Self::FileSplice => "file: splice",
         }
     }
 }
@@ -101,27 +80,19 @@ pub fn measure(mode: IoMode, bytes: u64) -> Result<Measurement, TrialError> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let (far, _) = listener.accept()?;
-    let whole = process_time();
     let began = Instant::now();
-    let receiver = thread::Builder::new().name("trial".into()).spawn(move || match mode {
-        IoMode::Multishot => multishot::receive(far, count * u64::from(SPAN_BYTES)).map(Spent::uncopied),
-        _ => carry(far, &options(mode), count, Proactor::recv_all),
-    })?;
+    let receiver = thread::Builder::new()
+        .name("trial".into())
+        .spawn(move || carry(far, &options(mode), count, Proactor::recv_all))?;
     let sent = match mode {
         IoMode::FileRead => file::read_and_send(near, &options(mode), count).map(Spent::uncopied),
-        IoMode::FileSplice => file::splice(near, count).map(Spent::uncopied),
         _ => carry(near, &options(mode), count, Proactor::send_all),
     };
     let received = receiver.join().map_err(|_| io::Error::other("the receiver panicked"))?;
     // If both sides fail, the sender's error is the cause.
     let (sent, received) = (sent?, received?);
     let seconds = began.elapsed().as_secs_f64();
-    // The SQPOLL thread's time appears only in the process's CPU time.
-    let cpu = if mode == IoMode::KernelThread {
-        process_time().saturating_sub(whole)
-    } else {
-        sent.time + received.time
-    };
+    let cpu = sent.time + received.time;
     let moved = (count * u64::from(SPAN_BYTES)) as f64;
     Ok(Measurement {
         bytes_per_s: moved / seconds.max(1e-9),
@@ -197,23 +168,17 @@ fn options(mode: IoMode) -> Options {
         large_bytes: SPAN_BYTES,
         small_count: 0,
         paths: IoModes::new(send, receive),
-        kernel_thread: if mode == IoMode::KernelThread { Preference::Wanted } else { Preference::Never },
         ..Options::default()
     }
 }
 
 fn open(options: &Options) -> Result<Proactor, TrialError> {
     let proactor = Proactor::open(options).map_err(|error| TrialError::NotOffered(error.to_string()))?;
-    let needs = [
-        (options.paths.send() == SendMode::ZeroCopy, "SEND_ZC"),
-        (options.kernel_thread == Preference::Wanted, "SQPOLL"),
-    ];
-    for (_, name) in needs.into_iter().filter(|(is_needed, _)| *is_needed) {
-        if let Some(feature) = proactor.features().iter().find(|feature| feature.name == name)
-            && let Some(refusal) = &feature.refusal
-        {
-            return Err(TrialError::NotOffered(refusal.clone()));
-        }
+    if options.paths.send() == SendMode::ZeroCopy
+        && let Some(feature) = proactor.features().iter().find(|feature| feature.name == "SEND_ZC")
+        && let Some(refusal) = &feature.refusal
+    {
+        return Err(TrialError::NotOffered(refusal.clone()));
     }
     Ok(proactor)
 }
@@ -264,10 +229,6 @@ fn span(buffer: u64) -> Span {
 
 fn thread_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
-}
-
-fn process_time() -> Duration {
-    ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }
 
 /// A chunk.

@@ -30,8 +30,6 @@ pub struct Options {
     pub registrations: Preference,
     /// The send and receive modes for streams.
     pub paths: IoModes,
-    /// Whether a kernel thread polls for submissions (SQPOLL). It keeps a core busy, so only benchmarks use it.
-    pub kernel_thread: Preference,
 }
 
 /// Which kernel interface a proactor uses.
@@ -97,7 +95,6 @@ impl Default for Options {
             hugepages: Preference::Wanted,
             registrations: Preference::Wanted,
             paths: IoModes::default(),
-            kernel_thread: Preference::Never,
         }
     }
 }

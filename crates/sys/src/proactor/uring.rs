@@ -40,8 +40,7 @@ impl Uring {
     /// io_uring is unavailable.
     pub(super) fn open(options: &Options, pool: &Pool, features: &mut Features) -> Result<Uring, String> {
         let completion_count = options.operation_count_max + 2 * DOORBELL_COUNT_MAX as u32;
-        let polled = options.kernel_thread == Preference::Wanted;
-        let mut ring = probe::open_ring(options.entries.max(8), completion_count, polled, features)?;
+        let mut ring = probe::open_ring(options.entries.max(8), completion_count, features)?;
         let lends = probe::zero_copy(&mut ring);
         let streams = Streams::new(options.paths.clone(), lends.is_ok());
         features.record("SEND_ZC", lends);

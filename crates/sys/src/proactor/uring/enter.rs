@@ -27,8 +27,7 @@ pub(super) fn enter(
         minimal_wait_us: 0,
         time: if limited { &raw const time as u64 } else { 0 },
     };
-    // `ENTER_SQ_WAKEUP` matters only with SQPOLL, whose kernel thread may be asleep.
-    let flags = ENTER_GETEVENTS | ENTER_EXT_ARG | registered_flag | ENTER_SQ_WAKEUP;
+    let flags = ENTER_GETEVENTS | ENTER_EXT_ARG | registered_flag;
     let wanted = u32::from(sleep.is_some());
     // SAFETY: the descriptor belongs to the ring. `argument` and the timespec that it points to outlive the call and
     // have the layouts of `struct io_uring_getevents_arg` and `struct __kernel_timespec`. The pointers in submitted
@@ -112,7 +111,6 @@ struct ResourceUpdate {
 }
 
 const ENTER_GETEVENTS: u32 = 1 << 0;
-const ENTER_SQ_WAKEUP: u32 = 1 << 1;
 const ENTER_EXT_ARG: u32 = 1 << 3;
 const ENTER_REGISTERED_RING: u32 = 1 << 4;
 const REGISTER_RING_FDS: u32 = 20;

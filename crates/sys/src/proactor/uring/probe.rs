@@ -14,12 +14,7 @@ use crate::proactor::{Features, errno_of};
 type RingBuilder = Builder<squeue::Entry, cqueue::Entry>;
 
 /// Creates a ring with every setup flag that the kernel accepts, or explains why it cannot.
-pub(super) fn open_ring(
-    entries: u32,
-    completions: u32,
-    polled: bool,
-    features: &mut Features,
-) -> Result<IoUring, String> {
+pub(super) fn open_ring(entries: u32, completions: u32, features: &mut Features) -> Result<IoUring, String> {
     let mut accepted = IoUring::builder();
     accepted.setup_clamp().dontfork();
     let plain = accepted.build(PROBE_ENTRIES).map_err(|error| explain_ring(errno_of(error)))?;
@@ -33,11 +28,6 @@ pub(super) fn open_ring(
         features.record(name, outcome);
         granted
     };
-    if polled {
-        grant("SQPOLL", |ring| {
-            ring.setup_sqpoll(KERNEL_THREAD_IDLE_MS);
-        });
-    }
     grant("SUBMIT_ALL", |ring| {
         ring.setup_submit_all();
     });
@@ -151,7 +141,5 @@ fn limit_text(resource: Resource) -> String {
     }
 }
 
-/// How long the SQPOLL thread spins before it sleeps.
-const KERNEL_THREAD_IDLE_MS: u32 = 10;
 /// Size of the rings that are used only for probing.
 const PROBE_ENTRIES: u32 = 4;
