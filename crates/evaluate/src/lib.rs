@@ -2,6 +2,7 @@
 //!
 //! Every evaluation runs the inference code of `dwcp-learn`, and equal seeds give equal reports.
 pub mod allocator;
+pub mod predictor;
 pub mod report;
 pub mod request;
 pub mod traces;

@@ -6,3 +6,4 @@ pub mod allocator;
 pub mod gate;
 pub mod model;
 pub mod nn;
+pub mod predictor;

@@ -17,6 +17,8 @@ use crate::{report::Skipped, request::EvalError, walk::walk};
 pub const FILE_BYTES_MAX: u64 = 256 << 20;
 /// The most values that the traces of one directory may hold together.
 pub const VALUES_MAX: usize = 50_000_000;
+/// The most bins that [`Series::busy_periods`] returns.
+pub const BINS_MAX: usize = 5_000_000;
 
 /// The traces of one data directory.
 #[derive(Debug, Clone, Default)]
@@ -80,6 +82,15 @@ pub struct Sample {
     pub value: f64,
     /// Whether the sample is labelled as a change point.
     pub is_change: bool,
+}
+
+/// A part of a series in which the path was in use.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Period {
+    /// The time of its first sample.
+    pub start_s: f64,
+    /// The mean of each bin. An empty bin repeats the previous one.
+    pub bins: Vec<f64>,
 }
 
 /// The demands between all pairs of sites. The format states neither a unit nor the length of a step.
@@ -213,10 +224,22 @@ impl Series {
     pub fn bins(&self, bin_s: f64, bins_max: usize) -> Vec<f64> {
         bins(&self.samples, bin_s, bins_max)
     }
+
+    /// The bins of each period without a long gap, which is one of over 30 bins and 10 sampling intervals. Returns `None`
+    /// if there are more than [`BINS_MAX`] bins.
+    pub fn busy_periods(&self, bin_s: f64) -> Option<Vec<Period>> {
+        let gap_s = (30.0 * bin_s).max(10.0 * self.interval_s());
+        let mut left = BINS_MAX;
+        let period = |samples: &[Sample]| {
+            let bins = bins(samples, bin_s, left + 1);
+            left = left.checked_sub(bins.len())?;
+            Some(Period { start_s: samples[0].time_s, bins })
+        };
+        self.samples.chunk_by(|a, b| b.time_s - a.time_s <= gap_s).map(period).collect()
+    }
 }
 
-/// [`Series::bins`] for a part of a series.
-pub(crate) fn bins(samples: &[Sample], bin_s: f64, bins_max: usize) -> Vec<f64> {
+fn bins(samples: &[Sample], bin_s: f64, bins_max: usize) -> Vec<f64> {
     let start_s = samples.first().map_or(0.0, |sample| sample.time_s);
     // The margin keeps a sample that is on a boundary from being rounded into the previous bin.
     let index = |sample: &Sample| ((sample.time_s - start_s) / bin_s + 1e-3) as usize;
