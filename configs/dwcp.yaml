@@ -46,6 +46,22 @@ compression:
   max_delta_chain: 10 # maximum chain of old versions that are stored as deltas
   enable_dictionary: true # train on small files that are sent one by one over slow paths; requires zstd
   dictionary_update_interval: 24h # how often to try to train a better dictionary
+  # ml_enabled: on by default; false keeps the selector's model from running
+
+ml: # whether the model or the heuristic decides: auto, heuristic, shadow, learned
+  compression: {mode: auto}
+  predictor: {mode: auto}
+  allocator: {mode: auto}
+
+prediction:
+  model_type: lstm # datacenter and internet fix the sequence length at 10 and 60
+  prediction_horizon: 5m # a forecast is the mean capacity over this period
+  update_interval: 30s
+  history_window: 1h
+  confidence_level: 0.95 # of the intervals of forecasts and ETAs
+  sequence_length: 0 # bins that the LSTM reads; 0: chosen by model_type
+
+# To serve the compression selector on its own port, set selector.listen: 127.0.0.1:5000.
 
 monitoring:
   # prometheus_enabled: on by default

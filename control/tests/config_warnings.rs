@@ -33,7 +33,7 @@ fn warnings_are_printed_by_validate_and_logged_at_the_start() {
 #[test]
 fn a_change_reports_only_the_warnings_that_concern_it() {
     let site = Site::new();
-    site.configure("prediction: {enabled: true}\ntransport: {bandwidth_limit: 8Mbps}\n");
+    site.configure("cache: {enabled: true}\ntransport: {bandwidth_limit: 8Mbps}\n");
     let control = site.launch(site.command().env("DWCP__SECURITY__ENABLE_TLS", "false"));
     let warnings = |changes: Value| -> Vec<String> {
         serde_json::from_value(set(&control, &changes).json()["warnings"].clone()).unwrap()

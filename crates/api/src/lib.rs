@@ -55,6 +55,7 @@ mod health;
 mod history;
 mod incoming;
 mod latency;
+mod models;
 mod node;
 mod path_text;
 pub mod paths;
@@ -102,6 +103,10 @@ pub use history::{
 };
 pub use incoming::{IncomingDirection, IncomingId, IncomingIdError, IncomingList, IncomingTransfer};
 pub use latency::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, StageTimes};
+pub use models::{
+    LearnedComponent, ModelBytes, ModelExport, ModelImport, ModelInfo, ModelList, RetrainRequest,
+    TrainingJob, TrainingResult, TrainingState, ValidationLosses,
+};
 pub use node::{
     ActiveTransfer, AlgorithmStats, ComponentList, ComponentStats, CompressionStats, DrainStatus, EventList,
     EventQuery, LogLines, ModeDocument, NodeEvent,

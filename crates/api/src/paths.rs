@@ -53,6 +53,18 @@ pub const AMST_CONFIG: &str = "/api/v1/dwcp/amst/config";
 pub const HDE_CONFIG: &str = "/api/v1/dwcp/hde/config";
 /// The [`crate::CompressionStats`] document.
 pub const HDE_STATS: &str = "/api/v1/dwcp/hde/stats";
+/// The models of the learned parts: list (GET) and import (POST).
+pub const MODELS: &str = "/api/v1/dwcp/ml/models";
+/// One component's active model.
+pub const MODEL_PATTERN: &str = "/api/v1/dwcp/ml/models/{component}";
+/// Activates a component's candidate model.
+pub const MODEL_PROMOTE_PATTERN: &str = "/api/v1/dwcp/ml/models/{component}/promote";
+/// Activates a component's previous model.
+pub const MODEL_ROLLBACK_PATTERN: &str = "/api/v1/dwcp/ml/models/{component}/rollback";
+/// Starts a training job.
+pub const RETRAIN: &str = "/api/v1/dwcp/ml/retrain";
+/// One training job.
+pub const JOB_PATTERN: &str = "/api/v1/dwcp/jobs/{id}";
 /// Baselines: list (GET) and delete (DELETE).
 pub const HDE_BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 /// The [`crate::ComponentList`] document.
@@ -129,7 +141,7 @@ pub const CONSENSUS_SUSPECTS_PATTERN: &str = "/api/v1/dwcp/consensus/{group}/byz
 /// Route pattern that pings a peer (POST).
 pub const PING_PATTERN: &str = "/api/v1/dwcp/peers/{name}/ping";
 
-/// Routes without parameters.
+/// The routes without parameters of version 0.1.0. Its length is part of its type, so [`fixed`] lists the newer ones.
 pub const ALL: [&str; 42] = [
     HISTORY_PERFORMANCE,
     HISTORY_ALLOCATIONS,
@@ -174,6 +186,13 @@ pub const ALL: [&str; 42] = [
     CLUSTER_TOKEN,
     CLUSTER_STATE,
 ];
+
+const NEWER: &[&str] = &[MODELS, RETRAIN];
+
+/// All routes without parameters.
+pub fn fixed() -> impl Iterator<Item = &'static str> {
+    ALL.into_iter().chain(NEWER.iter().copied())
+}
 
 /// Path of one transfer; the `Location` of a created one.
 #[must_use]

@@ -21,7 +21,8 @@ pub(crate) const SECTIONS: [(&str, &str); 4] = [
 ];
 
 /// Aliases of single keys.
-const SINGLE_KEYS: [(&str, &str); 6] = [
+const SINGLE_KEYS: [(&str, &str); 7] = [
+    ("prediction.model", "prediction.model_type"),
     ("transport.pacing_enabled", "transport.enable_pacing"),
     ("transport.streams", "transport.max_streams"),
     ("tls.enabled", "security.enable_tls"),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuite, Mechanism, SubjectRole, TlsVersion};
+use crate::learning::{Ml, Prediction, SelectorService};
 use crate::list::List;
 use crate::model::{
     Access, Algorithm, Api, Backend, CircuitBreaker, Class, Classes, Compression, Config, ConflictResolution,
@@ -32,6 +33,7 @@ impl Default for Config {
                 algorithm: Algorithm::Zstd,
                 level: Level(3),
                 enable_adaptive: true,
+                ml_enabled: true,
                 min_compression_ratio: 1.1,
                 enable_delta_encoding: true,
                 delta_algorithm: DeltaAlgorithm::Auto,
@@ -41,6 +43,9 @@ impl Default for Config {
                 enable_dictionary: true,
                 dictionary_update_interval: Duration::from_secs(86_400),
             },
+            ml: Ml::default(),
+            prediction: Prediction::default(),
+            selector: SelectorService::default(),
             monitoring: Monitoring {
                 prometheus_enabled: true,
                 metrics_port: 9090,

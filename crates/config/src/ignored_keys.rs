@@ -7,9 +7,19 @@ use crate::aliases::canonical;
 pub fn instead(name: &str) -> Option<&'static str> {
     let canonical = canonical(name);
     let name = canonical.as_deref().unwrap_or(name);
-    let is_named =
-        |known: &str| name == known || name.strip_prefix(known).is_some_and(|rest| rest.starts_with('.'));
-    TABLE.iter().find(|(known, _)| is_named(known)).map(|(_, instead)| *instead)
+    TABLE.iter().find(|(known, _)| is_at_or_below(name, known)).map(|(_, instead)| *instead)
+}
+
+/// Whether version 0.1.0 ignored the key `name`, whatever its value. A mistake in such a key is only a warning, so that
+/// files which loaded then still load.
+pub(crate) fn was_ignored(name: &str) -> bool {
+    let canonical = canonical(name);
+    let name = canonical.as_deref().unwrap_or(name);
+    ["prediction", "compression.ml_enabled"].iter().any(|known| is_at_or_below(name, known))
+}
+
+fn is_at_or_below(name: &str, known: &str) -> bool {
+    name.strip_prefix(known).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// Ignored keys and whole sections, with the advice for each.
@@ -27,8 +37,6 @@ pub(crate) const TABLE: &[(&str, &str)] = &[
     ("compression.baseline_sync_interval", "each node stores baselines as it sends and receives files"),
     ("compression.enable_pruning", "`compression.baseline_store_size` limits the baseline store"),
     ("compression.pruning_interval", "`compression.baseline_store_size` limits the baseline store"),
-    ("compression.ml_enabled", "`compression.enable_adaptive` selects the codec by its estimated gain"),
-    ("prediction", "bandwidth is measured during transfers, not predicted"),
     ("monitoring.enable_tracing", "chunk latency is always measured; see `dwcp debug latency`"),
     ("monitoring.tracing_sample_rate", "chunk latency is always measured; see `dwcp debug latency`"),
     ("monitoring.compat_metrics", "all metric names are always exported"),
@@ -66,6 +74,6 @@ mod tests {
         assert_eq!(instead("resources.cpu.limit"), instead("resources.cpu"));
         assert!(instead("resources.disk").is_some() && instead("resourceful").is_none());
         assert!(instead("transport.enable_ec").is_none());
-        assert_eq!(instead("hde.ml_enabled"), instead("compression.ml_enabled"));
+        assert_eq!(instead("hde.enable_pruning"), instead("compression.enable_pruning"));
     }
 }

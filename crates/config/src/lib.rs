@@ -9,6 +9,7 @@ mod diagnostic;
 mod discover;
 mod ignored_keys;
 mod keys;
+mod learning;
 mod list;
 mod loader;
 mod migrate;
@@ -40,6 +41,7 @@ pub use discover::{
 };
 pub use ignored_keys::instead;
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
+pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
 pub use list::List;
 pub use loader::entry_of;
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};

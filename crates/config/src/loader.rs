@@ -58,7 +58,9 @@ impl Loader {
     }
 
     pub(crate) fn report_error(&mut self, at: Option<Position>, key: &str, message: impl Into<String>) {
-        if self.findings.len() < FINDINGS_MAX {
+        if ignored_keys::was_ignored(key) {
+            self.warn(at, key, format!("is ignored: {}", message.into()));
+        } else if self.findings.len() < FINDINGS_MAX {
             let message = message.into();
             self.findings.push(Diagnostic { file: self.file.clone(), at, key: key.to_owned(), message });
         }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
+use crate::learning::{Ml, Prediction, SelectorService};
 use crate::schedule::Schedule;
 use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
@@ -28,6 +29,12 @@ pub struct Config {
     pub transport: Transport,
     /// Compression.
     pub compression: Compression,
+    /// The modes of the learned parts.
+    pub ml: Ml,
+    /// Bandwidth prediction.
+    pub prediction: Prediction,
+    /// The compression selector's own HTTP listener.
+    pub selector: SelectorService,
     /// Metrics and logs.
     pub monitoring: Monitoring,
     /// TLS, authentication and roles.
@@ -97,6 +104,7 @@ pub struct Compression {
     pub algorithm: Algorithm,
     pub level: Level,
     pub enable_adaptive: bool,
+    pub ml_enabled: bool,
     pub min_compression_ratio: f64,
     pub enable_delta_encoding: bool,
     pub delta_algorithm: DeltaAlgorithm,

@@ -75,7 +75,7 @@ fn the_second_dialect() {
     assert_eq!((config.transport.send_buffer_size.0, config.compression.level.0), (16 << 20, 3));
     assert_eq!(config.consensus.algorithm, ConsensusAlgorithm::Raft);
     let ignored = without_effect(&loaded);
-    for name in ["prediction", "transport.enable_ecn", "consensus.quorum_size", "sync.enable_versioning"] {
+    for name in ["transport.enable_ecn", "consensus.quorum_size", "sync.enable_versioning"] {
         assert!(ignored.contains(&name), "{name}: {ignored:?}");
     }
     assert_eq!(ignored.len(), loaded.warnings.len(), "{:?}", loaded.warnings);
@@ -150,9 +150,7 @@ fn the_third_dialect() {
     assert_eq!(config.consensus.algorithm, ConsensusAlgorithm::Pbft);
     assert!(config.security.enable_tls);
     let ignored = without_effect(&loaded);
-    for name in
-        ["prediction", "compression.ml_enabled", "sync.mechanism", "consensus.replica_count", "resources"]
-    {
+    for name in ["sync.mechanism", "consensus.replica_count", "resources"] {
         assert!(ignored.contains(&name), "{name}: {ignored:?}");
     }
 }

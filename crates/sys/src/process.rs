@@ -2,6 +2,8 @@
 //! emulator.
 #![expect(unsafe_code, reason = "a scheduling class and an allocator that nix does not wrap")]
 use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
@@ -16,6 +18,19 @@ pub fn die_with_parent(parent: Pid, signal: Signal) -> io::Result<()> {
     nix::sys::prctl::set_pdeathsig(signal)?;
     // If the parent died before the call above, no signal will come and this process has been reparented.
     if getppid() == parent { Ok(()) } else { Err(Errno::ESRCH.into()) }
+}
+
+/// Makes `command` start its process with the lowest priority (nice 19). The kernel kills that process when the thread
+/// that started it exits.
+pub fn run_in_background(command: &mut Command) {
+    let parent = Pid::this();
+    let prepare = move || {
+        // SAFETY: the call takes no pointer; 0 is the calling process.
+        Errno::result(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) })?;
+        die_with_parent(parent, Signal::SIGKILL)
+    };
+    // SAFETY: between fork and exec, the closure makes only system calls. It allocates nothing and takes no lock.
+    unsafe { command.pre_exec(prepare) };
 }
 
 /// Resident memory of this process in bytes, from `/proc/self/statm`.

@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     row("S3", "dwcp config set resources.cpu.limit=32", Text("has no effect here")),
     row("P", "dwcp config unset resources.cpu.limit", Text("")),
     row("S3", "dwcp config set resources.memory.limit=64GB", Text("has no effect here")),
-    row("S3", "dwcp config set hde.ml_enabled=true", Text("has no effect here")),
+    row("S3", "dwcp config set hde.ml_enabled=true", Text("")),
     row("P", "dwcp config unset resources.memory.limit hde.ml_enabled", Text("")),
     row("P", "dwcp config get mode", Only("datacenter")),
     row("P", "dwcp config unset mode", Text("datacenter -> hybrid")),

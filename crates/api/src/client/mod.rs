@@ -6,6 +6,7 @@ mod error;
 mod events;
 mod https;
 mod incoming;
+mod models;
 mod node;
 mod reports;
 mod streams;

@@ -16,6 +16,10 @@ impl Loader {
             let first = transport.initial_streams.max(transport.min_streams);
             transport.initial_streams = first.min(transport.max_streams);
         }
+        if self.is_given("selector.listen") && !self.is_given("selector.enabled") {
+            self.config.selector.enabled = true;
+            self.inherit_origin("selector.enabled", "selector.listen");
+        }
         self.imply_mutual_tls();
         self.imply_rdma();
         self.drop_unused_postgres_url();

@@ -129,6 +129,8 @@ fn disabled_by(key: &str, config: &Config) -> Option<&'static str> {
         SUBJECTS if !security.mechanisms.0.contains(&Mechanism::MutualTls) => {
             "`security.authentication.mechanism` does not list mutual_tls"
         }
+        "ml.compression.mode" if !config.compression.ml_enabled => "`compression.ml_enabled` is false",
+        "ml.predictor.mode" if !config.prediction.enabled => "`prediction.enabled` is false",
         "security.loopback_role" if !security.trust_loopback => "`security.trust_loopback` is false",
         "monitoring.metrics_port" if config.monitoring.metrics_port == 0 => return None,
         "monitoring.metrics_port" if config.monitoring.metrics_port == config.peer_listen.port() => {
