@@ -329,7 +329,7 @@ struct FindingText {
 }
 
 /// Prints the result of loading a configuration. Warnings do not change the exit code.
-pub(crate) fn validate(
+pub(super) fn validate(
     context: &Context,
     result: Result<dwcp_config::Loaded, dwcp_config::Diagnostics>,
 ) -> Result<Code, CliError> {

@@ -9,7 +9,7 @@ mod certificates;
 mod cluster;
 mod cluster_state;
 mod compress;
-pub(crate) mod config;
+mod config;
 mod debug;
 mod drain;
 mod events;
@@ -44,6 +44,9 @@ use crate::{doctor, server, top, tune};
 pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
     let context = Context::new(cli.global);
     match cli.command {
+        Command::Server(arguments) if arguments.validate => {
+            config::validate(&context, server::node(&arguments).load(None))
+        }
         Command::Server(arguments) => server::run(&context, &arguments).await,
         Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,

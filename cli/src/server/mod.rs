@@ -24,7 +24,6 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::arguments::Server;
-use crate::commands::config;
 use crate::configuration;
 use crate::context::Context;
 use crate::endpoint::RUNTIME_DIRECTORIES;
@@ -36,9 +35,6 @@ use supervisor::{Backoff, Daemon, Input, Output, Reason, Supervisor};
 
 /// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(context: &Context, arguments: &Server) -> Result<Code, CliError> {
-    if arguments.validate {
-        return config::validate(context, node(arguments).load(None));
-    }
     log::start(context);
     supervise(arguments).await.map_err(|failure| log::report(context, failure))
 }
@@ -63,7 +59,8 @@ fn config(arguments: &Server) -> Result<Config, CliError> {
     }
 }
 
-fn node(arguments: &Server) -> configuration::Node {
+/// The configuration with which `dwcp server` starts the node.
+pub(crate) fn node(arguments: &Server) -> configuration::Node {
     configuration::Node::starting(arguments.config.as_deref(), &arguments.state.path)
 }
 

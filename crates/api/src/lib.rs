@@ -111,7 +111,7 @@ pub use node::{
     ActiveTransfer, AlgorithmStats, ComponentList, ComponentStats, CompressionStats, DrainStatus, EventList,
     EventQuery, LogLines, ModeDocument, NodeEvent,
 };
-pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError};
+pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH};
 pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats};
 pub use ping::PingResponse;
 pub use problem::Problem;
@@ -128,7 +128,7 @@ pub use transfer::{
     TransferFailure, TransferId, TransferList, TransferQuery, TransferState,
 };
 pub use transfer_request::{
-    Direction, Filter, PatternRefused, Priority, SOURCES_MAX, STREAM_PATH, TransferChange, TransferOptions,
+    Direction, Filter, PatternRefused, Priority, SOURCES_MAX, TransferChange, TransferOptions,
     TransferRequest, is_stream,
 };
 pub use tunnel::{

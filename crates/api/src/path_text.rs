@@ -11,6 +11,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// Longest path: `PATH_MAX` of linux/limits.h, less its NUL.
 pub const PATH_BYTES_MAX: usize = 4095;
+/// Replaces a local path if the calling process supplies or consumes the data ([`crate::client::Client::bring`]).
+pub const STREAM_PATH: &str = "-";
 
 /// A path: 1 to [`PATH_BYTES_MAX`] bytes without NUL.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,10 +55,10 @@ impl PathText {
         Ok(Self(bytes))
     }
 
-    /// [`crate::STREAM_PATH`].
+    /// [`STREAM_PATH`].
     #[must_use]
     pub fn stream() -> Self {
-        Self(crate::STREAM_PATH.into())
+        Self(STREAM_PATH.into())
     }
 
     /// The path's bytes.

@@ -5,12 +5,10 @@ use dwcp_abi::wire::{PatternError, PatternText};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::PathText;
+use crate::{PathText, STREAM_PATH};
 
 /// Maximum number of sources in one transfer.
 pub const SOURCES_MAX: usize = 256;
-/// Replaces a local path if the calling process supplies or consumes the data ([`crate::client::Client::bring`]).
-pub const STREAM_PATH: &str = "-";
 
 /// Direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -63,10 +61,10 @@ impl TransferRequest {
 /// Whether the local side of a transfer with these paths is a stream.
 #[must_use]
 pub fn is_stream(direction: Direction, sources: &[PathText], destination: &PathText) -> bool {
-    let stands_for_one = |path: &PathText| path.as_bytes() == STREAM_PATH.as_bytes();
+    let is_stream_path = |path: &PathText| path.as_bytes() == STREAM_PATH.as_bytes();
     match direction {
-        Direction::Send => sources.iter().any(stands_for_one),
-        Direction::Fetch => stands_for_one(destination),
+        Direction::Send => sources.iter().any(is_stream_path),
+        Direction::Fetch => is_stream_path(destination),
     }
 }
 

@@ -13,8 +13,6 @@ pub mod doorbell;
 pub mod encrypted_file;
 pub mod fd_passing;
 pub mod fs;
-#[cfg(feature = "hwloc")]
-mod hwloc;
 pub mod identity;
 pub mod io_calibration;
 pub mod ipc;

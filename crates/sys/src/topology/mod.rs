@@ -1,6 +1,9 @@
 //! CPU topology and thread pinning. The topology comes from sysfs, or from libhwloc with the `hwloc` feature, and is
 //! restricted to the affinity mask, which cpusets and containers narrow. The dataplane uses it to choose its workers'
 //! cores.
+#[cfg(feature = "hwloc")]
+mod hwloc;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -35,7 +38,7 @@ impl Topology {
         // libhwloc also reads sysfs. If a container hides it, libhwloc complains on stderr and bypasses the log.
         #[cfg(feature = "hwloc")]
         if sysfs.join("devices/system/cpu").exists() {
-            match crate::hwloc::processors(&allowed) {
+            match hwloc::processors(&allowed) {
                 Ok(processors) => return Ok(Self::from_processors(processors)),
                 Err(error) => tracing::warn!(%error, "hwloc failed: the topology is read from sysfs"),
             }
@@ -181,5 +184,4 @@ const PROCESSORS_MAX: usize = 1 << 16;
 const THIS_THREAD: Pid = Pid::from_raw(0);
 
 #[cfg(test)]
-#[path = "topology_tests.rs"]
 mod tests;
