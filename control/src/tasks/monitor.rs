@@ -17,6 +17,8 @@ pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
     let mut heartbeats = tokio::time::interval(HEARTBEAT_POLL_INTERVAL);
     heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut nics = tokio::time::interval(NIC_POLL_INTERVAL);
+    let mut watchdog = tokio::time::interval(notifier.feed_interval(TICK));
+    watchdog.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut retention = Retention::default();
     let mut cores = Cores::new();
     loop {
@@ -34,15 +36,18 @@ pub(crate) async fn run(app: Arc<App>, notifier: Arc<Notifier>) {
                 app.check_heartbeats();
                 continue;
             }
+            _ = watchdog.tick() => {
+                if app.ipc.heartbeat_age() < IPC_IDLE_MAX {
+                    notifier.send("WATCHDOG=1");
+                }
+                continue;
+            }
             _ = nics.tick() => app.nic_speeds.refresh(),
             () = due(&app) => {}
             // A component has just failed: recompute the recovery timeout.
             () = app.monitor_wake.notified() => continue,
         }
         app.recover();
-        if app.ipc.heartbeat_age() < IPC_IDLE_MAX {
-            notifier.send("WATCHDOG=1");
-        }
     }
 }
 

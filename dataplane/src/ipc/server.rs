@@ -171,7 +171,8 @@ impl Server {
             if let Some(running) = &self.running {
                 polled.push(PollFd::new(running.new_address.as_fd(), PollFlags::POLLIN));
             }
-            let timeout = PollTimeout::try_from(HOUSEKEEPING_INTERVAL).unwrap_or(PollTimeout::ZERO);
+            let timeout = HOUSEKEEPING_INTERVAL.min(self.watchdog.interval());
+            let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
             match poll(&mut polled, timeout) {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(errno) => return Err(io::Error::from(errno).into()),

@@ -24,15 +24,20 @@ impl Watchdog {
         Self { notifier, seen: Vec::new(), fed: None, is_healthy: true }
     }
 
+    /// The longest time that may pass between two calls of [`Self::feed`].
+    pub(super) fn interval(&self) -> Duration {
+        self.notifier.feed_interval(FEED_INTERVAL)
+    }
+
     /// Call this in every iteration of the main loop.
     pub(super) fn feed(&mut self, running: Option<&Running>, now: Instant) {
-        if self.fed.is_some_and(|fed| now < fed + FEED_INTERVAL) {
+        if self.fed.is_some_and(|fed| now < fed + self.interval()) {
             return;
         }
         self.fed = Some(now);
         let heartbeats = running.map(heartbeats).unwrap_or_default();
         let stalled = self.longest_stall(&heartbeats, now);
-        let is_healthy = stalled <= STALL_MAX;
+        let is_healthy = stalled <= stall_max(self.notifier.watchdog_timeout());
         if is_healthy {
             self.notifier.send("WATCHDOG=1");
         } else if self.is_healthy {
@@ -55,6 +60,11 @@ impl Watchdog {
     }
 }
 
+/// How long a loop may make no progress before feeding stops: half of the manager's timeout (`WATCHDOG_USEC`).
+fn stall_max(timeout: Option<Duration>) -> Duration {
+    (timeout.unwrap_or(TIMEOUT_DEFAULT) / 2).max(STALL_LIMIT_MIN)
+}
+
 /// Reads each loop's heartbeat.
 fn heartbeats(running: &Running) -> Vec<u64> {
     let workers = running.link.workers.iter().map(|worker| {
@@ -65,12 +75,20 @@ fn heartbeats(running: &Running) -> Vec<u64> {
 }
 
 const FEED_INTERVAL: Duration = Duration::from_millis(500);
-/// Half of the unit's WatchdogSec. Every loop runs at least once a second, and the main loop twice.
-const STALL_MAX: Duration = Duration::from_secs(5);
+/// The packaged unit's WatchdogSec.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// An idle loop runs only once a second, so a shorter limit would report a healthy loop as stalled.
+const STALL_LIMIT_MIN: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stall_limit_follows_the_managers_timeout() {
+        let limit_s = |timeout_s: Option<u64>| stall_max(timeout_s.map(Duration::from_secs)).as_secs();
+        assert_eq!([None, Some(60), Some(1)].map(limit_s), [5, 30, 2]);
+    }
 
     #[test]
     fn the_longest_stall_of_any_loop_is_reported() {
