@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use dwcp_api::BackupVerdict;
+use dwcp_api::BackupCheck;
 
 use crate::arguments::{BackupCommand, STORE_NAME};
 use crate::store::{BACKUP_BYTES_MAX, TempFile, inspect, is_in_use, stage_restore};
@@ -13,7 +13,7 @@ use crate::store::{BACKUP_BYTES_MAX, TempFile, inspect, is_in_use, stage_restore
 ///
 /// # Errors
 /// The backup is invalid, or control is running and must do the restore.
-pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<BackupVerdict> {
+pub(crate) fn take(command: BackupCommand, state_dir: &Path) -> anyhow::Result<BackupCheck> {
     let store = state_dir.join(STORE_NAME);
     let temp = match command {
         // A user who only verifies may not have write access to the state directory.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dwcp_abi::ipc::{LaneChange, PathDecision, PathStats, TunnelPeerStats};
-use dwcp_api::{BreakerState, PathLimit, PathMode, PeerFigures, PeerPath, PeerState, Timestamp};
+use dwcp_api::{BreakerState, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Timestamp};
 use dwcp_config::Config;
 
 use crate::history::{Allocation, Scope};
@@ -170,7 +170,7 @@ impl Peers {
     }
 
     /// The status of every peer, for the API.
-    pub(crate) fn stats(&self, breakers: &BTreeMap<String, BreakerStats>) -> Vec<PeerFigures> {
+    pub(crate) fn stats(&self, breakers: &BTreeMap<String, BreakerStats>) -> Vec<PeerStats> {
         let state = |name: &String| {
             breakers.get(name).map_or(dwcp_policy::BreakerState::Closed, |breaker| breaker.state)
         };
@@ -210,9 +210,9 @@ impl PeerStatus {
         }
     }
 
-    fn stats(&self, name: &str, circuit_breaker: BreakerState) -> PeerFigures {
+    fn stats(&self, name: &str, circuit_breaker: BreakerState) -> PeerStats {
         let last_error = self.last_error.as_ref();
-        PeerFigures {
+        PeerStats {
             name: name.to_owned(),
             address: Some(self.address.clone()).filter(|address| !address.is_empty()),
             fingerprint: self.fingerprint.clone(),

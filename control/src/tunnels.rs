@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use dwcp_abi::ipc::{TunnelPeerStats, TunnelState as State, TunnelStats as TunnelReport};
-use dwcp_api::{Timestamp, TunnelFigures, TunnelOrigin, TunnelPeer, TunnelState};
+use dwcp_api::{Timestamp, TunnelOrigin, TunnelPeer, TunnelState, TunnelStats};
 use dwcp_config::{Config, Tunnel};
 
 use crate::util::Now;
@@ -152,8 +152,8 @@ impl Tunnels {
     }
 
     /// The status of every tunnel, for the API.
-    pub(crate) fn stats(&self, config: &Config) -> Vec<TunnelFigures> {
-        let mut all: Vec<TunnelFigures> =
+    pub(crate) fn stats(&self, config: &Config) -> Vec<TunnelStats> {
+        let mut all: Vec<TunnelStats> =
             self.all(config).map(|(tunnel, origin)| self.one(tunnel, origin, config)).collect();
         all.sort_by(|a, b| a.listen.cmp(&b.listen));
         all
@@ -172,12 +172,12 @@ impl Tunnels {
     }
 
     /// The status of one tunnel, which may already have been removed.
-    pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelFigures {
+    pub(crate) fn one(&self, tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> TunnelStats {
         let listen = tunnel.listen.to_string();
         let blocked_reason = blocked_reason(tunnel, origin, config);
         let status = self.statuses.get(&listen).filter(|_| blocked_reason.is_none());
         let status = status.filter(|status| status.peer == tunnel.peer && status.target == tunnel.target);
-        TunnelFigures {
+        TunnelStats {
             listen,
             peer: tunnel.peer.clone(),
             target: tunnel.target.clone(),

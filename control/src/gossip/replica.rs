@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ClusterAbout;
-use dwcp_api::{ClusterNodeState, ClusterState, ExchangeFigures, NodeFreshness};
+use dwcp_api::{ClusterNodeState, ClusterState, ExchangeStats, NodeFreshness};
 use dwcp_cluster::{Latency, LocalMember};
 use dwcp_config::Sync as Settings;
 use dwcp_consensus::{Member, ReplicaId};
@@ -201,7 +201,7 @@ impl GossipState {
             schema: ClusterState::SCHEMA,
             enabled: true,
             carried_bytes: u64::try_from(self.replica.store().count(node_state::BYTES_SENT)).unwrap_or(0),
-            exchange: Some(ExchangeFigures {
+            exchange: Some(ExchangeStats {
                 interval_seconds: self.settings.sync_interval.as_secs_f64(),
                 latency_seconds_p50: self.quantile_s(500),
                 latency_seconds_p99: self.quantile_s(990),

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use dwcp_api::{KeyCreated, KeyFigures, KeyList, KeyRequest, Problem, Timestamp, paths};
+use dwcp_api::{KeyCreated, KeyList, KeyRequest, KeyStats, Problem, Timestamp, paths};
 
 use super::audit::changed;
 use super::body::read_json;
@@ -72,8 +72,8 @@ pub(super) async fn revoke(
     Ok(changed(list(State(app)).await, detail))
 }
 
-fn stats(key: &ApiKey) -> KeyFigures {
-    KeyFigures {
+fn stats(key: &ApiKey) -> KeyStats {
+    KeyStats {
         id: key.id.clone(),
         name: key.name.clone(),
         role: key.role,

@@ -9,7 +9,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use dwcp_api::{BackupVerdict, ConfigChangeQuery, Problem, paths};
+use dwcp_api::{BackupCheck, ConfigChangeQuery, Problem, paths};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,7 +48,7 @@ pub(super) async fn backup(State(app): State<Arc<App>>) -> Result<Response, ApiE
 /// be drained. `?dry_run=true` only verifies the backup and works at any time.
 #[utoipa::path(post, path = paths::RESTORE, tag = "state", params(ConfigChangeQuery),
     request_body(content = Vec<u8>, content_type = "application/vnd.sqlite3"),
-    responses((status = 200, body = BackupVerdict), (status = 202, body = BackupVerdict), (status = 400, body = Problem),
+    responses((status = 200, body = BackupCheck), (status = 202, body = BackupCheck), (status = 400, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem), (status = 507, body = Problem)))]
 pub(super) async fn restore(
     State(app): State<Arc<App>>,
@@ -81,7 +81,7 @@ pub(super) async fn restore(
 }
 
 /// Verifies a backup and, unless this is a dry run, stages it. Runs to completion even if the client disconnects.
-fn take(app: &App, temp: &TempFile, dry_run: bool) -> Result<BackupVerdict, ApiError> {
+fn take(app: &App, temp: &TempFile, dry_run: bool) -> Result<BackupCheck, ApiError> {
     let summary = inspect(temp.path()).map_err(|error| ApiError::unprocessable(error.to_string()))?;
     if dry_run {
         return Ok(summary.check(false));

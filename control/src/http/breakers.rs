@@ -6,8 +6,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::{
-    BreakerFigures, BreakerReset, BreakerResetQuery, BreakerState, CircuitBreakers, PeerBreaker, Problem,
-    paths,
+    BreakerReset, BreakerResetQuery, BreakerState, BreakerStats, CircuitBreakers, PeerBreaker, Problem, paths,
 };
 
 use super::problem::ApiError;
@@ -40,8 +39,8 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &CircuitBreakers { schema: CircuitBreakers::SCHEMA, node, peers })
 }
 
-fn stats(breaker: &crate::jobs::BreakerStats) -> BreakerFigures {
-    BreakerFigures {
+fn stats(breaker: &crate::jobs::BreakerStats) -> BreakerStats {
+    BreakerStats {
         state: BreakerState::from_policy(breaker.state),
         failures: breaker.failures_total,
         probes_in_seconds: breaker.left.map(|left| left.as_secs_f64().ceil() as u64),

@@ -9,7 +9,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use dwcp_api::{
-    ConfigChange, ConfigChangeQuery, ConfigDocument, ConfigQuery, ConfigSection, ConfigText, ConfigVerdict,
+    ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     Mode, ModeDocument, Problem, paths,
 };
 use dwcp_config::{Changes, Diagnostic, Diagnostics};
@@ -202,7 +202,7 @@ pub(super) fn invalid_config(diagnostics: &Diagnostics) -> ApiError {
 
 /// Validates a complete configuration file without applying it.
 #[utoipa::path(post, path = paths::CONFIG_VALIDATE, tag = "configuration", request_body = ConfigText,
-    responses((status = 200, body = ConfigVerdict), (status = 400, body = Problem), (status = 413, body = Problem),
+    responses((status = 200, body = ConfigCheck), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem)))]
 pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
     let ConfigText { text } = read_json(&headers, body, "a configuration").await?;
@@ -211,8 +211,8 @@ pub(super) async fn validate(headers: HeaderMap, body: Body) -> Result<Response,
         Ok(loaded) => (Vec::new(), lines(&loaded.warnings)),
         Err(diagnostics) => (lines(&diagnostics.0), Vec::new()),
     };
-    let check = ConfigVerdict {
-        schema: ConfigVerdict::SCHEMA,
+    let check = ConfigCheck {
+        schema: ConfigCheck::SCHEMA,
         valid: diagnostics.is_empty(),
         findings: diagnostics,
         warnings,

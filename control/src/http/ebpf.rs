@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_abi::bpf::{Class, FlowState, address_bytes};
 use dwcp_abi::shm::{FlowRecord, ProgramFlag};
-use dwcp_api::{FlowFigures, FlowList, KernelEntry, KernelReport, paths};
+use dwcp_api::{FlowList, FlowStats, KernelEntry, KernelReport, paths};
 
 use super::status::json;
 use crate::app::App;
@@ -51,13 +51,13 @@ pub(super) async fn kernel(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &KernelReport { schema: KernelReport::SCHEMA, entries })
 }
 
-fn stats(record: &FlowRecord, now_ns: u64) -> FlowFigures {
+fn stats(record: &FlowRecord, now_ns: u64) -> FlowStats {
     let (key, flow) = (&record.key, &record.flow);
     let end =
         |words, port| SocketAddr::new(IpAddr::from(address_bytes(words)).to_canonical(), port).to_string();
     let class = u32::try_from(flow.class).ok().and_then(Class::from_number).unwrap_or(Class::Other);
     let known = |value: u64| (value > 0).then_some(value);
-    FlowFigures {
+    FlowStats {
         protocol: match key.protocol {
             6 => "tcp".into(),
             17 => "udp".into(),

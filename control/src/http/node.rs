@@ -9,8 +9,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_abi::shm::{Algorithm, WorkerCounter};
 use dwcp_api::{
-    AlgorithmFigures, ComponentFigures, ComponentHealth, ComponentList, Components, CompressionStats,
-    DrainStatus, EventList, EventQuery, LogLines, NodeEvent, Problem, TransferId, TransferUnderWay, paths,
+    ActiveTransfer, AlgorithmStats, ComponentHealth, ComponentList, ComponentStats, Components,
+    CompressionStats, DrainStatus, EventList, EventQuery, LogLines, NodeEvent, Problem, TransferId, paths,
 };
 use dwcp_policy::Component;
 
@@ -28,7 +28,7 @@ pub(super) async fn components(State(app): State<Arc<App>>) -> Response {
     let health = app.health.latest().health.components.clone();
     let one = |(component, name, function): &(Component, &str, &str)| {
         let ComponentHealth { status, detail } = of_component(&health, *component);
-        ComponentFigures {
+        ComponentStats {
             id: component.metric_name().into(),
             name: (*name).into(),
             function: (*function).into(),
@@ -81,10 +81,10 @@ pub(super) async fn compression(State(app): State<Arc<App>>) -> Response {
 }
 
 /// Statistics of the algorithms that have been used.
-fn algorithms(stats: &DataplaneStats) -> BTreeMap<String, AlgorithmFigures> {
+fn algorithms(stats: &DataplaneStats) -> BTreeMap<String, AlgorithmStats> {
     let each = Algorithm::ALL.iter().map(|algorithm| (algorithm.name(), stats.algorithm(*algorithm)));
     let named = each.filter(|(_, stats)| stats.bytes_in > 0).map(|(name, stats)| {
-        let stats = AlgorithmFigures {
+        let stats = AlgorithmStats {
             blocks: stats.blocks,
             bytes_in: stats.bytes_in,
             bytes_out: stats.bytes_out,
@@ -152,7 +152,7 @@ fn drain_response(app: &App) -> DrainStatus {
     let state = app.lock();
     let (draining, in_progress) = (state.jobs.is_draining(), state.active_counts());
     let ActiveCounts { transfers, peer_transfers, connections } = in_progress;
-    let named = |(id, peer): (u64, &str)| TransferUnderWay { id: TransferId(id), peer: peer.to_owned() };
+    let named = |(id, peer): (u64, &str)| ActiveTransfer { id: TransferId(id), peer: peer.to_owned() };
     let is_with_peers = peer_transfers + connections > 0;
     DrainStatus {
         schema: DrainStatus::SCHEMA,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use dwcp_api::{PingAnswer, Problem, paths};
+use dwcp_api::{PingResponse, Problem, paths};
 
 use super::problem::ApiError;
 use super::status::json;
@@ -13,7 +13,7 @@ use crate::app::App;
 
 /// Measures the RTT to a peer over an authenticated connection, connecting first if necessary.
 #[utoipa::path(post, path = paths::PING_PATTERN, tag = "node", params(("name" = String, Path, description = "Name of the peer")),
-    responses((status = 200, body = PingAnswer), (status = 403, body = Problem), (status = 404, body = Problem), (status = 503, body = Problem)))]
+    responses((status = 200, body = PingResponse), (status = 403, body = Problem), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn ping(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
@@ -36,7 +36,7 @@ pub(super) async fn ping(
         Ok(Err(_)) => (None, Some("the dataplane disconnected".to_owned())),
         Err(_) => (None, Some(format!("no response within {} s", TIMEOUT.as_secs()))),
     };
-    Ok(json(StatusCode::OK, &PingAnswer { schema: PingAnswer::SCHEMA, peer: name, rtt_ns, error }))
+    Ok(json(StatusCode::OK, &PingResponse { schema: PingResponse::SCHEMA, peer: name, rtt_ns, error }))
 }
 
 const TIMEOUT: Duration = Duration::from_secs(5);

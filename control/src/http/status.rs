@@ -9,8 +9,8 @@ use axum::response::{Html, IntoResponse, Response};
 use dwcp_abi::bpf::{Class, Direction};
 use dwcp_abi::shm::{FLOW_CORES_MAX, NodeCounter, NodeStats, ProgramFlag, WorkerCounter};
 use dwcp_api::{
-    BpfClass, BpfStats, CoreFigures, CoreStats, DataplaneStatus, Mode, PeerList, PeerState, PeersTotal,
-    Stats, Status, paths,
+    BpfClass, BpfStats, CoreStats, CoreStatus, DataplaneStatus, Mode, PeerList, PeerState, PeersTotal, Stats,
+    Status, paths,
 };
 use serde::Serialize;
 
@@ -86,14 +86,14 @@ fn dataplane(state: &NodeState) -> DataplaneStatus {
     }
 }
 
-fn cores(state: &NodeState) -> Vec<CoreFigures> {
+fn cores(state: &NodeState) -> Vec<CoreStatus> {
     if !state.dataplane.is_attached() {
         return Vec::new();
     }
     let stats = state.dataplane.stats().workers.iter().enumerate().map(|(index, worker)| {
         let rates = state.dataplane.rates().core(index);
         let rate = |meter: Option<f64>| meter.unwrap_or(0.0) as u64;
-        CoreFigures {
+        CoreStatus {
             worker: index as u16,
             cpu: pinned(worker),
             lanes: bounded(usize::try_from(worker.value(WorkerCounter::Lanes)).unwrap_or(usize::MAX)),

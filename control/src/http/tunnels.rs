@@ -10,7 +10,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_api::{
-    Problem, TunnelAnswer, TunnelFigures, TunnelList, TunnelOrigin, TunnelQuery, TunnelRequest, TunnelState,
+    Problem, TunnelList, TunnelOrigin, TunnelQuery, TunnelRequest, TunnelResponse, TunnelState, TunnelStats,
     paths,
 };
 use dwcp_config::{Config, Tunnel};
@@ -36,7 +36,7 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Response {
 
 /// Adds a tunnel that persists across restarts. Returns 200 if the same tunnel already exists.
 #[utoipa::path(post, path = paths::TUNNELS, tag = "tunnels", request_body = TunnelRequest,
-    responses((status = 200, body = TunnelAnswer), (status = 201, body = TunnelAnswer), (status = 400, body = Problem),
+    responses((status = 200, body = TunnelResponse), (status = 201, body = TunnelResponse), (status = 400, body = Problem),
         (status = 403, body = Problem), (status = 409, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem),
         (status = 507, body = Problem)))]
@@ -62,7 +62,7 @@ pub(super) async fn add(
         let why = own_address(&app.settings().config, tunnel.listen).or(stats.last_error);
         return Err(cannot_listen(why.unwrap_or_default()));
     }
-    let document = TunnelAnswer { schema: TunnelAnswer::SCHEMA, tunnel: stats };
+    let document = TunnelResponse { schema: TunnelResponse::SCHEMA, tunnel: stats };
     if !is_new {
         return Ok(json(StatusCode::OK, &document));
     }
@@ -143,10 +143,10 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
 }
 
 /// Waits, with a timeout, for the dataplane to report a new tunnel's state.
-async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelFigures {
+async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelStats {
     let listen = tunnel.listen.to_string();
     // A tunnel that waits with an error is not sent to the dataplane, so no report will come.
-    let waits = |stats: &TunnelFigures| stats.state == TunnelState::Waiting && stats.last_error.is_none();
+    let waits = |stats: &TunnelStats| stats.state == TunnelState::Waiting && stats.last_error.is_none();
     let mut tries = 0;
     loop {
         let (has_dataplane, found) = poll_status(app, &listen);
@@ -166,7 +166,7 @@ async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelFigures {
 }
 
 /// Returns whether a dataplane is attached, and the tunnel's status.
-fn poll_status(app: &App, listen: &str) -> (bool, Option<TunnelFigures>) {
+fn poll_status(app: &App, listen: &str) -> (bool, Option<TunnelStats>) {
     let settings = app.settings();
     let state = app.lock();
     let tunnels = state.tunnels.stats(&settings.config);

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use dwcp_abi::shm::WorkerCounter;
-use dwcp_api::{ComponentState, PeerState, TunnelFigures, TunnelPeer, TunnelState};
+use dwcp_api::{ComponentState, PeerState, TunnelPeer, TunnelState, TunnelStats};
 use dwcp_policy::Component;
 
 use super::page::Page;
@@ -81,7 +81,7 @@ pub(super) fn tunnels(page: &mut Page, state: &NodeState, config: &dwcp_config::
     let mut tunnels = state.tunnels.stats(config);
     // Skip blocked tunnels: they are not meant to listen, and may share their address with another tunnel.
     tunnels.retain(|tunnel| tunnel.state != TunnelState::Waiting || tunnel.last_error.is_none());
-    let mut family = |name: &str, value: &dyn Fn(&TunnelFigures) -> u64| {
+    let mut family = |name: &str, value: &dyn Fn(&TunnelStats) -> u64| {
         page.family(name);
         for tunnel in &tunnels {
             page.sample(&[("listen", &tunnel.listen), ("peer", &tunnel.peer)], value(tunnel));

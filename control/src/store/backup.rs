@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dwcp_api::BackupVerdict;
+use dwcp_api::BackupCheck;
 use rusqlite::{Connection, OpenFlags};
 
 use super::database::{Database, Fault, atomically};
@@ -51,10 +51,10 @@ pub(crate) struct BackupSummary {
 
 impl BackupSummary {
     /// Converts the summary for the API.
-    pub(crate) fn check(self, waits_for_restart: bool) -> BackupVerdict {
+    pub(crate) fn check(self, waits_for_restart: bool) -> BackupCheck {
         let Self { layout, transfers, unfinished } = self;
-        let (schema, layout) = (BackupVerdict::SCHEMA, layout.unsigned_abs());
-        BackupVerdict { schema, layout, transfers, unfinished, waits_for_restart }
+        let (schema, layout) = (BackupCheck::SCHEMA, layout.unsigned_abs());
+        BackupCheck { schema, layout, transfers, unfinished, waits_for_restart }
     }
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use dwcp_api::{
-    CERTIFICATE_WARNING_DAYS, CertificateFigures, CertificateFinding, CertificateList, CertificateVerdict,
+    CERTIFICATE_WARNING_DAYS, CertificateCheck, CertificateFinding, CertificateList, CertificateStats,
     PathText, Timestamp,
 };
 use dwcp_sys::identity::Fingerprint;
@@ -19,7 +19,7 @@ pub(crate) fn check_files(files: &Files, in_use: &[LoadedCertificate], now_ms: u
     let mut found = CheckReport { certificates: Vec::new(), findings: Vec::new() };
     if !files.certificate.exists() && in_use.is_empty() {
         let detail = format!("{} does not exist: HTTPS is off", files.certificate.display());
-        found.findings.push(finding("certificate", CertificateVerdict::Ok, detail, None));
+        found.findings.push(finding("certificate", CertificateCheck::Ok, detail, None));
     } else {
         found.check_pair(files);
         found.check_key_mode(&files.key);
@@ -34,7 +34,7 @@ pub(crate) fn check_files(files: &Files, in_use: &[LoadedCertificate], now_ms: u
 
 /// Accumulates the results.
 struct CheckReport {
-    certificates: Vec<CertificateFigures>,
+    certificates: Vec<CertificateStats>,
     findings: Vec<CertificateFinding>,
 }
 
@@ -43,11 +43,11 @@ impl CheckReport {
         self.findings.push(match files.read() {
             Ok(_) => {
                 let detail = format!("{} matches its key", files.certificate.display());
-                finding("certificate", CertificateVerdict::Ok, detail, None)
+                finding("certificate", CertificateCheck::Ok, detail, None)
             }
             Err(error) => finding(
                 "certificate",
-                CertificateVerdict::Fail,
+                CertificateCheck::Fail,
                 error.to_string(),
                 Some("install the correct files, or generate new ones: dwcp cert renew"),
             ),
@@ -60,10 +60,10 @@ impl CheckReport {
         let mode = metadata.permissions().mode() & 0o7777;
         let (file, shown) = (key.display(), format!("mode {mode:04o}"));
         self.findings.push(if mode & 0o007 == 0 {
-            finding("key.mode", CertificateVerdict::Ok, format!("{file}: {shown}"), None)
+            finding("key.mode", CertificateCheck::Ok, format!("{file}: {shown}"), None)
         } else {
             let detail = format!("{file} has {shown}: all users of this host can access the key");
-            finding("key.mode", CertificateVerdict::Fail, detail, Some("chmod 0640, and generate a new key"))
+            finding("key.mode", CertificateCheck::Fail, detail, Some("chmod 0640, and generate a new key"))
         });
     }
 
@@ -82,12 +82,12 @@ impl CheckReport {
         }
     }
 
-    fn check_certificate(&mut self, stats: &CertificateFigures, is_serving: bool, now_ms: u64) {
+    fn check_certificate(&mut self, stats: &CertificateStats, is_serving: bool, now_ms: u64) {
         let kind = stats.name.as_str();
         let id = |part: &str| format!("{kind}.{part}");
         let (verdict, detail) = expiry(stats, now_ms);
         let next = match (verdict, kind) {
-            (CertificateVerdict::Ok, _) => None,
+            (CertificateCheck::Ok, _) => None,
             (_, "ca") => Some("install the new CA certificate in security.tls.ca_file"),
             (..) => Some("dwcp cert renew, or install new files; no restart is needed"),
         };
@@ -95,27 +95,26 @@ impl CheckReport {
         if kind == "server" && stats.names.is_empty() {
             let detail = format!("{} has no subject alternative names, which clients require", stats.subject);
             let next = Some("dwcp cert renew --name HOST");
-            self.findings.push(finding(&id("names"), CertificateVerdict::Warn, detail, next));
+            self.findings.push(finding(&id("names"), CertificateCheck::Warn, detail, next));
         }
         if is_serving && !stats.in_use {
             let detail = "the file differs from the certificate in use".to_owned();
             let next = Some("wait 5 s; if this persists, see `dwcp logs --level error`");
-            self.findings.push(finding(&id("in_use"), CertificateVerdict::Warn, detail, next));
+            self.findings.push(finding(&id("in_use"), CertificateCheck::Warn, detail, next));
         }
     }
 }
 
-fn expiry(stats: &CertificateFigures, now_ms: u64) -> (CertificateVerdict, String) {
+fn expiry(stats: &CertificateStats, now_ms: u64) -> (CertificateCheck, String) {
     let (subject, days) = (&stats.subject, stats.days_left);
     if stats.expires_at.unix_ms() <= now_ms {
-        return (CertificateVerdict::Fail, format!("{subject} expired at {}", stats.expires_at));
+        return (CertificateCheck::Fail, format!("{subject} expired at {}", stats.expires_at));
     }
     if stats.valid_from.unix_ms() > now_ms {
         let detail = format!("{subject} is not valid before {}: check the system clock", stats.valid_from);
-        return (CertificateVerdict::Fail, detail);
+        return (CertificateCheck::Fail, detail);
     }
-    let verdict =
-        if days < CERTIFICATE_WARNING_DAYS { CertificateVerdict::Warn } else { CertificateVerdict::Ok };
+    let verdict = if days < CERTIFICATE_WARNING_DAYS { CertificateCheck::Warn } else { CertificateCheck::Ok };
     (verdict, format!("{subject} expires in {days} days, at {}", stats.expires_at))
 }
 
@@ -125,7 +124,7 @@ fn stats(
     der: &[u8],
     in_use: &[LoadedCertificate],
     now_ms: u64,
-) -> Option<CertificateFigures> {
+) -> Option<CertificateStats> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     let fingerprint = Fingerprint::of_certificate(der);
     let validity = parsed.validity();
@@ -133,7 +132,7 @@ fn stats(
     let time = |s: i64| Timestamp::from_unix_ms(u64::try_from(s).unwrap_or(0).saturating_mul(1000));
     let now_s = i64::try_from(now_ms / 1000).unwrap_or(i64::MAX);
     let text = |bytes: String| crate::util::clean(bytes.as_bytes());
-    Some(CertificateFigures {
+    Some(CertificateStats {
         name: kind.to_owned(),
         file: PathText::new(file.as_os_str().as_bytes()).ok()?,
         subject: text(parsed.subject().to_string()),
@@ -161,7 +160,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4().or_else(|| <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from))
 }
 
-fn finding(id: &str, verdict: CertificateVerdict, detail: String, next: Option<&str>) -> CertificateFinding {
+fn finding(id: &str, verdict: CertificateCheck, detail: String, next: Option<&str>) -> CertificateFinding {
     CertificateFinding { id: id.to_owned(), verdict, detail, next: next.map(str::to_owned) }
 }
 
@@ -190,7 +189,7 @@ mod tests {
         (directory, Files::of(&security))
     }
 
-    fn verdict(list: &CertificateList, id: &str) -> Option<CertificateVerdict> {
+    fn verdict(list: &CertificateList, id: &str) -> Option<CertificateCheck> {
         list.findings.iter().find(|finding| finding.id == id).map(|finding| finding.verdict)
     }
 
@@ -198,12 +197,12 @@ mod tests {
     fn warns_two_weeks_before_expiry() {
         let (_directory, files) = write_certificate(1_000_000, 1_000_000 + 100 * DAY_S);
         for (day, expected) in [
-            (-1, CertificateVerdict::Fail),
-            (1, CertificateVerdict::Ok),
-            (86, CertificateVerdict::Ok),
-            (87, CertificateVerdict::Warn),
-            (99, CertificateVerdict::Warn),
-            (100, CertificateVerdict::Fail),
+            (-1, CertificateCheck::Fail),
+            (1, CertificateCheck::Ok),
+            (86, CertificateCheck::Ok),
+            (87, CertificateCheck::Warn),
+            (99, CertificateCheck::Warn),
+            (100, CertificateCheck::Fail),
         ] {
             let now_s = 1_000_000 + day * DAY_S;
             let list = check_files(&files, &[], now_s as u64 * 1000);
@@ -224,18 +223,15 @@ mod tests {
         let copy = |name: &str| std::fs::copy(other.path().join(name), directory.path().join(name)).unwrap();
         copy("server.crt");
         let list = check_files(&files, &loaded, 1000);
-        assert_eq!(verdict(&list, "certificate"), Some(CertificateVerdict::Fail), "the key does not match");
-        assert_eq!(verdict(&list, "server.in_use"), Some(CertificateVerdict::Warn));
+        assert_eq!(verdict(&list, "certificate"), Some(CertificateCheck::Fail), "the key does not match");
+        assert_eq!(verdict(&list, "server.in_use"), Some(CertificateCheck::Warn));
         std::fs::set_permissions(&files.key, PermissionsExt::from_mode(0o644)).unwrap();
-        assert_eq!(verdict(&check_files(&files, &loaded, 1000), "key.mode"), Some(CertificateVerdict::Fail));
+        assert_eq!(verdict(&check_files(&files, &loaded, 1000), "key.mode"), Some(CertificateCheck::Fail));
         std::fs::write(&files.certificate, vec![b'-'; 2 << 20]).unwrap();
         let list = check_files(&files, &loaded, 1000);
         assert!(list.findings[0].detail.contains("longer than"), "{:?}", list.findings);
         std::fs::remove_file(&files.certificate).unwrap();
-        assert_eq!(verdict(&check_files(&files, &[], 1000), "certificate"), Some(CertificateVerdict::Ok));
-        assert_eq!(
-            verdict(&check_files(&files, &loaded, 1000), "certificate"),
-            Some(CertificateVerdict::Fail)
-        );
+        assert_eq!(verdict(&check_files(&files, &[], 1000), "certificate"), Some(CertificateCheck::Ok));
+        assert_eq!(verdict(&check_files(&files, &loaded, 1000), "certificate"), Some(CertificateCheck::Fail));
     }
 }
