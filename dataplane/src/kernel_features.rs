@@ -11,6 +11,7 @@ use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeStats, ProgramFlag};
 use dwcp_sys::ipc::{Link, NodeRegion};
 use dwcp_sys::proactor::{Backend, Features};
 
+use crate::bpf::PinLocation;
 use crate::bpf::{Interfaces, Loading, Options, Policy, Programs, Report, Unavailable};
 use crate::rdma::NO_CONFIG;
 
@@ -274,9 +275,9 @@ fn new_lines<'a>(text: &'a str, published: &str) -> Vec<&'a str> {
 }
 
 /// The pin directory and name of a node.
-fn pins(node: &str) -> (PathBuf, String) {
+fn pins(node: &str) -> PinLocation {
     let root = PINS_ROOTS.into_iter().map(PathBuf::from).find(|root| root.exists());
-    (root.unwrap_or_else(|| PathBuf::from(PINS_ROOTS[1])), node.to_owned())
+    PinLocation { root: root.unwrap_or_else(|| PathBuf::from(PINS_ROOTS[1])), node: node.to_owned() }
 }
 
 const OFF: &str = "ebpf.enabled is false";

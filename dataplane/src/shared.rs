@@ -108,6 +108,16 @@ pub struct SharedState {
     all_workers: OnceLock<Vec<(Sender<Inbox>, Waker)>>,
 }
 
+/// The persistent stores of reference data.
+pub struct Stores {
+    /// Baselines of previously sent data.
+    pub sender_cache: SenderCache,
+    /// The catalog of received files.
+    pub received_catalog: ReceivedCatalog,
+    /// Compression dictionaries.
+    pub dictionaries: Dictionaries,
+}
+
 /// A message from another thread to a worker.
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Inbox {
@@ -137,12 +147,14 @@ impl SharedState {
     /// Creates the state with no workers and an empty configuration.
     #[must_use]
     pub fn new(
-        (instance, own): (u64, Fingerprint),
+        instance: u64,
+        own: Fingerprint,
         first_seen: FirstSeen,
-        (sender_cache, received_catalog, dictionaries): (SenderCache, ReceivedCatalog, Dictionaries),
+        stores: Stores,
         listeners: Arc<Listeners>,
         streams: Arc<Streams>,
     ) -> Self {
+        let Stores { sender_cache, received_catalog, dictionaries } = stores;
         Self {
             instance,
             own,
@@ -398,13 +410,13 @@ const QUEUED_COUNTERS: usize = 1024;
 impl SharedState {
     /// Creates state for unit tests in `directory`.
     pub(crate) fn for_tests(directory: &std::path::Path) -> Arc<Self> {
-        let parts = (
-            SenderCache::open(directory).unwrap(),
-            ReceivedCatalog::default(),
-            Dictionaries::open(directory).unwrap(),
-        );
+        let parts = Stores {
+            sender_cache: SenderCache::open(directory).unwrap(),
+            received_catalog: ReceivedCatalog::default(),
+            dictionaries: Dictionaries::open(directory).unwrap(),
+        };
         let streams = Arc::new(Streams::new(directory));
-        Arc::new(Self::new((1, Fingerprint([0; 32])), FirstSeen::default(), parts, Arc::default(), streams))
+        Arc::new(Self::new(1, Fingerprint([0; 32]), FirstSeen::default(), parts, Arc::default(), streams))
     }
 }
 

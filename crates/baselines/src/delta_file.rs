@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_hde::{Baseline, Choice, Decoder, Encoder, Limits, WINDOW_BYTES, encoded_length_max};
 
+use crate::prepared::Chunk;
 use crate::{FileBaseline, PreparedBaseline, SearchCursor, SingleBaseline};
 
 /// A delta larger than 1/N of its version is not worthwhile.
@@ -26,7 +27,7 @@ pub(crate) fn pack(
     let mut written = 0;
     each_chunk(version.length(), |offset, plain| {
         version.read(offset, plain).map_err(io::Error::other)?;
-        let found = newest.encode(&mut encoder, &mut cursor, (offset, plain), LEVEL, &mut block);
+        let found = newest.encode(&mut encoder, &mut cursor, Chunk { offset, plain }, LEVEL, &mut block);
         let length = match found {
             Some(found) => found.encoded.length,
             None => encoder.encode(plain, Choice::ZSTD_3, &mut block).map_err(io::Error::other)?.length,

@@ -8,6 +8,7 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::RangeSet;
 use dwcp_hde::{Encoded, Encoder, ObjectHistory, Repeats};
 
+use crate::prepared::Chunk;
 use crate::{FilePrefix, PreparedBaseline, SearchCursor};
 
 /// Search state carried from chunk to chunk.
@@ -69,8 +70,14 @@ impl Search {
         let repeats = self.repeats.as_mut().filter(|_| options.repeats && !is_alone);
         let mut own =
             front.as_ref().zip(repeats).map(|(before, (repeats, _))| ObjectHistory { before, repeats });
-        let found =
-            against.encode_in(encoder, &mut self.cursor, (offset, plain), own.as_mut(), options.level, out);
+        let found = against.encode_in(
+            encoder,
+            &mut self.cursor,
+            Chunk { offset, plain },
+            own.as_mut(),
+            options.level,
+            out,
+        );
         let found = found.map(|found| found.encoded).or_else(|| {
             encoder
                 .encode_repeats((plain, own.as_mut()?), against.referenced_id(), options.level, out)

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use dwcp_abi::wire::BlockCodec;
 use dwcp_hde::{Encoder, Limits};
 
+use crate::prepared::Chunk;
 use crate::{PreparedBaseline, SearchCursor};
 
 /// How much of a file delta encoding is expected to save.
@@ -44,7 +45,7 @@ pub fn estimate_delta(file: &OwnedFd, length: u64, against: &PreparedBaseline) -
             // The worker that reads the chunks will report the error.
             return DeltaEstimate::Most;
         }
-        let found = against.encode(&mut encoder, &mut cursor, (offset, &plain), 1, &mut out);
+        let found = against.encode(&mut encoder, &mut cursor, Chunk { offset, plain: &plain }, 1, &mut out);
         let gain = found.map(|found| found.encoded).filter(|encoded| encoded.codec != BlockCodec::Raw);
         coded += gain.map_or(plain.len(), |encoded| encoded.length);
         if is_some(coded as u64, (sample + 1) * u64::from(SAMPLE_BYTES)) {

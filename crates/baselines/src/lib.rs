@@ -35,7 +35,7 @@ pub use delta_search::{DeltaOptions, Search};
 pub use estimate::{DeltaEstimate, estimate_delta};
 pub use file::{FileBaseline, FilePrefix, SingleBaseline};
 pub use hash_cache::{BaselineParts, HashCache, PendingHash};
-pub use prepared::{BaselineIndex, PreparedBaseline, SearchCursor};
+pub use prepared::{BaselineIndex, Chunk, PreparedBaseline, SearchCursor};
 pub use received_catalog::{Candidate, MatchKind, ReceivedCatalog};
 pub use sender_cache::{SenderCache, SenderCacheStats};
 pub use sent_catalog::SentTo;

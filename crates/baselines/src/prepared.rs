@@ -169,6 +169,31 @@ pub(crate) const WHOLE_BYTES_MAX: u64 = 30 << 20;
 /// Largest baseline that gets a full index although it is read in regions. The index is an eighth of its size.
 const INDEXED_BYTES_MAX: u64 = 96 << 20;
 
+/// A chunk of the file that is being encoded.
+#[derive(Debug, Clone, Copy)]
+pub struct Chunk<'a> {
+    /// Its offset in the file.
+    pub offset: u64,
+    /// Its uncompressed content.
+    pub plain: &'a [u8],
+}
+
+/// The data to search for.
+struct Query<'a, 'b> {
+    /// Its expected offset in the baseline.
+    hint: u64,
+    plain: &'a [u8],
+    /// The earlier chunks of its own file, if it may copy from them.
+    own: Option<&'a mut ObjectHistory<'b>>,
+}
+
+/// A baseline that is searched through a window, because it is not in memory as a whole.
+struct Windowed<'a> {
+    baseline: &'a FileBaseline,
+    coarse: &'a CoarseIndex,
+    index: &'a Weak<Index>,
+}
+
 impl PreparedBaseline {
     /// Combines a baseline with its index.
     #[must_use]
@@ -232,7 +257,7 @@ impl PreparedBaseline {
         &self,
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
-        chunk: (u64, &[u8]),
+        chunk: Chunk<'_>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
@@ -244,11 +269,12 @@ impl PreparedBaseline {
         &self,
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
-        (offset, plain): (u64, &[u8]),
+        chunk: Chunk<'_>,
         mut own: Option<&mut ObjectHistory<'_>>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
+        let Chunk { offset, plain } = chunk;
         if ZERO_CHUNK.get(..plain.len()) == Some(plain) {
             // Zeros match in many places. Finding the best match is slow and would mislead the search for the next
             // chunk.
@@ -263,17 +289,18 @@ impl PreparedBaseline {
             return None;
         }
         let hint = offset.saturating_add_signed(cursor.shift);
-        let mut encoded = self.encode_at(encoder, cursor, (hint, plain, own.as_deref_mut()), level, out);
+        let mut encoded =
+            self.encode_at(encoder, cursor, Query { hint, plain, own: own.as_deref_mut() }, level, out);
         let common = |encoded: &Option<EncodedDelta>| {
             Common::of(plain.len(), encoded.as_ref().map_or(plain.len(), |encoded| encoded.literals))
         };
         if std::mem::replace(&mut cursor.common, common(&encoded)) == Common::Much
             && cursor.common != Common::Much
             && !cursor.is_sampled
-            && self.is_elsewhere(&cursor.window, (hint, plain))
+            && self.is_elsewhere(&cursor.window, hint, plain)
         {
             // The chunk does not continue the previous match, so search another region.
-            encoded = self.encode_at(encoder, cursor, (hint, plain, own), level, out);
+            encoded = self.encode_at(encoder, cursor, Query { hint, plain, own }, level, out);
             cursor.common = common(&encoded);
         }
         let encoded = encoded?;
@@ -308,7 +335,7 @@ impl PreparedBaseline {
     }
 
     /// Whether the chunk probably matches a region of the baseline outside the current window.
-    fn is_elsewhere(&self, window: &Window, (hint, plain): (u64, &[u8])) -> bool {
+    fn is_elsewhere(&self, window: &Window, hint: u64, plain: &[u8]) -> bool {
         let (baseline, coarse) = match &self.kind {
             Kind::Whole { baseline, coarse, .. } => (baseline, coarse.get().and_then(Option::as_ref)),
             Kind::Large { baseline, coarse, .. } => (baseline, Some(&**coarse)),
@@ -323,10 +350,11 @@ impl PreparedBaseline {
         &self,
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
-        (hint, plain, own): (u64, &[u8], Option<&mut ObjectHistory<'_>>),
+        query: Query<'_, '_>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
+        let Query { hint, plain, own } = query;
         match &self.kind {
             Kind::Whole { baseline, index, coarse } => {
                 let draw = |bytes: &[u8]| index.upgrade().unwrap_or_else(|| Arc::new(Index::new(bytes)));
@@ -339,14 +367,14 @@ impl PreparedBaseline {
                 let draw = || {
                     CoarseIndex::new(baseline).inspect_err(|error| self.on_read_error(baseline, error)).ok()
                 };
-                let part = (baseline, coarse.get_or_init(draw).as_ref()?, index);
-                self.encode_by_parts(encoder, cursor, part, (hint, plain, own), level, out)
+                let part = Windowed { baseline, coarse: coarse.get_or_init(draw).as_ref()?, index };
+                self.encode_by_parts(encoder, cursor, part, Query { hint, plain, own }, level, out)
             }
             Kind::Large { baseline, coarse, index } => self.encode_by_parts(
                 encoder,
                 cursor,
-                (baseline, coarse, index),
-                (hint, plain, own),
+                Windowed { baseline, coarse, index },
+                Query { hint, plain, own },
                 level,
                 out,
             ),
@@ -358,11 +386,13 @@ impl PreparedBaseline {
         &self,
         encoder: &mut Encoder,
         cursor: &mut SearchCursor,
-        (baseline, coarse, index): (&FileBaseline, &CoarseIndex, &Weak<Index>),
-        (hint, plain, own): (u64, &[u8], Option<&mut ObjectHistory<'_>>),
+        windowed: Windowed<'_>,
+        query: Query<'_, '_>,
         level: u8,
         out: &mut [u8],
     ) -> Option<EncodedDelta> {
+        let Windowed { baseline, coarse, index } = windowed;
+        let Query { hint, plain, own } = query;
         let samples = samples_at(baseline, hint, plain);
         if samples == SAMPLES && matches_at(baseline, hint, plain) {
             // An identical chunk needs no index.
@@ -428,7 +458,7 @@ mod tests {
     ) -> EncodedDelta {
         let mut encoder = Encoder::new(dwcp_hde::Limits::new(CHUNK as u32, 1000).unwrap());
         let mut out = vec![0; dwcp_hde::encoded_length_max(CHUNK)];
-        against.encode(&mut encoder, cursor, (offset as u64, plain), 3, &mut out).unwrap()
+        against.encode(&mut encoder, cursor, Chunk { offset: offset as u64, plain }, 3, &mut out).unwrap()
     }
 
     /// A chunk of a disk image is mostly zeros, and its other data occurs in many places.
@@ -454,7 +484,7 @@ mod tests {
         assert_eq!((cursor.shift, cursor.memory_bytes()), (0, 0));
         let changed = [&b"changed"[..], &bytes[..CHUNK - 7]].concat();
         encode(&against, &mut cursor, 0, &changed);
-        let is_elsewhere = |plain: &[u8]| against.is_elsewhere(&cursor.window, (CHUNK as u64, plain));
+        let is_elsewhere = |plain: &[u8]| against.is_elsewhere(&cursor.window, CHUNK as u64, plain);
         assert!(!is_elsewhere(&crate::test_data::random_bytes(CHUNK, 6)), "no other region matches better");
         assert!(!is_elsewhere(&bytes[CHUNK..2 * CHUNK]) && is_elsewhere(&bytes[30 << 20..][..CHUNK]));
     }

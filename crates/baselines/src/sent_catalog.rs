@@ -96,12 +96,14 @@ impl SentCatalog {
     pub(crate) fn note(
         &self,
         peer: Tag,
-        (file, path, length): (&OwnedFd, &[u8], u64),
+        file: &OwnedFd,
+        path: &[u8],
+        length: u64,
         content: ContentId,
     ) -> io::Result<()> {
         let source = Tag::of(if path.is_empty() { &content.0[..] } else { path });
         let (node, mut found) = (node_of(file), BTreeSet::new());
-        if self.lock().knows_at((peer, content), (source, node)) {
+        if self.lock().knows_at(peer, content, source, node) {
             return Ok(());
         }
         each_part(&File::from(file.try_clone()?), length, |bytes| {
@@ -261,7 +263,7 @@ mod tests {
 
         fn note(&self, peer: &[u8], name: &str, bytes: &[u8]) -> ContentId {
             let (file, content) = (self.file(name, bytes), dwcp_hde::content_id(bytes));
-            self.sent.note(Tag::of(peer), (&file, &path_of(&file), bytes.len() as u64), content).unwrap();
+            self.sent.note(Tag::of(peer), &file, &path_of(&file), bytes.len() as u64, content).unwrap();
             content
         }
 
@@ -395,7 +397,7 @@ mod tests {
                 assert_eq!(named, Some(*content), "night {night}");
             }
             for (file, content) in &rotated {
-                space.sent.note(Tag::of(b"a"), (file, &path_of(file), length), *content).unwrap();
+                space.sent.note(Tag::of(b"a"), file, &path_of(file), length, *content).unwrap();
             }
             if let Some(latest) = contents.first() {
                 let again = random_bytes(length as usize, night as u8 - 1);

@@ -115,7 +115,8 @@ impl Store {
     /// Records a file that was sent from this path, and copies it unless its content is already stored.
     pub(crate) fn keep(
         &self,
-        (file, object): (&OwnedFd, &Arc<[u8]>),
+        file: &OwnedFd,
+        object: &Arc<[u8]>,
         seen: &FileStamp,
         content: ContentId,
     ) -> io::Result<()> {
@@ -348,7 +349,7 @@ mod tests {
         let (path, bytes) = (space.join("source"), [7_u8; 1000]);
         fs::write(&path, bytes)?;
         let (file, content) = (OwnedFd::from(File::open(path)?), dwcp_hde::content_id(&bytes));
-        store.keep((&file, &Arc::from(&b"/source"[..])), &FileStamp::of_file(&file)?, content)?;
+        store.keep(&file, &Arc::from(&b"/source"[..]), &FileStamp::of_file(&file)?, content)?;
         Ok(content)
     }
 
@@ -387,7 +388,7 @@ mod tests {
             let content = dwcp_hde::content_id(&[7; 1000]);
             let seen = FileStamp::of_file(&file).unwrap();
             act(&path);
-            store.keep((&file, &Arc::from(&b"/source"[..])), &seen, content).unwrap();
+            store.keep(&file, &Arc::from(&b"/source"[..]), &seen, content).unwrap();
             assert_eq!((files(space.path()), store.lock().count()), (kept, kept));
             assert_eq!(store.open_version(BaselineRef { content, length: 1000 }).is_ok(), kept == 1);
         }

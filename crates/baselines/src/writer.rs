@@ -111,8 +111,8 @@ fn keep(
     if size < KEPT_BYTES_MIN || size > bytes_max / SHARE_MAX {
         return;
     }
-    let noted = sent.note(*peer, (file, path, size), *content);
-    if let Err(error) = noted.and_then(|()| store.keep((file, path), seen, *content)) {
+    let noted = sent.note(*peer, file, path, size, *content);
+    if let Err(error) = noted.and_then(|()| store.keep(file, path, seen, *content)) {
         tracing::warn!(%error, "cannot store a sent file as a baseline; its next transfer may send more data");
     }
 }

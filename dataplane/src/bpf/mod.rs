@@ -40,9 +40,18 @@ pub struct Options {
     /// TCP ports of the node's lanes, with their classes. The guard protects the first.
     pub ports: Vec<(u16, Class)>,
     /// Directory on a bpffs for pins, and this node's name in it.
-    pub pins: Option<(PathBuf, String)>,
+    pub pins: Option<PinLocation>,
     /// Use tc filters, as on kernels before 6.6, even if tcx is available.
     pub by_filters: bool,
+}
+
+/// The directory in which a node pins its programs and maps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PinLocation {
+    /// A directory on a BPF file system, which all nodes of a host share.
+    pub root: PathBuf,
+    /// The name of this node's subdirectory.
+    pub node: String,
 }
 
 /// Selects the interfaces to count on. Only Ethernet interfaces that are up are eligible.
@@ -111,8 +120,8 @@ impl Unavailable {
 }
 
 /// Removes the pins and filters of this node's previous process, which disables its policy.
-pub fn unpin_all((root, node): &(PathBuf, String)) {
-    let Ok(pins) = pins::Pins::new(root, node) else { return };
+pub fn unpin_all(location: &PinLocation) {
+    let Ok(pins) = pins::Pins::new(&location.root, &location.node) else { return };
     // Filters persist only together with pins. If this node has no pins, any filters belong to another node.
     if pins.remove() {
         attach::remove_filters();
@@ -121,8 +130,8 @@ pub fn unpin_all((root, node): &(PathBuf, String)) {
 
 /// Whether a previous process of this node left pins.
 #[must_use]
-pub fn is_pinned((root, node): &(PathBuf, String)) -> bool {
-    pins::Pins::new(root, node).is_ok_and(|pins| pins.exist())
+pub fn is_pinned(location: &PinLocation) -> bool {
+    pins::Pins::new(&location.root, &location.node).is_ok_and(|pins| pins.exist())
 }
 
 /// All counters. The snapshot is not atomic, because CPUs keep counting while it is read.

@@ -61,7 +61,7 @@ impl Programs {
     /// [`Unavailable`], with a message for the operator. A failure on a single interface is only logged.
     pub fn load(options: Options) -> Result<Self, Unavailable> {
         let pins = match &options.pins {
-            Some((root, node)) => Pins::new(root, node),
+            Some(location) => Pins::new(&location.root, &location.node),
             None => Err("pinning is not requested".to_owned()),
         };
         let earlier = pins.as_ref().ok().filter(|pins| pins.exist() && pins_are_compatible(&options, pins));

@@ -25,7 +25,7 @@ impl EventLoop {
             Ok(established)
         });
         match finished {
-            Ok(established) => self.hand_over(stream, (remote, started), &origin, established),
+            Ok(established) => self.hand_over(stream, remote, started, &origin, established),
             Err(error) => self.report_failure(&origin, remote, &error),
         }
     }
@@ -33,7 +33,8 @@ impl EventLoop {
     fn hand_over(
         &mut self,
         stream: TcpStream,
-        (remote, started): (SocketAddr, Instant),
+        remote: SocketAddr,
+        started: Instant,
         origin: &Origin,
         established: Established,
     ) {
@@ -50,7 +51,7 @@ impl EventLoop {
         };
         let process = Process { identity: fingerprint, instance: agreement.instance };
         let now = Instant::now();
-        if let Err(stale) = self.incarnations.check(peer, process, (started, now)) {
+        if let Err(stale) = self.incarnations.check(peer, process, started, now) {
             // A newer incarnation connected during the handshake.
             return self.report_failure(origin, remote, &stale.into());
         }
@@ -86,7 +87,7 @@ impl EventLoop {
                 // A private address may belong to another node at this site, so try the peer's other addresses.
                 self.parts.counters.count(dial_error::failure_kind(error));
                 dial.note_failure(remote, error);
-                self.connect(dial, Vec::new(), (started, deadline));
+                self.connect(dial, Vec::new(), started, deadline);
             }
             (origin, _) => self.report_failure(&origin, remote, error),
         }

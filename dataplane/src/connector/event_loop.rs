@@ -189,7 +189,7 @@ impl EventLoop {
             }
             let Some(dial) = self.queue.next(&in_progress, limits.dialling_per_peer_max) else { return };
             let now = Instant::now();
-            self.connect(dial, Vec::new(), (now, now + self.peer_config.connect_timeout));
+            self.connect(dial, Vec::new(), now, now + self.peer_config.connect_timeout);
         }
     }
 
@@ -199,7 +199,8 @@ impl EventLoop {
         &mut self,
         mut dial: Dial,
         mut others: Vec<Connecting>,
-        (started, deadline): (Instant, Instant),
+        started: Instant,
+        deadline: Instant,
     ) {
         while let Some(remote) = dial.addresses.pop_front() {
             self.parts.sink.dialling(remote);
@@ -228,7 +229,7 @@ impl EventLoop {
         let Attempt { stream, remote, started, deadline, origin, phase } = attempt;
         let (Origin::Dialled(dial), Phase::Connecting { mut others, .. }) = (origin, phase) else { return };
         others.push((remote, stream));
-        self.connect(dial, others, (started, deadline));
+        self.connect(dial, others, started, deadline);
     }
 
     fn add(&mut self, attempt: Attempt) {
@@ -331,9 +332,10 @@ impl EventLoop {
         match first {
             Some(connected) => {
                 dial.addresses.extend(waiting.into_iter().map(|(remote, _)| remote));
-                self.start_handshake(id, dial, connected, (started, deadline));
+                let (remote, stream) = connected;
+                self.start_handshake(id, dial, remote, stream, started, deadline);
             }
-            None => self.connect(dial, waiting, (started, deadline)),
+            None => self.connect(dial, waiting, started, deadline),
         }
     }
 
@@ -341,8 +343,10 @@ impl EventLoop {
         &mut self,
         id: u64,
         dial: Dial,
-        (remote, stream): Connecting,
-        (started, deadline): (Instant, Instant),
+        remote: SocketAddr,
+        stream: TcpStream,
+        started: Instant,
+        deadline: Instant,
     ) {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;

@@ -144,7 +144,8 @@ impl Admission<'_> {
             return Ok(());
         };
         let process = Process { identity: peer.fingerprint, instance };
-        self.incarnations.check(&peer.name, process, self.times)
+        let (began, now) = self.times;
+        self.incarnations.check(&peer.name, process, began, now)
     }
 }
 

@@ -67,7 +67,8 @@ impl Incarnations {
         &self,
         peer: &PeerName,
         process: Process,
-        (began, now): (Instant, Instant),
+        began: Instant,
+        now: Instant,
     ) -> Result<(), StaleIncarnation> {
         let Some(latest) = self.peers.get(peer) else { return Ok(()) };
         let is_stale =
@@ -190,7 +191,7 @@ mod tests {
         let second = incarnations.register(&peer, process(1, 3), other, at(1));
         assert!(second.number() > first.number());
         let check = |incarnations: &Incarnations, candidate, began, now| {
-            incarnations.check(&peer, candidate, (at(began), at(now)))
+            incarnations.check(&peer, candidate, at(began), at(now))
         };
         assert_eq!(check(&incarnations, process(1, 3), 2, 2), Ok(()));
         let late = check(&incarnations, process(1, 5), 1, 2).unwrap_err();
@@ -220,7 +221,7 @@ mod tests {
         let _lane = incarnations.register(&peer, process(1, 5), address, start);
         drop(incarnations.register(&peer, process(1, 3), address, start));
         let later = start + RECONNECT_GRACE / 2;
-        assert_eq!(incarnations.check(&peer, process(1, 5), (later, later)), Ok(()));
+        assert_eq!(incarnations.check(&peer, process(1, 5), later, later), Ok(()));
     }
 
     #[test]
@@ -228,7 +229,7 @@ mod tests {
         let (mut incarnations, now) = (Incarnations::default(), Instant::now());
         let (peer, address) = (PeerName::from("peer"), [10, 0, 0, 1].into());
         let numbers = [process(1, 5), process(2, 6), process(1, 5)].map(|candidate| {
-            assert_eq!(incarnations.check(&peer, candidate, (now, now)), Ok(()));
+            assert_eq!(incarnations.check(&peer, candidate, now, now), Ok(()));
             incarnations.register(&peer, candidate, address, now).number()
         });
         assert!(numbers.is_sorted() && numbers[0] < numbers[2]);

@@ -397,7 +397,7 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
         let (addresses, failures) = (addresses.into(), Vec::new());
         let dial = Dial { peer: Arc::new(known), token: 0, purpose: Purpose::Jobs, addresses, failures };
         let now = Instant::now();
-        event_loop.connect(dial, others, (now, now + TIMEOUT));
+        event_loop.connect(dial, others, now, now + TIMEOUT);
         let running = thread::spawn(move || event_loop.run());
         let Ok(Event::Lane(lane)) = events.recv_timeout(TIMEOUT) else { panic!("no lane") };
         assert_eq!(lane.remote, right);

@@ -238,7 +238,8 @@ impl Server {
                 &self.identity,
                 self.instance,
                 &self.state,
-                (&self.listeners, &self.streams),
+                &self.listeners,
+                &self.streams,
             )
             .inspect_err(|error| {
                 // Control shows the error. It is logged here in any case.

@@ -22,7 +22,7 @@ use crate::listeners::Listeners;
 use crate::peer::PeerName;
 use crate::pipes::Streams;
 use crate::recv_mode::RecvMode;
-use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, TunnelMessage, Tunnels};
+use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, Stores, TunnelMessage, Tunnels};
 use crate::tunnel;
 use crate::worker::{WorkerConfig, start};
 use dwcp_baselines::dictionaries::Dictionaries;
@@ -56,15 +56,21 @@ impl Running {
         identity: &Identity,
         instance: u64,
         state: &Path,
-        (listeners, streams): (&Arc<Listeners>, &Arc<Streams>),
+        listeners: &Arc<Listeners>,
+        streams: &Arc<Streams>,
     ) -> Result<Self, ServeError> {
         let topology = Topology::of_this_process()?;
         let cores = cores(attach, &topology);
         let count = cores.len() as u16;
-        let stores = (SenderCache::open(state)?, ReceivedCatalog::open(state), Dictionaries::open(state)?);
+        let stores = Stores {
+            sender_cache: SenderCache::open(state)?,
+            received_catalog: ReceivedCatalog::open(state),
+            dictionaries: Dictionaries::open(state)?,
+        };
         let (seen, kept) = (FirstSeen::open(state)?, Arc::clone(listeners));
         let node = Arc::new(SharedState::new(
-            (instance, identity.fingerprint()),
+            instance,
+            identity.fingerprint(),
             seen,
             stores,
             kept,

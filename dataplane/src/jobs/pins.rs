@@ -77,7 +77,8 @@ impl SourcePins {
         sources: &[Source],
         tree: TreeOptions,
     ) -> Result<Self, Refusal> {
-        let roots: Vec<JobRoot> = sources.iter().enumerate().map(source_root).collect();
+        let roots: Vec<JobRoot> =
+            sources.iter().enumerate().map(|(index, source)| source_root(index, source)).collect();
         let (Pinned { pins, stored }, _) = attempt.pin(node, &roots)?;
         match stored {
             Err(error) if attempt.deletes && !tree.has(TreeOptions::DRY_RUN) => {
@@ -166,7 +167,7 @@ pub(super) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refu
     }
 }
 
-fn source_root((index, source): (usize, &Source)) -> JobRoot {
+fn source_root(index: usize, source: &Source) -> JobRoot {
     let path = source.path.clone();
     match &source.base {
         Base::Local => JobRoot::local(&path, Role::Source),

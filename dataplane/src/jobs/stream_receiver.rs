@@ -54,7 +54,7 @@ pub fn start_joiner(
             log.on_reply(&reply);
             shared.post(worker, Inbox::Tree { serial, reply });
         };
-        let (sink, replaced) = match Sink::open(&shared, (job, attempt), destination) {
+        let (sink, replaced) = match Sink::open(&shared, job, attempt, destination) {
             Ok(opened) => opened,
             Err(refusal) => {
                 reply(Err(refusal));

@@ -26,7 +26,8 @@ impl Sink {
     /// Opens the sink for an attempt, and returns the file that the stream will replace as a baseline.
     pub(super) fn open(
         node: &Arc<SharedState>,
-        (job, attempt): (JobKey, u32),
+        job: JobKey,
+        attempt: u32,
         destination: Destination,
     ) -> Result<(Self, Option<Arc<FileBaseline>>), Refusal> {
         match destination {

@@ -192,7 +192,7 @@ impl Store {
         while let Some(command) = next.take() {
             match command {
                 ReceiveCommand::Unpack { worker, task, attempt, pack } => {
-                    next = self.unpack_many((worker, task, attempt, pack), commands);
+                    next = self.unpack_many(QueuedPack { worker, task, attempt, pack }, commands);
                 }
                 ReceiveCommand::Commit { object, digest, verify } => self.commit(object, digest, verify),
                 ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
@@ -250,7 +250,11 @@ impl Store {
 
     /// Unpacks a pack and those queued behind it with a single flush, up to a limit on packs and bytes. Returns the
     /// first other command that it dequeued.
-    fn unpack_many(&mut self, first: Pack, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
+    fn unpack_many(
+        &mut self,
+        first: QueuedPack,
+        commands: &Orders<ReceiveCommand>,
+    ) -> Option<ReceiveCommand> {
         let mut staged = Vec::with_capacity(PACKS_PER_FLUSH_MAX);
         let mut other = None;
         staged.push(self.stage(first));
@@ -258,7 +262,7 @@ impl Store {
         {
             match commands.try_recv() {
                 Ok(ReceiveCommand::Unpack { worker, task, attempt, pack }) => {
-                    staged.push(self.stage((worker, task, attempt, pack)));
+                    staged.push(self.stage(QueuedPack { worker, task, attempt, pack }));
                 }
                 Ok(command) => other = Some(command),
                 Err(_) => break,
@@ -283,7 +287,8 @@ impl Store {
         other
     }
 
-    fn stage(&mut self, (worker, task, attempt, pack): Pack) -> (u16, TreeReply) {
+    fn stage(&mut self, queued: QueuedPack) -> (u16, TreeReply) {
+        let QueuedPack { worker, task, attempt, pack } = queued;
         let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
         let ArrivedPack { bytes, checksum } = pack;
         let staged = receiver.map_or(Ok(Unpacked::default()), |receiver| receiver.stage(&bytes, checksum));
@@ -341,7 +346,7 @@ impl Store {
         let known = self.files.remove(&object);
         self.readings.retain(|reading| reading.object() != object);
         let verified = match &known {
-            Some((_, file, size)) if verify => verify_file(file, *size, (self.proof, digest)),
+            Some((_, file, size)) if verify => verify_file(file, *size, self.proof, digest),
             _ => Ok(()),
         };
         let result = verified.and_then(|()| {
@@ -411,8 +416,14 @@ const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserv
     `exports` at the receiver)";
 /// Maximum number of packs per flush.
 const PACKS_PER_FLUSH_MAX: usize = 32;
+
 /// A pack with its worker, task and attempt number.
-type Pack = (u16, TaskId, u32, ArrivedPack);
+struct QueuedPack {
+    worker: u16,
+    task: TaskId,
+    attempt: u32,
+    pack: ArrivedPack,
+}
 
 /// Total size of the files in the staged packs.
 fn bytes_of(staged: &[(u16, TreeReply)]) -> u64 {
@@ -429,7 +440,7 @@ pub fn nothing_unpacked(task: TaskId) -> TreeReply {
 }
 
 /// Reads a file back and compares it with the digest computed while it was written.
-fn verify_file(file: &Arc<OwnedFd>, size: u64, (proof, expected): (DigestKind, Hash)) -> Result<(), Refusal> {
+fn verify_file(file: &Arc<OwnedFd>, size: u64, proof: DigestKind, expected: Hash) -> Result<(), Refusal> {
     let digest = proof
         .of_file(file, size)
         .map_err(|errno| (Code::Io, format!("cannot read back a partial file: {}", errno.desc())))?;

@@ -138,7 +138,8 @@ impl Paths {
     pub fn report_tunnels(
         &mut self,
         peer: PeerId,
-        (bytes_per_s, lanes): (u64, u16),
+        bytes_per_s: u64,
+        lanes: u16,
         limits: &PathLimits,
         now: Instant,
     ) -> Option<u64> {
@@ -292,7 +293,7 @@ impl Path {
             reason = ?self.control.reason(),
             "path measured"
         );
-        self.report_changes((peer, now), rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
+        self.report_changes(peer, now, rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
     }
 
     /// The bottleneck rate in bytes per second, if it was found by saturating the path.
@@ -303,7 +304,8 @@ impl Path {
 
     fn report_changes(
         &mut self,
-        (peer, instant): (PeerId, Instant),
+        peer: PeerId,
+        instant: Instant,
         rate_bytes_per_s: Option<u64>,
         now: (PathMode, Option<u16>, Reason, Congestion),
     ) {

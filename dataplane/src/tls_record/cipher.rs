@@ -37,7 +37,11 @@ pub(super) enum Key {
 }
 
 /// A record's nonce and additional data (its header).
-pub(super) type Context = ([u8; 12], [u8; HEADER_LENGTH]);
+#[derive(Clone, Copy)]
+pub(super) struct Context {
+    pub(super) nonce: [u8; 12],
+    pub(super) header: [u8; HEADER_LENGTH],
+}
 
 impl Key {
     pub(super) fn new(library: Library, suite: Suite, bytes: &[u8]) -> Result<Self, RecordError> {
@@ -61,10 +65,12 @@ impl Key {
     /// Fills `body`, whose length must be exactly that of the plaintext, content type and tag.
     pub(super) fn seal(
         &self,
-        (nonce, header): Context,
-        (plain, content_type): (&[u8], u8),
+        context: Context,
+        plain: &[u8],
+        content_type: u8,
         body: &mut [u8],
     ) -> Result<(), RecordError> {
+        let Context { nonce, header } = context;
         match self {
             Self::Ring(key) => {
                 let (inner, tag) = body.split_at_mut(plain.len() + 1);
@@ -88,10 +94,11 @@ impl Key {
     /// Fills `inner`, which must be exactly one tag shorter than `body`. After an error its contents must not be used.
     pub(super) fn open(
         &self,
-        (nonce, header): Context,
+        context: Context,
         body: &mut [u8],
         inner: &mut [u8],
     ) -> Result<(), RecordError> {
+        let Context { nonce, header } = context;
         match self {
             Self::Ring(key) => {
                 let (nonce, header) = (ring::Nonce::assume_unique_for_key(nonce), ring::Aad::from(header));

@@ -1,6 +1,6 @@
 //! Decrypts the records that a lane receives. Called by workers; it neither reads from sockets nor buffers partial
 //! records.
-use super::cipher::Key;
+use super::cipher::{Context, Key};
 use super::{
     ALERT_CLOSE_NOTIFY, BODY_MAX, DirectionSecrets, HEADER_LENGTH, OPENER_MARGIN, PLAIN_MAX, RETIREMENT,
     RecordError, Sequence, TAG_LENGTH, TYPE_ALERT, TYPE_APPLICATION_DATA,
@@ -74,7 +74,7 @@ impl Opener {
         }
         let (needed, available) = (Self::output_length(found), out.len());
         let inner = out.get_mut(..needed).ok_or(RecordError::OutputTooShort { needed, available })?;
-        self.key.open((self.sequence.nonce()?, *header), body, inner)?;
+        self.key.open(Context { nonce: self.sequence.nonce()?, header: *header }, body, inner)?;
         self.sequence.advance();
         content(inner)
     }

@@ -1,5 +1,5 @@
 //! Encrypts the data that a lane sends into records. Called by workers.
-use super::cipher::Key;
+use super::cipher::{Context, Key};
 use super::{
     ALERT_CLOSE_NOTIFY, DirectionSecrets, HEADER_LENGTH, OVERHEAD, PLAIN_MAX, RETIREMENT, RecordError,
     Sequence, TYPE_ALERT, TYPE_APPLICATION_DATA,
@@ -73,7 +73,12 @@ impl Sealer {
         let length = record.len();
         let (header, body) = record.split_first_chunk_mut().ok_or(RecordError::Library)?;
         *header = record_header(body.len());
-        self.key.seal((self.sequence.nonce()?, *header), (plain, content_type), body)?;
+        self.key.seal(
+            Context { nonce: self.sequence.nonce()?, header: *header },
+            plain,
+            content_type,
+            body,
+        )?;
         self.sequence.advance();
         Ok(length)
     }

@@ -39,8 +39,8 @@ impl LaneSecrets {
     /// [`RecordError::Library`] for an unsupported suite.
     pub fn from_extracted(extracted: ExtractedSecrets) -> Result<Self, RecordError> {
         Ok(Self {
-            send: DirectionSecrets::from_traffic(extracted.tx)?,
-            receive: DirectionSecrets::from_traffic(extracted.rx)?,
+            send: DirectionSecrets::from_traffic(extracted.tx.0, extracted.tx.1)?,
+            receive: DirectionSecrets::from_traffic(extracted.rx.0, extracted.rx.1)?,
         })
     }
 
@@ -52,7 +52,7 @@ impl LaneSecrets {
 }
 
 impl DirectionSecrets {
-    fn from_traffic((sequence, secrets): (u64, ConnectionTrafficSecrets)) -> Result<Self, RecordError> {
+    fn from_traffic(sequence: u64, secrets: ConnectionTrafficSecrets) -> Result<Self, RecordError> {
         let suite = match &secrets {
             ConnectionTrafficSecrets::Aes128Gcm { .. } => Suite::Aes128Gcm,
             ConnectionTrafficSecrets::Aes256Gcm { .. } => Suite::Aes256Gcm,

@@ -47,9 +47,9 @@ impl Pacer {
                 let (bytes, busy) = peer.lanes().map(measure).fold((0, 0), |(bytes, busy), lane| {
                     (bytes + lane.delivered_bytes, busy + u16::from(lane.is_busy))
                 });
-                let used = (bytes * 1000 / elapsed.as_millis().max(1) as u64, busy);
+                let bytes_per_s = bytes * 1000 / elapsed.as_millis().max(1) as u64;
                 let mut paths = node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                let each = paths.report_tunnels(node.peer_id(name), used, &limits, now);
+                let each = paths.report_tunnels(node.peer_id(name), bytes_per_s, busy, &limits, now);
                 drop(paths);
                 peer.lanes().for_each(|lane| limit(lane, each));
             } else {

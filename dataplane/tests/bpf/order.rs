@@ -101,7 +101,13 @@ fn the_classifier_runs_first_and_gets_there_again_after_a_restart() {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing).unwrap();
         mount(Some("bpf"), "/sys/fs/bpf", Some("bpf"), MsFlags::empty(), nothing).unwrap();
-        let options = Options { pins: Some(("/sys/fs/bpf/dwcp".into(), "node".into())), ..options };
+        let options = Options {
+            pins: Some(dwcp_dataplane::bpf::PinLocation {
+                root: "/sys/fs/bpf/dwcp".into(),
+                node: "node".into(),
+            }),
+            ..options
+        };
 
         let _earlier = attach_accepting(TcAttachOptions::TcxOrder(LinkOrder::last()));
         let mut programs = start(&options);

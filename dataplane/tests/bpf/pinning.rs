@@ -14,7 +14,7 @@ use aya::{
     util::KernelVersion,
 };
 use dwcp_abi::bpf::{Class, LAYOUT_VERSION};
-use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Interfaces, Options, Policy, Programs};
+use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Interfaces, Options, PinLocation, Policy, Programs};
 
 use crate::{
     pacing::{Stream, listen, policy},
@@ -35,8 +35,8 @@ impl BpfFs {
         Ok(Self(folder))
     }
 
-    fn pins(&self) -> Option<(PathBuf, String)> {
-        Some((self.0.path().join("dwcp"), "node".to_owned()))
+    fn pins(&self) -> Option<PinLocation> {
+        Some(PinLocation { root: self.0.path().join("dwcp"), node: "node".to_owned() })
     }
 
     fn layout(&self) -> PathBuf {
@@ -261,7 +261,7 @@ fn pins_of_another_version_are_removed_with_their_objects() {
 fn pacing_works_without_bpffs() {
     let Some(object) = object_or_skip() else { return };
     let plain = tempfile::tempdir().unwrap();
-    let pins = Some((plain.path().to_owned(), "node".into()));
+    let pins = Some(PinLocation { root: plain.path().to_owned(), node: "node".into() });
     let nowhere = Interfaces::Named(Vec::new());
     let options = Options { pins, interfaces: nowhere, ..options(object, Vec::new()) };
     let mut programs = Programs::load(options).unwrap();
@@ -311,7 +311,7 @@ fn killed_process_leaves_only_pinned_objects() {
 #[test]
 fn until_it_is_killed() {
     let (Some(place), Some(object)) = (std::env::var_os(PINS), object_or_skip()) else { return };
-    let pins = Some((PathBuf::from(place).join("dwcp"), "node".to_owned()));
+    let pins = Some(PinLocation { root: PathBuf::from(place).join("dwcp"), node: "node".to_owned() });
     let nowhere = Interfaces::Named(Vec::new());
     let options = Options { pins, interfaces: nowhere, ..options(object, Vec::new()) };
     let mut programs = Programs::load(options).unwrap();

@@ -24,15 +24,15 @@ impl Node {
 
     /// Starts a specific attempt of a job.
     pub(crate) fn send_again(&mut self, job: (u64, u32), sources: &[&Path], destination: &str) {
-        self.order_send("peer", job, sources, destination);
+        self.order_send("peer", job.0, job.1, sources, destination);
     }
 
     /// Starts a job to a peer other than `peer`.
     pub(crate) fn send_to(&mut self, peer: &str, job: u64, sources: &[&Path], destination: &str) {
-        self.order_send(peer, (job, 1), sources, destination);
+        self.order_send(peer, job, 1, sources, destination);
     }
 
-    fn order_send(&mut self, peer: &str, (job, attempt): (u64, u32), sources: &[&Path], destination: &str) {
+    fn order_send(&mut self, peer: &str, job: u64, attempt: u32, sources: &[&Path], destination: &str) {
         let options = JobOptions { streams: 0, is_urgent: false, tree: self.tree };
         let filters = self.filters.clone();
         let sources = list(sources);

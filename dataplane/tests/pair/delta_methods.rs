@@ -24,7 +24,7 @@ struct Scene {
 
 impl Scene {
     /// Two nodes that have transferred `previous`, with this number of lanes and rate in bytes per second.
-    fn new(shape: Shape, (lanes, rate): (u16, u64), previous: &[u8]) -> Self {
+    fn new(shape: Shape, lanes: u16, rate: u64, previous: &[u8]) -> Self {
         let listen = address();
         let valve = Valve::of_some(&listen, u64::MAX, 1);
         let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &valve.address);
@@ -75,7 +75,7 @@ fn new_content_that_repeats_itself_is_sent_once() {
     for shape in [CLEAR, Shape { encrypt: true, ..CLEAR }] {
         let previous = bytes(4 * MIB, 1);
         // Use one lane. With several, some chunks are sent before the ones that they repeat, and go in full.
-        let wire = Scene::new(shape, (1, FAST), &previous).send(2, &with_repeats(&previous));
+        let wire = Scene::new(shape, 1, FAST, &previous).send(2, &with_repeats(&previous));
         assert!(wire < 2 * MIB + MIB / 4, "{wire}");
     }
 }
@@ -83,7 +83,7 @@ fn new_content_that_repeats_itself_is_sent_once() {
 #[test]
 fn workers_wait_for_what_others_write() {
     let previous = bytes(4 * MIB, 1);
-    let mut scene = Scene::new(Shape { workers: 2, ..CLEAR }, (8, FAST), &previous);
+    let mut scene = Scene::new(Shape { workers: 2, ..CLEAR }, 8, FAST, &previous);
     scene.send(2, &with_repeats(&previous));
     assert_eq!(scene.receiver.counter(WorkerCounter::ProtocolErrors), 0);
 }
@@ -91,7 +91,7 @@ fn workers_wait_for_what_others_write() {
 #[test]
 fn stalled_lane_does_not_block_dependent_chunks() {
     let previous = bytes(4 * MIB, 1);
-    let mut scene = Scene::new(CLEAR, (8, FAST), &previous);
+    let mut scene = Scene::new(CLEAR, 8, FAST, &previous);
     scene.valve.allow(100_000);
     scene.send(2, &with_repeats(&previous));
     assert_eq!(scene.sender.counter(WorkerCounter::ProtocolErrors), 0);
@@ -112,6 +112,6 @@ fn archives_are_decompressed_only_on_slow_paths() {
     let space = tempfile::tempdir().unwrap();
     let [previous, next] =
         ["-- Monday\n", "-- Wednesday, in the morning\n"].map(|first| gzipped(space.path(), first));
-    let [slow, fast] = [SLOW, FAST].map(|rate| Scene::new(CLEAR, (8, rate), &previous).send(2, &next));
+    let [slow, fast] = [SLOW, FAST].map(|rate| Scene::new(CLEAR, 8, rate, &previous).send(2, &next));
     assert!(slow < next.len() / 10 && fast > next.len() / 2, "{slow} and {fast} of {}", next.len());
 }

@@ -50,7 +50,7 @@ impl State {
 
     /// Whether this content is recorded for the peer. If its file has moved, as in log rotation, it is also recorded
     /// under the new path, because the next file from the old path will replace the old entry.
-    pub(super) fn knows_at(&mut self, (peer, content): (Tag, ContentId), (source, node): (Tag, Tag)) -> bool {
+    pub(super) fn knows_at(&mut self, peer: Tag, content: ContentId, source: Tag, node: Tag) -> bool {
         let (mut is_known, mut moved) = (false, None);
         for sent in self.files.values().filter(|sent| (sent.peer, sent.content) == (peer, content)) {
             match (sent.source == source, sent.node == node) {

@@ -37,8 +37,7 @@ impl DirMetadata {
     /// Stores a directory's metadata, or counts it in `dropped` if there is no space.
     pub(crate) fn push(&mut self, header: &EntryHeader, path: &[u8], extra: &[u8]) {
         let mut head = [0; HEAD_BYTES];
-        let lengths = (path.len() as u16, extra.len() as u32);
-        let written = write_head(header, lengths, &mut Writer::new(&mut head));
+        let written = write_head(header, path.len() as u16, extra.len() as u32, &mut Writer::new(&mut head));
         let depth = path.split(|byte| *byte == b'/').filter(|component| !component.is_empty()).count();
         if self.newest.len() <= depth {
             self.newest.resize(depth + 1, NONE);
@@ -89,7 +88,7 @@ impl DirMetadata {
     }
 }
 
-fn write_head(header: &EntryHeader, (length, extra): (u16, u32), writer: &mut Writer<'_>) -> Option<()> {
+fn write_head(header: &EntryHeader, length: u16, extra: u32, writer: &mut Writer<'_>) -> Option<()> {
     writer.u8(header.flags).ok()?;
     writer.u32(header.mode).ok()?;
     writer.u32(header.uid).ok()?;

@@ -308,7 +308,7 @@ impl Receiver {
         let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
         let mut replacing =
             Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
-        match open.commit((self.policy, &self.attributes), &mut replacing) {
+        match open.commit(self.policy, &self.attributes, &mut replacing) {
             Ok(size) => {
                 self.objects.settle(object);
                 self.totals.objects += 1;

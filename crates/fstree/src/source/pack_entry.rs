@@ -141,18 +141,22 @@ impl Scanner {
         if (is_new || self.offering.is_reoffering()) && self.offering.takes(stat.st_size) {
             let size = stat.st_size.unsigned_abs();
             if size <= self.limits.inline_bytes_max
-                && let Some(visited) = self.offer((&file, &*stat), size, &mut extra, pack)
+                && let Some(visited) = self.offer(&file, &*stat, size, &mut extra, pack)
             {
                 return Ok(visited);
             }
         }
         let base_length = extra.len();
         push_allocated(&file, stat, &mut extra);
-        let named = (self.walk.path.as_slice(), extra.as_bytes(), self.walk.sole_flag());
         let settle = || self.settle();
         let limit = self.limits.inline_bytes_max;
-        let old_version = self.offering.old_version.as_ref();
-        match source_file::read_whole(pack, &file, stat, (named, old_version), (limit, &settle))
+        let entry = source_file::SmallEntry {
+            name: &self.walk.path,
+            extra: extra.as_bytes(),
+            flags: self.walk.sole_flag(),
+            old_version: self.offering.old_version.as_ref(),
+        };
+        match source_file::read_whole(pack, &file, stat, entry, limit, &settle)
             .map_err(|errno| self.walk.problem(errno))?
         {
             Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
@@ -170,7 +174,8 @@ impl Scanner {
     /// cannot be read; the caller then tries to send it.
     fn offer(
         &mut self,
-        (file, stat): (&OwnedFd, &FileStat),
+        file: &OwnedFd,
+        stat: &FileStat,
         size: u64,
         extra: &mut ExtraList,
         pack: &mut PackWriter<'_>,

@@ -119,8 +119,16 @@ pub(crate) enum Read {
     Unsized,
 }
 
-/// Name, attributes and flags of an entry.
-type Named<'a> = (&'a [u8], &'a [u8], u8);
+/// The entry under which a small file is packed.
+#[derive(Clone, Copy)]
+pub(crate) struct SmallEntry<'a> {
+    pub(crate) name: &'a [u8],
+    /// Its extension records.
+    pub(crate) extra: &'a [u8],
+    pub(crate) flags: u8,
+    /// The receiver's version, against which the content may be encoded.
+    pub(crate) old_version: Option<&'a OldVersion>,
+}
 
 /// Reads a small file into the pack and appends its entry, as a delta against the previous version if that is much
 /// smaller. A file that changes during the read is read again, and `before` is updated. If it grows or gets a new ctime
@@ -129,9 +137,11 @@ pub(crate) fn read_whole(
     pack: &mut PackWriter<'_>,
     file: &OwnedFd,
     before: &mut FileStat,
-    ((name, extra, flags), old_version): (Named<'_>, Option<&OldVersion>),
-    (bytes_max, settle): (u64, &dyn Fn()),
+    entry: SmallEntry<'_>,
+    bytes_max: u64,
+    settle: &dyn Fn(),
 ) -> Result<Read, Errno> {
+    let SmallEntry { name, extra, flags, old_version } = entry;
     let (mut is_unsized, mut inconclusive) = (true, 0);
     for _ in 0..ATTEMPTS {
         let size = u64::try_from(before.st_size).unwrap_or(u64::MAX);

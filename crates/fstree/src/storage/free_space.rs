@@ -33,7 +33,9 @@ impl FreeSpaceCheck {
     pub(crate) fn lacking(
         &mut self,
         file: &OwnedFd,
-        (size, held, checked_min): (u64, u64, u64),
+        size: u64,
+        held: u64,
+        checked_min: u64,
         extra: &[u8],
     ) -> Option<String> {
         // `held` includes holes, which take no space, so this is a lower bound.

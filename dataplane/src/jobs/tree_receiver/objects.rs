@@ -56,7 +56,7 @@ impl Store {
         }
         let replaced = partly.old_version.take();
         let choose_baseline = self.choose_baseline(object, replaced.as_deref());
-        self.hash_baseline((object, size), partly, choose_baseline)
+        self.hash_baseline(object, size, partly, choose_baseline)
     }
 
     /// Chooses an object's baseline: the parts that the sender listed, else the file that it replaces, else a similar
@@ -77,14 +77,15 @@ impl Store {
     /// Hashes the baseline files, and opens the object once they are done.
     fn hash_baseline(
         &mut self,
-        (object, size): (u64, u64),
+        object: u64,
+        size: u64,
         partly: OpenPartial,
         mut choose_baseline: BaselineParts,
     ) -> Option<OpenedObject> {
         // Skip baselines that would take longer to hash than the whole object takes to arrive.
         self.node.hash_cache.apply_read_budget(&mut choose_baseline, READ_ANYWAY_BYTES.max(size));
         if self.node.hash_cache.hash_all(&mut choose_baseline) {
-            return Some(self.open((object, size), partly, choose_baseline.into_baseline()));
+            return Some(self.open(object, size, partly, choose_baseline.into_baseline()));
         }
         self.readings.push(PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline });
         None
@@ -93,7 +94,8 @@ impl Store {
     /// Registers an object and its baseline, so that workers can write it.
     fn open(
         &mut self,
-        (object, size): (u64, u64),
+        object: u64,
+        size: u64,
         partly: OpenPartial,
         baseline_file: Option<FileBaseline>,
     ) -> OpenedObject {
@@ -133,7 +135,7 @@ impl Store {
         let Some((place, _)) = shortest else { return };
         match self.readings.swap_remove(place) {
             PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline } => {
-                if let Some(placed) = self.hash_baseline((object, size), partly, choose_baseline) {
+                if let Some(placed) = self.hash_baseline(object, size, partly, choose_baseline) {
                     self.reply(self.worker, TreeReply::Placed { job: self.job, placed });
                 }
             }
@@ -212,7 +214,7 @@ mod tests {
         let mut store = store(space.path());
         for object in [1, 2] {
             let baseline_file = FileBaseline::new(hole(1 << 30), ContentId([1; 16]), 1 << 30);
-            store.open((object, 5), partly(), Some(baseline_file));
+            store.open(object, 5, partly(), Some(baseline_file));
             store.sign(object, 7);
         }
         store.discard(1, "it changed while it was read", false);
@@ -238,7 +240,7 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let mut store = store(space.path());
         let baseline_parts = [READ_ANYWAY_BYTES + 1, 5].map(|length| PendingHash::new(hole(length)).unwrap());
-        let opened = store.hash_baseline((1, 5), partly(), BaselineParts::new(baseline_parts)).unwrap();
+        let opened = store.hash_baseline(1, 5, partly(), BaselineParts::new(baseline_parts)).unwrap();
         assert_eq!(opened.baseline, BaselineRef { content: dwcp_hde::content_id(&[0; 5]), length: 5 });
     }
 }

@@ -101,7 +101,8 @@ impl EventLoop {
         }
     }
 
-    fn refuse(&mut self, peer: &PeerName, key: ConnectionKey, (code, text): &Refusal) {
+    fn refuse(&mut self, peer: &PeerName, key: ConnectionKey, refusal: &Refusal) {
+        let (code, text) = refusal;
         self.with_peer(peer, |peer, _| peer.refuse(key, *code, text));
     }
 

@@ -70,8 +70,10 @@ impl Same {
     /// written again to get its metadata.
     pub(crate) fn finish(
         &self,
-        (policy, attributes): (Policy, &Attributes),
-        (parent, leaf): (&Directory, &[u8]),
+        policy: Policy,
+        attributes: &Attributes,
+        parent: &Directory,
+        leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Option<Unset> {
         let finish = |file: &OwnedFd| {

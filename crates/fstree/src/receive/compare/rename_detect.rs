@@ -181,7 +181,7 @@ impl RenameDetector {
             && Instant::now() < until
             && let Some((depth, path)) = self.next(missing_in)
         {
-            self.scan_directory(root, (depth, &path), until);
+            self.scan_directory(root, depth, &path, until);
         }
         self.time_left = until.saturating_duration_since(Instant::now());
     }
@@ -194,23 +194,24 @@ impl RenameDetector {
         let ancestors: Vec<(usize, Vec<u8>)> =
             [0].into_iter().chain(slashes).map(|end| missing_in[..end].to_vec()).enumerate().collect();
         let ancestor = ancestors.iter().find(|directory| self.waiting.contains(*directory)).cloned();
-        let nearby = || ancestors.iter().rev().find_map(|directory| self.first_inside(directory, deepest));
+        let nearby =
+            || ancestors.iter().rev().find_map(|(depth, path)| self.first_inside(*depth, path, deepest));
         let next = ancestor.or_else(nearby)?;
         self.waiting.take(&next)
     }
 
     /// An unscanned descendant of this directory at any depth, because a renamed directory may contain only
     /// subdirectories.
-    fn first_inside(&self, (depth, path): &(usize, Vec<u8>), deepest: usize) -> Option<(usize, Vec<u8>)> {
-        (*depth + 1..=deepest).find_map(|depth| {
-            let next = self.waiting.range((depth, path.clone())..).next()?;
+    fn first_inside(&self, depth: usize, path: &[u8], deepest: usize) -> Option<(usize, Vec<u8>)> {
+        (depth + 1..=deepest).find_map(|depth| {
+            let next = self.waiting.range((depth, path.to_vec())..).next()?;
             (next.0 == depth && next.1.starts_with(path)).then(|| next.clone())
         })
     }
 
     /// Indexes the small files of a directory and queues its subdirectories. A very large directory is scanned only in
     /// part, because the first match reveals where the other files are.
-    fn scan_directory(&mut self, root: &Directory, (depth, path): (usize, &[u8]), until: Instant) {
+    fn scan_directory(&mut self, root: &Directory, depth: usize, path: &[u8], until: Instant) {
         self.names_left -= NAMES_PER_DIRECTORY;
         let Some(directory) = below(root, path) else { return };
         let listing = beneath::open_directory(&directory, b".", Links::Refuse).and_then(Dir::from_fd);

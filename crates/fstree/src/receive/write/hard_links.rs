@@ -157,7 +157,7 @@ impl Receiver {
             let Ok(parent) = directories.open(to, parent, MkdirPolicy::Refuse) else { return false };
             find_unchanged(options, shared_inodes, &parent, leaf, entry).is_some_and(|same| {
                 shared_inodes.claim(&same.stat, entry, policy, attributes)
-                    && same.finish((policy, attributes), (&*parent, leaf), entry).is_some()
+                    && same.finish(policy, attributes, &parent, leaf, entry).is_some()
             })
         };
         let Some(found) = links.names_of(entry.name).find(is_it).map(<[u8]>::to_vec) else { return false };
@@ -214,7 +214,7 @@ impl Linking<'_> {
             other => other,
         }
         .map_err(failed)?;
-        self.replacing.rename(&at, (temporary, leaf), name).inspect_err(|_| remove(&at, temporary))?;
+        self.replacing.rename(&at, temporary, leaf, name).inspect_err(|_| remove(&at, temporary))?;
         self.replacing.directories.volumes.mark(&at);
         Ok(())
     }

@@ -180,8 +180,7 @@ impl Objects {
         let temporary = if keyed { Temporary::Keyed(key) } else { Temporary::Numbered(header.object) };
         let mut space = NameBuffer::new();
         let name = temporary.name(names, &mut space);
-        let resumed =
-            if keyed { find(holder, name, &header, (path, hash), &mut self.changed)? } else { None };
+        let resumed = if keyed { find(holder, name, &header, path, hash, &mut self.changed)? } else { None };
         // If the old file holds no chunks, a new one costs nothing and has no stale data.
         let resumed = resumed.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);
@@ -277,7 +276,8 @@ fn find(
     directory: &Directory,
     name: &[u8],
     header: &EntryHeader,
-    (path, hash): (&[u8], [u8; 32]),
+    path: &[u8],
+    hash: [u8; 32],
     changed: &mut u64,
 ) -> Result<Option<Resumed>, Errno> {
     // `O_NONBLOCK`, in case the name is a FIFO.
@@ -338,7 +338,8 @@ impl OpenObject {
     /// Sets the file's metadata, makes it durable and gives it its final name. Returns its size.
     pub(crate) fn commit(
         &self,
-        (policy, attributes): (Policy, &Attributes),
+        policy: Policy,
+        attributes: &Attributes,
         replacing: &mut Replacing<'_>,
     ) -> Result<u64, EntryError> {
         let mut space = NameBuffer::new();
@@ -370,7 +371,7 @@ impl OpenObject {
             }
             unset
         };
-        let renamed = replacing.rename(&self.directory, (temporary, &self.leaf), &self.path);
+        let renamed = replacing.rename(&self.directory, temporary, &self.leaf, &self.path);
         match (&self.spool, &renamed) {
             (Some(spool), Ok(())) => remove(spool, temporary),
             (Some(_), Err(_)) => remove(&self.directory, temporary),

@@ -48,7 +48,8 @@ impl Replacing<'_> {
     pub(crate) fn rename(
         &mut self,
         directory: &Directory,
-        (temporary, leaf): (&[u8], &[u8]),
+        temporary: &[u8],
+        leaf: &[u8],
         path: &[u8],
     ) -> Result<(), EntryError> {
         self.backups
@@ -56,7 +57,7 @@ impl Replacing<'_> {
         self.backups.commit(path)?;
         let renamed = match rename(directory, temporary, leaf) {
             Err(Errno::EISDIR) => {
-                if !self.remove(directory, leaf, path, (DeleteMode::Delete, Removable::Empty))? {
+                if !self.remove(directory, leaf, path, DeleteMode::Delete, Removable::Empty)? {
                     if !self.may_delete(path) {
                         return Err(self.in_the_way(path));
                     }
@@ -72,7 +73,7 @@ impl Replacing<'_> {
     /// For a dry run: checks whether the directory that has an entry's name would be removed.
     pub(crate) fn dry_run(&mut self, parent: &Directory, leaf: &[u8], path: &[u8]) -> Result<(), EntryError> {
         let removable = if self.may_delete(path) { Removable::Any } else { Removable::Empty };
-        if self.remove(parent, leaf, path, (DeleteMode::DryRun, removable))? {
+        if self.remove(parent, leaf, path, DeleteMode::DryRun, removable)? {
             return Ok(());
         }
         Err(self.in_the_way(path))
@@ -86,7 +87,7 @@ impl Replacing<'_> {
         for (path, temporary) in self.waiting.take() {
             let (parent, leaf) = split(&path);
             let checked = self.directories.open(root, parent, MkdirPolicy::Refuse).and_then(|directory| {
-                let checked = self.count_deletions(&directory, (&temporary, leaf), &path);
+                let checked = self.count_deletions(&directory, &temporary, leaf, &path);
                 checked.inspect_err(|_| remove(&directory, &temporary))
             });
             match checked {
@@ -104,7 +105,8 @@ impl Replacing<'_> {
     fn count_deletions(
         &mut self,
         directory: &Directory,
-        (temporary, leaf): (&[u8], &[u8]),
+        temporary: &[u8],
+        leaf: &[u8],
         path: &[u8],
     ) -> Result<u64, EntryError> {
         let stat = |name| fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
@@ -114,7 +116,7 @@ impl Replacing<'_> {
             return Ok(0);
         }
         let before = self.changes.clone();
-        let is_removable = self.remove(directory, leaf, path, (DeleteMode::Check, Removable::Any));
+        let is_removable = self.remove(directory, leaf, path, DeleteMode::Check, Removable::Any);
         let count = std::mem::replace(self.changes, before).deleted - self.changes.deleted;
         if is_removable? { Ok(count) } else { Err(self.in_the_way(path)) }
     }
@@ -132,7 +134,7 @@ impl Replacing<'_> {
     fn place(&mut self, root: &Arc<Directory>, temporary: &[u8], path: &[u8]) -> Result<(), EntryError> {
         let (parent, leaf) = split(path);
         let directory = self.directories.open(root, parent, MkdirPolicy::Refuse)?;
-        let placed = self.replace(&directory, (temporary, leaf), path);
+        let placed = self.replace(&directory, temporary, leaf, path);
         if placed.is_err() {
             remove(&directory, temporary);
         }
@@ -143,7 +145,8 @@ impl Replacing<'_> {
     fn replace(
         &mut self,
         directory: &Directory,
-        (temporary, leaf): (&[u8], &[u8]),
+        temporary: &[u8],
+        leaf: &[u8],
         path: &[u8],
     ) -> Result<(), EntryError> {
         let failed = |errno| EntryError::storage(errno, "put it in place", path, directory.volume);
@@ -153,7 +156,7 @@ impl Replacing<'_> {
             other => return other.map_err(failed),
         }
         let is_gone = self.may_delete(path)
-            && self.remove(directory, leaf, path, (DeleteMode::Delete, Removable::Any))?;
+            && self.remove(directory, leaf, path, DeleteMode::Delete, Removable::Any)?;
         if !is_gone {
             return Err(self.in_the_way(path));
         }
@@ -174,7 +177,8 @@ impl Replacing<'_> {
         parent: &Directory,
         leaf: &[u8],
         path: &[u8],
-        (delete_mode, removable): (DeleteMode, Removable),
+        delete_mode: DeleteMode,
+        removable: Removable,
     ) -> Result<bool, EntryError> {
         let failed = |errno| EntryError::system(errno, "put it in place", path);
         let existing = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;

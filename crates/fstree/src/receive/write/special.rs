@@ -53,7 +53,8 @@ pub(crate) fn make(
     directory: &Directory,
     name: &[u8],
     node: Node,
-    (policy, header): (Policy, &EntryHeader),
+    policy: Policy,
+    header: &EntryHeader,
 ) -> Result<Unset, Errno> {
     let make = || mknodat(directory, name, kind(node), metadata::mode(0o600), number(node));
     match make() {

@@ -116,7 +116,7 @@ impl Staged {
             let leaf = &self.names[file.path.1 as usize..file.leaf_end as usize];
             let path = &self.names[file.path.0 as usize..file.path.1 as usize];
             let placed = match file.error {
-                None => replacing.rename(&file.directory, (temporary, leaf), path),
+                None => replacing.rename(&file.directory, temporary, leaf, path),
                 Some(errno) => {
                     let problem = EntryError::storage(errno, "flush it to disk", path, file.directory.volume);
                     if problem.stops_job {

@@ -97,7 +97,7 @@ impl Store<'_> {
             self.volumes.refuse_nameless(volume);
         }
         if self.volumes.takes_nameless(volume) {
-            match self.nameless(&parent, (leaf, temporary), entry).map_err(failed)? {
+            match self.nameless(&parent, leaf, temporary, entry).map_err(failed)? {
                 Named::Finally => return Ok(Done::Stored(entry.header.size)),
                 Named::Temporarily => {}
                 Named::NotAtAll => self.volumes.refuse_nameless(volume),
@@ -193,7 +193,8 @@ impl Store<'_> {
     fn nameless(
         &mut self,
         parent: &Directory,
-        (leaf, temporary): (&[u8], &[u8]),
+        leaf: &[u8],
+        temporary: &[u8],
         entry: &Entry<'_>,
     ) -> Result<Named, Errno> {
         let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
@@ -277,7 +278,7 @@ impl Store<'_> {
         let number = self.names.take_number();
         let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
-        let made = special::make(&parent, temporary, node, (self.policy, &entry.header));
+        let made = special::make(&parent, temporary, node, self.policy, &entry.header);
         let unset = made.map_err(|errno| {
             remove(&parent, temporary);
             EntryError::storage(errno, "create the special file", entry.name, parent.volume)
@@ -324,12 +325,11 @@ impl Store<'_> {
             let held: u64 = open_partial.held.iter().map(|(start, end)| end - start).sum();
             // A write that runs out of space ends the whole attempt, so files for another disk are checked at any size.
             let checked_min = if volume.is_root() { CHECKED_BYTES_MIN } else { 1 };
-            let needs = (size, held, checked_min);
             let lack = if is_spooled {
                 let missing = free_space::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
                 (!spool_has_room(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
             } else {
-                self.objects.free_space.lacking(&open_partial.file, needs, entry.extra)
+                self.objects.free_space.lacking(&open_partial.file, size, held, checked_min, entry.extra)
             };
             if let Some(lack) = lack {
                 if let Some(open) = self.objects.take(object) {
@@ -356,7 +356,7 @@ impl Store<'_> {
             // The process that renamed it may have been killed before the rename was durable.
             self.volumes.mark(parent);
         }
-        let unset = same.finish((self.policy, self.attributes), (parent, leaf), entry);
+        let unset = same.finish(self.policy, self.attributes, parent, leaf, entry);
         unset.inspect(|unset| self.volumes.refused.add(*unset, entry.name)).is_some()
     }
 }

@@ -1,5 +1,6 @@
 //! Sources that are renamed, rewritten or changed through a shared mapping between the first read and the check.
 use super::*;
+use crate::source::source_file::SmallEntry;
 use crate::source::source_file::{Read, read_whole};
 use dwcp_abi::wire::{Pack, PackWriter, open_pack};
 use dwcp_sys::shm::SharedMemory;
@@ -122,8 +123,9 @@ fn a_small_file_is_never_packed_torn() {
         let read = || {
             let mut space = vec![0; 256 << 10];
             let mut pack = PackWriter::new(&mut space);
-            let (mut stat, name) = (fstat(&file).unwrap(), (&b"file"[..], &b""[..], 0));
-            let read = read_whole(&mut pack, &file, &mut stat, (name, None), (1 << 20, &|| ())).unwrap();
+            let mut stat = fstat(&file).unwrap();
+            let entry = SmallEntry { name: b"file", extra: b"", flags: 0, old_version: None };
+            let read = read_whole(&mut pack, &file, &mut stat, entry, 1 << 20, &|| ()).unwrap();
             assert!(matches!(read, Read::Packed(_) | Read::Changed));
             let length = pack.seal(|_| [0; 32]);
             let content = Pack::new(open_pack(&space[..length]).ok()?.1).next()?.unwrap().content;
