@@ -41,20 +41,20 @@ impl Entry {
 
 impl FileTable {
     /// Adds a file that is read. This queries its file system, so a worker must not call it.
-    pub fn insert_source(&self, file: Arc<OwnedFd>, proof: DigestKind) -> FileId {
-        self.insert(Entry::new(Arc::new(OpenFile::new(file, proof, Zeros::Written, None))))
+    pub fn insert_source(&self, file: Arc<OwnedFd>, digest_kind: DigestKind) -> FileId {
+        self.insert(Entry::new(Arc::new(OpenFile::new(file, digest_kind, Zeros::Written, None))))
     }
 
     /// Adds a file that is written; a worker must not call this either. `path` is for messages, `partial` records which
     /// chunks are written, and `former` is the file that it will replace.
     pub fn insert_target(
         &self,
-        (file, proof, zeros): (Arc<OwnedFd>, DigestKind, Zeros),
+        (file, digest_kind, zeros): (Arc<OwnedFd>, DigestKind, Zeros),
         path: &[u8],
         partial: Option<Arc<Partial>>,
         former: Option<Arc<FileBaseline>>,
     ) -> FileId {
-        let file = Arc::new(OpenFile::new(file, proof, zeros, partial));
+        let file = Arc::new(OpenFile::new(file, digest_kind, zeros, partial));
         self.insert(Entry { path: path.into(), former, ..Entry::new(file) })
     }
 
@@ -89,7 +89,7 @@ impl FileTable {
     }
 
     /// The file itself, whose pages its deltas may repeat; none for a part of a stream.
-    pub fn own(&self, id: FileId) -> Option<Arc<OwnedFd>> {
+    pub fn descriptor(&self, id: FileId) -> Option<Arc<OwnedFd>> {
         let state = self.lock();
         state.entries.get(&id.0).filter(|_| split_id(id).0 == id).map(|entry| Arc::clone(&entry.file.fd))
     }
@@ -124,7 +124,7 @@ impl FileTable {
     }
 
     /// Whether the file, or the stream that it is a part of, is still in the table.
-    pub(crate) fn knows(&self, id: FileId) -> bool {
+    pub(crate) fn contains(&self, id: FileId) -> bool {
         self.device(id).is_some()
     }
 

@@ -20,7 +20,7 @@ pub(crate) struct OpenFile {
     pub(crate) medium: Medium,
     /// `st_dev`: files of one file system stall together.
     pub(crate) device: u64,
-    pub(crate) proof: DigestKind,
+    pub(crate) digest_kind: DigestKind,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
 }
@@ -59,7 +59,7 @@ impl OpenFile {
     /// Queries the file system, which can block.
     pub(crate) fn new(
         fd: Arc<OwnedFd>,
-        proof: DigestKind,
+        digest_kind: DigestKind,
         zeros: Zeros,
         partial: Option<Arc<Partial>>,
     ) -> Self {
@@ -76,7 +76,7 @@ impl OpenFile {
             ) => Medium::Local,
             _ => Medium::Other,
         };
-        Self { fd, medium, device: stat.map_or(0, |stat| stat.st_dev), proof, zeros, partial }
+        Self { fd, medium, device: stat.map_or(0, |stat| stat.st_dev), digest_kind, zeros, partial }
     }
 
     /// Reads until the buffer is full or the file ends.

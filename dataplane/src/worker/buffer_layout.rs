@@ -13,6 +13,8 @@ use dwcp_sys::proactor::{BufferId, Span};
 pub(super) const LARGE_BYTES: u32 = DATA + CHUNK_BYTES;
 /// Bytes of a small buffer: four records, or a small frame.
 pub(super) const SMALL_BYTES: u32 = 68 * 1024;
+/// Bytes of the scratch buffer. It fits a compressed chunk or a pack with its headers.
+pub(super) const SCRATCH_BYTES: usize = LARGE_BYTES as usize;
 /// Where data starts.
 pub(super) const DATA: u32 = 4096;
 

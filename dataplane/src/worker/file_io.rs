@@ -1,4 +1,4 @@
-//! Reads and writes the chunks that the engine asks for, without ever waiting for storage.
+//! Reads and writes the chunks that the engine requests, without ever waiting for storage.
 //!
 //! | [`Medium`] | reads | writes |
 //! |---|---|---|
@@ -11,28 +11,44 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::Code;
-use dwcp_engine::{BufferId, Digest, FileId, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK};
-use dwcp_sys::proactor::{Backend, Errno, Handle, Span, read_cached};
+use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK};
+use dwcp_sys::proactor::{Backend, Errno, Handle, Proactor, Span, read_cached};
 
-use super::Worker;
 use super::buffer_layout;
-use super::io_threads::{Operation, Outcome, ThreadId};
+use super::context::Context;
+use super::io_threads::{Operation, ThreadId};
 use super::latency_trace::Stage;
 use super::user_data::Token;
 use crate::file_table::split_id;
 use crate::open_file::{Extent, Medium, OpenFile, WriteError};
 use crate::tree::DigestKind;
 
-/// The files that a worker has used lately.
+/// A worker's chunk reads and writes, and the files that it has used recently.
 #[derive(Default)]
-pub(super) struct Handles {
-    cached: HashMap<FileId, Cached>,
+pub(super) struct FileIo {
+    tasks: HashMap<TaskId, Task>,
+    cached: HashMap<FileId, CachedFile>,
     /// Files that stay open until the proactor has closed its duplicate, so that the worker's close is never the last.
-    closing: Vec<Arc<OpenFile>>,
+    evicted: Vec<Arc<OpenFile>>,
 }
 
-struct Cached {
+/// The engine's request to read or write one chunk.
+#[derive(Clone, Copy)]
+pub(super) struct ChunkRequest {
+    pub(super) task: TaskId,
+    /// A file, or a part of a stream.
+    pub(super) file: FileId,
+    /// Offset of the chunk in its object.
+    pub(super) offset: u64,
+    pub(super) length: u32,
+    pub(super) source: Source,
+    pub(super) buffer: BufferId,
+    pub(super) digest: Digest,
+}
+
+struct CachedFile {
     file: Arc<OpenFile>,
     /// The duplicate that io_uring reads from.
     ring: Option<Handle>,
@@ -42,230 +58,206 @@ struct Cached {
     used: Instant,
 }
 
-/// A chunk that is being read or written.
-#[derive(Clone, Copy)]
-pub(super) struct FileTask {
+/// A read or write in progress.
+struct Task {
+    request: ChunkRequest,
+    /// The open file, which all parts of a stream share.
     file: FileId,
-    length: u32,
-    offset: u64,
-    buffer: BufferId,
-    object_size: u64,
-    proof: DigestKind,
-    hash: [u8; 32],
+    digest_kind: DigestKind,
+    /// The hash of a chunk that is being written.
+    hash: Hash,
 }
 
-impl Worker {
-    pub(super) fn read_chunk(
-        &mut self,
-        task: TaskId,
-        chunk: (FileId, u64, u32),
-        source: Source,
-        buffer: BufferId,
-        digest: Digest,
-    ) {
-        let (object, offset, length) = chunk;
-        let (id, start) = split_id(object);
-        let object_size = digest.object_size;
-        let Some(file) = self.acquire_file(id) else {
-            return self.engine_input(Input::Read { task, result: Err(Code::Io) });
+impl FileIo {
+    pub(super) fn read(&mut self, cx: &mut Context, request: ChunkRequest) {
+        let (task, (id, object_start)) = (request.task, split_id(request.file));
+        let Some(file) = self.acquire(cx, id) else {
+            return cx.input(Input::Read { task, result: Err(Code::Io) });
         };
-        let proof = file.proof;
-        if source == Source::Hole {
-            self.release_file(id);
-            let hash = proof.of_chunk(&ZERO_CHUNK[..length as usize], offset, object_size);
-            return self.engine_input(Input::Read { task, result: Ok(hash) });
+        let digest_kind = file.digest_kind;
+        if request.source == Source::Hole {
+            self.release(id);
+            return cx.input(Input::Read { task, result: Ok(request.hash_of_zeros(digest_kind)) });
         }
-        self.file_tasks
-            .insert(task, FileTask { file: id, length, offset, buffer, object_size, proof, hash: [0; 32] });
-        self.tracer.reads(buffer);
-        let (span, offset) = (buffer_layout::data(buffer, length), start + offset);
+        self.tasks.insert(task, Task { request, file: id, digest_kind, hash: [0; 32] });
+        cx.tracer.start_read(request.buffer);
+        let (span, offset) = (request.data(), object_start + request.offset);
         match file.medium {
             Medium::Memory => {
-                let result = file.read(self.proactor.bytes_mut(span), offset);
-                return self.chunk_read(task, result);
+                let result = file.read(cx.proactor.bytes_mut(span), offset);
+                return self.on_read(cx, task, result);
             }
             Medium::Local => {
-                if let Some(handle) = self.ring_handle(id) {
-                    return self.proactor.read_at(handle, offset, span, Token::Read(task).pack());
+                if let Some(handle) = self.ring_handle(&mut cx.proactor, id) {
+                    return cx.proactor.read_at(handle, offset, span, Token::Read(task).pack());
                 }
-                if read_cached(&*file.fd, self.proactor.bytes_mut(span), offset) == Ok(length as usize) {
-                    return self.chunk_read(task, Ok(length));
+                if read_cached(&*file.fd, cx.proactor.bytes_mut(span), offset) == Ok(span.length as usize) {
+                    return self.on_read(cx, task, Ok(span.length));
                 }
             }
             Medium::Other => {}
         }
-        let bytes = self.proactor.lend(span);
-        self.io.submit(Operation::Read { task, file, offset, bytes }, None, self.now);
+        let bytes = cx.proactor.lend(span);
+        cx.io_threads.submit(Operation::Read { task, file, offset, bytes }, None, cx.now);
     }
 
-    /// The file's handle in io_uring; none with epoll, or if no descriptor or slot is free.
-    fn ring_handle(&mut self, id: FileId) -> Option<Handle> {
-        let cached = self.handles.cached.get_mut(&id)?;
-        if cached.ring.is_none() && self.proactor.features().backend() == Backend::IoUring {
-            cached.ring = self.proactor.add(cached.file.fd.try_clone().ok()?).ok();
-        }
-        cached.ring
-    }
-
-    pub(super) fn chunk_read(&mut self, task: TaskId, result: Result<u32, Errno>) {
-        let Some(chunk) = self.file_tasks.remove(&task) else { return };
-        self.release_file(chunk.file);
+    pub(super) fn on_read(&mut self, cx: &mut Context, task: TaskId, result: Result<u32, Errno>) {
+        let Some(Task { request, file, digest_kind, .. }) = self.tasks.remove(&task) else { return };
+        self.release(file);
         let result = match result {
-            Ok(count) if count == chunk.length => {
-                self.tracer.end_stage(chunk.buffer, Stage::Read);
-                let data = buffer_layout::data(chunk.buffer, chunk.length);
-                self.checksums.invalidate(chunk.buffer);
-                let hash = self.hash_chunk(chunk.proof, data, (chunk.offset, chunk.object_size));
-                self.tracer.end_stage(chunk.buffer, Stage::HashRead);
+            Ok(count) if count == request.length => {
+                cx.tracer.end_stage(request.buffer, Stage::Read);
+                cx.checksums.invalidate(request.buffer);
+                let hash = request.hash_of_data(cx, digest_kind);
+                cx.tracer.end_stage(request.buffer, Stage::HashRead);
                 Ok(hash)
             }
             // The file is shorter than it was when it was scanned.
             Ok(_) => Err(Code::Changed),
             Err(_) => Err(Code::Io),
         };
-        self.engine_input(Input::Read { task, result });
+        cx.input(Input::Read { task, result });
     }
 
-    pub(super) fn write_chunk(
-        &mut self,
-        task: TaskId,
-        chunk: (FileId, u64, u32),
-        source: Source,
-        buffer: BufferId,
-        digest: Digest,
-    ) {
-        let (object, offset, length) = chunk;
-        let (id, object_start) = split_id(object);
-        let object_size = digest.object_size;
-        let Some(file) = self.acquire_file(id) else {
-            return self.engine_input(Input::Written { task, result: Err(Code::Io), text: CLOSED });
+    pub(super) fn write(&mut self, cx: &mut Context, request: ChunkRequest) {
+        let ChunkRequest { task, offset, length, buffer, .. } = request;
+        cx.stats.add(Counter::PlainBytesReceived, u64::from(length));
+        let (id, object_start) = split_id(request.file);
+        let Some(file) = self.acquire(cx, id) else {
+            return cx.input(Input::Written { task, result: Err(Code::Io), text: CLOSED });
         };
-        let (proof, data) =
-            (file.proof, (source == Source::File).then(|| buffer_layout::data(buffer, length)));
-        self.tracer.end_stage(buffer, Stage::Place);
+        let digest_kind = file.digest_kind;
+        let data = (request.source == Source::File).then(|| request.data());
+        cx.tracer.end_stage(buffer, Stage::Place);
         let hash = match data {
-            Some(data) => self.hash_chunk(proof, data, (offset, object_size)),
-            None => proof.of_chunk(&ZERO_CHUNK[..length as usize], offset, object_size),
+            Some(_) => request.hash_of_data(cx, digest_kind),
+            None => request.hash_of_zeros(digest_kind),
         };
-        self.tracer.end_stage(buffer, Stage::HashWritten);
-        self.file_tasks.insert(task, FileTask { file: id, length, offset, buffer, object_size, proof, hash });
+        cx.tracer.end_stage(buffer, Stage::HashWritten);
+        self.tasks.insert(task, Task { request, file: id, digest_kind, hash });
         let extent = Extent { object_start, offset, length };
         if file.medium == Medium::Memory {
-            let result = file.write(extent, data.map(|data| self.proactor.bytes(data)));
-            return self.chunk_written(task, result);
+            let result = file.write(extent, data.map(|data| cx.proactor.bytes(data)));
+            return self.on_written(cx, task, result);
         }
-        let write =
-            Operation::Write { task, file, extent, bytes: data.map(|data| self.proactor.share(data)) };
-        if let Some(cached) = self.handles.cached.get_mut(&id) {
+        let write = Operation::Write { task, file, extent, bytes: data.map(|data| cx.proactor.share(data)) };
+        if let Some(cached) = self.cached.get_mut(&id) {
             let preferred = cached.writer.filter(|_| cached.in_flight > 1);
-            cached.writer = Some(self.io.submit(write, preferred, self.now));
+            cached.writer = Some(cx.io_threads.submit(write, preferred, cx.now));
         }
     }
 
-    fn chunk_written(&mut self, task: TaskId, result: Result<(), WriteError>) {
-        let Some(chunk) = self.file_tasks.remove(&task) else { return };
-        self.release_file(chunk.file);
+    pub(super) fn on_written(&mut self, cx: &mut Context, task: TaskId, result: Result<(), WriteError>) {
+        let Some(Task { request, file, hash, .. }) = self.tasks.remove(&task) else { return };
+        self.release(file);
         let (code, text) = match result {
             Ok(()) => {
-                self.tracer.end_stage(chunk.buffer, Stage::Write);
-                return self.engine_input(Input::Written { task, result: Ok(chunk.hash), text: "" });
+                cx.tracer.end_stage(request.buffer, Stage::Write);
+                return cx.input(Input::Written { task, result: Ok(hash), text: "" });
             }
             Err(WriteError::Closed) => (Code::Io, CLOSED.to_owned()),
             Err(WriteError::System(errno @ (Errno::ENOSPC | Errno::EDQUOT))) => {
-                let path = self.node.files.path(chunk.file);
+                let path = cx.node.files.path(file);
                 let text = format!("{path}: {}: free up space at the receiver", errno.desc());
-                self.node.files.set_no_space_error(chunk.file, &text);
+                cx.node.files.set_no_space_error(file, &text);
                 (Code::NoSpace, text)
             }
             Err(WriteError::System(errno)) => (Code::Io, format!("writing at the receiver failed: {errno}")),
         };
-        self.engine_input(Input::Written { task, result: Err(code), text: &text });
+        cx.input(Input::Written { task, result: Err(code), text: &text });
     }
 
-    /// Handles what the I/O threads have finished, as long as the engine takes more input.
-    pub(super) fn take_io_outcomes(&mut self) {
-        while self.engine.takes_more()
-            && let Some(outcome) = self.io.poll_outcome()
-        {
-            match outcome {
-                Outcome::Read { task, result } => self.chunk_read(task, result),
-                Outcome::Written { task, result } => self.chunk_written(task, result),
-                Outcome::Encoded(encode) => self.delta_encoded(encode),
-                Outcome::Decoded(decode) => self.delta_decoded(decode),
-                Outcome::Closed => {}
-            }
-        }
-    }
-
-    /// The digest of a chunk in its buffer. Its checksum is computed at most once.
-    fn hash_chunk(&mut self, proof: DigestKind, data: Span, (offset, object_size): (u64, u64)) -> [u8; 32] {
-        match proof {
-            DigestKind::Blake3 => proof.of_chunk(self.proactor.bytes(data), offset, object_size),
-            DigestKind::Crc32c => {
-                SubtreeDigests::leaf_of_checksum(self.checksums.of(data, self.proactor.bytes(data)))
-            }
-        }
-    }
-
-    /// Keeps a file in the cache until [`Self::release_file`].
-    fn acquire_file(&mut self, id: FileId) -> Option<Arc<OpenFile>> {
-        if let Some(cached) = self.handles.cached.get_mut(&id) {
-            (cached.in_flight, cached.used) = (cached.in_flight + 1, self.now);
-            return Some(Arc::clone(&cached.file));
-        }
-        let file = self.node.files.get(id)?;
-        let cached =
-            Cached { file: Arc::clone(&file), ring: None, writer: None, in_flight: 1, used: self.now };
-        self.handles.cached.insert(id, cached);
-        Some(file)
-    }
-
-    fn release_file(&mut self, id: FileId) {
-        if let Some(cached) = self.handles.cached.get_mut(&id) {
-            cached.in_flight -= 1;
-        }
-    }
-
-    /// Removes a file that the engine is done with. The thread of a stream's job removes the file of its parts.
-    pub(super) fn close_file(&mut self, id: FileId) {
+    /// Removes a file that the engine no longer needs. The thread of a stream's job removes the file of its parts.
+    pub(super) fn close(&mut self, cx: &mut Context, id: FileId) {
         if split_id(id).0 != id {
             return;
         }
-        if let Some(entry) = self.node.files.take(id) {
-            self.io.close(entry.file.device, entry, self.now);
+        if let Some(entry) = cx.node.files.take(id) {
+            cx.io_threads.close(entry.file.device, entry, cx.now);
         }
-        if self.handles.cached.get(&id).is_some_and(|cached| cached.in_flight == 0)
-            && let Some(cached) = self.handles.cached.remove(&id)
+        if self.cached.get(&id).is_some_and(|cached| cached.in_flight == 0)
+            && let Some(cached) = self.cached.remove(&id)
         {
-            cached.ring.into_iter().for_each(|handle| self.proactor.remove(handle));
-            self.handles.closing.push(cached.file);
+            self.evicted.push(cached.unregister(&mut cx.proactor));
         }
     }
 
     /// Evicts files that are idle or were removed from the table: a deleted file takes up space while it is open.
-    pub(super) fn close_unused_files(&mut self) {
-        let (now, files) = (self.now, &self.node.files);
-        let unused = self.handles.cached.extract_if(|id, cached| {
+    pub(super) fn evict_unused(&mut self, cx: &mut Context) {
+        let (now, table) = (cx.now, &cx.node.files);
+        let unused = self.cached.extract_if(|id, cached| {
             let is_idle = now.saturating_duration_since(cached.used) > UNUSED_MAX;
-            cached.in_flight == 0 && (is_idle || !files.knows(*id))
+            cached.in_flight == 0 && (is_idle || !table.contains(*id))
         });
-        for (_, cached) in unused {
-            cached.ring.into_iter().for_each(|handle| self.proactor.remove(handle));
-            self.handles.closing.push(cached.file);
-        }
+        self.evicted.extend(unused.map(|(_, cached)| cached.unregister(&mut cx.proactor)));
+    }
+
+    pub(super) fn has_evicted(&self) -> bool {
+        !self.evicted.is_empty()
     }
 
     /// Closes evicted files. Call it after polling the proactor, which closes their duplicates.
-    pub(super) fn close_evicted_files(&mut self) {
-        for file in self.handles.closing.drain(..) {
-            self.io.close(file.device, file, self.now);
+    pub(super) fn close_evicted(&mut self, cx: &mut Context) {
+        for file in self.evicted.drain(..) {
+            cx.io_threads.close(file.device, file, cx.now);
         }
+    }
+
+    /// Keeps a file in the cache until [`Self::release`].
+    fn acquire(&mut self, cx: &Context, id: FileId) -> Option<Arc<OpenFile>> {
+        if let Some(cached) = self.cached.get_mut(&id) {
+            (cached.in_flight, cached.used) = (cached.in_flight + 1, cx.now);
+            return Some(Arc::clone(&cached.file));
+        }
+        let file = cx.node.files.get(id)?;
+        let cached =
+            CachedFile { file: Arc::clone(&file), ring: None, writer: None, in_flight: 1, used: cx.now };
+        self.cached.insert(id, cached);
+        Some(file)
+    }
+
+    fn release(&mut self, id: FileId) {
+        if let Some(cached) = self.cached.get_mut(&id) {
+            cached.in_flight -= 1;
+        }
+    }
+
+    /// The file's handle in io_uring; none with epoll, or if no descriptor or slot is free.
+    fn ring_handle(&mut self, proactor: &mut Proactor, id: FileId) -> Option<Handle> {
+        let cached = self.cached.get_mut(&id)?;
+        if cached.ring.is_none() && proactor.features().backend() == Backend::IoUring {
+            cached.ring = proactor.add(cached.file.fd.try_clone().ok()?).ok();
+        }
+        cached.ring
     }
 }
 
-impl Handles {
-    pub(super) fn has_evicted(&self) -> bool {
-        !self.closing.is_empty()
+impl CachedFile {
+    /// Removes the file's duplicate from the proactor.
+    fn unregister(self, proactor: &mut Proactor) -> Arc<OpenFile> {
+        if let Some(handle) = self.ring {
+            proactor.remove(handle);
+        }
+        self.file
+    }
+}
+
+impl ChunkRequest {
+    const fn data(&self) -> Span {
+        buffer_layout::data(self.buffer, self.length)
+    }
+
+    /// Hashes the chunk in its buffer. Its checksum is computed at most once.
+    fn hash_of_data(&self, cx: &mut Context, kind: DigestKind) -> Hash {
+        let bytes = cx.proactor.bytes(self.data());
+        match kind {
+            DigestKind::Blake3 => kind.of_chunk(bytes, self.offset, self.digest.object_size),
+            DigestKind::Crc32c => SubtreeDigests::leaf_of_checksum(cx.checksums.of(self.data(), bytes)),
+        }
+    }
+
+    fn hash_of_zeros(&self, kind: DigestKind) -> Hash {
+        kind.of_chunk(&ZERO_CHUNK[..self.length as usize], self.offset, self.digest.object_size)
     }
 }
 

@@ -13,8 +13,7 @@ use dwcp_engine::TaskId;
 use dwcp_sys::proactor::{Errno, LentBytes, SharedBytes, Waker};
 use dwcp_sys::topology::pin_current_thread_to;
 
-use super::delta_decoding::Decode;
-use super::delta_encoding::Encode;
+use super::codec::{Decode, Encode};
 use crate::open_file::{Extent, OpenFile, WriteError};
 
 /// A worker's I/O threads.
@@ -22,7 +21,7 @@ pub(super) struct IoThreads {
     threads: Vec<IoThread>,
     next_id: u64,
     outcomes: Receiver<(ThreadId, Outcome)>,
-    context: Arc<Context>,
+    setup: Arc<ThreadSetup>,
 }
 
 /// Work that may block.
@@ -80,7 +79,7 @@ struct IoThread {
     last_used: Instant,
 }
 
-struct Context {
+struct ThreadSetup {
     name: String,
     /// The CPUs of the process. A new thread inherits the single CPU of its worker.
     cpus: Vec<usize>,
@@ -91,8 +90,8 @@ struct Context {
 impl IoThreads {
     pub(super) fn new(worker: u16, cpus: Vec<usize>, waker: Waker) -> Self {
         let (sender, outcomes) = unbounded();
-        let context = Arc::new(Context { name: format!("io-{worker}"), cpus, outcomes: sender, waker });
-        Self { threads: Vec::new(), next_id: 0, outcomes, context }
+        let setup = Arc::new(ThreadSetup { name: format!("io-{worker}"), cpus, outcomes: sender, waker });
+        Self { threads: Vec::new(), next_id: 0, outcomes, setup }
     }
 
     /// Queues an operation and returns its thread. It goes to `preferred` if that thread is still busy with its queue:
@@ -107,7 +106,7 @@ impl IoThreads {
         let Some(index) = self.choose(queue, preferred, now) else {
             // Without any thread, blocking the worker is the only way to make progress.
             let id = ThreadId(u64::MAX);
-            self.context.run(id, operation);
+            self.setup.run(id, operation);
             return id;
         };
         let thread = &mut self.threads[index];
@@ -156,14 +155,14 @@ impl IoThreads {
     }
 
     fn spawn(&mut self, queue: Queue, now: Instant) -> Option<usize> {
-        let (id, context) = (ThreadId(self.next_id), Arc::clone(&self.context));
+        let (id, setup) = (ThreadId(self.next_id), Arc::clone(&self.setup));
         self.next_id += 1;
         let (operations, received) = unbounded();
-        let spawned = thread::Builder::new().name(context.name.clone()).spawn(move || {
-            if let Err(error) = pin_current_thread_to(&context.cpus) {
+        let spawned = thread::Builder::new().name(setup.name.clone()).spawn(move || {
+            if let Err(error) = pin_current_thread_to(&setup.cpus) {
                 tracing::debug!(%error, "an I/O thread stays on the CPU of its worker");
             }
-            received.iter().for_each(|operation| context.run(id, operation));
+            received.iter().for_each(|operation| setup.run(id, operation));
         });
         if let Err(error) = spawned {
             tracing::warn!(%error, "cannot start an I/O thread; raise the limit of tasks (`TasksMax=`, `ulimit -u`)");
@@ -174,7 +173,7 @@ impl IoThreads {
     }
 }
 
-impl Context {
+impl ThreadSetup {
     fn run(&self, id: ThreadId, operation: Operation) {
         let outcome = operation.run();
         // The send fails only if the worker has stopped.

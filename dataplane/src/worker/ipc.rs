@@ -2,25 +2,24 @@
 //! untrusted. Job results are kept until control has stored them; progress events may be dropped.
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{
-    BaselineObject, Baselines, Command, Counts, Event, JobFinished, JobProgress, JobState, LaneChange,
-    Outcome, PathDecision, PathStats, Pong, RingReset, SnapshotEnd,
+    BaselineObject, Baselines, Command, Event, JobFinished, JobProgress, LaneChange, PathDecision, PathStats,
+    Pong, RingReset, SnapshotEnd,
 };
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX};
 use dwcp_abi::shm::{TraceBuffer, TracesWriter, WorkerCounter as Counter, WorkerStats, WorkerStatsWriter};
 use dwcp_abi::wire::JOB_CHANGES_BYTES_MAX;
-use dwcp_engine::JobKey;
 use dwcp_hde::ObjectStats;
 use dwcp_sys::doorbell::Doorbell;
 use dwcp_sys::ipc::WorkerLink;
 use dwcp_sys::proactor::Proactor;
 use dwcp_sys::shm::Part;
 
-use super::incoming::IncomingJobs;
-use super::{Token, Worker, WorkerError};
+use super::WorkerError;
+use super::user_data::Token;
 use crate::baselines::PruneResult;
 
 /// The worker's side of the shared-memory channel.
@@ -34,26 +33,29 @@ pub(super) struct ControlChannel {
     must_ring: bool,
     /// Buffer for encoding an event that may be dropped.
     record: Vec<u8>,
-    /// Buffer for the current command. It is separate because the command may emit events.
-    command: Vec<u8>,
     /// Events that must not be lost and did not fit the ring.
     waiting: VecDeque<Vec<u8>>,
     /// Job results that control has not stored yet.
     finished: BTreeMap<u64, Vec<u8>>,
     /// The latest progress of each running job.
     running: BTreeMap<u64, JobProgress>,
-    /// Jobs that peers started here.
-    pub(super) incoming: IncomingJobs,
     dropped: u64,
     /// Control may not know the lane counts, because it restarted or a lane event was dropped.
-    pub(super) needs_lane_resync: bool,
+    needs_lane_resync: bool,
     resets: u64,
     /// The command ring was reset since the last housekeeping.
-    pub(super) damaged: bool,
+    is_suspended: bool,
 }
 
-/// Limit on commands per iteration.
-const COMMAND_BATCH: usize = 64;
+/// The result of reading the command ring.
+pub(super) enum NextCommand<'a> {
+    Valid(Command<'a>),
+    /// A record could not be decoded, so the ring was reset.
+    Invalid,
+    /// The ring is empty, or it was corrupt and has been reset.
+    None,
+}
+
 /// Limit on events queued for the ring. Beyond it, the oldest are dropped.
 const WAITING_MAX: usize = 1024;
 
@@ -71,21 +73,60 @@ impl ControlChannel {
             event_doorbell,
             must_ring: false,
             record: vec![0; RECORD_BYTES_MAX],
-            command: vec![0; RECORD_BYTES_MAX],
             waiting: VecDeque::new(),
             finished: BTreeMap::new(),
             running: BTreeMap::new(),
-            incoming: IncomingJobs::default(),
             dropped: 0,
             needs_lane_resync: false,
             resets: 0,
-            damaged: false,
+            is_suspended: false,
         })
     }
 
     /// Registers control's doorbell with the proactor.
     pub(super) fn listen(&self, proactor: &mut Proactor) -> Result<(), WorkerError> {
         Ok(proactor.doorbell(self.command_doorbell.try_clone()?, Token::Command.pack())?)
+    }
+
+    /// Copies the next command into `buffer` and decodes it.
+    pub(super) fn next_command<'a>(&mut self, buffer: &'a mut [u8]) -> NextCommand<'a> {
+        match self.commands.pop(buffer) {
+            Ok(None) => NextCommand::None,
+            Ok(Some(length)) => match Command::decode(&buffer[..length]) {
+                Ok(command) => NextCommand::Valid(command),
+                Err(error) => {
+                    tracing::warn!(%error, "control sent an invalid command");
+                    self.reset_commands();
+                    NextCommand::Invalid
+                }
+            },
+            Err(error) => {
+                tracing::warn!(%error, "the command ring is corrupt");
+                self.reset_commands();
+                NextCommand::None
+            }
+        }
+    }
+
+    fn reset_commands(&mut self) {
+        self.commands.reset();
+        self.resets += 1;
+        self.is_suspended = true;
+        self.encode_and_send(&Event::RingReset(RingReset { count: self.resets }));
+    }
+
+    /// Whether the command ring was reset since [`Self::resume_commands`].
+    pub(super) const fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    pub(super) const fn resume_commands(&mut self) {
+        self.is_suspended = false;
+    }
+
+    pub(super) fn update_counters(&self, stats: &mut WorkerStats) {
+        stats.set(Counter::EventsDropped, self.dropped);
+        stats.set(Counter::RingResets, self.resets);
     }
 
     pub(super) fn may_sleep(&mut self) -> bool {
@@ -99,7 +140,6 @@ impl ControlChannel {
     pub(super) fn publish(&mut self, stats: &WorkerStats) {
         self.stats.publish(stats);
         self.retry();
-        self.send_incoming_ends();
     }
 
     pub(super) fn publish_traces(&mut self, traces: &TraceBuffer) {
@@ -115,37 +155,18 @@ impl ControlChannel {
         }
     }
 
-    pub(super) fn progress(
-        &mut self,
-        job: u64,
-        attempt: u32,
-        state: JobState,
-        scanned: bool,
-        lanes: u16,
-        counts: Counts,
-    ) {
-        let progress = JobProgress { job, attempt, state, scanned, lanes, counts };
-        self.running.insert(job, progress);
+    pub(super) fn progress(&mut self, progress: JobProgress) {
+        self.running.insert(progress.job, progress);
         self.send_or_drop(&Event::Progress(progress));
     }
 
-    #[expect(clippy::too_many_arguments, reason = "they are the fields of one event")]
-    pub(super) fn finished(
-        &mut self,
-        job: u64,
-        attempt: u32,
-        outcome: Outcome,
-        lanes: u16,
-        counts: Counts,
-        elapsed_ns: u64,
-        (text, changes): (&str, &[u8]),
-    ) {
+    pub(super) fn finished(&mut self, result: JobFinished<'_>) {
+        let job = result.job;
         self.running.remove(&job);
-        let text = &text.as_bytes()[..text.len().min(TEXT_MAX)];
+        let text = &result.text[..result.text.len().min(TEXT_MAX)];
         // The changes come from a peer. Within their size limit they fit the record.
-        let changes = if changes.len() > JOB_CHANGES_BYTES_MAX { &[] } else { changes };
-        let event =
-            Event::Finished(JobFinished { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
+        let changes = if result.changes.len() > JOB_CHANGES_BYTES_MAX { &[] } else { result.changes };
+        let event = Event::Finished(JobFinished { text, changes, ..result });
         let mut bytes = vec![0; RECORD_BYTES_MAX];
         let Ok(length) = event.encode(&mut bytes) else { return };
         bytes.truncate(length);
@@ -180,6 +201,14 @@ impl ControlChannel {
         self.record_lane_event(is_sent);
     }
 
+    pub(super) const fn needs_lane_resync(&self) -> bool {
+        self.needs_lane_resync
+    }
+
+    pub(super) const fn on_lanes_resynced(&mut self) {
+        self.needs_lane_resync = false;
+    }
+
     fn record_lane_event(&mut self, is_sent: bool) {
         self.dropped += u64::from(!is_sent);
         self.needs_lane_resync |= !is_sent;
@@ -203,9 +232,9 @@ impl ControlChannel {
         self.encode_and_send(&Event::Pong(Pong { token, rtt_ns, text }));
     }
 
-    pub(super) fn baselines(&mut self, token: u64, answer: &PruneResult) {
-        let parts = parts_of(&answer.objects);
-        let (deleted, deleted_bytes) = (answer.deleted, answer.deleted_bytes);
+    pub(super) fn baselines(&mut self, token: u64, result: &PruneResult) {
+        let parts = encode_parts(&result.objects);
+        let (deleted, deleted_bytes) = (result.deleted, result.deleted_bytes);
         for (parts_left, objects) in (0..parts.len() as u32).rev().zip(&parts) {
             let part = Baselines { token, parts_left, deleted, deleted_bytes, objects };
             self.encode_and_send(&Event::Baselines(part));
@@ -225,32 +254,6 @@ impl ControlChannel {
         }
         self.encode_and_send(&Event::SnapshotEnd(SnapshotEnd { token }));
         self.needs_lane_resync = true;
-        self.incoming.resend();
-    }
-
-    pub(super) fn incoming_progress(&mut self, job: JobKey, state: JobState, counts: Counts, now: Instant) {
-        self.with_incoming(|incoming, send| incoming.progress(job, state, counts, now, send));
-    }
-
-    pub(super) fn incoming_tree_finished(&mut self, job: JobKey, changes: &[u8], now: Instant) {
-        self.incoming.tree_finished(job, changes, now);
-        self.send_incoming_ends();
-    }
-
-    pub(super) fn forget_incoming(&mut self, serial: u64) {
-        self.incoming.forget(serial);
-        self.send_incoming_ends();
-    }
-
-    pub(super) fn send_incoming_ends(&mut self) {
-        self.with_incoming(|incoming, send| incoming.send_ends(send));
-    }
-
-    /// Lends out the table of incoming jobs together with a function that writes to the event ring.
-    fn with_incoming(&mut self, work: impl FnOnce(&mut IncomingJobs, &mut dyn FnMut(&Event<'_>) -> bool)) {
-        let mut incoming = std::mem::take(&mut self.incoming);
-        work(&mut incoming, &mut |event| self.try_send(event));
-        self.incoming = incoming;
     }
 
     pub(super) fn forget(&mut self, job: u64) {
@@ -276,7 +279,7 @@ impl ControlChannel {
     }
 
     /// Returns false if the ring is full.
-    fn try_send(&mut self, event: &Event<'_>) -> bool {
+    pub(super) fn try_send(&mut self, event: &Event<'_>) -> bool {
         let Ok(length) = event.encode(&mut self.record) else { return false };
         if !self.waiting.is_empty() {
             return false;
@@ -309,7 +312,7 @@ impl ControlChannel {
 
 /// Encodes objects into parts that each fit an event. There is at least one part. An object whose path is too long is
 /// skipped.
-fn parts_of(objects: &[ObjectStats]) -> Vec<Vec<u8>> {
+fn encode_parts(objects: &[ObjectStats]) -> Vec<Vec<u8>> {
     let (mut parts, mut record) = (vec![Vec::new()], vec![0; SHORT_BYTES_MAX]);
     for stats in objects {
         let object = BaselineObject {
@@ -333,51 +336,3 @@ fn parts_of(objects: &[ObjectStats]) -> Vec<Vec<u8>> {
 
 /// Longest text of an event.
 const TEXT_MAX: usize = 8 * 1024;
-
-impl Worker {
-    /// Commands wait for the first configuration, which lists the peers. After a ring reset they wait for the next
-    /// housekeeping, so that a persistently corrupt ring costs ten resets a second and not a whole core.
-    pub(super) fn accepts_commands(&self) -> bool {
-        self.config_generation > 0 && !self.control.damaged
-    }
-
-    /// Handles a batch of commands from control.
-    pub(super) fn take_commands(&mut self) {
-        if !self.accepts_commands() {
-            return;
-        }
-        let mut record = std::mem::take(&mut self.control.command);
-        for _ in 0..COMMAND_BATCH {
-            match self.control.commands.pop(&mut record) {
-                Ok(None) => break,
-                Ok(Some(length)) => match Command::decode(&record[..length]) {
-                    Ok(command) => {
-                        // A configuration that was set before a job's command applies from the job's first byte.
-                        self.apply_config();
-                        self.command(&command);
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "control sent an invalid command");
-                        self.reset_commands();
-                    }
-                },
-                Err(error) => {
-                    tracing::warn!(%error, "the command ring is corrupt");
-                    self.reset_commands();
-                    break;
-                }
-            }
-        }
-        self.control.command = record;
-        self.stats.set(Counter::EventsDropped, self.control.dropped);
-        self.stats.set(Counter::RingResets, self.control.resets);
-    }
-
-    fn reset_commands(&mut self) {
-        self.control.commands.reset();
-        self.control.resets += 1;
-        self.control.damaged = true;
-        let count = self.control.resets;
-        self.control.encode_and_send(&Event::RingReset(RingReset { count }));
-    }
-}

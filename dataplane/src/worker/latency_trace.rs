@@ -91,7 +91,7 @@ impl Default for LatencyTracer {
 
 impl LatencyTracer {
     /// A chunk is about to be read into `buffer`.
-    pub(super) fn reads(&mut self, buffer: BufferId) {
+    pub(super) fn start_read(&mut self, buffer: BufferId) {
         self.forget(buffer);
         if is_due(&mut self.reads) {
             self.begin(Some(buffer), None, false);
@@ -144,18 +144,18 @@ impl LatencyTracer {
     }
 
     /// Identifies the received chunk in `buffer`.
-    pub(super) fn identify(&mut self, buffer: BufferId, about: ChunkInfo) {
+    pub(super) fn identify(&mut self, buffer: BufferId, chunk: ChunkInfo) {
         if let Some(open) = self.open.iter_mut().find(|open| open.buffer == Some(buffer)) {
-            open.set(about);
+            open.set(chunk);
         }
     }
 
     /// The chunk in `buffer` is about to be encoded for its lane.
-    pub(super) fn start_encode(&mut self, buffer: BufferId, about: ChunkInfo) {
+    pub(super) fn start_encode(&mut self, buffer: BufferId, chunk: ChunkInfo) {
         let waiting = |open: &&mut Open| open.buffer == Some(buffer) && open.stage == QUEUE;
         if let Some(open) = self.open.iter_mut().find(waiting) {
-            open.set(about);
-            (open.lane, open.sequence) = (Some(about.lane), about.sequence);
+            open.set(chunk);
+            (open.lane, open.sequence) = (Some(chunk.lane), chunk.sequence);
             open.end(QUEUE);
         }
     }
@@ -241,10 +241,10 @@ impl Open {
     }
 
     /// `FLAG_OWNER` indicates whether the frame's sender owns the job.
-    fn set(&mut self, about: ChunkInfo) {
-        let by_sender = about.flags & FLAG_OWNER != 0;
+    fn set(&mut self, chunk: ChunkInfo) {
+        let by_sender = chunk.flags & FLAG_OWNER != 0;
         self.record.foreign = by_sender == self.record.received;
-        (self.record.peer_crc, self.record.job, self.record.bytes) = (about.peer_crc, about.job, about.bytes);
+        (self.record.peer_crc, self.record.job, self.record.bytes) = (chunk.peer_crc, chunk.job, chunk.bytes);
     }
 }
 
@@ -263,28 +263,28 @@ mod tests {
 
     const LANE: LaneId = LaneId(3);
 
-    fn about(sequence: u64) -> ChunkInfo {
+    fn chunk(sequence: u64) -> ChunkInfo {
         ChunkInfo { lane: LANE, peer_crc: 5, job: 6, flags: FLAG_OWNER, sequence, bytes: 7 }
     }
 
-    fn send(timing: &mut LatencyTracer, buffer: BufferId, sequence: u64) {
-        timing.reads(buffer);
-        timing.end_stage(buffer, Stage::Read);
-        timing.end_stage(buffer, Stage::HashRead);
-        timing.start_encode(buffer, about(sequence));
-        timing.start_send(LANE);
+    fn send(tracer: &mut LatencyTracer, buffer: BufferId, sequence: u64) {
+        tracer.start_read(buffer);
+        tracer.end_stage(buffer, Stage::Read);
+        tracer.end_stage(buffer, Stage::HashRead);
+        tracer.start_encode(buffer, chunk(sequence));
+        tracer.start_send(LANE);
     }
 
-    fn acknowledge(timing: &mut LatencyTracer, sequence: u64) {
+    fn acknowledge(tracer: &mut LatencyTracer, sequence: u64) {
         let mut ack = Ack::new(9);
         assert!(ack.add(sequence));
         let mut payload = [0; 512];
         let length = ack.encode(&mut payload).unwrap();
-        timing.acknowledged(LANE, &payload[..length]);
+        tracer.acknowledged(LANE, &payload[..length]);
     }
 
-    fn records(timing: &mut LatencyTracer) -> Vec<TraceRecord> {
-        let Some(stats) = timing.take_updated() else { return Vec::new() };
+    fn records(tracer: &mut LatencyTracer) -> Vec<TraceRecord> {
+        let Some(stats) = tracer.take_updated() else { return Vec::new() };
         let words: Vec<_> = (0..dwcp_abi::shm::TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
         dwcp_abi::shm::TracesWriter::attach(&words[..]).publish(stats);
         dwcp_abi::shm::Traces::read(&words[..]).unwrap().iter().collect()
@@ -292,76 +292,76 @@ mod tests {
 
     #[test]
     fn the_stages_of_a_sent_chunk_add_up() {
-        let mut timing = LatencyTracer::default();
+        let mut tracer = LatencyTracer::default();
         let begun = Instant::now();
-        send(&mut timing, BufferId(1), 4);
-        timing.sent(LANE);
-        acknowledge(&mut timing, 3);
-        assert!(records(&mut timing).is_empty(), "that was another chunk");
+        send(&mut tracer, BufferId(1), 4);
+        tracer.sent(LANE);
+        acknowledge(&mut tracer, 3);
+        assert!(records(&mut tracer).is_empty(), "that was another chunk");
         std::thread::sleep(std::time::Duration::from_millis(2));
-        acknowledge(&mut timing, 4);
+        acknowledge(&mut tracer, 4);
         let whole = begun.elapsed().as_nanos() as u64;
-        let [record] = records(&mut timing)[..] else { panic!("one chunk was timed") };
+        let [record] = records(&mut tracer)[..] else { panic!("one chunk was timed") };
         assert_eq!(
             (record.received, record.foreign, record.peer_crc, record.job, record.bytes),
             (false, false, 5, 6, 7)
         );
         assert!(record.stages_ns[ACKNOWLEDGEMENT] >= 2_000_000);
         assert!(record.stages_ns.iter().sum::<u64>() <= whole);
-        assert!(records(&mut timing).is_empty() && timing.open.is_empty());
+        assert!(records(&mut tracer).is_empty() && tracer.open.is_empty());
     }
 
     #[test]
     fn a_received_chunk_is_traced_through_the_receive_stages() {
-        let mut timing = LatencyTracer::default();
-        timing.announced(LANE);
-        timing.received_into(LANE, BufferId(2));
-        timing.received(LANE);
-        timing.end_stage(BufferId(2), Stage::Check);
-        timing.end_stage(BufferId(2), Stage::Decode);
-        timing.identify(BufferId(2), about(0));
-        timing.end_stage(BufferId(2), Stage::Place);
-        timing.end_stage(BufferId(2), Stage::HashWritten);
+        let mut tracer = LatencyTracer::default();
+        tracer.announced(LANE);
+        tracer.received_into(LANE, BufferId(2));
+        tracer.received(LANE);
+        tracer.end_stage(BufferId(2), Stage::Check);
+        tracer.end_stage(BufferId(2), Stage::Decode);
+        tracer.identify(BufferId(2), chunk(0));
+        tracer.end_stage(BufferId(2), Stage::Place);
+        tracer.end_stage(BufferId(2), Stage::HashWritten);
         // The lane may announce the next chunk while this one is written.
-        (0..SAMPLE).for_each(|_| timing.announced(LANE));
-        timing.end_stage(BufferId(2), Stage::Write);
-        let [record] = records(&mut timing)[..] else { panic!("one chunk was timed") };
+        (0..SAMPLE).for_each(|_| tracer.announced(LANE));
+        tracer.end_stage(BufferId(2), Stage::Write);
+        let [record] = records(&mut tracer)[..] else { panic!("one chunk was timed") };
         assert!(record.received && record.foreign);
-        assert_eq!(timing.open.len(), 1);
+        assert_eq!(tracer.open.len(), 1);
     }
 
     #[test]
     fn an_acknowledgement_may_precede_the_send_completion() {
-        let mut timing = LatencyTracer::default();
-        send(&mut timing, BufferId(1), 4);
-        acknowledge(&mut timing, 4);
-        timing.sent(LANE);
-        let [record] = records(&mut timing)[..] else { panic!("one chunk was timed") };
+        let mut tracer = LatencyTracer::default();
+        send(&mut tracer, BufferId(1), 4);
+        acknowledge(&mut tracer, 4);
+        tracer.sent(LANE);
+        let [record] = records(&mut tracer)[..] else { panic!("one chunk was timed") };
         assert_eq!(record.stages_ns[ACKNOWLEDGEMENT], 0);
     }
 
     #[test]
     fn abandoned_chunks_leave_no_open_trace() {
-        let mut timing = LatencyTracer::default();
+        let mut tracer = LatencyTracer::default();
         // A reused buffer, a malformed acknowledgement and a lost lane.
-        timing.reads(BufferId(1));
-        (0..SAMPLE).for_each(|_| timing.reads(BufferId(1)));
-        assert_eq!(timing.open.len(), 1);
-        timing.end_stage(BufferId(1), Stage::Read);
-        timing.end_stage(BufferId(1), Stage::HashRead);
-        timing.start_encode(BufferId(1), about(u64::MAX));
-        timing.start_send(LANE);
-        timing.sent(LANE);
-        timing.acknowledged(LANE, &[0xff; 40]);
-        timing.forget_lane(LANE);
-        assert!(timing.open.is_empty() && records(&mut timing).is_empty());
+        tracer.start_read(BufferId(1));
+        (0..SAMPLE).for_each(|_| tracer.start_read(BufferId(1)));
+        assert_eq!(tracer.open.len(), 1);
+        tracer.end_stage(BufferId(1), Stage::Read);
+        tracer.end_stage(BufferId(1), Stage::HashRead);
+        tracer.start_encode(BufferId(1), chunk(u64::MAX));
+        tracer.start_send(LANE);
+        tracer.sent(LANE);
+        tracer.acknowledged(LANE, &[0xff; 40]);
+        tracer.forget_lane(LANE);
+        assert!(tracer.open.is_empty() && records(&mut tracer).is_empty());
     }
 
     #[test]
     fn open_traces_are_bounded() {
-        let mut timing = LatencyTracer::default();
-        let capacity = timing.open.capacity();
-        (0..SAMPLE * 2 * OPEN_MAX as u32).for_each(|number| timing.reads(BufferId(number)));
-        assert_eq!((timing.open.len(), timing.open.capacity()), (OPEN_MAX, capacity));
+        let mut tracer = LatencyTracer::default();
+        let capacity = tracer.open.capacity();
+        (0..SAMPLE * 2 * OPEN_MAX as u32).for_each(|number| tracer.start_read(BufferId(number)));
+        assert_eq!((tracer.open.len(), tracer.open.capacity()), (OPEN_MAX, capacity));
     }
 }

@@ -1,57 +1,57 @@
-//! A worker: one thread, one proactor, one engine. `turn` is the event loop; `receive`, `transmit` and `files` carry out
-//! the engine's operations, and `outputs` dispatches them; `report` and `commands` talk to control. A worker never waits
-//! for storage: such work goes to its `io_threads`.
+//! A worker: one thread, one proactor, one engine. This file starts it.
+//!
+//! The event loop (`event_loop`) and the engine's outputs (`dispatch`) drive four parts, each of which owns its state:
+//!
+//! - `lane_io` opens, paces and closes lanes, and sends and receives their frames.
+//! - `file_io` reads, hashes and writes chunks.
+//! - `codec` chooses codecs, compresses, and encodes and decodes deltas.
+//! - `job_table` starts jobs and their threads, and reports their results.
+//!
+//! They borrow the engine, the proactor and the channel to control through a `context`. A worker never waits for
+//! storage: such work goes to its `io_threads`.
 mod buffer_layout;
 mod checksums;
-mod commands;
-mod compression;
-mod congestion;
-mod deferred_chunks;
-mod delta_decoding;
-mod delta_encoding;
-mod delta_queue;
-mod dictionaries;
+mod codec;
+mod context;
 mod dispatch;
 mod event_loop;
-mod features;
 mod file_io;
-mod grants;
-mod incoming;
+mod frame;
 mod io_threads;
 mod ipc;
-mod keepalive;
-mod lane_lifecycle;
-mod lane_state;
+mod job_table;
+mod lane_io;
 mod latency_trace;
-mod locations;
-mod pacing;
-mod receive;
-mod transmit;
 mod user_data;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, unbounded};
+use crossbeam_channel::unbounded;
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
-use dwcp_engine::{BufferId as Large, Config, Engine, Input, JobKey, LaneId, PeerId, TaskId, Time};
+use dwcp_engine::{BufferId as Large, Config, Engine, Time};
 use dwcp_sys::ipc::WorkerLink;
-use dwcp_sys::proactor::{BufferId, Completion, OpenError, Options, Proactor};
+use dwcp_sys::proactor::{BufferId, OpenError, Options, Proactor};
 use dwcp_sys::topology::{allowed_cores, pin_current_thread};
 
-use file_io::{FileTask, Handles};
-use ipc::ControlChannel;
-use lane_state::{Lane, Lanes};
-pub use pacing::UNSENT_BYTES;
-use user_data::Token;
+pub use lane_io::UNSENT_BYTES;
 
 use crate::connector::ConnectorHandle;
-use crate::jobs::SendTree;
 use crate::kernel_features::WorkerUp;
 use crate::runtime_config::RuntimeConfig;
-use crate::shared::{Inbox, SharedState};
+use crate::shared::SharedState;
+use checksums::Checksums;
+use codec::Codec;
+use context::{Clock, Context};
+use dispatch::Parts;
+use event_loop::Worker;
+use file_io::FileIo;
+use io_threads::IoThreads;
+use ipc::ControlChannel;
+use job_table::JobTable;
+use lane_io::LaneIo;
+use latency_trace::LatencyTracer;
 
 /// A worker's start-up settings.
 pub struct WorkerConfig {
@@ -99,82 +99,6 @@ fn hint(error: &OpenError) -> &'static str {
     }
 }
 
-/// The state of one worker's thread.
-pub(crate) struct Worker {
-    node: Arc<SharedState>,
-    connector: ConnectorHandle,
-    index: u16,
-    proactor: Proactor,
-    engine: Engine,
-    inbox: Receiver<Inbox>,
-    lanes: Lanes,
-    free_lanes: Vec<LaneId>,
-    free_small: Vec<BufferId>,
-    /// Large buffers for packs and ciphertext: one for each task that the engine allows in flight.
-    staging: Vec<BufferId>,
-    /// Buffers of acknowledged packs, for reuse.
-    pack_buffers: Vec<Vec<u8>>,
-    file_tasks: HashMap<TaskId, FileTask>,
-    handles: Handles,
-    io: io_threads::IoThreads,
-    /// Whether the last report to `SharedState::stalls` listed a job.
-    has_stalls: bool,
-    /// The driver's state of local jobs.
-    local: HashMap<JobKey, LocalJob>,
-    send_trees: HashMap<JobKey, SendTree>,
-    /// The permissions of incoming jobs.
-    grants: HashMap<JobKey, grants::Grant>,
-    /// Failure messages, for the job's final report.
-    failures: HashMap<JobKey, Vec<String>>,
-    checksums: checksums::Checksums,
-    compressor: compression::Compressor,
-    encoding: delta_encoding::DeltaEncoding,
-    decoding: delta_decoding::DeltaDecoding,
-    deferred: deferred_chunks::DeferredChunks,
-    /// The estimate of the path to each peer.
-    path_estimates: HashMap<PeerId, dwcp_hde::PathEstimate>,
-    /// Bytes exchanged with each peer since the last liveness signal to the engine.
-    moved: HashMap<PeerId, u64>,
-    stats: WorkerStats,
-    tracer: latency_trace::LatencyTracer,
-    control: ControlChannel,
-    scratch: Vec<u8>,
-    completions: Vec<Completion>,
-    clock: Clock,
-    now: Instant,
-    next_housekeeping: Instant,
-    next_pace: Instant,
-    /// Generation of the applied configuration; 0 before the first.
-    config_generation: u64,
-    stopping: bool,
-}
-
-/// The parts of a job's command that the engine does not need.
-struct LocalJob {
-    sources: Vec<Vec<u8>>,
-    filters: Vec<u8>,
-    destination: Vec<u8>,
-    /// It is a send, and its receiver must honour `Safeguards`.
-    needs_safeguards: bool,
-    /// The safeguards of a fetch, which the peer does not get.
-    max_delete: u64,
-    backup_dir: Vec<u8>,
-    /// The operator stopped the job, so its end is not a failure.
-    stopped: bool,
-}
-
-/// Converts instants to the engine's time.
-#[derive(Clone, Copy)]
-pub(crate) struct Clock {
-    start: Instant,
-}
-
-impl Clock {
-    pub(crate) fn nanoseconds(&self, now: Instant) -> Time {
-        now.saturating_duration_since(self.start).as_nanos() as Time
-    }
-}
-
 /// Starts a worker and waits until it is ready.
 ///
 /// # Errors
@@ -185,7 +109,7 @@ pub fn start(
     connector: ConnectorHandle,
     link: &WorkerLink,
 ) -> Result<(WorkerUp, JoinHandle<()>), WorkerError> {
-    let report = ControlChannel::new(link)?;
+    let control = ControlChannel::new(link)?;
     let node = Arc::clone(node);
     let cpus = allowed_cores()?.into_iter().collect();
     let (ready, is_ready) = crossbeam_channel::bounded(1);
@@ -197,12 +121,10 @@ pub fn start(
                 false
             }
         });
-        match Worker::new(config, node, connector, report, cpus) {
-            Ok(mut worker) => {
-                worker.stats.set(Counter::Core, pinned.map_or(0, |core| core as u64 + 1));
-                let features = worker.proactor.features().clone();
+        match build(WorkerConfig { core: pinned, ..config }, node, connector, control, cpus) {
+            Ok((mut worker, up)) => {
                 // The starting thread waits for this, so the send cannot fail.
-                drop(ready.send(Ok(WorkerUp { features, core: pinned })));
+                drop(ready.send(Ok(up)));
                 worker.run();
             }
             Err(error) => drop(ready.send(Err(error))),
@@ -212,135 +134,71 @@ pub fn start(
     Ok((up, thread))
 }
 
-impl Worker {
-    fn new(
-        config: WorkerConfig,
-        node: Arc<SharedState>,
-        connector: ConnectorHandle,
-        control: ControlChannel,
-        cpus: Vec<usize>,
-    ) -> Result<Self, WorkerError> {
-        let large_count =
-            (config.buffer_bytes / u64::from(buffer_layout::LARGE_BYTES)).clamp(LARGE_MIN, LARGE_MAX) as u32;
-        if config.worker == 0
-            && let Some(warning) = buffer_limit_warning(config.buffer_bytes, config.workers)
-        {
-            tracing::warn!("{warning}");
-        }
-        let small_count = u32::from(config.lanes_max) * 2;
-        let options = Options {
-            large_count,
-            large_bytes: buffer_layout::LARGE_BYTES,
-            small_count,
-            small_bytes: buffer_layout::SMALL_BYTES,
-            ..config.proactor
-        };
-        let mut proactor = Proactor::open(&options)?;
-        let large: Vec<BufferId> = proactor.large().collect();
-        let (receive, rest) = large.split_at(large.len() * 3 / 8);
-        let (send, staging) = rest.split_at(rest.len() / 2);
-        let named = |buffers: &[BufferId]| buffers.iter().map(|buffer| Large(buffer.0)).collect();
-        let engine = Engine::new(Config {
-            worker: config.worker,
-            workers: config.workers,
-            send_buffers: named(send),
-            receive_buffers: named(receive),
-            initial_streams: node.config().transport.initial_streams,
-            max_streams: node.config().transport.max_streams,
-            packs_max: PACKS_MAX,
-            objects_max: OBJECTS_MAX,
-            jobs_max: JOBS_MAX,
-            timeout: PEER_TIMEOUT_NS,
-        });
-        let (sender, inbox) = unbounded();
-        node.add_worker(sender, proactor.waker());
-        control.listen(&mut proactor)?;
-        let now = Instant::now();
-        let free_small = proactor.small().collect();
-        Ok(Self {
-            node,
-            connector,
-            index: config.worker,
-            engine,
-            inbox,
-            lanes: Lanes::default(),
-            free_lanes: (0..u32::from(config.lanes_max)).rev().map(LaneId).collect(),
-            free_small,
-            staging: staging.to_vec(),
-            pack_buffers: Vec::new(),
-            file_tasks: HashMap::new(),
-            handles: Handles::default(),
-            io: io_threads::IoThreads::new(config.worker, cpus, proactor.waker()),
-            has_stalls: false,
-            local: HashMap::new(),
-            send_trees: HashMap::new(),
-            grants: HashMap::new(),
-            failures: HashMap::new(),
-            checksums: checksums::Checksums::new(large.len()),
-            compressor: compression::Compressor::new(&RuntimeConfig::default().transport, config.workers),
-            encoding: delta_encoding::DeltaEncoding::new(config.workers),
-            decoding: delta_decoding::DeltaDecoding::new(),
-            deferred: deferred_chunks::DeferredChunks::new(receive.len()),
-            path_estimates: HashMap::new(),
-            moved: HashMap::new(),
-            stats: WorkerStats::default(),
-            tracer: latency_trace::LatencyTracer::default(),
-            control,
-            scratch: vec![0; SCRATCH_BYTES],
-            completions: Vec::with_capacity(256),
-            clock: Clock { start: now },
-            now,
-            next_housekeeping: now,
-            next_pace: now,
-            config_generation: 0,
-            stopping: false,
-            proactor,
-        })
+/// Sets up a worker on its own thread. `config.core` is the CPU that the thread was actually pinned to, and `cpus` are
+/// those of the process.
+fn build(
+    config: WorkerConfig,
+    node: Arc<SharedState>,
+    connector: ConnectorHandle,
+    control: ControlChannel,
+    cpus: Vec<usize>,
+) -> Result<(Worker, WorkerUp), WorkerError> {
+    if config.worker == 0
+        && let Some(warning) = buffer_limit_warning(config.buffer_bytes, config.workers)
+    {
+        tracing::warn!("{warning}");
     }
-
-    fn engine_input(&mut self, input: Input<'_>) {
-        let now = self.clock.nanoseconds(self.now);
-        self.engine.handle(now, input);
-    }
-
-    /// Applies a new configuration's codecs, rates, lane counts and exports. A job waits for an unreachable peer for
-    /// the connect timeout.
-    fn apply_config(&mut self) {
-        if self.node.config_generation() == self.config_generation {
-            return;
-        }
-        let plan = self.node.config();
-        self.config_generation = plan.generation;
-        let transport = &plan.transport;
-        self.compressor = compression::Compressor::new(transport, self.node.worker_count());
-        // Set the rates in this iteration, before anything more is sent.
-        self.next_pace = self.now;
-        self.engine_input(Input::Settings {
-            initial_streams: transport.initial_streams,
-            max_streams: transport.max_streams,
-            timeout: Time::from(transport.connect_timeout_ms.clamp(100, 600_000)) * 1_000_000,
-        });
-        self.review_grants(&plan);
-        self.review_lanes(&plan);
-    }
-
-    fn update_gauges(&mut self) {
-        let (send, receive) = self.engine.buffers_free();
-        let counters = self.proactor.counters();
-        self.stats.set(Counter::Lanes, self.lanes.values().filter(|lane| !lane.closing).count() as u64);
-        let is_rdma = |lane: &&Lane| lane.rdma && !lane.closing;
-        self.stats.set(Counter::RdmaLanes, self.lanes.values().filter(is_rdma).count() as u64);
-        self.stats.set(Counter::JobsActive, self.engine.jobs() as u64);
-        self.stats.set(Counter::JobsOfPeers, self.engine.jobs_of_peers() as u64);
-        self.stats.set(Counter::BuffersFree, (send + receive + self.staging.len()) as u64);
-        let errors = self.engine.error_counters();
-        self.stats.set(Counter::ChunksResent, errors.tasks_resent);
-        self.stats.set(Counter::BytesResent, errors.bytes_resent);
-        self.stats.set(Counter::IntegrityFailures, errors.refused);
-        self.stats.set(Counter::Completions, counters.completions);
-        self.stats.set(Counter::Submissions, counters.submissions);
-        self.stats.set(Counter::QueueFull, counters.queue_full);
-    }
+    let large_count = config.buffer_bytes / u64::from(buffer_layout::LARGE_BYTES);
+    let mut proactor = Proactor::open(&Options {
+        large_count: large_count.clamp(LARGE_MIN, LARGE_MAX) as u32,
+        large_bytes: buffer_layout::LARGE_BYTES,
+        small_count: u32::from(config.lanes_max) * 2,
+        small_bytes: buffer_layout::SMALL_BYTES,
+        ..config.proactor
+    })?;
+    let large: Vec<BufferId> = proactor.large().collect();
+    let (receive, rest) = large.split_at(large.len() * 3 / 8);
+    let (send, staging) = rest.split_at(rest.len() / 2);
+    let for_engine = |buffers: &[BufferId]| buffers.iter().map(|buffer| Large(buffer.0)).collect();
+    let engine = Engine::new(Config {
+        worker: config.worker,
+        workers: config.workers,
+        send_buffers: for_engine(send),
+        receive_buffers: for_engine(receive),
+        initial_streams: node.config().transport.initial_streams,
+        max_streams: node.config().transport.max_streams,
+        packs_max: PACKS_MAX,
+        objects_max: OBJECTS_MAX,
+        jobs_max: JOBS_MAX,
+        timeout: PEER_TIMEOUT_NS,
+    });
+    let (sender, inbox) = unbounded();
+    node.add_worker(sender, proactor.waker());
+    control.listen(&mut proactor)?;
+    let up = WorkerUp { features: proactor.features().clone(), core: config.core };
+    let now = Instant::now();
+    let mut cx = Context {
+        worker: config.worker,
+        node,
+        now,
+        clock: Clock::new(now),
+        engine,
+        io_threads: IoThreads::new(config.worker, cpus, proactor.waker()),
+        proactor,
+        control,
+        checksums: Checksums::new(large.len()),
+        scratch: vec![0; buffer_layout::SCRATCH_BYTES],
+        stats: WorkerStats::default(),
+        tracer: LatencyTracer::default(),
+    };
+    cx.stats.set(Counter::Core, config.core.map_or(0, |core| core as u64 + 1));
+    let parts = Parts {
+        lanes: LaneIo::new(&cx, config.lanes_max, staging.to_vec(), connector),
+        files: FileIo::default(),
+        codec: Codec::new(&RuntimeConfig::default().transport, config.workers, receive.len()),
+        jobs: JobTable::default(),
+    };
+    Ok((Worker::new(cx, parts, inbox), up))
 }
 
 /// The warning for a share of `dataplane.buffer_memory` that is more than a worker can use.
@@ -355,8 +213,6 @@ fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
     })
 }
 
-/// Fits a compressed chunk or a pack with its headers; both are smaller than a large buffer.
-const SCRATCH_BYTES: usize = buffer_layout::LARGE_BYTES as usize;
 /// Bounds on a worker's large buffers: enough for a few lanes, and no more than can be kept in use.
 const LARGE_MIN: u64 = 16;
 const LARGE_MAX: u64 = 1024;

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_engine::{FileId, LaneId};
 
+use super::LaneInfo;
+
 /// The queue of one direction. A lane has at most one request in it.
 pub(super) struct DeltaQueue<T> {
     waiting: VecDeque<Request<T>>,
@@ -17,7 +19,7 @@ pub(super) struct DeltaQueue<T> {
 /// A chunk, and the lane that waits for it.
 #[derive(Clone, Copy)]
 pub(super) struct Request<T> {
-    pub(super) lane: LaneId,
+    pub(super) lane: LaneInfo,
     pub(super) file: FileId,
     pub(super) chunk: T,
 }
@@ -48,11 +50,11 @@ impl<T: Copy> DeltaQueue<T> {
     }
 
     /// Takes a selected request that cannot run until a stall is over.
-    pub(super) fn pop_stalled(&mut self, is_selected: impl Fn(LaneId) -> bool) -> Option<Request<T>> {
+    pub(super) fn pop_stalled(&mut self, is_selected: impl Fn(&LaneInfo) -> bool) -> Option<Request<T>> {
         let position = self
             .waiting
             .iter()
-            .position(|request| self.is_stalled(request.file) && is_selected(request.lane))?;
+            .position(|request| self.is_stalled(request.file) && is_selected(&request.lane))?;
         self.waiting.remove(position)
     }
 
@@ -77,10 +79,10 @@ impl<T: Copy> DeltaQueue<T> {
         Some(overdue.file)
     }
 
-    pub(super) fn forget_lane(&mut self, lane: LaneId) {
-        self.waiting.retain(|request| request.lane != lane);
+    pub(super) fn remove_lane(&mut self, lane: LaneId) {
+        self.waiting.retain(|request| request.lane.id != lane);
         if let Some(running) = &mut self.running {
-            running.request.take_if(|request| request.lane == lane);
+            running.request.take_if(|request| request.lane.id == lane);
         }
     }
 
@@ -110,7 +112,8 @@ mod tests {
     fn an_overdue_operation_holds_up_only_its_own_file() {
         let (mut queue, start) = (DeltaQueue::new(), Instant::now());
         for (lane, file) in [(0, 1), (1, 1), (2, 2)] {
-            queue.push(Request { lane: LaneId(lane), file: FileId(file), chunk: () });
+            let lane = LaneInfo { id: LaneId(lane), peer: dwcp_engine::PeerId(0), features: 0, holder: None };
+            queue.push(Request { lane, file: FileId(file), chunk: () });
         }
         let first = queue.pop_startable().unwrap();
         queue.started(first, start);
@@ -118,10 +121,10 @@ mod tests {
         assert_eq!(queue.abandon_overdue(start + 2 * OVERDUE), Some(FileId(1)));
         let other = queue.pop_startable().unwrap();
         queue.started(other, start);
-        assert_eq!(queue.pop_stalled(|lane| lane == LaneId(1)).unwrap().lane, LaneId(1));
+        assert_eq!(queue.pop_stalled(|lane| lane.id == LaneId(1)).unwrap().lane.id, LaneId(1));
         assert!(queue.finished(FileId(1)).is_none(), "its result is discarded");
-        queue.forget_lane(LaneId(2));
+        queue.remove_lane(LaneId(2));
         assert!(queue.finished(FileId(2)).is_none(), "its lane has closed");
-        assert_eq!(queue.pop_startable().unwrap().lane, LaneId(0));
+        assert_eq!(queue.pop_startable().unwrap().lane.id, LaneId(0));
     }
 }

@@ -8,10 +8,11 @@ use std::time::{Instant, SystemTime};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Counts, Event, IncomingEnded, IncomingJob, JobState, Outcome, strings};
 use dwcp_abi::wire::{Change, JobChanges, TreeOptions, changed_names};
-use dwcp_engine::{JobKey, Output};
+use dwcp_engine::{JobKey, Output, Owner};
 
-use super::Worker;
+use super::AttemptId;
 use crate::connector::PeerName;
+use crate::worker::context::Context;
 
 /// The incoming jobs of one worker.
 #[derive(Debug, Default)]
@@ -57,40 +58,15 @@ struct Request {
     path_count: u32,
 }
 
-impl Worker {
-    /// Follows the engine's outputs about jobs that peers started.
-    pub(super) fn track_incoming(&mut self, output: &Output) {
-        let is_incoming = |job: &JobKey| job.owner == dwcp_engine::Owner::Remote;
-        match output {
-            Output::OpenScanner { job, attempt, asked: Some(asked), options } => {
-                let paths: Vec<&[u8]> = strings(&asked.sources).map_while(Result::ok).collect();
-                let request = self.incoming_request(*job, *attempt, *options, &paths);
-                self.start_incoming(*job, Request { is_fetch: true, ..request });
-            }
-            Output::OpenReceiver { job, attempt, offered: Some(offered), options, .. } => {
-                let request = self.incoming_request(*job, *attempt, *options, &[&offered.destination]);
-                self.start_incoming(*job, request);
-            }
-            Output::Finish { job } => self.control.incoming.finishing(*job),
-            Output::Progress { job, state, counts, .. } if is_incoming(job) => {
-                self.control.incoming_progress(*job, *state, *counts, self.now);
-            }
-            Output::Ended { job, outcome, counts, text, .. } if is_incoming(job) => {
-                self.control.incoming.end(*job, *outcome, *counts, text, self.now);
-                self.control.send_incoming_ends();
-            }
-            _ => {}
-        }
-    }
-
-    fn incoming_request(&self, job: JobKey, attempt: u32, options: TreeOptions, paths: &[&[u8]]) -> Request {
-        let plan = self.node.config();
-        let export = paths.first().and_then(|path| plan.export_name(path)).unwrap_or_default();
-        Request {
-            serial: self.node.next_serial(),
-            peer: self.node.peer_name(job.peer),
-            job: job.id,
-            attempt,
+impl Request {
+    fn new(cx: &Context, id: AttemptId, options: TreeOptions, paths: &[&[u8]]) -> Self {
+        let config = cx.node.config();
+        let export = paths.first().and_then(|path| config.export_name(path)).unwrap_or_default();
+        Self {
+            serial: cx.node.next_serial(),
+            peer: cx.node.peer_name(id.job.peer),
+            job: id.job.id,
+            attempt: id.attempt,
             is_fetch: false,
             options,
             export: export.to_vec(),
@@ -98,16 +74,40 @@ impl Worker {
             path_count: paths.len() as u32,
         }
     }
-
-    fn start_incoming(&mut self, job: JobKey, request: Request) {
-        // A draining node postpones every new job, and the peer retries for a day. None of those attempts does anything.
-        if self.node.config().admit_job().is_ok() {
-            self.control.incoming.start(job, request, self.now);
-        }
-    }
 }
 
 impl IncomingJobs {
+    /// Follows the engine's outputs about jobs that peers started.
+    pub(super) fn track(&mut self, cx: &mut Context, output: &Output) {
+        match *output {
+            Output::OpenScanner { job, attempt, asked: Some(ref fetch), options } => {
+                let paths: Vec<&[u8]> = strings(&fetch.sources).map_while(Result::ok).collect();
+                let request = Request::new(cx, AttemptId { job, attempt }, options, &paths);
+                self.start_unless_draining(cx, job, Request { is_fetch: true, ..request });
+            }
+            Output::OpenReceiver { job, attempt, offered: Some(ref send), options, .. } => {
+                let request = Request::new(cx, AttemptId { job, attempt }, options, &[&send.destination]);
+                self.start_unless_draining(cx, job, request);
+            }
+            Output::Finish { job } => self.finishing(job),
+            Output::Progress { job, state, counts, .. } if job.owner == Owner::Remote => {
+                self.progress(job, state, counts, cx.now, &mut |event| cx.control.try_send(event));
+            }
+            Output::Ended { job, outcome, counts, ref text, .. } if job.owner == Owner::Remote => {
+                self.end(job, outcome, counts, text, cx.now);
+                self.send_ends(&mut |event| cx.control.try_send(event));
+            }
+            _ => {}
+        }
+    }
+
+    fn start_unless_draining(&mut self, cx: &Context, job: JobKey, request: Request) {
+        // A draining node postpones every new job, and the peer retries for a day. None of those attempts does anything.
+        if cx.node.config().admit_job().is_ok() {
+            self.start(job, request, cx.now);
+        }
+    }
+
     fn start(&mut self, job: JobKey, request: Request, now: Instant) {
         let attempt = Attempt {
             request,
@@ -127,7 +127,7 @@ impl IncomingJobs {
     }
 
     /// Reports progress through `send`, which returns false if the ring is full.
-    pub(super) fn progress(
+    fn progress(
         &mut self,
         job: JobKey,
         state: JobState,
@@ -295,7 +295,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_engine::{Owner, PeerId};
+    use dwcp_engine::PeerId;
 
     use super::*;
 

@@ -1,11 +1,17 @@
 //! Tracks the export permissions that peers' jobs rely on, and stops a job if a new configuration revokes them.
+use std::collections::HashMap;
+
 use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::Code;
-use dwcp_engine::{Input, JobKey};
+use dwcp_engine::{Input, JobKey, PeerId};
 
-use super::Worker;
 use crate::jobs::Refusal;
 use crate::runtime_config::RuntimeConfig;
+use crate::worker::context::Context;
+
+/// The permissions of the jobs that peers started.
+#[derive(Default)]
+pub(super) struct Grants(HashMap<JobKey, Grant>);
 
 /// The permissions of one incoming job.
 pub(super) struct Grant {
@@ -23,37 +29,49 @@ impl Grant {
     }
 }
 
-impl Worker {
+impl Grants {
+    pub(super) fn get(&self, job: JobKey) -> Option<&Grant> {
+        self.0.get(&job)
+    }
+
+    pub(super) fn has_peer(&self, peer: PeerId) -> bool {
+        self.0.keys().any(|job| job.peer == peer)
+    }
+
+    pub(super) fn remove(&mut self, job: JobKey) {
+        self.0.remove(&job);
+    }
+
     /// Records the exports that a peer's job is about to use. If access is denied, opening its tree fails later.
-    pub(super) fn record_grant(&mut self, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {
-        let directories = self.node.config().directories(&self.node.peer_name(job.peer), &paths, access);
+    pub(super) fn record(&mut self, cx: &Context, job: JobKey, access: Access, paths: Vec<Vec<u8>>) {
+        let directories = cx.node.config().directories(&cx.node.peer_name(job.peer), &paths, access);
         if let Ok(directories) = directories {
-            self.grants.insert(job, Grant { access, paths, directories });
+            self.0.insert(job, Grant { access, paths, directories });
         }
     }
 
     /// Stops the jobs that the configuration no longer allows.
-    pub(super) fn review_grants(&mut self, plan: &RuntimeConfig) {
+    pub(super) fn review(&mut self, cx: &mut Context, config: &RuntimeConfig) {
         let refusal = |job: &JobKey, grant: &Grant| -> Option<Refusal> {
-            let name = self.node.peer_name(job.peer);
-            if plan.peer(&name).is_none() {
+            let name = cx.node.peer_name(job.peer);
+            if config.peer(&name).is_none() {
                 // The peer may be added again, so keep the received data, as for an unreachable peer.
                 return Some((Code::Again, "this node was removed from the peer's configuration".to_owned()));
             }
-            match plan.directories(&name, &grant.paths, grant.access) {
+            match config.directories(&name, &grant.paths, grant.access) {
                 Ok(now) => changed(&grant.directories, &now).map(|text| (Code::Forbidden, text.to_owned())),
                 Err(refusal) => Some(refusal),
             }
         };
-        let refused: Vec<(JobKey, Access, Refusal)> = (self.grants.iter())
+        let refused: Vec<(JobKey, Access, Refusal)> = (self.0.iter())
             .filter_map(|(job, grant)| Some((*job, grant.access, refusal(job, grant)?)))
             .collect();
         for (job, access, (code, text)) in refused {
-            self.grants.remove(&job);
+            self.0.remove(&job);
             let text = format!("{text} (changed during the transfer)");
             let result = Err((code, text.as_str()));
             // The engine accepts an open failure at any time, and aborts the job.
-            self.engine_input(if access == Access::Write {
+            cx.input(if access == Access::Write {
                 Input::ReceiverOpened { job, result }
             } else {
                 Input::ScannerOpened { job, result }

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_engine::LaneId;
 
-use super::Worker;
 use super::delta_queue::Request;
-use super::receive::IncomingChunk;
+use crate::worker::frame::IncomingChunk;
 
 /// The chunks that wait, one per lane.
 pub(super) struct DeferredChunks {
@@ -38,7 +37,7 @@ impl DeferredChunks {
 
     /// Schedules a retry. False if too many chunks wait, or if this one has waited too long.
     pub(super) fn admit(&mut self, request: Request<IncomingChunk>, now: Instant) -> bool {
-        if let Some(entry) = self.chunks.iter_mut().find(|entry| entry.request.lane == request.lane) {
+        if let Some(entry) = self.chunks.iter_mut().find(|entry| entry.request.lane.id == request.lane.id) {
             let waited = now.saturating_duration_since(entry.since);
             entry.retry = Some(now + waited.clamp(BACKOFF_MIN, BACKOFF_MAX));
             return waited <= WAIT_TIMEOUT;
@@ -50,23 +49,18 @@ impl DeferredChunks {
         has_capacity
     }
 
-    pub(super) fn forget_lane(&mut self, lane: LaneId) {
-        self.chunks.retain(|entry| entry.request.lane != lane);
+    pub(super) fn remove_lane(&mut self, lane: LaneId) {
+        self.chunks.retain(|entry| entry.request.lane.id != lane);
     }
 
     /// When the next retry is due.
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(super) fn next_retry(&self) -> Option<Instant> {
         self.chunks.iter().filter_map(|entry| entry.retry).min()
     }
-}
 
-impl Worker {
-    /// Queues the chunks whose retry is due for decoding.
-    pub(super) fn retry_deferred(&mut self) {
-        for entry in &mut self.deferred.chunks {
-            if entry.retry.take_if(|retry| *retry <= self.now).is_some() {
-                self.decoding.queue.push(entry.request);
-            }
-        }
+    /// Takes the chunks whose retry is due. Their entries stay, so that the total wait is bounded.
+    pub(super) fn take_due(&mut self, now: Instant) -> impl Iterator<Item = Request<IncomingChunk>> {
+        let chunks = self.chunks.iter_mut();
+        chunks.filter_map(move |entry| entry.retry.take_if(|retry| *retry <= now).map(|_| entry.request))
     }
 }

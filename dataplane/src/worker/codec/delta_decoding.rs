@@ -1,0 +1,207 @@
+//! The receiver's side of deltas. A delta is decoded on an I/O thread, because it reads the file that it replaces and
+//! its own partial file. Its lane pauses meanwhile. If those reads stall, the chunk is deferred to the sender; the lane
+//! of a peer that cannot take it back stays paused.
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Instant;
+
+use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_abi::wire::FLAG_OWNER;
+use dwcp_abi::wire::hello::FEATURE_DEFERRAL;
+use dwcp_engine::{FileId, JobKey, LaneId, MissingInput, Owner};
+use dwcp_hde::{DecodeError, Decoder, Limits};
+
+use super::deferred_chunks::DeferredChunks;
+use super::delta_queue::{DeltaQueue, Request};
+use super::{BASELINE_IDLE_MAX, count_failed_delta};
+use crate::baselines::{FileBaseline, FilePrefix, SingleBaseline};
+use crate::worker::buffer_layout;
+use crate::worker::context::Context;
+use crate::worker::frame::IncomingChunk;
+use crate::worker::io_threads::Operation;
+
+/// A worker's baselines for the files that it receives, and the deltas that wait to be decoded against them.
+pub(super) struct DeltaDecoding {
+    files: HashMap<FileId, TargetFile>,
+    queue: DeltaQueue<IncomingChunk>,
+    deferred: DeferredChunks,
+    /// Reused between chunks.
+    workspace: Option<Workspace>,
+}
+
+/// A delta that has left the queue, so that its lane can resume.
+pub(in crate::worker) struct DecodedChunk {
+    pub(in crate::worker) lane: LaneId,
+    pub(in crate::worker) chunk: IncomingChunk,
+    /// On success, the plain bytes are in the chunk's buffer.
+    pub(in crate::worker) result: Result<(), MissingInput>,
+}
+
+struct TargetFile {
+    job: JobKey,
+    baseline: Option<Arc<FileBaseline>>,
+    partial_file: Option<Arc<OwnedFd>>,
+    device: u64,
+    /// A chunk was returned for lack of the pages that it repeats. Others must not wait: they might block the lane that
+    /// brings it again.
+    must_not_wait: bool,
+    /// A failure to decode was logged.
+    reported: bool,
+    used: Instant,
+}
+
+struct Workspace {
+    limits: Limits,
+    decoder: Decoder,
+    block: Vec<u8>,
+    plain: Vec<u8>,
+}
+
+/// The self-contained work of decoding one chunk.
+pub(in crate::worker) struct Decode {
+    file: FileId,
+    baseline: Option<Arc<FileBaseline>>,
+    partial_file: Option<Arc<OwnedFd>>,
+    workspace: Workspace,
+    offset: u64,
+    result: Result<(), DecodeError>,
+}
+
+impl Decode {
+    pub(in crate::worker) fn run(&mut self) {
+        let (baseline, partial_file) = (self.baseline.take(), self.partial_file.take());
+        let resolver = SingleBaseline(
+            baseline.as_deref(),
+            partial_file.as_deref().map(|file| FilePrefix { file, length: self.offset }),
+        );
+        let Workspace { decoder, block, plain, .. } = &mut self.workspace;
+        self.result = decoder.decode_with(block, plain.len() as u32, &resolver, plain).map(drop);
+    }
+}
+
+impl DeltaDecoding {
+    pub(super) fn new(receive_buffers: usize) -> Self {
+        let deferred = DeferredChunks::new(receive_buffers);
+        Self { files: HashMap::new(), queue: DeltaQueue::new(), deferred, workspace: None }
+    }
+
+    pub(super) fn push(&mut self, request: Request<IncomingChunk>) {
+        self.queue.push(request);
+    }
+
+    /// Starts the next decoding, or returns a chunk of a stalled file that its sender can take back.
+    pub(super) fn advance(&mut self, cx: &mut Context, limits: Limits) -> Option<DecodedChunk> {
+        self.queue.abandon_overdue(cx.now);
+        if let Some(request) = self.queue.pop_stalled(|lane| lane.features & FEATURE_DEFERRAL != 0) {
+            return Some(self.complete(request, Err(MissingInput::Stalled)));
+        }
+        let request = self.queue.pop_startable()?;
+        let decode = self.prepare(cx, &request, limits);
+        self.queue.started(request, cx.now);
+        cx.io_threads.submit(Operation::Decode(Box::new(decode)), None, cx.now);
+        None
+    }
+
+    fn prepare(&mut self, cx: &Context, request: &Request<IncomingChunk>, limits: Limits) -> Decode {
+        let (id, chunk, table) = (request.file, &request.chunk, &cx.node.files);
+        let owner = if chunk.header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
+        let file = self.files.entry(id).or_insert_with(|| TargetFile {
+            job: JobKey { peer: request.lane.peer, owner, id: chunk.header.job },
+            baseline: table.former(id),
+            partial_file: table.descriptor(id),
+            device: table.device(id).unwrap_or(0),
+            must_not_wait: false,
+            reported: false,
+            used: cx.now,
+        });
+        file.used = cx.now;
+        let reused = self.workspace.take().filter(|workspace| workspace.limits == limits);
+        let mut workspace = reused.unwrap_or_else(|| Workspace {
+            limits,
+            decoder: Decoder::new(limits),
+            block: Vec::new(),
+            plain: Vec::new(),
+        });
+        workspace.block.clear();
+        workspace.block.extend_from_slice(cx.proactor.bytes(chunk.payload()));
+        workspace.plain.resize(chunk.head.length as usize, 0);
+        let (baseline, partial_file) = (file.baseline.clone(), file.partial_file.clone());
+        Decode { file: id, baseline, partial_file, workspace, offset: chunk.head.offset, result: Ok(()) }
+    }
+
+    pub(super) fn finish(&mut self, cx: &mut Context, decode: Decode) -> Option<DecodedChunk> {
+        let Decode { file, workspace, result, .. } = decode;
+        let plain = &self.workspace.insert(workspace).plain;
+        let request = self.queue.finished(file)?;
+        let result = match result {
+            Ok(()) => {
+                cx.checksums.invalidate(request.chunk.buffer);
+                let data = buffer_layout::data(request.chunk.buffer, plain.len() as u32);
+                cx.proactor.bytes_mut(data).copy_from_slice(plain);
+                Ok(())
+            }
+            Err(DecodeError::Early) if self.defer(cx, request) => return None,
+            Err(DecodeError::Early) => Err(MissingInput::Parts),
+            Err(error) => {
+                self.log_failure(cx, &request, &error);
+                Err(count_failed_delta(cx, &error))
+            }
+        };
+        Some(self.complete(request, result))
+    }
+
+    fn complete(
+        &mut self,
+        request: Request<IncomingChunk>,
+        result: Result<(), MissingInput>,
+    ) -> DecodedChunk {
+        self.deferred.remove_lane(request.lane.id);
+        DecodedChunk { lane: request.lane.id, chunk: request.chunk, result }
+    }
+
+    /// Logs the first failure of each file.
+    fn log_failure(&mut self, cx: &Context, request: &Request<IncomingChunk>, error: &DecodeError) {
+        let file = self.files.get_mut(&request.file);
+        if file.is_some_and(|file| !std::mem::replace(&mut file.reported, true)) {
+            let (path, offset) = (cx.node.files.path(request.file), request.chunk.head.offset);
+            tracing::info!(%path, offset, %error, "cannot decode a delta; requesting the chunk without one");
+        }
+    }
+
+    /// Lets a chunk wait for the pages of its file that it repeats. Returns false if it must not wait.
+    fn defer(&mut self, cx: &mut Context, request: Request<IncomingChunk>) -> bool {
+        let Some(file) = self.files.get_mut(&request.file) else { return false };
+        file.must_not_wait = file.must_not_wait || !self.deferred.admit(request, cx.now);
+        cx.stats.add(Counter::DeltaChunksUnmade, u64::from(file.must_not_wait));
+        !file.must_not_wait
+    }
+
+    pub(super) fn retry_deferred(&mut self, now: Instant) {
+        self.deferred.take_due(now).for_each(|request| self.queue.push(request));
+    }
+
+    pub(super) fn next_retry(&self) -> Option<Instant> {
+        self.deferred.next_retry()
+    }
+
+    pub(super) fn stalled_jobs(&self) -> impl Iterator<Item = JobKey> {
+        self.queue.stalled_files().iter().filter_map(|id| Some(self.files.get(id)?.job))
+    }
+
+    pub(super) fn remove_lane(&mut self, lane: LaneId) {
+        self.queue.remove_lane(lane);
+        self.deferred.remove_lane(lane);
+    }
+
+    pub(super) fn evict_baselines(&mut self, cx: &mut Context) {
+        let (now, table) = (cx.now, &cx.node.files);
+        let is_unused = |id: &FileId, file: &mut TargetFile| {
+            let is_idle = now.saturating_duration_since(file.used) > BASELINE_IDLE_MAX;
+            !self.queue.is_in_use(*id) && (is_idle || !table.contains(*id))
+        };
+        for (_, file) in self.files.extract_if(is_unused) {
+            cx.io_threads.close(file.device, file, now);
+        }
+    }
+}

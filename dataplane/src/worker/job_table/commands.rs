@@ -1,0 +1,148 @@
+//! Starts and stops jobs at control's command.
+use dwcp_abi::codec::CodecError;
+use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
+use dwcp_abi::wire::{Safeguards, TreeOptions};
+use dwcp_engine::{Input, JobKey, Owner, PeerId};
+
+use super::JobTable;
+use crate::connector::PeerName;
+use crate::worker::codec::CodecPolicy;
+use crate::worker::context::Context;
+
+/// The parts of a job's command that the engine does not need.
+pub(super) struct LocalJob {
+    pub(super) sources: Vec<Vec<u8>>,
+    pub(super) filters: Vec<u8>,
+    pub(super) destination: Vec<u8>,
+    /// It is a send, and its receiver must honour `Safeguards`.
+    pub(super) needs_safeguards: bool,
+    /// The safeguards of a fetch, which the peer does not get.
+    pub(super) max_delete: u64,
+    pub(super) backup_dir: Vec<u8>,
+    /// The operator stopped the job, so its end is not a failure.
+    pub(super) is_stopped: bool,
+}
+
+/// The fields that send and fetch commands share.
+struct JobSpec<'a> {
+    id: u64,
+    attempt: u32,
+    peer: &'a [u8],
+    tree: TreeOptions,
+    sources: &'a [u8],
+    filters: &'a [u8],
+    destination: &'a [u8],
+    needs_safeguards: bool,
+}
+
+impl LocalJob {
+    fn new(spec: &JobSpec<'_>) -> Result<Self, CodecError> {
+        let (safeguards, filters) = Safeguards::split(spec.tree, spec.filters)?;
+        Ok(Self {
+            sources: strings(spec.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
+            filters: filters.to_vec(),
+            destination: spec.destination.to_vec(),
+            needs_safeguards: spec.needs_safeguards,
+            max_delete: safeguards.max_delete,
+            backup_dir: safeguards.backup_dir.to_vec(),
+            is_stopped: false,
+        })
+    }
+}
+
+impl JobTable {
+    pub(in crate::worker) fn send(&mut self, cx: &mut Context, policy: &CodecPolicy, send: &SendJob<'_>) {
+        let SendJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *send;
+        let (tree, needs_safeguards) = (options.tree, options.tree.has(TreeOptions::SAFEGUARDS));
+        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
+        let Some(job) = self.accept(cx, &spec) else { return };
+        cx.input(Input::Priority { job, is_urgent: options.is_urgent });
+        let tree = with_digest(cx, policy, job.peer, tree);
+        cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
+        if needs_safeguards && cx.lane_pool().lanes(&PeerName(peer.into())).0 > 0 {
+            self.refuse_unsupported(cx, job.peer);
+        }
+    }
+
+    pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
+        let FetchJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *fetch;
+        // Safeguards concern the receiver alone, so a fetch has them with a peer of any version.
+        let (tree, needs_safeguards) = (options.tree, false);
+        let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
+        let Some(job) = self.accept(cx, &spec) else { return };
+        cx.input(Input::Priority { job, is_urgent: options.is_urgent });
+        let tree = with_digest(cx, policy, job.peer, tree.without(TreeOptions::SAFEGUARDS));
+        let filters = &self.local[&job].filters;
+        cx.input(Input::Fetch { job, attempt, sources, filters, streams: options.streams, options: tree });
+    }
+
+    pub(in crate::worker) fn cancel(&mut self, cx: &mut Context, id: u64) {
+        match self.mark_stopped(id) {
+            Some(job) => cx.input(Input::Cancel { job }),
+            // A stream's thread survives between attempts.
+            None => cx.node.streamers.forget(id),
+        }
+    }
+
+    pub(in crate::worker) fn pause(&mut self, cx: &mut Context, id: u64) {
+        match self.mark_stopped(id) {
+            Some(job) => cx.input(Input::Pause { job }),
+            None => tracing::debug!(job = id, "no such job to pause"),
+        }
+    }
+
+    /// Registers a job. Returns `None` if it is already running, or if it cannot run, which is reported to control.
+    fn accept(&mut self, cx: &mut Context, spec: &JobSpec<'_>) -> Option<JobKey> {
+        if self.local_key(spec.id).is_some() {
+            return None;
+        }
+        cx.control.forget(spec.id);
+        let Ok(local) = LocalJob::new(spec) else {
+            refuse(cx, spec, Outcome::Failed, "the job's list of sources or its safeguards cannot be read");
+            return None;
+        };
+        let name = PeerName(spec.peer.into());
+        if cx.node.config().peer(&name).is_none() {
+            // Control knows the peer, so a newer configuration is about to arrive.
+            refuse(
+                cx,
+                spec,
+                Outcome::Interrupted,
+                "the peer is not configured: see `peers:` in the configuration",
+            );
+            return None;
+        }
+        let job = JobKey { peer: cx.node.peer_id(&name), owner: Owner::Local, id: spec.id };
+        self.local.insert(job, local);
+        Some(job)
+    }
+
+    /// Marks a job as stopped by the operator and returns its key.
+    fn mark_stopped(&mut self, id: u64) -> Option<JobKey> {
+        let (job, local) = self.local.iter_mut().find(|(job, _)| job.id == id)?;
+        local.is_stopped = true;
+        Some(*job)
+    }
+}
+
+fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, text: &str) {
+    cx.control.finished(JobFinished {
+        job: spec.id,
+        attempt: spec.attempt,
+        outcome,
+        lanes: 0,
+        counts: Counts::NOTHING,
+        elapsed_ns: 0,
+        text: text.as_bytes(),
+        changes: &[],
+    });
+}
+
+/// Selects a job's digest. CRC-32C is enough on plaintext lanes, with two exceptions that need BLAKE3. A future delta
+/// baseline needs its content ID, and a path that is slow enough for deltas leaves time to compute it. A stream's parts
+/// are verified by rereading them if they may have been written twice.
+fn with_digest(cx: &Context, policy: &CodecPolicy, peer: PeerId, tree: TreeOptions) -> TreeOptions {
+    let transport = &cx.node.config().transport;
+    let uses_deltas = transport.deltas && policy.delta_may_be_worthwhile(peer, cx.node.worker_count());
+    tree.with(TreeOptions::CRC32C, !transport.encrypt && !tree.has(TreeOptions::STREAM) && !uses_deltas)
+}

@@ -1,0 +1,203 @@
+//! The state of a worker's jobs that the engine does not keep: their paths, threads, permissions and failure messages.
+//!
+//! `commands` starts and stops jobs for control, `sender` and `receiver` drive their threads, and `replies` passes the
+//! threads' results to the engine. Jobs that peers start are also covered by `grants` and `incoming`.
+mod commands;
+mod grants;
+mod incoming;
+mod receiver;
+mod replies;
+mod sender;
+
+use std::collections::HashMap;
+
+use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
+use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
+use dwcp_abi::wire::Code;
+use dwcp_engine::{Input, JobKey, Output, PeerId};
+
+pub(super) use receiver::{ReceivedPack, command_receiver};
+
+use super::context::Context;
+use super::ipc::ControlChannel;
+use crate::jobs::{Refusal, SendTree};
+use crate::runtime_config::RuntimeConfig;
+use commands::LocalJob;
+use grants::Grants;
+use incoming::IncomingJobs;
+
+/// The jobs whose home is this worker.
+#[derive(Default)]
+pub(super) struct JobTable {
+    /// Jobs that control started.
+    local: HashMap<JobKey, LocalJob>,
+    /// The threads of sending jobs. Those of receiving jobs are shared, because packs arrive at any worker.
+    scanners: HashMap<JobKey, SendTree>,
+    grants: Grants,
+    incoming: IncomingJobs,
+    /// Failure messages, for each job's final report.
+    failures: HashMap<JobKey, Vec<String>>,
+    /// Buffers of acknowledged packs, for reuse.
+    pack_buffers: Vec<Vec<u8>>,
+}
+
+/// Identifies one attempt of a job.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AttemptId {
+    pub(super) job: JobKey,
+    pub(super) attempt: u32,
+}
+
+/// The result of an attempt; see [`Output::Ended`].
+pub(super) struct AttemptEnd {
+    pub(super) outcome: Outcome,
+    pub(super) lanes: u16,
+    pub(super) counts: Counts,
+    pub(super) elapsed_ns: u64,
+    pub(super) text: String,
+    pub(super) changes: Vec<u8>,
+}
+
+impl JobTable {
+    /// The key of the local job that control knows by this ID.
+    pub(super) fn local_key(&self, id: u64) -> Option<JobKey> {
+        self.local.keys().find(|job| job.id == id).copied()
+    }
+
+    /// Whether a peer has started a job here.
+    pub(super) fn serves_peer(&self, peer: PeerId) -> bool {
+        self.grants.has_peer(peer)
+    }
+
+    /// Removes a local job and reports its result to control.
+    pub(super) fn finish(&mut self, cx: &mut Context, id: AttemptId, end: AttemptEnd) {
+        let AttemptId { job, attempt } = id;
+        let AttemptEnd { outcome, lanes, counts, elapsed_ns, text, changes } = end;
+        // If all lanes belong to other workers, the peer's own, vaguer refusal comes first.
+        let is_unsupported = outcome == Outcome::Failed && self.is_unsupported(cx, job);
+        let text = self.with_failures(job, if is_unsupported { NO_SAFEGUARDS.to_owned() } else { text });
+        let was_stopped = self.local.remove(&job).is_some_and(|local| local.is_stopped);
+        if !(was_stopped && outcome == Outcome::Interrupted) {
+            count_outcome(&mut cx.stats, outcome);
+        }
+        if !matches!(outcome, Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace) {
+            cx.node.streamers.forget(job.id);
+        }
+        let (text, changes) = (text.as_bytes(), &changes[..]);
+        cx.control.finished(JobFinished {
+            job: job.id,
+            attempt,
+            outcome,
+            lanes,
+            counts,
+            elapsed_ns,
+            text,
+            changes,
+        });
+    }
+
+    /// Fails the jobs that need safeguards at a peer that lacks them. A lane to the peer must be up: the feature bits of
+    /// a closed lane may date from before an upgrade.
+    pub(super) fn refuse_unsupported(&self, cx: &mut Context, peer: PeerId) {
+        for &job in self.local.keys().filter(|job| job.peer == peer) {
+            if self.is_unsupported(cx, job) {
+                cx.input(Input::ScannerOpened { job, result: Err((Code::Forbidden, NO_SAFEGUARDS)) });
+            }
+        }
+    }
+
+    /// Stops the peers' jobs that a new configuration no longer allows.
+    pub(super) fn apply_config(&mut self, cx: &mut Context, config: &RuntimeConfig) {
+        self.grants.review(cx, config);
+    }
+
+    pub(super) fn housekeeping(&mut self, cx: &Context) {
+        receiver::expire_early_packs(cx);
+        if cx.engine.jobs() == 0 {
+            self.pack_buffers.clear();
+        }
+    }
+
+    /// Reports an output to control if it concerns a job that a peer started.
+    pub(super) fn track_incoming(&mut self, cx: &mut Context, output: &Output) {
+        self.incoming.track(cx, output);
+    }
+
+    /// Sends the results of peers' jobs that control has not received yet.
+    pub(super) fn send_incoming_ends(&mut self, control: &mut ControlChannel) {
+        self.incoming.send_ends(&mut |event| control.try_send(event));
+    }
+
+    /// Drops the result of a peer's job, because control has stored it.
+    pub(super) fn forget_incoming(&mut self, control: &mut ControlChannel, serial: u64) {
+        self.incoming.forget(serial);
+        self.send_incoming_ends(control);
+    }
+
+    /// Marks all results of peers' jobs as unsent, because control may have missed them.
+    pub(super) fn resend_incoming(&mut self) {
+        self.incoming.resend();
+    }
+
+    /// Whether the job needs a feature bit that its peer's latest handshake lacked.
+    fn is_unsupported(&self, cx: &Context, job: JobKey) -> bool {
+        self.local.get(&job).is_some_and(|local| local.needs_safeguards) && cx.node.lacks_safeguards(job.peer)
+    }
+
+    /// Appends the job's failure messages to its final message.
+    fn with_failures(&mut self, job: JobKey, text: String) -> String {
+        let Some(mut lines) = self.failures.remove(&job) else { return text };
+        lines.retain(|line| !text.contains(line.as_str()));
+        if !text.is_empty() {
+            lines.insert(0, text);
+        }
+        lines.join("\n")
+    }
+
+    /// Records the storage that a job begins to read or write, so that a stall can be reported by export or by local
+    /// path. A peer's job needs its grant first.
+    fn record_location(&self, cx: &Context, job: JobKey, access: Access, is_stream: bool) {
+        let location = match self.local.get(&job) {
+            Some(_) if is_stream => "the state directory".to_owned(),
+            Some(local) if access == Access::Write => {
+                String::from_utf8_lossy(&local.destination).into_owned()
+            }
+            Some(local) => {
+                summary(local.sources.iter().map(|path| String::from_utf8_lossy(path).into_owned()))
+            }
+            None => {
+                let (config, Some(grant)) = (cx.node.config(), self.grants.get(job)) else { return };
+                let exports = config.exports.iter().filter(|export| grant.uses(&export.path));
+                summary(exports.map(|export| format!("export {}", String::from_utf8_lossy(&export.name))))
+            }
+        };
+        cx.node.stalls.add_job(job, &location);
+    }
+}
+
+/// Jobs that were cancelled, postponed or are waiting for free space count as neither done nor failed.
+fn count_outcome(stats: &mut WorkerStats, outcome: Outcome) {
+    let counter = match outcome {
+        Outcome::Done => Counter::JobsDone,
+        Outcome::Cancelled | Outcome::Postponed | Outcome::NoSpace => return,
+        Outcome::Partial | Outcome::Failed | Outcome::Interrupted => Counter::JobsFailed,
+    };
+    stats.add(counter, 1);
+    stats.add(Counter::Requests, 1);
+}
+
+/// The first of the names, and how many others there are.
+fn summary(mut names: impl Iterator<Item = String>) -> String {
+    let first = names.next().unwrap_or_default();
+    match names.count() {
+        0 => first,
+        others => format!("{first} (or one of {others} more)"),
+    }
+}
+
+fn no_thread(error: std::io::Error) -> Refusal {
+    (Code::Busy, format!("cannot start a thread for the job: {error}"))
+}
+
+const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
+    was sent: upgrade the peer, or omit these options";

@@ -1,0 +1,117 @@
+//! Starts the thread of a receiving job, and passes packs and the engine's requests to it.
+use dwcp_abi::ipc::Access;
+use dwcp_abi::wire::{Code, Safeguards, TreeOptions};
+use dwcp_engine::{Input, JobKey, PartialFilePolicy, SendSpec, TaskId};
+use dwcp_sys::proactor::Span;
+
+use super::{AttemptId, JobTable, no_thread};
+use crate::jobs::{
+    ArrivedPack, Destination, ReceiveCommand, ReceiveTree, Refusal, Taken, TreeReply, nothing_unpacked,
+    start_joiner, start_receiver,
+};
+use crate::shared::Inbox;
+use crate::tree::{FetchScope, Filters, Options};
+use crate::worker::context::Context;
+
+/// A pack in its receive buffer.
+pub(in crate::worker) struct ReceivedPack {
+    pub(in crate::worker) task: TaskId,
+    pub(in crate::worker) id: AttemptId,
+    /// The pack may have arrived before its job.
+    pub(in crate::worker) is_early: bool,
+    pub(in crate::worker) data: Span,
+}
+
+impl JobTable {
+    /// `send` is set if a peer started the job, and `wants_baselines` if the sender asks about existing files.
+    pub(in crate::worker) fn open_receiver(
+        &mut self,
+        cx: &mut Context,
+        id: AttemptId,
+        send: Option<SendSpec>,
+        tree: TreeOptions,
+        wants_baselines: bool,
+    ) {
+        let baselines = wants_baselines && cx.node.config().transport.deltas;
+        let (job, options) = (id.job, Options { baselines, ..Options::of(tree) });
+        if let Some(send) = &send {
+            self.grants.record(cx, job, Access::Write, vec![send.destination.clone()]);
+        }
+        self.record_location(cx, job, Access::Write, options.stream);
+        if let Err((code, text)) = self.start_receiver(cx, id, send.as_ref(), tree, options) {
+            cx.input(Input::ReceiverOpened { job, result: Err((code, &text)) });
+        }
+    }
+
+    fn start_receiver(
+        &self,
+        cx: &Context,
+        id: AttemptId,
+        send: Option<&SendSpec>,
+        tree: TreeOptions,
+        options: Options,
+    ) -> Result<(), Refusal> {
+        let AttemptId { job, attempt } = id;
+        let (destination, scope, safeguards, filters) = match (send, self.local.get(&job)) {
+            (Some(send), _) => {
+                let (safeguards, filters) = Safeguards::split(tree, &send.filters).map_err(|error| {
+                    (Code::Protocol, format!("the job's safeguards cannot be read: {error}"))
+                })?;
+                (Destination::Exported(send.destination.clone()), FetchScope::default(), safeguards, filters)
+            }
+            (None, Some(local)) => {
+                let destination = Destination::Local(local.destination.clone());
+                let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
+                (destination, FetchScope::of(&local.sources), safeguards, &local.filters[..])
+            }
+            (None, None) => return Err((Code::NotFound, "the job's destination is gone".to_owned())),
+        };
+        if options.stream && safeguards != Safeguards::NONE {
+            return Err((Code::Protocol, "safeguards do not apply to a stream".to_owned()));
+        }
+        if options.stream {
+            let destination = (destination, options.baselines);
+            return start_joiner(&cx.node, cx.worker, (job, attempt), destination).map_err(no_thread);
+        }
+        let filters = Filters::parse(filters).map_err(|text| (Code::Protocol, text))?;
+        let options = Options { max_delete: safeguards.limit(), ..options };
+        let backup_dir = safeguards.backup_dir.to_vec();
+        let tree = ReceiveTree { job, attempt, destination, asked: scope, filters, backup_dir, options };
+        start_receiver(&cx.node, cx.worker, tree).map_err(no_thread)
+    }
+
+    /// Closes a receiving job, including one that was refused, and completes the packs that wait for its tree.
+    pub(in crate::worker) fn close_receiver(&mut self, cx: &Context, job: JobKey, policy: PartialFilePolicy) {
+        self.grants.remove(job);
+        cx.node.stalls.remove_job(job);
+        for (worker, task) in cx.node.receive_trees.remove(job, policy) {
+            cx.node.post(worker, Inbox::Tree { serial: 0, reply: nothing_unpacked(task) });
+        }
+    }
+
+    pub(in crate::worker) fn unpack(&mut self, cx: &mut Context, received: ReceivedPack) {
+        let ReceivedPack { task, id, is_early, data } = received;
+        let pack = ArrivedPack { bytes: cx.proactor.share(data), checksum: cx.checksums.cached(data) };
+        let command = ReceiveCommand::Unpack { worker: cx.worker, task, attempt: id.attempt, pack };
+        match cx.node.receive_trees.unpack(id.job, command, is_early.then_some(cx.now)) {
+            Taken::Yes => {}
+            // The job has ended, and its final message gives the outcome.
+            Taken::NoJob => self.apply_reply(cx, nothing_unpacked(task)),
+            Taken::NoRoom => self.apply_reply(cx, TreeReply::Unclaimed { task }),
+        }
+    }
+}
+
+pub(in crate::worker) fn command_receiver(cx: &Context, job: JobKey, command: ReceiveCommand) {
+    if let Some(commands) = cx.node.receive_trees.get(job) {
+        // If the thread has exited, it has already reported why.
+        drop(commands.send(command));
+    }
+}
+
+/// Releases early packs whose job did not start in time.
+pub(super) fn expire_early_packs(cx: &Context) {
+    for (worker, task) in cx.node.receive_trees.take_late(cx.now) {
+        cx.node.post(worker, Inbox::Tree { serial: 0, reply: TreeReply::Unclaimed { task } });
+    }
+}

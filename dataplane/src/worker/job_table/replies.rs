@@ -1,0 +1,120 @@
+//! Passes the replies of job threads to the engine.
+use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_abi::wire::Code;
+use dwcp_engine::{Input, PartialFilePolicy};
+
+use super::JobTable;
+use crate::jobs::{Refusal, TreeReply};
+use crate::worker::context::Context;
+use crate::worker::file_io::FileIo;
+
+impl JobTable {
+    /// Handles a reply from a job's thread. Replies from a closed tree are dropped.
+    pub(in crate::worker) fn on_reply(
+        &mut self,
+        cx: &mut Context,
+        files: &mut FileIo,
+        serial: u64,
+        reply: TreeReply,
+    ) {
+        if let TreeReply::Finished { job, changes, .. } = &reply {
+            self.incoming.tree_finished(*job, changes, cx.now);
+            self.send_incoming_ends(&mut cx.control);
+        }
+        let current = match &reply {
+            TreeReply::ScannerOpened { job, .. }
+            | TreeReply::Filled { job, .. }
+            | TreeReply::Offers { job, .. }
+            | TreeReply::FinalsFilled { job, .. }
+            | TreeReply::Prepared { job, .. }
+            | TreeReply::Unknown { job, .. }
+            | TreeReply::Checked { job, .. } => self.scanners.get(job).map(|tree| tree.serial),
+            TreeReply::ReceiverOpened { job, .. }
+            | TreeReply::Placed { job, .. }
+            | TreeReply::Wanted { job, .. }
+            | TreeReply::Committed { job, .. }
+            | TreeReply::Signed { job, .. }
+            | TreeReply::Finished { job, .. } => cx.node.receive_trees.serial(*job),
+            // A task must complete, whatever has happened to its job.
+            TreeReply::Unpacked { .. } | TreeReply::Unclaimed { .. } => Some(serial),
+        };
+        if current == Some(serial) {
+            return self.apply_reply(cx, reply);
+        }
+        if let TreeReply::Filled { objects, .. } = reply {
+            for object in objects {
+                files.close(cx, object.file);
+            }
+        }
+    }
+
+    pub(super) fn apply_reply(&mut self, cx: &mut Context, reply: TreeReply) {
+        match reply {
+            TreeReply::ScannerOpened { job, result } => {
+                cx.input(Input::ScannerOpened { job, result: borrowed(&result) });
+            }
+            TreeReply::Filled { job, pack, entries, bytes, objects, failures, end } => {
+                let count = failures.len() as u64;
+                let lines = self.failures.entry(job).or_default();
+                lines.extend(failures.into_iter().filter(|line| !line.is_empty()));
+                lines.truncate(FAILURE_LINES_MAX);
+                let pack = cx.node.packs.insert(pack);
+                cx.input(Input::Filled { job, pack, entries, bytes, objects, failures: count, end });
+            }
+            TreeReply::Offers { job, offers } => cx.input(Input::Offers { job, offers }),
+            TreeReply::Wanted { job, question, missing, held } => {
+                cx.input(Input::Wanted { job, question, missing, held });
+            }
+            TreeReply::FinalsFilled { job, pack, entries, end } => {
+                let pack = cx.node.packs.insert(pack);
+                cx.input(Input::DirMetadataFilled { job, pack, entries, end });
+            }
+            TreeReply::Prepared { job, object, whole } => {
+                cx.input(Input::Prepared { job, object, whole });
+            }
+            TreeReply::Unknown { job, object, seed } => {
+                cx.input(Input::RequestSignature { job, object, seed });
+            }
+            TreeReply::Signed { job, object, signature } => {
+                cx.input(Input::Signed { job, object, signature });
+            }
+            TreeReply::Checked { job, object, check } => {
+                cx.input(Input::SourceChecked { job, object, check });
+            }
+            TreeReply::ReceiverOpened { job, result } => {
+                if result.is_err() {
+                    self.close_receiver(cx, job, PartialFilePolicy::Keep);
+                }
+                cx.input(Input::ReceiverOpened { job, result: borrowed(&result) });
+            }
+            TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal } => {
+                let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
+                cx.stats.add(Counter::PlainBytesReceived, bytes);
+                cx.input(Input::Unpacked { task, entries, bytes, opened, failures, fatal });
+            }
+            TreeReply::Unclaimed { task } => cx.input(Input::Unclaimed { task }),
+            TreeReply::Placed { job, placed } => cx.input(Input::Placed { job, placed }),
+            TreeReply::Committed { job, object, result } => {
+                cx.stats.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
+                cx.input(Input::Committed { job, object, result: borrowed(&result) });
+            }
+            TreeReply::Finished { job, result, failures, text, changes } => {
+                self.close_receiver(cx, job, PartialFilePolicy::Keep);
+                cx.input(Input::Finished {
+                    job,
+                    result: borrowed(&result),
+                    failures,
+                    text: &text,
+                    changes: &changes,
+                });
+            }
+        }
+    }
+}
+
+fn borrowed(result: &Result<(), Refusal>) -> Result<(), (Code, &str)> {
+    result.as_ref().copied().map_err(|(code, text)| (*code, text.as_str()))
+}
+
+/// Limit on the failure messages kept per job.
+const FAILURE_LINES_MAX: usize = 20;

@@ -1,0 +1,91 @@
+//! Starts the thread of a sending job, and passes the engine's requests to it.
+use dwcp_abi::ipc::{Access, strings};
+use dwcp_abi::wire::{Code, TreeOptions};
+use dwcp_engine::{FetchSpec, Input, JobKey, Owner, PackId};
+
+use super::{AttemptId, JobTable, no_thread};
+use crate::jobs::{Refusal, ScanCommand, SendTree, SourcePaths, start_scanner, start_streamer};
+use crate::tree::Filters;
+use crate::worker::PACKS_MAX;
+use crate::worker::codec::CodecPolicy;
+use crate::worker::context::Context;
+
+impl JobTable {
+    /// `fetch` is set if a peer started the job.
+    pub(in crate::worker) fn open_scanner(
+        &mut self,
+        cx: &mut Context,
+        id: AttemptId,
+        fetch: Option<FetchSpec>,
+        tree: TreeOptions,
+    ) {
+        let job = id.job;
+        if let Some(fetch) = &fetch {
+            let paths = strings(&fetch.sources).filter_map(Result::ok).map(<[u8]>::to_vec);
+            self.grants.record(cx, job, Access::Read, paths.collect());
+        }
+        self.record_location(cx, job, Access::Read, tree.has(TreeOptions::STREAM));
+        match self.start_scanner(cx, id, fetch, tree) {
+            Ok(scanner) => drop(self.scanners.insert(job, scanner)),
+            Err((code, text)) => cx.input(Input::ScannerOpened { job, result: Err((code, &text)) }),
+        }
+    }
+
+    fn start_scanner(
+        &self,
+        cx: &Context,
+        id: AttemptId,
+        fetch: Option<FetchSpec>,
+        tree: TreeOptions,
+    ) -> Result<SendTree, Refusal> {
+        let (sources, filters) = match (fetch, self.local.get(&id.job)) {
+            (Some(fetch), _) => (SourcePaths::Exported(fetch.sources), fetch.filters),
+            (None, Some(local)) => (SourcePaths::Local(local.sources.clone()), local.filters.clone()),
+            (None, None) => return Err((Code::NotFound, "the job's sources are gone".to_owned())),
+        };
+        if tree.has(TreeOptions::STREAM) {
+            return start_streamer(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
+        }
+        let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
+        start_scanner(&cx.node, cx.worker, id.job, (sources, filters, tree), id.attempt).map_err(no_thread)
+    }
+
+    pub(in crate::worker) fn close_scanner(&mut self, cx: &Context, job: JobKey) {
+        drop(self.scanners.remove(&job));
+        self.grants.remove(job);
+        cx.node.stalls.remove_job(job);
+        if job.owner == Owner::Remote {
+            // The job's owner has received the failures in the packs.
+            self.failures.remove(&job);
+        }
+    }
+
+    pub(in crate::worker) fn command_scanner(&self, job: JobKey, command: ScanCommand) {
+        if let Some(scanner) = self.scanners.get(&job) {
+            scanner.order(command);
+        }
+    }
+
+    /// Requests the next pack. If the path is slow enough for a single core to keep up, the job's thread also compares
+    /// large files before announcing them, and computes deltas of small ones. For a peer without an estimate, that
+    /// relies on what it was sent before.
+    pub(in crate::worker) fn fill_pack(&mut self, cx: &Context, policy: &CodecPolicy, job: JobKey) {
+        let compare = cx.node.config().transport.deltas && policy.delta_may_be_worthwhile(job.peer, 1);
+        let buffer = self.pack_buffers.pop().unwrap_or_default();
+        self.command_scanner(job, ScanCommand::Fill { room: buffer, compare });
+    }
+
+    pub(in crate::worker) fn fill_dir_metadata(&mut self, job: JobKey) {
+        let buffer = self.pack_buffers.pop().unwrap_or_default();
+        self.command_scanner(job, ScanCommand::Finals(buffer));
+    }
+
+    pub(in crate::worker) fn drop_pack(&mut self, cx: &Context, pack: PackId) {
+        // Reuse the buffer, because faulting in new memory costs more than filling the pack.
+        if let Some(buffer) = cx.node.packs.remove(pack)
+            && self.pack_buffers.len() < PACKS_MAX as usize
+        {
+            self.pack_buffers.push(buffer);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Turns the TLS records in a lane's inbound buffer into plaintext. A record is decrypted directly into its destination
+//! if it fits; only records that hold small frames or straddle frames are copied.
+use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, FRAME_HEADER_BYTES};
+use dwcp_sys::proactor::{BufferId, Proactor, Span};
+
+use super::lane::CloseReason;
+use super::receive::{closed_by_peer, integrity_error};
+use crate::tls_record::{HEADER_LENGTH, Opened, Opener, RecordError};
+use crate::worker::buffer_layout::SMALL_BYTES;
+use crate::worker::context::Context;
+
+/// The receiving half of a lane's record protection.
+pub(super) struct Decryption {
+    opener: Opener,
+    /// Ciphertext in the inbound buffer: `start..end`.
+    start: u32,
+    end: u32,
+    /// Plaintext of a record that did not fit its destination. The bytes from `taken` on are pending.
+    spill: Vec<u8>,
+    taken: usize,
+}
+
+impl Decryption {
+    pub(super) const fn new(opener: Opener) -> Self {
+        Self { opener, start: CIPHERTEXT_START, end: CIPHERTEXT_START, spill: Vec::new(), taken: 0 }
+    }
+
+    pub(super) fn needs_retirement(&self) -> bool {
+        self.opener.needs_retirement()
+    }
+
+    /// Where more ciphertext is received.
+    pub(super) const fn free_space(&self, inbound: BufferId) -> Span {
+        Span { buffer: inbound, start: self.end, length: SMALL_BYTES - self.end }
+    }
+
+    pub(super) const fn on_received(&mut self, count: u32) {
+        self.end += count;
+    }
+
+    /// Takes one step towards filling `destination`, and returns how many bytes it wrote there, which may be 0. Returns
+    /// `None` if more ciphertext is needed.
+    pub(super) fn read(
+        &mut self,
+        cx: &mut Context,
+        inbound: BufferId,
+        destination: Span,
+    ) -> Result<Option<u32>, CloseReason> {
+        let pending = &self.spill[self.taken..];
+        if !pending.is_empty() {
+            let count = pending.len().min(destination.length as usize);
+            cx.proactor
+                .bytes_mut(Span { length: count as u32, ..destination })
+                .copy_from_slice(&pending[..count]);
+            self.taken += count;
+            return Ok(Some(count as u32));
+        }
+        let buffered = Span { buffer: inbound, start: self.start, length: self.end - self.start };
+        let Some(header) = cx.proactor.bytes(buffered).first_chunk::<HEADER_LENGTH>() else {
+            return Ok(None);
+        };
+        let length = Opener::record_length(header)?;
+        if length > buffered.length as usize {
+            return Ok(None);
+        }
+        let record = Span { length: length as u32, ..buffered };
+        self.start += record.length;
+        let fits = Opener::output_length(length) <= destination.length as usize;
+        let opened = if fits && destination.buffer != inbound {
+            let (record, out) = cx.proactor.pair_mut(record, destination);
+            self.opener.open(record, out)
+        } else {
+            self.open_into_spill(cx.proactor.bytes_mut(record))
+        };
+        match opened {
+            Ok(Opened::Data(count)) => Ok(Some(count as u32)),
+            Ok(Opened::CloseNotify) => Err(closed_by_peer()),
+            Err(error) => Err(integrity_error(cx, error)),
+        }
+    }
+
+    /// Moves a partial record to the front of the inbound buffer, so that the rest fits after it.
+    pub(super) fn compact(&mut self, proactor: &mut Proactor, inbound: BufferId) {
+        let (start, end) = (self.start, self.end);
+        (self.start, self.end) = (CIPHERTEXT_START, CIPHERTEXT_START + end - start);
+        if start != CIPHERTEXT_START && start != end {
+            let bytes = proactor.bytes_mut(Span { buffer: inbound, start: 0, length: SMALL_BYTES });
+            bytes.copy_within(start as usize..end as usize, CIPHERTEXT_START as usize);
+        }
+    }
+
+    /// Decrypts a record into the spill buffer. It reports 0 bytes of data, because none have reached the destination.
+    fn open_into_spill(&mut self, record: &mut [u8]) -> Result<Opened, RecordError> {
+        self.spill.resize(Opener::output_length(record.len()), 0);
+        self.taken = 0;
+        match self.opener.open(record, &mut self.spill)? {
+            Opened::Data(count) => {
+                self.spill.truncate(count);
+                Ok(Opened::Data(0))
+            }
+            Opened::CloseNotify => Ok(Opened::CloseNotify),
+        }
+    }
+}
+
+/// Offset of ciphertext in the inbound buffer. The space before it holds decrypted small frames.
+const CIPHERTEXT_START: u32 = FRAME_HEADER_BYTES as u32 + CONTROL_PAYLOAD_MAX as u32;

@@ -1,0 +1,250 @@
+//! The state of a lane: its socket, two small buffers, keys, and progress in both directions.
+use std::borrow::Cow;
+use std::time::Instant;
+
+use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
+use dwcp_abi::wire::{Code, checksum};
+use dwcp_engine::{LaneEnd, LaneId, PeerId};
+use dwcp_sys::proactor::BufferId;
+
+use super::decryption::Decryption;
+use super::receive::ReceiveState;
+use super::socket::Socket;
+use crate::connector::{Direction, Incarnation, LaneReady};
+use crate::dictionaries::Holder;
+use crate::identity::Fingerprint;
+use crate::tls_record::{LaneSecrets, Opener, RecordError, Sealer};
+use crate::worker::codec::LaneInfo;
+use crate::worker::context::Context;
+use crate::worker::frame::FrameMeta;
+use crate::worker::latency_trace::ChunkInfo;
+
+/// A lane of this worker.
+pub(super) struct Lane {
+    pub(super) info: LaneInfo,
+    pub(super) end: LaneEnd,
+    /// The peer's identity when the lane was established.
+    pub(super) fingerprint: Fingerprint,
+    /// Checksum of the peer's name, by which control identifies it.
+    peer_crc: u32,
+    /// The configured address that was dialled; `None` if the peer dialled.
+    pub(super) dialled: Option<String>,
+    /// The peer's incarnation. Holding it shows the connector that this process still has a lane.
+    pub(super) incarnation: Incarnation,
+    pub(super) socket: Socket,
+    /// Receives headers and small frames, or ciphertext.
+    pub(super) inbound: BufferId,
+    /// Sends small frames.
+    pub(super) outbound: BufferId,
+    pub(super) keys: Option<Keys>,
+    pub(super) receive_state: ReceiveState,
+    pub(super) is_receiving: bool,
+    pub(super) sending: Option<Sending>,
+    pub(super) is_closing: bool,
+    pub(super) close_reason: String,
+    pub(super) established: Instant,
+    /// When bytes last arrived.
+    pub(super) last_received: Instant,
+    pub(super) last_used: Instant,
+    /// Measurements for which the lane keeps its share of the rate limit; 0 if it is idle.
+    pub(super) share_rounds: u8,
+}
+
+/// The resources that a worker reserves for a lane.
+#[derive(Clone, Copy)]
+pub(super) struct Slot {
+    pub(super) id: LaneId,
+    pub(super) inbound: BufferId,
+    pub(super) outbound: BufferId,
+}
+
+/// Record protection, one key for each direction.
+pub(super) struct Keys {
+    pub(super) sealer: Sealer,
+    pub(super) decryption: Decryption,
+}
+
+/// A send operation in progress.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sending {
+    pub(super) bytes: u32,
+    /// A staging buffer that becomes free afterwards.
+    pub(super) staging: Option<BufferId>,
+    pub(super) since: Instant,
+    /// When the peer last acknowledged part of it.
+    pub(super) last_progress: Instant,
+}
+
+/// The result of an operation on a lane. After an error, the lane must be closed.
+pub(super) type LaneResult = Result<(), CloseReason>;
+
+/// Why a lane is closed.
+pub(super) struct CloseReason {
+    /// `Code::Ok` for a clean close.
+    pub(super) code: Code,
+    pub(super) text: Cow<'static, str>,
+    /// The peer has closed or reset the connection.
+    pub(super) is_by_peer: bool,
+}
+
+impl CloseReason {
+    pub(super) fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
+        Self { code, text: text.into(), is_by_peer: false }
+    }
+
+    pub(super) fn by_peer(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
+        Self { is_by_peer: true, ..Self::new(code, text) }
+    }
+}
+
+impl From<RecordError> for CloseReason {
+    fn from(error: RecordError) -> Self {
+        Self::new(Code::Protocol, error.to_string())
+    }
+}
+
+impl Keys {
+    pub(super) fn new(secrets: &LaneSecrets) -> Result<Self, RecordError> {
+        let (sealer, opener) = (Sealer::new(&secrets.send)?, Opener::new(&secrets.receive)?);
+        Ok(Self { sealer, decryption: Decryption::new(opener) })
+    }
+
+    pub(super) fn need_retirement(&self) -> bool {
+        self.sealer.needs_retirement() || self.decryption.needs_retirement()
+    }
+}
+
+impl Lane {
+    /// Registers an established connection with the proactor. An error is logged.
+    pub(super) fn open(cx: &mut Context, slot: Slot, ready: LaneReady, keys: Option<Keys>) -> Option<Self> {
+        let is_rdma = ready.pair.is_some();
+        let added = match ready.pair {
+            Some(pair) => cx.proactor.add_pair(ready.fd, pair),
+            None => cx.proactor.add(ready.fd),
+        };
+        let socket = match added {
+            Ok(handle) if is_rdma => Socket::rdma(&cx.proactor, handle, cx.now),
+            Ok(handle) => Socket::tcp(&cx.proactor, handle, cx.now),
+            Err(error) => {
+                if is_rdma {
+                    let text = format!("a worker cannot use the queue pair: {error}");
+                    cx.node.rdma.record_failure(&ready.peer, &text, cx.now);
+                }
+                tracing::error!(%error, "cannot register a lane's socket");
+                return None;
+            }
+        };
+        let (end, dialled) = match ready.direction {
+            Direction::Dialled => {
+                (LaneEnd::Dialled, cx.node.config().peer(&ready.peer).map(|peer| peer.address.clone()))
+            }
+            Direction::Accepted => (LaneEnd::Accepted, None),
+        };
+        let holder = (ready.features & FEATURE_DICTIONARIES != 0)
+            .then(|| Holder::new(ready.fingerprint, ready.incarnation.number()));
+        tracing::debug!(
+            peer = %String::from_utf8_lossy(&ready.peer.0),
+            lane = slot.id.0,
+            remote = %ready.remote,
+            encrypted = keys.is_some(),
+            rdma = is_rdma,
+            "lane up"
+        );
+        Some(Self {
+            info: LaneInfo {
+                id: slot.id,
+                peer: cx.node.peer_id(&ready.peer),
+                features: ready.features,
+                holder,
+            },
+            end,
+            fingerprint: ready.fingerprint,
+            peer_crc: checksum(&ready.peer.0),
+            dialled,
+            incarnation: ready.incarnation,
+            socket,
+            inbound: slot.inbound,
+            outbound: slot.outbound,
+            keys,
+            receive_state: ReceiveState::START,
+            is_receiving: false,
+            sending: None,
+            is_closing: false,
+            close_reason: String::new(),
+            established: cx.now,
+            last_received: cx.now,
+            last_used: cx.now,
+            share_rounds: 0,
+        })
+    }
+
+    pub(super) const fn slot(&self) -> Slot {
+        Slot { id: self.info.id, inbound: self.inbound, outbound: self.outbound }
+    }
+
+    /// On an encrypted lane, tasks carry no CRC-32C, because the authentication tags of the TLS records detect
+    /// corruption.
+    pub(super) const fn is_encrypted(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    /// Whether the lane has no operation in progress.
+    pub(super) const fn is_idle(&self) -> bool {
+        !self.is_receiving && self.sending.is_none()
+    }
+
+    /// Identifies a chunk on this lane for the latency tracer.
+    pub(super) const fn chunk_info(&self, meta: FrameMeta, bytes: u64) -> ChunkInfo {
+        let FrameMeta { job, flags, sequence, .. } = meta;
+        ChunkInfo { lane: self.info.id, peer_crc: self.peer_crc, job, flags, sequence, bytes }
+    }
+}
+
+/// A worker's lanes, indexed by their small, reusable IDs.
+#[derive(Default)]
+pub(super) struct LaneTable(Vec<Option<Lane>>);
+
+impl LaneTable {
+    pub(super) fn get_mut(&mut self, id: LaneId) -> Option<&mut Lane> {
+        self.0.get_mut(id.0 as usize)?.as_mut()
+    }
+
+    /// The lane, unless it is closing.
+    pub(super) fn get_open(&mut self, id: LaneId) -> Option<&mut Lane> {
+        self.get_mut(id).filter(|lane| !lane.is_closing)
+    }
+
+    pub(super) fn insert(&mut self, lane: Lane) {
+        let index = lane.info.id.0 as usize;
+        if self.0.len() <= index {
+            self.0.resize_with(index + 1, || None);
+        }
+        self.0[index] = Some(lane);
+    }
+
+    /// Removes a closing lane if it has no operation in progress.
+    pub(super) fn remove_if_closed(&mut self, id: LaneId) -> Option<Lane> {
+        self.0.get_mut(id.0 as usize)?.take_if(|lane| lane.is_closing && lane.is_idle())
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Lane> {
+        self.0.iter().flatten()
+    }
+
+    /// The lanes that are not closing.
+    pub(super) fn open(&self) -> impl Iterator<Item = &Lane> {
+        self.all().filter(|lane| !lane.is_closing)
+    }
+
+    pub(super) fn of_peer(&self, peer: PeerId) -> impl Iterator<Item = &Lane> {
+        self.all().filter(move |lane| lane.info.peer == peer)
+    }
+
+    pub(super) fn of_peer_mut(&mut self, peer: PeerId) -> impl Iterator<Item = &mut Lane> {
+        self.0.iter_mut().flatten().filter(move |lane| lane.info.peer == peer)
+    }
+
+    pub(super) fn count_open(&self, peer: PeerId) -> u16 {
+        self.of_peer(peer).filter(|lane| !lane.is_closing).count() as u16
+    }
+}

@@ -1,0 +1,302 @@
+//! Opens and closes lanes, enforces their timeouts, and reports their number to control and to the lane pool.
+use std::time::{Duration, Instant};
+
+use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_abi::wire::Code;
+use dwcp_abi::wire::hello::{FEATURE_DEFERRAL, FEATURE_URGENT};
+use dwcp_engine::{Input, LaneId};
+
+use super::LaneIo;
+use super::dialing::is_replaceable;
+use super::lane::{CloseReason, Keys, Lane, Slot};
+use super::pacing::report_configured_rate;
+use crate::connector::{Direction, LaneReady, PeerName};
+use crate::runtime_config::{Peer, RuntimeConfig};
+use crate::worker::codec::{Codec, CodecPolicy, LaneInfo};
+use crate::worker::context::Context;
+
+impl LaneIo {
+    /// Takes over a lane from the connector, or drops it and logs why. The engine learns of it in [`Self::start`].
+    pub(in crate::worker) fn add(&mut self, cx: &mut Context, ready: LaneReady) -> Option<LaneInfo> {
+        let name = ready.peer.clone();
+        let keys = match ready.secrets.as_ref().map(Keys::new).transpose() {
+            Ok(keys) => keys,
+            Err(error) => {
+                tracing::error!(%error, "a lane's keys are unusable");
+                cx.lane_pool().down(&name);
+                return None;
+            }
+        };
+        let Some(slot) = self.allocate(cx, &ready) else {
+            let mut pool = cx.lane_pool();
+            pool.down(&name);
+            let should_warn = pool.refused(&name, cx.now);
+            drop(pool);
+            if should_warn {
+                let peer = String::from_utf8_lossy(&name.0);
+                tracing::warn!(%peer, "lane limit reached for this peer: see transport.max_streams");
+            }
+            return None;
+        };
+        let Some(lane) = Lane::open(cx, slot, ready, keys) else {
+            self.free(slot);
+            cx.lane_pool().down(&name);
+            return None;
+        };
+        let info = lane.info;
+        self.lanes.insert(lane);
+        cx.stats.add(Counter::LanesOpened, 1);
+        cx.node.set_peer_features(info.peer, info.features);
+        Some(info)
+    }
+
+    /// Gives a new lane to the engine and starts receiving on it.
+    pub(in crate::worker) fn start(&mut self, cx: &mut Context, policy: &mut CodecPolicy, info: &LaneInfo) {
+        let LaneInfo { id, peer, features, .. } = *info;
+        cx.input(Input::PeerFeatures { peer, accepts_urgent: features & FEATURE_URGENT != 0 });
+        // The engine needs the rate before it assigns the first tasks.
+        if self.lanes.of_peer(peer).count() == 1 {
+            report_configured_rate(cx, peer);
+        }
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        cx.input(Input::LaneUp { lane: id, peer, instance: lane.incarnation.number(), end: lane.end });
+        if features & FEATURE_DEFERRAL != 0 {
+            cx.input(Input::TakesDeferrals { lane: id });
+        }
+        lane.receive_more(cx);
+        lane.socket.start_sampling(&cx.proactor);
+        let is_encrypted = lane.is_encrypted();
+        // The handshake has measured the RTT, which determines the number of lanes.
+        let interval = self.pacer.pace_peer(cx, &mut self.lanes, policy, peer);
+        self.pacer.schedule(cx.now + interval);
+        cx.control.lane_up(&cx.node.peer_name(peer).0, self.lanes.count_open(peer), is_encrypted);
+    }
+
+    fn allocate(&mut self, cx: &Context, ready: &LaneReady) -> Option<Slot> {
+        // The lanes of an older incarnation of the peer are about to be closed and must not block this one.
+        let is_sibling = |lane: &&Lane| lane.incarnation.number() == ready.incarnation.number();
+        let is_allowed = match ready.direction {
+            Direction::Dialled => true,
+            Direction::Accepted => {
+                let siblings = self.lanes.of_peer(cx.node.peer_id(&ready.peer)).filter(is_sibling).count();
+                may_open(siblings, self.free_ids.len())
+            }
+        };
+        if !is_allowed || self.free_small.len() < 2 {
+            return None;
+        }
+        Some(Slot {
+            id: self.free_ids.pop()?,
+            inbound: self.free_small.pop()?,
+            outbound: self.free_small.pop()?,
+        })
+    }
+
+    fn free(&mut self, slot: Slot) {
+        self.free_ids.push(slot.id);
+        self.free_small.extend([slot.inbound, slot.outbound]);
+    }
+
+    /// Starts closing a lane. Nothing more is sent or received, and the engine gets `LaneDown` after the last
+    /// operation.
+    pub(super) fn close(&mut self, cx: &mut Context, codec: &mut Codec, id: LaneId, mut reason: CloseReason) {
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        let is_new = cx.now.saturating_duration_since(lane.established) < EARLY_CLOSE;
+        if reason.is_by_peer && cx.engine.is_retired(id) {
+            // This side has asked the peer to close the lane.
+            tracing::debug!(lane = id.0, "lane retired");
+            reason = CloseReason::new(Code::Ok, "");
+        } else if reason.is_by_peer {
+            if is_new && lane.dialled.is_some() {
+                let name = cx.node.peer_name(lane.info.peer);
+                cx.lane_pool().refused(&name, cx.now);
+            }
+            cx.input(Input::PeerLeft { lane: id });
+        }
+        if !std::mem::replace(&mut lane.is_closing, true) {
+            let (code, why, rdma) = (reason.code, &*reason.text, lane.socket.is_rdma());
+            // A clean close is not reported as a problem, unless the lane had just opened.
+            if code != Code::Ok || is_new {
+                lane.close_reason.push_str(why);
+            }
+            if code != Code::Ok {
+                cx.stats.add(Counter::LanesLost, 1);
+                tracing::warn!(lane = id.0, code = ?code, why, rdma, "lane lost");
+            }
+            if rdma {
+                record_rdma_result(cx, lane, &reason);
+            }
+            cx.proactor.remove(lane.socket.handle());
+            codec.remove_lane(id);
+            cx.input(Input::LaneClosing { lane: id });
+        }
+        self.release_if_idle(cx, id);
+    }
+
+    /// Releases a closing lane once it has no operation in progress.
+    pub(super) fn release_if_idle(&mut self, cx: &mut Context, id: LaneId) {
+        let Some(lane) = self.lanes.remove_if_closed(id) else { return };
+        cx.tracer.forget_lane(id);
+        self.free(lane.slot());
+        let name = cx.node.peer_name(lane.info.peer);
+        let lifetime = cx.now.saturating_duration_since(lane.established);
+        let mut pool = cx.lane_pool();
+        pool.down(&name);
+        if lifetime >= EARLY_CLOSE {
+            pool.slot_freed(&name, cx.now);
+        }
+        drop(pool);
+        let remaining = self.lanes.count_open(lane.info.peer);
+        cx.control.lane_down(&name.0, remaining, lane.is_encrypted(), lifetime, &lane.close_reason);
+        cx.input(Input::LaneDown { lane: id });
+    }
+
+    pub(in crate::worker) fn close_all(&mut self, cx: &mut Context, codec: &mut Codec) {
+        let ids: Vec<LaneId> = self.lanes.all().map(|lane| lane.info.id).collect();
+        for id in ids {
+            self.close(cx, codec, id, CloseReason::new(Code::Ok, "the dataplane is stopping"));
+        }
+    }
+
+    pub(in crate::worker) fn apply_config(
+        &mut self,
+        cx: &mut Context,
+        codec: &mut Codec,
+        config: &RuntimeConfig,
+    ) {
+        // Set the rates in this iteration, before anything more is sent.
+        self.pacer.schedule(cx.now);
+        self.close_outdated(cx, codec, config);
+    }
+
+    /// Closes the lanes of peers that were removed, or whose identity or address has changed.
+    fn close_outdated(&mut self, cx: &mut Context, codec: &mut Codec, config: &RuntimeConfig) {
+        let reason = |lane: &Lane| match config.peer(&cx.node.peer_name(lane.info.peer)) {
+            None => Some(CloseReason::new(Code::Forbidden, "the peer was removed from the configuration")),
+            Some(peer) if peer.fingerprint != lane.fingerprint => {
+                Some(CloseReason::new(Code::Forbidden, "the peer's identity has changed"))
+            }
+            // The old address may be dead, and TCP takes half a minute to detect that.
+            Some(peer) if lane.dialled.as_ref().is_some_and(|address| *address != peer.address) => {
+                Some(CloseReason::new(Code::Ok, "the peer's address has changed"))
+            }
+            Some(_) => None,
+        };
+        let outdated: Vec<_> =
+            self.lanes.open().filter_map(|lane| Some((lane.info.id, reason(lane)?))).collect();
+        for (id, reason) in outdated {
+            self.close(cx, codec, id, reason);
+        }
+    }
+
+    /// Closes lanes on a read, write or idle timeout.
+    pub(in crate::worker) fn check_timeouts(&mut self, cx: &mut Context, codec: &mut Codec) {
+        let config = cx.node.config();
+        // The connector may have established a lane under the previous configuration.
+        self.close_outdated(cx, codec, &config);
+        let expired = self.lanes.open().filter_map(|lane| Some((lane.info.id, expiry(cx, &config, lane)?)));
+        for (id, reason) in expired.collect::<Vec<_>>() {
+            // Idle lanes stay open while the worker has a job.
+            if reason.code != Code::Ok || cx.engine.jobs() == 0 {
+                self.close(cx, codec, id, reason);
+            }
+        }
+    }
+
+    /// Reports to control that a peer cannot be dialled or has not responded.
+    pub(in crate::worker) fn report_unreachable(&self, cx: &mut Context, name: &PeerName, text: &str) {
+        let lanes = self.lanes.count_open(cx.node.peer_id(name));
+        cx.control.lane_down(&name.0, lanes, false, Duration::ZERO, text);
+    }
+
+    /// Resends the lane count of each peer if control may have missed it.
+    pub(in crate::worker) fn resend_counts(&self, cx: &mut Context) {
+        if !cx.control.needs_lane_resync() {
+            return;
+        }
+        for peer in &cx.node.config().peers {
+            let id = cx.node.peer_id(&peer.name);
+            let is_encrypted = self.lanes.of_peer(id).any(Lane::is_encrypted);
+            if !cx.control.lane_count(&peer.name.0, self.lanes.count_open(id), is_encrypted) {
+                // Retry at the next housekeeping.
+                return;
+            }
+        }
+        cx.control.on_lanes_resynced();
+    }
+}
+
+/// The timeout that a lane has exceeded, if any.
+fn expiry(cx: &Context, config: &RuntimeConfig, lane: &Lane) -> Option<CloseReason> {
+    let peer = config.peer(&cx.node.peer_name(lane.info.peer))?;
+    let since = |instant: Instant| cx.now.saturating_duration_since(instant);
+    let read_timeout = Duration::from_millis(u64::from(config.transport.read_timeout_ms));
+    let write_timeout = Duration::from_millis(u64::from(config.transport.write_timeout_ms));
+    if lane.receive_state.is_mid_frame() && since(lane.last_received) > read_timeout {
+        Some(CloseReason::new(Code::Timeout, "the peer stopped in the middle of a frame"))
+    } else if lane.sending.is_some_and(|sending| since(sending.last_progress) > write_timeout) {
+        Some(CloseReason::new(Code::Timeout, "the peer is not reading"))
+    } else if since(lane.last_used) > idle_max(cx, lane, peer) && lane.sending.is_none() {
+        Some(CloseReason::new(Code::Ok, "nothing to do"))
+    } else {
+        None
+    }
+}
+
+/// The idle timeout. It is short for a lane that uses TCP only because RDMA failed.
+fn idle_max(cx: &Context, lane: &Lane, peer: &Peer) -> Duration {
+    let is_fallback = !lane.socket.is_rdma()
+        && is_replaceable(lane.dialled.is_some(), peer.stay_connected)
+        && cx.now.saturating_duration_since(lane.last_used) > FALLBACK_IDLE_MAX
+        && cx.node.rdma.is_retry_due(&peer.name, cx.now);
+    if is_fallback { FALLBACK_IDLE_MAX } else { IDLE_MAX }
+}
+
+/// Records the end of an RDMA lane as a success or failure of RDMA to its peer.
+fn record_rdma_result(cx: &mut Context, lane: &Lane, reason: &CloseReason) {
+    let name = cx.node.peer_name(lane.info.peer);
+    match cx.proactor.pair_error(lane.socket.handle()) {
+        Some(error) => cx.node.rdma.record_failure(&name, error, cx.now),
+        None if reason.code == Code::Ok => return cx.node.rdma.record_success(&name),
+        // The peer became unreachable, which is not a failure of RDMA.
+        None if reason.code == Code::Io => return,
+        None => cx.node.rdma.record_failure(&name, &reason.text, cx.now),
+    }
+    cx.stats.add(Counter::RdmaLanesLost, 1);
+}
+
+/// Whether a peer with `lanes` lanes may open another while `free` slots are left. Each peer gets at most half of what
+/// the others leave, so none can take all slots.
+fn may_open(lanes: usize, free: usize) -> bool {
+    lanes <= free
+}
+
+/// An unused lane is closed after this much idle time.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Replaces [`IDLE_MAX`] for a TCP lane that RDMA could replace.
+const FALLBACK_IDLE_MAX: Duration = Duration::from_secs(1);
+/// A peer that closes a lane this soon has refused it.
+const EARLY_CLOSE: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_greedy_peer_leaves_lanes_for_others() {
+        // The smallest and largest lane limit of a worker.
+        for (all, peers) in [(16, 4), (768, 9)] {
+            let mut free = all;
+            let mut taken = Vec::new();
+            for _ in 0..peers {
+                let mut lanes = 0;
+                while may_open(lanes, free) && free > 0 {
+                    (lanes, free) = (lanes + 1, free - 1);
+                }
+                taken.push(lanes);
+            }
+            assert!(taken[0] >= all / 2, "alone: {taken:?}");
+            assert!(taken.iter().all(|&lanes| lanes > 0), "{taken:?}");
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! A lane's socket options and TCP statistics. Rates are set with SO_MAX_PACING_RATE, which needs neither capabilities
+//! nor `fq`; the proactor paces a queue pair. Each option is cached, so that only a change costs a system call.
+use std::time::{Duration, Instant};
+
+use dwcp_engine::{Congestion, LaneId};
+use dwcp_sys::proactor::{Handle, Proactor};
+use dwcp_sys::socket::{
+    Keepalive, TcpStats, congestion_control, set_congestion_control, set_keepalive, set_pacing_rate,
+    set_unsent_bound, set_user_timeout, tcp_stats,
+};
+
+use crate::pacing::PacingDecision;
+use crate::worker::context::Context;
+
+/// Limit on a socket's unsent bytes, unless it is the only lane on a short path: 10 ms at 100 Mbit/s.
+pub const UNSENT_BYTES: u32 = 128 * 1024;
+
+/// A lane's TCP connection, with its queue pair if it uses RDMA.
+pub(super) struct Socket {
+    handle: Handle,
+    is_rdma: bool,
+    /// Its pacing rate in bytes per second; `None` means unpaced.
+    rate: Option<u64>,
+    limits_unsent: bool,
+    /// The congestion control that was last selected, and when.
+    congestion: Congestion,
+    congestion_since: Instant,
+    /// The last sample.
+    counters: TcpCounters,
+    user_timeout: Duration,
+}
+
+/// Cumulative TCP counters, or their increase between two samples.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct TcpCounters {
+    pub(super) arrived_bytes: u64,
+    pub(super) sent_bytes: u64,
+    pub(super) resent_bytes: u64,
+    pub(super) received_bytes: u64,
+    pub(super) busy_us: u64,
+    pub(super) receiver_us: u64,
+    pub(super) buffer_us: u64,
+}
+
+/// One measurement of a socket.
+pub(super) struct Sample {
+    pub(super) stats: TcpStats,
+    pub(super) increase: TcpCounters,
+}
+
+impl Socket {
+    /// Enables TCP keepalive and a user timeout, to detect a peer that disappears silently.
+    pub(super) fn tcp(proactor: &Proactor, handle: Handle, now: Instant) -> Self {
+        if let Some(fd) = proactor.fd(handle)
+            && let Err(error) =
+                set_keepalive(&fd, KEEPALIVE).and_then(|()| set_user_timeout(&fd, USER_TIMEOUT))
+        {
+            tracing::debug!(%error, "cannot set a lane's keepalive and user timeout");
+        }
+        Self {
+            handle,
+            is_rdma: false,
+            rate: None,
+            limits_unsent: false,
+            congestion: Congestion::Bbr,
+            congestion_since: now,
+            counters: TcpCounters::default(),
+            user_timeout: USER_TIMEOUT,
+        }
+    }
+
+    pub(super) fn rdma(proactor: &Proactor, handle: Handle, now: Instant) -> Self {
+        Self { is_rdma: true, ..Self::tcp(proactor, handle, now) }
+    }
+
+    pub(super) const fn handle(&self) -> Handle {
+        self.handle
+    }
+
+    pub(super) const fn is_rdma(&self) -> bool {
+        self.is_rdma
+    }
+
+    pub(super) const fn rate(&self) -> Option<u64> {
+        self.rate
+    }
+
+    /// Takes the first sample, so that the handshake is excluded from measurements.
+    pub(super) fn start_sampling(&mut self, proactor: &Proactor) {
+        let stats = proactor.fd(self.handle).and_then(|fd| tcp_stats(&fd).ok());
+        self.counters = stats.as_ref().map_or(TcpCounters::default(), TcpCounters::of);
+    }
+
+    /// Measures the socket and adjusts its user timeout. Returns `None` for a dead socket, whose next operation reports
+    /// the error.
+    pub(super) fn sample(&mut self, proactor: &Proactor, write_timeout: Duration) -> Option<Sample> {
+        let fd = proactor.fd(self.handle)?;
+        let stats = tcp_stats(&fd).ok()?;
+        let (before, mut now) = (self.counters, TcpCounters::of(&stats));
+        // During a sequence gap the acknowledged count stalls and then jumps, so keep the estimate monotonic.
+        now.arrived_bytes = now.arrived_bytes.max(before.arrived_bytes);
+        self.counters = now;
+        let timeout = user_timeout(&before, &now, write_timeout);
+        if std::mem::replace(&mut self.user_timeout, timeout) != timeout
+            && let Err(error) = set_user_timeout(&fd, timeout)
+        {
+            tracing::debug!(%error, "cannot change TCP_USER_TIMEOUT of a lane");
+        }
+        Some(Sample { stats, increase: now.since(&before) })
+    }
+
+    pub(super) fn set_rate(&mut self, proactor: &mut Proactor, rate: Option<u64>) {
+        if self.rate == rate {
+            return;
+        }
+        if self.is_rdma {
+            self.rate = rate;
+            return proactor.pace_pair(self.handle, rate);
+        }
+        let Some(fd) = proactor.fd(self.handle) else { return };
+        if let Err(error) = set_pacing_rate(&fd, rate) {
+            tracing::warn!(%error, "cannot pace a lane");
+        }
+        self.rate = rate;
+    }
+
+    /// Limits the unsent bytes. On a long or rate-limited path this keeps small frames from queueing, and keeps one
+    /// lane from holding the last chunks of an object. With several lanes, queued data leaves the CPU cache and is sent
+    /// by whichever core handles the ACKs, which halves the speed of four lanes over loopback.
+    pub(super) fn limit_unsent(&mut self, proactor: &Proactor, is_limited: bool) {
+        if std::mem::replace(&mut self.limits_unsent, is_limited) == is_limited {
+            return;
+        }
+        let Some(fd) = proactor.fd(self.handle) else { return };
+        if let Err(error) = set_unsent_bound(&fd, is_limited.then_some(UNSENT_BYTES)) {
+            tracing::debug!(%error, "cannot limit a lane's unsent bytes");
+        }
+    }
+
+    /// Applies the congestion control of a decision. The connector opens lanes with BBR, because the best algorithm is
+    /// known only once the path is measured. BBR is restarted only on a lane that `is_active`.
+    pub(super) fn select_congestion(
+        &mut self,
+        cx: &Context,
+        lane: LaneId,
+        decision: &PacingDecision,
+        is_active: bool,
+    ) {
+        let is_paced = decision.bottleneck_bytes_per_s.is_some_and(|rate| rate >= RESTART_MIN_BYTES_PER_S);
+        let restart_at =
+            self.congestion_since + RESTART_INTERVAL + RESTART_STAGGER * (lane.0 % STAGGER_SLOTS);
+        let names: &[&str] = match (self.congestion, decision.congestion) {
+            (Congestion::Cubic, Congestion::Bbr) => &["bbr"],
+            (Congestion::Bbr, Congestion::Cubic) => &["cubic"],
+            // The kernel ignores setting the current algorithm, so switch through Reno, which is always allowed.
+            (Congestion::Bbr, Congestion::Bbr) if is_paced && is_active && cx.now >= restart_at => {
+                &["bbr", "reno", "bbr"]
+            }
+            (Congestion::Bbr, Congestion::Bbr) | (Congestion::Cubic, Congestion::Cubic) => return,
+        };
+        (self.congestion, self.congestion_since) = (decision.congestion, cx.now);
+        let Some(fd) = cx.proactor.fd(self.handle) else { return };
+        // If BBR is not allowed, the first call fails and the lane is not left with Reno.
+        if let Err(error) = names.iter().try_for_each(|name| set_congestion_control(&fd, name)) {
+            tracing::debug!(?names, %error, "cannot change a lane's congestion control");
+        }
+    }
+
+    /// The kernel's name of the congestion control in use.
+    pub(super) fn congestion_in_use(&self, proactor: &Proactor) -> Option<String> {
+        congestion_control(&proactor.fd(self.handle)?).ok()
+    }
+}
+
+impl TcpCounters {
+    fn of(stats: &TcpStats) -> Self {
+        Self {
+            arrived_bytes: stats.arrived_bytes(),
+            sent_bytes: stats.sent_bytes,
+            resent_bytes: stats.resent_bytes,
+            received_bytes: stats.received_bytes,
+            busy_us: stats.busy_us,
+            receiver_us: stats.receiver_limited_us,
+            buffer_us: stats.buffer_limited_us,
+        }
+    }
+
+    const fn since(&self, before: &Self) -> Self {
+        Self {
+            arrived_bytes: self.arrived_bytes.saturating_sub(before.arrived_bytes),
+            sent_bytes: self.sent_bytes.saturating_sub(before.sent_bytes),
+            resent_bytes: self.resent_bytes.saturating_sub(before.resent_bytes),
+            received_bytes: self.received_bytes.saturating_sub(before.received_bytes),
+            busy_us: self.busy_us.saturating_sub(before.busy_us),
+            receiver_us: self.receiver_us.saturating_sub(before.receiver_us),
+            buffer_us: self.buffer_us.saturating_sub(before.buffer_us),
+        }
+    }
+}
+
+/// TCP_USER_TIMEOUT also ends a connection whose peer advertises a zero window (tcp(7)). While the peer's window is the
+/// limit, `transport.write_timeout` applies; otherwise a dead link is detected sooner.
+fn user_timeout(before: &TcpCounters, now: &TcpCounters, write_timeout: Duration) -> Duration {
+    if now.receiver_us > before.receiver_us { write_timeout.max(USER_TIMEOUT) } else { USER_TIMEOUT }
+}
+
+const KEEPALIVE: Keepalive =
+    Keepalive { idle: Duration::from_secs(10), interval: Duration::from_secs(5), probes: 3 };
+/// A connection is dead if sent bytes stay unacknowledged for this long (RFC 5482).
+const USER_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Every ten seconds BBR enters PROBE_RTT and sends almost nothing for 200 ms plus one RTT (`bbr_min_rtt_win_sec`,
+/// net/ipv4/tcp_bbr.c). With packet loss, it needs seconds to recover. Lanes that are paced together build no queue, so
+/// BBR is restarted before that, one lane at a time and with its current window.
+const RESTART_INTERVAL: Duration = Duration::from_secs(4);
+const RESTART_STAGGER: Duration = Duration::from_millis(160);
+const STAGGER_SLOTS: u32 = 16;
+
+/// On slower paths the rate estimate is coarse, and a restarted BBR may overshoot it.
+const RESTART_MIN_BYTES_PER_S: u64 = 1_250_000;
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn the_write_timeout_applies_while_the_peer_does_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let _unread = listener.accept().unwrap();
+        let write_timeout = Duration::from_secs(600);
+        let measure = |stream: &TcpStream| {
+            let before = TcpCounters::of(&tcp_stats(stream).unwrap());
+            // Longer than a tick of the kernel's clock.
+            std::thread::sleep(Duration::from_millis(30));
+            user_timeout(&before, &TcpCounters::of(&tcp_stats(stream).unwrap()), write_timeout)
+        };
+        assert_eq!(measure(&stream), USER_TIMEOUT);
+        stream.set_nonblocking(true).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        // The last five measurements span a time in which nothing was sent.
+        let mut unchanged = 0;
+        while unchanged < 5 {
+            assert!(Instant::now() < deadline, "the closed window is not noticed");
+            let sent = tcp_stats(&stream).unwrap().sent_bytes;
+            while stream.write(&[0; 1 << 16]).is_ok() {}
+            let applies = measure(&stream) == write_timeout && tcp_stats(&stream).unwrap().sent_bytes == sent;
+            unchanged = if applies { unchanged + 1 } else { 0 };
+        }
+    }
+}

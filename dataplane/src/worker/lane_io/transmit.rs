@@ -1,0 +1,194 @@
+//! Sends on a lane: small frames from the engine's outbox, chunks from the buffer that they were read into, and packs
+//! and ciphertext from staging buffers. A lane has one send in progress at a time; the socket buffer keeps the link
+//! busy meanwhile.
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::shm::WorkerCounter as Counter;
+use dwcp_abi::wire::{
+    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Code, Codec as ChunkCodec, FrameKind, PACK_DIGEST_BYTES,
+    PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
+};
+use dwcp_engine::Input;
+use dwcp_sys::checksum::crc32c;
+use dwcp_sys::proactor::{BufferId, Errno, Span};
+
+use super::lane::{CloseReason, Lane, LaneResult, Sending};
+use crate::tls_record::{RecordError, sealed_length};
+use crate::tree::DigestKind;
+use crate::worker::buffer_layout::{self, DATA, LARGE_BYTES, SMALL_BYTES};
+use crate::worker::codec::Codec;
+use crate::worker::context::Context;
+use crate::worker::frame::{CHUNK_START, FrameMeta, OutgoingChunk, OutgoingPack, PACK_START, PackContents};
+use crate::worker::user_data::Token;
+
+impl Lane {
+    pub(super) fn send_outbox(&mut self, cx: &mut Context) -> LaneResult {
+        let (id, span) = (self.info.id, self.outbound_span());
+        let out = cx.proactor.bytes_mut(span);
+        let length = match &mut self.keys {
+            None => cx.engine.outbox(id, &mut out[..OUTBOX_BYTES]),
+            Some(keys) => {
+                let plain = &mut cx.scratch[..OUTBOX_BYTES];
+                let length = cx.engine.outbox(id, plain);
+                keys.sealer.seal(&plain[..length], out)?
+            }
+        };
+        cx.stats.add(Counter::FramesSent, 1);
+        self.start_send(cx, Span { length: length as u32, ..span }, None);
+        Ok(())
+    }
+
+    /// Sends a chunk without data from the outbound buffer, which must not be in use.
+    pub(super) fn send_hole(&mut self, cx: &mut Context, chunk: &OutgoingChunk) -> LaneResult {
+        let (mut frame, span) = ([0; CHUNK_START], self.outbound_span());
+        chunk.meta.write(&mut frame, &chunk.head, checksum);
+        let length = self.seal_or_copy(&frame, cx.proactor.bytes_mut(span))?;
+        self.start_send(cx, Span { length: length as u32, ..span }, None);
+        Ok(())
+    }
+
+    /// Sends a chunk as the block of this length in the scratch buffer, or else uncompressed from its own buffer.
+    pub(super) fn send_chunk(
+        &mut self,
+        cx: &mut Context,
+        staging: &mut Vec<BufferId>,
+        chunk: &OutgoingChunk,
+        block_length: Option<usize>,
+    ) -> LaneResult {
+        if let Some(length) = block_length {
+            let head = ChunkHead { codec: ChunkCodec::Block, ..chunk.head };
+            return self.send_from_scratch(cx, staging, chunk.meta, &head, CHUNK_START + length);
+        }
+        let data = chunk.data();
+        let start = buffer_layout::frame_start(FrameKind::Chunk);
+        let frame = Span { start, length: CHUNK_START as u32 + data.length, ..data };
+        let Some(keys) = &mut self.keys else {
+            let of_data = cx.checksums.of(data, cx.proactor.bytes(data));
+            chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |payload| {
+                joined_checksum(checksum(&payload[..CHUNK_HEAD_BYTES]), of_data, u64::from(data.length))
+            });
+            self.start_send(cx, frame, None);
+            return Ok(());
+        };
+        chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |_| 0);
+        let Some(out) = next_staging(staging) else { return Ok(()) };
+        let (plain, sealed) = cx.proactor.pair(frame, out);
+        let length = keys.sealer.seal(plain, sealed)?;
+        self.start_send(cx, Span { length: length as u32, ..out }, staging.pop());
+        Ok(())
+    }
+
+    pub(super) fn send_pack(
+        &mut self,
+        cx: &mut Context,
+        codec: &mut Codec,
+        staging: &mut Vec<BufferId>,
+        pack: &OutgoingPack,
+    ) -> LaneResult {
+        let Some((bytes, is_retransmission)) = cx.node.packs.to_send(pack.id) else {
+            return Err(CloseReason::new(Code::Io, "a pack was dropped before it was acknowledged"));
+        };
+        let contents = PackContents { bytes: &bytes, is_retransmission };
+        if let Some(length) = codec.compress_pack(cx, &self.info, pack.meta.job, contents) {
+            let head = PackHead { plain_length: bytes.len() as u32, ..pack.head };
+            return self.send_from_scratch(cx, staging, pack.meta, &head, PACK_START + length);
+        }
+        let length = PACK_START + bytes.len();
+        if self.is_encrypted() {
+            cx.scratch[PACK_START..length].copy_from_slice(&bytes);
+            return self.send_from_scratch(cx, staging, pack.meta, &pack.head, length);
+        }
+        let Some(out) = next_staging(staging) else { return Ok(()) };
+        let span = Span { length: length as u32, ..out };
+        let frame = cx.proactor.bytes_mut(span);
+        frame[PACK_START..].copy_from_slice(&bytes);
+        // Recompute the checksum of a retransmitted pack. If it was corrupted in memory, its digest then reveals that.
+        let of_entries = if is_retransmission { None } else { DigestKind::checksum_in(&bytes) };
+        pack.meta.write(frame, &pack.head, |payload| {
+            let Some(of_entries) = of_entries else { return crc32c(payload) };
+            let (front, entries) = payload.split_at(PACK_HEAD_BYTES + PACK_DIGEST_BYTES);
+            joined_checksum(checksum(front), of_entries, entries.len() as u64)
+        });
+        self.start_send(cx, span, staging.pop());
+        Ok(())
+    }
+
+    /// Handles the completion of `sending`. The engine is not notified if the lane is closing.
+    pub(super) fn on_sent(
+        &self,
+        cx: &mut Context,
+        sending: &Sending,
+        result: Result<u32, Errno>,
+    ) -> LaneResult {
+        let bytes = match result {
+            Ok(count) if count == sending.bytes => u64::from(count),
+            Ok(_) => return Err(CloseReason::new(Code::Io, "the connection accepted only part of a frame")),
+            Err(errno @ (Errno::ECONNRESET | Errno::EPIPE)) => {
+                return Err(CloseReason::by_peer(Code::Io, format!("sending failed: {errno}")));
+            }
+            Err(errno) => return Err(CloseReason::new(Code::Io, format!("sending failed: {errno}"))),
+        };
+        let lane = self.info.id;
+        cx.stats.add(Counter::BytesSent, bytes);
+        if self.socket.is_rdma() {
+            cx.stats.add(Counter::RdmaBytesSent, bytes);
+        }
+        cx.stats.observe_send_latency_ns(cx.now.saturating_duration_since(sending.since).as_nanos() as u64);
+        cx.tracer.sent(lane);
+        if !self.is_closing {
+            if self.keys.as_ref().is_some_and(|keys| keys.need_retirement()) {
+                cx.input(Input::RetireLane { lane });
+            }
+            cx.input(Input::Sent { lane, bytes });
+        }
+        Ok(())
+    }
+
+    /// Sends a frame of `length` bytes whose data is already in the scratch buffer.
+    fn send_from_scratch<'a>(
+        &mut self,
+        cx: &mut Context,
+        staging: &mut Vec<BufferId>,
+        meta: FrameMeta,
+        head: &impl Encoded<'a>,
+        length: usize,
+    ) -> LaneResult {
+        let Some(out) = next_staging(staging) else { return Ok(()) };
+        let frame = &mut cx.scratch[..length];
+        meta.write(frame, head, |payload| if self.is_encrypted() { 0 } else { crc32c(payload) });
+        let length = self.seal_or_copy(frame, cx.proactor.bytes_mut(out))?;
+        self.start_send(cx, Span { length: length as u32, ..out }, staging.pop());
+        Ok(())
+    }
+
+    /// Writes a frame to `out` as it goes on the wire, and returns that length.
+    fn seal_or_copy(&mut self, frame: &[u8], out: &mut [u8]) -> Result<usize, RecordError> {
+        let Some(keys) = &mut self.keys else {
+            out[..frame.len()].copy_from_slice(frame);
+            return Ok(frame.len());
+        };
+        keys.sealer.seal(frame, out)
+    }
+
+    fn start_send(&mut self, cx: &mut Context, span: Span, staging: Option<BufferId>) {
+        self.sending = Some(Sending { bytes: span.length, staging, since: cx.now, last_progress: cx.now });
+        self.last_used = cx.now;
+        cx.tracer.start_send(self.info.id);
+        cx.proactor.send_all(self.socket.handle(), span, Token::Send(self.info.id).pack());
+    }
+
+    const fn outbound_span(&self) -> Span {
+        Span { buffer: self.outbound, start: 0, length: SMALL_BYTES }
+    }
+}
+
+/// The staging buffer that `pop` will return. It stays in the list until its send starts, so an error cannot leak it.
+fn next_staging(staging: &[BufferId]) -> Option<Span> {
+    staging.last().map(|&buffer| Span { buffer, start: 0, length: LARGE_BYTES })
+}
+
+/// Limit on the plaintext of small frames per send, so that it fits the outbound buffer when sealed.
+const OUTBOX_BYTES: usize = 32 * 1024;
+
+const _: () = assert!(sealed_length(OUTBOX_BYTES) <= SMALL_BYTES as usize);
+const _: () = assert!(sealed_length(CHUNK_START + CHUNK_BYTES as usize) <= LARGE_BYTES as usize);
+const _: () = assert!(DATA as usize >= CHUNK_START);
