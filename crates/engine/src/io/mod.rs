@@ -61,6 +61,34 @@ pub struct JobKey {
     pub id: u64,
 }
 
+impl JobKey {
+    /// The index of the job's home worker among `workers`.
+    pub(crate) fn home(self, workers: u16) -> u16 {
+        (self.id % u64::from(workers)) as u16
+    }
+}
+
+/// Identifies one attempt of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AttemptId {
+    pub(crate) job: JobKey,
+    pub(crate) attempt: u32,
+}
+
+/// A range of bytes in a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileRange {
+    pub(crate) offset: u64,
+    pub(crate) length: u64,
+}
+
+impl FileRange {
+    /// The offset after the last byte. It saturates, because a peer may have chosen the range.
+    pub(crate) fn end(self) -> u64 {
+        self.offset.saturating_add(self.length)
+    }
+}
+
 /// Which end of a lane this node is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LaneEnd {

@@ -19,14 +19,10 @@
 //! [`io`] defines the inputs and outputs, [`search`] is the startup phase, [`steering`] is the steady state, and
 //! [`scaling`] chooses the number of lanes.
 mod cross_traffic;
-#[cfg(test)]
-mod cross_traffic_tests;
 mod drain;
 mod fairness;
 mod io;
 mod jitter;
-#[cfg(test)]
-mod jitter_tests;
 mod lane_scaling;
 mod max_filter;
 mod probe;

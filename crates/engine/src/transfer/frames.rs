@@ -1,40 +1,42 @@
 //! Dispatches received frames. Lane frames are handled by the receiving worker, and job frames by the job's home
 //! worker.
-use dwcp_abi::codec::{CodecError, Encoded};
-use dwcp_abi::wire::{
-    Ack, Close, Code, FLAG_OWNER, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept,
-    JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply,
-    Signature, SignatureRequest,
-};
-
 use alloc::string::String;
 
+use dwcp_abi::codec::{CodecError, Encoded};
+use dwcp_abi::wire::{
+    Ack, Close, Code, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone,
+    JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature,
+    SignatureRequest,
+};
+
 use super::Engine;
-use super::receiver::outcome_of;
-use crate::io::{JobKey, LaneId, Owner, WorkerMessage};
+use super::outcome::outcome_of;
+use crate::io::{AttemptId, JobKey, LaneId, Owner, WorkerMessage};
 
 impl Engine {
-    pub(super) fn frame(&mut self, lane: LaneId, header: FrameHeader, payload: &[u8]) {
-        if self.lane_mut(lane).is_none_or(|lane| lane.closing) {
+    pub(super) fn handle_frame(&mut self, lane: LaneId, header: FrameHeader, payload: &[u8]) {
+        if self.cx.lanes.get_mut(lane).is_none_or(|lane| lane.closing) {
             return;
         }
         self.on_lane_activity(lane);
         let result = match header.kind {
-            FrameKind::Ack => Ack::decode(payload).map(|ack| self.acknowledged(lane, &ack)),
+            FrameKind::Ack => {
+                Ack::decode(payload).map(|ack| self.send.acknowledged(&mut self.cx, lane, &ack))
+            }
             FrameKind::Ping => {
-                self.pong(lane, &payload[..payload.len().min(8)]);
+                self.cx.pong(lane, &payload[..payload.len().min(8)]);
                 Ok(())
             }
             FrameKind::Pong => {
-                self.handle_pong(lane, payload);
+                self.cx.handle_pong(lane, payload);
                 Ok(())
             }
             FrameKind::TaskBack => {
-                self.task_back(lane, payload);
+                self.send.task_back(&mut self.cx, lane, payload);
                 Ok(())
             }
             FrameKind::Close => {
-                Close::decode(payload).map(|_| self.close_lane(lane, Code::Ok, "closed by the peer"))
+                Close::decode(payload).map(|_| self.cx.close_lane(lane, Code::Ok, "closed by the peer"))
             }
             // The driver handles this frame.
             FrameKind::Dictionary => Ok(()),
@@ -53,28 +55,21 @@ impl Engine {
             | FrameKind::JobAbort
             | FrameKind::JobShare
             | FrameKind::Fetch => {
-                if let Some(job) = self.key_of(lane, &header) {
-                    if self.is_home(job) {
+                if let Some(job) = self.cx.lanes.key_of(lane, &header) {
+                    if self.cx.config.is_home(job) {
                         self.job_frame(job, header, payload);
                     } else {
-                        let tell = WorkerMessage::Frame { job, header, payload: payload.to_vec() };
-                        self.forwarded_bytes += tell.frame_of().map_or(0, |(_, bytes)| bytes);
-                        self.tell(self.home(job), tell);
+                        let message = WorkerMessage::Frame { job, header, payload: payload.to_vec() };
+                        self.forwarded_bytes += message.frame_of().map_or(0, |(_, bytes)| bytes);
+                        self.cx.outputs.send_home(job, message);
                     }
                 }
                 Ok(())
             }
         };
         if result.is_err() {
-            self.close_lane(lane, Code::Protocol, "sent a malformed frame");
+            self.cx.close_lane(lane, Code::Protocol, "sent a malformed frame");
         }
-    }
-
-    /// The job that a frame received on `lane` belongs to.
-    pub(super) fn key_of(&self, lane: LaneId, header: &FrameHeader) -> Option<JobKey> {
-        let peer = self.lanes.get(lane.0 as usize)?.as_ref()?.peer;
-        let owner = if header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
-        Some(JobKey { peer, owner, id: header.job })
     }
 
     /// Handles a job frame on the job's home worker. A malformed frame aborts the job, since the peer is incompatible.
@@ -84,17 +79,15 @@ impl Engine {
             return;
         }
         if opens && job.owner == Owner::Remote {
-            self.set_urgent(job, header.flags & FLAG_URGENT != 0);
+            self.cx.jobs.set_urgent(job, header.flags & FLAG_URGENT != 0);
         }
         if self.try_job_frame(job, header.kind, payload).is_err() {
             let text = "the peer sent a malformed frame for this job; compare the versions of both nodes";
-            if self.sends.contains_key(&job) {
-                self.abort_send(job, Code::Protocol, text);
-            } else if self.receives.contains_key(&job) {
-                self.abort_receive(job, Code::Protocol, text);
+            if self.cx.jobs.contains(job) {
+                self.stop(job, Code::Protocol, text);
             } else if let Ok(attempt) = u32::try_from(header.sequence) {
                 // A newer version may request an option that this version does not know.
-                self.refuse_job((job, attempt), Code::Protocol, UNKNOWN);
+                self.receive.refuse_job(&mut self.cx, AttemptId { job, attempt }, Code::Protocol, UNKNOWN);
             }
         }
     }
@@ -103,63 +96,70 @@ impl Engine {
     /// unknown job gets a reply, so that the peer does not wait.
     fn is_current(&mut self, job: JobKey, header: &FrameHeader) -> bool {
         let Ok(attempt) = u32::try_from(header.sequence) else { return false };
-        let send = self.sends.get(&job).map(|send| send.attempt);
-        let current = send.or_else(|| self.receives.get(&job).map(|receive| receive.attempt));
+        let current = self.send.attempt_of(job).or_else(|| self.receive.attempt_of(job));
         let is_final = matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone);
         if current.is_none() && !is_final {
-            self.answer_unknown(job, attempt);
+            self.cx.answer_unknown(job, attempt);
         }
         current == Some(attempt)
     }
 
     fn try_job_frame(&mut self, job: JobKey, kind: FrameKind, payload: &[u8]) -> Result<(), CodecError> {
+        let Self { cx, send, receive, .. } = self;
         match kind {
-            FrameKind::JobOpen => self.job_open(job, JobOpen::decode(payload)?),
+            FrameKind::JobOpen => receive.job_open(cx, job, JobOpen::decode(payload)?),
             FrameKind::JobAccept => {
                 let accept = JobAccept::decode(payload)?;
-                if self.sends.contains_key(&job) {
-                    self.job_accepted(job, accept);
+                if send.contains(job) {
+                    send.job_accepted(cx, job, accept);
                 } else {
-                    self.receive_accepted(job, accept);
+                    receive.job_accepted(cx, job, accept);
                 }
             }
             FrameKind::ObjectOpened => {
                 let opened = ObjectOpened::decode(payload)?;
-                if self.sends.contains_key(&job) {
-                    self.object_opened(job, opened);
+                if send.contains(job) {
+                    send.object_opened(cx, job, opened);
                 } else {
-                    self.object_queried(job, opened);
+                    receive.object_queried(cx, job, opened);
                 }
             }
-            FrameKind::ObjectEnd => self.object_ended(job, ObjectEnd::decode(payload)?),
+            FrameKind::ObjectEnd => receive.object_ended(cx, job, ObjectEnd::decode(payload)?),
             FrameKind::ObjectDone => {
                 let done = ObjectDone::decode(payload)?;
-                if self.sends.contains_key(&job) {
-                    self.object_done(job, done);
+                if send.contains(job) {
+                    send.object_done(cx, job, done);
                 } else {
-                    self.object_given_up(job, done);
+                    receive.object_given_up(cx, job, done);
                 }
             }
-            FrameKind::ObjectPlain => self.object_plain(job, ObjectPlain::decode(payload)?),
-            FrameKind::SignatureRequest => self.signature_wanted(job, SignatureRequest::decode(payload)?),
+            FrameKind::ObjectPlain => send.object_plain(cx, job, ObjectPlain::decode(payload)?),
+            FrameKind::SignatureRequest => {
+                receive.signature_requested(cx, job, SignatureRequest::decode(payload)?)
+            }
             FrameKind::Signature => {
                 let object = Signature::decode(payload)?.object;
-                self.signature_part(job, object, payload);
+                send.signature_part(cx, job, object, payload);
             }
-            FrameKind::Wanted => self.handle_wanted(job, &OfferReply::decode(payload)?),
-            FrameKind::JobEnd => self.job_ended(job, JobEnd::decode(payload)?),
-            FrameKind::JobDone => self.job_done(job, JobDone::decode(payload)?),
+            FrameKind::Wanted => {
+                let reply = OfferReply::decode(payload)?;
+                if send.contains(job) {
+                    send.offer_answered(cx, job, &reply);
+                } else {
+                    receive.offer_queried(cx, job, reply.question);
+                }
+            }
+            FrameKind::JobEnd => receive.job_ended(cx, job, JobEnd::decode(payload)?),
+            FrameKind::JobDone => send.job_done(cx, job, JobDone::decode(payload)?),
             FrameKind::JobAbort => self.job_aborted(job, JobAbort::decode(payload)?),
             // The owner of a fetch decides its share.
             FrameKind::JobShare if job.owner == Owner::Remote => {
                 let share = JobShare::decode(payload)?;
-                if self.sends.contains_key(&job) {
-                    self.set_share(job, share);
-                }
+                send.set_share(cx, job, share);
             }
             FrameKind::Fetch => {
                 let fetch = FetchRequest::decode(payload)?;
-                self.serve_fetch(job, fetch);
+                send.serve_fetch(cx, job, fetch);
             }
             FrameKind::Chunk
             | FrameKind::Pack
@@ -179,20 +179,26 @@ impl Engine {
     fn job_aborted(&mut self, job: JobKey, abort: JobAbort<'_>) {
         let text = String::from_utf8_lossy(abort.text);
         let outcome = outcome_of(abort.code);
-        if self.sends.contains_key(&job) {
-            self.end_send(job, outcome, text.into_owned());
-        } else if self.receives.get(&job).is_some_and(|receive| !receive.can_finish_alone(job)) {
-            self.close_receiver(job, outcome);
-            self.end_receive(job, outcome, text.into_owned());
+        if self.send.contains(job) {
+            self.send.end(&mut self.cx, job, outcome, text.into_owned());
+        } else {
+            self.receive.sender_aborted(&mut self.cx, job, outcome, text.into_owned());
         }
     }
 
-    /// Aborts a job on the operator's request.
+    /// Aborts a job in either direction, and notifies the peer.
     pub(super) fn stop(&mut self, job: JobKey, code: Code, text: &str) {
-        if self.sends.contains_key(&job) {
-            self.abort_send(job, code, text);
-        } else if self.receives.contains_key(&job) {
-            self.abort_receive(job, code, text);
+        if self.send.contains(job) {
+            self.send.abort(&mut self.cx, job, code, text);
+        } else {
+            self.receive.abort(&mut self.cx, job, code, text);
+        }
+    }
+
+    pub(super) fn task_header(&mut self, id: LaneId, header: FrameHeader) {
+        if self.cx.admit_task(id, &header) {
+            self.on_lane_activity(id);
+            self.receive.request_buffer(&mut self.cx, id, &header);
         }
     }
 }

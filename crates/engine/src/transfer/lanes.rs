@@ -1,13 +1,154 @@
-//! The state and lifecycle of lanes, and the order in which each sends.
+//! The table of this worker's lanes, and the state of each lane.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
-use dwcp_abi::wire::{Ack, Code};
+use dwcp_abi::wire::{Ack, FLAG_OWNER, FrameHeader};
 
-use super::Engine;
-use super::retirement::Retirement;
-use super::stall::TAIL_PINGS;
-use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Output, PeerId, TaskId, Time};
+use crate::io::{BufferId, JobKey, LaneEnd, LaneId, Owner, PeerId, TaskId, Time};
+
+/// This worker's lanes, indexed by their IDs.
+#[derive(Debug, Default)]
+pub(super) struct LaneTable {
+    slots: Vec<Option<Lane>>,
+    next_generation: u64,
+}
+
+/// A lane that has just been established.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NewLane {
+    pub(super) peer: PeerId,
+    pub(super) instance: u64,
+    pub(super) end: LaneEnd,
+}
+
+impl LaneTable {
+    pub(super) fn insert(&mut self, id: LaneId, lane: NewLane, now: Time) {
+        let index = id.0 as usize;
+        if self.slots.len() <= index {
+            self.slots.resize_with(index + 1, || None);
+        }
+        self.next_generation += 1;
+        self.slots[index] = Some(Lane::new(lane, self.next_generation, now));
+    }
+
+    pub(super) fn remove(&mut self, id: LaneId) -> Option<Lane> {
+        self.slots.get_mut(id.0 as usize)?.take()
+    }
+
+    /// All IDs that may be in use.
+    pub(super) fn ids(&self) -> impl Iterator<Item = LaneId> + use<> {
+        (0..self.slots.len() as u32).map(LaneId)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Lane> {
+        self.slots.iter().flatten()
+    }
+
+    pub(super) fn entries_mut(&mut self) -> impl Iterator<Item = (LaneId, &mut Lane)> {
+        self.ids().zip(&mut self.slots).filter_map(|(id, lane)| Some((id, lane.as_mut()?)))
+    }
+
+    pub(super) fn allow_deferrals(&mut self, lane: LaneId) {
+        if let Some(lane) = self.get_mut(lane) {
+            lane.takes_deferrals = true;
+        }
+    }
+
+    /// The peer closed a lane. This is not recorded if we closed the lane first.
+    pub(super) fn peer_left(&mut self, lane: LaneId) {
+        if let Some(lane) = self.get_mut(lane) {
+            lane.left |= !lane.closing;
+        }
+    }
+
+    pub(super) fn mark_closing(&mut self, lane: LaneId) {
+        if let Some(lane) = self.get_mut(lane) {
+            lane.closing = true;
+        }
+    }
+
+    pub(super) fn get_mut(&mut self, lane: LaneId) -> Option<&mut Lane> {
+        self.slots.get_mut(lane.0 as usize)?.as_mut()
+    }
+
+    pub(super) fn get(&self, lane: LaneId) -> Option<&Lane> {
+        self.slots.get(lane.0 as usize)?.as_ref()
+    }
+
+    pub(super) fn reference(&self, id: LaneId) -> Option<LaneRef> {
+        let generation = self.get(id)?.generation;
+        Some(LaneRef { id, generation })
+    }
+
+    /// The referenced lane, if it still exists.
+    pub(super) fn resolve(&mut self, lane: LaneRef) -> Option<&mut Lane> {
+        self.get_mut(lane.id).filter(|state| state.generation == lane.generation)
+    }
+
+    /// The job that a frame received on `lane` belongs to.
+    pub(super) fn key_of(&self, lane: LaneId, header: &FrameHeader) -> Option<JobKey> {
+        let peer = self.get(lane)?.peer;
+        let owner = if header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
+        Some(JobKey { peer, owner, id: header.job })
+    }
+
+    /// Moves a lane's queued small frames into `bytes` and returns their length.
+    pub(super) fn drain_outbox(&mut self, lane: LaneId, bytes: &mut [u8]) -> usize {
+        let Some(lane) = self.get_mut(lane) else { return 0 };
+        let length = lane.outbox.len().min(bytes.len());
+        bytes[..length].copy_from_slice(&lane.outbox[..length]);
+        lane.outbox.drain(..length);
+        length
+    }
+
+    /// Whether this side has asked the peer to close the lane, so that the end of its connection is expected.
+    pub(super) fn is_retired(&self, lane: LaneId) -> bool {
+        self.get(lane).is_some_and(Lane::is_retired)
+    }
+
+    pub(super) fn retire(&mut self, id: LaneId) {
+        if let Some(lane) = self.get_mut(id) {
+            lane.retirement.get_or_insert(Retirement::Draining);
+        }
+    }
+
+    /// Whether a lane carries tasks.
+    pub(super) fn is_active(&self, id: LaneId) -> bool {
+        self.get(id).is_some_and(|lane| !lane.standby)
+    }
+
+    /// Whether any lane waits for a job that is still starting.
+    pub(super) fn has_early(&self) -> bool {
+        self.iter().any(|lane| matches!(lane.incoming, Incoming::Early { .. }))
+    }
+
+    /// Finds the slowest lane of the peer with the most buffers. Returns `None` unless all lanes with a buffer are
+    /// slow, since otherwise one will be free soon. `since` returns when a lane took its buffer. A peer's last buffer
+    /// is never reclaimed.
+    pub(super) fn slowest(
+        &self,
+        now: Time,
+        since: impl Fn(&Lane) -> Option<Time>,
+        held: impl Fn(PeerId) -> usize,
+    ) -> Option<LaneId> {
+        let mut slowest: Option<((Reverse<usize>, Time), LaneId)> = None;
+        for (lane, id) in self.slots.iter().zip(0..) {
+            let Some((lane, since)) = lane.as_ref().and_then(|lane| Some((lane, since(lane)?))) else {
+                continue;
+            };
+            if lane.closing || now.saturating_sub(since) <= HOLD_TIMEOUT {
+                return None;
+            }
+            let has = held(lane.peer);
+            let rank = (Reverse(has), since);
+            if has > 1 && slowest.is_none_or(|(first, _)| rank < first) {
+                slowest = Some((rank, LaneId(id)));
+            }
+        }
+        slowest.map(|(_, id)| id)
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Lane {
@@ -63,7 +204,8 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    fn new(peer: PeerId, generation: u64, instance: u64, end: LaneEnd) -> Self {
+    fn new(new: NewLane, generation: u64, now: Time) -> Self {
+        let NewLane { peer, instance, end } = new;
         Self {
             peer,
             generation,
@@ -88,7 +230,7 @@ impl Lane {
             ping_sent: None,
             last_pong: 0,
             arrived: 0,
-            last_seen: 0,
+            last_seen: now,
             unresponsive: false,
             left: false,
             acknowledged_early: false,
@@ -163,179 +305,15 @@ pub(super) enum Incoming {
     Into(BufferId),
 }
 
-impl Engine {
-    pub(super) fn lane_up(&mut self, lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd) {
-        let current = self.peer_instance(peer, instance);
-        let index = lane.0 as usize;
-        if self.lanes.len() <= index {
-            self.lanes.resize_with(index + 1, || None);
-        }
-        self.next_generation += 1;
-        let state = Lane::new(peer, self.next_generation, instance, end);
-        self.lanes[index] = Some(Lane { last_seen: self.now, ..state });
-        let state = self.peers.entry(peer).or_default();
-        state.dial_error.clear();
-        state.has_left = false;
-        let had_multiple_lanes = state.has_multiple_lanes();
-        state.resync |= state.lanes_everywhere() == 0;
-        state.lanes.push(lane);
-        let is_new = !had_multiple_lanes && state.has_multiple_lanes();
-        self.update_standby_lanes(peer);
-        self.broadcast_lanes(peer, false);
-        if !current {
-            return self.close_lane(lane, Code::Ok, "the peer has restarted since the lane was opened");
-        }
-        // The accepting side sends nothing until it has received a frame.
-        self.send_first_ping(lane);
-        if is_new {
-            self.want_lanes_to(peer);
-        }
-        self.requeue_delegated(peer);
-        self.offer(lane);
-        self.pump(peer);
-    }
-
-    pub(super) fn allow_deferrals(&mut self, lane: LaneId) {
-        if let Some(lane) = self.lane_mut(lane) {
-            lane.takes_deferrals = true;
-        }
-    }
-
-    /// Something was received on a lane.
-    pub(super) fn on_lane_activity(&mut self, id: LaneId) {
-        let now = self.now;
-        let Some(lane) = self.lane_mut(id) else { return };
-        lane.last_seen = now;
-        if core::mem::replace(&mut lane.silent, false) {
-            let peer = lane.peer;
-            self.send_next(id);
-            self.offer(id);
-            self.pump(peer);
-        }
-    }
-
-    /// The peer closed a lane. This is not recorded if we closed the lane first.
-    pub(super) fn peer_left(&mut self, lane: LaneId) {
-        if let Some(lane) = self.lane_mut(lane) {
-            lane.left |= !lane.closing;
-        }
-    }
-
-    pub(super) fn lane_closing(&mut self, lane: LaneId) {
-        if let Some(lane) = self.lane_mut(lane) {
-            lane.closing = true;
-        }
-    }
-
-    pub(super) fn lane_down(&mut self, id: LaneId) {
-        let Some(lane) = self.lanes.get_mut(id.0 as usize).and_then(Option::take) else { return };
-        self.starving.retain(|&starving| starving != id);
-        // The driver may reuse the ID before it executes the queued outputs for this lane.
-        self.outputs.retain(|output| output.lane() != Some(id));
-        if let Incoming::Into(buffer) = lane.incoming {
-            self.release_receive(lane.peer, buffer);
-        }
-        if let (Sending::Task(task), true) = (lane.sending, lane.acknowledged_early) {
-            self.task_sent(task, 0);
-            self.task_acknowledged(task);
-        }
-        let peer = self.peers.entry(lane.peer).or_default();
-        peer.lanes.retain(|&other| other != id);
-        peer.idle.retain(|&other| other != id);
-        peer.resync = true;
-        peer.has_left = lane.left;
-        // A peer that is now the only one may take all buffers.
-        self.feed_starving();
-        for task in lane.ready {
-            self.return_task(task);
-        }
-        for unacked in lane.unacknowledged {
-            self.return_task(unacked.task);
-        }
-        self.update_standby_lanes(lane.peer);
-        self.broadcast_lanes(lane.peer, true);
-        if !self.has_lanes(lane.peer) {
-            self.return_delegated(lane.peer);
-            self.announce_all_work(lane.peer);
-        }
-        self.pump_all();
-    }
-
-    pub(super) fn close_lane(&mut self, lane: LaneId, code: Code, text: &'static str) {
-        if let Some(state) = self.lane_mut(lane)
-            && !state.closing
-        {
-            state.closing = true;
-            self.outputs.push_back(Output::CloseLane { lane, code, text });
-        }
-    }
-
-    /// Adds a lane to its peer's idle list if it can take a task.
-    pub(super) fn offer(&mut self, id: LaneId) {
-        let Some(lane) = self.lane_mut(id) else { return };
-        if lane.listed || !lane.can_take() {
-            return;
-        }
-        lane.listed = true;
-        let peer = lane.peer;
-        self.peers.entry(peer).or_default().idle.push_back(id);
-    }
-
-    /// Starts the next send on an idle lane: small frames first, then tasks.
-    pub(super) fn send_next(&mut self, id: LaneId) {
-        let since = self.now;
-        let Some(lane) = self.lane_mut(id) else { return };
-        if lane.closing || lane.silent || lane.sending != Sending::Nothing {
-            return;
-        }
-        if !lane.outbox.is_empty() {
-            lane.sending = Sending::Outbox;
-            self.outputs.push_back(Output::SendOutbox { lane: id });
-            return;
-        }
-        let Some(task) = lane.ready.pop_front() else { return };
-        (lane.sending, lane.last_progress) = (Sending::Task(task), since);
-        (lane.used, lane.tail_pings) = (true, TAIL_PINGS);
-        let sequence = lane.next_sequence;
-        lane.next_sequence += 1;
-        lane.unacknowledged.push_back(UnackedTask { sequence, task, since });
-        self.send_task(id, task, sequence);
-    }
-
-    pub(super) fn sent(&mut self, id: LaneId, bytes: u64) {
-        let Some(lane) = self.lane_mut(id) else { return };
-        let sending = core::mem::replace(&mut lane.sending, Sending::Nothing);
-        if let Sending::Task(task) = sending {
-            lane.assigned -= 1;
-            let acknowledged = core::mem::replace(&mut lane.acknowledged_early, false);
-            self.task_sent(task, bytes);
-            if acknowledged {
-                self.task_acknowledged(task);
-            }
-            self.offer(id);
-        }
-        self.send_next(id);
-        // Lanes to other peers may be waiting for the freed buffer.
-        self.pump_all();
-    }
-
-    pub(super) fn lane_mut(&mut self, lane: LaneId) -> Option<&mut Lane> {
-        self.lanes.get_mut(lane.0 as usize)?.as_mut()
-    }
-
-    pub(super) fn lane(&self, lane: LaneId) -> Option<&Lane> {
-        self.lanes.get(lane.0 as usize)?.as_ref()
-    }
-
-    pub(super) fn lane_ref(&self, id: LaneId) -> Option<LaneRef> {
-        let generation = self.lane(id)?.generation;
-        Some(LaneRef { id, generation })
-    }
-
-    /// The referenced lane, if it still exists.
-    pub(super) fn lane_at(&mut self, lane: LaneRef) -> Option<&mut Lane> {
-        self.lane_mut(lane.id).filter(|state| state.generation == lane.generation)
-    }
+/// How far the retirement of a lane has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Retirement {
+    /// Outgoing tasks are not all acknowledged.
+    Draining,
+    /// Incoming tasks are not all stored; further ones are discarded.
+    Storing,
+    /// `Close` was queued at this time.
+    CloseSent(Time),
 }
 
 /// Maximum tasks assigned to a lane, so that the next one is read while one is being sent.
@@ -344,3 +322,8 @@ pub(super) const LANE_TASKS_MAX: u8 = 2;
 const CREDIT_INITIAL: u64 = 64;
 /// Maximum unacknowledged tasks per lane, regardless of the peer's credit.
 const UNACKNOWLEDGED_MAX: usize = 1024;
+/// A lane that holds a buffer for longer than this is slow.
+const HOLD_TIMEOUT: Time = 3_000_000_000;
+/// Number of pings that follow the last frame, a tenth of a second apart. The first may share a segment with that
+/// frame.
+pub(super) const TAIL_PINGS: u8 = 3;

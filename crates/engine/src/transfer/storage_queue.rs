@@ -1,6 +1,12 @@
 //! Admission of reads, writes and packs to storage. An operation that the driver has started holds its buffer until
 //! storage answers, which may take minutes. This queue therefore starts operations for only part of the buffers and
-//! keeps the rest back, where [`super::backpressure`] can withdraw them. It also detects which jobs are stalled.
+//! keeps the rest back, so that its owner can withdraw them. It also detects which jobs are stalled.
+//!
+//! A job whose storage is stalled must not hold up the other jobs, which share its buffers and lanes.
+//! A sender withdraws the job's waiting reads and frees the lanes that wait for its started ones. A receiver keeps
+//! reading its lanes and returns the job's tasks unwritten (deferral); the sender then probes with one task at a time
+//! until one is acknowledged. A peer without `FEATURE_DEFERRAL` cannot take tasks back: its lanes wait, and it loses
+//! one only if another peer has no buffer.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -11,7 +17,7 @@ use crate::io::{JobKey, Output, PeerId, TaskId, Time};
 pub(super) struct StorageQueue {
     buffers: usize,
     waiting: VecDeque<Waiting>,
-    jobs: Vec<JobState>,
+    jobs: Vec<JobProgress>,
 }
 
 /// An operation that the driver has not been given yet.
@@ -25,7 +31,7 @@ pub(super) struct Waiting {
 }
 
 #[derive(Debug)]
-struct JobState {
+struct JobProgress {
     job: JobKey,
     started: usize,
     /// Operations completed since a stall of any job was last detected.
@@ -57,7 +63,7 @@ impl StorageQueue {
         // During a stall, the other jobs may use the same storage. Each starts with one operation and earns another
         // with every completion, so that a further stalled job costs one buffer.
         let may_start =
-            |state: &JobState| !state.stalled && (stalled == 0 || state.started <= state.completed);
+            |state: &JobProgress| !state.stalled && (stalled == 0 || state.started <= state.completed);
         let position = self.waiting.iter().position(|next| self.state(next.job).is_none_or(may_start))?;
         self.waiting.remove(position)
     }
@@ -66,9 +72,13 @@ impl StorageQueue {
         match self.jobs.iter_mut().find(|state| state.job == job) {
             Some(state) if state.started > 0 => state.started += 1,
             Some(state) => (state.started, state.last_progress) = (1, now),
-            None => {
-                self.jobs.push(JobState { job, started: 1, completed: 0, last_progress: now, stalled: false })
-            }
+            None => self.jobs.push(JobProgress {
+                job,
+                started: 1,
+                completed: 0,
+                last_progress: now,
+                stalled: false,
+            }),
         }
     }
 
@@ -81,7 +91,7 @@ impl StorageQueue {
 
     /// Marks the jobs whose storage has completed nothing for too long, and forgets idle jobs.
     pub(super) fn detect_stalls(&mut self, now: Time) {
-        let is_overdue = |state: &JobState| now.saturating_sub(state.last_progress) > STALL_AFTER;
+        let is_overdue = |state: &JobProgress| now.saturating_sub(state.last_progress) > STALL_AFTER;
         self.jobs.retain(|state| state.started > 0 || !is_overdue(state));
         if self.jobs.iter().any(|state| is_overdue(state) && !state.stalled) {
             for state in &mut self.jobs {
@@ -124,7 +134,7 @@ impl StorageQueue {
         }
     }
 
-    fn state(&self, job: JobKey) -> Option<&JobState> {
+    fn state(&self, job: JobKey) -> Option<&JobProgress> {
         self.jobs.iter().find(|state| state.job == job)
     }
 }

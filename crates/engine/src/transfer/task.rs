@@ -1,12 +1,34 @@
-//! Tasks in flight: outgoing chunks and packs from their assignment to a lane until their acknowledgement, and incoming
-//! ones until they are written or unpacked.
-use dwcp_abi::wire::{ChunkHead, Code, Codec, FLAG_SPECULATIVE, PIECE_BYTES, PackHead};
+//! Tasks in flight, and the parts of objects and the packs that they carry.
+use alloc::vec::Vec;
 
-use super::Engine;
+use dwcp_abi::wire::{CHUNK_BYTES, Code, PIECE_BYTES, PackHead};
+
 use super::lanes::LaneRef;
-use super::outbox::flags_of;
-use super::send_queue::{FullPack, Piece};
-use crate::io::{BufferId, Digest, Hash, JobKey, LaneId, Output, PeerId, Source, TaskId, WorkerMessage};
+use crate::io::{BufferId, FileId, FileRange, JobKey, OpenedObject, PackId, Source};
+
+/// The lane and sequence number of a received task.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) lane: LaneRef,
+    pub(super) sequence: u64,
+}
+
+/// The totals of a pack's entries.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PackTotals {
+    pub(super) entries: u64,
+    pub(super) bytes: u64,
+    pub(super) failures: u64,
+}
+
+/// The result of unpacking a pack.
+#[derive(Debug)]
+pub(super) struct UnpackResult<'a> {
+    pub(super) totals: PackTotals,
+    pub(super) opened: Vec<OpenedObject>,
+    /// An error that ends the job.
+    pub(super) fatal: Option<(Code, &'a str)>,
+}
 
 #[derive(Debug)]
 pub(super) enum Task {
@@ -42,14 +64,14 @@ pub(super) enum Task {
         object: u64,
         offset: u64,
         length: u64,
-        from: (LaneRef, u64),
+        from: Origin,
         buffer: BufferId,
         wire: u64,
     },
     Unpack {
         job: JobKey,
         head: PackHead,
-        from: (LaneRef, u64),
+        from: Origin,
         buffer: BufferId,
         wire: u64,
     },
@@ -66,7 +88,7 @@ impl Task {
     }
 
     /// The lane and sequence number of a received task.
-    pub(super) fn origin(&self) -> Option<(LaneRef, u64)> {
+    pub(super) fn origin(&self) -> Option<Origin> {
         match self {
             Self::Write { from, .. } | Self::Unpack { from, .. } => Some(*from),
             Self::Chunk { .. } | Self::Known { .. } | Self::Pack { .. } => None,
@@ -74,7 +96,7 @@ impl Task {
     }
 
     /// The task's job, and the bytes with which it can still delay later tasks on its lane.
-    fn queued_bytes(&self) -> (JobKey, u64) {
+    pub(super) fn queued_bytes(&self) -> (JobKey, u64) {
         match *self {
             // Once the kernel has accepted a task, only its tail is still local. The rest is in flight or waits for the
             // peer's disk.
@@ -90,242 +112,98 @@ impl Task {
     }
 }
 
-impl Engine {
-    /// Registers an outgoing task and counts its queued bytes.
-    fn add_task(&mut self, task: Task) -> TaskId {
-        let (job, bytes) = task.queued_bytes();
-        self.update_queued_bytes(job, 0, bytes);
-        TaskId(self.tasks.insert(task))
-    }
+/// A part of an object that has not been split into pieces yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Extent {
+    pub(super) whole: bool,
+    pub(super) ahead: bool,
+    pub(super) object: u64,
+    pub(super) file: FileId,
+    pub(super) size: u64,
+    pub(super) start: u64,
+    pub(super) end: u64,
+    pub(super) source: Source,
+}
 
-    /// Removes an outgoing task and its queued bytes.
-    pub(super) fn remove_task(&mut self, task: TaskId) -> Option<Task> {
-        let task = self.tasks.remove(task.0)?;
-        let (job, bytes) = task.queued_bytes();
-        self.update_queued_bytes(job, bytes, 0);
-        Some(task)
-    }
-
-    /// Starts reading a piece for a lane.
-    pub(super) fn read_for(
-        &mut self,
-        (job, attempt): (JobKey, u32),
-        piece: Piece,
-        hedged: bool,
-        lane: LaneRef,
-    ) {
-        let buffer = self.buffer_for(job.peer, &piece);
-        let task =
-            self.add_task(Task::Chunk { job, attempt, piece, lane, buffer, read: false, hedged, wire: 0 });
-        if let Some(state) = self.lane_at(lane) {
-            state.assigned += 1;
-        }
-        self.read_piece(job, task, &piece, buffer);
-    }
-
-    /// Takes a send buffer for a piece. A hole needs none.
-    fn buffer_for(&mut self, peer: PeerId, piece: &Piece) -> Option<BufferId> {
-        match piece.source {
-            Source::File => self.take_send(peer),
-            Source::Hole => None,
-        }
-    }
-
-    /// Requests that a piece is read and hashed. A hole needs no storage and bypasses the queue.
-    pub(super) fn read_piece(&mut self, job: JobKey, task: TaskId, piece: &Piece, buffer: Option<BufferId>) {
-        let read = Output::Read {
-            task,
-            file: piece.file,
-            offset: piece.offset,
-            length: piece.length as u32,
-            source: piece.source,
-            buffer: buffer.unwrap_or(BufferId(u32::MAX)),
-            digest: Digest { object_size: piece.size },
+impl Extent {
+    /// Splits off the first piece: a complete subtree of the object's digest, of at most `bytes_max` bytes (a power of
+    /// two).
+    pub(super) fn cut(&mut self, bytes_max: u64) -> Piece {
+        let aligned = if self.start == 0 { u64::MAX } else { 1 << self.start.trailing_zeros() };
+        let most = aligned.min(if self.whole { u64::from(CHUNK_BYTES) } else { bytes_max });
+        let left = self.end - self.start;
+        let is_last = self.end == self.size;
+        let length = if left >= most {
+            most
+        } else if is_last {
+            left
+        } else {
+            floor_power_of_two(left)
         };
-        if buffer.is_none() {
-            return self.outputs.push_back(read);
-        }
-        self.reads.push(job, task, read);
-        self.start_reads();
-    }
-
-    /// Queues a pack on a lane.
-    pub(super) fn pack_for(&mut self, job: JobKey, attempt: u32, pack: FullPack, lane: LaneRef) {
-        let buffer = self.take_send(job.peer);
-        let task = self.add_task(Task::Pack { job, attempt, pack, buffer, wire: 0 });
-        if let Some(state) = self.lane_at(lane) {
-            state.assigned += 1;
-            state.ready.push_back(task);
-        }
-        self.send_next(lane.id);
-    }
-
-    /// A chunk was read and hashed.
-    pub(super) fn read(&mut self, task: TaskId, result: Result<Hash, Code>) {
-        if let Some(
-            &Task::Known { job, buffer: Some(_), .. }
-            | &Task::Chunk { job, buffer: Some(_), read: false, .. },
-        ) = self.tasks.get(task.0)
-        {
-            self.reads.completed(job, self.now);
-            self.start_reads();
-        }
-        if let Some(Task::Known { .. }) = self.tasks.get(task.0) {
-            return self.known_read(task, result);
-        }
-        let Some(Task::Chunk { job, attempt, piece, lane, buffer, read, .. }) = self.tasks.get_mut(task.0)
-        else {
-            return;
+        let end = self.start + length;
+        let piece = Piece {
+            whole: self.whole,
+            ahead: self.ahead,
+            object: self.object,
+            file: self.file,
+            size: self.size,
+            offset: self.start,
+            length: end - self.start,
+            source: self.source,
         };
-        if core::mem::replace(read, true) {
-            return;
-        }
-        let (job, attempt, piece, lane, buffer) = (*job, *attempt, *piece, *lane, *buffer);
-        self.part_read_anywhere(job, attempt, piece.object, (piece.offset, piece.length), result);
-        let still_wanted = result.is_ok() && self.is_wanted(job, attempt);
-        if still_wanted && let Some(state) = self.lane_at(lane).filter(|state| !state.closing && !state.late)
-        {
-            state.ready.push_back(task);
-            return self.send_next(lane.id);
-        }
-        if let Some(state) = self.lane_at(lane) {
-            state.assigned -= 1;
-        }
-        self.remove_task(task);
-        self.release_send(job.peer, buffer);
-        if still_wanted {
-            self.return_piece(job, attempt, piece);
-        }
-        self.offer(lane.id);
-        self.pump_all();
+        self.start = end;
+        piece
+    }
+}
+
+/// The part of an object that one task carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Piece {
+    /// The object is not split into pieces smaller than a chunk.
+    pub(super) whole: bool,
+    /// The piece is speculative: the receiver may not have opened its target yet.
+    pub(super) ahead: bool,
+    pub(super) object: u64,
+    pub(super) file: FileId,
+    pub(super) size: u64,
+    pub(super) offset: u64,
+    pub(super) length: u64,
+    pub(super) source: Source,
+}
+
+impl Piece {
+    pub(super) fn range(&self) -> FileRange {
+        FileRange { offset: self.offset, length: self.length }
     }
 
-    pub(super) fn send_task(&mut self, lane: LaneId, task: TaskId, sequence: u64) {
-        let output = match self.tasks.get(task.0) {
-            Some(&Task::Chunk { job, attempt, piece, buffer, .. }) => {
-                let codec = match piece.source {
-                    Source::File => Codec::Raw,
-                    Source::Hole => Codec::Hole,
-                };
-                let head = ChunkHead {
-                    object: piece.object,
-                    offset: piece.offset,
-                    length: piece.length,
-                    codec,
-                    reserved: [0; 3],
-                    attempt,
-                };
-                let buffer = buffer.unwrap_or(BufferId(u32::MAX));
-                let ahead = if piece.ahead { FLAG_SPECULATIVE } else { 0 };
-                let (flags, file) = (flags_of(job) | ahead, piece.file);
-                Output::SendChunk { lane, job: job.id, flags, sequence, buffer, file, head }
-            }
-            Some(&Task::Pack { job, attempt, pack, .. }) => Output::SendPack {
-                lane,
-                job: job.id,
-                flags: flags_of(job),
-                sequence,
-                pack: pack.pack,
-                head: PackHead { number: pack.number, attempt, plain_length: 0 },
-            },
-            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {
-                debug_assert!(false, "only chunks and packs are queued on lanes");
-                return;
-            }
-        };
-        self.outputs.push_back(output);
+    /// The estimated size on the wire.
+    pub(super) fn bytes(&self) -> u64 {
+        match self.source {
+            Source::File => self.length,
+            Source::Hole => 0,
+        }
     }
+}
 
-    /// The kernel has accepted all of a task, so its buffer is freed. If the data is lost, the source is read again.
-    pub(super) fn task_sent(&mut self, task: TaskId, bytes: u64) {
-        let Some(task) = self.tasks.get_mut(task.0) else { return };
-        let (job, before) = task.queued_bytes();
-        let mut freed = None;
-        match task {
-            Task::Chunk { buffer, wire, .. } | Task::Pack { buffer, wire, .. } => {
-                (*wire, freed) = (bytes, buffer.take());
-            }
-            Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. } => {}
-        }
-        let (_, now) = task.queued_bytes();
-        self.update_queued_bytes(job, before, now);
-        self.release_send(job.peer, freed);
+impl From<Piece> for Extent {
+    fn from(piece: Piece) -> Self {
+        let Piece { whole, ahead, object, file, size, offset: start, length, source } = piece;
+        Self { whole, ahead, object, file, size, start, end: start + length, source }
     }
+}
 
-    pub(super) fn task_acknowledged(&mut self, task: TaskId) {
-        if let Some((job, _)) = self.tasks.get(task.0).map(Task::bytes) {
-            self.stop_probing(job);
-        }
-        match self.remove_task(task) {
-            Some(Task::Chunk { job, attempt, piece, wire, .. }) => {
-                let Piece { object, length, .. } = piece;
-                if self.is_home(job) {
-                    self.refund(job, piece.bytes().saturating_sub(wire));
-                    self.part_done(job, attempt, object, length, wire);
-                } else {
-                    self.tell(self.home(job), WorkerMessage::PartDone { job, attempt, object, length, wire });
-                }
-            }
-            Some(Task::Pack { job, attempt, pack, wire, .. }) => {
-                let hedged = self.hedged_packs.remove(&pack.pack);
-                if hedged == Some(false) {
-                    // The other lane may still need the pack.
-                    self.hedged_packs.insert(pack.pack, true);
-                } else {
-                    self.outputs.push_back(Output::DropPack { pack: pack.pack });
-                }
-                if hedged == Some(true) {
-                    self.resent_anywhere(job, attempt, wire);
-                } else if self.is_home(job) {
-                    self.refund(job, pack.weight.saturating_sub(wire));
-                    self.pack_counted(job, attempt, (pack.entries, pack.bytes), wire);
-                } else {
-                    let FullPack { entries, bytes, .. } = pack;
-                    self.tell(self.home(job), WorkerMessage::PackDone { job, attempt, entries, bytes, wire });
-                }
-            }
-            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
-        }
-    }
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FullPack {
+    pub(super) pack: PackId,
+    pub(super) number: u64,
+    /// Entries that are complete once the pack is unpacked: all but announced objects.
+    pub(super) entries: u64,
+    /// The total size of the pack's files.
+    pub(super) bytes: u64,
+    /// The pack's own size as far as it is known: an upper bound of its size on the wire.
+    pub(super) weight: u64,
+}
 
-    /// Schedules a task's work again, because its lane died or the task was withdrawn or deferred.
-    pub(super) fn return_task(&mut self, task: TaskId) {
-        match self.remove_task(task) {
-            Some(Task::Chunk { job, attempt, piece, buffer, wire, .. }) => {
-                self.release_send(job.peer, buffer);
-                self.resent_anywhere(job, attempt, wire);
-                self.return_piece(job, attempt, piece);
-            }
-            Some(Task::Pack { job, attempt, pack, buffer, wire }) => {
-                self.release_send(job.peer, buffer);
-                self.resent_anywhere(job, attempt, wire);
-                match self.hedged_packs.remove(&pack.pack) {
-                    None => self.return_pack(job, attempt, pack),
-                    // The other copy is still in flight.
-                    Some(false) => {}
-                    Some(true) => self.outputs.push_back(Output::DropPack { pack: pack.pack }),
-                }
-            }
-            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
-        }
-    }
-
-    fn return_piece(&mut self, job: JobKey, attempt: u32, piece: Piece) {
-        if let Some((current, work)) = self.work_of(job)
-            && current == attempt
-        {
-            work.returned.push_back(piece);
-            self.has_work(job);
-        }
-    }
-
-    pub(super) fn return_pack(&mut self, job: JobKey, attempt: u32, pack: FullPack) {
-        match self.work_of(job) {
-            Some((current, work)) if current == attempt => {
-                work.packs.push_front(pack);
-                self.has_work(job);
-            }
-            _ => self.outputs.push_back(Output::DropPack { pack: pack.pack }),
-        }
-    }
+pub(super) fn floor_power_of_two(value: u64) -> u64 {
+    value.checked_ilog2().map_or(0, |exponent| 1 << exponent)
 }

@@ -1,70 +1,92 @@
 //! Dispatches messages from the node's other workers. A job's home worker makes its decisions; the other workers send
 //! parts of its objects on their lanes and forward what they receive.
 use super::Engine;
-use super::send_queue::{Extent, FullPack};
-use super::write_targets::Target;
-use crate::io::WorkerMessage;
+use super::lane_events::LaneReport;
+use super::receive::chunks::Target;
+use super::task::{Extent, FullPack, PackTotals, UnpackResult};
+use crate::io::{AttemptId, FileRange, WorkerMessage};
 
 impl Engine {
-    pub(super) fn handle_worker_message(&mut self, worker: u16, tell: WorkerMessage) {
-        match tell {
+    pub(super) fn handle_worker_message(&mut self, worker: u16, message: WorkerMessage) {
+        let Self { cx, send, receive, .. } = self;
+        match message {
             WorkerMessage::Frame { job, header, payload } => self.job_frame(job, header, &payload),
             WorkerMessage::Send { peer, frame } => {
-                self.send_here(peer, &frame);
+                cx.send_here(peer, &frame);
             }
             WorkerMessage::Lanes { peer, instance, lanes, lost, has_left } => {
-                self.lanes_elsewhere(worker, (peer, instance), lanes, (lost, has_left));
+                self.lanes_elsewhere(worker, LaneReport { peer, instance, lanes, lost, has_left });
             }
             WorkerMessage::Greeted { peer, accepts_urgent } => {
-                self.peers.entry(peer).or_default().accepts_urgent = accepts_urgent;
+                cx.peers.get_or_insert(peer).accepts_urgent = accepts_urgent;
             }
-            WorkerMessage::Work { job, attempt, streams } => self.work_announced(job, attempt, streams),
-            WorkerMessage::Share { job, share } => self.apply_home_share(job, share),
-            WorkerMessage::Want { job, attempt } => self.give(worker, job, attempt),
+            WorkerMessage::Work { job, attempt, streams } => send.work_announced(cx, job, attempt, streams),
+            WorkerMessage::Share { job, share } => send.apply_home_share(cx, job, share),
+            WorkerMessage::Want { job, attempt } => send.delegate(cx, worker, job, attempt),
             WorkerMessage::Part { job, attempt, whole, ahead, object, file, size, start, end, source } => {
                 let extent = Extent { whole, ahead, object, file, size, start, end, source };
-                self.part_given(job, attempt, extent);
+                send.part_given(cx, job, attempt, extent);
             }
             WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight } => {
-                self.pack_given(job, attempt, FullPack { pack, number, entries, bytes, weight });
+                send.pack_given(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
             }
-            WorkerMessage::NoWork { job, attempt } => self.nothing_given(job, attempt),
+            WorkerMessage::NoWork { job, attempt } => send.no_work_given(job, attempt),
             WorkerMessage::PartRead { job, attempt, object, part, result } => {
-                self.part_read(job, attempt, object, part, result);
+                send.part_read(
+                    cx,
+                    job,
+                    attempt,
+                    object,
+                    FileRange { offset: part.0, length: part.1 },
+                    result,
+                );
             }
             WorkerMessage::PartDone { job, attempt, object, length, wire } => {
-                self.part_done(job, attempt, object, length, wire);
+                send.part_done(cx, job, attempt, object, length, wire);
             }
             WorkerMessage::PackDone { job, attempt, entries, bytes, wire } => {
-                self.pack_counted(job, attempt, (entries, bytes), wire);
+                send.pack_counted(cx, AttemptId { job, attempt }, entries, bytes, wire);
             }
-            WorkerMessage::Resent { job, attempt, wire } => self.count_resent(job, attempt, wire),
+            WorkerMessage::Resent { job, attempt, wire } => send.count_resent(job, attempt, wire),
             WorkerMessage::PartBack { job, attempt, object, offset, length, source } => {
-                self.part_back(job, attempt, (object, offset, length), source);
+                send.part_back(cx, job, attempt, object, FileRange { offset, length }, source);
             }
             WorkerMessage::PackBack { job, attempt, pack, number, entries, bytes, weight } => {
-                self.return_pack(job, attempt, FullPack { pack, number, entries, bytes, weight });
+                send.return_pack(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
             }
-            WorkerMessage::JobGone { job } => self.job_gone(job),
+            WorkerMessage::JobGone { job } => {
+                send.drop_delegated(cx, job);
+                receive.job_gone(cx, job);
+            }
             WorkerMessage::Object { job, attempt, object, file, size } => {
-                self.targets.insert((job, object), Target { attempt, file, size, writes: 0, closed: false });
-                self.resume_lanes(job);
+                receive.open_target(job, object, Target::new(attempt, file, size));
+                receive.resume_lanes(cx, job);
             }
             WorkerMessage::ObjectGone { job, attempt, object } => {
-                self.close_target(job, attempt, object);
-                self.resume_lanes(job);
+                receive.close_target(cx, job, attempt, object);
+                receive.resume_lanes(cx, job);
             }
-            WorkerMessage::ObjectQuiet { job, attempt, object } => self.object_quiet(job, attempt, object),
+            WorkerMessage::ObjectQuiet { job, attempt, object } => {
+                receive.object_quiet(cx, job, attempt, object)
+            }
             WorkerMessage::Wrote { job, attempt, object, offset, length, wire, result } => match result {
-                Ok(hash) => self.wrote(job, attempt, object, (offset, length), wire, hash),
-                Err((code, text)) => self.write_failed(job, attempt, object, code, &text),
+                Ok(hash) => receive.wrote(
+                    cx,
+                    AttemptId { job, attempt },
+                    object,
+                    FileRange { offset, length },
+                    wire,
+                    hash,
+                ),
+                Err((code, text)) => receive.write_failed(cx, job, attempt, object, code, &text),
             },
             WorkerMessage::DecodeFailed { job, attempt, object, offset, length } => {
-                self.chunk_undecodable(job, attempt, object, (offset, length));
+                receive.chunk_undecodable(cx, job, attempt, object, FileRange { offset, length });
             }
             WorkerMessage::Unpacked { job, head, wire, entries, bytes, opened, failures, fatal } => {
                 let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
-                self.pack_unpacked(job, head, wire, (entries, bytes, failures), opened, fatal);
+                let totals = PackTotals { entries, bytes, failures };
+                receive.pack_unpacked(cx, job, head, wire, UnpackResult { totals, opened, fatal });
             }
         }
     }

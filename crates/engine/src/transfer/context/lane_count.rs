@@ -1,0 +1,77 @@
+//! Requests lanes from the driver (`Output::WantLanes`), and puts those that are not needed on standby.
+use super::Context;
+use crate::io::{JobKey, LaneId, Output, PeerId};
+use crate::transfer::peers::Peer;
+
+impl Context {
+    /// The lane count for a job that requests `requested` lanes; 0 means as many as the path can use.
+    pub(crate) fn streams(&self, peer: PeerId, requested: u16) -> u16 {
+        let target_lanes = self.peers.get(peer).and_then(|peer| peer.target_lanes);
+        let streams =
+            if requested == 0 { target_lanes.unwrap_or(self.config.initial_streams) } else { requested };
+        streams.clamp(1, self.config.max_streams)
+    }
+
+    pub(crate) fn want_lanes(&mut self, job: JobKey, lanes: u16) {
+        let peer = self.peers.get_or_insert(job.peer);
+        if lanes > peer.wanted || peer.lanes_everywhere() < lanes.min(peer.wanted) {
+            peer.wanted = peer.wanted.max(lanes);
+            self.outputs.push(Output::WantLanes { peer: job.peer, lanes: peer.wanted });
+        }
+    }
+
+    pub(crate) fn want_lanes_again(&mut self, peer: PeerId, lanes: u16) {
+        let wanted = self.peers.get(peer).map_or(0, |peer| peer.wanted);
+        if lanes < wanted {
+            self.outputs.push(Output::WantLanes { peer, lanes: wanted });
+        }
+    }
+
+    /// Stops requesting lanes to a peer that has no more jobs. Idle lanes close after a timeout.
+    pub(crate) fn release_lanes(&mut self, peer: PeerId) {
+        if !self.jobs.has_peer(peer)
+            && let Some(state) = self.peers.get_mut(peer)
+        {
+            state.wanted = 0;
+            self.outputs.push(Output::WantLanes { peer, lanes: 0 });
+        }
+    }
+
+    /// The number of established lanes that carry a job with this request. Each worker uses at least one.
+    pub(crate) fn lanes_for(&self, peer: PeerId, requested: u16) -> u16 {
+        let workers = self.peers.get(peer).map_or(0, Peer::workers);
+        let most = if requested == 0 { u16::MAX } else { requested.max(workers) };
+        self.peers.lanes_of(peer).min(most).min(self.config.max_streams)
+    }
+
+    /// Limits the active lanes to this worker's share of `most`, at least one, in the order in which they were
+    /// established. The other lanes are on standby and carry only small frames.
+    pub(crate) fn limit_active_lanes(&mut self, peer: PeerId, most: usize) {
+        let Some(state) = self.peers.get(peer) else { return };
+        let (here, everywhere) = (state.lanes.len(), usize::from(state.lanes_everywhere()).max(1));
+        let used = (most * here).div_ceil(everywhere).max(1);
+        let lanes = state.lanes.clone();
+        let is_late = |&id: &LaneId| self.lanes.get(id).is_some_and(|lane| lane.late);
+        // If all active lanes are late, use the standby lanes too. They start with a small window, but are better than
+        // none.
+        let used = if lanes.iter().take(used).all(is_late) { here } else { used };
+        for (rank, id) in lanes.into_iter().enumerate() {
+            let Some(lane) = self.lanes.get_mut(id) else { continue };
+            lane.standby = rank >= used;
+            self.mark_idle(id);
+        }
+    }
+
+    /// Sets the rate limit of each lane to a peer; `None` means unlimited.
+    pub(crate) fn lane_rate(&mut self, peer: PeerId, bytes_per_s: Option<u64>) {
+        let now = self.now;
+        self.peers.get_or_insert(peer).pacing_delay.set_rate(bytes_per_s, now);
+    }
+
+    /// Whether the rate limit to a peer supports fewer lanes than there are workers. Each job is then sent by its home
+    /// worker alone.
+    pub(crate) fn sends_at_home(&self, peer: PeerId) -> bool {
+        let useful_lanes = self.peers.get(peer).and_then(|peer| peer.useful_lanes);
+        useful_lanes.is_some_and(|lanes| lanes < self.config.workers)
+    }
+}

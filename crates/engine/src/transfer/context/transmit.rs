@@ -1,0 +1,173 @@
+//! Chooses a lane for a task, starts each lane's next transmission, and checks lanes with pings.
+use dwcp_abi::wire::{ChunkHead, Code, Codec, FLAG_SPECULATIVE, PackHead};
+
+use super::Context;
+use super::outbox::flags_of;
+use crate::io::{BufferId, LaneId, Output, PeerId, Source, TaskId, Time, WorkerMessage};
+use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS, UnackedTask};
+use crate::transfer::task::Task;
+
+impl Context {
+    pub(crate) fn close_lane(&mut self, lane: LaneId, code: Code, text: &'static str) {
+        if let Some(state) = self.lanes.get_mut(lane)
+            && !state.closing
+        {
+            state.closing = true;
+            self.outputs.push(Output::CloseLane { lane, code, text });
+        }
+    }
+
+    /// Adds a lane to its peer's idle list if it can take a task.
+    pub(crate) fn mark_idle(&mut self, id: LaneId) {
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        if lane.listed || !lane.can_take() {
+            return;
+        }
+        lane.listed = true;
+        let peer = lane.peer;
+        self.peers.get_or_insert(peer).idle.push_back(id);
+    }
+
+    /// Starts the next send on an idle lane: small frames first, then tasks.
+    pub(crate) fn send_next(&mut self, id: LaneId) {
+        let since = self.now;
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        if lane.closing || lane.silent || lane.sending != Sending::Nothing {
+            return;
+        }
+        if !lane.outbox.is_empty() {
+            lane.sending = Sending::Outbox;
+            self.outputs.push(Output::SendOutbox { lane: id });
+            return;
+        }
+        let Some(task) = lane.ready.pop_front() else { return };
+        (lane.sending, lane.last_progress) = (Sending::Task(task), since);
+        (lane.used, lane.tail_pings) = (true, TAIL_PINGS);
+        let sequence = lane.next_sequence;
+        lane.next_sequence += 1;
+        lane.unacknowledged.push_back(UnackedTask { sequence, task, since });
+        self.send_task(id, task, sequence);
+    }
+
+    /// Moves the least loaded lane to the front of the idle list, because the end of an object waits for the slowest
+    /// lane.
+    pub(crate) fn next_idle_lane(&mut self, peer: PeerId) -> Option<LaneRef> {
+        let idle = &self.peers.get(peer)?.idle;
+        let able = idle.iter().enumerate().filter_map(|(position, &id)| {
+            let lane = self.lanes.get(id)?;
+            lane.can_take().then(|| (lane.load(), position, id))
+        });
+        let (_, position, id) = able.min_by_key(|&(load, position, _)| (load, position))?;
+        self.peers.get_mut(peer)?.idle.swap(0, position);
+        self.lanes.reference(id)
+    }
+
+    fn send_task(&mut self, lane: LaneId, task: TaskId, sequence: u64) {
+        let output = match self.tasks.get(task.0) {
+            Some(&Task::Chunk { job, attempt, piece, buffer, .. }) => {
+                let codec = match piece.source {
+                    Source::File => Codec::Raw,
+                    Source::Hole => Codec::Hole,
+                };
+                let head = ChunkHead {
+                    object: piece.object,
+                    offset: piece.offset,
+                    length: piece.length,
+                    codec,
+                    reserved: [0; 3],
+                    attempt,
+                };
+                let buffer = buffer.unwrap_or(BufferId(u32::MAX));
+                let ahead = if piece.ahead { FLAG_SPECULATIVE } else { 0 };
+                let (flags, file) = (flags_of(job) | ahead, piece.file);
+                Output::SendChunk { lane, job: job.id, flags, sequence, buffer, file, head }
+            }
+            Some(&Task::Pack { job, attempt, pack, .. }) => Output::SendPack {
+                lane,
+                job: job.id,
+                flags: flags_of(job),
+                sequence,
+                pack: pack.pack,
+                head: PackHead { number: pack.number, attempt, plain_length: 0 },
+            },
+            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {
+                debug_assert!(false, "only chunks and packs are queued on lanes");
+                return;
+            }
+        };
+        self.outputs.push(output);
+    }
+
+    pub(crate) fn broadcast_lanes(&mut self, peer: PeerId, lost: bool) {
+        let Some(state) = self.peers.get(peer) else { return };
+        let (lanes, instance) = (state.lanes.len() as u16, state.instance.unwrap_or(0));
+        let has_left = state.has_left;
+        self.outputs.broadcast(&WorkerMessage::Lanes { peer, instance, lanes, lost, has_left });
+    }
+
+    /// Whether this worker has a lane to the peer that is not late.
+    pub(crate) fn has_lanes(&self, peer: PeerId) -> bool {
+        self.any_lane(peer, |lane| !lane.late)
+    }
+
+    pub(super) fn any_lane(&self, peer: PeerId, is: impl Fn(&Lane) -> bool) -> bool {
+        let is = |id: &LaneId| self.lanes.get(*id).is_some_and(&is);
+        self.peers.get(peer).is_some_and(|peer| peer.lanes.iter().any(is))
+    }
+
+    pub(crate) fn has_outbox_space(&self, peer: PeerId) -> bool {
+        let has_outbox_space = |id: &LaneId| {
+            self.lanes.get(*id).is_some_and(|lane| {
+                !lane.closing && !lane.late && !lane.unresponsive && lane.outbox.len() < OUTBOX_BYTES_FREE
+            })
+        };
+        self.peers.get(peer).is_some_and(|peer| peer.lanes.iter().any(has_outbox_space))
+    }
+
+    /// Small frames are not acknowledged, so lanes that were used are pinged while a job is active. If no pong arrives,
+    /// the frames that may be lost are retransmitted on other lanes.
+    pub(crate) fn ping_lanes(&mut self, peer: PeerId) {
+        let Some(state) = self.peers.get(peer) else { return };
+        let timeout =
+            state.latency.late_after().unwrap_or(0).max(state.pacing_delay.longest).max(PING_TIMEOUT_MIN);
+        let (now, mut lost) = (self.now, false);
+        for id in state.lanes.clone() {
+            let Some(lane) = self.lanes.get_mut(id).filter(|lane| !lane.silent && !lane.closing) else {
+                continue;
+            };
+            match lane.ping_sent {
+                Some(sent_at) => {
+                    let unresponsive = now.saturating_sub(sent_at) > timeout;
+                    lost |= unresponsive && !core::mem::replace(&mut lane.unresponsive, unresponsive);
+                }
+                None if !lane.used || now.saturating_sub(lane.last_pong) < PING_INTERVAL => {}
+                None => {
+                    (lane.ping_sent, lane.used) = (Some(now), false);
+                    self.ping(id);
+                }
+            }
+        }
+        if let Some(state) = self.peers.get_mut(peer) {
+            state.resync |= lost;
+        }
+    }
+
+    /// Handles a pong, which echoes the ping's send time.
+    pub(crate) fn handle_pong(&mut self, id: LaneId, sent_at: &[u8]) {
+        let now = self.now;
+        let sent_at = sent_at.first_chunk().map_or(0, |bytes| Time::from_le_bytes(*bytes));
+        if let Some(lane) = self.lanes.get_mut(id) {
+            // The pong of an older ping proves nothing about later frames.
+            lane.ping_sent = lane.ping_sent.filter(|&latest| latest > sent_at);
+            (lane.unresponsive, lane.last_pong) = (false, now);
+            lane.arrived = lane.arrived.max(sent_at.min(now));
+        }
+    }
+}
+
+/// A part of a signature is queued only on a lane whose outbox holds less than this.
+const OUTBOX_BYTES_FREE: usize = 64 << 10;
+/// The interval between a pong and the next ping.
+const PING_INTERVAL: Time = 1_000_000_000;
+/// A lane whose ping is unanswered for this long is avoided for small frames until it answers.
+const PING_TIMEOUT_MIN: Time = 2_000_000_000;

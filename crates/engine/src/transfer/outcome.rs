@@ -1,0 +1,46 @@
+//! The rules for ending a job that both sides share: outcomes, messages, timeouts and limits.
+use dwcp_abi::ipc::Outcome;
+use dwcp_abi::wire::{Code, TreeOptions};
+
+use crate::io::Time;
+
+pub(super) const PEER_RESTARTED: &str = "the peer restarted";
+
+/// The outcome of a job that either side aborts with this code.
+pub(super) fn outcome_of(code: Code) -> Outcome {
+    match code {
+        Code::Busy | Code::Timeout | Code::Again => Outcome::Interrupted,
+        Code::Draining => Outcome::Postponed,
+        Code::NoSpace => Outcome::NoSpace,
+        Code::Cancelled => Outcome::Cancelled,
+        Code::Ok
+        | Code::Forbidden
+        | Code::NotFound
+        | Code::Integrity
+        | Code::Changed
+        | Code::Io
+        | Code::Protocol => Outcome::Failed,
+    }
+}
+
+/// Truncates a text so that it fits a frame.
+pub(super) fn bounded(text: &str) -> &[u8] {
+    &text.as_bytes()[..text.len().min(4096)]
+}
+
+/// How long a job waits for a silent peer.
+pub(super) fn job_timeout(timeout: Time, is_running: bool, options: TreeOptions) -> Time {
+    if is_running && options.has(TreeOptions::STREAM) { timeout.max(STREAM_TIMEOUT) } else { timeout }
+}
+
+/// Maximum number of gaps tracked in a job's received data. An honest sender leaves no more gaps than it has lanes and
+/// objects.
+pub(super) const FRAGMENTS_MAX: usize = 16_384;
+/// The message for a job whose failures have no text.
+pub(super) const UNNAMED_FAILURES: &str =
+    "some entries could not be transferred; the logs of both nodes list them";
+pub(super) const CANCELLED: &str = "cancelled by the operator";
+/// Number of liveness queries sent to a silent peer before a job times out.
+pub(super) const QUERIES_PER_TIMEOUT: Time = 4;
+/// How long a stream survives a network outage, in nanoseconds. It is long because a stream can be read only once.
+const STREAM_TIMEOUT: Time = 3_600_000_000_000;

@@ -1,0 +1,390 @@
+//! The receiver's side of a job on its home worker, from the peer's `JobOpen` (or our fetch) to `JobDone`. Chunks and
+//! packs may arrive on any worker's lanes, in any order, and more than once.
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dwcp_abi::ipc::{Counts, Outcome};
+use dwcp_abi::wire::{
+    Code, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd,
+    TreeOptions,
+};
+
+use super::ReceiveSide;
+use super::object::ReceiveObject;
+use crate::io::{
+    AttemptId, FetchSpec, JobKey, Output, Owner, PartialFilePolicy, SendSpec, Time, WorkerMessage,
+};
+use crate::range::RangeSet;
+use crate::transfer::context::Context;
+use crate::transfer::outcome::{CANCELLED, UNNAMED_FAILURES, bounded, outcome_of};
+
+#[derive(Debug)]
+pub(super) struct ReceiveJob {
+    pub(super) attempt: u32,
+    pub(super) stage: Stage,
+    started: Time,
+    /// When the peer last showed activity for this job.
+    pub(super) last_seen: Time,
+    /// When the last liveness query was sent.
+    pub(super) last_query: Time,
+    pub(super) options: TreeOptions,
+    /// The weight and rate limit that the sender must apply.
+    pub(super) share: Option<JobShare>,
+    /// The parameters of a local fetch. They are empty if the peer started the job.
+    wanted: FetchSpec,
+    pub(super) packs: RangeSet,
+    /// The most recent replies to offers.
+    pub(super) answers: VecDeque<(u64, Vec<u8>)>,
+    /// The numbers of the answered offers.
+    pub(super) answered: RangeSet,
+    pub(super) objects: BTreeMap<u64, ReceiveObject>,
+    /// `ObjectEnd` frames that arrived before their object's target was open.
+    pub(super) ends: BTreeMap<u64, ObjectEnd>,
+    /// Finished objects, whether they succeeded or failed.
+    pub(super) finished_objects: RangeSet,
+    /// The finished objects that failed.
+    pub(super) failed: RangeSet,
+    /// The message of the first failure.
+    pub(super) first_error: String,
+    pub(super) end: Option<JobEnd>,
+    pub(super) counts: Counts,
+    pub(super) lanes_most: u16,
+}
+
+impl ReceiveJob {
+    /// Whether this is a fetch that has received everything, and so can succeed without its peer.
+    pub(super) fn can_finish_alone(&self, job: JobKey) -> bool {
+        job.owner == Owner::Local && self.stage == Stage::Finishing
+    }
+
+    /// The counts to report. The record of a peer's job shows the entries stored so far even if the attempt never
+    /// finishes, because they have changed the export.
+    pub(super) fn reported(&self, job: JobKey) -> Counts {
+        if job.owner == Owner::Local {
+            return self.counts;
+        }
+        let missing = self.counts.failures.saturating_add(self.objects.len() as u64);
+        Counts { entries_done: self.counts.entries_total.saturating_sub(missing), ..self.counts }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// A fetch that the peer has not answered.
+    Requesting,
+    /// The destination tree is being opened.
+    Opening,
+    Running,
+    Finishing,
+}
+
+impl ReceiveSide {
+    pub(crate) fn start_fetch(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        request: FetchSpec,
+        streams: u16,
+        options: TreeOptions,
+    ) {
+        if cx.refuse_start(job, attempt, request.sources.len() + request.filters.len()) {
+            return;
+        }
+        self.insert(cx, job, attempt, Stage::Requesting, options, request);
+        let want = cx.streams(job.peer, streams);
+        cx.want_lanes(job, want);
+        self.send_fetch(cx, job);
+    }
+
+    pub(super) fn send_fetch(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(receive) = self.jobs.get(&job) else { return };
+        let FetchSpec { sources, filters } = receive.wanted.clone();
+        let (attempt, options) = (receive.attempt, receive.options);
+        let fetch = FetchRequest { attempt, options, sources: &sources, filters: &filters };
+        cx.send_frame(AttemptId { job, attempt }, FrameKind::Fetch, &fetch);
+    }
+
+    fn insert(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        stage: Stage,
+        options: TreeOptions,
+        wanted: FetchSpec,
+    ) {
+        let receive = ReceiveJob {
+            attempt,
+            stage,
+            started: cx.now,
+            last_seen: cx.now,
+            last_query: cx.now,
+            options,
+            share: None,
+            wanted,
+            packs: RangeSet::new(),
+            answers: VecDeque::new(),
+            answered: RangeSet::new(),
+            ends: BTreeMap::new(),
+            objects: BTreeMap::new(),
+            finished_objects: RangeSet::new(),
+            failed: RangeSet::new(),
+            first_error: String::new(),
+            end: None,
+            counts: Counts::NOTHING,
+            lanes_most: 0,
+        };
+        self.jobs.insert(job, receive);
+        cx.jobs.insert(job);
+    }
+
+    /// Handles the sender's `JobOpen`.
+    pub(crate) fn job_open(&mut self, cx: &mut Context, job: JobKey, open: JobOpen<'_>) {
+        let attempt = open.attempt;
+        match self.jobs.get(&job).map(|receive| receive.attempt) {
+            // The owner has started a new attempt, so end the previous one first.
+            Some(current) if job.owner == Owner::Remote && attempt > current => {
+                self.interrupt(cx, job, String::new());
+            }
+            Some(current) if attempt == current => return self.job_open_known(cx, job, &open),
+            Some(_) => return,
+            None => {}
+        }
+        if job.owner == Owner::Local || cx.jobs.finished_attempt(job).is_some_and(|past| past >= attempt) {
+            return cx.answer_unknown(job, attempt);
+        }
+        if cx.jobs.contains(job) {
+            // This node sends the job.
+            return;
+        }
+        if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
+            // `Draining` lets the job wait; after several `Busy` it would fail.
+            return self.refuse_job(cx, AttemptId { job, attempt }, Code::Draining, &limit);
+        }
+        if open.packs > 0 {
+            return self.refuse_job(cx, AttemptId { job, attempt }, Code::Again, PACKS_LOST);
+        }
+        cx.jobs.forget_finished(|finished| finished == job);
+        self.insert(cx, job, attempt, Stage::Opening, open.options, FetchSpec::default());
+        let (destination, filters) = (open.destination.to_vec(), open.filters.to_vec());
+        let (offered, options) = (Some(SendSpec { destination, filters }), open.options);
+        let baselines = open.baselines;
+        cx.outputs.push(Output::OpenReceiver { job, attempt, offered, options, baselines });
+    }
+
+    /// Handles a `JobOpen` that answers a fetch or is a retransmission.
+    fn job_open_known(&mut self, cx: &mut Context, job: JobKey, open: &JobOpen<'_>) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.last_seen = cx.now;
+        let (attempt, options) = (receive.attempt, receive.options);
+        match receive.stage {
+            Stage::Requesting if open.packs > 0 => self.abort(cx, job, Code::Again, PACKS_LOST),
+            Stage::Requesting => {
+                receive.stage = Stage::Opening;
+                let (offered, baselines) = (None, open.baselines);
+                cx.outputs.push(Output::OpenReceiver { job, attempt, offered, options, baselines });
+                self.send_share(cx, job);
+            }
+            Stage::Opening => {}
+            Stage::Running | Stage::Finishing => {
+                cx.send_frame(
+                    AttemptId { job, attempt },
+                    FrameKind::JobAccept,
+                    &JobAccept { question: false },
+                );
+            }
+        }
+    }
+
+    /// Refuses a job and releases the lanes that wait for it. Its speculative packs are dropped, so a retransmitted
+    /// `JobOpen` must not start this attempt.
+    pub(crate) fn refuse_job(&mut self, cx: &mut Context, id: AttemptId, code: Code, text: &str) {
+        let job = id.job;
+        self.job_gone(cx, job);
+        cx.outputs.broadcast(&WorkerMessage::JobGone { job });
+        cx.outputs.push(Output::CloseReceiver { job, leftovers: PartialFilePolicy::Keep });
+        cx.send_final(id, FrameKind::JobAbort, &JobAbort { code, text: text.as_bytes() });
+    }
+
+    pub(crate) fn receiver_opened(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        result: Result<(), (Code, &str)>,
+    ) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        match result {
+            Ok(()) => {
+                receive.stage = Stage::Running;
+                let attempt = receive.attempt;
+                cx.send_frame(
+                    AttemptId { job, attempt },
+                    FrameKind::JobAccept,
+                    &JobAccept { question: false },
+                );
+                self.maybe_finish(cx, job);
+            }
+            Err((code, text)) => self.abort(cx, job, code, text),
+        }
+    }
+
+    /// Handles the sender's liveness query or reply.
+    pub(crate) fn job_accepted(&mut self, cx: &mut Context, job: JobKey, accept: JobAccept) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.last_seen = cx.now;
+        let attempt = receive.attempt;
+        match receive.stage {
+            Stage::Requesting | Stage::Opening => {}
+            Stage::Running | Stage::Finishing => {
+                if accept.question {
+                    cx.send_frame(
+                        AttemptId { job, attempt },
+                        FrameKind::JobAccept,
+                        &JobAccept { question: false },
+                    );
+                }
+            }
+        }
+    }
+
+    pub(crate) fn job_ended(&mut self, cx: &mut Context, job: JobKey, end: JobEnd) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.last_seen = cx.now;
+        receive.end = Some(end);
+        self.maybe_finish(cx, job);
+    }
+
+    pub(super) fn maybe_finish(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let Some(end) = receive.end else { return };
+        if receive.stage != Stage::Running
+            || receive.packs.covered() < end.packs
+            || receive.finished_objects.covered() < end.objects
+            || !receive.objects.is_empty()
+        {
+            return;
+        }
+        receive.stage = Stage::Finishing;
+        cx.outputs.push(Output::Finish { job });
+    }
+
+    pub(crate) fn finished(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        result: Result<(), (Code, &str)>,
+        failures: u64,
+        text: &str,
+        changes: &[u8],
+    ) {
+        if let Err((code, text)) = result {
+            return self.abort(cx, job, code, text);
+        }
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.counts.failures = receive.counts.failures.max(failures);
+        let failures = receive.counts.failures;
+        receive.counts.entries_done = receive.counts.entries_total.saturating_sub(failures);
+        let first_error = core::mem::take(&mut receive.first_error);
+        let text = match (failures, text, first_error.as_str()) {
+            (0, _, _) => "",
+            (_, "", "") => UNNAMED_FAILURES,
+            (_, "", first_error) => first_error,
+            (_, text, _) => text,
+        };
+        let attempt = receive.attempt;
+        let done = JobDone { failures, text: bounded(text), changes };
+        cx.send_final(AttemptId { job, attempt }, FrameKind::JobDone, &done);
+        let outcome = if failures == 0 { Outcome::Done } else { Outcome::Partial };
+        self.end_with(cx, job, outcome, String::from(text), changes.to_vec());
+    }
+
+    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: Code, text: &str) {
+        let Some(attempt) = self.jobs.get(&job).map(|receive| receive.attempt) else { return };
+        cx.send_final(
+            AttemptId { job, attempt },
+            FrameKind::JobAbort,
+            &JobAbort { code, text: bounded(text) },
+        );
+        let outcome = outcome_of(code);
+        self.close_receiver(cx, job, outcome);
+        self.end(cx, job, outcome, String::from(text));
+    }
+
+    /// Closes the destination tree. Partial files are kept if there will be another attempt.
+    pub(super) fn close_receiver(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome) {
+        let leftovers = match outcome {
+            Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => PartialFilePolicy::Keep,
+            Outcome::Done | Outcome::Partial | Outcome::Failed | Outcome::Cancelled => {
+                PartialFilePolicy::Remove
+            }
+        };
+        if self.jobs.get(&job).is_some_and(|receive| receive.stage != Stage::Requesting) {
+            cx.outputs.push(Output::CloseReceiver { job, leftovers });
+        }
+    }
+
+    /// Ends a job so that it can be retried.
+    pub(super) fn interrupt(&mut self, cx: &mut Context, job: JobKey, text: String) {
+        self.close_receiver(cx, job, Outcome::Interrupted);
+        self.end(cx, job, Outcome::Interrupted, text);
+    }
+
+    pub(super) fn end(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String) {
+        self.end_with(cx, job, outcome, text, Vec::new());
+    }
+
+    fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
+        let Some(receive) = self.jobs.remove(&job) else { return };
+        cx.jobs.remove(job);
+        self.job_gone(cx, job);
+        cx.outputs.broadcast(&WorkerMessage::JobGone { job });
+        let lanes = receive.lanes_most.max(cx.peers.lanes_of(job.peer));
+        let (attempt, counts, elapsed_ns) =
+            (receive.attempt, receive.reported(job), cx.now - receive.started);
+        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
+        cx.release_lanes(job.peer);
+    }
+
+    /// Ends a job that the sender has aborted, unless it no longer needs the sender.
+    pub(crate) fn sender_aborted(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String) {
+        if self.jobs.get(&job).is_some_and(|receive| !receive.can_finish_alone(job)) {
+            self.close_receiver(cx, job, outcome);
+            self.end(cx, job, outcome, text);
+        }
+    }
+
+    /// Cancels a job on the operator's request.
+    pub(crate) fn cancel(&mut self, cx: &mut Context, job: JobKey) {
+        let fetch = self.jobs.get_mut(&job).filter(|fetch| fetch.attempt > 1);
+        if let Some(fetch) = fetch.filter(|fetch| fetch.stage == Stage::Requesting) {
+            // A fetch's partial files are local, so removing them does not need the peer.
+            fetch.stage = Stage::Opening;
+            let (attempt, options) = (fetch.attempt, fetch.options);
+            let (offered, baselines) = (None, false);
+            cx.outputs.push(Output::OpenReceiver { job, attempt, offered, options, baselines });
+        }
+        self.abort(cx, job, Code::Cancelled, CANCELLED);
+    }
+
+    /// Sets the weight and rate limit of a fetch, and forwards them to the peer.
+    pub(crate) fn set_share(&mut self, cx: &mut Context, job: JobKey, share: JobShare) {
+        if let Some(receive) = self.jobs.get_mut(&job) {
+            receive.share = Some(share);
+            self.send_share(cx, job);
+        }
+    }
+
+    /// Sends a fetch's share to the peer, once the peer knows the job.
+    pub(super) fn send_share(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(receive) = self.jobs.get(&job) else { return };
+        let is_known = job.owner == Owner::Local && receive.stage != Stage::Requesting;
+        if let (Some(share), true, attempt) = (receive.share, is_known, receive.attempt) {
+            cx.send_frame(AttemptId { job, attempt }, FrameKind::JobShare, &share);
+        }
+    }
+}
+
+/// The receiver dropped the job after it had acknowledged packs, and the sender missed the abort.
+const PACKS_LOST: &str = "the receiver lost the start of the job; it will be retried";

@@ -1,0 +1,67 @@
+//! The receiving side: the jobs that this node receives, from reading tasks off the lanes to storing them.
+pub(super) mod chunks;
+mod job;
+mod object;
+mod packs;
+mod resync;
+mod signatures;
+mod speculation;
+mod storage;
+
+use alloc::collections::{BTreeMap, VecDeque};
+
+use super::buffers::BufferPool;
+use super::storage_queue::StorageQueue;
+use crate::io::{BufferId, JobKey, LaneId};
+use chunks::Target;
+use job::ReceiveJob;
+use signatures::SignatureReply;
+
+/// The state of everything that this worker receives.
+#[derive(Debug)]
+pub(super) struct ReceiveSide {
+    /// Jobs whose home this is.
+    jobs: BTreeMap<JobKey, ReceiveJob>,
+    /// The write targets of incoming objects, for jobs of any home worker.
+    targets: BTreeMap<(JobKey, u64), Target>,
+    /// Recently ended jobs. Lanes do not wait for these to start.
+    ended: VecDeque<JobKey>,
+    buffers: BufferPool,
+    /// Lanes whose task waits for a buffer.
+    starving: VecDeque<LaneId>,
+    /// Writes and unpacking.
+    stores: StorageQueue,
+    /// Signatures that wait for space on the lanes.
+    answers: VecDeque<SignatureReply>,
+}
+
+impl ReceiveSide {
+    pub(super) fn new(buffers: &[BufferId]) -> Self {
+        Self {
+            jobs: BTreeMap::new(),
+            targets: BTreeMap::new(),
+            ended: VecDeque::new(),
+            buffers: BufferPool::new(buffers),
+            starving: VecDeque::new(),
+            stores: StorageQueue::new(buffers.len()),
+            answers: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn attempt_of(&self, job: JobKey) -> Option<u32> {
+        self.jobs.get(&job).map(|state| state.attempt)
+    }
+
+    pub(super) fn buffers_free(&self) -> usize {
+        self.buffers.free()
+    }
+
+    /// Jobs whose home this is, or for which this worker receives chunks. A job may occur more than once.
+    pub(super) fn active_jobs(&self) -> impl Iterator<Item = JobKey> {
+        self.jobs.keys().chain(self.targets.keys().map(|(job, _)| job)).copied()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.active_jobs().next().is_none() && self.starving.is_empty()
+    }
+}

@@ -1,0 +1,411 @@
+//! The receiver's side of an object on its home worker, from the opening of its target to its commit.
+use alloc::string::String;
+
+use dwcp_abi::wire::{
+    BaselineRef, CHUNK_BYTES, ChunkRanges, Code, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain,
+};
+
+use super::ReceiveSide;
+use super::chunks::Target;
+use super::job::ReceiveJob;
+use crate::digest::SubtreeDigests;
+use crate::io::{AttemptId, FileRange, Hash, JobKey, OpenedObject, Output, TargetState, WorkerMessage};
+use crate::range::RangeSet;
+use crate::transfer::context::Context;
+use crate::transfer::outcome::FRAGMENTS_MAX;
+
+#[derive(Debug)]
+pub(super) struct ReceiveObject {
+    size: u64,
+    /// The content at the destination when the object was announced.
+    pub(super) baseline: BaselineRef,
+    /// How often the baseline's signature has been computed.
+    pub(super) signed: u8,
+    /// A signature is being computed, and a repeated request shares its result.
+    pub(super) signing: bool,
+    written: RangeSet,
+    /// Parts whose delta could not be decoded.
+    undecoded: RangeSet,
+    digests: SubtreeDigests,
+    end: Option<Hash>,
+    committing: bool,
+    /// During the commit: the number of workers that have no more writes in flight.
+    quiet: u16,
+    /// A part was written twice or comes from a previous attempt, so the file may differ from what was hashed.
+    needs_verification: bool,
+    /// A part comes from a previous attempt or arrived in overlapping pieces, so the digest is not known here.
+    resumed: bool,
+}
+
+impl ReceiveObject {
+    fn new(size: u64, held: &[(u64, u64)], baseline: BaselineRef) -> Self {
+        let mut written = RangeSet::new();
+        for &(start, end) in held {
+            written.insert(start, end.min(size));
+        }
+        let resumed = written.covered() > 0;
+        Self {
+            size,
+            baseline,
+            signed: 0,
+            signing: false,
+            written,
+            undecoded: RangeSet::new(),
+            digests: SubtreeDigests::new(size),
+            end: None,
+            committing: false,
+            quiet: 0,
+            needs_verification: resumed,
+            resumed,
+        }
+    }
+}
+
+impl ReceiveSide {
+    pub(crate) fn chunk_undecodable(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        object: u64,
+        part: FileRange,
+    ) {
+        let Some(receive) = self.receive_of(job, attempt) else { return };
+        let Some(state) = receive.objects.get_mut(&object) else { return };
+        let (start, end) = (part.offset, part.end().min(state.size));
+        if start >= end || state.written.contains(start) {
+            return;
+        }
+        state.undecoded.insert(start, end);
+        if state.undecoded.fragments() > FRAGMENTS_MAX {
+            return self.abort(cx, job, Code::Protocol, TOO_FRAGMENTED);
+        }
+        // Only whole chunks can be requested. Partly received chunks are requested after `ObjectEnd`.
+        let chunk = u64::from(CHUNK_BYTES);
+        let part = if state.end.is_some() {
+            (start / chunk * chunk, end.div_ceil(chunk).saturating_mul(chunk))
+        } else {
+            (start, end)
+        };
+        let chunks = ChunkRanges::of_bytes([part], state.size);
+        cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectPlain, &ObjectPlain { object, chunks });
+    }
+
+    /// Repeats the request for undecodable chunks that have not arrived since.
+    fn request_undecoded(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(state) = receive.objects.get(&object) else { return };
+        let attempt = receive.attempt;
+        let chunk = u64::from(CHUNK_BYTES);
+        let ranges = state.undecoded.iter().flat_map(|(start, end)| {
+            let chunks = (start / chunk..end.div_ceil(chunk)).map(move |index| index * chunk);
+            chunks.map(|start| (start, (start + chunk).min(state.size)))
+        });
+        let missing = ranges.filter(|&(start, end)| !state.written.covers(start, end));
+        let chunks = ChunkRanges::of_bytes(missing, state.size);
+        if !chunks.is_empty() {
+            cx.send_frame(
+                AttemptId { job, attempt },
+                FrameKind::ObjectPlain,
+                &ObjectPlain { object, chunks },
+            );
+        }
+    }
+
+    pub(super) fn is_written(&self, job: JobKey, object: u64, part: FileRange) -> bool {
+        let object = self.jobs.get(&job).and_then(|receive| receive.objects.get(&object));
+        object.is_some_and(|object| object.written.covers(part.offset, part.end()))
+    }
+
+    fn receive_of(&mut self, job: JobKey, attempt: u32) -> Option<&mut ReceiveJob> {
+        self.jobs.get_mut(&job).filter(|receive| receive.attempt == attempt)
+    }
+
+    /// One more worker has finished its writes of the object. The commit waits for all workers, so that a late
+    /// duplicate chunk cannot be written into a verified file.
+    pub(crate) fn object_quiet(&mut self, cx: &mut Context, job: JobKey, attempt: u32, object: u64) {
+        let workers = cx.config.workers;
+        let state = self.receive_of(job, attempt).and_then(|receive| receive.objects.get_mut(&object));
+        let Some(state) = state else { return };
+        state.quiet += 1;
+        if let Some(digest) = state.end.filter(|_| state.quiet == workers && state.committing) {
+            let verify = state.needs_verification;
+            cx.outputs.push(Output::Commit { job, object, digest, verify });
+        }
+    }
+
+    pub(crate) fn wrote(
+        &mut self,
+        cx: &mut Context,
+        id: AttemptId,
+        object: u64,
+        range: FileRange,
+        wire: u64,
+        hash: Hash,
+    ) {
+        let (AttemptId { job, attempt }, FileRange { offset, length }) = (id, range);
+        let now = cx.now;
+        let Some(receive) = self.receive_of(job, attempt) else { return };
+        receive.last_seen = now;
+        let Some(state) = receive.objects.get_mut(&object) else { return };
+        let new = state.written.insert(offset, offset + length);
+        if state.written.fragments() > FRAGMENTS_MAX {
+            return self.abort(cx, job, Code::Protocol, TOO_FRAGMENTED);
+        }
+        receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(new);
+        receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
+        if new == length {
+            state.digests.insert(offset, length, hash);
+        } else {
+            state.needs_verification = true;
+            state.resumed |= new > 0;
+        }
+        self.check_object(cx, job, object);
+    }
+
+    pub(crate) fn write_failed(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        object: u64,
+        code: Code,
+        text: &str,
+    ) {
+        if self.receive_of(job, attempt).is_none() {
+            return;
+        }
+        if code == Code::NoSpace {
+            return self.abort(cx, job, code, text);
+        }
+        self.refuse_object(cx, job, object, code, text.as_bytes());
+    }
+
+    pub(crate) fn object_ended(&mut self, cx: &mut Context, job: JobKey, end: ObjectEnd) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.last_seen = cx.now;
+        if receive.finished_objects.contains(end.object) {
+            return self.resend_object_done(cx, job, end.object);
+        }
+        let Some(state) = receive.objects.get_mut(&end.object) else {
+            // The frame is speculative and the target is not open yet. If it cannot be stored, the sender retransmits
+            // it.
+            if receive.ends.len() < ENDS_MAX {
+                receive.ends.insert(end.object, end);
+            }
+            return;
+        };
+        if state.committing {
+            // The first `ObjectEnd` has already been verified.
+            return;
+        }
+        if state.size != end.size {
+            return self.refuse_object(
+                cx,
+                job,
+                end.object,
+                Code::Changed,
+                b"its size changed while it was sent",
+            );
+        }
+        state.end = Some(end.digest);
+        self.request_undecoded(cx, job, end.object);
+        self.check_object(cx, job, end.object);
+    }
+
+    /// The sender has abandoned an object.
+    pub(crate) fn object_given_up(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.last_seen = cx.now;
+        match receive.objects.get(&done.object) {
+            // The object is complete and about to be committed.
+            Some(state) if state.committing => {}
+            Some(_) => {
+                let code = if done.code == Code::Ok { Code::Io } else { done.code };
+                self.refuse_object(cx, job, done.object, code, done.text);
+            }
+            None if receive.finished_objects.contains(done.object) => {
+                self.resend_object_done(cx, job, done.object)
+            }
+            None => {}
+        }
+    }
+
+    /// The sender has not received an object's `ObjectOpened`.
+    pub(crate) fn object_queried(&mut self, cx: &mut Context, job: JobKey, query: ObjectOpened) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        receive.last_seen = cx.now;
+        let (attempt, object) = (receive.attempt, query.object);
+        if receive.objects.contains_key(&object) {
+            self.send_opened(cx, job, object);
+            self.request_undecoded(cx, job, object);
+        } else if receive.failed.contains(object) {
+            self.resend_object_done(cx, job, object);
+        } else if receive.finished_objects.contains(object) {
+            // The object finished without any data, so the file was already up to date.
+            send_already_present(cx, AttemptId { job, attempt }, object);
+        }
+    }
+
+    /// Sends `ObjectOpened` with the chunks that the target already contains.
+    fn send_opened(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(receive) = self.jobs.get(&job) else { return };
+        let Some(state) = receive.objects.get(&object) else { return };
+        let chunks = ChunkRanges::of_bytes(state.written.iter(), state.size);
+        let attempt = receive.attempt;
+        let opened = ObjectOpened { object, held: false, chunks, baseline: state.baseline };
+        cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectOpened, &opened);
+    }
+
+    /// Retransmits an object's `ObjectDone`.
+    fn resend_object_done(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(receive) = self.jobs.get(&job) else { return };
+        let done = if receive.failed.contains(object) {
+            ObjectDone { object, code: Code::Io, text: b"it could not be stored; see the job's result" }
+        } else {
+            ObjectDone { object, code: Code::Ok, text: b"" }
+        };
+        let attempt = receive.attempt;
+        cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectDone, &done);
+    }
+
+    /// Commits an object once every byte is written and the digest matches the sender's.
+    fn check_object(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let attempt = receive.attempt;
+        let Some(state) = receive.objects.get_mut(&object) else { return };
+        let (Some(expected), false) = (state.end, state.committing) else { return };
+        if state.written.covered() < state.size {
+            return;
+        }
+        // A resumed object is verified by reading it back during the commit.
+        if !state.resumed && state.digests.root() != Some(expected) {
+            cx.error_counters.refused += 1;
+            let text = b"the received data differs from the source; send it again, and check for faulty memory or a changing source";
+            return self.refuse_object(cx, job, object, Code::Integrity, text);
+        }
+        state.committing = true;
+        cx.outputs.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
+        self.close_target(cx, job, attempt, object);
+    }
+
+    pub(crate) fn committed(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        object: u64,
+        result: Result<(), (Code, &str)>,
+    ) {
+        let (code, text) = match result {
+            Ok(()) => (Code::Ok, ""),
+            Err((code, text)) => (code, text),
+        };
+        cx.error_counters.refused += u64::from(code == Code::Integrity);
+        if code == Code::NoSpace {
+            // The complete file keeps its temporary name, and the next attempt resumes from it.
+            return self.abort(cx, job, code, text);
+        }
+        let receive = self.jobs.get(&job);
+        let resumed =
+            receive.and_then(|receive| receive.objects.get(&object)).is_some_and(|state| state.resumed);
+        if code == Code::Integrity && resumed {
+            // The partial file came from a different source and has been removed. The next attempt starts from the
+            // beginning.
+            let text =
+                alloc::format!("{text}: the partial file was discarded and will be sent from the start");
+            return self.abort(cx, job, Code::Again, &text);
+        }
+        self.finish_object(cx, job, object, code, text.as_bytes());
+    }
+
+    fn refuse_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: Code, text: &[u8]) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        if receive.objects.contains_key(&object) {
+            let text = String::from_utf8_lossy(&text[..text.len().min(OBJECT_TEXT_MAX)]).into_owned();
+            // Only the sender reports `NotFound`.
+            let left_out = code == Code::NotFound;
+            cx.outputs.push(Output::Discard { job, object, text, left_out });
+        }
+        self.finish_object(cx, job, object, code, text);
+    }
+
+    fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: Code, text: &[u8]) {
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        let (attempt, end) = (receive.attempt, object.saturating_add(1));
+        let text = &text[..text.len().min(OBJECT_TEXT_MAX)];
+        if receive.objects.remove(&object).is_some() && code != Code::Ok {
+            receive.counts.failures = receive.counts.failures.saturating_add(1);
+        }
+        if code != Code::Ok {
+            receive.failed.insert(object, end);
+            if receive.first_error.is_empty() {
+                receive.first_error = String::from_utf8_lossy(text).into_owned();
+            }
+        }
+        receive.finished_objects.insert(object, end);
+        if receive.finished_objects.fragments() > FRAGMENTS_MAX {
+            return self.abort(cx, job, Code::Protocol, "the object numbers of this job have too many gaps");
+        }
+        self.targets.remove(&(job, object));
+        cx.outputs.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
+        cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectDone, &ObjectDone { object, code, text });
+        self.maybe_finish(cx, job);
+    }
+
+    pub(crate) fn object_placed(&mut self, cx: &mut Context, job: JobKey, placed: OpenedObject) {
+        let OpenedObject { object, place, size, held, baseline } = placed;
+        let Some(receive) = self.jobs.get_mut(&job) else { return };
+        if receive.finished_objects.contains(object) {
+            return;
+        }
+        let attempt = receive.attempt;
+        match place {
+            TargetState::Held => {
+                receive.finished_objects.insert(object, object.saturating_add(1));
+                receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
+                receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(size);
+                receive.counts.bytes_resumed = receive.counts.bytes_resumed.saturating_add(size);
+                cx.outputs.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
+                send_already_present(cx, AttemptId { job, attempt }, object);
+            }
+            TargetState::Refused(code) => {
+                self.finish_object(cx, job, object, code, b"it cannot be stored; see the job's result")
+            }
+            TargetState::Open(file) => {
+                if !receive.objects.contains_key(&object) {
+                    if receive.objects.len() >= OBJECTS_OPEN_MAX {
+                        let text = "the peer announces too many objects at once";
+                        return self.abort(cx, job, Code::Busy, text);
+                    }
+                    receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
+                    let state = ReceiveObject::new(size, &held, baseline);
+                    let resumed = state.written.covered();
+                    receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(resumed);
+                    receive.counts.bytes_resumed = receive.counts.bytes_resumed.saturating_add(resumed);
+                    receive.objects.insert(object, state);
+                    self.targets.insert((job, object), Target::new(attempt, file, size));
+                    cx.outputs.broadcast(&WorkerMessage::Object { job, attempt, object, file, size });
+                }
+                self.send_opened(cx, job, object);
+            }
+        }
+        let end = self.jobs.get_mut(&job).and_then(|receive| receive.ends.remove(&object));
+        if let Some(end) = end.filter(|_| matches!(place, TargetState::Open(_))) {
+            self.object_ended(cx, job, end);
+        }
+    }
+}
+
+fn send_already_present(cx: &mut Context, id: AttemptId, object: u64) {
+    let (chunks, baseline) = (ChunkRanges::NONE, BaselineRef::NOTHING);
+    let opened = ObjectOpened { object, held: true, chunks, baseline };
+    cx.send_frame(id, FrameKind::ObjectOpened, &opened);
+}
+
+/// Maximum open objects per job, whatever the sender announces. Each holds an open file.
+const OBJECTS_OPEN_MAX: usize = 8192;
+/// Maximum `ObjectEnd` frames that wait for their object's target.
+const ENDS_MAX: usize = 1024;
+/// Maximum length of the message about one object.
+const OBJECT_TEXT_MAX: usize = 1024;
+const TOO_FRAGMENTED: &str = "the received parts of an object have too many gaps";

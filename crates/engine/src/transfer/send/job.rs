@@ -1,0 +1,345 @@
+//! The sender's side of a job on its home worker, from the command (or a peer's fetch) to the receiver's `JobDone`.
+//!
+//! ```text
+//! Opening ── scanner ready ─► Running ── accepted, scanned ─► Finals ─► Ending ── JobDone ─► finished
+//! ```
+//! A job costs one or two RTTs in addition to its transfer time. Its first packs are sent with `JobOpen`, and on a long
+//! path so are the first parts of its objects (see `speculation`). `JobEnd` is sent as soon as the scan is complete,
+//! and the receiver waits for the data that is still in flight.
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dwcp_abi::ipc::{Counts, Outcome};
+use dwcp_abi::wire::{
+    Code, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions,
+};
+
+use super::SendSide;
+use super::object::{End, SendObject};
+use super::queue::SendQueue;
+use crate::io::{AttemptId, FetchSpec, JobKey, Output, Owner, SendSpec, Time, WorkerMessage};
+use crate::transfer::context::Context;
+use crate::transfer::lanes::LaneRef;
+use crate::transfer::outcome::{UNNAMED_FAILURES, bounded, outcome_of};
+use crate::transfer::task::{Extent, Task};
+
+#[derive(Debug)]
+pub(super) struct SendJob {
+    pub(super) attempt: u32,
+    offered: SendSpec,
+    pub(super) options: TreeOptions,
+    pub(super) streams: u16,
+    started: Time,
+    /// When the peer last showed activity for this job.
+    pub(super) last_seen: Time,
+    /// When the last liveness query was sent.
+    pub(super) last_query: Time,
+    /// The receiver has requested a retransmission of frames that may have been lost.
+    pub(super) needs_resync: bool,
+    pub(super) stage: Stage,
+    /// The receiver has accepted the job.
+    pub(super) accepted: bool,
+    /// The job is aborted as soon as the receiver has accepted it.
+    pub(super) is_cancelled: bool,
+    /// The lane that carried `JobOpen`.
+    pub(super) opening: Option<LaneRef>,
+    /// Bytes of objects that were queued speculatively.
+    pub(super) ahead: u64,
+    pub(super) work: SendQueue,
+    /// Parts that the receiver already has and that remain to be hashed.
+    pub(super) known: VecDeque<Extent>,
+    pub(super) filling: bool,
+    pub(super) scanned: bool,
+    pub(super) packs_filled: u64,
+    pub(super) packs_open: u32,
+    pub(super) entries_sent: u64,
+    pub(super) objects_found: u64,
+    /// The numbers of the unanswered offers.
+    pub(super) questions: BTreeSet<u64>,
+    /// The number of files that the next pack offers without content.
+    pub(super) only_offered: u64,
+    /// The size of the next pack, or 0 if it equals the size of its files.
+    pub(super) pack_bytes: u64,
+    pub(super) objects: BTreeMap<u64, SendObject>,
+    pub(super) counts: Counts,
+    pub(super) lanes_most: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Opening,
+    Running,
+    Finals,
+    Ending,
+}
+
+impl SendSide {
+    pub(crate) fn start(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        offered: SendSpec,
+        streams: u16,
+        options: TreeOptions,
+    ) {
+        if cx.refuse_start(job, attempt, offered.destination.len() + offered.filters.len()) {
+            return;
+        }
+        self.insert(cx, job, attempt, offered, streams, options);
+        cx.outputs.push(Output::OpenScanner { job, attempt, asked: None, options });
+        let want = self.streams_of(cx, job).min(LANES_AT_FIRST);
+        cx.want_lanes(job, want);
+        self.send_job_open(cx, job);
+    }
+
+    /// Serves a peer's fetch. The peer owns the job ID and knows the destination.
+    pub(crate) fn serve_fetch(&mut self, cx: &mut Context, job: JobKey, fetch: FetchRequest<'_>) {
+        let attempt = fetch.attempt;
+        // Only a job's owner may request it.
+        if job.owner == Owner::Local {
+            return;
+        }
+        match self.jobs.get(&job) {
+            Some(send) if send.attempt == attempt => return self.send_job_open(cx, job),
+            Some(send) if send.attempt > attempt => return,
+            // The owner has started a new attempt, so the previous one is obsolete.
+            Some(_) => self.end(cx, job, Outcome::Interrupted, String::new()),
+            None if cx.jobs.contains(job) => return,
+            // This is a late retransmission for a finished attempt, or the peer has missed the abort.
+            None if cx.jobs.finished_attempt(job).is_some_and(|past| past >= attempt) => {
+                return cx.answer_unknown(job, attempt);
+            }
+            None => {}
+        }
+        if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
+            // `Draining` lets the job wait; after several `Busy` it would fail.
+            let refusal = JobAbort { code: Code::Draining, text: limit.as_bytes() };
+            return cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAbort, &refusal);
+        }
+        self.insert(cx, job, attempt, SendSpec::default(), 0, fetch.options);
+        let asked = Some(FetchSpec { sources: fetch.sources.to_vec(), filters: fetch.filters.to_vec() });
+        cx.outputs.push(Output::OpenScanner { job, attempt, asked, options: fetch.options });
+    }
+
+    fn insert(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        offered: SendSpec,
+        streams: u16,
+        options: TreeOptions,
+    ) {
+        let send = SendJob {
+            attempt,
+            offered,
+            options,
+            streams,
+            started: cx.now,
+            last_seen: cx.now,
+            last_query: cx.now,
+            needs_resync: false,
+            stage: Stage::Opening,
+            accepted: false,
+            is_cancelled: false,
+            opening: None,
+            ahead: 0,
+            work: SendQueue::default(),
+            known: VecDeque::new(),
+            filling: false,
+            scanned: false,
+            packs_filled: 0,
+            packs_open: 0,
+            entries_sent: 0,
+            objects_found: 0,
+            questions: BTreeSet::new(),
+            only_offered: 0,
+            pack_bytes: 0,
+            objects: BTreeMap::new(),
+            counts: Counts::NOTHING,
+            lanes_most: 0,
+        };
+        self.jobs.insert(job, send);
+        cx.jobs.insert(job);
+        self.update_standby_lanes(cx, job.peer);
+    }
+
+    pub(super) fn send_job_open(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(send) = self.jobs.get(&job) else { return };
+        let SendSpec { destination, filters } = send.offered.clone();
+        let (attempt, options) = (send.attempt, send.options);
+        let baselines = cx.peers.deltas_are_worthwhile(job.peer);
+        // An acknowledged chunk implies that the pack which announced it has arrived.
+        let packs = (send.packs_filled - u64::from(send.packs_open)).max(send.counts.bytes_done.min(1));
+        let (destination, filters) = (&destination[..], &filters[..]);
+        let open = JobOpen { attempt, options, baselines, packs, destination, filters };
+        let lane = cx.send_on_any_lane(AttemptId { job, attempt }, FrameKind::JobOpen, &open);
+        if let Some(send) = self.jobs.get_mut(&job) {
+            send.opening = lane;
+        }
+    }
+
+    pub(crate) fn scanner_opened(&mut self, cx: &mut Context, job: JobKey, result: Result<(), (Code, &str)>) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        if send.is_cancelled {
+            // The source of a cancelled job is irrelevant.
+            return;
+        }
+        if let Err((code, text)) = result {
+            return self.abort(cx, job, code, text);
+        }
+        if send.stage == Stage::Opening {
+            send.stage = Stage::Running;
+        }
+        if job.owner == Owner::Remote {
+            self.send_job_open(cx, job);
+        }
+        self.fill(cx, job);
+    }
+
+    /// Handles `JobAccept`: the receiver's acceptance, liveness query or reply.
+    pub(crate) fn job_accepted(&mut self, cx: &mut Context, job: JobKey, accept: JobAccept) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        send.last_seen = cx.now;
+        if accept.question {
+            send.needs_resync = true;
+            let attempt = send.attempt;
+            cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAccept, &JobAccept { question: false });
+        }
+        self.mark_accepted(cx, job);
+        if self.jobs.get(&job).is_some_and(|send| send.is_cancelled) {
+            return self.cancel(cx, job);
+        }
+        self.fill(cx, job);
+    }
+
+    pub(super) fn send_job_end(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(send) = self.jobs.get(&job) else { return };
+        let (packs, entries, objects) = (send.packs_filled, send.entries_sent, send.objects_found);
+        self.send_after_open(cx, job, FrameKind::JobEnd, &JobEnd { packs, entries, objects });
+    }
+
+    pub(crate) fn job_done(&mut self, cx: &mut Context, job: JobKey, done: JobDone<'_>) {
+        let (wire, resent) = self.unacknowledged_of(cx, job);
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        send.counts.bytes_wire += wire;
+        send.counts.bytes_resent += resent;
+        send.counts.failures = send.counts.failures.max(done.failures);
+        send.counts.entries_done = send.counts.entries_total.saturating_sub(send.counts.failures);
+        let outcome = if send.counts.failures == 0 { Outcome::Done } else { Outcome::Partial };
+        if outcome == Outcome::Done {
+            // Acknowledgements may still be in flight on other lanes.
+            send.counts.bytes_done = send.counts.bytes_total;
+        }
+        let mut text = String::from_utf8_lossy(done.text).into_owned();
+        if outcome == Outcome::Partial && text.is_empty() {
+            text.push_str(UNNAMED_FAILURES);
+        }
+        self.end_with(cx, job, outcome, text, done.changes.to_vec());
+    }
+
+    /// A job's unacknowledged bytes, and the part of them that duplicates hedged packs. `JobDone` can overtake the
+    /// acknowledgements on other lanes.
+    fn unacknowledged_of(&self, cx: &Context, job: JobKey) -> (u64, u64) {
+        let (mut bytes, mut again) = (0u64, 0u64);
+        let mut hedged = self.hedged_packs.clone();
+        for task in cx.tasks.iter() {
+            match *task {
+                Task::Chunk { job: of, wire, .. } if of == job => bytes += wire,
+                Task::Pack { job: of, pack, wire, .. } if of == job => {
+                    bytes += wire;
+                    // If both copies are in flight, only one counts as a retransmission.
+                    let other = hedged.get_mut(&pack.pack);
+                    if other.is_some_and(|has_arrived| core::mem::replace(has_arrived, true)) {
+                        again += wire;
+                    }
+                }
+                _ => {}
+            }
+        }
+        (bytes, again)
+    }
+
+    /// Aborts a job and notifies the peer.
+    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: Code, text: &str) {
+        let Some(attempt) = self.jobs.get(&job).map(|send| send.attempt) else { return };
+        cx.send_final(
+            AttemptId { job, attempt },
+            FrameKind::JobAbort,
+            &JobAbort { code, text: bounded(text) },
+        );
+        self.end(cx, job, outcome_of(code), String::from(text));
+    }
+
+    pub(crate) fn end(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String) {
+        self.end_with(cx, job, outcome, text, Vec::new());
+    }
+
+    fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
+        let Some(mut send) = self.jobs.remove(&job) else { return };
+        cx.jobs.remove(job);
+        // Cancellation overrides any later outcome.
+        let outcome = if send.is_cancelled { Outcome::Cancelled } else { outcome };
+        for pack in send.work.packs.drain(..) {
+            cx.outputs.push(Output::DropPack { pack: pack.pack });
+        }
+        // `JobDone` may have overtaken an `ObjectDone` on a slower lane.
+        let arrived = outcome == Outcome::Done && cx.peers.deltas_are_worthwhile(job.peer);
+        for (&object, state) in &send.objects {
+            let keep = match state.end {
+                Some(End::Sent(digest)) if arrived => Some(digest),
+                _ => None,
+            };
+            cx.outputs.push(Output::CloseFile { job, object, file: state.file, keep });
+        }
+        cx.outputs.push(Output::CloseScanner { job });
+        if job.owner == Owner::Remote && cx.jobs.finished_attempt(job) != Some(send.attempt) {
+            // Frames may still be in flight, and a late `Fetch` must not restart this attempt.
+            cx.jobs.remember(AttemptId { job, attempt: send.attempt }, Vec::new());
+        }
+        cx.outputs.broadcast(&WorkerMessage::JobGone { job });
+        self.fair_queue.remove(job);
+        let elapsed_ns = cx.now - send.started;
+        let lanes = send.lanes_most.max(cx.lanes_for(job.peer, send.streams));
+        let (attempt, counts) = (send.attempt, send.counts);
+        cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
+        self.update_standby_lanes(cx, job.peer);
+        cx.release_lanes(job.peer);
+    }
+}
+
+/// Lanes to open before the size of a job is known.
+const LANES_AT_FIRST: u16 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::{Input, PackId, PeerId};
+    use crate::transfer::Engine;
+    use crate::transfer::config::Config;
+    use crate::transfer::task::FullPack;
+
+    /// The job's counts must match those that the node records when the acknowledgements arrive.
+    #[test]
+    fn hedged_copies_in_flight_at_the_end_count_as_retransmitted() {
+        let (job, attempt, buffer) = (JobKey { peer: PeerId(1), owner: Owner::Local, id: 5 }, 1, None);
+        let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);
+        for (first_has_arrived, copies, expected) in [(true, 1, (9, 9)), (false, 2, (18, 9))] {
+            let mut engine = Engine::new(Config::for_lanes(2));
+            engine.handle(1, Input::Send { job, attempt, destination, filters, streams: 2, options });
+            let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes: 9, weight: 9 };
+            for _ in 0..copies {
+                engine.cx.tasks.insert(Task::Pack { job, attempt, pack, buffer, wire: 9 });
+            }
+            engine.send.hedged_packs.insert(pack.pack, first_has_arrived);
+            engine.send.job_done(&mut engine.cx, job, JobDone { failures: 0, text: b"", changes: b"" });
+            let counts = core::iter::from_fn(|| engine.poll_output()).find_map(|output| match output {
+                Output::Ended { counts, .. } => Some((counts.bytes_wire, counts.bytes_resent)),
+                _ => None,
+            });
+            assert_eq!(counts, Some(expected), "{copies} copies");
+        }
+    }
+}

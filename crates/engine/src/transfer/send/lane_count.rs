@@ -1,0 +1,174 @@
+//! Decides how many lanes a peer should have and how many of them carry tasks, from the size of its jobs, the path and
+//! the configured limits. The driver dials them (`Output::WantLanes`).
+use alloc::vec::Vec;
+
+use dwcp_abi::wire::{CHUNK_BYTES, FrameKind};
+
+use super::SendSide;
+use super::job::SendJob;
+use crate::io::{JobKey, LaneId, PeerId};
+use crate::transfer::context::Context;
+use crate::transfer::peers::Peer;
+
+impl SendSide {
+    /// Applies the rate controller's lane count and bandwidth-delay product.
+    pub(crate) fn path_lanes(&mut self, cx: &mut Context, peer: PeerId, lanes: u16, window_bytes: u64) {
+        let state = cx.peers.get_or_insert(peer);
+        state.window = window_bytes;
+        let previous = state.target_lanes.replace(lanes);
+        if previous == Some(lanes) {
+            return;
+        }
+        if previous.is_none() {
+            self.speculate_for_peer(cx, peer);
+        }
+        self.update_standby_lanes(cx, peer);
+        self.want_lanes_to(cx, peer);
+        self.pump(cx, peer);
+    }
+
+    pub(super) fn streams_of(&self, cx: &Context, job: JobKey) -> u16 {
+        let requested = self.jobs.get(&job).map_or(0, |send| send.streams);
+        cx.streams(job.peer, requested)
+    }
+
+    /// Requests as many lanes as the job's scanned size justifies.
+    pub(super) fn want_lanes_for(&mut self, cx: &mut Context, job: JobKey) {
+        let Some(send) = self.jobs.get(&job) else { return };
+        let useful_lanes =
+            send.counts.bytes_total.div_ceil(BYTES_PER_LANE).clamp(1, u64::from(u16::MAX)) as u16;
+        let has_multiple_lanes = cx.peers.get(job.peer).is_some_and(Peer::has_multiple_lanes);
+        let most = if has_multiple_lanes { u16::MAX } else { LANES_BEFORE_RTT_MAX };
+        let want = self.streams_of(cx, job).min(useful_lanes).min(most);
+        cx.want_lanes(job, want);
+    }
+
+    /// Re-evaluates the lane count of all jobs to a peer, once its path is known.
+    pub(crate) fn want_lanes_to(&mut self, cx: &mut Context, peer: PeerId) {
+        let jobs: Vec<JobKey> = self.jobs.keys().filter(|job| job.peer == peer).copied().collect();
+        for job in jobs {
+            self.want_lanes_for(cx, job);
+        }
+    }
+
+    /// Applies new lane limits, also to established lanes.
+    pub(crate) fn set_lane_limits(&mut self, cx: &mut Context, initial: u16, max: u16) {
+        cx.config.initial_streams = initial.max(1);
+        cx.config.max_streams = max.max(1);
+        let peers: Vec<PeerId> = cx.peers.ids().collect();
+        for peer in peers {
+            self.update_standby_lanes(cx, peer);
+        }
+        self.pump_all(cx);
+    }
+
+    /// The maximum number of lanes that carry tasks to a peer, across all workers. It is the jobs' request, or else
+    /// what the path or the rate limit can use.
+    pub(super) fn most_lanes(&self, cx: &Context, peer: PeerId) -> u16 {
+        let target_lanes =
+            cx.peers.get(peer).and_then(|peer| peer.target_lanes.or(peer.useful_lanes)).unwrap_or(u16::MAX);
+        let sent = self.jobs.iter().map(|(job, send)| (job.peer, send.streams));
+        let delegated = self.delegated.iter().map(|(job, delegated)| (job.peer, delegated.streams));
+        let of_peer = sent.chain(delegated).filter(|&(of, _)| of == peer);
+        let requested = of_peer.map(|(_, streams)| if streams == 0 { target_lanes } else { streams }).max();
+        requested.unwrap_or(target_lanes).min(cx.config.max_streams)
+    }
+
+    /// Puts the lanes that the jobs and the path do not need on standby.
+    pub(crate) fn update_standby_lanes(&mut self, cx: &mut Context, peer: PeerId) {
+        cx.limit_active_lanes(peer, usize::from(self.most_lanes(cx, peer)));
+    }
+
+    /// Sends the first frame on a lane. A new connection may send ten segments, doubling each RTT (RFC 6928, RFC 5681).
+    /// While a large job waits for the receiver's first reply, the ping is padded to that size, so that the job's
+    /// chunks find a doubled window. The first lane is never padded, because it carries the frames that the job waits
+    /// for.
+    pub(crate) fn send_first_ping(&mut self, cx: &mut Context, id: LaneId) {
+        let Some(peer) = cx.lanes.get_mut(id).filter(|lane| !lane.standby).map(|lane| lane.peer) else {
+            return cx.ping(id);
+        };
+        let waits = |(job, send): (&JobKey, &SendJob)| {
+            job.peer == peer && !send.accepted && send.counts.bytes_total >= WARM_FROM_BYTES
+        };
+        let state = cx.peers.get(peer);
+        let is_next = state.is_some_and(|state| state.target_lanes.is_some() && state.lanes.len() > 1);
+        if is_next && self.jobs.iter().any(waits) {
+            cx.append_frame(id, FrameKind::Ping, 0, 0, &[0; WARM_BYTES]);
+        } else {
+            cx.ping(id);
+        }
+    }
+}
+
+/// Bytes that justify the handshake of one more lane.
+const BYTES_PER_LANE: u64 = 2 * CHUNK_BYTES as u64;
+/// Maximum number of lanes to open before the path's RTT is known.
+const LANES_BEFORE_RTT_MAX: u16 = 16;
+/// The padding that warms up a lane: nine full segments.
+const WARM_BYTES: usize = 9 * 1400;
+/// The job size from which warming up is worthwhile. With sixteen lanes it costs 0.2 MB.
+const WARM_FROM_BYTES: u64 = 8 << 20;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::wire::TreeOptions;
+
+    use super::*;
+    use crate::io::{Input, LaneEnd, Owner, WorkerMessage};
+    use crate::transfer::Engine;
+    use crate::transfer::config::Config;
+
+    const PEER: PeerId = PeerId(1);
+
+    /// One of two workers, with four lanes to a peer.
+    fn engine() -> Engine {
+        let mut engine = Engine::new(Config { workers: 2, initial_streams: 1, ..Config::for_lanes(8) });
+        for lane in (0..4).map(LaneId) {
+            engine.handle(1, Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled });
+        }
+        engine
+    }
+
+    fn used(engine: &Engine) -> usize {
+        engine.cx.lanes.iter().filter(|lane| !lane.standby).count()
+    }
+
+    #[test]
+    fn active_lanes_follow_job_requests_and_configured_limits() {
+        let cases = [
+            (None, 0, 8, 4),
+            (None, 2, 8, 2),
+            (None, 9, 8, 4),
+            (None, 0, 3, 3),
+            (Some(3), 0, 8, 3),
+            (Some(3), 2, 8, 2),
+            (Some(3), 4, 8, 4),
+            (Some(3), 4, 1, 1),
+        ];
+        for (target_lanes, streams, max_streams, expected) in cases {
+            let mut engine = engine();
+            if let Some(lanes) = target_lanes {
+                engine.handle(1, Input::PathLanes { peer: PEER, lanes, window_bytes: 0 });
+            }
+            let job = JobKey { peer: PEER, owner: Owner::Local, id: 4 };
+            let (destination, filters, options) = (&b"there"[..], &b""[..], TreeOptions::NONE);
+            engine.handle(1, Input::Send { job, attempt: 1, destination, filters, streams, options });
+            engine.handle(1, Input::Settings { initial_streams: 1, max_streams, timeout: 1 });
+            assert_eq!(used(&engine), expected, "{target_lanes:?}, {streams} asked, {max_streams} allowed");
+            assert_eq!(engine.cx.lanes_for(PEER, 2), max_streams.min(2));
+        }
+    }
+
+    #[test]
+    fn a_job_of_another_worker_uses_no_more_lanes_here_than_it_asks_for() {
+        let mut engine = engine();
+        let job = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
+        engine.handle(
+            1,
+            Input::FromWorker { worker: 1, tell: WorkerMessage::Work { job, attempt: 1, streams: 2 } },
+        );
+        assert_eq!(used(&engine), 2);
+        engine.handle(1, Input::FromWorker { worker: 1, tell: WorkerMessage::JobGone { job } });
+        assert_eq!(used(&engine), 4);
+    }
+}

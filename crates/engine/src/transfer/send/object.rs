@@ -1,0 +1,387 @@
+//! The sender's side of an object, from the receiver's `ObjectOpened` to its `ObjectDone`.
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dwcp_abi::wire::{
+    BaselineRef, Code, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
+};
+
+use super::SendSide;
+use super::signatures::PendingSignature;
+use crate::digest::SubtreeDigests;
+use crate::io::{AttemptId, FileId, FileRange, FinalCheck, FoundObject, Hash, JobKey, Output, Source};
+use crate::range::RangeSet;
+use crate::transfer::context::Context;
+use crate::transfer::outcome::FRAGMENTS_MAX;
+use crate::transfer::task::Extent;
+
+#[derive(Debug)]
+pub(super) struct SendObject {
+    pub(super) file: FileId,
+    pub(super) size: u64,
+    pub(super) extents: Vec<(u64, u64)>,
+    pub(super) opened: bool,
+    /// The size of the receiver's baseline, which it must read to compute a signature.
+    pub(super) baseline_bytes: u64,
+    /// The receiver's probable baseline, if the object may be sent speculatively.
+    pub(super) ahead: Option<BaselineRef>,
+    /// The offset up to which the object was queued speculatively.
+    pub(super) begun: u64,
+    /// The object is not split into pieces smaller than a chunk.
+    pub(super) whole: bool,
+    /// Parts that wait until it is known whether they can be sent as deltas.
+    pub(super) waiting: Vec<Extent>,
+    /// The baseline is being looked up.
+    pub(super) preparing: bool,
+    /// The pending signature request, if any.
+    pub(super) question: Option<PendingSignature>,
+    pub(super) digests: SubtreeDigests,
+    pub(super) read: RangeSet,
+    /// Parts whose delta failed and that are being resent in full. The receiver repeats its request until they arrive.
+    pub(super) plain: RangeSet,
+    /// Bytes counted as done.
+    pub(super) done: u64,
+    /// The state of the object's final frame, which is retransmitted if a lane is lost.
+    pub(super) end: Option<End>,
+}
+
+impl SendObject {
+    /// Creates the state of an object that the scanner found.
+    pub(super) fn new(found: FoundObject, options: TreeOptions) -> Self {
+        let FoundObject { file, size, extents, ahead, whole, .. } = found;
+        Self {
+            file,
+            size,
+            extents,
+            opened: false,
+            baseline_bytes: 0,
+            ahead,
+            begun: 0,
+            // A checksum-based digest is defined over whole chunks.
+            whole: whole || options.has(TreeOptions::CRC32C),
+            waiting: Vec::new(),
+            preparing: false,
+            question: None,
+            digests: SubtreeDigests::new(size),
+            read: RangeSet::new(),
+            plain: RangeSet::new(),
+            done: 0,
+            end: None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum End {
+    Checking,
+    Sent(Hash),
+    GivenUp(Code),
+}
+
+impl SendSide {
+    /// The receiver has opened an object's target, or already has the file.
+    pub(crate) fn object_opened(&mut self, cx: &mut Context, job: JobKey, opened: ObjectOpened) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        send.last_seen = cx.now;
+        if !send.accepted {
+            // `JobAccept` may still be in flight on a slower lane.
+            self.mark_accepted(cx, job);
+            if self.jobs.get(&job).is_some_and(|send| send.is_cancelled) {
+                return self.cancel(cx, job);
+            }
+            self.fill(cx, job);
+        }
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(object) = send.objects.get_mut(&opened.object) else { return };
+        if object.opened {
+            return;
+        }
+        (object.opened, object.baseline_bytes) = (true, opened.baseline.length);
+        if opened.held {
+            let held = object.size - object.done;
+            send.counts.bytes_done += held;
+            send.counts.bytes_resumed += held;
+            return self.finish_object(cx, job, opened.object, None);
+        }
+        if matches!(object.end, Some(End::GivenUp(_))) {
+            // A speculative read failed, so nothing more is read.
+            return self.send_object_end(cx, job, opened.object);
+        }
+        let (whole, file, size, begun) = (object.whole, object.file, object.size, object.begun);
+        let (number, ahead, expected) = (opened.object, false, object.ahead);
+        let extents = core::mem::take(&mut object.extents);
+        let mut held = RangeSet::new();
+        for (start, end) in opened.chunks.bytes(size).filter(|&(_, end)| end > begun) {
+            held.insert(start.max(begun), end);
+        }
+        // A speculative chunk that was sent on two lanes has been counted twice.
+        let resumed = held.covered().min(size - object.done);
+        object.done += resumed;
+        send.counts.bytes_done += resumed;
+        send.counts.bytes_resumed += resumed;
+        let behind = with_holes(&extents, size).into_iter().filter(|&(_, end, _)| end > begun);
+        for (start, end, source) in behind.map(|(start, end, source)| (start.max(begun), end, source)) {
+            for (start, end, is_held) in cut(start, end, &held) {
+                let extent = Extent { whole, ahead, object: number, file, size, start, end, source };
+                if is_held { send.known.push_back(extent) } else { object.waiting.push(extent) }
+            }
+        }
+        if size == 0 {
+            return self.all_read(cx, job, opened.object);
+        }
+        self.hash_known(cx);
+        let (object, baseline) = (opened.object, opened.baseline);
+        // A speculative `ObjectEnd` may have been lost.
+        self.send_object_end(cx, job, object);
+        if expected.is_some_and(|held| held != baseline && held.length > 0) {
+            // The guessed baseline was wrong.
+            cx.outputs.push(Output::SendPlain { file });
+        }
+        if baseline.length > 0 && expected != Some(baseline) {
+            self.take_back_object(job, object);
+            return cx.outputs.push(Output::Prepare { job, object, file, baseline });
+        }
+        self.object_prepared(cx, job, object, false);
+    }
+
+    /// Queues an object's waiting parts, now that their encoding is known. `whole` forbids pieces smaller than a chunk.
+    pub(crate) fn object_prepared(&mut self, cx: &mut Context, job: JobKey, object: u64, whole: bool) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(state) = send.objects.get_mut(&object) else { return };
+        (state.question, state.preparing) = (None, false);
+        let extents = core::mem::take(&mut state.waiting).into_iter();
+        let plan = |extent: Extent| Extent { whole: extent.whole || whole, ahead: false, ..extent };
+        send.work.extents.extend(extents.map(plan));
+        self.schedule(cx, job);
+        self.announce_work(cx, job);
+    }
+
+    /// The receiver could not decode these chunks. They and all later chunks are sent without deltas.
+    pub(crate) fn object_plain(&mut self, cx: &mut Context, job: JobKey, plain: ObjectPlain) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        send.last_seen = cx.now;
+        let Some(state) = send.objects.get_mut(&plain.object) else { return };
+        if !state.opened || matches!(state.end, Some(End::GivenUp(_))) {
+            return;
+        }
+        let (object, file, size, source) = (plain.object, state.file, state.size, Source::File);
+        let (whole, ahead) = (true, false);
+        cx.outputs.push(Output::SendPlain { file });
+        let SendObject { read, plain: again, done, .. } = state;
+        // Skip chunks that are not fully read yet or that exceed the queue's capacity. The receiver requests them again
+        // at the end.
+        let room = FRAGMENTS_MAX.saturating_sub(send.work.extents.len().max(again.fragments()));
+        let wanted = plain.chunks.bytes(size).filter(|&(start, end)| read.covers(start, end));
+        let parts = wanted.flat_map(|(start, end)| cut(start, end, again));
+        let new: Vec<_> = parts.filter(|&(_, _, is_in_flight)| !is_in_flight).take(room).collect();
+        for (start, end, _) in new {
+            again.insert(start, end);
+            let wasted = (end - start).min(*done);
+            *done -= wasted;
+            send.counts.bytes_done = send.counts.bytes_done.saturating_sub(wasted);
+            send.work.extents.push_front(Extent { whole, ahead, object, file, size, start, end, source });
+        }
+        self.schedule(cx, job);
+        self.announce_work(cx, job);
+    }
+
+    /// A chunk was read here or by a carrier.
+    pub(crate) fn part_read(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        attempt: u32,
+        object: u64,
+        range: FileRange,
+        result: Result<Hash, Code>,
+    ) {
+        let FileRange { offset, length } = range;
+        let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
+        let Some(state) = send.objects.get_mut(&object) else { return };
+        match result {
+            Ok(hash) => {
+                let new = state.read.insert(offset, offset + length);
+                if new > 0 && new < length {
+                    // A repeated read never covers more than the first one, unless the peer requested data that it does
+                    // not need.
+                    return self.give_up_object(cx, job, object, Code::Protocol);
+                }
+                if new > 0 {
+                    state.digests.insert(offset, length, hash);
+                    if state.digests.root().is_some() {
+                        self.all_read(cx, job, object);
+                    }
+                }
+            }
+            Err(code) => self.give_up_object(cx, job, object, code),
+        }
+    }
+
+    fn all_read(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)) else {
+            return;
+        };
+        if let (None, Some(digest)) = (state.end, state.digests.root()) {
+            state.end = Some(End::Checking);
+            cx.outputs.push(Output::CheckSource { job, object, file: state.file, digest });
+        }
+    }
+
+    pub(crate) fn source_checked(&mut self, cx: &mut Context, job: JobKey, object: u64, check: FinalCheck) {
+        let Some(state) = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object)) else {
+            return;
+        };
+        match (check, state.digests.root()) {
+            (FinalCheck::Unchanged, Some(digest)) => {
+                state.end = Some(End::Sent(digest));
+                self.send_object_end(cx, job, object);
+            }
+            (FinalCheck::Changed, _) | (FinalCheck::Unchanged, None) => {
+                self.give_up_object(cx, job, object, Code::Changed)
+            }
+            (FinalCheck::Removed, _) => self.give_up_object(cx, job, object, Code::NotFound),
+        }
+    }
+
+    /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
+    fn give_up_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: Code) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(state) = send.objects.get_mut(&object) else { return };
+        if matches!(state.end, Some(End::GivenUp(_))) {
+            return;
+        }
+        state.end = Some(End::GivenUp(code));
+        state.waiting.clear();
+        send.known.retain(|extent| extent.object != object);
+        send.work.remove_object(object);
+        self.send_object_end(cx, job, object);
+    }
+
+    pub(super) fn send_object_end(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        let Some(send) = self.jobs.get(&job) else { return };
+        let attempt = send.attempt;
+        let Some(state) = send.objects.get(&object) else { return };
+        match state.end {
+            Some(End::Sent(digest)) => {
+                let end = ObjectEnd { object, size: state.size, digest };
+                self.send_after_open(cx, job, FrameKind::ObjectEnd, &end);
+            }
+            // The failure is sent once the receiver has opened the object.
+            Some(End::GivenUp(_)) if !state.opened => {}
+            Some(End::GivenUp(code)) => {
+                let text: &[u8] = match code {
+                    Code::Changed => b"it changed while it was read; send it again when nothing writes to it",
+                    Code::NotFound => b"it was removed while it was read",
+                    _ => b"it could not be read at the sender",
+                };
+                cx.send_frame(
+                    AttemptId { job, attempt },
+                    FrameKind::ObjectDone,
+                    &ObjectDone { object, code, text },
+                );
+            }
+            Some(End::Checking) | None => {}
+        }
+    }
+
+    /// The receiver has written a chunk.
+    pub(crate) fn part_done(
+        &mut self,
+        cx: &Context,
+        job: JobKey,
+        attempt: u32,
+        object: u64,
+        length: u64,
+        wire: u64,
+    ) {
+        let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
+        send.last_seen = cx.now;
+        send.counts.bytes_wire += wire;
+        if let Some(state) = send.objects.get_mut(&object) {
+            let length = length.min(state.size - state.done);
+            state.done += length;
+            send.counts.bytes_done += length;
+        }
+    }
+
+    pub(crate) fn count_resent(&mut self, job: JobKey, attempt: u32, wire: u64) {
+        if let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) {
+            send.counts.bytes_resent += wire;
+            send.counts.bytes_wire += wire;
+        }
+    }
+
+    /// The receiver has finished an object.
+    pub(crate) fn object_done(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        send.last_seen = cx.now;
+        let Some(object) = send.objects.get(&done.object) else { return };
+        let end = object.end;
+        if done.code != Code::Ok && send.options.has(TreeOptions::STREAM) {
+            // A stream is useless without one of its parts.
+            return self.abort(cx, job, done.code, &String::from_utf8_lossy(done.text));
+        }
+        if done.code == Code::Ok {
+            // The acknowledgements of its last chunks may still be in flight on other lanes.
+            send.counts.bytes_done += object.size - object.done;
+            send.counts.entries_done += 1;
+        } else {
+            send.counts.failures += 1;
+        }
+        // A stream's delivered parts are always reported, because another attempt may resume from them.
+        let is_kept = send.options.has(TreeOptions::STREAM) || cx.peers.deltas_are_worthwhile(job.peer);
+        let keep = match end {
+            Some(End::Sent(digest)) if done.code == Code::Ok && is_kept => Some(digest),
+            _ => None,
+        };
+        self.finish_object(cx, job, done.object, keep);
+    }
+
+    fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, keep: Option<Hash>) {
+        let Some(send) = self.jobs.get_mut(&job) else { return };
+        let Some(state) = send.objects.remove(&object) else { return };
+        send.known.retain(|extent| extent.object != object);
+        send.work.remove_object(object);
+        cx.outputs.push(Output::CloseFile { job, object, file: state.file, keep });
+        self.fill(cx, job);
+    }
+}
+
+/// Covers the whole object with its extents and the holes between them.
+pub(super) fn with_holes(extents: &[(u64, u64)], size: u64) -> Vec<(u64, u64, Source)> {
+    let mut parts = Vec::with_capacity(extents.len() * 2 + 1);
+    let mut at = 0;
+    for &(start, end) in extents {
+        if start > at {
+            parts.push((at, start, Source::Hole));
+        }
+        let end = end.min(size);
+        if end > start.max(at) {
+            parts.push((start.max(at), end, Source::File));
+        }
+        at = at.max(end);
+    }
+    if at < size {
+        parts.push((at, size, Source::Hole));
+    }
+    parts
+}
+
+/// Splits a range at the boundaries of `held`, and flags the parts that are in `held`.
+fn cut(start: u64, end: u64, held: &RangeSet) -> Vec<(u64, u64, bool)> {
+    let (mut parts, mut at) = (Vec::new(), start);
+    for (held_start, held_end) in
+        held.iter().filter(|&(held_start, held_end)| held_start < end && start < held_end)
+    {
+        let (held_start, held_end) = (held_start.max(start), held_end.min(end));
+        if at < held_start {
+            parts.push((at, held_start, false));
+        }
+        parts.push((held_start, held_end, true));
+        at = held_end;
+    }
+    if at < end {
+        parts.push((at, end, false));
+    }
+    parts
+}

@@ -1,0 +1,147 @@
+//! A job's send queue, on its home worker or a carrier. It holds packs and extents of objects, and splits the extents
+//! into pieces. The scheduler assigns them to lanes.
+use alloc::collections::VecDeque;
+
+use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
+
+use crate::io::Source;
+use crate::transfer::task::{Extent, FullPack, Piece, floor_power_of_two};
+
+/// A job's queued work.
+#[derive(Debug, Default)]
+pub(super) struct SendQueue {
+    /// Pieces from a failed lane. They go first, because the receiver has waited longest for them.
+    pub(super) returned: VecDeque<Piece>,
+    /// Second copies of pieces that are in flight on a late lane.
+    pub(super) hedged: VecDeque<Piece>,
+    pub(super) packs: VecDeque<FullPack>,
+    pub(super) extents: VecDeque<Extent>,
+    /// A lane has taken some of the work, here or on a carrier.
+    pub(super) is_begun: bool,
+}
+
+impl SendQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.returned.is_empty() && self.hedged.is_empty() && self.packs.is_empty() && self.extents.is_empty()
+    }
+
+    /// Removes all work of a finished object.
+    pub(super) fn remove_object(&mut self, object: u64) {
+        self.extents.retain(|extent| extent.object != object);
+        self.returned.retain(|piece| piece.object != object);
+        self.hedged.retain(|piece| piece.object != object);
+    }
+
+    /// Dequeues the next task. A newly split piece has at most `bytes_max` bytes.
+    pub(super) fn next(&mut self, bytes_max: u64) -> Option<Next> {
+        if let Some(piece) = self.returned.pop_front() {
+            return Some(Next::Piece { piece, hedged: false });
+        }
+        if let Some(piece) = self.hedged.pop_front() {
+            return Some(Next::Piece { piece, hedged: true });
+        }
+        if let Some(pack) = self.packs.pop_front() {
+            return Some(Next::Pack(pack));
+        }
+        let extent = self.extents.front_mut()?;
+        let piece = extent.cut(bytes_max);
+        if extent.start >= extent.end {
+            self.extents.pop_front();
+        }
+        Some(Next::Piece { piece, hedged: false })
+    }
+
+    /// The piece size if `lanes` lanes share the work. It shrinks towards the end, so that all lanes finish together:
+    /// guided self-scheduling (Polychronopoulos and Kuck 1987, doi:10.1109/TC.1987.5009495).
+    pub(super) fn share(&self, lanes: u64) -> u64 {
+        let (chunk, rounds) = (u64::from(CHUNK_BYTES), 2 * lanes);
+        let is_cut = self.returned.is_empty() && self.hedged.is_empty() && self.packs.is_empty();
+        let mut left = 0;
+        for extent in self.extents.iter().take_while(|_| is_cut) {
+            left += extent.end - extent.start;
+            if left >= rounds * chunk {
+                break;
+            }
+        }
+        if left == 0 || left >= rounds * chunk {
+            return chunk;
+        }
+        floor_power_of_two(left / rounds).clamp(u64::from(PIECE_BYTES), chunk)
+    }
+
+    pub(super) fn needs_buffer(&self) -> bool {
+        let piece = self.returned.front().or(self.hedged.front());
+        match (piece, self.packs.front(), self.extents.front()) {
+            (Some(piece), _, _) => piece.source == Source::File,
+            (None, Some(_), _) => true,
+            (None, None, Some(extent)) => extent.source == Source::File,
+            _ => false,
+        }
+    }
+
+    /// Dequeues any work to delegate, for a home worker without lanes.
+    pub(super) fn take(&mut self) -> Option<DelegatedWork> {
+        let piece = self.returned.pop_front().or_else(|| self.hedged.pop_front());
+        if let Some(piece) = piece {
+            return Some(DelegatedWork::Part(piece.into()));
+        }
+        if let Some(pack) = self.packs.pop_front() {
+            return Some(DelegatedWork::Pack(pack));
+        }
+        self.split().or_else(|| self.extents.pop_front()).map(DelegatedWork::Part)
+    }
+
+    /// Dequeues exactly one task to delegate.
+    pub(super) fn take_one(&mut self) -> Option<(DelegatedWork, u64)> {
+        let next = self.next(u64::from(CHUNK_BYTES))?;
+        let bytes = next.bytes();
+        Some((next.into(), bytes))
+    }
+
+    /// Splits off the second half of the longest extent at a chunk boundary. A single-chunk extent is taken whole if
+    /// there are others.
+    pub(super) fn split(&mut self) -> Option<Extent> {
+        let longest = self.extents.iter().enumerate().max_by_key(|(_, extent)| extent.end - extent.start)?.0;
+        let chunk = u64::from(CHUNK_BYTES);
+        let extent = self.extents.get_mut(longest)?;
+        let chunks = (extent.end - extent.start).div_ceil(chunk);
+        if chunks < 2 {
+            return if self.extents.len() > 1 { self.extents.remove(longest) } else { None };
+        }
+        let middle = (extent.start / chunk + chunks / 2) * chunk;
+        let given = Extent { start: middle, ..*extent };
+        extent.end = middle;
+        Some(given)
+    }
+}
+
+/// The next task for a lane.
+pub(super) enum Next {
+    Piece { piece: Piece, hedged: bool },
+    Pack(FullPack),
+}
+
+impl Next {
+    /// The estimated size on the wire.
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Piece { piece, .. } => piece.bytes(),
+            Self::Pack(pack) => pack.weight,
+        }
+    }
+}
+
+/// Work that a home worker delegates to a carrier.
+pub(super) enum DelegatedWork {
+    Part(Extent),
+    Pack(FullPack),
+}
+
+impl From<Next> for DelegatedWork {
+    fn from(next: Next) -> Self {
+        match next {
+            Next::Piece { piece, .. } => Self::Part(piece.into()),
+            Next::Pack(pack) => Self::Pack(pack),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Adapts the use of lanes to a configured rate limit.
+//!
+//! On a short path, Linux sends bursts of up to 128 KiB regardless of the pacing rate, and then pauses to meet that
+//! rate. A higher rate does not shorten a pause that has begun, and applies only after the next burst
+//! (`tcp_tso_autosize`, `tcp_update_skb_after_send`). Many lanes that share a low limit would pause for seconds and
+//! appear stalled. Only as many lanes carry tasks as can each send one burst per 100 ms, and a delay that the lane's
+//! rate explains does not count as late.
+use alloc::vec::Vec;
+
+use dwcp_abi::wire::JobShare;
+
+use super::SendSide;
+use crate::io::{JobKey, PeerId, Time, WorkerMessage};
+use crate::transfer::context::Context;
+use crate::transfer::peers::Peer;
+use crate::transfer::peers::inflight_limit::{InflightLimit, is_slow};
+
+impl SendSide {
+    /// Sets a job's weight and rate limit.
+    pub(crate) fn set_share(&mut self, cx: &mut Context, job: JobKey, share: JobShare) {
+        if self.jobs.contains_key(&job) {
+            self.fair_queue.set_share(job, share, cx.now);
+            cx.outputs.broadcast(&WorkerMessage::Share { job, share });
+            self.schedule(cx, job);
+            self.announce_work(cx, job);
+        }
+    }
+
+    /// Wakes the rate-limited jobs. If a job's home has no lanes, the other workers may request work again.
+    pub(crate) fn wake_limited(&mut self, cx: &mut Context) {
+        if !self.fair_queue.take_due(cx.now) {
+            return;
+        }
+        self.pump_all(cx);
+        let limited: Vec<JobKey> = (self.jobs.iter())
+            .filter(|(job, send)| {
+                !send.work.is_empty() && self.fair_queue.is_limited(**job) && !cx.has_lanes(job.peer)
+            })
+            .map(|(&job, _)| job)
+            .collect();
+        for job in limited {
+            self.announce_work(cx, job);
+        }
+    }
+
+    /// Applies a share from the job's home worker. The work of a rate-limited job returns to the home, which enforces
+    /// the limit.
+    pub(crate) fn apply_home_share(&mut self, cx: &mut Context, job: JobKey, share: JobShare) {
+        self.fair_queue.set_share(job, share, cx.now);
+        if share.bytes_per_s > 0 {
+            self.return_to_home(cx, job);
+        }
+    }
+
+    /// Whether all work for a peer is waiting for the jobs' own rate limits.
+    pub(crate) fn waits_for_rates(&self, peer: PeerId) -> bool {
+        let all = self.jobs.keys().chain(self.delegated.keys());
+        let mut jobs = all.filter(|job| job.peer == peer).peekable();
+        self.fair_queue.due().is_some()
+            && jobs.peek().is_some()
+            && jobs.all(|&job| self.fair_queue.is_limited(job))
+    }
+
+    /// Sets the total rate of the lanes to a peer, as capped by the path or the operator; `None` means unknown.
+    pub(crate) fn path_rate(
+        &mut self,
+        cx: &mut Context,
+        peer: PeerId,
+        bytes_per_s: Option<u64>,
+        round_trip: Time,
+    ) {
+        self.fit_lanes(cx, peer, bytes_per_s, round_trip);
+        let (most, lanes) = (self.most_lanes(cx, peer), cx.peers.lanes_of(peer));
+        // Each worker uses at least one lane, however few the path needs.
+        let workers = cx.peers.get(peer).map_or(0, Peer::workers);
+        // The rate may be known before all lanes are up.
+        let expected = lanes.max(cx.config.initial_streams).min(most).max(workers);
+        cx.peers.get_or_insert(peer).inflight_limit = bytes_per_s
+            .filter(|&rate| is_slow(rate, expected))
+            .map(|rate| InflightLimit::new(rate, round_trip, lanes.min(most)));
+        self.pump(cx, peer);
+    }
+
+    /// Computes how many lanes a rate limit can keep busy. Long paths have no such bursts, and rate control sets their
+    /// lane count.
+    fn fit_lanes(&mut self, cx: &mut Context, peer: PeerId, bytes_per_s: Option<u64>, round_trip: Time) {
+        let state = cx.peers.get_or_insert(peer);
+        let is_short = state.target_lanes.is_none() && (1..LONG_RTT_NS).contains(&round_trip);
+        let useful_lanes = bytes_per_s.filter(|_| is_short).map(lanes_for_rate);
+        if core::mem::replace(&mut state.useful_lanes, useful_lanes) != useful_lanes {
+            self.update_standby_lanes(cx, peer);
+            // Work that stayed on its home worker may now go to other workers' lanes.
+            self.announce_all_work(cx, peer);
+        }
+    }
+
+    /// Whether a job is sent only on its home worker's lanes, because of a low peer limit or because its own limit is
+    /// enforced there.
+    pub(super) fn stays_home(&self, cx: &Context, job: JobKey) -> bool {
+        (cx.sends_at_home(job.peer) || self.fair_queue.is_limited(job)) && cx.has_lanes(job.peer)
+    }
+}
+
+fn lanes_for_rate(bytes_per_s: u64) -> u16 {
+    u16::try_from(bytes_per_s / BURST_BYTES_PER_S).unwrap_or(u16::MAX).max(1)
+}
+
+/// The rate at which one kernel burst takes 100 ms.
+pub const BURST_BYTES_PER_S: u64 = 10 * 128 * 1024;
+/// The RTT in nanoseconds from which a path counts as long. A local network has a fifth of it.
+pub const LONG_RTT_NS: Time = 1_000_000;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::wire::TreeOptions;
+
+    use super::*;
+    use crate::io::{Input, LaneEnd, LaneId, Output, Owner, PackId};
+    use crate::transfer::Engine;
+    use crate::transfer::config::Config;
+    use crate::transfer::task::FullPack;
+
+    const MS: Time = 1_000_000;
+    const PEER: PeerId = PeerId(1);
+
+    /// The first of `workers` workers, with twenty lanes to a peer.
+    fn engine(workers: u16) -> Engine {
+        let mut engine = Engine::new(Config { workers, ..Config::for_lanes(20) });
+        for lane in (0..20).map(LaneId) {
+            engine.handle(MS, Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled });
+        }
+        engine
+    }
+
+    #[test]
+    fn low_rate_limit_on_a_short_path_uses_few_lanes() {
+        let cases = [
+            (Some(1_000_000), MS / 20, 1),
+            (Some(8_000_000), MS / 20, 6),
+            (Some(1_000_000), 50 * MS, 20),
+            (Some(100_000_000), MS / 20, 20),
+            (Some(1), MS / 20, 1),
+            (None, MS / 20, 20),
+        ];
+        let mut engine = engine(1);
+        for (bytes_per_s, round_trip, expected) in cases {
+            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip });
+            let used = engine.cx.lanes.iter().filter(|lane| !lane.standby).count();
+            assert_eq!(used, expected, "{bytes_per_s:?} bytes a second, {round_trip} ns");
+        }
+    }
+
+    #[test]
+    fn rate_limit_below_one_lane_per_worker_keeps_jobs_on_their_home() {
+        let mut engine = engine(2);
+        let job = JobKey { peer: PEER, owner: Owner::Local, id: 4 };
+        let (attempt, destination, filters, options) = (1, &b"there"[..], &b""[..], TreeOptions::NONE);
+        engine.handle(MS, Input::Send { job, attempt, destination, filters, streams: 0, options });
+        let pack = FullPack { pack: PackId(1), number: 0, entries: 1, bytes: 1, weight: 1 };
+        engine.send.jobs.get_mut(&job).unwrap().work.packs.push_back(pack);
+        for (bytes_per_s, expected) in [(Some(1_000_000), 0), (None, 1), (Some(4_000_000), 1)] {
+            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: MS / 20 });
+            let is_work =
+                |output: &Output| matches!(output, Output::ToWorker { tell: WorkerMessage::Work { .. }, .. });
+            let announcements = core::iter::from_fn(|| engine.poll_output()).filter(is_work).count();
+            assert_eq!(announcements, expected, "{bytes_per_s:?} bytes a second");
+        }
+    }
+}

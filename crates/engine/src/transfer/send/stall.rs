@@ -1,0 +1,308 @@
+//! Detects stalled lanes and hedges their tasks. One connection can stall while the others continue: one of several
+//! network paths is broken, one of the peer's workers is busy, or several consecutive segments were lost. The kernel
+//! gives up on it only after half a minute.
+//!
+//! A lane gets no more tasks if its oldest one is overdue and a later task to the same peer has been acknowledged. If
+//! nothing else remains to be sent, its chunks and packs are also sent on another lane (a hedged send), and the first
+//! copy to arrive counts. A lane that is far behind is closed, and its work moves to the others. A task that has
+//! arrived, as later pongs show, but is not stored yet does not count against its lane, because a disk may take
+//! minutes.
+use alloc::vec::Vec;
+
+use dwcp_abi::wire::{CHUNK_BYTES, Code, PIECE_BYTES};
+
+use super::SendSide;
+use super::queue::SendQueue;
+use crate::io::{LaneId, PeerId, TaskId, Time};
+use crate::transfer::context::Context;
+use crate::transfer::lanes::{Lane, Sending, UnackedTask};
+use crate::transfer::peers::Peer;
+use crate::transfer::peers::latency::LatencyEstimator;
+use crate::transfer::task::Task;
+
+/// A peer's lateness thresholds; `None` if there are too few samples.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    chunk: Option<Time>,
+    pack: Option<Time>,
+}
+
+impl Limits {
+    fn of(peer: &Peer) -> Self {
+        let after = |latency: &LatencyEstimator| {
+            latency.late_after().map(|after| after.max(peer.pacing_delay.longest))
+        };
+        let chunk = after(&peer.latency);
+        Self { chunk, pack: after(&peer.pack_latency).max(chunk) }
+    }
+}
+
+impl SendSide {
+    /// Takes a latency sample from an acknowledged task. Small tasks are not representative. Hedged tasks are skipped,
+    /// because it is unknown which copy arrived (Karn's algorithm, RFC 6298, section 3).
+    pub(super) fn sample_latency(&mut self, cx: &mut Context, peer: PeerId, task: TaskId, since: Time) {
+        let (took, chunk) = (cx.now.saturating_sub(since), u64::from(CHUNK_BYTES));
+        let state = cx.peers.get_or_insert(peer);
+        match cx.tasks.get(task.0) {
+            Some(Task::Chunk { hedged: false, piece, .. }) if piece.length * 2 > u64::from(PIECE_BYTES) => {
+                // Treat half of the latency as independent of the length, and scale the other half to a whole chunk.
+                let half = took / 2;
+                state.latency.add(half.saturating_add(half.saturating_mul(chunk) / piece.length));
+            }
+            Some(Task::Pack { pack, .. })
+                if pack.weight * 2 > chunk && !self.hedged_packs.contains_key(&pack.pack) =>
+            {
+                state.pack_latency.add(took);
+            }
+            _ => return,
+        }
+        state.youngest = state.youngest.max(since);
+    }
+
+    /// Clears a lane's late flag after an acknowledgement.
+    pub(super) fn caught_up(&mut self, cx: &mut Context, id: LaneId) {
+        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let peer = lane.peer;
+        if core::mem::take(&mut lane.late) {
+            self.update_standby_lanes(cx, peer);
+            self.requeue_delegated(peer);
+        }
+    }
+
+    /// Detects a peer's stalled lanes, and hedges their tasks.
+    pub(crate) fn detect_stalls(&mut self, cx: &mut Context, peer: PeerId) {
+        let Some(limits) = cx.peers.get(peer).map(Limits::of) else { return };
+        let tail = self.is_all_assigned(peer);
+        self.check_lanes(cx, peer, limits, tail);
+        if tail {
+            self.hedge(cx, peer, limits);
+        }
+    }
+
+    /// Sends pings after the last frame on a long path. TCP detects the loss of a final segment from the segments that
+    /// follow it. Without any, it waits two RTTs plus 200 ms (Linux, `tcp_schedule_loss_probe`).
+    pub(crate) fn send_tail_pings(&mut self, cx: &mut Context) {
+        let is_long = |(peer, state): (PeerId, &Peer)| state.target_lanes.is_some().then_some(peer);
+        for peer in cx.peers.iter().filter_map(is_long).collect::<Vec<_>>() {
+            if !self.is_all_assigned(peer) {
+                continue;
+            }
+            let sends = self.jobs.keys().any(|job| job.peer == peer);
+            for id in cx.peers.get(peer).map_or_else(Vec::new, |peer| peer.lanes.clone()) {
+                let Some(lane) = cx.lanes.get_mut(id).filter(|lane| lane.tail_pings > 0) else { continue };
+                let is_quiet = lane.outbox.is_empty() && lane.sending == Sending::Nothing;
+                let is_awaited = sends || !lane.unacknowledged.is_empty();
+                if is_quiet && is_awaited && !lane.silent && !lane.closing {
+                    lane.tail_pings -= 1;
+                    cx.ping(id);
+                }
+            }
+        }
+    }
+
+    /// Whether all work for a peer has been assigned to lanes.
+    fn is_all_assigned(&self, peer: PeerId) -> bool {
+        self.fair_queue.runnable(peer).all(|job| {
+            let work = self.jobs.get(&job).map(|send| &send.work);
+            work.or_else(|| self.delegated.get(&job).map(|delegated| &delegated.work))
+                .is_none_or(SendQueue::is_empty)
+        })
+    }
+
+    fn check_lanes(&mut self, cx: &mut Context, peer: PeerId, limits: Limits, tail: bool) {
+        let Some(state) = cx.peers.get(peer) else { return };
+        let (now, youngest, lanes, mut changed) = (cx.now, state.youngest, state.lanes.clone(), false);
+        // If one lane carries everything, no later task can overtake it. On a long path it may just be slow.
+        let is_short = state.target_lanes.is_none();
+        let carrying = lanes.iter().filter(|&&id| cx.lanes.is_active(id)).count();
+        let tail = tail || lanes.len() == 1 || (is_short && carrying == 1);
+        for id in lanes {
+            let late = awaited(cx, id, limits)
+                .filter(|&(since, limit)| now.saturating_sub(since) > limit && (tail || youngest > since));
+            let Some(lane) = cx.lanes.get_mut(id).filter(|lane| !lane.unacknowledged.is_empty()) else {
+                continue;
+            };
+            changed |= core::mem::replace(&mut lane.late, late.is_some()) != late.is_some();
+            let Some((since, limit)) = late else { continue };
+            self.withdraw_ready(cx, id);
+            if youngest.saturating_sub(since) > (limit * BEHIND_TIMES).max(BEHIND_MIN) {
+                cx.close_lane(id, Code::Timeout, "the lane stalled while other lanes made progress");
+            }
+        }
+        if changed {
+            self.update_standby_lanes(cx, peer);
+            if !cx.has_lanes(peer) {
+                self.return_delegated(cx, peer);
+                self.announce_all_work(cx, peer);
+            }
+        }
+    }
+
+    /// Moves a lane's unstarted tasks to the other lanes.
+    pub(super) fn withdraw_ready(&mut self, cx: &mut Context, id: LaneId) {
+        let Some(lane) = cx.lanes.get_mut(id) else { return };
+        let ready = core::mem::take(&mut lane.ready);
+        lane.assigned -= ready.len() as u8;
+        for task in ready {
+            self.return_task(cx, task);
+        }
+    }
+
+    /// Hedges the tasks of late lanes on idle lanes, or on other workers if all lanes here are late.
+    fn hedge(&mut self, cx: &mut Context, peer: PeerId, limits: Limits) {
+        let Some(state) = cx.peers.get(peer) else { return };
+        let lanes = state.lanes.clone();
+        let mut idle = lanes.iter().filter(|&&id| cx.lanes.get(id).is_some_and(Lane::can_take)).count();
+        if !cx.has_lanes(peer) {
+            idle = usize::MAX;
+        }
+        for id in lanes {
+            let Some(lane) = cx.lanes.get_mut(id).filter(|lane| lane.late) else { continue };
+            let (arrived, unresponsive) = (lane.arrived, lane.unresponsive);
+            for UnackedTask { task, since, .. } in lane.unacknowledged.clone() {
+                let took = cx.now.saturating_sub(since);
+                let is_late = limit_of(cx, task, limits).is_some_and(|limit| took > limit);
+                // A pack may be waiting for the peer's disk, so it is hedged only if the lane is unresponsive.
+                let is_due = since >= arrived && is_late && (unresponsive || !is_pack(cx, task));
+                if idle > 0 && is_due && self.hedge_task(cx, task) {
+                    idle -= 1;
+                }
+            }
+        }
+    }
+
+    /// Schedules a second copy of a task. Returns false if it is obsolete or already hedged.
+    fn hedge_task(&mut self, cx: &mut Context, task: TaskId) -> bool {
+        let (job, attempt, piece) = match cx.tasks.get(task.0) {
+            Some(&Task::Chunk { job, attempt, piece, hedged: false, .. }) => (job, attempt, piece),
+            Some(&Task::Pack { job, attempt, pack, .. }) => return self.hedge_pack(cx, job, attempt, pack),
+            _ => return false,
+        };
+        if !self.is_wanted(job, attempt) {
+            return false;
+        }
+        if let Some(Task::Chunk { hedged, .. }) = cx.tasks.get_mut(task.0) {
+            *hedged = true;
+        }
+        if let Some((_, work)) = self.work_of(job) {
+            work.hedged.push_back(piece);
+        }
+        self.schedule(cx, job);
+        true
+    }
+}
+
+/// The send time and lateness threshold of a lane's oldest task that may not have arrived.
+fn awaited(cx: &Context, id: LaneId, limits: Limits) -> Option<(Time, Time)> {
+    let lane = cx.lanes.get(id)?;
+    let unacked = lane.unacknowledged.iter().find(|unacked| unacked.since >= lane.arrived)?;
+    Some((unacked.since, limit_of(cx, unacked.task, limits)?))
+}
+
+fn limit_of(cx: &Context, task: TaskId, limits: Limits) -> Option<Time> {
+    if is_pack(cx, task) { limits.pack } else { limits.chunk }
+}
+
+fn is_pack(cx: &Context, task: TaskId) -> bool {
+    matches!(cx.tasks.get(task.0), Some(Task::Pack { .. }))
+}
+
+/// A lane is closed if other lanes have delivered tasks sent this many lateness thresholds later, and at least
+/// `BEHIND_MIN` later.
+const BEHIND_TIMES: Time = 4;
+const BEHIND_MIN: Time = 3_000_000_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::{BufferId, Input, JobKey, LaneEnd, Output, Owner, PackId};
+    use crate::transfer::Engine;
+    use crate::transfer::config::Config;
+    use crate::transfer::peers::latency::SEEN_MIN;
+    use crate::transfer::send::delegation::DelegatedJob;
+    use crate::transfer::task::FullPack;
+
+    const MS: Time = 1_000_000;
+    const PEER: PeerId = PeerId(1);
+    const JOB: JobKey = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
+
+    /// Two lanes to a peer that acknowledges packs in 1 ms, with one pack unacknowledged on the first lane for ten
+    /// seconds.
+    fn with_unacked_pack() -> (Engine, TaskId) {
+        let send_buffers = Vec::from([BufferId(0)]);
+        let mut engine = Engine::new(Config { send_buffers, ..Config::for_lanes(2) });
+        for lane in [LaneId(0), LaneId(1)] {
+            let up = Input::LaneUp { lane, peer: PEER, instance: 7, end: LaneEnd::Dialled };
+            engine.handle(MS, up);
+            engine.outbox(lane, &mut [0; 4096]);
+            engine.handle(MS, Input::Sent { lane, bytes: 1 });
+        }
+        engine.send.delegated.insert(JOB, DelegatedJob { attempt: 1, ..DelegatedJob::default() });
+        let bytes = u64::from(CHUNK_BYTES);
+        let pack = FullPack { pack: PackId(3), number: 0, entries: 1, bytes, weight: bytes };
+        let (attempt, buffer) = (1, None);
+        let task = TaskId(engine.cx.tasks.insert(Task::Pack { job: JOB, attempt, pack, buffer, wire: 9 }));
+        let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
+        lane.unacknowledged.push_back(UnackedTask { sequence: 0, task, since: MS });
+        let peer = engine.cx.peers.get_mut(PEER).unwrap();
+        (0..SEEN_MIN).for_each(|_| peer.pack_latency.add(MS));
+        peer.youngest = 10_000 * MS;
+        engine.cx.now = 10_000 * MS;
+        while engine.poll_output().is_some() {}
+        (engine, task)
+    }
+
+    #[test]
+    fn waiting_for_the_peers_disk_does_not_close_a_lane() {
+        for has_arrived in [false, true] {
+            let (mut engine, _) = with_unacked_pack();
+            if has_arrived {
+                engine.cx.handle_pong(LaneId(0), &(2 * MS).to_le_bytes());
+            }
+            engine.watch_lanes();
+            let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
+            assert_eq!((lane.late, lane.closing), (!has_arrived, !has_arrived));
+        }
+    }
+
+    #[test]
+    fn rate_limited_lane_is_neither_late_nor_unresponsive() {
+        for (bytes_per_s, expected) in [(None, true), (Some(1_000_000), true), (Some(50_000), false)] {
+            let (mut engine, _) = with_unacked_pack();
+            engine.cx.lanes.get_mut(LaneId(0)).unwrap().ping_sent = Some(MS);
+            engine.handle(10_000 * MS, Input::LaneRate { peer: PEER, bytes_per_s });
+            engine.watch_lanes();
+            let lane = engine.cx.lanes.get_mut(LaneId(0)).unwrap();
+            assert_eq!(
+                (lane.late, lane.unresponsive),
+                (expected, expected),
+                "{bytes_per_s:?} bytes a second"
+            );
+        }
+    }
+
+    #[test]
+    fn last_pack_is_hedged_and_dropped_once() {
+        let dropped = |engine: &mut Engine| {
+            let outputs = core::iter::from_fn(|| engine.poll_output());
+            outputs.filter(|output| matches!(output, Output::DropPack { .. })).count()
+        };
+        for first_dies in [false, true] {
+            let (mut engine, first) = with_unacked_pack();
+            engine.cx.lanes.get_mut(LaneId(0)).unwrap().unresponsive = true;
+            engine.watch_lanes();
+            let Sending::Task(second) = engine.cx.lanes.get_mut(LaneId(1)).unwrap().sending else {
+                panic!("the other lane has nothing to do")
+            };
+            if first_dies {
+                engine.send.return_task(&mut engine.cx, first)
+            } else {
+                engine.send.task_acknowledged(&mut engine.cx, first)
+            }
+            assert_eq!(dropped(&mut engine), 0, "the other lane still needs it");
+            engine.send.task_acknowledged(&mut engine.cx, second);
+            assert_eq!(dropped(&mut engine), 1);
+            assert!(engine.send.hedged_packs.is_empty());
+        }
+    }
+}
