@@ -15,11 +15,11 @@ use crate::transfer::outcome::{PEER_RESTARTED, QUERIES_PER_TIMEOUT, job_timeout}
 impl ReceiveSide {
     /// Performs the resynchronizations that lane changes have requested.
     pub(crate) fn resync_all(&mut self, cx: &mut Context) {
-        let jobs: Vec<JobKey> = self.jobs.keys().copied().collect();
+        // This runs after every batch. The list is normally empty, and then needs no allocation.
+        let jobs: Vec<JobKey> =
+            self.jobs.keys().copied().filter(|job| cx.peers.needs_resync(job.peer)).collect();
         for job in jobs {
-            if cx.peers.needs_resync(job.peer) {
-                self.resync(cx, job);
-            }
+            self.resync(cx, job);
         }
     }
 

@@ -20,7 +20,9 @@ use crate::transfer::task::Task;
 impl SendSide {
     /// Performs the resynchronizations that lane changes and peer queries have requested.
     pub(crate) fn resync_all(&mut self, cx: &mut Context) {
-        let jobs: Vec<JobKey> = self.jobs.keys().copied().collect();
+        // This runs after every batch. The list is normally empty, and then needs no allocation.
+        let due = self.jobs.iter().filter(|(job, send)| send.needs_resync || cx.peers.needs_resync(job.peer));
+        let jobs: Vec<JobKey> = due.map(|(&job, _)| job).collect();
         for job in jobs {
             let Some(send) = self.jobs.get_mut(&job) else { continue };
             let requested = core::mem::take(&mut send.needs_resync);

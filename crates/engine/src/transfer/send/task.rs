@@ -1,6 +1,4 @@
 //! Outgoing chunks and packs, from their assignment to a lane until the peer acknowledges or returns them.
-use alloc::vec::Vec;
-
 use dwcp_abi::wire::{Ack, Code};
 
 use super::SendSide;
@@ -263,9 +261,9 @@ impl SendSide {
             let Some(lane) = cx.lanes.get_mut(id) else { return };
             let first = lane.unacknowledged.partition_point(|unacked| unacked.sequence < range.start);
             let last = lane.unacknowledged.partition_point(|unacked| unacked.sequence < end);
-            let covered: Vec<UnackedTask> =
-                if first < last { lane.unacknowledged.drain(first..last).collect() } else { Vec::new() };
-            for UnackedTask { task, since, .. } in covered {
+            for _ in first..last {
+                let unacked = cx.lanes.get_mut(id).and_then(|lane| lane.unacknowledged.remove(first));
+                let Some(UnackedTask { task, since, .. }) = unacked else { return };
                 self.sample_latency(cx, peer, task, since);
                 let Some(lane) = cx.lanes.get_mut(id) else { return };
                 if lane.sending == Sending::Task(task) {
