@@ -148,6 +148,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/control.md",
     "docs/design/delta.md",
     "docs/design/ebpf.md",
+    "docs/design/engine.md",
     "docs/design/rate-control.md",
     "docs/design/rdma.md",
     "docs/design/resume.md",
