@@ -313,7 +313,7 @@ fn backups_are_verified_and_restored_while_the_node_is_stopped() {
     };
     let script = format!(
         "#!/bin/sh\necho \"$*\" >> {}\n[ \"$(cat)\" = whole ] || {{ echo it is damaged >&2; exit 1; }}\n\
-         case $2 in judge) echo '{}';; restore) echo '{}';; esac\n",
+         case $2 in verify) echo '{}';; restore) echo '{}';; esac\n",
         path("asked").display(),
         verdict(false),
         verdict(true)
@@ -337,7 +337,7 @@ fn backups_are_verified_and_restored_while_the_node_is_stopped() {
     let restored = ran(&["restore", "state", "--input", "copy", "--state-dir", "there"]);
     assert!(restored.code == 0 && restored.stderr.contains("takes effect at its next start"), "{restored:?}");
     let asked = std::fs::read_to_string(path("asked")).unwrap();
-    assert_eq!(asked, "--copy judge\n--copy judge\n--copy restore --state-dir there\n");
+    assert_eq!(asked, "--backup verify\n--backup verify\n--backup restore --state-dir there\n");
 }
 
 #[test]

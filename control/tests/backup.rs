@@ -20,13 +20,13 @@ fn backup_of(control: &Control) -> Vec<u8> {
     response.body
 }
 
-/// Runs `dwcp-control --copy` on a backup.
-fn offer(site: &Site, submit: &str, copy: &[u8]) -> Output {
+/// Runs `dwcp-control` with a backup on its standard input.
+fn run_offline(site: &Site, arguments: &[&str], backup: &[u8]) -> Output {
     let mut command = site.command();
-    command.args(["--copy", submit]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     // The process may have exited already.
-    drop(child.stdin.take().unwrap().write_all(copy));
+    drop(child.stdin.take().unwrap().write_all(backup));
     child.wait_with_output().unwrap()
 }
 
@@ -75,18 +75,20 @@ fn backup_is_restored_offline() {
     let first = control.submit();
     let copy = backup_of(&control);
     let second = control.submit();
-    let refused = offer(&site, "restore", &copy);
+    let refused = run_offline(&site, &["--backup", "restore"], &copy);
     assert!(!refused.status.success() && refused.stdout.is_empty());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("control.db"), "{refused:?}");
-    let verified = offer(&site, "judge", &copy);
+    let verified = run_offline(&site, &["--backup", "verify"], &copy);
+    let by_alias = run_offline(&site, &["--copy", "judge"], &copy);
+    assert_eq!(by_alias, verified, "the released spelling must keep working");
     let verdict: serde_json::Value = serde_json::from_slice(&verified.stdout).unwrap();
     assert_eq!((&verdict["transfers"], &verdict["waits_for_restart"]), (&1.into(), &false.into()));
     control.kill();
     drop(control);
 
-    let half = offer(&site, "restore", &copy[..copy.len() / 2]);
+    let half = run_offline(&site, &["--backup", "restore"], &copy[..copy.len() / 2]);
     assert!(!half.status.success(), "{half:?}");
-    let restored = offer(&site, "restore", &copy);
+    let restored = run_offline(&site, &["--backup", "restore"], &copy);
     let verdict: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
     assert_eq!((&verdict["transfers"], &verdict["waits_for_restart"]), (&1.into(), &true.into()));
     let control = site.start();
@@ -155,7 +157,7 @@ fn restore_does_not_revive_a_revoked_key() {
     // The second time, the previous state is itself a restored backup.
     for _ in 0..2 {
         control.kill();
-        let restored = offer(&site, "restore", &copy);
+        let restored = run_offline(&site, &["--backup", "restore"], &copy);
         assert!(restored.status.success(), "{restored:?}");
         control = site.start();
         let keys = control.get(KEYS).json()["keys"].clone();

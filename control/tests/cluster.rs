@@ -179,7 +179,7 @@ fn member_without_a_quorum_can_force_leave_and_init_again() {
     let (status, before) = nodes[0].request("DELETE", &format!("{MEMBERS}?force=true"), &Value::Null);
     assert_eq!((status, before["members"].as_array().map(Vec::len)), (200, Some(2)), "{before}");
     assert_eq!(nodes[0].request("POST", "/api/v1/dwcp/cluster", &json!({})).0, 201);
-    nodes[0].put("anew", "yes").expect("decided");
+    nodes[0].put("after-init", "yes").expect("decided");
 }
 
 /// Only the other member can confirm the removal, and it disconnects immediately afterwards.
@@ -288,11 +288,11 @@ fn values_survive_protocol_changes_and_a_removal() {
             wait_for("the epoch everywhere", || (node.epoch() >= epoch).then_some(()));
             assert_eq!(node.consensus()["algorithm"], algorithm);
         }
-        nodes[0].put(algorithm, "said").expect("decided");
+        nodes[0].put(algorithm, "stored").expect("decided");
         assert_eq!(nodes[3].value("before").as_deref(), Some("pbft"));
     }
     for algorithm in ["bullshark", "tpbft", "raft", "probft", "pbft"] {
-        assert_eq!(nodes[3].value(algorithm).as_deref(), Some("said"));
+        assert_eq!(nodes[3].value(algorithm).as_deref(), Some("stored"));
     }
     let (status, response) = nodes[2].request("DELETE", MEMBERS, &Value::Null);
     assert_eq!(status, 200, "{response}");

@@ -86,7 +86,7 @@ fn unknown_node_needs_two_of_four_approvals() {
     );
     let (status, response) = outsider.request("POST", MEMBERS, &nodes[1].join_token());
     assert_eq!(status, 201, "{response}");
-    assert_eq!(wait_for("the new member", || nodes[2].put("said/by", "two")).min(1), 1);
+    assert_eq!(wait_for("the new member", || nodes[2].put("written/by", "two")).min(1), 1);
     assert_eq!(members(&outsider), 5);
 }
 

@@ -12,7 +12,7 @@ use crate::server::locate;
 
 /// Verifies a backup and summarizes its contents.
 pub(super) fn verify(file: &Path, backup: &[u8]) -> Result<BackupCheck, CliError> {
-    run_control(file, backup, "judge", None)
+    run_control(file, backup, "verify", None)
 }
 
 /// Stages a backup for the next start.
@@ -38,7 +38,7 @@ fn run_control(
     let failed = |error: std::io::Error| CliError::general(format!("dwcp-control cannot be run: {error}"));
     let ourselves = std::env::current_exe().map_err(failed)?;
     let mut command = Command::new(locate::program("dwcp-control", &ourselves)?);
-    command.args(["--copy", what]);
+    command.args(["--backup", what]);
     if let Some(state_dir) = state_dir {
         command.arg("--state-dir").arg(state_dir);
     }
