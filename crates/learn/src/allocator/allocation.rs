@@ -66,7 +66,10 @@ fn grant_floor(queue: &Queue, ranked: &[usize], plain: &[usize], ledger: &mut Le
     // On a path that other jobs use too, the floor is a share of that path.
     let mut floor = queue.capacities(Link::current);
     floor.uplink *= FLOOR_SHARE;
-    for other in queue.jobs.iter().filter(|job| !is_entitled(job)) {
+    let mut has_plain = vec![false; queue.paths.len()];
+    plain.iter().for_each(|job| has_plain[queue.jobs[*job].path] = true);
+    let is_other = |job: &&Job| !is_entitled(job) || job.due_in_s().is_some() && has_plain[job.path];
+    for other in queue.jobs.iter().filter(is_other) {
         floor.paths[other.path] = FLOOR_SHARE * queue.paths[other.path].link.current();
     }
     ledger.within(floor, |ledger| {

@@ -13,6 +13,7 @@ mod queue;
 mod replay;
 mod reservation;
 pub mod simulator;
+pub mod steering;
 
 pub use actor::{ACTION_BOUND, Action, DECISION_INTERVAL_S, HIDDEN, Model, SCHEMA, SHIPPED};
 pub use admission::{Bottleneck, Feasibility, Quote, check_deadline};

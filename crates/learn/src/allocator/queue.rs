@@ -101,6 +101,17 @@ impl Link {
         Self { rate, forecast: Some(Forecast { low: rate, median: rate }) }
     }
 
+    /// The link with its forecast scaled up, if necessary, so that the median is at least `rate`.
+    #[must_use]
+    pub fn expecting_at_least(self, rate: f64) -> Self {
+        let raise = |forecast: Forecast| match forecast.median {
+            median if median >= rate => forecast,
+            median if median > 0.0 => Forecast { low: forecast.low / median * rate, median: rate },
+            _ => Forecast { low: 0.0, median: rate },
+        };
+        Self { forecast: self.forecast.map(raise), ..self }
+    }
+
     pub(super) fn current(&self) -> f64 {
         bounded(self.rate)
     }

@@ -41,6 +41,8 @@ pub struct PastJob {
 /// The weighted share of deadlines met under each policy.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PairedScore {
+    /// The score of max-min fair sharing, for comparison.
+    pub fair: f64,
     /// The score of the heuristic.
     pub heuristic: f64,
     /// The score of the actor.
@@ -63,6 +65,7 @@ pub fn replay(history: &History, actor: &Model) -> Option<PairedScore> {
     let score =
         |policy| 1.0 - simulate(&scenario, policy).into_iter().sum::<Outcome>().weight_missed / weight;
     (deadlines > 0).then(|| PairedScore {
+        fair: score(Policy::Fixed(Rule::MaxMin)),
         heuristic: score(Policy::Fixed(Rule::Index(Weights::HEURISTIC))),
         model: score(Policy::Learned(actor)),
         deadlines,

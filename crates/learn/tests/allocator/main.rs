@@ -5,3 +5,4 @@ mod admission;
 mod allocation;
 mod queues;
 mod simulator;
+mod steering;
