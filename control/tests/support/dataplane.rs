@@ -232,6 +232,8 @@ impl FakeDataplane {
                             submit.share.bytes_per_s,
                         ));
                     }
+                    // The allocator renews its leases every second, at times that no test can predict.
+                    Command::Lease(_) => {}
                     Command::Forget(forget) => {
                         self.known.remove(&forget.job);
                         return Some(Received::Forget(forget.job));

@@ -43,6 +43,11 @@ fn commands() {
         }),
         Command::Share(ShareJob { job, share: JobShare { weight: 16, bytes_per_s: 1 << 33 } }),
         Command::ForgetIncoming(ipc::ForgetIncoming { serial: 0x8182_8384_8586_8788 }),
+        Command::Lease(ipc::LeaseShare {
+            job,
+            share: JobShare { weight: 200, bytes_per_s: 1 << 20 },
+            duration_ms: 5000,
+        }),
     ];
     let mut text = format!("version {LINK_VERSION}\n");
     for command in all {
@@ -57,6 +62,7 @@ fn commands() {
             Command::Pause(_) => "Pause",
             Command::Baselines(_) => "Baselines",
             Command::Share(_) => "Share",
+            Command::Lease(_) => "Lease",
             Command::ForgetIncoming(_) => "ForgetIncoming",
         };
         writeln!(text, "{name} {}", hex(&command)).unwrap();

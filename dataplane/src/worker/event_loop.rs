@@ -146,10 +146,8 @@ impl Worker {
             Command::Fetch(fetch) => jobs.fetch(cx, codec.policy(), fetch),
             Command::Cancel(cancel) => jobs.cancel(cx, cancel.job),
             Command::Pause(pause) => jobs.pause(cx, pause.job),
-            Command::Share(spec) => match jobs.local_key(spec.job) {
-                Some(job) => cx.input(Input::Share { job, share: spec.share }),
-                None => tracing::debug!(job = spec.job, "no such job to share lanes with"),
-            },
+            Command::Share(spec) => jobs.set_share(cx, spec),
+            Command::Lease(lease) => jobs.lease_share(cx, lease),
             Command::Forget(forget) => cx.control.forget(forget.job),
             Command::ForgetIncoming(forget) => jobs.forget_incoming(&mut cx.control, forget.serial),
             Command::Snapshot(snapshot) => {

@@ -5,7 +5,7 @@
 use std::fs;
 use std::time::Instant;
 
-use dwcp_abi::ipc::{Command, ShareJob};
+use dwcp_abi::ipc::{Command, LeaseShare, ShareJob};
 use dwcp_abi::wire::JobShare;
 
 use crate::data::{assert_same, bytes};
@@ -136,4 +136,20 @@ fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
         // At its first rate the job would need two minutes, longer than the test waits.
         took(first + 1, 200_000, Some(0));
     }
+}
+
+/// At the leased rate the job would need twenty minutes, longer than the test waits.
+#[test]
+fn a_leased_cap_applies_until_it_expires() {
+    let (directory, mut near, _far) = pair(CLEAR);
+    let source = directory.path().join("source");
+    fs::write(&source, bytes(12_000_000, 7)).unwrap();
+    let start = Instant::now();
+    near.holds_bells = true;
+    near.send(1, &[&source], "data/");
+    near.holds_bells = false;
+    let share = JobShare { weight: 200, bytes_per_s: 10_000 };
+    near.order(0, &Command::Lease(LeaseShare { job: 1, share, duration_ms: 1500 }));
+    near.end_of(1).assert_done();
+    assert!(start.elapsed().as_secs_f64() > 1.4, "{:?}", start.elapsed());
 }

@@ -103,6 +103,7 @@ impl Fixture {
                 Command::Share(create_job) => {
                     format!("share {} {}", create_job.share.weight, create_job.share.bytes_per_s)
                 }
+                Command::Lease(lease) => format!("lease {} {}", lease.share.weight, lease.share.bytes_per_s),
                 Command::Forget(_) => "forget".into(),
                 Command::ForgetIncoming(_) => "forget incoming".into(),
                 Command::Snapshot(_) => "snapshot".into(),

@@ -26,6 +26,8 @@ messages! {
         Share(ShareJob) = 9,
         /// Control has stored the end of a job that a peer started.
         ForgetIncoming(ForgetIncoming) = 10,
+        /// Replace a job's share for a limited time, after which that of the last `Share` applies again.
+        Lease(LeaseShare) = 11,
     }
 }
 
@@ -94,6 +96,16 @@ records! {
         pub job: u64,
         /// The weight and rate limit.
         pub share: JobShare,
+    }
+
+    /// A share from the allocator. It expires, so that no rate cap outlives control.
+    pub struct LeaseShare {
+        /// The job ID.
+        pub job: u64,
+        /// The weight, which may exceed [`JobShare::WEIGHT_MAX`], and the rate limit.
+        pub share: JobShare,
+        /// How long the share applies.
+        pub duration_ms: u32,
     }
 
     /// Forget a finished job.

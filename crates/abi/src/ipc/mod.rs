@@ -12,8 +12,8 @@ mod setup;
 mod stream;
 
 pub use command::{
-    BaselinesQuery, CancelJob, Command, FetchJob, ForgetJob, JobOptions, PauseJob, Ping, SendJob, ShareJob,
-    Snapshot,
+    BaselinesQuery, CancelJob, Command, FetchJob, ForgetJob, JobOptions, LeaseShare, PauseJob, Ping, SendJob,
+    ShareJob, Snapshot,
 };
 pub use event::{
     BaselineObject, Baselines, Counts, Event, JobFinished, JobProgress, JobState, LaneChange, Outcome,
@@ -32,7 +32,7 @@ pub use setup::{
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const LINK_VERSION: u32 = 17;
+pub const LINK_VERSION: u32 = 18;
 
 /// The DSCP, from the local-use pool (RFC 2474 §6), of connections that the dataplane makes to its own host on behalf
 /// of peers. They belong to the dataplane's fully privileged user, so control uses the DSCP to recognize them as a

@@ -5,6 +5,7 @@ use dwcp_abi::wire::{Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
 use super::JobTable;
+use super::shares::LocalShare;
 use crate::connector::PeerName;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
@@ -21,6 +22,7 @@ pub(super) struct LocalJob {
     pub(super) backup_dir: Vec<u8>,
     /// The operator stopped the job, so its end is not a failure.
     pub(super) is_stopped: bool,
+    pub(super) share: LocalShare,
 }
 
 /// The fields that send and fetch commands share.
@@ -46,6 +48,7 @@ impl LocalJob {
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
             is_stopped: false,
+            share: LocalShare::default(),
         })
     }
 }

@@ -8,6 +8,7 @@ mod incoming;
 mod receiver;
 mod replies;
 mod sender;
+mod shares;
 
 use std::collections::HashMap;
 
@@ -111,7 +112,8 @@ impl JobTable {
         self.grants.review(cx, config);
     }
 
-    pub(super) fn housekeeping(&mut self, cx: &Context) {
+    pub(super) fn housekeeping(&mut self, cx: &mut Context) {
+        self.expire_leases(cx);
         receiver::expire_early_packs(cx);
         if cx.engine.jobs() == 0 {
             self.pack_buffers.clear();

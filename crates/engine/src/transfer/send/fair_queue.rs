@@ -78,7 +78,8 @@ impl FairQueue {
             (entry.allowance, entry.counted) = (0, now);
         }
         // A peer's weight is untrusted, and its fetches share the lanes with our own jobs.
-        entry.share = JobShare { weight: share.weight.clamp(1, JobShare::WEIGHT_MAX), ..share };
+        let weight_max = if job.owner == Owner::Local { u8::MAX } else { JobShare::WEIGHT_MAX };
+        entry.share = JobShare { weight: share.weight.clamp(1, weight_max), ..share };
     }
 
     /// A job's scheduling weight.
