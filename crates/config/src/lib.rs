@@ -4,6 +4,7 @@
 //! given. It sends nothing, resolves no names and writes nothing.
 mod access;
 mod aliases;
+mod deadline;
 mod defaults;
 mod diagnostic;
 mod discover;
@@ -34,6 +35,7 @@ pub use access::{
     TlsVersion, subject_role,
 };
 pub use aliases::canonical;
+pub use deadline::LocalClock;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discover::{
     FILE_BYTES_MAX, Layer, Loaded, Origin, is_unreadable, load, load_with, locate, parse, parse_known,

@@ -1,4 +1,4 @@
-//! Local time for bandwidth schedules, and the monotonic clock that the daemons share.
+//! Local time for bandwidth schedules and deadlines, and the monotonic clock that the daemons share.
 #![expect(unsafe_code, reason = "the C library knows the host's time zone")]
 
 /// `CLOCK_MONOTONIC` in nanoseconds. All processes use it for heartbeats, because it never jumps.
@@ -22,7 +22,21 @@ pub struct LocalMinute {
 /// localtime(3)). Returns `None` if the year is out of range.
 #[must_use]
 pub fn local_minute(unix_seconds: u64) -> Option<LocalMinute> {
-    let time = libc::time_t::try_from(unix_seconds).ok()?;
+    let parts = local_parts(i64::try_from(unix_seconds).ok()?)?;
+    Some(LocalMinute {
+        // `tm_wday` counts from Sunday.
+        day: u8::try_from((parts.tm_wday + 6) % 7).ok()?,
+        minute_of_day: u16::try_from(parts.tm_hour * 60 + parts.tm_min).ok()?,
+    })
+}
+
+/// The seconds by which local time is ahead of UTC at a Unix time; 0 if the year is out of range.
+#[must_use]
+pub fn utc_offset_s(unix_seconds: i64) -> i32 {
+    local_parts(unix_seconds).and_then(|parts| i32::try_from(parts.tm_gmtoff).ok()).unwrap_or(0)
+}
+
+fn local_parts(time: libc::time_t) -> Option<libc::tm> {
     let mut parts = std::mem::MaybeUninit::<libc::tm>::zeroed();
     // SAFETY: `tzset` reads TZ and /etc/localtime. This program does not modify the environment after startup, and the
     // C library locks its own state.
@@ -33,12 +47,7 @@ pub fn local_minute(unix_seconds: u64) -> Option<LocalMinute> {
         return None;
     }
     // SAFETY: all zeros is a valid `tm`, and the call has filled it.
-    let parts = unsafe { parts.assume_init() };
-    Some(LocalMinute {
-        // `tm_wday` counts from Sunday.
-        day: u8::try_from((parts.tm_wday + 6) % 7).ok()?,
-        minute_of_day: u16::try_from(parts.tm_hour * 60 + parts.tm_min).ok()?,
-    })
+    Some(unsafe { parts.assume_init() })
 }
 
 unsafe extern "C" {
