@@ -5,8 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::demo::process::field;
-
 /// A snapshot of every process and its parent.
 pub(crate) struct ProcessTree {
     parents: HashMap<u32, u32>,
@@ -86,6 +84,17 @@ impl ThreadSample {
     }
 }
 
+/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5). Only fields after the name are supported.
+pub(crate) fn field(pid: u32, number: usize) -> Option<String> {
+    field_of(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, number)
+}
+
+fn field_of(line: &str, number: usize) -> Option<String> {
+    // The name may hold spaces and brackets.
+    let (_, behind) = line.rsplit_once(") ")?;
+    behind.split_ascii_whitespace().nth(number.checked_sub(3)?).map(str::to_owned)
+}
+
 fn numeric_entries(directory: &str) -> impl Iterator<Item = u32> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -102,6 +111,12 @@ mod tests {
 
     fn thread(is_runnable: bool, cpu_ms: u64) -> [ThreadSample; 1] {
         [ThreadSample { id: 7, is_runnable, cpu: Duration::from_millis(cpu_ms) }]
+    }
+
+    #[test]
+    fn fields_are_found_behind_any_name() {
+        assert_eq!(field_of("7 (a) b (c)) S 3 7 7 0", 4).as_deref(), Some("3"));
+        assert_eq!(field_of("7", 4), None);
     }
 
     #[test]

@@ -153,7 +153,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
         paris.fingerprint
     );
     let nodes = [&berlin, &paris];
-    let result = transfer(&choice, (large_bytes, program_bytes), (&run, programs), nodes);
+    let result = transfer(&choice, large_bytes, program_bytes, &run, programs, nodes);
     let (jobs, equal) = result.inspect_err(|_| {
         eprintln!("demo: last log lines:{}{}", berlin.log_end(), paris.log_end());
     })?;
@@ -173,8 +173,10 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
 /// All transfers, each compared with its source as soon as it is done.
 fn transfer(
     choice: &data::Choice,
-    (large_bytes, program_bytes): (u64, u64),
-    (run, programs): (&Path, &Path),
+    large_bytes: u64,
+    program_bytes: u64,
+    run: &Path,
+    programs: &Path,
     nodes: [&Node; 2],
 ) -> Result<(Vec<Job>, Equal)> {
     let [berlin, paris] = nodes;
@@ -224,7 +226,7 @@ fn transfer(
     jobs.push(make(&format!("{} fetched back", name.display()), &command, &arguments, nodes)?);
     equal = equal.and(verify::compare(small, &back.join(name))?);
 
-    let (versions, same) = versions::show(run, (programs, program_bytes), nodes)?;
+    let (versions, same) = versions::show(run, programs, program_bytes, nodes)?;
     jobs.extend(versions);
     equal = equal.and(same);
 

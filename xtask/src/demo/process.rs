@@ -1,6 +1,8 @@
 //! Reads a process's start time, children and CPU time from `/proc`.
 use std::fs;
 
+use crate::processes::field;
+
 /// The start time in ticks since boot, which together with the PID identifies a process. `None` if it does not exist.
 pub(super) fn start_ticks(pid: u32) -> Option<u64> {
     field(pid, 22)?.parse().ok()
@@ -28,29 +30,12 @@ pub(super) fn child(parent: u32, program: &str) -> Option<u32> {
     })
 }
 
-/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5). Only fields after the name are supported.
-pub(crate) fn field(pid: u32, number: usize) -> Option<String> {
-    field_of(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, number)
-}
-
-fn field_of(line: &str, number: usize) -> Option<String> {
-    // The name may hold spaces and brackets.
-    let (_, behind) = line.rsplit_once(") ")?;
-    behind.split_ascii_whitespace().nth(number.checked_sub(3)?).map(str::to_owned)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_behind_any_name() {
-        assert_eq!(field_of("7 (a) b (c)) S 3 7 7 0", 4).as_deref(), Some("3"));
-        assert_eq!(field_of("7", 4), None);
-    }
-
-    #[test]
-    fn our_own_process_is_known() {
+    fn our_own_process_is_found() {
         let pid = std::process::id();
         assert!(start_ticks(pid).unwrap() > 0);
         assert!(!is_zombie(pid));

@@ -18,7 +18,8 @@ use super::verify::{self, Equal};
 /// A transfer fails or its result differs from the source.
 pub(super) fn show(
     run: &Path,
-    (programs, bytes_max): (&Path, u64),
+    programs: &Path,
+    bytes_max: u64,
     nodes: [&Node; 2],
 ) -> Result<(Vec<Job>, Equal)> {
     let [berlin, paris] = nodes;

@@ -3,12 +3,16 @@
 pub(crate) mod apt;
 mod kernel_toolchain;
 mod tools;
+pub(crate) mod vm_kernel;
 
 use std::time::Instant;
 
 use anyhow::Result;
 
 use crate::{Outcome, suggest};
+
+/// Debian's cross compiler for the aarch64 check. Build scripts compile C code even for `cargo check`.
+const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"];
 
 /// A set of tools for one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +65,8 @@ impl Group {
                 "bindfs",
                 "fuse3",
                 "attr",
+                // The C header that our RDMA declarations are compared with.
+                "libibverbs-dev",
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.
                 "systemd",
             ],
@@ -114,12 +120,12 @@ pub(crate) fn prepare(groups: &[Group]) {
     let mut packages = BASE_PACKAGES.to_vec();
     packages.extend(groups.iter().flat_map(|group| group.packages()));
     if groups.contains(&Group::Full) && !cfg!(target_arch = "aarch64") {
-        packages.extend(crate::test::aarch64::CROSS_PACKAGES);
+        packages.extend(CROSS_PACKAGES);
     }
     apt::install(&packages, &mut report);
     kernel_toolchain::install(&mut report);
     if groups.contains(&Group::Vm) {
-        crate::vm::fetch_kernel(&mut report);
+        vm_kernel::fetch(&mut report);
     }
     if groups.contains(&Group::Test) {
         tools::fetch(&mut report);
@@ -147,7 +153,7 @@ pub(crate) fn prepare_vm() {
     let started = Instant::now();
     let mut report = Report::default();
     apt::install(Group::Vm.packages(), &mut report);
-    crate::vm::fetch_kernel(&mut report);
+    vm_kernel::fetch(&mut report);
     report.print_if_any(started);
 }
 

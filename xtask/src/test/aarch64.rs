@@ -4,9 +4,6 @@ use anyhow::Result;
 use super::{checked, tally::Tally};
 use crate::{build::PACKAGES, ebpf::Toolchain, shell};
 
-/// Debian's packages for the C parts of dependencies, which their build scripts compile even for `cargo check`.
-pub(crate) const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"];
-
 /// Builds the standard library from source with the toolchain of the eBPF programs, so no rustup target is needed.
 pub(super) fn check() -> Result<Tally> {
     if cfg!(target_arch = "aarch64") {

@@ -3,7 +3,6 @@
 //! retried, but the command never is. With `--systemd`, the command runs as a systemd service. With `--counted`, the
 //! guest's clock counts instructions, so measured rates do not depend on host load.
 pub(crate) mod image;
-mod kernel;
 mod systemd;
 
 use std::{
@@ -15,9 +14,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-pub(crate) use kernel::fetch as fetch_kernel;
 
-use crate::{Outcome, processes::WorkClock, setup, shell};
+use crate::{
+    Outcome,
+    processes::WorkClock,
+    setup::{
+        self,
+        vm_kernel::{self, Kernel},
+    },
+    shell,
+};
 
 /// Entry point of the command.
 ///
@@ -84,7 +90,7 @@ pub(crate) fn start(guest: &Guest, make: impl FnOnce(&Kernel, &Path) -> Result<P
         );
         return Ok(Outcome::Skipped);
     }
-    let Some(kernel) = kernel::unpacked() else {
+    let Some(kernel) = vm_kernel::unpacked() else {
         println!(
             "vm: skipped: no kernel package; `cargo xtask setup --for vm` downloads it if it has permission"
         );
@@ -257,15 +263,6 @@ impl Drop for Machine {
             eprintln!("vm: {error}");
         }
     }
-}
-
-/// Debian's kernel, unpacked.
-#[derive(Debug)]
-pub(crate) struct Kernel {
-    image: PathBuf,
-    /// The directory that contains `lib/modules`.
-    tree: PathBuf,
-    version: String,
 }
 
 const PROGRAMS: [&str; 5] = ["qemu-system-x86_64", "busybox", "cpio", "modprobe", "depmod"];

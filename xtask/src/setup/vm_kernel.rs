@@ -1,16 +1,25 @@
 //! Debian's kernel package: downloaded and unpacked under `target/vm`, never installed. Called by `setup` and `vm`.
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result};
 
-use super::Kernel;
-use crate::{
-    setup::{Report, apt},
-    shell,
-};
+use super::{Report, apt};
+use crate::shell;
+
+/// Debian's kernel, unpacked.
+#[derive(Debug)]
+pub(crate) struct Kernel {
+    pub(crate) image: PathBuf,
+    /// The directory that contains `lib/modules`.
+    pub(crate) tree: PathBuf,
+    pub(crate) version: String,
+}
 
 /// Downloads and unpacks the kernel if it is missing, and records any failure in `report`.
-pub(crate) fn fetch(report: &mut Report) {
+pub(super) fn fetch(report: &mut Report) {
     if unpacked().is_some() {
         return;
     }
@@ -26,7 +35,7 @@ pub(crate) fn fetch(report: &mut Report) {
 }
 
 /// The kernel that has been unpacked.
-pub(super) fn unpacked() -> Option<Kernel> {
+pub(crate) fn unpacked() -> Option<Kernel> {
     let tree = tree();
     let modules = fs::read_dir(tree.join("lib/modules")).ok()?;
     let mut versions = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -36,7 +45,7 @@ pub(super) fn unpacked() -> Option<Kernel> {
     })
 }
 
-fn tree() -> std::path::PathBuf {
+fn tree() -> PathBuf {
     shell::target().join("vm/kernel")
 }
 
