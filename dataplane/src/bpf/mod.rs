@@ -33,7 +33,8 @@ pub use status::Report;
 /// What to load and where to attach it.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Candidate paths of the object file, in order of preference. See [`object_candidates`].
+    /// Candidate paths of the object file, in order of preference. If there are none, the embedded object is loaded.
+    /// See [`object_candidates`].
     pub objects: Vec<PathBuf>,
     /// Interfaces to attach to.
     pub interfaces: Interfaces,
@@ -187,11 +188,14 @@ impl Snapshot {
 }
 
 /// Default paths of the object file: only `DWCP_EBPF_OBJECT` if it is set, otherwise next to this executable and then
-/// the packaged path.
+/// the packaged path. An executable with an embedded object uses neither default, because it may be of another version.
 #[must_use]
 pub fn object_candidates() -> Vec<PathBuf> {
     if let Some(chosen) = std::env::var_os("DWCP_EBPF_OBJECT") {
         return vec![chosen.into()];
+    }
+    if !EMBEDDED_OBJECT.is_empty() {
+        return Vec::new();
     }
     let adjacent = std::env::current_exe().ok().map(|program| program.with_file_name("dwcp-ebpf.o"));
     adjacent.into_iter().chain([PathBuf::from(PACKAGED_OBJECT)]).collect()
@@ -242,6 +246,8 @@ fn listed(paths: &[PathBuf]) -> String {
 
 /// Length of the verifier log's tail to keep. The reason is at the end.
 const VERIFIER_BYTES_MAX: usize = 2048;
+/// The object that the build script compiled for `cargo install`. It is empty in other builds.
+static EMBEDDED_OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/dwcp-ebpf.o"));
 const PACKAGED_OBJECT: &str = "/usr/libexec/dwcp/dwcp-ebpf.o";
 
 #[cfg(test)]

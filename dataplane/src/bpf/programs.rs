@@ -430,16 +430,22 @@ fn shape_of(info: &MapInfo) -> [u32; 3] {
 
 /// Loads the object and all its programs, reusing the maps pinned in `earlier`.
 fn load_object(options: &Options, earlier: Option<&Pins>) -> Result<Ebpf, Unavailable> {
-    let object = options.objects.iter().find(|path| path.is_file());
-    let object = object.ok_or_else(|| Unavailable::NoObject { tried: super::listed(&options.objects) })?;
-    let path = object.display().to_string();
+    let file = options.objects.iter().find(|path| path.is_file());
+    if file.is_none() && !options.objects.is_empty() {
+        return Err(Unavailable::NoObject { tried: super::listed(&options.objects) });
+    }
+    let path = file.map_or_else(|| "the embedded object".to_owned(), |file| file.display().to_string());
     let mut loader = EbpfLoader::new();
     if let Some(pins) = earlier {
         for name in SHARED_MAPS {
             loader.map_pin_path(name, pins.map(name));
         }
     }
-    let mut ebpf = loader.load_file(object).map_err(|error| super::load_error(&path, &error))?;
+    let loaded = match file {
+        Some(file) => loader.load_file(file),
+        None => loader.load(super::EMBEDDED_OBJECT),
+    };
+    let mut ebpf = loaded.map_err(|error| super::load_error(&path, &error))?;
     for (_, program) in ebpf.programs_mut() {
         load_program(program).map_err(|error| super::load_error(&path, &error))?;
     }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::{Report, apt};
-use crate::{ebpf::Toolchain, shell};
+use crate::{
+    ebpf::{Toolchain, nightly_source},
+    shell,
+};
 
 /// Installs the compiler and linker if they are missing.
 pub(crate) fn install(report: &mut Report) {
@@ -18,7 +21,7 @@ pub(crate) fn install(report: &mut Report) {
 }
 
 fn install_compiler(report: &mut Report) {
-    if Toolchain::nightly_lacks_source() {
+    if nightly_source().is_some_and(|source| !source.is_dir()) {
         let mut add = shell::command("rustup");
         add.args(["component", "add", "rust-src", "--toolchain", "nightly"]);
         if shell::run_quietly(&mut shell::bounded(&add, LIMIT)).is_ok() {

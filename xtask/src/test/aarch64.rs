@@ -13,7 +13,7 @@ pub(super) fn check() -> Result<Tally> {
     else {
         return Ok(Tally::skipped("no aarch64 toolchain; `cargo xtask setup --for full` installs it"));
     };
-    let mut cargo = toolchain.cargo();
+    let mut cargo = toolchain.cargo(&shell::root());
     cargo.args(["check", "--quiet", "--target", TARGET, "-Z", "build-std=std"]);
     cargo.args(PACKAGES.iter().flat_map(|package| ["--package", package]));
     cargo.arg("--target-dir").arg(shell::target().join("aarch64"));
