@@ -1,18 +1,39 @@
 //! Allocates ports for processes that need a fixed listening port. Shared by the tests that start such processes.
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Below the ephemeral range (`ip_local_port_range`), in which another socket could take a port before the process
-/// listens on it.
-const FIRST: u32 = 20_000;
-const COUNT: u32 = 12_000;
+/// The ports end below the ephemeral range (`ip_local_port_range`), in which another socket could take a port before the
+/// process listens on it.
+const FIRST: u16 = 20_000;
+const BLOCKS: u16 = 12;
+const BLOCK_PORTS: u16 = 1000;
 
-/// A loopback port that is free and that this process has not returned before.
+/// A loopback port that is free. No concurrent test binary gets the same port, and this one gets it again only after
+/// using up its block.
 pub(crate) fn free_port() -> u16 {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Concurrent test processes start at different offsets.
-    let begin = std::process::id().wrapping_mul(101) % COUNT;
-    let next = |_| (FIRST + (begin + GIVEN.fetch_add(1, Ordering::Relaxed)) % COUNT) as u16;
+    static BLOCK: LazyLock<Block> = LazyLock::new(Block::reserve);
+    static GIVEN: AtomicU16 = AtomicU16::new(0);
+    let next = |_| BLOCK.first + GIVEN.fetch_add(1, Ordering::Relaxed) % BLOCK_PORTS;
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    (0..COUNT).map(next).find(is_free).expect("some port is free")
+    (0..BLOCK_PORTS).map(next).find(is_free).expect("some port is free")
+}
+
+/// A range of ports that belongs to this process.
+struct Block {
+    first: u16,
+    /// Holds a name in the abstract namespace, which the kernel releases when the process exits.
+    _lock: UnixDatagram,
+}
+
+impl Block {
+    fn reserve() -> Self {
+        let reserve = |first: u16| {
+            let name = SocketAddr::from_abstract_name(format!("dwcp-test-ports-{first}")).ok()?;
+            Some(Self { first, _lock: UnixDatagram::bind_addr(&name).ok()? })
+        };
+        (0..BLOCKS).find_map(|block| reserve(FIRST + block * BLOCK_PORTS)).expect("a block of ports is free")
+    }
 }
