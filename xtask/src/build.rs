@@ -15,12 +15,23 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         return Ok(Outcome::Usage);
     }
     let started = Instant::now();
-    let directory = release()?;
+    let directory = shipped()?;
     println!("build: {} ({:.1} s)", directory.display(), started.elapsed().as_secs_f64());
     Ok(Outcome::Done)
 }
 
-/// Builds the release programs and returns their directory.
+/// Builds everything that is installed, which is the node's programs and the trainer, and returns their directory.
+///
+/// # Errors
+/// A build fails. A missing eBPF toolchain is printed and is not an error.
+pub(crate) fn shipped() -> Result<PathBuf> {
+    let directory = release()?;
+    // A separate build, so that the features that burn enables in shared dependencies do not reach the daemons.
+    shell::run(&mut shell::cargo(["build", "--release", "--package", TRAINER]))?;
+    Ok(directory)
+}
+
+/// Builds the node's programs in release mode and returns their directory.
 ///
 /// # Errors
 /// A build fails. A missing eBPF toolchain is printed and is not an error.
@@ -63,6 +74,17 @@ pub(crate) fn byzantine_member() -> Result<()> {
         shell::cargo(["build", "--profile", DEMO_PROFILE, "--package", "dwcp-control", "--example", "liar"]);
     shell::run(cargo.args(hwloc_features()))
 }
+
+/// A cargo subcommand for every package except the trainer. All steps select the same packages and features, so that
+/// nothing is built twice.
+pub(crate) fn workspace(subcommand: &str) -> Command {
+    let mut cargo = shell::cargo([subcommand, "--workspace", "--exclude", TRAINER]);
+    cargo.args(hwloc_features());
+    cargo
+}
+
+/// The package that trains models. It takes minutes to compile, and a node runs without it.
+pub(crate) const TRAINER: &str = "dwcp-train";
 
 /// Optimises only the data path, so that a newcomer does not wait for a release build.
 pub(crate) const DEMO_PROFILE: &str = "demo";

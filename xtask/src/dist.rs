@@ -25,7 +25,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         println!("dist: skipped: this system has no dpkg-deb");
         return Ok(Outcome::Skipped);
     }
-    let package = package(&build::release()?, &shell::target().join("dist"), "xz")?;
+    let package = package(&build::shipped()?, &shell::target().join("dist"), "xz")?;
     println!("dist: {}", package.display());
     Ok(Outcome::Done)
 }
@@ -53,7 +53,7 @@ fn strip(root: &Path) -> Result<()> {
         println!("dist: the programs keep their debug information: no strip here");
         return Ok(());
     }
-    shell::run_quietly(shell::command("strip").args(PROGRAMS.map(|program| root.join(program))))?;
+    shell::run_quietly(shell::command("strip").args(programs(root)))?;
     Ok(())
 }
 
@@ -89,8 +89,8 @@ fn pack(root: &Path, directory: &Path, depends: &str, compression: &str) -> Resu
 fn depends(root: &Path) -> Result<String> {
     // Needed for the unit files and the service user.
     let mut packages = BTreeSet::from(["systemd".to_owned()]);
-    for program in PROGRAMS {
-        let libraries = shell::run_quietly(shell::command("ldd").arg(root.join(program)))?;
+    for program in programs(root) {
+        let libraries = shell::run_quietly(shell::command("ldd").arg(program))?;
         for path in
             libraries.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')))
         {
@@ -115,6 +115,12 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let written =
         fs::write(path, text).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)));
     written.with_context(|| path.display().to_string())
+}
+
+/// The staged executables.
+fn programs(root: &Path) -> Vec<PathBuf> {
+    let trainer = Some(root.join("usr/libexec/dwcp/dwcp-train")).filter(|path| path.is_file());
+    PROGRAMS.map(|program| root.join(program)).into_iter().chain(trainer).collect()
 }
 
 const PROGRAMS: [&str; 3] =

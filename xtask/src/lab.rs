@@ -10,9 +10,7 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use crate::{
-    Outcome,
-    build::hwloc_features,
-    shell,
+    Outcome, build, shell,
     vm::{self, Clock, Files, Guest, image},
 };
 
@@ -25,9 +23,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let is_dev = words.len() < arguments.len();
     if is_dev {
         // As the tests build them, so that nothing is built twice.
-        shell::run(
-            shell::cargo(["build", "--quiet", "--workspace", "--bins", "--examples"]).args(hwloc_features()),
-        )?;
+        shell::run(build::workspace("build").args(["--quiet", "--bins", "--examples"]))?;
         return start("debug", &words);
     }
     let build = ["build", "--quiet", "--release", "--package", "dwcp-benches", "--package", "dwcp-dataplane"];

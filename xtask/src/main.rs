@@ -110,8 +110,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--full | --quick | --checks | --demo | --interface | --links | --machine | --package]",
-        summary: "lints and tests; --full adds the demos, the virtual machine, loom and fuzz targets; FILTER selects tests by name; docs/testing.md describes the other options",
+        arguments: "[FILTER] [--full | --quick | --checks | --demo | --interface | --links | --lints | --machine | --package | --trainer]",
+        summary: "lints and tests; --full adds the demos, the virtual machine, loom, fuzz targets and the trainer; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },
     Command {

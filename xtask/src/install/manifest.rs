@@ -83,6 +83,8 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
         piece(Content::Built("dwcp"), layout.prefix.join("bin/dwcp"), 0o755),
         piece(Content::Built("dwcp-control"), layout.libexec().join("dwcp-control"), 0o755),
         piece(Content::Built("dwcp-dataplane"), layout.libexec().join("dwcp-dataplane"), 0o755),
+        // `install` and `dist` always build the trainer. The package test does not.
+        piece(Content::Optional("dwcp-train"), layout.libexec().join("dwcp-train"), 0o755),
         piece(Content::Optional("dwcp-ebpf.o"), layout.libexec().join("dwcp-ebpf.o"), 0o644),
         piece(Content::Generated("bash"), share.join("bash-completion/completions/dwcp"), 0o644),
         piece(Content::Generated("zsh"), layout.zsh_completions().join("_dwcp"), 0o644),

@@ -27,7 +27,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         }
     };
     match request.action {
-        Action::Install => install(&request.layout, &build::release()?)?,
+        Action::Install => install(&request.layout, &build::shipped()?)?,
         Action::Uninstall => uninstall(&request.layout)?,
     }
     Ok(Outcome::Done)

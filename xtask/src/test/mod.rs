@@ -1,25 +1,29 @@
 //! `test` and `ci`: every check in order, each announced and timed, and one summary line at the end that a runner can
 //! read: `N passed, N failed, N skipped`. A failed step does not stop the ones after it.
-pub(crate) mod aarch64;
+mod aarch64;
 mod api_conformance;
 mod demo;
 mod dependencies;
 mod parallel;
+mod priority;
+mod runner;
 mod skips;
+mod suites;
 mod tally;
+mod trainer;
 mod vm;
 mod watchdog;
 
 use std::{process::Command, time::Instant};
 
 use anyhow::{Result, ensure};
+use runner::Runner;
+use suites::Queues;
 use tally::Tally;
 use watchdog::tallied;
 
 use crate::{
-    Outcome,
-    build::hwloc_features,
-    ebpf, fuzz,
+    Outcome, build, ebpf, fuzz,
     setup::{self, Group},
     shell,
 };
@@ -43,13 +47,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
                 return Ok(session.finish());
             }
             "--checks" => scope = Scope::Checks,
+            "--lints" => scope = Scope::Lints,
+            "--trainer" => scope = Scope::Trainer,
             "--machine" => scope = Scope::Machine,
             "--package" => scope = Scope::Package,
             "--links" => scope = Scope::Links,
             flag if flag.starts_with('-') => {
                 eprintln!(
                     "xtask test: unknown argument '{flag}'; expected one of: FILTER, --full, --quick, --checks, \
-                     --demo, --interface, --links, --machine, --package"
+                     --demo, --interface, --links, --lints, --machine, --package, --trainer"
                 );
                 return Ok(Outcome::Usage);
             }
@@ -58,8 +64,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     }
     let mut session = Session::default();
     match filter {
-        Some(filter) => session.step("tests", || cargo_tests(&["--workspace"], Some(filter))),
+        Some(filter) => session.step("tests", || filtered_tests(filter)),
         None if scope == Scope::Checks => session.checks(),
+        None if scope == Scope::Lints => session.step("lints", lints),
+        None if scope == Scope::Trainer => session.trainer(),
         None if scope == Scope::Machine => session.machine(),
         None if scope == Scope::Package => session.package(),
         None if scope == Scope::Links => session.links(),
@@ -99,13 +107,18 @@ fn interface_alone() -> Outcome {
 enum Scope {
     /// Format, lints, and the unit, simulation and namespace tests.
     Default,
-    /// Also the demos, the API conformance checks, the virtual machine, loom, the fuzz targets and the aarch64 check.
+    /// Also the demos, the API conformance checks, the virtual machine, loom, the fuzz targets, the aarch64 check and
+    /// the trainer.
     Full,
     /// Only the format check and the tests, without set-up or the eBPF build.
     Quick,
     /// The steps that do not depend on host timing: lints, fuzz target builds, loom, and the instruction-counted
     /// benchmarks.
     Checks,
+    /// Only clippy.
+    Lints,
+    /// Only the lints and tests of `dwcp-train`.
+    Trainer,
     /// Only the steps in the virtual machine.
     Machine,
     /// Only the package test under systemd.
@@ -139,12 +152,22 @@ impl Session {
             }
             self.step("eBPF programs", ebpf_programs);
         }
-        // Many tests wait for timers and disks, which leaves about a third of the CPU for these checks.
-        let checks = (scope == Scope::Full)
-            .then(|| parallel::Run::begin_in_background(&["test", "--checks"], "checks.log"));
-        self.step("tests", || cargo_tests(&["--workspace"], None));
-        if scope == Scope::Default {
-            self.step("lints", lints);
+        // The test binaries are built first, because the lints would hold cargo's lock on the target directory.
+        let mut suites = None;
+        self.step("test binaries", || {
+            let stale = suites::stale_names(suites.insert(suites::build()?));
+            ensure!(stale.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", stale.join(", "));
+            Ok(Tally::passed())
+        });
+        // These checks use the CPU time that the tests leave while they wait for timers and disks.
+        let checks = (scope != Scope::Quick).then(|| {
+            let flag = if scope == Scope::Full { "--checks" } else { "--lints" };
+            parallel::Run::begin_in_background(&["test", flag], "checks.log")
+        });
+        if let Some(suites) = suites {
+            self.step("tests", || {
+                Runner::from_environment()?.run(Queues::new(suites), &mut std::io::stdout())
+            });
         }
         if scope == Scope::Full {
             // The package test mostly waits, so it runs concurrently. The other virtual machine measures rates and must
@@ -154,10 +177,17 @@ impl Session {
             self.interface();
             self.step(PACKAGE_STEP, || package?.end());
             self.step(MACHINE_STEP, vm::essential);
-            if let Some(checks) = checks {
-                self.step("checks", || checks?.end());
-            }
         }
+        if let Some(checks) = checks {
+            self.step("background checks", || checks?.end());
+        }
+        // These tests need cargo's lock, so they run after the background checks.
+        self.step("documentation tests", doc_tests);
+    }
+
+    fn trainer(&mut self) {
+        self.step("lints of the trainer", trainer::lints);
+        self.step("tests of the trainer", trainer::tests);
     }
 
     fn demo(&mut self) {
@@ -179,6 +209,7 @@ impl Session {
         self.step("fuzz targets", || fuzz::check().map(|()| Tally::passed()));
         self.step("memory-order models", loom);
         self.step(PERFTEST_STEP, vm::against_perftest);
+        self.trainer();
         self.step(LINKS_STEP, || links?.end());
     }
 
@@ -232,14 +263,13 @@ fn checked(command: &mut Command) -> Result<Tally> {
 }
 
 fn lints() -> Result<Tally> {
-    let mut clippy = shell::cargo(["clippy", "--quiet", "--workspace", "--all-targets"]);
-    checked(clippy.args(hwloc_features()).args(["--", "-D", "warnings"]))
+    checked(build::workspace("clippy").args(["--quiet", "--all-targets", "--", "-D", "warnings"]))
 }
 
 /// Includes the examples, so that cargo selects the same features as for the tests and builds nothing twice. One
 /// example is the demo's Byzantine member.
 fn binaries() -> Result<Tally> {
-    checked(shell::cargo(["build", "--workspace", "--bins", "--examples"]).args(hwloc_features()))
+    checked(build::workspace("build").args(["--bins", "--examples"]))
 }
 
 fn ebpf_programs() -> Result<Tally> {
@@ -262,11 +292,14 @@ fn loom() -> Result<Tally> {
     tallied(&mut cargo)
 }
 
-fn cargo_tests(packages: &[&str], filter: Option<&str>) -> Result<Tally> {
-    let mut cargo = shell::cargo(["test", "--no-fail-fast"]);
-    cargo.args(packages).args(hwloc_features()).arg("--").args(filter).arg("--show-output");
-    let tally = tallied(&mut cargo)?;
-    ensure!(tally != Tally::default(), "no test matches '{}'", filter.unwrap_or_default());
+fn doc_tests() -> Result<Tally> {
+    tallied(build::workspace("test").args(["--doc", "--no-fail-fast", "--", "--show-output"]))
+}
+
+/// Runs the matching tests through cargo, one binary at a time.
+fn filtered_tests(filter: &str) -> Result<Tally> {
+    let tally = tallied(build::workspace("test").args(["--no-fail-fast", "--", filter, "--show-output"]))?;
+    ensure!(tally != Tally::default(), "no test matches '{filter}'");
     Ok(tally)
 }
 

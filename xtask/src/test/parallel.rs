@@ -2,13 +2,17 @@
 use std::{
     fs::File,
     path::PathBuf,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, ExitStatus, Stdio},
 };
 
 use anyhow::{Context as _, Result};
 
-use super::{FAILED, tally::Tally};
-use crate::{processes::ProcessTree, shell};
+use super::{
+    FAILED,
+    priority::{self, Priority},
+    tally::Tally,
+};
+use crate::shell;
 
 /// A running child. Dropping it kills the child.
 pub(super) struct Run {
@@ -22,7 +26,7 @@ impl Run {
     /// # Errors
     /// The file cannot be written, or this program cannot be started.
     pub(super) fn begin(words: &[&str], log: &str) -> Result<Self> {
-        Self::with(Command::new(shell::own_path().context("this program")?), words, log)
+        Self::with(Priority::Normal, words, log)
     }
 
     /// The same at a low priority, so that tests with timeouts do not wait for a compiler. Waiting for the run restores
@@ -31,14 +35,11 @@ impl Run {
     /// # Errors
     /// As [`Self::begin`].
     pub(super) fn begin_in_background(words: &[&str], log: &str) -> Result<Self> {
-        // Only root can leave SCHED_IDLE again (sched(7)), so other users get a moderate nice value.
-        let wrapper = if shell::is_root() { ["chrt", "--idle", "0"] } else { ["nice", "-n", "5"] };
-        let mut command = Command::new(wrapper[0]);
-        command.args(&wrapper[1..]).arg(shell::own_path().context("this program")?);
-        Self::with(command, words, log)
+        Self::with(Priority::Idle, words, log)
     }
 
-    fn with(mut command: Command, words: &[&str], log: &str) -> Result<Self> {
+    fn with(priority: Priority, words: &[&str], log: &str) -> Result<Self> {
+        let mut command = priority.command(shell::own_path().context("this program")?);
         let log = shell::target().join(log);
         let file = File::create(&log).with_context(|| log.display().to_string())?;
         command.args(words).stdin(Stdio::null()).stderr(file.try_clone()?).stdout(file);
@@ -73,11 +74,7 @@ impl Run {
     }
 
     fn wait(mut self) -> Result<(ExitStatus, String)> {
-        for pid in ProcessTree::read().family(self.child.id()) {
-            let mut restore = Command::new("chrt");
-            // Fails harmlessly if the process has exited meanwhile.
-            drop(restore.args(["--all-tasks", "--other", "--pid", "0", &pid.to_string()]).output());
-        }
+        priority::restore(self.child.id());
         let status = self.child.wait().context("this program")?;
         let output = std::fs::read_to_string(&self.log).with_context(|| self.log.display().to_string())?;
         Ok((status, output))

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_says_skipped_is_skipped_once() {
+    fn a_test_that_prints_skipped_is_counted_once() {
         let (tally, shown) = read(concat!(
             "successes:\n\n---- veth stdout ----\nskipped: needs root\nskipped: and more\nchatter\n\n",
             "---- other stdout ----\nnot skipped: this one\n\nsuccesses:\n    veth\n    other\n\n",

@@ -5,7 +5,7 @@ use std::{path::Path, process::Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use super::tally::Tally;
-use crate::{Outcome, build::hwloc_features, dist, lab, shell, vm};
+use crate::{Outcome, build, dist, lab, shell, vm};
 
 /// The subset for `test --full` and CI. It takes minutes because the machine is emulated. The other persistence tests
 /// run on the host's kernel.
@@ -118,8 +118,8 @@ struct Suite<'a> {
 /// The path of a test binary, from cargo's JSON messages. It builds the whole workspace, as the `tests` step does,
 /// because a single package would select other features and cause a rebuild.
 fn test_program(test: &str) -> Result<String> {
-    let mut cargo = shell::cargo(["test", "--quiet", "--workspace", "--test", test, "--no-run"]);
-    cargo.args(hwloc_features());
+    let mut cargo = build::workspace("test");
+    cargo.args(["--quiet", "--test", test, "--no-run"]);
     let output =
         cargo.arg("--message-format=json").stderr(Stdio::inherit()).output().context("cargo test")?;
     let text = String::from_utf8_lossy(&output.stdout);

@@ -70,16 +70,21 @@ fn kill_test_binary(cargo: u32) -> Option<String> {
         let binary = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
         binary.parent()?.ends_with("deps").then_some((pid, binary))
     })?;
-    let mut kill = Command::new("kill");
-    kill.arg("-KILL").args(tree.family(pid).iter().map(u32::to_string)).stderr(Stdio::null());
-    // Fails harmlessly if a process has exited meanwhile.
-    drop(kill.status());
+    kill_family(pid);
     Some(binary.file_name()?.to_string_lossy().into_owned())
 }
 
+/// Kills a process and its descendants.
+pub(super) fn kill_family(root: u32) {
+    let mut kill = Command::new("kill");
+    kill.arg("-KILL").args(ProcessTree::read().family(root).iter().map(u32::to_string)).stderr(Stdio::null());
+    // Fails harmlessly if a process has exited meanwhile.
+    drop(kill.status());
+}
+
 /// Three times the longest test, measured on a [`WorkClock`].
-const SILENCE_MAX: Duration = Duration::from_secs(360);
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(360);
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,34 @@
+//! CPU priority for work that runs in the background, so that tests with timeouts do not wait for it.
+use std::{ffi::OsStr, process::Command};
+
+use crate::{processes::ProcessTree, shell};
+
+/// The CPU priority of a process and its descendants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    Normal,
+    /// `SCHED_IDLE` for root. Other users could not leave that policy again (sched(7)), so they get a nice value.
+    Idle,
+}
+
+impl Priority {
+    /// A command that runs `program` at this priority.
+    pub(super) fn command(self, program: impl AsRef<OsStr>) -> Command {
+        if self == Self::Normal {
+            return shell::command(program);
+        }
+        let wrapper = if shell::is_root() { ["chrt", "--idle", "0"] } else { ["nice", "-n", "5"] };
+        let mut command = shell::command(wrapper[0]);
+        command.args(&wrapper[1..]).arg(program);
+        command
+    }
+}
+
+/// Returns a process and its descendants to the normal scheduling policy.
+pub(super) fn restore(root: u32) {
+    for pid in ProcessTree::read().family(root) {
+        let mut chrt = Command::new("chrt");
+        // Fails harmlessly if the process has exited meanwhile.
+        drop(chrt.args(["--all-tasks", "--other", "--pid", "0", &pid.to_string()]).output());
+    }
+}
