@@ -3,6 +3,7 @@
 //! `dwcp ml retrain`, the control daemon and `cargo xtask train` start this program. It is the only one that links the
 //! training framework.
 mod request;
+mod selector;
 
 use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -78,7 +79,7 @@ fn run(arguments: Arguments) -> Result<()> {
 
 fn train(component: Component, request: &Request) -> Result<Trained> {
     match component {
-        Component::Compression => bail!("this build cannot train {component} on {:?}", request.data),
+        Component::Compression => selector::train(request),
 
         Component::Predictor => bail!("this build cannot train {component} with seed {}", request.seed),
 

@@ -1,18 +1,20 @@
-//! `bench codecs`: compresses every object of `../shared/data/hde` in 512 KiB blocks with each codec. This yields the
-//! cost model's initial estimates (`crates/hde/src/cost_model.rs`) and the overhead on incompressible data. It measures one
+//! `bench codecs`: compresses every object of `../shared/data/hde` in 512 KiB blocks with each codec. It prints each
+//! codec's time relative to the selector's reference table, and the overhead on incompressible data. It measures one
 //! thread's CPU time and takes a minute on an idle machine. An argument selects the objects whose name contains it;
 //! `DWCP_BENCH_LEVEL_MAX` skips the slower Zstandard levels.
 //!
 //! Targets: 75 % of the bytes saved; raw and LZ4 blocks decoded at 1.5 GB/s; incompressible data at 0.97 of the rate
 //! without compression, with codec selection using under 1 % of a core at 10 Gbit/s.
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use dwcp_benches::data;
 use dwcp_benches::measure::{median, thread_cpu_s};
 use dwcp_benches::setting;
-use dwcp_hde::{
-    BlockCodec, Choice, CodecSelector, Conditions, Configured, Decoder, Encoder, Limits, Probe, ProbeBackoff,
-    encoded_length_max,
+use dwcp_hde::selector::{
+    CodecSelector, Conditions, Configured, ObjectState, Outcome, candidate_index, reference_ns_per_byte,
 };
+use dwcp_hde::{BlockCodec, Choice, Decoder, Encoder, Limits, encoded_length_max};
 use serde_json::json;
 
 const BLOCK_BYTES: usize = 512 * 1024;
@@ -25,17 +27,16 @@ fn main() -> Result<()> {
     };
     let blocks: Vec<&[u8]> = objects.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)).collect();
     let plain: usize = blocks.iter().map(|block| block.len()).sum();
-    let expected = expected_bytes(&blocks);
-    println!("{:<10} {:>11} {:>9} {:>9} {:>9}", "codec", "reduction %", "factor", "encode", "decode");
+    println!("{:<10} {:>11} {:>9} {:>9} {:>9}", "codec", "reduction %", "slowdown", "encode", "decode");
     let mut rows = Vec::new();
     for choice in choices()? {
-        let (bytes, encode_s, decode_s) = measure(&blocks, choice)?;
+        let Totals { bytes, encode_s, decode_s, reference_s } = measure(&blocks, choice)?;
         let reduction = 100.0 - 100.0 * bytes as f64 / plain as f64;
-        let factor = bytes as f64 / expected;
+        let slowdown = if choice == Choice::RAW { 1.0 } else { encode_s / reference_s };
         let rate = |seconds: f64| plain as f64 * 1e-6 / seconds;
         let label = format!("{:?} {}", choice.codec(), choice.level());
         println!(
-            "{label:<10} {reduction:>11.1} {factor:>9.3} {:>9.0} {:>9.0}",
+            "{label:<10} {reduction:>11.1} {slowdown:>9.3} {:>9.0} {:>9.0}",
             rate(encode_s),
             rate(decode_s)
         );
@@ -65,23 +66,20 @@ fn choices() -> Result<Vec<Choice>> {
     [Ok(Choice::RAW), Ok(Choice::LZ4), Ok(Choice::SNAPPY)].into_iter().chain(zstd).collect()
 }
 
-/// The total compressed size that the probe predicts.
-fn expected_bytes(blocks: &[&[u8]]) -> f64 {
-    let mut probe = Probe::new();
-    let expected = |block: &&[u8]| {
-        let estimate = probe.estimate(block);
-        let share = estimate.matches_thousandths.min(estimate.entropy_thousandths);
-        block.len() as f64 * f64::from(share) / 1000.0
-    };
-    blocks.iter().map(expected).sum()
+struct Totals {
+    bytes: usize,
+    encode_s: f64,
+    decode_s: f64,
+    /// The encoding time by the selector's reference table.
+    reference_s: f64,
 }
 
-fn measure(blocks: &[&[u8]], choice: Choice) -> Result<(usize, f64, f64)> {
+fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Totals> {
     let limits = Limits::new(BLOCK_BYTES as u32, 1000)?;
     let (mut encoder, mut decoder) = (Encoder::new(limits), Decoder::new(limits));
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
     let mut plain = vec![1; BLOCK_BYTES];
-    let (mut bytes, mut encode_s, mut decode_s) = (0, 0.0, 0.0);
+    let (mut bytes, mut encode_s, mut decode_s, mut reference_s) = (0, 0.0, 0.0, 0.0);
     for block in blocks {
         let start = thread_cpu_s()?;
         let length = encoder.encode(block, choice, &mut coded)?.length;
@@ -90,9 +88,13 @@ fn measure(blocks: &[&[u8]], choice: Choice) -> Result<(usize, f64, f64)> {
         decode_s += thread_cpu_s()? - encoded;
         encode_s += encoded - start;
         bytes += length;
+        if let Some(index) = candidate_index(choice) {
+            let ns_per_byte = reference_ns_per_byte(index, length as f32 / block.len() as f32);
+            reference_s += f64::from(ns_per_byte) * block.len() as f64 * 1e-9;
+        }
         ensure!(plain[..decoded] == **block, "a block did not round-trip");
     }
-    Ok((bytes, encode_s, decode_s))
+    Ok(Totals { bytes, encode_s, decode_s, reference_s })
 }
 
 /// Results for incompressible data.
@@ -117,12 +119,13 @@ fn noise() -> Result<Noise> {
         // Assume a link as fast as the core, because a slower one leaves time for more probes.
         let conditions =
             Conditions { link_bytes_per_s: Some(5_000_000_000), cores_thousandths: 1000, configured };
-        let (mut chooser, mut memory) = (CodecSelector::new(), ProbeBackoff::default());
+        let (mut chooser, mut memory) = (CodecSelector::new(), ObjectState::default());
         let start = thread_cpu_s()?;
         for block in noise.chunks(BLOCK_BYTES) {
-            let choice = chooser.choose(block, &conditions, &mut memory);
-            let encoded = encoder.encode(block, choice, &mut coded)?;
-            memory.record(choice, encoded);
+            let decision = chooser.choose(block, &conditions, &mut memory);
+            let encoded = encoder.encode(block, decision.choice, &mut coded)?;
+            let outcome = Outcome::new(decision.choice, block.len(), encoded, Duration::ZERO);
+            chooser.record(&decision, &mut memory, &outcome);
         }
         Ok(noise.len() as f64 * 1e-6 / (thread_cpu_s()? - start))
     };

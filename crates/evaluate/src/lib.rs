@@ -5,5 +5,6 @@ pub mod allocator;
 pub mod predictor;
 pub mod report;
 pub mod request;
+pub mod selector;
 pub mod traces;
 pub mod walk;

@@ -1,4 +1,4 @@
-//! A codec and level, as requested from the encoder by the configuration or a [`crate::Selector`].
+//! A codec and level, as requested from the encoder by the configuration or by [`crate::selector`].
 use dwcp_abi::wire::BlockCodec;
 
 /// A codec with a valid level.

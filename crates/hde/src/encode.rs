@@ -1,5 +1,5 @@
 //! Block encoding, called by the dataplane's workers and helper threads for outgoing chunks. The caller selects the
-//! codec (see [`crate::Chooser`]); this module only falls back to raw if the result is not small enough.
+//! codec (see [`crate::selector`]); this module only falls back to raw if the result is not small enough.
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CONTENT_ID_BYTES, ContentId, Names, checksum,
 };

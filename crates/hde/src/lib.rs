@@ -1,6 +1,6 @@
 //! Compression and delta encoding as pure functions over bytes.
 //!
-//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and [`CodecSelector`]. A block is
+//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and [`CodecSelector`](selector::CodecSelector). A block is
 //! self-describing: its header (`dwcp_abi::wire::BlockHeader`) holds the codec, both lengths and the checksum of the
 //! plain bytes. This crate does no I/O, never blocks and reads no clock. Memory is allocated when a codec is created or
 //! first used, not per block.
@@ -10,7 +10,6 @@ mod codec;
 mod codec_params;
 mod compressibility;
 mod concat_baseline;
-mod cost_model;
 mod decode;
 mod delta;
 mod dictionary;
@@ -18,7 +17,7 @@ mod encode;
 mod limits;
 mod retention;
 mod rsync_delta;
-mod selector;
+pub mod selector;
 mod signature;
 mod strategy;
 
@@ -27,7 +26,6 @@ pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_di
 pub use codec_params::{Choice, ChoiceError};
 pub use compressibility::{Estimate, Probe};
 pub use concat_baseline::{PARTS_MAX, compound, parts_of};
-pub use cost_model::{CostModel, Outcome};
 pub use decode::{DecodeError, Decoder, EmptyResolver, Resolver};
 pub use delta::{
     Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, MatchContext, Method, ObjectHistory, Repeats,
@@ -41,9 +39,6 @@ pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, encoded_length_max
 pub use limits::{Limits, LimitsError};
 pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};
-pub use selector::{
-    CodecSelector, Conditions, Configured, CostModelOnly, Features, ProbeBackoff, SKIP_BLOCKS_MAX, Selector,
-};
 pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};
 pub use strategy::PathEstimate;
 

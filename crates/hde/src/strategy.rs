@@ -1,6 +1,6 @@
 //! Decides from the estimate of a network path whether compression, deltas and unpacking archives are faster than
 //! sending the bytes. An unmeasured path counts as slow if it is long, and as fast if it is short. The codec of each
-//! block is then chosen by a [`CodecSelector`](crate::CodecSelector).
+//! block is then chosen by a [`CodecSelector`](crate::selector::CodecSelector).
 use dwcp_abi::wire::BlockCodec;
 
 use crate::Choice;

@@ -7,3 +7,4 @@ pub mod gate;
 pub mod model;
 pub mod nn;
 pub mod predictor;
+pub mod selector;

@@ -10,9 +10,9 @@ use dwcp_abi::wire::{CHUNK_BYTES, CHUNK_HEAD_BYTES, FRAME_HEADER_BYTES};
 use dwcp_baselines::{
     BaselineIndex, DeltaOptions, FileBaseline, FilePrefix, PreparedBaseline, Search, SingleBaseline,
 };
+use dwcp_hde::selector::{CodecSelector, Conditions, Configured, ObjectState, Outcome};
 use dwcp_hde::{
-    BlockCodec, Choice, CodecSelector, Conditions, Configured, Decoder, Encoded, Encoder, Limits,
-    ProbeBackoff, WINDOW_BYTES, content_id, encoded_length_max,
+    BlockCodec, Choice, Decoder, Encoded, Encoder, Limits, WINDOW_BYTES, content_id, encoded_length_max,
 };
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
@@ -29,7 +29,7 @@ const RATIO_MIN_THOUSANDTHS: u32 = 1100;
 struct Sender {
     encoder: Encoder,
     chooser: CodecSelector,
-    memory: ProbeBackoff,
+    memory: ObjectState,
     conditions: Conditions,
     ways: DeltaOptions,
     baseline: Option<(Arc<PreparedBaseline>, Search)>,
@@ -93,7 +93,7 @@ impl Sender {
         Ok(Self {
             encoder: Encoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?),
             chooser: CodecSelector::new(),
-            memory: ProbeBackoff::default(),
+            memory: ObjectState::default(),
             conditions: Conditions { link_bytes_per_s: None, cores_thousandths: 1000, configured },
             ways: DeltaOptions { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
             baseline,
@@ -122,12 +122,14 @@ impl Sender {
     }
 
     fn compress(&mut self, plain: &[u8]) -> Option<Encoded> {
-        let choice = self.chooser.choose(plain, &self.conditions, &mut self.memory);
+        let decision = self.chooser.choose(plain, &self.conditions, &mut self.memory);
+        let choice = decision.choice;
         if choice == Choice::RAW {
             return None;
         }
         let encoded = self.encoder.encode(plain, choice, &mut self.scratch).ok()?;
-        self.memory.record(choice, encoded);
+        let outcome = Outcome::new(choice, plain.len(), encoded, std::time::Duration::ZERO);
+        self.chooser.record(&decision, &mut self.memory, &outcome);
         Some(encoded)
     }
 }

@@ -8,9 +8,8 @@ use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::BlockCodec;
 use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_engine::PeerId;
-use dwcp_hde::{
-    Choice, CodecSelector, Conditions, Configured, Encoded, Encoder, Outcome, PathEstimate, ProbeBackoff,
-};
+use dwcp_hde::selector::{CodecSelector, Conditions, Configured, ObjectState, Outcome};
+use dwcp_hde::{Choice, Encoded, Encoder, PathEstimate};
 
 use crate::baselines::DeltaOptions;
 
@@ -20,7 +19,7 @@ pub(in crate::worker) struct CodecPolicy {
     /// The estimate of the path to each peer.
     paths: HashMap<PeerId, PathEstimate>,
     /// The compressibility of objects in flight. It is cleared when it grows too large.
-    backoffs: HashMap<ObjectKey, ProbeBackoff>,
+    objects: HashMap<ObjectKey, ObjectState>,
     configured: Option<Choice>,
     is_adaptive: bool,
     has_portfolio: bool,
@@ -29,7 +28,6 @@ pub(in crate::worker) struct CodecPolicy {
     workers: u16,
     /// Bytes of archives unpacked since this worker was last idle.
     unpacked_bytes: usize,
-    blocks_encoded: u32,
 }
 
 /// Identifies data whose blocks are likely to be equally compressible.
@@ -55,20 +53,20 @@ impl CodecPolicy {
         Self {
             selector: CodecSelector::new(),
             paths: HashMap::new(),
-            backoffs: HashMap::new(),
+            objects: HashMap::new(),
             configured,
             is_adaptive: transport.codec_adaptive,
             has_portfolio: transport.delta_portfolio,
             dictionary_interval: has_dictionaries.then_some(dictionary_interval),
             workers: workers.max(1),
             unpacked_bytes: 0,
-            blocks_encoded: 0,
         }
     }
 
-    /// Applies a new configuration. The path estimates are kept, and the cost model starts again.
+    /// Applies a new configuration. The path estimates and the selector's measurements are kept.
     pub(super) fn configure(&mut self, transport: &Transport, workers: u16) {
-        *self = Self { paths: std::mem::take(&mut self.paths), ..Self::new(transport, workers) };
+        let previous = std::mem::replace(self, Self::new(transport, workers));
+        (self.selector, self.paths, self.objects) = (previous.selector, previous.paths, previous.objects);
     }
 
     pub(in crate::worker) fn set_path(&mut self, peer: PeerId, estimate: PathEstimate) {
@@ -107,27 +105,21 @@ impl CodecPolicy {
         out: &mut [u8],
     ) -> Option<Encoded> {
         let conditions = self.conditions(path)?;
-        if self.backoffs.len() >= BACKOFFS_MAX && !self.backoffs.contains_key(&object) {
-            self.backoffs.clear();
+        if self.objects.len() >= OBJECTS_MAX && !self.objects.contains_key(&object) {
+            self.objects.clear();
         }
-        let backoff = self.backoffs.entry(object).or_default();
-        let choice = self.selector.choose(plain, &conditions, backoff);
-        if choice == Choice::RAW {
+        let state = self.objects.entry(object).or_default();
+        let decision = self.selector.choose(plain, &conditions, state);
+        if decision.choice == Choice::RAW {
             return None;
         }
-        self.blocks_encoded = self.blocks_encoded.wrapping_add(1);
-        let since = self.blocks_encoded.is_multiple_of(TIMED_ONE_IN).then(Instant::now);
-        let encoded = encoder.encode(plain, choice, out).ok()?;
-        backoff.record(choice, encoded);
-        if let Some(since) = since {
-            let outcome = Outcome {
-                plain_length: plain.len(),
-                coded_length: encoded.length,
-                encode_ns: since.elapsed().as_nanos() as u64,
-            };
-            let features = self.selector.features(plain, &conditions);
-            self.selector.record(choice, &features, outcome);
-        }
+        let since = Instant::now();
+        let encoded = encoder.encode(plain, decision.choice, out).ok()?;
+        self.selector.record(
+            &decision,
+            state,
+            &Outcome::new(decision.choice, plain.len(), encoded, since.elapsed()),
+        );
         Some(encoded)
     }
 
@@ -172,9 +164,7 @@ fn configured(transport: &Transport) -> Option<Choice> {
 }
 
 /// Limit on objects whose compressibility is remembered.
-const BACKOFFS_MAX: usize = 256;
-/// One in this many compressed blocks is timed, for the cost model.
-const TIMED_ONE_IN: u32 = 8;
+const OBJECTS_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -245,15 +235,29 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_path_gets_stronger_compression() {
+    fn the_measured_speed_survives_a_new_configuration() {
         let mut policy = policy(3, true);
-        // Words that repeat in varying order.
+        length(&mut policy, SLOW, &text());
+        let measured = policy.selector.cost_model().clone();
+        assert_ne!(&measured, CodecSelector::new().cost_model());
+        policy.configure(&RuntimeConfig::default().transport, 4);
+        assert_eq!(policy.selector.cost_model(), &measured);
+    }
+
+    /// Words that repeat in varying order.
+    fn text() -> Vec<u8> {
         let word = |noise: &[u8]| {
             let number = (u64::from(noise[0]) << 8 | u64::from(noise[1])) % 3000;
             format!("{:x} ", number * number * 7_919).into_bytes()
         };
-        let text: Vec<u8> = crate::shared::random_bytes(120_000, 7).chunks(2).flat_map(word).collect();
-        let plain = &text[..CHUNK_BYTES as usize / 2];
+        let mut text: Vec<u8> = crate::shared::random_bytes(120_000, 7).chunks(2).flat_map(word).collect();
+        text.truncate(CHUNK_BYTES as usize / 2);
+        text
+    }
+
+    #[test]
+    fn a_slow_path_gets_stronger_compression() {
+        let (mut policy, plain) = (policy(3, true), &text());
         let fast = PathEstimate { bytes_per_s: Some(500_000_000), ..SLOW };
         let slow = length(&mut policy, SLOW, plain).expect("text gets smaller");
         let fast = length(&mut policy, fast, plain).unwrap_or(plain.len());

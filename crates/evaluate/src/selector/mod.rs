@@ -1,0 +1,139 @@
+//! Scores the compression selector on any files. It samples chunks, encodes each with every candidate, and replays the
+//! rules on the results. `docs/design/selector.md` defines the rows and the scores.
+pub mod measure;
+mod release_rule;
+pub mod replay;
+pub mod sampling;
+pub mod synthetic;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dwcp_learn::{gate::Mode, selector::Model};
+use measure::{MeasuredRun, Speeds, measure_all};
+use replay::{RATES_MBIT_PER_S, RunResult};
+use sampling::{Sampled, sample};
+
+use crate::{
+    report::{Gain, Report, Row, Set},
+    request::{EvalError, Request},
+};
+
+/// The most bytes that one evaluation encodes. This takes about 30 CPU-seconds.
+pub const SAMPLE_BYTES_MAX: u64 = 192 << 20;
+
+/// Scores the model and its baselines. An item of a set is a run of consecutive chunks.
+///
+/// # Errors
+/// If the model is invalid, or the data cannot be read or has no content.
+pub fn evaluate(request: &Request) -> Result<Report, EvalError> {
+    let model = Model::from_file(&request.model)?;
+    let Sampled { runs, skipped } = sample(&request.data, request.seed, SAMPLE_BYTES_MAX)?;
+    if runs.is_empty() {
+        return Err(EvalError::NoData { expected: "files of any kind that are not empty", skipped });
+    }
+    let speeds = if request.measure_speeds { Speeds::Measured } else { Speeds::Table };
+    let runs = measure_all(&runs, speeds);
+    let mut report = Report::new(&request.model, request.seed);
+    report.settings.extend([
+        ("speeds", if request.measure_speeds { "measured" } else { "table" }.into()),
+        ("rates_mbit_per_s", RATES_MBIT_PER_S.to_vec().into()),
+        ("sample_bytes_max", SAMPLE_BYTES_MAX.into()),
+        ("chunks", runs.iter().map(|run| run.chunks.len()).sum::<usize>().into()),
+    ]);
+    report.skipped = skipped;
+    report.sets = score(&runs, &model, request.seed);
+    Ok(report)
+}
+
+/// The set `all`, and one set for each family if there are several.
+pub fn score(runs: &[MeasuredRun], model: &Model, seed: u64) -> Vec<Set> {
+    let forest = Some(model.forest());
+    let rules = [
+        ("heuristic", replay::selector(runs, None, Mode::Heuristic)),
+        ("model", replay::selector(runs, forest, Mode::Learned)),
+        ("gated", replay::selector(runs, forest, Mode::Auto)),
+        ("best_fixed", replay::best_fixed(runs)),
+        ("release_0_1", replay::release_rule(runs)),
+    ];
+    let set = |family: Option<&str>| {
+        let is_member = |run: &usize| family.is_none_or(|family| runs[*run].family == family);
+        let members: Vec<usize> = (0..runs.len()).filter(is_member).collect();
+        let heuristic = &rules[0].1;
+        let rows = rules.iter().map(|(name, results)| {
+            let total = RunResult::total(members.iter().map(|run| &results[*run]));
+            let gains: Vec<f64> =
+                members.iter().map(|run| heuristic[*run].regret() - results[*run].regret()).collect();
+            Row {
+                name,
+                scores: BTreeMap::from([
+                    ("within_5_percent", total.within_5_percent()),
+                    ("regret", total.regret()),
+                ]),
+                gain: Gain::bootstrap("regret", &gains, seed).filter(|_| *name != "heuristic"),
+            }
+        });
+        Set { name: family.unwrap_or("all").to_owned(), items: members.len(), rows: rows.collect() }
+    };
+    let families: BTreeSet<&str> = runs.iter().map(|run| run.family.as_str()).collect();
+    let parts = families.iter().copied().filter(|_| families.len() > 1).map(Some);
+    [None].into_iter().chain(parts).map(set).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use dwcp_learn::{model::ModelFile, selector::SHIPPED};
+
+    use super::*;
+
+    fn request(data: &Path) -> Request {
+        let model = ModelFile::parse(SHIPPED).unwrap();
+        Request { data: data.to_owned(), model, seed: 1, bin: None, horizon: None, measure_speeds: false }
+    }
+
+    /// Writes two objects of each generated family, with seeds that training does not use.
+    fn fixture(length: usize) -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for family in synthetic::FAMILIES {
+            let directory = root.path().join(family.name);
+            fs::create_dir(&directory).unwrap();
+            for seed in [1, 2] {
+                fs::write(directory.join(seed.to_string()), family.generate(seed, length)).unwrap();
+            }
+        }
+        root
+    }
+
+    #[test]
+    fn the_shipped_model_beats_its_baselines_on_generated_files() {
+        let report = evaluate(&request(fixture(400 << 10).path())).unwrap();
+        let all = &report.sets[0];
+        assert_eq!((all.name.as_str(), all.items, report.sets.len()), ("all", 24, 13));
+        let regret = |row| all.score(row, "regret").unwrap();
+        assert!(regret("model") < 0.04 && all.score("model", "within_5_percent").unwrap() > 0.82, "{all:#?}");
+        for baseline in ["heuristic", "best_fixed", "release_0_1"] {
+            assert!(regret("model") < regret(baseline), "{all:#?}");
+        }
+    }
+
+    #[test]
+    fn equal_seeds_give_equal_reports() {
+        let root = fixture(20_000);
+        assert_eq!(evaluate(&request(root.path())).unwrap(), evaluate(&request(root.path())).unwrap());
+    }
+
+    #[test]
+    fn a_single_byte_is_scored_and_empty_files_are_not() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("empty"), "").unwrap();
+        assert!(
+            matches!(evaluate(&request(root.path())), Err(EvalError::NoData { skipped, .. }) if skipped.len() == 1)
+        );
+        fs::write(root.path().join("byte"), "x").unwrap();
+        let report = evaluate(&request(root.path())).unwrap();
+        assert!(
+            report.sets[0].rows.iter().flat_map(|row| row.scores.values()).all(|score| score.is_finite())
+        );
+    }
+}
