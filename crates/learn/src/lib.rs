@@ -3,6 +3,7 @@
 //! The crate is pure: time and seeds are arguments, and it does no I/O. `dwcp-train` makes the models, and
 //! `dwcp-evaluate` scores them with the code in this crate.
 pub mod allocator;
+pub mod catalog;
 pub mod gate;
 pub mod model;
 pub mod nn;

@@ -3,10 +3,23 @@ use crate::{File, holds};
 
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
-    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "sys"]),
+    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "models", "sys"]),
     (
         "control",
-        &["abi", "api", "cluster", "config", "consensus", "crdt", "hde", "learn", "log", "policy", "sys"],
+        &[
+            "abi",
+            "api",
+            "cluster",
+            "config",
+            "consensus",
+            "crdt",
+            "hde",
+            "learn",
+            "log",
+            "models",
+            "policy",
+            "sys",
+        ],
     ),
     ("dataplane", &["abi", "baselines", "engine", "fstree", "hde", "log", "sys"]),
     ("ebpf", &["abi"]),
@@ -14,7 +27,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("xtask", &[]),
     ("tests", ALL),
     ("benches", ALL),
-    ("fuzz", &["abi", "consensus", "crdt", "hde"]),
+    ("fuzz", &["abi", "consensus", "crdt", "evaluate", "hde", "learn"]),
     ("crates/abi", &[]),
     // Clients validate filter patterns with the parser that the dataplane uses.
     ("crates/api", &["abi"]),
@@ -31,6 +44,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/hde", &["abi"]),
     ("crates/learn", &["abi", "hde"]),
     ("crates/log", &[]),
+    ("crates/models", &["api", "learn", "sys"]),
     ("crates/policy", &[]),
     ("crates/sys", &["abi"]),
     ("crates/wan", &["sys"]),
@@ -46,7 +60,9 @@ const ALL: &[&str] = &[
     "dataplane",
     "ebpf",
     "engine",
+    "evaluate",
     "hde",
+    "learn",
     "policy",
     "sys",
     "wan",
