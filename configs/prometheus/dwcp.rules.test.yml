@@ -153,6 +153,16 @@ tests:
         eval_time: 28h
         exp_samples:
           - {labels: '{alertname="DWCPBackupStale"}', value: 1}
+  - name: an unusable model
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_ml_model_unusable{job="dwcp-manager",instance="a",component="predictor"}', values: '1x20'}
+      - {series: 'dwcp_ml_model_unusable{job="dwcp-manager",instance="a",component="allocator"}', values: '0x20'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, component) (ALERTS{alertstate="firing"})'
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="DWCPModelUnusable", component="predictor"}', value: 1}
   - name: transfers that do not move
     interval: 30s
     input_series:

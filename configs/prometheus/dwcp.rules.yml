@@ -223,6 +223,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting many unauthenticated or unauthorized requests"
           runbook_url: docs/runbook.md#dwcpauthfailures
+      - alert: DWCPModelUnusable
+        expr: dwcp_ml_model_unusable == 1
+        for: 5m
+        labels: {severity: info, priority: P2}
+        annotations:
+          summary: "The {{ $labels.component }} model of {{ $labels.instance }} is unusable, so the heuristic decides"
+          runbook_url: docs/runbook.md#dwcpmodelunusable
       - alert: DWCPBackupStale
         expr: time() - dwcp_backup_last_success_timestamp_seconds > 26 * 3600
         for: 10m

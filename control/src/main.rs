@@ -14,6 +14,7 @@ mod jobs;
 mod log;
 mod log_buffer;
 mod metrics;
+mod models;
 mod nic_speed;
 mod offline_backup;
 mod path_status;

@@ -249,7 +249,7 @@ fn secrets_never_appear_in_responses_logs_or_the_environment() {
     }
     let private = std::fs::read_to_string(site.path("server.key")).unwrap();
     let secrets = [&key[..key.len() - 1], &token[..token.len() - 1], private.lines().nth(1).unwrap()];
-    let documents = dwcp_api::paths::ALL.iter().map(|path| (*path, control.get(path).text()));
+    let documents = dwcp_api::paths::fixed().map(|path| (path, control.get(path).text()));
     let process = ["environ", "cmdline"].map(|name| {
         let seen = std::fs::read(format!("/proc/{}/{name}", control.child.id())).unwrap();
         (name, String::from_utf8_lossy(&seen).into_owned())

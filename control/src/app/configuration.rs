@@ -82,6 +82,7 @@ impl App {
         let change = settings.change_from(&self.settings(), Persist::Yes, restart_required);
         self.config.set_log_level(settings.config.monitoring.log_level);
         self.change(|state, now| state.handle_config(&settings.config, now));
+        self.models.configure(&settings.config);
         self.config.replace(settings);
         self.ipc.resend_config();
         self.check_health(Round::Changed);

@@ -16,7 +16,7 @@ impl App {
         let settings = self.settings();
         let (evaluation, has_failed) = self.change(|state, now| {
             let before = state.recoveries.poll_timeout();
-            let evaluation = health::evaluate(state, &settings.config, round, now);
+            let evaluation = health::evaluate(state, &self.models, &settings.config, round, now);
             (evaluation, state.recoveries.poll_timeout() != before)
         });
         self.health.update(evaluation, &settings.config, self.now().uptime);

@@ -30,6 +30,7 @@ use crate::draining::DrainMark;
 use crate::gossip::Gossip;
 use crate::health::HealthCache;
 use crate::log_buffer::LogBuffer;
+use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
 use crate::roots::Roots;
 use crate::settings::ActiveConfig;
@@ -58,6 +59,7 @@ pub(crate) struct App {
     pub(crate) monitor_wake: tokio::sync::Notify,
     pub(crate) http: HttpStats,
     pub(crate) listeners: ListenerStatus,
+    pub(crate) models: Models,
     pub(crate) nic_speeds: NicSpeeds,
     pub(crate) log_buffer: Arc<LogBuffer>,
     /// This node's cluster membership, if any.
@@ -114,6 +116,7 @@ impl App {
             monitor_wake: tokio::sync::Notify::new(),
             http: HttpStats::default(),
             listeners: ListenerStatus::default(),
+            models: Models::open(&files.state_dir, &settings.config),
             nic_speeds: NicSpeeds::default(),
             log_buffer,
             cluster: Cluster::new(&files.state_dir),

@@ -5,9 +5,11 @@ use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_api::{BreakerState, ComponentState, PartHealth, Ready};
 use dwcp_cluster::ClusterHealth;
 use dwcp_config::Config;
+use dwcp_learn::model::Component as Learned;
 use dwcp_policy::{Component, Overall, RecoveryState, Report};
 
 use crate::gossip::GossipHealth;
+use crate::models::Models;
 use crate::recovery::Part;
 use crate::state::NodeState;
 use crate::stats::monotonic_ns;
@@ -64,16 +66,44 @@ fn control(state: &NodeState, store: ComponentState) -> (ComponentState, Option<
 }
 
 /// Compression runs in the workers, so its health follows the dataplane's.
-fn compression(config: &Config, dataplane: ComponentState) -> (ComponentState, Option<String>) {
+fn compression(
+    config: &Config,
+    models: &Models,
+    dataplane: ComponentState,
+) -> (ComponentState, Option<String>) {
     match (config.compression.enabled, dataplane) {
         (false, _) => (ComponentState::Disabled, Some("compression.enabled is false".into())),
-        (true, ComponentState::Healthy | ComponentState::Degraded) => (ComponentState::Healthy, None),
+        (true, ComponentState::Healthy | ComponentState::Degraded) => learned(models, Learned::Compression),
         (true, _) => (dataplane, Some("runs in the dataplane, which is not working".into())),
     }
 }
 
+fn prediction(config: &Config, models: &Models) -> (ComponentState, Option<String>) {
+    if config.prediction.enabled {
+        learned(models, Learned::Predictor)
+    } else {
+        (ComponentState::Disabled, Some("prediction.enabled is false; ETAs use moving averages".into()))
+    }
+}
+
+/// An unusable model only degrades its component, because the heuristic takes its place.
+fn learned(models: &Models, component: Learned) -> (ComponentState, Option<String>) {
+    let status = models.status(component);
+    if status.is_degraded {
+        (ComponentState::Degraded, Some(status.reason))
+    } else {
+        (ComponentState::Healthy, None)
+    }
+}
+
 /// Checks all components and reports the results to recovery and to the circuit breaker.
-pub(crate) fn evaluate(state: &mut NodeState, config: &Config, round: Round, now: Now) -> Evaluation {
+pub(crate) fn evaluate(
+    state: &mut NodeState,
+    models: &Models,
+    config: &Config,
+    round: Round,
+    now: Now,
+) -> Evaluation {
     let dataplane = check_dataplane(state, now);
     if dataplane.is_certain {
         state.recoveries.handle_check_result(
@@ -106,7 +136,7 @@ pub(crate) fn evaluate(state: &mut NodeState, config: &Config, round: Round, now
         (ComponentState::Healthy, Some(blocked)) => (ComponentState::Degraded, Some(blocked.clone())),
         _ => (status, dataplane.detail.clone()),
     };
-    let (compression, reason) = compression(config, status);
+    let (compression, reason) = compression(config, models, status);
     let mut reports = vec![
         (Component::Control, control, why),
         (Component::Transport, transport, detail),
@@ -116,9 +146,10 @@ pub(crate) fn evaluate(state: &mut NodeState, config: &Config, round: Round, now
     reports.push((Component::Consensus, consensus, detail));
     let (sync, detail) = sync(state.faults.gossip());
     reports.push((Component::Sync, sync, detail));
-    for component in [Component::Prediction, Component::Placement] {
-        reports.push((component, ComponentState::Disabled, Some("not part of this version".into())));
-    }
+    let (prediction, detail) = prediction(config, models);
+    reports.push((Component::Prediction, prediction, detail));
+    let (allocation, detail) = learned(models, Learned::Allocator);
+    reports.push((Component::Placement, allocation, detail));
     let plain =
         reports.iter().map(|(component, state, _)| Report { component: *component, state: state.policy() });
     let breaker = state.jobs.breakers.node().state(now.uptime);

@@ -120,7 +120,7 @@ mod tests {
             breaker: dwcp_api::BreakerState::Closed,
             reports: vec![
                 report(Component::Control, ComponentState::Healthy, None),
-                report(Component::Placement, ComponentState::Disabled, Some("not part of this version")),
+                report(Component::Sync, ComponentState::Disabled, Some("not in a cluster")),
                 report(Component::Consensus, ComponentState::Degraded, Some("port 7000 is taken")),
             ],
             is_draining: false,

@@ -12,6 +12,16 @@ pub(super) async fn read_json<T: DeserializeOwned>(
     body: Body,
     what: &str,
 ) -> Result<T, ApiError> {
+    read_json_up_to(BODY_BYTES_MAX, headers, body, what).await
+}
+
+/// Like [`read_json`], for a route with its own limit.
+pub(super) async fn read_json_up_to<T: DeserializeOwned>(
+    bytes_max: usize,
+    headers: &HeaderMap,
+    body: Body,
+    what: &str,
+) -> Result<T, ApiError> {
     // CSRF protection: a browser cannot send this content type cross-origin without a preflight.
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     let media_type = content_type.split(';').next().unwrap_or("").trim();
@@ -20,8 +30,8 @@ pub(super) async fn read_json<T: DeserializeOwned>(
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Err(ApiError::new(status, Problem::INVALID_REQUEST, "Unsupported type", detail));
     }
-    let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
-        let detail = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes, or was cut off");
+    let body = to_bytes(body, bytes_max).await.map_err(|_| {
+        let detail = format!("the request body exceeds the limit of {bytes_max} bytes, or was cut off");
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
     })?;
     // serde also accepts a struct as an array, so `[]` would pass as an empty change.

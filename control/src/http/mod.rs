@@ -19,6 +19,7 @@ mod incoming;
 mod latency;
 mod listeners;
 mod middleware;
+mod models;
 mod node;
 mod openapi;
 mod peers_exports;
@@ -160,6 +161,12 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(node::compression))
         .routes(routes!(node::stats_of))
         .routes(routes!(baselines::list, baselines::prune))
+        .routes(routes!(models::list, models::import))
+        .routes(routes!(models::export))
+        .routes(routes!(models::promote))
+        .routes(routes!(models::roll_back))
+        .routes(routes!(models::retrain))
+        .routes(routes!(models::job))
         .routes(routes!(node::drain_status, node::drain, node::undrain))
         .routes(routes!(node::events))
         .routes(routes!(node::logs))

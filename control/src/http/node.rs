@@ -217,12 +217,16 @@ async fn read(
 
 /// Maximum number of transfers listed in the drain status. The count includes all.
 const NAMED_MAX: usize = 10;
-/// Each acronym has two expansions: the component's name, and a function within that component.
+/// The expansion of each component's acronym, and what the component does.
 const COMPONENTS: [(Component, &str, &str); 6] = [
-    (Component::Transport, "Adaptive Multi-Stream Transport", "scheduling of streams and pre-transforms"),
-    (Component::Compression, "Hybrid Delta Encoding", "hierarchy of dictionaries"),
-    (Component::Prediction, "Predictive Bandwidth Allocation", "model probabilities for entropy coding"),
-    (Component::Sync, "Asynchronous State Synchronization", "stream scheduler"),
-    (Component::Consensus, "Adaptive Consensus Protocol", "selection of congestion control"),
-    (Component::Placement, "Intelligent Task Placement", "decisions on paths and transfers"),
+    (
+        Component::Transport,
+        "Adaptive Multi-Stream Transport",
+        "transfers over parallel lanes, with rate control",
+    ),
+    (Component::Compression, "Hybrid Delta Encoding", "deltas, compression and the selection of codecs"),
+    (Component::Prediction, "Predictive Bandwidth Allocation", "bandwidth forecasts and ETAs"),
+    (Component::Sync, "Asynchronous State Synchronization", "gossip between cluster members"),
+    (Component::Consensus, "Adaptive Consensus Protocol", "agreement on the cluster's members and settings"),
+    (Component::Placement, "Intelligent Task Placement", "allocation of the uplink by deadline and priority"),
 ];

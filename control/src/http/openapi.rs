@@ -32,6 +32,7 @@ pub(super) async fn description() -> Response {
         (name = "configuration", description = "Show, validate and change the configuration"),
         (name = "access", description = "API keys and the audit log"),
         (name = "state", description = "Backup and restore of the state database"),
+        (name = "models", description = "Models of the learned parts, and their training"),
         (name = "circuit breakers", description = "Circuit breakers that delay transfers after repeated failures"),
     ),
 )]
@@ -158,7 +159,7 @@ mod tests {
     fn every_route_is_described() {
         let document: serde_json::Value = serde_json::from_str(&rendered()).unwrap();
         let aliases = paths::READY_ALIASES.into_iter().chain(paths::LIVE_ALIASES);
-        for path in paths::ALL.into_iter().chain(aliases) {
+        for path in paths::fixed().chain(aliases) {
             assert!(document["paths"][path].is_object(), "{path}");
         }
         let refusal = &document["paths"][paths::STATUS]["get"]["responses"]["401"]["$ref"];

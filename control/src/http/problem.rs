@@ -104,7 +104,7 @@ pub(super) async fn unknown_endpoint(only: Option<Extension<MetricsOnly>>, uri: 
     match only {
         Some(Extension(MetricsOnly(path))) => unknown(format!("this port serves only {path}")),
         None => unknown(format!("no such endpoint; `{}` lists all", paths::OPENAPI))
-            .with_nearest(dwcp_config::nearest(uri.path(), paths::ALL)),
+            .with_nearest(dwcp_config::nearest(uri.path(), paths::fixed())),
     }
 }
 

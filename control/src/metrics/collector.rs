@@ -62,6 +62,7 @@ impl Collector for NodeCollector {
         node::process(&mut page, now.uptime, settings.dialect());
         cluster::cluster(&mut page, &app.cluster);
         gossip::gossip(&mut page, &app.gossip);
+        super::models::models(&mut page, &app.models);
         page.finish()
     }
 }

@@ -152,6 +152,13 @@ families! {
     "dwcp_acp_byzantine_suspects" Gauge "Members proven to have equivocated (signed two conflicting messages).";
     "dwcp_acp_trust" Gauge "A member's share of the total trust, from 0 to 1; only if the committee is selected by trust.";
     "dwcp_acp_peers_reached" Gauge "Other members that this node is connected to.";
+    "dwcp_ml_mode" Gauge "1 for the mode of each learned component's gate.";
+    "dwcp_ml_model_info" Gauge "1 for each component's active model, with its ID; absent if the model is unusable.";
+    "dwcp_ml_model_unusable" Gauge "Whether the component's mode needs a model and the active one is unusable, 0 or 1.";
+    "dwcp_ml_model_deciding" Gauge "1 if the model decides, and 0 if the heuristic does.";
+    "dwcp_ml_gain_ratio" Gauge "Fraction of the heuristic's loss that the model saved over the last 1000 scored decisions; absent before 100.";
+    "dwcp_ml_decisions_total" Counter "Decisions of each learned component, by the rule that made them.";
+    "dwcp_ml_fallbacks_total" Counter "Decisions that the model could not make, by reason.";
     "dwcp_ass_sync_latency_seconds" Summary "Time from a gossip request to its complete response, over the last 512 exchanges.";
     "dwcp_ass_sync_duration_seconds" Histogram "Time from a gossip request to its complete response, as a histogram for aggregation across nodes.";
     "dwcp_ass_exchanges_total" Counter "Gossip requests, by whether the response arrived before the next request.";
@@ -186,6 +193,7 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_amst_active_streams",
     "dwcp_transport_active_streams",
     "dwcp_link_capacity_bytes_per_second",
+    "dwcp_ml_gain_ratio",
     "dwcp_ass_sync_latency_seconds",
     "dwcp_ass_sync_duration_seconds",
     "dwcp_ass_exchanges_total",

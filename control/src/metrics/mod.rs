@@ -6,6 +6,7 @@ mod dataplane;
 mod families;
 mod gossip;
 mod incoming;
+mod models;
 mod node;
 mod page;
 

@@ -3,7 +3,9 @@
 mod cluster;
 mod gossip;
 pub(crate) mod ipc;
+mod models;
 pub(crate) mod monitor;
+pub(crate) mod training;
 
 use std::sync::Arc;
 
@@ -18,5 +20,6 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
+    tokio::spawn(models::run(Arc::clone(app)));
     tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(notifier)));
 }

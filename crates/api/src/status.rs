@@ -16,8 +16,8 @@ pub struct Status {
     pub enabled: bool,
     /// Version of the configuration's dialect.
     pub version: String,
-    /// `phase1`: the node transfers data. `phase3`: it also runs consensus in a cluster. This version does not
-    /// implement the prediction phase between them.
+    /// `phase1`: the node transfers data. `phase3`: it also runs consensus in a cluster. `phase2` is not used,
+    /// because every node predicts bandwidth.
     pub phase: String,
     /// The mode in use.
     pub mode: Mode,

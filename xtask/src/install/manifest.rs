@@ -167,6 +167,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/cluster.md",
     "docs/guide/compression.md",
     "docs/guide/install.md",
+    "docs/guide/learning.md",
     "docs/guide/migration.md",
     "docs/guide/operations.md",
     "docs/guide/rdma.md",

@@ -1,0 +1,75 @@
+//! Tests of the gates' connection to the model files and the configuration, and of the job list.
+use dwcp_api::TrainingState;
+use dwcp_learn::model::{Card, ModelFile};
+
+use super::*;
+
+const COMPONENT: Component = Component::Allocator;
+
+fn record_wins(models: &Models, model_id: &str) {
+    for index in 0..100 {
+        models.record(COMPONENT, model_id, Losses { heuristic: 2.0 + f64::from(index % 3), model: 1.0 });
+    }
+}
+
+fn active_id(models: &Models) -> String {
+    models.active(COMPONENT).id().unwrap()
+}
+
+#[test]
+fn a_new_model_must_earn_its_own_promotion() {
+    let state = tempfile::tempdir().unwrap();
+    let models = Models::open(state.path(), &Config::default());
+    let old_id = active_id(&models);
+    record_wins(&models, &old_id);
+    assert_eq!(models.allocator().source, Source::Model);
+    models.reload(COMPONENT);
+    assert_eq!(models.allocator().source, Source::Model, "reading the same model keeps the evidence");
+
+    let shipped = AnyModel::shipped(COMPONENT).unwrap();
+    let card = Card { seed: 999, ..shipped.file().card().clone() };
+    let file = ModelFile::new(&card, shipped.file().tensors()).unwrap();
+    models.directory.activate(&AnyModel::load(file.bytes()).unwrap()).unwrap();
+    assert!(models.refresh() && !models.refresh());
+    record_wins(&models, &old_id);
+    assert_eq!((models.allocator().source, models.status(COMPONENT).scored), (Source::Heuristic, 0));
+    record_wins(&models, &file.id());
+    assert_eq!(models.allocator().source, Source::Model);
+    models.record_drift(COMPONENT);
+    assert!(models.status(COMPONENT).reason.contains("drifted"));
+}
+
+#[test]
+fn an_invalid_model_never_acts_and_degrades_only_if_the_mode_needs_it() {
+    let state = tempfile::tempdir().unwrap();
+    std::fs::create_dir(state.path().join("models")).unwrap();
+    std::fs::write(state.path().join("models/predictor.safetensors"), "x").unwrap();
+    let mut config = Config::default();
+    config.ml.predictor = MlMode::Learned;
+    let models = Models::open(state.path(), &config);
+    let choice = models.predictor();
+    assert!(choice.source == Source::Heuristic && choice.loaded.is_none());
+    models.count_decisions(Component::Predictor, Source::Heuristic, 3);
+    let status = models.status(Component::Predictor);
+    assert!(status.is_degraded);
+    assert_eq!(status.counters.fallbacks[Fallback::Missing as usize], 3);
+
+    config.prediction.enabled = false;
+    config.compression.ml_enabled = false;
+    models.configure(&config);
+    assert!(!models.status(Component::Predictor).is_degraded);
+    let choice = models.compression();
+    assert!(choice.mode == Mode::Heuristic && choice.loaded.is_none());
+}
+
+#[test]
+fn a_job_that_a_restart_interrupts_is_reported_as_failed() {
+    let directory = tempfile::tempdir().unwrap();
+    let jobs = TrainingJobs::open(directory.path());
+    let id = jobs.start(COMPONENT).unwrap().id;
+    assert!(matches!(jobs.start(Component::Predictor), Err(StartError::Busy(busy)) if busy == id));
+
+    let jobs = TrainingJobs::open(directory.path());
+    assert_eq!(jobs.find(id).unwrap().state, TrainingState::Failed);
+    assert_eq!(jobs.start(COMPONENT).unwrap().id, id + 1);
+}
