@@ -3,7 +3,8 @@
 use std::fmt;
 
 use crate::list::List;
-use crate::value::{Value, choices, shorten};
+use crate::secrets::shorten;
+use crate::value::{Value, choices};
 
 choices! {
     /// How a remote client authenticates.

@@ -1,47 +1,14 @@
 //! Finds the configuration files and applies the layers: files, overrides, then the environment. All errors are
 //! collected; a syntax error stops only the file that contains it.
-use std::collections::BTreeMap;
-use std::fmt;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::loaded::Loaded;
 use crate::loader::Loader;
 use crate::model::{Config, Environment};
 use crate::overrides::Overrides;
 use crate::value::Value;
-use crate::yaml::Position;
-
-/// A configuration and where it came from.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Loaded {
-    /// The values.
-    pub config: Config,
-    /// The files that were read, base first. Empty if only defaults and the environment apply.
-    pub files: Vec<PathBuf>,
-    /// Problems that do not prevent loading.
-    pub warnings: Vec<Diagnostic>,
-    /// The source of each key that was set explicitly.
-    pub origins: BTreeMap<String, Origin>,
-    /// Whether every key has its canonical name; [`crate::migrate()`] rewrites the others.
-    pub is_canonical: bool,
-}
-
-/// Where a value comes from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Origin {
-    /// The file, or `environment`.
-    pub file: String,
-    /// The position in the file.
-    pub at: Option<Position>,
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.file)?;
-        self.at.map_or(Ok(()), |at| write!(f, ":{}", at.line))
-    }
-}
 
 /// The file to load: `explicit`, otherwise `$DWCP_CONFIG`, otherwise the first default location that exists.
 #[must_use]

@@ -1,7 +1,8 @@
 //! The table of all keys: name, type, range, description and when a change takes effect. The loader, the reference page
 //! and the API are all driven by it.
 use crate::model::{Config, Export, Peer};
-use crate::value::{Value, shorten};
+use crate::secrets::shorten;
+use crate::value::Value;
 use crate::yaml::{Content, Node, ParseError};
 
 /// When a change takes effect.

@@ -9,9 +9,11 @@ mod defaults;
 mod diagnostic;
 mod discover;
 mod ignored_keys;
+mod key_names;
 mod keys;
 mod learning;
 mod list;
+mod loaded;
 mod loader;
 mod migrate;
 mod model;
@@ -38,14 +40,15 @@ pub use aliases::canonical;
 pub use deadline::LocalClock;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discover::{
-    FILE_BYTES_MAX, Layer, Loaded, Origin, is_unreadable, load, load_with, locate, parse, parse_known,
-    parse_with_warnings, read_overrides,
+    FILE_BYTES_MAX, Layer, is_unreadable, load, load_with, locate, parse, parse_known, parse_with_warnings,
+    read_overrides,
 };
 pub use ignored_keys::instead;
+pub use key_names::entry_of;
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
 pub use list::List;
-pub use loader::entry_of;
+pub use loaded::{Loaded, Origin};
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};
 pub use model::{
     Access, Algorithm, Api, Backend, CircuitBreaker, Class, Classes, Compression, Config, ConflictResolution,

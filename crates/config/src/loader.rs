@@ -10,17 +10,16 @@ use std::path::PathBuf;
 
 use crate::aliases::{self, canonical};
 use crate::diagnostic::{Diagnostic, Diagnostics};
-use crate::discover::{Loaded, Origin};
 use crate::ignored_keys;
+use crate::key_names::{entry_of, unknown};
 use crate::keys::{EXPORT_KEYS, KEYS, Key, LISTS, PEER_KEYS};
+use crate::loaded::{Loaded, Origin};
 use crate::model::Config;
 use crate::overrides::Overrides;
+use crate::secrets::shorten;
 use crate::suggest::nearest;
 use crate::validate::check;
-use crate::value::shorten;
 use crate::yaml::{self, Content, Entry, Node, ParseError, Position, START};
-
-pub use entries::entry_of;
 
 /// The file and position of each key that was set.
 type Locations = HashMap<String, (String, Option<Position>)>;
@@ -400,26 +399,6 @@ fn unwrapped(entries: Vec<Entry>) -> Vec<Entry> {
 
 fn is_below(key: &str, section: &str) -> bool {
     key.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
-}
-
-/// The message for an unknown key. Suggests a similar key in the same section, otherwise a key with the same last
-/// component, otherwise a similar full name.
-pub(crate) fn unknown(prefix: &str, word: &str) -> String {
-    if prefix.is_empty() && LISTS.contains(&word) {
-        return format!("is a list: edit the configuration file or use `dwcp {word} add`");
-    }
-    let here = KEYS.iter().filter_map(|key| key.name.strip_prefix(prefix));
-    let heads = here.map(|rest| rest.split('.').next().unwrap_or(rest));
-    let lists = LISTS.into_iter().filter(|_| prefix.is_empty());
-    if let Some(near) = nearest(word, heads.chain(lists)) {
-        return format!("unknown key, did you mean `{prefix}{near}`?");
-    }
-    let same_leaf = KEYS.iter().find(|key| key.name.rsplit('.').next() == Some(word)).map(|key| key.name);
-    let whole = format!("{prefix}{word}");
-    match same_leaf.or_else(|| nearest(&whole, KEYS.iter().map(|key| key.name))) {
-        Some(near) => format!("unknown key, did you mean `{near}`?"),
-        None => "unknown key (`dwcp config show` lists all)".into(),
-    }
 }
 
 fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -> String {

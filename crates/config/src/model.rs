@@ -1,5 +1,7 @@
 //! The configuration types. Used by control (which derives the dataplane's runtime configuration), the dataplane's
 //! command line and `dwcp config`. The loader tracks the origin of each value separately.
+mod values;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::key_names::{entry_of, unknown};
 use crate::keys::KEYS;
-use crate::loader::{entry_of, unknown};
-use crate::value::shorten;
+use crate::secrets::shorten;
 
 /// The file, in the state directory. Values that come from it have its path as their origin, without a line.
 pub const OVERRIDES_NAME: &str = "overrides.yaml";

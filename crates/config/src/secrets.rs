@@ -1,5 +1,14 @@
 //! Masks passwords in text that is about to be shown: values quoted in error messages, and stored audit records.
 
+/// At most 60 characters of an operator's input, without passwords, for a message.
+pub(crate) fn shorten(text: &str) -> String {
+    let text = mask_passwords(text);
+    match text.char_indices().nth(60) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}
+
 /// Replaces the password of every `scheme://user:password@host` with `***`, and everything after `password=`. The text
 /// need not be well formed, so this masks too much rather than too little.
 #[must_use]

@@ -4,7 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::value::{Value, read_joined, shorten};
+use crate::secrets::shorten;
+use crate::value::{Value, read_joined};
 use crate::yaml::{Content, Node, ParseError};
 
 /// One criterion for matching packets.

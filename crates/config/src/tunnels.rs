@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use crate::value::{LIST_MAX, Value, shorten};
+use crate::secrets::shorten;
+use crate::value::{LIST_MAX, Value};
 use crate::yaml::{Content, Node, ParseError};
 
 /// A local listener and the destination of its connections.

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
 use crate::postgres::PostgresUrl;
+use crate::secrets::shorten;
 use crate::suggest::nearest;
-use crate::value::{Value, WORKERS_RUNNING_MAX, shorten};
+use crate::value::{Value, WORKERS_RUNNING_MAX};
 
 /// Returns every violation as a key and a message.
 pub(crate) fn check(config: &Config) -> Vec<(String, String)> {

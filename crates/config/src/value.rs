@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::model::{Cores, ExportPeers, Identity, Level, Workers};
+use crate::secrets::shorten;
 use crate::suggest::nearest;
 use crate::units::{ByteSize, DAY_MS, Rate, parse_duration, parse_rate, parse_size, show_duration};
 use crate::yaml::{Content, Node, ParseError};
@@ -49,15 +49,6 @@ pub(crate) trait Value: Sized {
     /// The value for the API.
     fn json(&self) -> serde_json::Value {
         self.show().into()
-    }
-}
-
-/// At most 60 characters of an operator's input, without passwords, for a message.
-pub(crate) fn shorten(text: &str) -> String {
-    let text = crate::secrets::mask_passwords(text);
-    match text.char_indices().nth(60) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
     }
 }
 
@@ -266,32 +257,6 @@ impl Value for Rate {
     }
 }
 
-impl Value for Level {
-    fn kind() -> String {
-        "1–22 \\| fast \\| balanced \\| high \\| max".into()
-    }
-    fn parse(text: &str) -> Result<Self, String> {
-        let level = match text {
-            "fast" => 1,
-            "balanced" => 3,
-            "high" => 9,
-            "max" => 19,
-            number => number
-                .parse()
-                .ok()
-                .filter(|level| (1..=22).contains(level))
-                .ok_or_else(|| "expected a level from 1 to 22 or fast, balanced, high, max".to_owned())?,
-        };
-        Ok(Self(level))
-    }
-    fn show(&self) -> String {
-        self.0.to_string()
-    }
-    fn json(&self) -> serde_json::Value {
-        self.0.into()
-    }
-}
-
 impl Value for SocketAddr {
     fn kind() -> String {
         "address:port".into()
@@ -305,123 +270,6 @@ impl Value for SocketAddr {
     }
     fn show(&self) -> String {
         self.to_string()
-    }
-}
-
-impl Value for Workers {
-    fn kind() -> String {
-        format!("auto \\| 1–{WORKERS_MAX}")
-    }
-    fn parse(text: &str) -> Result<Self, String> {
-        if text == "auto" {
-            return Ok(Self::Auto);
-        }
-        let count = text.parse().ok().filter(|count| (1..=WORKERS_MAX).contains(count));
-        count.map(Self::Count).ok_or_else(|| format!("expected auto or a number from 1 to {WORKERS_MAX}"))
-    }
-    fn show(&self) -> String {
-        match self {
-            Self::Auto => "auto".into(),
-            Self::Count(count) => count.to_string(),
-        }
-    }
-}
-
-impl Value for Cores {
-    fn kind() -> String {
-        "auto \\| list of cores".into()
-    }
-    fn parse(text: &str) -> Result<Self, String> {
-        if text == "auto" {
-            return Ok(Self::Auto);
-        }
-        let wrong = || "expected auto or cores such as [2, 3] or 2-5,8".to_owned();
-        let mut cores = Vec::new();
-        for part in text.split(',') {
-            let (first, last) = part.trim().split_once('-').unwrap_or((part.trim(), part.trim()));
-            let first: u16 = first.parse().map_err(|_| wrong())?;
-            let last: u16 = last.parse().map_err(|_| wrong())?;
-            if last < first || usize::from(last - first) >= LIST_MAX - cores.len().min(LIST_MAX) {
-                return Err(wrong());
-            }
-            cores.extend(first..=last);
-        }
-        let count = cores.len();
-        cores.sort_unstable();
-        cores.dedup();
-        if cores.len() == count { Ok(Self::List(cores)) } else { Err("lists a core twice".into()) }
-    }
-    fn show(&self) -> String {
-        match self {
-            Self::Auto => "auto".into(),
-            Self::List(cores) => cores.iter().map(u16::to_string).collect::<Vec<_>>().join(","),
-        }
-    }
-    fn read(node: &Node) -> Result<Self, ParseError> {
-        read_joined(node)
-    }
-}
-
-impl Value for Identity {
-    fn kind() -> String {
-        "sha256:HEX".into()
-    }
-    fn parse(text: &str) -> Result<Self, String> {
-        let wrong =
-            || "expected sha256: and 64 hexadecimal digits (`dwcp status` on the peer shows them)".to_owned();
-        let digits = text.strip_prefix("sha256:").ok_or_else(wrong)?.as_bytes();
-        if digits.len() != 64 {
-            return Err(wrong());
-        }
-        let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            let (Some(high), Some(low)) = (nibble(pair[0]), nibble(pair[1])) else { return Err(wrong()) };
-            *byte = high << 4 | low;
-        }
-        Ok(Self(bytes))
-    }
-    fn show(&self) -> String {
-        self.to_string()
-    }
-}
-
-impl std::fmt::Display for Identity {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("sha256:")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-impl std::str::FromStr for Identity {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        Value::parse(text)
-    }
-}
-
-impl Value for ExportPeers {
-    fn kind() -> String {
-        "all \\| list of peers".into()
-    }
-    fn parse(text: &str) -> Result<Self, String> {
-        if text == "all" {
-            return Ok(Self::All);
-        }
-        Ok(Self::Only(text.split(',').map(|name| name.trim().to_owned()).collect()))
-    }
-    fn show(&self) -> String {
-        match self {
-            Self::All => "all".into(),
-            Self::Only(names) => names.join(","),
-        }
-    }
-    fn read(node: &Node) -> Result<Self, ParseError> {
-        if matches!(&node.value, Content::List(items) if items.is_empty()) {
-            return Ok(Self::Only(Vec::new()));
-        }
-        read_joined(node)
     }
 }
 
@@ -452,6 +300,5 @@ pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, ParseError> {
 
 const TEXT_MAX: usize = 1024;
 pub(crate) const LIST_MAX: usize = 1024;
-const WORKERS_MAX: u16 = 256;
 /// The dataplane's shared memory has room for this many workers.
 pub(crate) const WORKERS_RUNNING_MAX: u16 = 64;

@@ -125,7 +125,7 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
             return Err(ParseError::new(at, format!("nested deeper than {DEPTH_MAX} levels")));
         }
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && tag.original() != "!") {
-            let tag = crate::value::shorten(&tag.original());
+            let tag = crate::secrets::shorten(&tag.original());
             let advice = "write the value itself, or set it with an environment variable DWCP__SECTION__KEY";
             return Err(ParseError::new(at, format!("unknown tag {tag}: {advice}")));
         }

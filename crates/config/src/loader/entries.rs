@@ -1,17 +1,11 @@
 //! Entries added to `peers:` and `exports:` by command (`dwcp peers add`). Each is one override with a key such as
 //! `peers.paris`. Its value is the entry's YAML mapping without `name`.
 use super::{ITEMS_MAX, Loader};
-use crate::discover::Origin;
-use crate::keys::{EXPORT_KEYS, LISTS, PEER_KEYS};
+use crate::keys::{EXPORT_KEYS, PEER_KEYS};
+use crate::loaded::Origin;
 use crate::model::{Config, Export, Peer};
-use crate::value::shorten;
+use crate::secrets::shorten;
 use crate::yaml::{self, Content, Node};
-
-/// The list and entry name of an entry's key, or `None` for any other key.
-#[must_use]
-pub fn entry_of(key: &str) -> Option<(&str, &str)> {
-    key.split_once('.').filter(|(list, name)| LISTS.contains(list) && !name.is_empty())
-}
 
 /// Converts `peers[3].identity` to `peers.paris.identity`, because an entry added by command has no visible index.
 pub(super) fn by_name(config: &Config, key: &str) -> Option<String> {
