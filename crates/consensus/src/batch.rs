@@ -4,7 +4,6 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::crypto::Certificate;
 use crate::shared_bytes::{Buffers, Bytes};
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
@@ -49,17 +48,6 @@ impl BatchId {
     /// Author and sequence number, without the digest.
     pub(crate) fn key(&self) -> (ReplicaId, u64) {
         (self.author, self.sequence)
-    }
-}
-
-wire_struct! {
-    /// A batch with its availability certificate. A replica can order it before it has the payload.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct BatchRef list 256 {
-        /// The batch's ID.
-        pub name: BatchId,
-        /// Signed acknowledgements from a quorum that stores the batch.
-        pub certificate: Certificate,
     }
 }
 

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::epoch_config::{EpochConfig, Member, ProtocolKind};
-use crate::probft::SamplingRule;
+use crate::sampling::SamplingRule;
 use crate::types::{Committee, Digest, ReplicaId, Time, domain};
 use crate::wire::Wire;
 

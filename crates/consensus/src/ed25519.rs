@@ -10,7 +10,7 @@ use vrf_r255::{Proof, PublicKey as RandomPublicKey, SecretKey as RandomSecretKey
 use crate::batch::Batch;
 use crate::batch_verify::{SignedBytes, verify_batch};
 use crate::crypto::{Check, Crypto, RandomProof, Signature};
-use crate::epoch_config::Member;
+use crate::epoch_config::{Member, PublicKeys};
 use crate::types::ReplicaId;
 
 /// One replica's keys, and the public keys of all replicas of its epoch.
@@ -25,9 +25,6 @@ pub struct Ed25519 {
 /// The bytes are not a valid key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadKey;
-
-/// A replica's public signature key and public VRF key.
-pub type PublicKeys = ([u8; 32], [u8; 32]);
 
 impl Ed25519 {
     /// Creates the keys from their bytes. `members` holds all public keys, and `admission` checks that a batch's

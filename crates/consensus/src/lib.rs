@@ -8,47 +8,45 @@
 extern crate alloc;
 
 mod batch;
+mod batch_ref;
 mod batch_verify;
 mod bullshark;
 #[cfg(feature = "mutations")]
 mod byzantine;
-mod checkpoint;
-mod commands;
 mod config;
 mod core;
 mod crypto;
 mod ed25519;
 mod epoch_config;
 mod epochs;
-mod executed_log;
 mod factory;
 mod io;
-mod mempool;
 #[cfg(feature = "mutations")]
 mod mutation;
 mod pbft;
 mod probft;
 mod raft;
 mod replica;
+mod sampling;
 mod shared_bytes;
-mod trust;
 mod types;
 mod votes;
 mod wire;
 
-pub use batch::{Batch, BatchId, BatchRef};
+pub use crate::core::commands::REPLICA_CLIENTS_FIRST;
+pub use crate::core::executed_log::WINDOW as CLIENT_WINDOW;
+pub use batch::{Batch, BatchId};
+pub use batch_ref::BatchRef;
 pub use batch_verify::{SignedBytes, verify_batch};
 #[cfg(feature = "mutations")]
 pub use byzantine::{ByzantineBehaviour, reencoded, start_byzantine, term_voted_in};
-pub use commands::REPLICA_CLIENTS_FIRST;
 pub use config::{Config, MILLISECOND};
 pub use crypto::{Certificate, Check, Crypto, RandomProof, Signature, Signed};
-pub use ed25519::{BadKey, Ed25519, PublicKeys};
-pub use epoch_config::{ABOUT_BYTES_MAX, EpochConfig, Member, ProtocolKind, Rotation};
+pub use ed25519::{BadKey, Ed25519};
+pub use epoch_config::{ABOUT_BYTES_MAX, EpochConfig, Member, ProtocolKind, PublicKeys, Rotation};
 #[cfg(feature = "mutations")]
 pub use epochs::falsify_origin;
 pub use epochs::{Anchor, EpochParts, Epochs, ReplicaFactory};
-pub use executed_log::WINDOW as CLIENT_WINDOW;
 #[cfg(feature = "mutations")]
 pub use factory::start_mutant;
 pub use factory::{Parts, start};
@@ -60,7 +58,7 @@ pub use io::{
 pub use mutation::Mutation;
 #[cfg(feature = "mutations")]
 pub use probft::is_probable;
-pub use probft::{Sampling, SamplingRule};
+pub use sampling::{Sampling, SamplingRule};
 pub use shared_bytes::{Buffers, Bytes};
 pub use types::{Committee, Digest, REPLICAS_MAX, ReplicaId, Time, TransactionId};
 pub use wire::{BLOB_BYTES_MAX, Reader, Wire, WireError};

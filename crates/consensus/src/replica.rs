@@ -2,8 +2,8 @@
 //! protocol, drives their timers, and executes ordered blocks.
 use alloc::vec::Vec;
 
-use crate::checkpoint::CheckpointEvent;
-use crate::core::{Core, CoreMessage, MESSAGE_BYTES_MAX, Status, mutant};
+use crate::core::checkpoint::CheckpointEvent;
+use crate::core::{Core, CoreMessage, LOST, MESSAGE_BYTES_MAX, Status, mutant};
 use crate::io::{Corrupt, Input, Key, Output, Replica, Start, Stats};
 use crate::shared_bytes::Bytes;
 use crate::types::{ReplicaId, Time};
@@ -52,9 +52,6 @@ pub(crate) trait Protocol: Sized + core::fmt::Debug {
         0
     }
 }
-
-/// A marker record. It exists from a loss of records until recovery completes.
-pub(crate) const LOST: Key = Key::Protocol { kind: 0, number: 0 };
 
 /// A replica of one protocol.
 #[derive(Debug)]

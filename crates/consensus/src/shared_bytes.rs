@@ -6,8 +6,6 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::{Deref, Range};
 
-use crate::wire::{BLOB_BYTES_MAX, Reader, Wire, WireError};
-
 /// A slice of an immutable shared buffer. Cloning does not copy, and each slice keeps the whole buffer alive.
 #[derive(Clone)]
 pub struct Bytes {
@@ -64,21 +62,6 @@ impl Eq for Bytes {}
 impl fmt::Debug for Bytes {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} bytes", self.len())
-    }
-}
-
-impl Wire for Bytes {
-    fn write(&self, out: &mut Vec<u8>) {
-        (self.len() as u32).write(out);
-        out.extend_from_slice(self);
-    }
-
-    fn read(input: &mut Reader<'_>) -> Result<Self, WireError> {
-        let length = u32::read(input)? as usize;
-        if length > BLOB_BYTES_MAX {
-            return Err(WireError::TooLong);
-        }
-        input.take_shared(length)
     }
 }
 
@@ -148,6 +131,7 @@ const SHARED_MAX: usize = 256;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::{Reader, Wire};
 
     #[test]
     fn large_buffer_is_reused_once_unreferenced() {

@@ -67,6 +67,21 @@ pub struct Reader<'a> {
     whole: Option<&'a Bytes>,
 }
 
+impl Wire for Bytes {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).write(out);
+        out.extend_from_slice(self);
+    }
+
+    fn read(input: &mut Reader<'_>) -> Result<Self, WireError> {
+        let length = u32::read(input)? as usize;
+        if length > BLOB_BYTES_MAX {
+            return Err(WireError::TooLong);
+        }
+        input.take_shared(length)
+    }
+}
+
 impl<'a> Reader<'a> {
     /// Creates a reader at the start of `bytes`.
     #[must_use]

@@ -1,7 +1,7 @@
 //! Bullshark messages and on-disk records, with their size limits.
 use alloc::vec::Vec;
 
-use crate::batch::BatchRef;
+use crate::batch_ref::BatchRef;
 use crate::crypto::{Certificate, Signature};
 use crate::types::{Digest, ReplicaId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_enum, wire_struct};

@@ -9,7 +9,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::bullshark::Bullshark;
-use crate::commands::client_of;
+use crate::core::commands::client_of;
 use crate::core::{Core, CoreMessage, ENVELOPE_BYTES};
 use crate::epoch_config::ProtocolKind;
 use crate::factory::Parts;

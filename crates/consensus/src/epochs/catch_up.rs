@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::Epochs;
 use super::messages::{Message, OriginPart, OriginRequest};
-use crate::checkpoint::{BACKOFF_DOUBLINGS_MAX, PART_BYTES};
+use crate::core::checkpoint::{BACKOFF_DOUBLINGS_MAX, PART_BYTES};
 use crate::core::{Core, CoreMessage, SERVED_BYTES_MAX, mutant};
 use crate::io::{Input, Key, Output, StableCheckpoint, Start};
 use crate::types::{Digest, ReplicaId, Time, domain};

@@ -19,10 +19,10 @@ use core::fmt::Debug;
 
 use crate::batch::Batch;
 use crate::config::Config;
+use crate::core::executed_log::Head;
 use crate::core::{ENVELOPE_BYTES, MESSAGE_BYTES_MAX, mutant};
 use crate::crypto::Crypto;
 use crate::epoch_config::{EpochConfig, ProtocolKind};
-use crate::executed_log::Head;
 use crate::factory::Parts;
 use crate::io::{
     Began, Corrupt, Ended, Input, Key, Output, RejectReason, Replica, StableCheckpoint, Start, Stats,
@@ -203,7 +203,7 @@ impl Epochs {
             self.begin_transfer();
             return Ok(());
         }
-        let start = if self.lost && !self.keys.contains(&crate::replica::LOST) { Start::Lost } else { start };
+        let start = if self.lost && !self.keys.contains(&crate::core::LOST) { Start::Lost } else { start };
         let (config, crypto) = (self.config.clone(), self.maker.crypto(&self.anchor.epoch_config));
         let parts = Parts { config, crypto, start, origin: self.origin.clone() };
         self.replica = Some(self.maker.replica(self.anchor.epoch_config.protocol, parts, self.now)?);
@@ -219,7 +219,8 @@ impl Epochs {
         let head = self.origin.as_ref().and_then(|origin| Head::read(&mut Reader::new(origin)).ok());
         let standing =
             head.filter(|_| epoch_config.rotation.is_some()).map(|head| head.trust().standing(&epoch_config));
-        let millionths = |trust: u64| (u128::from(trust) * 1_000_000 / u128::from(crate::trust::ONE)) as u32;
+        let millionths =
+            |trust: u64| (u128::from(trust) * 1_000_000 / u128::from(crate::epoch_config::trust::ONE)) as u32;
         let (trust, trust_rounds) = standing.map_or((Vec::new(), 0), |standing| {
             let trust = standing.members.iter().map(|(member, trust)| (*member, millionths(*trust)));
             (trust.collect(), standing.settled_after as u32)

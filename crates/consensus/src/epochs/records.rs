@@ -65,7 +65,7 @@ pub(super) fn sort(start: Start) -> Result<(EpochRecords, Start), Corrupt> {
 
 impl Epochs {
     pub(super) fn persist(&mut self, key: Key, value: &Bytes) {
-        if key == crate::replica::LOST && !self.lost {
+        if key == crate::core::LOST && !self.lost {
             // The records come from a stale backup. Persist this so that it also applies in the next epoch.
             self.lost = true;
             self.persist_epoch();
@@ -79,7 +79,7 @@ impl Epochs {
     }
 
     pub(super) fn forget(&mut self, key: Key) {
-        if key == crate::replica::LOST {
+        if key == crate::core::LOST {
             // Clear the flag first. In the opposite order, a crash in between would discard the votes cast since
             // recovery.
             self.lost = false;

@@ -1,7 +1,7 @@
 //! PBFT messages and on-disk records, with their size limits.
 use alloc::vec::Vec;
 
-use crate::batch::BatchRef;
+use crate::batch_ref::BatchRef;
 use crate::crypto::{Certificate, Signature};
 use crate::io::StableCheckpoint;
 use crate::types::{Digest, ReplicaId, domain};

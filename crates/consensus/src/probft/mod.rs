@@ -21,7 +21,6 @@ mod finalize;
 pub(crate) mod messages;
 mod proposals;
 mod sampled_votes;
-mod sampling;
 mod view_change;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,11 +31,11 @@ use crate::io::{Corrupt, Key, Output};
 use crate::pbft::Pbft;
 use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
 use crate::replica::Protocol;
+use crate::sampling::{self, Sampling};
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
 use messages::{Announce, Message, OwnMessage, PieceId, PieceRecord, Report, Resume};
 use proposals::Piece;
-pub use sampling::{Sampling, SamplingRule};
 
 /// ProBFT protocol state.
 #[derive(Debug)]

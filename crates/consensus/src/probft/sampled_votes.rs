@@ -4,9 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::messages::{Claim, PieceId, PieceVote};
-use super::sampling::{Sampling, input};
 use crate::core::{Core, Kind, mutant};
 use crate::crypto::{RandomProof, Signature};
+use crate::sampling::{Sampling, input};
 use crate::types::{Digest, ReplicaId};
 use crate::wire::wire_struct;
 

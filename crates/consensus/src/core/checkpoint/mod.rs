@@ -8,10 +8,10 @@ use alloc::collections::{BTreeMap, btree_map::Entry};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::core::executed_log::Head;
 use crate::core::{Core, CoreMessage, Kind, mutant};
 use crate::crypto::{Certificate, Signature};
 use crate::epoch_config::EpochConfig;
-use crate::executed_log::Head;
 use crate::io::{Corrupt, Ended, Key, Output, StableCheckpoint};
 use crate::types::{Digest, ReplicaId, Time, domain};
 use crate::votes::Votes;

@@ -1,10 +1,11 @@
 //! An epoch's configuration: protocol, members and committee. It is identical on all replicas of the epoch, and every
 //! signature covers its digest. It comes from the initial setup, from a member's proposal, or from committee rotation.
+pub(crate) mod trust;
+
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::ed25519::PublicKeys;
-use crate::trust::Trust;
+use crate::epoch_config::trust::Trust;
 use crate::types::{Committee, Digest, REPLICAS_MAX, ReplicaId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
 
@@ -161,6 +162,9 @@ impl EpochConfig {
         Digest::of(domain::PLAN, &bytes)
     }
 }
+
+/// A replica's public signature key and public VRF key.
+pub type PublicKeys = ([u8; 32], [u8; 32]);
 
 #[cfg(test)]
 mod tests {

@@ -68,7 +68,7 @@ impl Sampling {
 }
 
 /// The VRF input, which is unique to a phase, view and piece.
-pub(super) fn input(statement: &[u8; 81]) -> Digest {
+pub(crate) fn input(statement: &[u8; 81]) -> Digest {
     Digest::of(domain::SAMPLE, statement)
 }
 

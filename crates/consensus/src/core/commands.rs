@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::core::{Core, Kind};
 use crate::crypto::Signature;
 use crate::epoch_config::EpochConfig;
-use crate::trust::{Opinion, Rated, Trust};
+use crate::epoch_config::trust::{Opinion, Rated, Trust};
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_enum, wire_struct};
 

@@ -3,9 +3,10 @@
 use alloc::vec::Vec;
 
 use super::MissingBatch;
-use crate::batch::{Batch, BatchId, BatchRef};
+use crate::batch::{Batch, BatchId};
+use crate::batch_ref::BatchRef;
+use crate::core::executed_log::WINDOW;
 use crate::core::{Core, CoreMessage};
-use crate::executed_log::WINDOW;
 use crate::io::{Key, Output};
 use crate::types::{Digest, ReplicaId};
 use crate::wire::Wire;

@@ -6,8 +6,9 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::batch::{Batch, BatchId, BatchRef, Run};
-use crate::commands::{CommandState, REPLICA_CLIENTS_FIRST};
+use crate::batch::{Batch, BatchId, Run};
+use crate::batch_ref::BatchRef;
+use crate::core::commands::{CommandState, REPLICA_CLIENTS_FIRST};
 use crate::epoch_config::EpochConfig;
 use crate::types::{Digest, ReplicaId, TransactionId, domain};
 use crate::wire::{Reader, Wire, WireError, wire_struct};
@@ -61,7 +62,7 @@ wire_struct! {
 
 impl Head {
     /// The members' trust ratings.
-    pub(crate) fn trust(&self) -> &crate::trust::Trust {
+    pub(crate) fn trust(&self) -> &crate::epoch_config::trust::Trust {
         &self.command_state.trust
     }
 
@@ -125,7 +126,7 @@ impl Ledger {
         let mut repeated = Vec::new();
         let mut index = 0;
         for run in batch.runs() {
-            self.sessions.take((name.author, position), run, clients_max, |nth| repeated.push(index + nth));
+            self.sessions.take(name.author, position, run, clients_max, |nth| repeated.push(index + nth));
             index += run.count;
         }
         self.pass_batch();
@@ -221,7 +222,8 @@ impl Sessions {
     /// Records a run from one of `author`'s batches, and calls `repeated` for each duplicate.
     fn take(
         &mut self,
-        (author, position): (ReplicaId, u64),
+        author: ReplicaId,
+        position: u64,
         run: &Run,
         clients_max: usize,
         mut repeated: impl FnMut(u32),
@@ -356,7 +358,7 @@ mod tests {
     fn is_new(sessions: &mut Sessions, heard: (u16, u64), client: u64, clients_max: usize) -> bool {
         let mut fresh = true;
         let run = Run { first: TransactionId { client, sequence: 1 }, count: 1, length: 0 };
-        sessions.take((ReplicaId(heard.0), heard.1), &run, clients_max, |_| fresh = false);
+        sessions.take(ReplicaId(heard.0), heard.1, &run, clients_max, |_| fresh = false);
         fresh
     }
 

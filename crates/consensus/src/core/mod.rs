@@ -1,21 +1,30 @@
 //! The part of a replica that all protocols share: messages, signed statements, the mempool, the ledger, checkpoints
-//! and catch-up. A protocol decides only the order. [`Node`](crate::node::Node) combines the core with a protocol.
+//! and catch-up. A protocol decides only the order. [`crate::replica`] combines the core with a protocol.
+pub(crate) mod checkpoint;
+pub(crate) mod commands;
+pub(crate) mod executed_log;
+pub(crate) mod mempool;
+
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::batch::{Batch, BatchRef};
-use crate::checkpoint::{CheckpointVote, Checkpoints, SnapshotPart, SnapshotRequest};
-use crate::commands::{Accusation, CommandOutbox};
+use crate::batch::Batch;
+use crate::batch_ref::BatchRef;
 use crate::config::Config;
+use crate::core::checkpoint::{CheckpointVote, Checkpoints, SnapshotPart, SnapshotRequest};
+use crate::core::commands::{Accusation, CommandOutbox};
+use crate::core::executed_log::{Ledger, Ordered};
+use crate::core::mempool::{BatchAck, Mempool};
 use crate::crypto::{Check, Crypto, Signature};
-use crate::executed_log::{Ledger, Ordered};
-use crate::io::{Apply, Evidence, Output, StableCheckpoint, Stats};
-use crate::mempool::{BatchAck, Mempool};
+use crate::io::{Apply, Evidence, Key, Output, StableCheckpoint, Stats};
 use crate::shared_bytes::Bytes;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::{Wire, wire_enum, wire_struct};
+
+/// A marker record. It exists from a loss of records until recovery completes.
+pub(crate) const LOST: Key = Key::Protocol { kind: 0, number: 0 };
 
 /// The shared part of a replica.
 #[derive(Debug)]
@@ -389,7 +398,7 @@ impl Core {
         }
         self.lost = false;
         self.skip_own_sequences();
-        self.put(Output::Forget { key: crate::replica::LOST });
+        self.put(Output::Forget { key: LOST });
     }
 
     /// Adds an ordered block to the ledger.

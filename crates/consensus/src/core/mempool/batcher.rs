@@ -119,7 +119,7 @@ impl Core {
         let is_forgotten = name.author == self.config.me && name.sequence > self.mempool.last_own;
         if is_forgotten && !self.lost && !mutant!(self, CopyUnnoticed) {
             self.lost = true;
-            self.put(Output::Persist { key: crate::replica::LOST, value: Vec::new().into() });
+            self.put(Output::Persist { key: crate::core::LOST, value: Vec::new().into() });
         }
     }
 

@@ -10,10 +10,11 @@ mod payloads;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use crate::batch::{Batch, BatchId, BatchRef, Builder};
+use crate::batch::{Batch, BatchId, Builder};
+use crate::batch_ref::BatchRef;
+use crate::core::executed_log::WINDOW;
 use crate::core::{Core, CoreMessage, Kind, mutant};
 use crate::crypto::Signature;
-use crate::executed_log::WINDOW;
 use crate::io::Output;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::votes::Votes;
