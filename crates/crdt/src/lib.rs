@@ -20,11 +20,11 @@ mod version_ranges;
 
 pub use hlc::{Clock, Dot, NodeId, Stamp};
 pub use io::{Input, Now, Output, RejectReason, Settings, Stats};
-pub use message::{Message, NodeContext, Offer, Section, Source, SyncRequest, SyncResponse};
+pub use message::{Message, NodeContext, Offer, Source, SyncRequest, SyncResponse};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use replica::Replica;
-pub use store::{Entry, Full, KEY_BYTES_MAX, Limits, Store, VALUE_BYTES_MAX};
+pub use store::{Entry, Full, KEY_BYTES_MAX, Limits, Section, Store, VALUE_BYTES_MAX};
 pub use version_ranges::Spans;
 
 /// Whether a deliberate bug is enabled. Always false in production builds.

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::codec::{CodecError, Reader};
 
-use crate::{Entry, KEY_BYTES_MAX, NodeId, Spans, Stamp, VALUE_BYTES_MAX};
+use crate::{Entry, KEY_BYTES_MAX, NodeId, Section, Spans, Stamp, VALUE_BYTES_MAX};
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,20 +73,6 @@ pub struct Offer {
     pub end: Stamp,
     /// Checksum of the live writes.
     pub sum: u64,
-}
-
-/// A delta: all current entries of one node in a timestamp range. Any other write in the range has been replaced or
-/// removed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Section {
-    /// The node.
-    pub node: NodeId,
-    /// Start of the range, exclusive.
-    pub from: Stamp,
-    /// End of the range, inclusive.
-    pub to: Stamp,
-    /// The entries, sorted by timestamp.
-    pub entries: Vec<(Stamp, Entry)>,
 }
 
 impl Message {

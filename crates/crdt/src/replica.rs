@@ -136,7 +136,7 @@ impl Replica {
 
     fn write(&mut self, now: Now, key: &[u8], value: Option<&[u8]>) -> Result<(), Full> {
         let dot = Dot { stamp: self.dot_clock.next(now.wall_ms), node: self.settings.node };
-        self.store.write((dot, self.clock.next(now.wall_ms)), self.incarnation, key, value)
+        self.store.write(dot, self.clock.next(now.wall_ms), self.incarnation, key, value)
     }
 
     /// Handles one input.
@@ -284,7 +284,7 @@ impl Replica {
                 more = true;
                 break;
             }
-            let section = self.store.section(node, span, left - Section::BYTES);
+            let section = self.store.section(node, span.0, span.1, left - Section::BYTES);
             let length: usize = section.entries.iter().map(|(_, entry)| entry.encoded_bytes()).sum();
             left = left.saturating_sub(Section::BYTES + length);
             let is_cut = section.to < span.1;
@@ -372,7 +372,7 @@ impl Replica {
     fn push_all(&mut self, to: NodeId, node: NodeId) {
         for (mut from, end) in self.store.seen_of(node).pairs().to_vec() {
             while from < end {
-                let section = self.store.section(node, (from, end), self.settings.response_bytes);
+                let section = self.store.section(node, from, end, self.settings.response_bytes);
                 from = section.to;
                 let answer = SyncResponse {
                     request_id: 0,

@@ -9,7 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Included, Unbounded};
 
-use crate::{Dot, NodeId, Section, Spans, Stamp, mutant};
+use crate::{Dot, NodeId, Spans, Stamp, mutant};
 
 /// One write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +23,20 @@ pub struct Entry {
     /// For each other writer of the key, the timestamp up to which its writes are replaced. A write always replaces its
     /// own writer's earlier ones.
     pub replaces: Vec<(NodeId, Stamp)>,
+}
+
+/// A delta: all current entries of one node in a timestamp range. Any other write in the range has been replaced or
+/// removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Section {
+    /// The node.
+    pub node: NodeId,
+    /// Start of the range, exclusive.
+    pub from: Stamp,
+    /// End of the range, inclusive.
+    pub to: Stamp,
+    /// The entries, sorted by timestamp.
+    pub entries: Vec<(Stamp, Entry)>,
 }
 
 /// Per-writer limits, so that one node cannot exhaust the others' memory.
@@ -154,7 +168,8 @@ impl Store {
     /// Applies a local write in the incarnation that started at `incarnation`.
     pub(crate) fn write(
         &mut self,
-        (dot, time): (Dot, Stamp),
+        dot: Dot,
+        time: Stamp,
         incarnation: Stamp,
         key: &[u8],
         value: Option<&[u8]>,
@@ -232,7 +247,7 @@ impl Store {
 
     /// Builds a delta of one node's entries in a range. It is truncated to `bytes`, but always includes the first
     /// entry.
-    pub(crate) fn section(&self, node: NodeId, (from, to): (Stamp, Stamp), bytes: usize) -> Section {
+    pub(crate) fn section(&self, node: NodeId, from: Stamp, to: Stamp, bytes: usize) -> Section {
         let mut section = Section { node, from, to, entries: Vec::new() };
         let Some(writer) = self.writers.get(&node) else { return section };
         let mut left = bytes;
