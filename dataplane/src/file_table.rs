@@ -49,7 +49,9 @@ impl FileTable {
     /// chunks are written, and `former` is the file that it will replace.
     pub fn insert_target(
         &self,
-        (file, digest_kind, zeros): (Arc<OwnedFd>, DigestKind, Zeros),
+        file: Arc<OwnedFd>,
+        digest_kind: DigestKind,
+        zeros: Zeros,
         path: &[u8],
         partial: Option<Arc<Partial>>,
         former: Option<Arc<FileBaseline>>,

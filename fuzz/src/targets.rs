@@ -336,7 +336,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
     for (before, plain) in [(&base[..0], &base[..PLAIN_MAX]), (&base[..], &base[..PLAIN_MAX])] {
         let mut own = ObjectHistory { before: &MemoryBaseline::new(before), repeats: &mut repeats };
         let encoded = encoder
-            .encode_repeats((plain, &mut own), baseline.id(), 3, &mut out)
+            .encode_repeats(plain, &mut own, baseline.id(), 3, &mut out)
             .expect("the buffer is large enough");
         let coded = encoded.map(|encoded| &out[BLOCK_HEADER_BYTES + 16..encoded.length]);
         assert_eq!(coded.is_none(), before.is_empty(), "the second one repeats the first");
@@ -359,7 +359,14 @@ fn deflated(more: u32) -> Vec<u8> {
 fn unpacked(encoder: &mut Encoder, plain: &[u8], out: &mut [u8]) -> Option<usize> {
     let baseline = MemoryBaseline::new(&ARCHIVE);
     let map = ArchiveIndex::build(&baseline).expect("it is in memory");
-    let encoded = encoder.encode_archive((plain, Some(&baseline)), (&baseline, &map), (1, usize::MAX), out);
+    let encoded = encoder.encode_archive(
+        plain,
+        Some(&baseline),
+        dwcp_hde::ArchiveBaseline { baseline: &baseline, index: &map },
+        1,
+        usize::MAX,
+        out,
+    );
     Some(encoded.expect("the buffer is large enough")?.length)
 }
 
@@ -406,10 +413,9 @@ fn signature(bytes: &[u8]) {
         end = part.target + part.length;
     }
     assert!(end <= file.len() as u64, "copies extend past the end of the file");
-    let known = (ContentId([0; 16]), &copied[..]);
+    let known = dwcp_hde::RemoteBaseline { id: ContentId([0; 16]), copied: &copied };
     let plain = &file[..PLAIN_MAX];
-    let encoded =
-        Encoder::new(limits()).encode_copies((0, plain), None, known, 1, &mut vec![0; 2 * PLAIN_MAX]);
+    let encoded = Encoder::new(limits()).encode_copies(0, plain, None, known, 1, &mut vec![0; 2 * PLAIN_MAX]);
     assert!(encoded.is_ok());
 }
 
@@ -434,7 +440,7 @@ fn patch(bytes: &[u8]) {
     let Some((factor, request)) = bytes.split_first_chunk() else { return };
     let Some((length, sums)) = request.split_first_chunk() else { return };
     let (factor, length) = (u64::from_le_bytes(*factor), u32::from_le_bytes(*length));
-    if let Some(patch) = dwcp_hde::make_patch(&file, factor, (length, sums)) {
+    if let Some(patch) = dwcp_hde::make_patch(&file, factor, length, sums) {
         assert!(patch.len() < file.len());
         assert!(dwcp_hde::apply_patch(&patch, &file).is_ok(), "a generated patch is valid");
     }
@@ -448,7 +454,7 @@ fn patch_seeds() -> Vec<Vec<u8>> {
     let (length, sums) = (old.len() as u32, dwcp_hde::block_sums(&old, factor));
     let request = [&factor.to_le_bytes()[..], &length.to_le_bytes(), &sums].concat();
     let (length, sums) = (file.len() as u32, dwcp_hde::block_sums(&file, factor));
-    vec![request, dwcp_hde::make_patch(&old, factor, (length, &sums)).expect("the inputs are similar")]
+    vec![request, dwcp_hde::make_patch(&old, factor, length, &sums).expect("the inputs are similar")]
 }
 
 /// A protocol byte followed by a replica message. Encodings must be canonical, or two replicas would sign different

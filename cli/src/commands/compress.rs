@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dwcp_hde::{
-    ArchiveIndex, Auto, Baseline, BlockCodec, Choice, Decoder, Encoded, Encoder, Index, Limits, MatchContext,
-    MemoryBaseline, ObjectHistory, Repeats, SEGMENT_BYTES_MAX, Span, encoded_length_max,
+    ArchiveBaseline, ArchiveIndex, Auto, Baseline, BlockCodec, Choice, Decoder, Encoded, Encoder, Index,
+    Limits, MatchContext, MemoryBaseline, ObjectHistory, Repeats, SEGMENT_BYTES_MAX, Span,
+    encoded_length_max,
 };
 use serde::Serialize;
 
@@ -210,12 +211,13 @@ fn in_chunks(
         let before = MemoryBaseline::with_id(against.baseline.id(), &target[..offset]);
         let mut own = ObjectHistory { before: &before, repeats: &mut repeats };
         let coded = encoder
-            .encode_delta_in((chunk, Some(&mut own)), against, hint, LEVEL, &mut block)
+            .encode_delta_in(chunk, Some(&mut own), against, hint, LEVEL, &mut block)
             .map_err(failed)?;
         hint = coded.hint_next;
-        let below = (LEVEL, coded.encoded.length);
-        let unpack =
-            |map| encoder.encode_archive((chunk, Some(&before)), (against.baseline, map), below, &mut block);
+        let unpack = |index| {
+            let archive = ArchiveBaseline { baseline: against.baseline, index };
+            encoder.encode_archive(chunk, Some(&before), archive, LEVEL, coded.encoded.length, &mut block)
+        };
         let unpacked = map.map(unpack).transpose().map_err(failed)?.flatten();
         let Encoded { length, codec } = unpacked.unwrap_or(coded.encoded);
         blocks.extend_from_slice(&block[..length]);

@@ -58,8 +58,10 @@ impl Search {
     /// Encodes the chunk at `offset` as a delta block. Returns `None` if it is better sent without one.
     pub fn encode(
         &mut self,
-        (against, encoder): (&Arc<PreparedBaseline>, &mut Encoder),
-        (offset, plain): (u64, &[u8]),
+        against: &Arc<PreparedBaseline>,
+        encoder: &mut Encoder,
+        offset: u64,
+        plain: &[u8],
         options: DeltaOptions,
         out: &mut [u8],
     ) -> Option<Encoded> {
@@ -79,9 +81,7 @@ impl Search {
             out,
         );
         let found = found.map(|found| found.encoded).or_else(|| {
-            encoder
-                .encode_repeats((plain, own.as_mut()?), against.referenced_id(), options.level, out)
-                .ok()?
+            encoder.encode_repeats(plain, own.as_mut()?, against.referenced_id(), options.level, out).ok()?
         });
         let length = found.map_or(plain.len(), |found| found.length);
         if !options.archives || length < plain.len() / 8 || !self.is_due() {
@@ -90,7 +90,7 @@ impl Search {
         let Some(archive) = against.archive() else { return found };
         let before = front.as_ref().map(|front| front as _);
         let unpacked =
-            encoder.encode_archive((plain, before), archive, (options.level, length), out).ok().flatten();
+            encoder.encode_archive(plain, before, archive, options.level, length, out).ok().flatten();
         let has_gained = unpacked.is_some_and(|unpacked| length - unpacked.length > plain.len() / 16);
         self.failed_unpacks = if has_gained { 0 } else { (self.failed_unpacks + 1).min(FAILED_UNPACKS_MAX) };
         self.chunks_to_skip = (1 << self.failed_unpacks) / 4;

@@ -8,7 +8,6 @@
 //! signature shows which ranges of the new file match (`signature`).
 //! `delta_search` chooses the encoding of each chunk.
 mod admin;
-mod archive_index;
 mod delta_file;
 mod delta_search;
 pub mod dictionaries;

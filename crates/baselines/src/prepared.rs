@@ -1,5 +1,7 @@
 //! A baseline prepared for delta encoding. A small baseline is searched in memory as a whole. For a large one, a coarse
 //! index locates the matching region, and each worker reads and indexes only that region.
+mod archive_index;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -10,7 +12,7 @@ use dwcp_hde::{
     ObjectHistory, Window,
 };
 
-use crate::archive_index::LazyArchiveIndex;
+use self::archive_index::LazyArchiveIndex;
 use crate::metadata::name;
 use crate::{CommonRanges, FileBaseline, memory_cache};
 
@@ -282,7 +284,16 @@ impl PreparedBaseline {
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
         if let Kind::Remote(CommonRanges { content, copied }) = &self.kind {
-            let encoded = encoder.encode_copies((offset, plain), own, (*content, copied), level, out).ok()?;
+            let encoded = encoder
+                .encode_copies(
+                    offset,
+                    plain,
+                    own,
+                    dwcp_hde::RemoteBaseline { id: *content, copied },
+                    level,
+                    out,
+                )
+                .ok()?;
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
         if cursor.common == Common::Nothing && !self.has_any_of(&cursor.window, plain) {
@@ -362,7 +373,7 @@ impl PreparedBaseline {
                     let (bytes, index) = book.content()?;
                     let whole = MemoryBaseline::with_id(baseline.id(), bytes);
                     let against = dwcp_hde::MatchContext::whole(&whole, index)?;
-                    return encoder.encode_delta_in((plain, own), &against, hint, level, out).ok();
+                    return encoder.encode_delta_in(plain, own, &against, hint, level, out).ok();
                 }
                 let draw = || {
                     CoarseIndex::new(baseline).inspect_err(|error| self.on_read_error(baseline, error)).ok()
@@ -396,16 +407,16 @@ impl PreparedBaseline {
         let samples = samples_at(baseline, hint, plain);
         if samples == SAMPLES && matches_at(baseline, hint, plain) {
             // An identical chunk needs no index.
-            return encoder.encode_same(plain, (baseline.id(), hint), out).ok();
+            return encoder.encode_same(plain, baseline.id(), hint, out).ok();
         }
         cursor.is_sampled = samples * 2 >= SAMPLES;
         let is_at_hint = cursor.common == Common::Much || cursor.is_sampled;
         let place = if is_at_hint { hint } else { coarse.locate(plain, hint) };
         let index = index.upgrade();
         let found: Result<_, BaselineError> =
-            cursor.window.against(baseline, index.as_deref(), (place, plain.len() as u64));
+            cursor.window.against(baseline, index.as_deref(), place, plain.len() as u64);
         let against = found.inspect_err(|error| self.on_read_error(baseline, error)).ok()?;
-        encoder.encode_delta_in((plain, own), &against, hint, level, out).ok()
+        encoder.encode_delta_in(plain, own, &against, hint, level, out).ok()
     }
 
     /// Whether a worker needs its own window in memory to search this baseline.

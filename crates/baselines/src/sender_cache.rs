@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
-use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ContentId};
+use dwcp_abi::wire::{BaselineRef, ContentId};
 use dwcp_hde::VersionRules;
 
 use crate::admin::{PendingPrune, PruneRequest, PruneResult, answer};
@@ -48,8 +48,6 @@ pub struct SenderCacheStats {
 
 /// Capacity of the queue of prune requests.
 const PRUNE_QUEUE_MAX: usize = 16;
-/// Smallest file that is stored. Smaller ones save too little to justify a copy.
-pub(crate) const KEPT_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 
 impl SenderCache {
     /// Opens the cache in the state directory and loads the existing versions.

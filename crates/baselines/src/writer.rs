@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
-use dwcp_abi::wire::ContentId;
+use dwcp_abi::wire::{CHUNK_BYTES, ContentId};
 
-use crate::sender_cache::KEPT_BYTES_MIN;
 use crate::sent_catalog::{SentCatalog, Tag};
 use crate::store::Store;
 use dwcp_fstree::FileStamp;
@@ -37,6 +36,8 @@ pub(crate) struct DeliveredFile {
     pub(crate) content: ContentId,
 }
 
+/// Smallest file that is stored. Smaller ones save too little to justify a copy.
+const STORED_BYTES_MIN: u64 = CHUNK_BYTES as u64 / 2;
 /// Queue capacity. Files that do not fit are not stored.
 const QUEUE_MAX: usize = 1024;
 /// A version may take at most 1/N of the store.
@@ -108,7 +109,7 @@ fn keep(
     DeliveredFile { peer, file, path, seen, content }: &DeliveredFile,
 ) {
     let (size, bytes_max) = (seen.size.unsigned_abs(), store.lock().rules().bytes_max);
-    if size < KEPT_BYTES_MIN || size > bytes_max / SHARE_MAX {
+    if size < STORED_BYTES_MIN || size > bytes_max / SHARE_MAX {
         return;
     }
     let noted = sent.note(*peer, file, path, size, *content);

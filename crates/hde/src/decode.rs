@@ -1,5 +1,4 @@
 //! Block decoding, called by the dataplane's workers for received chunks. Everything in a block is untrusted.
-use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, Names, REFERENCE_PLAIN_MAX, checksum,
 };
@@ -8,7 +7,7 @@ use zstd_safe::DCtx;
 use crate::archive::block::ArchiveCodec;
 use crate::codec::{lz4, snappy, zstd, zstd_patch};
 use crate::delta::apply::DeltaDecoder;
-use crate::{Baseline, BaselineError, Dictionary, Limits};
+use crate::{Baseline, DecodeError, Dictionary, Limits};
 
 /// Decodes blocks sequentially. Memory use is constant, except that delta blocks need buffers of up to four times the
 /// longest block plus 3 MiB, and archive blocks somewhat more.
@@ -45,55 +44,6 @@ impl Resolver for EmptyResolver {
     fn dictionary(&self, _id: ContentId) -> Option<&Dictionary> {
         None
     }
-}
-
-/// Why a block could not be decoded. The caller must drop the block and may request it again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// The block is malformed or damaged.
-    #[error("block is corrupt: {field}")]
-    Corrupt {
-        /// The field that failed validation.
-        field: &'static str,
-    },
-    /// A size exceeds its limit, as in a decompression bomb.
-    #[error("block exceeds a limit: {field} is {value}, the maximum is {max}")]
-    Bomb {
-        /// The offending field.
-        field: &'static str,
-        /// Its value.
-        value: u64,
-        /// The largest allowed value.
-        max: u64,
-    },
-    /// A version, codec, level or flag that this build does not know.
-    #[error("block has an unknown {field}: {value}")]
-    Unknown {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        value: u64,
-    },
-    /// The block references a baseline that is not available.
-    #[error("block references a missing baseline: {0:?}")]
-    BaselineMissing(ContentId),
-    /// The block references a dictionary that is not available.
-    #[error("block references a missing dictionary: {0:?}")]
-    DictionaryMissing(ContentId),
-    /// The block references earlier parts of its object that have not been written yet.
-    #[error("block needs parts of its object that have not arrived")]
-    Early,
-    /// The baseline exists but cannot be read.
-    #[error(transparent)]
-    Baseline(#[from] BaselineError),
-    /// The block is valid, but the output buffer is too short.
-    #[error("block needs an output buffer of {needed} bytes, got {available}")]
-    NoRoom {
-        /// Decoded length of the block.
-        needed: usize,
-        /// Length of the output buffer.
-        available: usize,
-    },
 }
 
 impl Decoder {
@@ -153,7 +103,7 @@ impl Decoder {
             Names::Baseline => {
                 let (id, coded) = split_content_id(rest)?;
                 let baseline = resolver.baseline(id).ok_or(DecodeError::BaselineMissing(id))?;
-                self.decode_against(header.codec, (baseline, resolver.before()), coded, plain)?;
+                self.decode_against(header.codec, baseline, resolver.before(), coded, plain)?;
             }
         }
         if checksum(plain) != header.plain_crc {
@@ -178,7 +128,8 @@ impl Decoder {
     fn decode_against(
         &mut self,
         codec: BlockCodec,
-        (baseline, before): (&dyn Baseline, Option<&dyn Baseline>),
+        baseline: &dyn Baseline,
+        before: Option<&dyn Baseline>,
         coded: &[u8],
         plain: &mut [u8],
     ) -> Result<(), DecodeError> {
@@ -191,9 +142,9 @@ impl Decoder {
                 }
                 Ok(baseline.read(offset, plain)?)
             }
-            BlockCodec::Delta => self.delta.apply(&mut self.zstd, coded, (baseline, before), plain),
+            BlockCodec::Delta => self.delta.apply(&mut self.zstd, coded, baseline, before, plain),
             BlockCodec::Archive => {
-                self.archives.decode((&mut self.delta, &mut self.zstd), coded, baseline, plain)
+                self.archives.decode(&mut self.delta, &mut self.zstd, coded, baseline, plain)
             }
             BlockCodec::Reference => {
                 let bytes = baseline.bytes().ok_or(DecodeError::BaselineMissing(baseline.id()))?;
@@ -249,16 +200,3 @@ fn split_content_id(rest: &[u8]) -> Result<(ContentId, &[u8]), DecodeError> {
 
 const UNNAMED: DecodeError = DecodeError::Corrupt { field: "block codec" };
 const SAME: DecodeError = DecodeError::Corrupt { field: "offset in the baseline" };
-
-impl From<CodecError> for DecodeError {
-    fn from(error: CodecError) -> Self {
-        match error {
-            CodecError::Unknown { field, value } => Self::Unknown { field, value },
-            CodecError::TooLarge { field, value, max } => Self::Bomb { field, value, max },
-            CodecError::Checksum { what } => Self::Corrupt { field: what },
-            CodecError::Truncated | CodecError::Trailing | CodecError::NoRoom => {
-                Self::Corrupt { field: "block header" }
-            }
-        }
-    }
-}

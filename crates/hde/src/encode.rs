@@ -5,11 +5,11 @@ use dwcp_abi::wire::{
 };
 use zstd_safe::CCtx;
 
-use crate::archive::block::ArchiveCodec;
+use crate::archive::block::{ArchiveBaseline, ArchiveCodec, ArchiveRequest};
 use crate::codec::{lz4, snappy, zstd, zstd_patch};
-use crate::delta::encode::{Coded, DeltaEncoder};
+use crate::delta::encode::{Coded, DeltaEncoder, Target};
 use crate::delta::{MatchContext, ObjectHistory, Segment};
-use crate::{ArchiveIndex, Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
+use crate::{Baseline, Choice, Copied, Limits, MemoryBaseline, PreparedDictionary};
 
 /// Encodes blocks sequentially. Holds the tables of every codec: about 1.2 times the longest block, plus zstd's memory
 /// for the levels used.
@@ -41,6 +41,15 @@ pub struct EncodedDelta {
     pub hint_next: u64,
     /// Plain bytes that are not in the baseline.
     pub literals: usize,
+}
+
+/// A baseline that only the receiver has.
+#[derive(Debug, Clone, Copy)]
+pub struct RemoteBaseline<'a> {
+    /// Its content ID.
+    pub id: ContentId,
+    /// The ranges of the whole file that match it, in order.
+    pub copied: &'a [Copied],
 }
 
 /// Why a block could not be encoded.
@@ -133,7 +142,7 @@ impl Encoder {
         level: u8,
         out: &mut [u8],
     ) -> Result<EncodedDelta, EncodeError> {
-        self.encode_delta_in((plain, None), against, hint, level, out)
+        self.encode_delta_in(plain, None, against, hint, level, out)
     }
 
     /// Like [`Self::encode_delta`], but the block may also reference earlier parts of its `own` object. The decoder
@@ -143,7 +152,8 @@ impl Encoder {
     /// As [`Self::encode`].
     pub fn encode_delta_in(
         &mut self,
-        (plain, own): (&[u8], Option<&mut ObjectHistory<'_>>),
+        plain: &[u8],
+        own: Option<&mut ObjectHistory<'_>>,
         against: &MatchContext<'_>,
         hint: u64,
         level: u8,
@@ -152,7 +162,7 @@ impl Encoder {
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
         let coded = self.payload_area(plain, out);
-        match self.delta.encode(&mut self.zstd, (plain, own), against, hint, level, coded) {
+        match self.delta.encode(&mut self.zstd, Target { plain, own }, against, hint, level, coded) {
             Some(coded) => {
                 let length = finish(plain, coded, level, against.baseline.id(), out);
                 let encoded = Encoded { length, codec: coded.codec };
@@ -173,7 +183,8 @@ impl Encoder {
     /// As [`Self::encode`].
     pub fn encode_repeats(
         &mut self,
-        (plain, own): (&[u8], &mut ObjectHistory<'_>),
+        plain: &[u8],
+        own: &mut ObjectHistory<'_>,
         baseline: ContentId,
         level: u8,
         out: &mut [u8],
@@ -181,8 +192,13 @@ impl Encoder {
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
         let payload_area = self.payload_area(plain, out);
-        let coded =
-            self.delta.encode_copies(&mut self.zstd, (plain, Some(own)), [].into_iter(), level, payload_area);
+        let coded = self.delta.encode_copies(
+            &mut self.zstd,
+            Target { plain, own: Some(own) },
+            [].into_iter(),
+            level,
+            payload_area,
+        );
         Ok(coded
             .map(|coded| Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec }))
     }
@@ -195,9 +211,11 @@ impl Encoder {
     /// As [`Self::encode`].
     pub fn encode_archive(
         &mut self,
-        (plain, before): (&[u8], Option<&dyn Baseline>),
-        against: (&dyn Baseline, &ArchiveIndex),
-        (level, below): (u8, usize),
+        plain: &[u8],
+        before: Option<&dyn Baseline>,
+        against: ArchiveBaseline<'_>,
+        level: u8,
+        below: usize,
         out: &mut [u8],
     ) -> Result<Option<Encoded>, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
@@ -205,15 +223,17 @@ impl Encoder {
         let payload_area = self.payload_area(plain, out);
         let length_max = payload_area.len().min(below.saturating_sub(DELTA_AT + 1));
         let coded = self.archives.encode(
-            (&mut self.delta, &mut self.zstd),
-            (plain, before),
-            against,
-            (level, length_max),
+            &mut self.delta,
+            &mut self.zstd,
+            ArchiveRequest { plain, before, against, level, length_max },
         );
         let Some(bytes) = coded else { return Ok(None) };
         payload_area[..bytes.len()].copy_from_slice(bytes);
         let coded = Coded { codec: BlockCodec::Archive, length: bytes.len(), hint_next: 0, literals: 0 };
-        Ok(Some(Encoded { length: finish(plain, coded, level, against.0.id(), out), codec: coded.codec }))
+        Ok(Some(Encoded {
+            length: finish(plain, coded, level, against.baseline.id(), out),
+            codec: coded.codec,
+        }))
     }
 
     /// Encodes `plain`, which the caller has found unchanged at `offset` of a baseline.
@@ -223,7 +243,8 @@ impl Encoder {
     pub fn encode_same(
         &mut self,
         plain: &[u8],
-        (baseline, offset): (ContentId, u64),
+        baseline: ContentId,
+        offset: u64,
         out: &mut [u8],
     ) -> Result<EncodedDelta, EncodeError> {
         self.check(plain, out, self.limits.plain_length_max())?;
@@ -238,19 +259,21 @@ impl Encoder {
         Ok(EncodedDelta { encoded, hint_next, literals: 0 })
     }
 
-    /// Encodes `plain`, which starts at `offset` of its file, as baseline copies and literals. `copied` lists the
-    /// copies for the whole file, in order. A block without copies is compressed normally at `level`.
+    /// Encodes `plain`, which starts at `offset` of its file, as baseline copies and literals. A block
+    /// without copies is compressed normally at `level`.
     ///
     /// # Errors
     /// As [`Self::encode`].
     pub fn encode_copies(
         &mut self,
-        (offset, plain): (u64, &[u8]),
+        offset: u64,
+        plain: &[u8],
         own: Option<&mut ObjectHistory<'_>>,
-        (baseline, copied): (ContentId, &[Copied]),
+        against: RemoteBaseline<'_>,
         level: u8,
         out: &mut [u8],
     ) -> Result<Encoded, EncodeError> {
+        let RemoteBaseline { id: baseline, copied } = against;
         self.check(plain, out, self.limits.plain_length_max())?;
         let level = level.clamp(1, dwcp_abi::wire::ZSTD_LEVEL_MAX);
         let end = offset + plain.len() as u64;
@@ -264,7 +287,9 @@ impl Encoder {
             }
         });
         let coded = self.payload_area(plain, out);
-        let Some(coded) = self.delta.encode_copies(&mut self.zstd, (plain, own), within, level, coded) else {
+        let Some(coded) =
+            self.delta.encode_copies(&mut self.zstd, Target { plain, own }, within, level, coded)
+        else {
             return self.encode(plain, Choice::zstd(level), out);
         };
         Ok(Encoded { length: finish(plain, coded, level, baseline, out), codec: coded.codec })

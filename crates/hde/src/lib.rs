@@ -11,7 +11,9 @@ mod codec_params;
 mod compressibility;
 mod concat_baseline;
 mod decode;
+mod decode_error;
 mod delta;
+mod delta_method;
 mod dictionary;
 mod encode;
 mod limits;
@@ -22,20 +24,20 @@ mod signature;
 mod strategy;
 
 pub use archive::ArchiveIndex;
+pub use archive::block::ArchiveBaseline;
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
 pub use codec_params::{Choice, ChoiceError};
 pub use compressibility::{Estimate, Probe};
 pub use concat_baseline::{PARTS_MAX, compound, parts_of};
-pub use decode::{DecodeError, Decoder, EmptyResolver, Resolver};
-pub use delta::{
-    Auto, CoarseIndex, DELTA_BLOCK_BYTES, Index, MatchContext, Method, ObjectHistory, Repeats,
-    SEGMENT_BYTES_MAX, Span, WINDOW_BYTES, Window, features,
-};
+pub use decode::{Decoder, EmptyResolver, Resolver};
+pub use decode_error::DecodeError;
+pub use delta::{CoarseIndex, Index, MatchContext, ObjectHistory, Repeats, WINDOW_BYTES, Window, features};
+pub use delta_method::{Auto, DELTA_BLOCK_BYTES, Method, SEGMENT_BYTES_MAX, Span};
 pub use dictionary::{
     DICTIONARY_BYTES_MAX, Dictionary, DictionaryError, PreparedDictionary, SAMPLE_BYTES_MAX, train,
 };
 pub use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BlockCodec, ContentId, REFERENCE_PLAIN_MAX};
-pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, encoded_length_max};
+pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, RemoteBaseline, encoded_length_max};
 pub use limits::{Limits, LimitsError};
 pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};

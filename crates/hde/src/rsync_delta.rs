@@ -33,7 +33,7 @@ pub fn block_sums_bytes(length: usize) -> usize {
 /// Builds a patch that produces `file` from an old version with this `length` and these checksums. Returns `None` if it
 /// saves less than a quarter, or if the length and checksums are not valid for a small file.
 #[must_use]
-pub fn make_patch(file: &[u8], factor: u64, (length, sums): (u32, &[u8])) -> Option<Vec<u8>> {
+pub fn make_patch(file: &[u8], factor: u64, length: u32, sums: &[u8]) -> Option<Vec<u8>> {
     let steps = Blocks::new(length as usize, sums)?.find_in(file, &Polynomial::new(factor));
     let literals = steps.iter().map(|(literal, _)| literal.len()).sum::<usize>();
     let steps_end = PATCH_HEAD_BYTES + steps.len() * PATCH_STEP_BYTES;
@@ -147,7 +147,7 @@ impl Blocks {
         let mut window = file.get(..self.bytes).map(|block| polynomial.hash(block));
         while let Some(current) = window {
             if let Some(block) = self.find(sum(current), next) {
-                add(&mut steps, &file[done..at], (block * self.bytes, self.bytes));
+                add(&mut steps, &file[done..at], block * self.bytes, self.bytes);
                 at += self.bytes;
                 (done, next) = (at, block + 1);
                 window = file.get(at..at + self.bytes).map(|block| polynomial.hash(block));
@@ -162,7 +162,7 @@ impl Blocks {
         if !rest.is_empty() {
             let copied = self.same_at_end(file, polynomial).min(rest.len());
             let start = if copied > 0 { self.length - copied } else { 0 };
-            add(&mut steps, &rest[..rest.len() - copied], (start, copied));
+            add(&mut steps, &rest[..rest.len() - copied], start, copied);
         }
         steps
     }
@@ -177,7 +177,7 @@ impl Blocks {
 }
 
 /// Appends a step, or extends the last one if the copy is contiguous.
-fn add<'a>(steps: &mut Vec<Step<'a>>, literal: &'a [u8], (start, copied): (usize, usize)) {
+fn add<'a>(steps: &mut Vec<Step<'a>>, literal: &'a [u8], start: usize, copied: usize) {
     let (start, copied) = (start as u32, copied as u32);
     if literal.is_empty()
         && let Some((_, last)) = steps.last_mut()

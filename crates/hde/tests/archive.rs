@@ -36,8 +36,14 @@ fn blocks(target: &[u8], baseline: &[u8], chunk: usize) -> Vec<Option<Vec<u8>>> 
     let code = |(number, plain): (usize, &[u8])| {
         let before = MemoryBaseline::with_id(known.id(), &target[..number * chunk]);
         let mut block = vec![0; encoded_length_max(plain.len())];
-        let encoded =
-            encoder.encode_archive((plain, Some(&before)), (&known, &map), (3, usize::MAX), &mut block);
+        let encoded = encoder.encode_archive(
+            plain,
+            Some(&before),
+            dwcp_hde::ArchiveBaseline { baseline: &known, index: &map },
+            3,
+            usize::MAX,
+            &mut block,
+        );
         block.truncate(encoded.unwrap()?.length);
         assert!(decode(&block, baseline, plain.len()).unwrap() == plain, "part {number} did not round-trip");
         Some(block)

@@ -321,8 +321,8 @@ fn baseline_reads_are_coalesced_and_limited() {
         let plain: Vec<u8> = copied.iter().flat_map(bytes).collect();
         let (counting, mut block) =
             (CountingBaseline { reads: Cell::new(0) }, vec![0; encoded_length_max(plain.len())]);
-        let known = (counting.id(), &copied[..]);
-        let encoded = Encoder::new(limits()).encode_copies((0, &plain), None, known, 3, &mut block).unwrap();
+        let known = dwcp_hde::RemoteBaseline { id: counting.id(), copied: &copied };
+        let encoded = Encoder::new(limits()).encode_copies(0, &plain, None, known, 3, &mut block).unwrap();
         assert_eq!(encoded.codec, BlockCodec::Delta);
         let (block, mut out) = (&block[..encoded.length], vec![0; plain.len()]);
         let known = One { id: counting.id(), baseline: &counting };
@@ -369,8 +369,8 @@ fn windowed_baseline_round_trips() {
     let known = One { id: baseline.id(), baseline: &baseline };
     for start in [23 << 20, 0, 12 << 20] {
         let plain = edited(&bytes[start..start + (1 << 19)], start as u64, 30);
-        let place = (coarse.locate(&plain, 0), plain.len() as u64);
-        let against = window.against(&baseline, None, place).unwrap();
+        let place = coarse.locate(&plain, 0);
+        let against = window.against(&baseline, None, place, plain.len() as u64).unwrap();
         let mut block = vec![0; encoded_length_max(plain.len())];
         let delta = encoder.encode_delta(&plain, &against, start as u64, 3, &mut block).unwrap();
         assert!(delta.encoded.length < 26_000, "{}", delta.encoded.length);

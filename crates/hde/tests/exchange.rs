@@ -36,8 +36,8 @@ fn by_signature(old: &[u8], new: &[u8], block_bytes: usize) -> (usize, usize) {
     for (at, plain) in new.chunks(block_bytes).enumerate() {
         let offset = (at * block_bytes) as u64;
         let mut block = vec![0; encoded_length_max(plain.len()) + 16];
-        let known = (baseline.id(), &copied[..]);
-        let encoded = encoder.encode_copies((offset, plain), None, known, 3, &mut block).unwrap();
+        let known = dwcp_hde::RemoteBaseline { id: baseline.id(), copied: &copied };
+        let encoded = encoder.encode_copies(offset, plain, None, known, 3, &mut block).unwrap();
         sent += encoded.length;
         let mut out = vec![0; plain.len()];
         let known = Baselines(&baseline);

@@ -18,7 +18,7 @@ const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 fn patch(old: &[u8], file: &[u8]) -> Option<Vec<u8>> {
     let sums = block_sums(old, FACTOR);
     assert_eq!(sums.len(), block_sums_bytes(old.len()));
-    make_patch(file, FACTOR, (old.len() as u32, &sums))
+    make_patch(file, FACTOR, old.len() as u32, &sums)
 }
 
 #[test]
@@ -123,11 +123,11 @@ fn checksums_depend_on_factor_and_cover_full_blocks() {
 fn invalid_checksum_lists_give_no_patch() {
     let file = text(20_000);
     let (length, sums) = (file.len() as u32, block_sums(&file, FACTOR));
-    assert!(make_patch(&file, FACTOR, (length, &sums)).is_some());
-    assert_eq!(make_patch(&file, FACTOR, (length, &sums[1..])), None);
-    assert_eq!(make_patch(&file, FACTOR, (length, b"")), None);
-    assert_eq!(make_patch(&file, FACTOR, (0, b"")), None);
-    assert_eq!(make_patch(&file, FACTOR, (u32::MAX, &sums)), None);
+    assert!(make_patch(&file, FACTOR, length, &sums).is_some());
+    assert_eq!(make_patch(&file, FACTOR, length, &sums[1..]), None);
+    assert_eq!(make_patch(&file, FACTOR, length, b""), None);
+    assert_eq!(make_patch(&file, FACTOR, 0, b""), None);
+    assert_eq!(make_patch(&file, FACTOR, u32::MAX, &sums), None);
 }
 
 /// Builds a patch from arbitrary fields.

@@ -41,7 +41,7 @@ fn blocks(object: &[u8], baseline: &[u8], order: &[usize]) -> Vec<Vec<u8>> {
         let mut own =
             ObjectHistory { before: &MemoryBaseline::with_id(UNNAMED, before), repeats: &mut repeats };
         let mut block = vec![0; encoded_length_max(CHUNK)];
-        let encoded = encoder.encode_delta_in((plain, Some(&mut own)), &against, 0, 3, &mut block);
+        let encoded = encoder.encode_delta_in(plain, Some(&mut own), &against, 0, 3, &mut block);
         block.truncate(encoded.unwrap().encoded.length);
         block
     };

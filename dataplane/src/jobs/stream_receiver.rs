@@ -36,8 +36,10 @@ use dwcp_fstree::{Changes, DigestKind, Notes, Zeros, refusal};
 pub fn start_joiner(
     node: &Arc<SharedState>,
     worker: u16,
-    (job, attempt): (JobKey, u32),
-    (destination, baselines): (Destination, bool),
+    job: JobKey,
+    attempt: u32,
+    destination: Destination,
+    baselines: bool,
 ) -> std::io::Result<()> {
     let (commands, received) = unbounded();
     let serial = node.next_serial();
@@ -64,8 +66,14 @@ pub fn start_joiner(
         reply(Ok(()));
         let (may_read_replaced, replaced) = (replaced.is_some(), replaced.filter(|_| baselines));
         let (file, node) = (Arc::clone(sink.file()), Arc::clone(&shared));
-        let target = (Arc::clone(&file), DigestKind::Blake3, Zeros::Written);
-        let id = node.files.insert_target(target, b"stream", None, replaced.clone());
+        let id = node.files.insert_target(
+            Arc::clone(&file),
+            DigestKind::Blake3,
+            Zeros::Written,
+            b"stream",
+            None,
+            replaced.clone(),
+        );
         let (parts, replaced) =
             (Parts::new(sink.parts_max()), replaced.map_or(ReplacedFile::None, ReplacedFile::Unsigned));
         let (sink, signature_waiter, left, ends) = (Some(sink), None, ResumeState::NoCheckpoint, false);
@@ -503,7 +511,7 @@ mod tests {
         let command = ReceiveCommand::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
         assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), Taken::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());
-        start_joiner(&node, 0, (job, 1), (nowhere, false)).unwrap();
+        start_joiner(&node, 0, job, 1, nowhere, false).unwrap();
         let next = || match replies.recv_timeout(Duration::from_secs(30)) {
             Ok(Inbox::Tree { reply, .. }) => reply,
             _ => panic!("no reply"),

@@ -41,7 +41,9 @@ pub fn start_scanner(
     node: &Arc<SharedState>,
     worker: u16,
     job: JobKey,
-    (sources, filters, tree): (SourcePaths, Filters, TreeOptions),
+    sources: SourcePaths,
+    filters: Filters,
+    tree: TreeOptions,
     attempt: u32,
 ) -> std::io::Result<SendTree> {
     let (orders, received) = unbounded();

@@ -115,7 +115,7 @@ impl Sender {
     /// Encodes a chunk into `scratch`. Returns `None` if it is sent raw.
     fn code(&mut self, offset: u64, plain: &[u8]) -> Option<usize> {
         let delta = self.baseline.as_mut().and_then(|(against, search)| {
-            search.encode((against, &mut self.encoder), (offset, plain), self.ways, &mut self.scratch)
+            search.encode(against, &mut self.encoder, offset, plain, self.ways, &mut self.scratch)
         });
         let encoded = delta.or_else(|| self.compress(plain))?;
         (encoded.codec != BlockCodec::Raw).then_some(encoded.length)

@@ -17,7 +17,7 @@ impl OldVersion {
     /// Encodes the file as a delta, if that is worthwhile.
     pub(crate) fn patch(&self, file: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::Signature { length, sums, factor } => make_patch(file, *factor, (*length, sums)),
+            Self::Signature { length, sums, factor } => make_patch(file, *factor, *length, sums),
             Self::Unknown => None,
         }
     }

@@ -9,7 +9,7 @@ use super::codes::Codes;
 use super::scan::{Scan, lead};
 use super::tokens::{RECORDS_MAX, Record, pack, unpack};
 use crate::delta::apply::DeltaDecoder;
-use crate::delta::encode::DeltaEncoder;
+use crate::delta::encode::{DeltaEncoder, Target};
 use crate::delta::{put, take};
 use crate::{Baseline, DecodeError, Index, MatchContext, MemoryBaseline};
 
@@ -26,15 +26,35 @@ pub(crate) struct ArchiveCodec {
     bytes: Vec<u8>,
 }
 
+/// A baseline that is an archive.
+#[derive(Clone, Copy)]
+pub struct ArchiveBaseline<'a> {
+    /// The compressed archive.
+    pub baseline: &'a dyn Baseline,
+    /// The index of its records.
+    pub index: &'a ArchiveIndex,
+}
+
+/// A chunk to encode; see [`crate::Encoder::encode_archive`].
+#[derive(Clone, Copy)]
+pub(crate) struct ArchiveRequest<'a> {
+    pub(crate) plain: &'a [u8],
+    pub(crate) before: Option<&'a dyn Baseline>,
+    pub(crate) against: ArchiveBaseline<'a>,
+    pub(crate) level: u8,
+    pub(crate) length_max: usize,
+}
+
 impl ArchiveCodec {
-    /// Encodes `plain`. Returns `None` if the result would exceed `length_max`.
+    /// Encodes a chunk. Returns `None` if the result would be too long.
     pub(crate) fn encode(
         &mut self,
-        (delta, context): (&mut DeltaEncoder, &mut CCtx<'static>),
-        (plain, before): (&[u8], Option<&dyn Baseline>),
-        (baseline, map): (&dyn Baseline, &ArchiveIndex),
-        (level, length_max): (u8, usize),
+        delta: &mut DeltaEncoder,
+        context: &mut CCtx<'static>,
+        request: ArchiveRequest<'_>,
     ) -> Option<&[u8]> {
+        let ArchiveRequest { plain, before, against, level, length_max } = request;
+        let ArchiveBaseline { baseline, index: map } = against;
         if before.and_then(|before| self.find_lead(before)).is_none() {
             self.with_lead.clear();
         }
@@ -67,7 +87,8 @@ impl ArchiveCodec {
         let start = self.bytes.len();
         self.bytes.resize(length_max, 0);
         let (against, room) = (MatchContext::whole(&baseline_tokens, &index)?, self.bytes.get_mut(start..)?);
-        let coded = delta.encode(context, (&self.tokens, None), &against, 0, level, room)?;
+        let coded =
+            delta.encode(context, Target { plain: &self.tokens, own: None }, &against, 0, level, room)?;
         // Identical tokens mean identical bits, which an ordinary delta finds without unpacking.
         (coded.codec == BlockCodec::Delta).then(|| &self.bytes[..start + coded.length])
     }
@@ -75,7 +96,8 @@ impl ArchiveCodec {
     /// Fills `plain` from `coded` and the baseline.
     pub(crate) fn decode(
         &mut self,
-        (delta, context): (&mut DeltaDecoder, &mut DCtx<'static>),
+        delta: &mut DeltaDecoder,
+        context: &mut DCtx<'static>,
         coded: &[u8],
         baseline: &dyn Baseline,
         plain: &mut [u8],
@@ -85,7 +107,7 @@ impl ArchiveCodec {
         self.unpack_baseline(reader.bytes(head.list_length as usize)?, baseline)?;
         self.tokens.resize(head.tokens_length as usize, 0);
         let baseline_tokens = MemoryBaseline::with_id(baseline.id(), &self.baseline_tokens);
-        delta.apply(context, reader.rest(), (&baseline_tokens, None), &mut self.tokens)?;
+        delta.apply(context, reader.rest(), &baseline_tokens, None, &mut self.tokens)?;
         self.with_lead.resize(head.lead_length as usize + plain.len(), 0);
         pack(&self.tokens, &mut self.with_lead).ok_or(DecodeError::Corrupt { field: "archive tokens" })?;
         plain.copy_from_slice(&self.with_lead[head.lead_length as usize..]);

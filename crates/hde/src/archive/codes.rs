@@ -181,11 +181,25 @@ impl<const SYMBOLS: usize, const TABLE: usize> Code<SYMBOLS, TABLE> {
         Entry::NONE
     }
 
-    /// Returns a symbol's codeword and its length, or `None` if the symbol is unused.
+    /// Returns a symbol's codeword, or `None` if the symbol is unused.
     #[inline]
-    pub(super) fn encode(&self, symbol: usize) -> Option<(u64, usize)> {
+    pub(super) fn encode(&self, symbol: usize) -> Option<Codeword> {
         let (bits, count) = *self.words.get(symbol)?;
-        (count > 0).then_some((u64::from(bits), usize::from(count)))
+        (count > 0).then_some(Codeword { bits: u64::from(bits), count: usize::from(count) })
+    }
+}
+
+/// The lowest `count` bits of `bits`, which are written from the least significant one.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Codeword {
+    pub(super) bits: u64,
+    pub(super) count: usize,
+}
+
+impl Codeword {
+    #[inline]
+    pub(super) const fn followed_by(self, next: Self) -> Self {
+        Self { bits: self.bits | next.bits << self.count, count: self.count + next.count }
     }
 }
 
@@ -216,9 +230,9 @@ const fn first_of(step: usize, fine: usize) -> (usize, usize) {
 
 /// The inverse of [`first_of`]: returns the code for a value, and its extra bits with their count.
 #[inline]
-pub(super) const fn step_of(number: usize, fine: usize) -> (usize, (u64, usize)) {
+pub(super) const fn step_of(number: usize, fine: usize) -> (usize, Codeword) {
     let extra = ((number | 1).ilog2() as usize).saturating_sub(fine);
-    ((extra << fine) + (number >> extra), (low(number as u64, extra) as u64, extra))
+    ((extra << fine) + (number >> extra), Codeword { bits: low(number as u64, extra) as u64, count: extra })
 }
 
 /// The end-of-block symbol, followed by the first and last length symbols.

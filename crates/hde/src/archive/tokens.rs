@@ -11,7 +11,7 @@
 //! A gap is anything other than a Huffman-coded block: names, checksums, stored blocks, or the rest of a block that
 //! started earlier.
 use super::bits::{Writer, peek};
-use super::codes::{Codes, END, Entry, LONGEST, SHORTEST, step_of};
+use super::codes::{Codes, Codeword, END, Entry, LONGEST, SHORTEST, step_of};
 use crate::delta::{put, take};
 
 /// The bit range that a record represents.
@@ -41,7 +41,7 @@ pub(super) fn unpack(
     let last = loop {
         let room = length_max.saturating_sub(tokens.length).min(GROWTH_BYTES);
         out.resize(tokens.length + room + TOKEN_BYTES, 0);
-        match tokens.fill((bytes, record.end), codes, out) {
+        match tokens.fill(bytes, record.end, codes, out) {
             None if room > 0 => {}
             last => break last.unwrap_or(CUT),
         }
@@ -64,7 +64,7 @@ struct Tokens {
 
 impl Tokens {
     /// Unpacks tokens. Returns `None` when `out` is full, otherwise [`ENDED`] or [`CUT`].
-    fn fill(&mut self, (bytes, end): (&[u8], usize), codes: &Codes, out: &mut [u8]) -> Option<u8> {
+    fn fill(&mut self, bytes: &[u8], end: usize, codes: &Codes, out: &mut [u8]) -> Option<u8> {
         let Self { mut at, mut run, mut length } = *self;
         let last = loop {
             if length + TOKEN_BYTES >= out.len() {
@@ -127,7 +127,7 @@ pub(super) fn pack(mut records: &[u8], out: &mut [u8]) -> Option<()> {
 }
 
 fn pack_tokens(tokens: &mut &[u8], codes: &Codes, writer: &mut Writer<'_>) -> Option<()> {
-    let mut write = |token: Token| token.bits(codes).and_then(|(bits, count)| writer.put(bits, count));
+    let mut write = |token: Token| token.bits(codes).and_then(|word| writer.put(word.bits, word.count));
     loop {
         match *tokens.split_off_first()? {
             count @ ..MARK => {
@@ -161,24 +161,20 @@ enum Token {
 }
 
 impl Token {
-    /// Returns the token's bits and their count, or `None` if the codes cannot represent it.
+    /// Returns the token's bits, or `None` if the codes cannot represent it.
     #[inline]
-    fn bits(self, codes: &Codes) -> Option<(u64, usize)> {
+    fn bits(self, codes: &Codes) -> Option<Codeword> {
         let (length, distance) = match self {
             Self::Literal(byte) => return codes.main.encode(usize::from(byte)),
             Self::End => return codes.main.encode(END),
             Self::Match { length, distance } => (usize::from(length), usize::from(distance)),
         };
-        let (step, rest) = if length == 255 { (LONGEST - SHORTEST, (0, 0)) } else { step_of(length, 2) };
-        let length = joined(codes.main.encode(SHORTEST + step)?, rest);
+        let (step, rest) =
+            if length == 255 { (LONGEST - SHORTEST, Codeword::default()) } else { step_of(length, 2) };
+        let length = codes.main.encode(SHORTEST + step)?.followed_by(rest);
         let (step, rest) = step_of(distance, 1);
-        Some(joined(length, joined(codes.distances.encode(step)?, rest)))
+        Some(length.followed_by(codes.distances.encode(step)?.followed_by(rest)))
     }
-}
-
-#[inline]
-const fn joined((first, count): (u64, usize), (second, more): (u64, usize)) -> (u64, usize) {
-    (first | second << count, count + more)
 }
 
 /// Maximum number of records in a block, and of baseline records that it references.

@@ -44,7 +44,8 @@ impl DeltaDecoder {
         &mut self,
         context: &mut DCtx<'static>,
         coded: &[u8],
-        (baseline, before): (&dyn Baseline, Option<&dyn Baseline>),
+        baseline: &dyn Baseline,
+        before: Option<&dyn Baseline>,
         plain: &mut [u8],
     ) -> Result<(), DecodeError> {
         let mut reader = Reader::new(coded);

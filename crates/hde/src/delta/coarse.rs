@@ -111,7 +111,8 @@ impl Window {
         &'a mut self,
         baseline: &'a dyn Baseline,
         whole: Option<&'a Index>,
-        (place, length): (u64, u64),
+        place: u64,
+        length: u64,
     ) -> Result<MatchContext<'a>, BaselineError> {
         let place = place.min(baseline.length());
         if self.bytes.is_empty() || !self.surrounds(place, length, baseline.length()) {
@@ -193,7 +194,7 @@ mod tests {
         for start in [0_usize, 4 << 20, 8 << 20, 30 << 20, 36 << 20] {
             let block = &bytes[start..start + (1 << 20)];
             let place = coarse.locate(block, 0);
-            let against = window.against(&baseline, None, (place, block.len() as u64)).unwrap();
+            let against = window.against(&baseline, None, place, block.len() as u64).unwrap();
             let end = against.window_offset + against.window.len() as u64;
             assert!(against.window_offset <= start as u64 && end >= (start + block.len()) as u64, "{start}");
             assert_eq!(against.window, &bytes[against.window_offset as usize..end as usize]);

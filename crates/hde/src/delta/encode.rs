@@ -36,6 +36,23 @@ impl<'a> MatchContext<'a> {
     }
 }
 
+/// A block to encode.
+pub(crate) struct Target<'a, 'b> {
+    pub(crate) plain: &'a [u8],
+    /// The earlier part of the block's object, if the block may copy from it.
+    pub(crate) own: Option<&'a mut ObjectHistory<'b>>,
+}
+
+/// What [`DeltaEncoder::write`] needs besides the streams.
+#[derive(Clone, Copy)]
+struct Payload<'a> {
+    plain: &'a [u8],
+    /// The earlier part of the object, if the block references pages of it.
+    object: Option<&'a dyn Baseline>,
+    kind: DeltaKind,
+    level: u8,
+}
+
 /// The result of encoding a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Coded {
@@ -67,17 +84,18 @@ impl DeltaEncoder {
     pub(crate) fn encode(
         &mut self,
         context: &mut CCtx<'static>,
-        (plain, own): (&[u8], Option<&mut ObjectHistory<'_>>),
+        target: Target<'_, '_>,
         against: &MatchContext<'_>,
         hint: u64,
         level: u8,
         out: &mut [u8],
     ) -> Option<Coded> {
+        let Target { plain, own } = target;
         let MatchContext { window, window_offset, index, .. } = *against;
         let before = usize::try_from(window_offset.checked_sub(against.index_offset)?).ok()?;
         let window = &window[..window.len().min(index.covered_bytes().saturating_sub(before))];
         let start = hint.saturating_sub(window_offset).min(window.len() as u64) as usize;
-        find(plain, window, (index, before), start, &mut self.segments);
+        find(plain, window, index, before, start, &mut self.segments);
         self.runs.clear();
         find_runs(plain, window, &self.segments, &mut self.runs);
         self.streams.clear();
@@ -93,7 +111,7 @@ impl DeltaEncoder {
             out.get_mut(..8)?.copy_from_slice(&(window_offset + whole.base as u64).to_le_bytes());
             return Some(Coded { codec: BlockCodec::Same, length: 8, hint_next, literals: 0 });
         }
-        let kind = self.choose_kind(context, plain, window, (start, covered));
+        let kind = self.choose_kind(context, plain, window, start, covered);
         self.place(window_offset);
         self.write_numbers(plain, kind, window_offset);
         let baseline = against.baseline;
@@ -101,7 +119,7 @@ impl DeltaEncoder {
             gather_context(near, places, plain.len(), literals, baseline).ok()
         };
         let object = self.find_pages(plain, own);
-        let length = self.write(context, (plain, object), (kind, level), near, out)?;
+        let length = self.write(context, Payload { plain, object, kind, level }, near, out)?;
         let literals = self.streams.literals.len();
         Some(Coded { codec: BlockCodec::Delta, length, hint_next, literals })
     }
@@ -111,11 +129,12 @@ impl DeltaEncoder {
     pub(crate) fn encode_copies(
         &mut self,
         context: &mut CCtx<'static>,
-        (plain, own): (&[u8], Option<&mut ObjectHistory<'_>>),
+        target: Target<'_, '_>,
         copied: impl Iterator<Item = Segment>,
         level: u8,
         out: &mut [u8],
     ) -> Option<Coded> {
+        let Target { plain, own } = target;
         self.segments.clear();
         self.segments.extend(copied.filter(|segment| segment.length >= DELTA_SEGMENT_BYTES_MIN as usize));
         self.runs.clear();
@@ -140,7 +159,8 @@ impl DeltaEncoder {
             }
             Some(())
         };
-        let length = self.write(context, (plain, object), (DeltaKind::Copies, level), near, out)?;
+        let length =
+            self.write(context, Payload { plain, object, kind: DeltaKind::Copies, level }, near, out)?;
         let literals = self.streams.literals.len();
         Some(Coded { codec: BlockCodec::Delta, length, hint_next: 0, literals })
     }
@@ -152,7 +172,8 @@ impl DeltaEncoder {
         context: &mut CCtx<'static>,
         plain: &[u8],
         window: &[u8],
-        (start, covered): (usize, usize),
+        start: usize,
+        covered: usize,
     ) -> DeltaKind {
         let base_bytes = &window[start..];
         if covered < plain.len() / 2
@@ -238,11 +259,11 @@ impl DeltaEncoder {
     fn write(
         &mut self,
         context: &mut CCtx<'static>,
-        (plain, object): (&[u8], Option<&dyn Baseline>),
-        (kind, level): (DeltaKind, u8),
+        payload: Payload<'_>,
         gather: impl FnOnce(&mut Vec<u8>, &[CopyRange], usize) -> Option<()>,
         out: &mut [u8],
     ) -> Option<usize> {
+        let Payload { plain, object, kind, level } = payload;
         let Streams { gaps, lengths, seeks, skips, runs, values, literals } = &self.streams;
         let plain_streams = [gaps, lengths, seeks, skips, runs, values];
         let mut all = [0; STREAMS];

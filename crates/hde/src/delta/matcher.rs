@@ -34,7 +34,8 @@ impl Segment {
 pub(crate) fn find(
     target: &[u8],
     baseline: &[u8],
-    (index, before): (&Index, usize),
+    index: &Index,
+    before: usize,
     hint: usize,
     segments: &mut Vec<Segment>,
 ) {

@@ -1,10 +1,9 @@
 //! Delta encoding against a baseline. [`index`] holds the baseline's anchors, [`matcher`] finds the matching parts of a
-//! target, [`tables`] finds those in which every number changed, and [`streams`] records the differences. [`encode`]
+//! target, [`table_match`] finds those in which every number changed, and [`streams`] records the differences. [`encode`]
 //! and [`apply`] are the encoder and the decoder.
 //!
-//! Called by [`crate::Encoder`] and [`crate::Decoder`]. Blocks are independent, except as described in [`repeats`].
+//! Called by [`crate::Encoder`] and [`crate::Decoder`]. Blocks are independent, except as described in [`self_match`].
 pub(crate) mod apply;
-mod auto;
 mod baseline_reader;
 mod coarse;
 mod compare;
@@ -21,7 +20,6 @@ mod table_match;
 mod word_diff;
 mod zero_anchors;
 
-pub use auto::{Auto, DELTA_BLOCK_BYTES, Method, SEGMENT_BYTES_MAX, Span};
 pub use coarse::{CoarseIndex, WINDOW_BYTES, Window};
 pub use encode::MatchContext;
 pub(crate) use gear::each_anchor;

@@ -53,13 +53,12 @@ impl Tables {
             if segment.length < RELIABLE_BYTES_MIN || different * RELIABLE_SHARE > segment.length {
                 continue;
             }
-            let poor = (&segments[first..at], &runs[first_run..own_run]);
-            self.stretch(&mut pass, before, Some(*segment), poor);
+            self.stretch(&mut pass, before, Some(*segment), &segments[first..at], &runs[first_run..own_run]);
             self.segments.push(*segment);
             self.runs.extend_from_slice(&runs[own_run..run]);
             (before, first, first_run) = (Some(*segment), at + 1, run);
         }
-        self.stretch(&mut pass, before, None, (&segments[first..], &runs[first_run..]));
+        self.stretch(&mut pass, before, None, &segments[first..], &runs[first_run..]);
         if pass.is_better {
             std::mem::swap(segments, &mut self.segments);
             std::mem::swap(runs, &mut self.runs);
@@ -73,7 +72,8 @@ impl Tables {
         pass: &mut TablePass<'_>,
         before: Option<Segment>,
         next: Option<Segment>,
-        (segments, runs): (&[Segment], &[Run]),
+        segments: &[Segment],
+        runs: &[Run],
     ) {
         let start = before.map_or(0, |before| before.target_end());
         let end = next.map_or(pass.target.len(), |next| next.target);

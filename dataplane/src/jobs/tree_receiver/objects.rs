@@ -107,8 +107,14 @@ impl Store {
         }
         let baseline = baseline_file.as_ref().map_or(BaselineRef::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
-        let target = (Arc::clone(&file), self.proof, zeros);
-        let id = self.node.files.insert_target(target, path, partial, baseline_file.map(Arc::new));
+        let id = self.node.files.insert_target(
+            Arc::clone(&file),
+            self.proof,
+            zeros,
+            path,
+            partial,
+            baseline_file.map(Arc::new),
+        );
         self.files.insert(object, (id, file, size));
         OpenedObject { object, place: TargetState::Open(id), size, held, baseline }
     }

@@ -60,8 +60,7 @@ pub(in crate::worker) struct Encode {
 impl Encode {
     pub(in crate::worker) fn run(&mut self) {
         let (since, Workspace { encoder, plain, block, .. }) = (Instant::now(), &mut self.workspace);
-        self.result =
-            self.search.encode((&self.baseline, encoder), (self.offset, plain), self.options, block);
+        self.result = self.search.encode(&self.baseline, encoder, self.offset, plain, self.options, block);
         self.took = since.elapsed();
     }
 

@@ -70,8 +70,8 @@ impl JobTable {
             return Err((Code::Protocol, "safeguards do not apply to a stream".to_owned()));
         }
         if options.stream {
-            let destination = (destination, options.baselines);
-            return start_joiner(&cx.node, cx.worker, (job, attempt), destination).map_err(no_thread);
+            return start_joiner(&cx.node, cx.worker, job, attempt, destination, options.baselines)
+                .map_err(no_thread);
         }
         let filters = Filters::parse(filters).map_err(|text| (Code::Protocol, text))?;
         let options = Options { max_delete: safeguards.limit(), ..options };

@@ -47,7 +47,7 @@ impl JobTable {
             return start_streamer(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
         }
         let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
-        start_scanner(&cx.node, cx.worker, id.job, (sources, filters, tree), id.attempt).map_err(no_thread)
+        start_scanner(&cx.node, cx.worker, id.job, sources, filters, tree, id.attempt).map_err(no_thread)
     }
 
     pub(in crate::worker) fn close_scanner(&mut self, cx: &Context, job: JobKey) {

@@ -1,13 +1,13 @@
 //! Selects the delta method for an object that is encoded as a whole, based on its content and never on its name. `dwcp
 //! compress analyze` and the benchmark pass in the object in segments. Transfers do not use this: workers encode
-//! chunks, and get the same benefit from [`super::repeats`].
+//! chunks, and get the same benefit from [`crate::Repeats`].
 //!
 //! Anchor-based blocks are nearly always smaller and faster, and can be encoded and decoded in any order. However, they
 //! miss new content that repeats other new content far away. If the literals of different blocks share many anchors,
 //! the segment is also tried as a single frame, and the winning method is tried first from then on.
 use std::collections::HashMap;
 
-use super::{MatchContext, each_anchor};
+use crate::delta::{MatchContext, each_anchor};
 use crate::{BlockCodec, EncodeError, Encoded, Encoder, REFERENCE_PLAIN_MAX, encoded_length_max};
 
 /// A method of encoding a segment.

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
-use dwcp_hde::{ArchiveIndex, Baseline};
+use dwcp_hde::{ArchiveBaseline, ArchiveIndex, Baseline};
 
-use crate::PreparedBaseline;
+use super::PreparedBaseline;
 
 /// The lazily built archive index.
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl PreparedBaseline {
 
     /// Returns the archive with its index. Returns `None` for other baselines, and while a background thread is still
     /// indexing a large archive.
-    pub(crate) fn archive(self: &Arc<Self>) -> Option<(&dyn Baseline, &ArchiveIndex)> {
+    pub(crate) fn archive(self: &Arc<Self>) -> Option<ArchiveBaseline<'_>> {
         let baseline = self.baseline()?;
         if !self.unpacked.is_begun.swap(true, Ordering::Relaxed) && self.is_archive() {
             if baseline.length() <= INLINE_BYTES_MAX {
@@ -39,7 +39,7 @@ impl PreparedBaseline {
                 }
             }
         }
-        Some((baseline, self.unpacked.map.get()?))
+        Some(ArchiveBaseline { baseline, index: self.unpacked.map.get()? })
     }
 
     fn build_archive_index(&self) {
