@@ -102,7 +102,8 @@ fn staged_packs_become_visible_together() {
 
 #[test]
 fn the_last_of_two_equal_names_wins() {
-    let space = tempfile::tempdir().unwrap();
+    // On tmpfs, a file gets its final name without being staged.
+    for space in [tempfile::tempdir(), tempfile::tempdir_in("/dev/shm")].into_iter().flatten() {
     let mut receiver = receiver(space.path());
     let unpacked = receiver
         .unpack(&pack(&[
@@ -116,6 +117,7 @@ fn the_last_of_two_equal_names_wins() {
     receiver.finish().unwrap();
     assert_eq!(fs::read(space.path().join("a")).unwrap(), b"second");
     assert_eq!(fs::read(space.path().join("b")).unwrap(), b"file");
+}
 }
 
 #[test]

@@ -7,8 +7,10 @@ use crate::error::{EntryError, Failure};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use crate::receive::deletion::backups::Existing;
 use crate::storage::durable::{concurrently, sync_and_close};
+use dwcp_abi::wire::checksum;
 use nix::errno::Errno;
 use nix::unistd::close;
+use std::collections::HashSet;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
@@ -24,6 +26,8 @@ pub(crate) struct Staged {
     bytes: u64,
     /// Files that are still open because they need their own `fsync`.
     unsynced: usize,
+    /// The checksums of the paths of the symlinks and special files.
+    node_paths: HashSet<u32>,
 }
 
 /// A complete file, link or special file under its temporary name.
@@ -74,6 +78,17 @@ impl Staged {
             file => (file, None),
         };
         self.files.push(StagedFile { directory, number, path: (start, end), leaf_end, file, error });
+    }
+
+    /// Adds a symlink or special file to the batch.
+    pub(crate) fn push_node(&mut self, written: Written<'_>, volumes: &Volumes) {
+        self.node_paths.insert(checksum(written.path));
+        self.push(written, volumes);
+    }
+
+    /// Whether a symlink or special file of the batch may be renamed to `path`. False positives are possible.
+    pub(crate) fn may_have_node(&self, path: &[u8]) -> bool {
+        !self.node_paths.is_empty() && self.node_paths.contains(&checksum(path))
     }
 
     /// Whether the batch should be published. Each directory and each unsynced file holds a descriptor, and a pack of
@@ -173,6 +188,7 @@ impl Staged {
     fn clear(&mut self) {
         self.files.clear();
         self.names.clear();
+        self.node_paths.clear();
         (self.directories, self.bytes, self.unsynced) = (0, 0, 0);
     }
 }

@@ -203,7 +203,9 @@ impl Store<'_> {
         };
         self.fill(parent, &file, entry)?;
         let name = |name: &[u8]| linkat(&file, c"", parent, name, AtFlags::AT_EMPTY_PATH);
-        match name(leaf) {
+        // A staged symlink of the same name would later replace this file, so the file must be renamed after it.
+        let linked = if self.staged.may_have_node(entry.name) { Err(Errno::EEXIST) } else { name(leaf) };
+        match linked {
             Ok(()) => return Ok(Named::Finally),
             Err(Errno::EEXIST) => {}
             // Without CAP_DAC_READ_SEARCH before Linux 6.10 (open_by_handle_at(2) has the same rule).
@@ -264,7 +266,7 @@ impl Store<'_> {
     /// Adds a symlink or special file to the batch.
     fn stage_node(&mut self, written: Written<'_>, unset: Unset) -> Done {
         self.volumes.refused.add(unset, written.path);
-        self.staged.push(written, self.volumes);
+        self.staged.push_node(written, self.volumes);
         Done::Stored(0)
     }
 
@@ -369,7 +371,7 @@ const CHANGED: &str = "changed at the destination while its delta was in transit
 /// The name that a file created with `O_TMPFILE` has received.
 enum Named {
     Finally,
-    /// The final name exists, so a rename must replace it.
+    /// The final name exists or is promised to a staged entry, so a rename must replace it.
     Temporarily,
     NotAtAll,
 }
