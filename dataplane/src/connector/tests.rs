@@ -231,6 +231,22 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
     assert!(rdma.is_retry_due(&peer, much_later), "RDMA is retried after a pause");
 }
 
+/// Version 0.1.0 sends baseline queries only if the welcome repeats its `FEATURE_SEEK`.
+#[test]
+fn a_tunnel_lane_is_accepted_without_the_offered_baseline_queries() {
+    use dwcp_abi::wire::hello::{FEATURE_HISTORY, FEATURE_SEEK, FEATURE_TUNNEL};
+    let known = Identity::generate().expect("identity");
+    let node = Node::with_peer(&known, "");
+    let mut client = node.dialled_by(&Tls::new(&known));
+    let common = FEATURE_TUNNEL | FEATURE_HISTORY;
+    client.send(&framed(&HandshakeMessage::Hello(Hello { features: common | FEATURE_SEEK, ..hello() })));
+    assert!(matches!(
+        HandshakeMessage::decode_framed(&client.receive(1)),
+        Ok(Some((HandshakeMessage::Welcome(welcome), _))) if welcome.features == common
+    ));
+    assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(lane)) if lane.features == common));
+}
+
 #[test]
 fn invalid_handshakes_are_rejected() {
     let known = Identity::generate().expect("identity");
