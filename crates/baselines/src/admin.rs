@@ -1,4 +1,4 @@
-//! Serves control's requests to prune and list stored baselines, on a thread that [`super::kept`] starts.
+//! Serves control's requests to prune and list stored baselines, on a thread that [`super::sender_cache`] starts.
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::Receiver;

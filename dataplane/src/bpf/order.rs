@@ -1,5 +1,5 @@
 //! Finds other eBPF programs and tc filters that run before the classifier. One that returns `TC_ACT_OK`, as Cilium's
-//! do, ends the chain, and the classifier then neither counts nor paces those packets. Used by [`super::links`].
+//! do, ends the chain, and the classifier then neither counts nor paces those packets. Used by [`super::attach`].
 use std::io;
 
 use aya::programs::{SchedClassifier, TcAttachType};

@@ -1,4 +1,4 @@
-//! The state of a connection whose handshake is incomplete. [`super::turn`] drives it.
+//! The state of a connection whose handshake is incomplete. [`super::event_loop`] drives it.
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 

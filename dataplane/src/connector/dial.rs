@@ -1,5 +1,5 @@
 //! The queue of dial requests that wait for name resolution or a free slot, and the state of one dial across a peer's
-//! addresses. Used by [`super::turn`]; this module opens no sockets.
+//! addresses. Used by [`super::event_loop`]; this module opens no sockets.
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::io;

@@ -1,5 +1,5 @@
 //! Classifies failed connections for counters and callers, and builds operator messages with the peer, its address and
-//! the fix. These are pure functions, used by [`super::turn`].
+//! the fix. These are pure functions, used by [`super::event_loop`].
 use std::net::{IpAddr, SocketAddr};
 
 use dwcp_abi::wire::hello::{REFUSE_CLONE, REFUSE_VERSION};

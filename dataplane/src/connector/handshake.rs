@@ -1,4 +1,4 @@
-//! The TLS and DWCP handshakes of one connection, for either role. [`super::turn`] drives it when the socket is ready.
+//! The TLS and DWCP handshakes of one connection, for either role. [`super::event_loop`] drives it when the socket is ready.
 //! It never blocks and has no timers.
 //!
 //! ```text

@@ -5,7 +5,7 @@
 //!
 //! If the latest incarnation has had no lane for a while, an older one is accepted again. This happens if a clone was
 //! stopped, a machine was restored from a snapshot, or a dead process's handshake arrived late. Used by
-//! [`super::turn`].
+//! [`super::event_loop`].
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;

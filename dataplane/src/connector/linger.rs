@@ -1,6 +1,6 @@
 //! Lingering close of a failed connection. Closing a socket with unread data sends a reset, and the remote side would
 //! then miss the alert or refusal (RFC 9293 §3.6.1, RFC 1122 §4.2.2.13). Incoming data is therefore read and discarded
-//! for a short time. Used by [`super::turn`].
+//! for a short time. Used by [`super::event_loop`].
 use std::io::{ErrorKind, Read as _};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;

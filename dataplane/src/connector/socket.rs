@@ -1,4 +1,4 @@
-//! Opens and configures the sockets of lanes. Used by [`super::turn`] and [`super::accept`].
+//! Opens and configures the sockets of lanes. Used by [`super::event_loop`] and [`super::accept`].
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd as _};

@@ -1,7 +1,7 @@
 //! The thread of a job that sends a stream. It announces parts as they become available, from a client process or from
 //! a file that a peer fetches as a stream. The receiver signs the file being replaced once, and each part is matched
 //! against that signature. A client's data stays in the spool until it is durable at the receiver, so that another
-//! attempt can resume. Trees are handled by [`super::sending`].
+//! attempt can resume. Trees are handled by [`super::tree_sender`].
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;

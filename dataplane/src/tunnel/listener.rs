@@ -1,4 +1,4 @@
-//! The configured tunnel listeners. One that cannot be opened is retried. Used by [`super::turn`].
+//! The configured tunnel listeners. One that cannot be opened is retried. Used by [`super::event_loop`].
 use std::io;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};

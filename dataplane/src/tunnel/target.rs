@@ -1,5 +1,5 @@
 //! Connects to the targets that peers request: checks the allow list, resolves names, and tries each address in turn.
-//! Used by [`super::turn`].
+//! Used by [`super::event_loop`].
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;

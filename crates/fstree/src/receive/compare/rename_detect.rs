@@ -1,7 +1,7 @@
 //! Rename detection for small files. A file that is missing at the destination may exist there under another name,
 //! because the source has renamed or copied it or one of its ancestors, or has shifted names as log rotation does. Size
 //! and mtime, or size and name, select a candidate, and the content decides. For that the sender offers the file again
-//! with its digest ([`crate::answers`]), so no state is kept between jobs. Used by [`crate::store`].
+//! with its digest ([`super::offer_reply`]), so no state is kept between jobs. Used by [`crate::store`].
 //!
 //! The destination is scanned outwards from the missing file, with a budget that grows with the number of missing
 //! files. A job with few files therefore scans little of a large tree, and a job with only new files soon stops
