@@ -26,29 +26,29 @@ impl SteadyClock {
 
 /// A reading of both clocks.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
+struct ClockReading {
     monotonic: Instant,
     wall: SystemTime,
 }
 
-fn now() -> Moment {
-    Moment { monotonic: Instant::now(), wall: SystemTime::now() }
+fn now() -> ClockReading {
+    ClockReading { monotonic: Instant::now(), wall: SystemTime::now() }
 }
 
 #[derive(Debug)]
 struct JumpDetector {
     /// When the wall clock becomes trusted.
     trusted_from: Instant,
-    last: Moment,
+    last: ClockReading,
 }
 
 impl JumpDetector {
-    fn begin(now: Moment) -> Self {
+    fn begin(now: ClockReading) -> Self {
         Self { trusted_from: now.monotonic + STEADY_MIN, last: now }
     }
 
     /// Checks for a jump, and returns whether the wall clock has been steady for long enough.
-    fn check(&mut self, now: Moment) -> bool {
+    fn check(&mut self, now: ClockReading) -> bool {
         let expected = self.last.wall + now.monotonic.saturating_duration_since(self.last.monotonic);
         let difference = now.wall.duration_since(expected).unwrap_or_else(|error| error.duration());
         if difference > JUMP_MAX {
@@ -75,7 +75,7 @@ mod tests {
     fn nothing_expires_soon_after_a_clock_jump() {
         let start = now();
         let minutes = |passed: u64| Duration::from_secs(60 * passed);
-        let at = |passed, ahead| Moment {
+        let at = |passed, ahead| ClockReading {
             monotonic: start.monotonic + minutes(passed),
             wall: start.wall + minutes(passed) + minutes(ahead),
         };

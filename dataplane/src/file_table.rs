@@ -27,7 +27,7 @@ struct State {
 pub(crate) struct Entry {
     pub(crate) file: Arc<OpenFile>,
     path: Box<[u8]>,
-    former: Option<Arc<FileBaseline>>,
+    previous_version: Option<Arc<FileBaseline>>,
     against: Option<Arc<PreparedBaseline>>,
     /// The message of a write that failed for lack of space.
     no_space_error: Option<Box<str>>,
@@ -35,7 +35,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn new(file: Arc<OpenFile>) -> Self {
-        Self { file, path: Box::default(), former: None, against: None, no_space_error: None }
+        Self { file, path: Box::default(), previous_version: None, against: None, no_space_error: None }
     }
 }
 
@@ -46,7 +46,7 @@ impl FileTable {
     }
 
     /// Adds a file that is written; a worker must not call this either. `path` is for messages, `partial` records which
-    /// chunks are written, and `former` is the file that it will replace.
+    /// chunks are written, and `previous_version` is the file that it will replace.
     pub fn insert_target(
         &self,
         file: Arc<OwnedFd>,
@@ -54,10 +54,10 @@ impl FileTable {
         zeros: Zeros,
         path: &[u8],
         partial: Option<Arc<Partial>>,
-        former: Option<Arc<FileBaseline>>,
+        previous_version: Option<Arc<FileBaseline>>,
     ) -> FileId {
         let file = Arc::new(OpenFile::new(file, digest_kind, zeros, partial));
-        self.insert(Entry { path: path.into(), former, ..Entry::new(file) })
+        self.insert(Entry { path: path.into(), previous_version, ..Entry::new(file) })
     }
 
     fn insert(&self, entry: Entry) -> FileId {
@@ -70,7 +70,7 @@ impl FileTable {
 
     /// Sets the baseline for the deltas of a file. For a part of a stream this adds an entry, which stays until it is
     /// [removed](Self::remove).
-    pub fn set_against(&self, id: FileId, against: Arc<PreparedBaseline>) {
+    pub fn set_baseline(&self, id: FileId, against: Arc<PreparedBaseline>) {
         let mut state = self.lock();
         let Some(file) = state.entries.get(&split_id(id).0.0).map(|entry| Arc::clone(&entry.file)) else {
             return;
@@ -86,8 +86,8 @@ impl FileTable {
     }
 
     /// The file that a received file or stream will replace, and that its deltas refer to.
-    pub fn former(&self, id: FileId) -> Option<Arc<FileBaseline>> {
-        self.lock().entries.get(&split_id(id).0.0)?.former.clone()
+    pub fn previous_version(&self, id: FileId) -> Option<Arc<FileBaseline>> {
+        self.lock().entries.get(&split_id(id).0.0)?.previous_version.clone()
     }
 
     /// The file itself, whose pages its deltas may repeat; none for a part of a stream.

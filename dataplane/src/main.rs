@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dwcp_dataplane::ipc::{Manager, Paths, serve};
+use dwcp_dataplane::ipc::{Paths, ServiceManager, serve};
 use dwcp_dataplane::listeners::Listeners;
 use dwcp_dataplane::logging;
 use dwcp_sys::identity::STATE_DIRECTORY;
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     }
     let notifier = Arc::new(Notifier::from_environment());
     let listeners = Arc::new(Listeners::new(Arc::clone(&notifier), descriptors));
-    match serve(&paths, Manager { notifier, listeners }, &|| stop.load(Ordering::Relaxed)) {
+    match serve(&paths, ServiceManager { notifier, listeners }, &|| stop.load(Ordering::Relaxed)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(%error, "dataplane is exiting");

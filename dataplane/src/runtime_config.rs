@@ -340,7 +340,7 @@ fn trim_slashes(path: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn plan(exports: &[(&str, &str, Access, &[&str])]) -> RuntimeConfig {
+    fn config(exports: &[(&str, &str, Access, &[&str])]) -> RuntimeConfig {
         let exports = exports.iter().map(|(name, path, access, peers)| Export {
             name: name.as_bytes().to_vec(),
             path: path.as_bytes().to_vec(),
@@ -357,9 +357,9 @@ mod tests {
 
     #[test]
     fn paths_match_by_name_or_by_prefix_at_a_component_boundary() {
-        let plan = plan(&[("tmp", "/tmp/", Access::ReadWrite, &[])]);
+        let config = config(&[("tmp", "/tmp/", Access::ReadWrite, &[])]);
         let below =
-            |path: &'static [u8]| plan.resolve(&peer("b"), path, Access::Write).map(|(_, _, below)| below);
+            |path: &'static [u8]| config.resolve(&peer("b"), path, Access::Write).map(|(_, _, below)| below);
         assert_eq!(below(b"/tmp/x/y").unwrap(), b"x/y");
         assert_eq!(below(b"/tmp").unwrap(), b"");
         assert_eq!(below(b"tmp/x").unwrap(), b"x");
@@ -371,11 +371,11 @@ mod tests {
 
     #[test]
     fn an_unusable_export_reports_the_real_error() {
-        let plan = plan(&[
+        let config = config(&[
             ("gone", "/proc/gone", Access::Write, &[]),
             ("file", "/proc/version", Access::Write, &[]),
         ]);
-        let refused = |path: &[u8]| plan.resolve(&peer("b"), path, Access::Write).unwrap_err();
+        let refused = |path: &[u8]| config.resolve(&peer("b"), path, Access::Write).unwrap_err();
         assert_eq!(refused(b"gone/x").0, Code::NotFound);
         let (code, text) = refused(b"file/x");
         assert!(code == Code::Io && text.starts_with("file/x: cannot open"), "{text}");
@@ -387,25 +387,27 @@ mod tests {
         let outer = root.path().join("in");
         let inner = outer.join("out");
         std::fs::create_dir_all(&inner).unwrap();
-        let plan = plan(&[
+        let config = config(&[
             ("in", outer.to_str().unwrap(), Access::Write, &["b"]),
             ("out", inner.to_str().unwrap(), Access::Read, &[]),
         ]);
-        let refused = |plan: &RuntimeConfig| plan.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
-        assert_eq!(refused(&plan), None);
+        let refused =
+            |config: &RuntimeConfig| config.source(&peer("b"), b"out/etc").err().map(|(code, _)| code);
+        assert_eq!(refused(&config), None);
         // A transfer to the outer export could do this.
         std::fs::remove_dir(&inner).unwrap();
         std::os::unix::fs::symlink("/", &inner).unwrap();
-        assert_eq!(refused(&plan), Some(Code::Io));
-        let alone = RuntimeConfig { exports: plan.exports[1..].to_vec(), ..plan };
+        assert_eq!(refused(&config), Some(Code::Io));
+        let alone = RuntimeConfig { exports: config.exports[1..].to_vec(), ..config };
         assert_eq!(refused(&alone), None, "symlinks outside writable exports are trusted");
     }
 
     #[test]
     fn a_jobs_paths_resolve_to_export_directories() {
-        let plan = plan(&[("in", "/srv/in", Access::Write, &["b"]), ("out", "/srv/out", Access::Read, &[])]);
+        let config =
+            config(&[("in", "/srv/in", Access::Write, &["b"]), ("out", "/srv/out", Access::Read, &[])]);
         let paths = [b"in/x".to_vec(), b"/srv/in/y".to_vec()];
-        let directories = |peer, access| plan.directories(&peer, &paths, access);
+        let directories = |peer, access| config.directories(&peer, &paths, access);
         let ours = (b"/srv/in".to_vec(), false);
         assert_eq!(directories(peer("b"), Access::Write).unwrap(), [ours.clone(), ours]);
         assert_eq!(directories(peer("b"), Access::Read).unwrap_err().0, Code::Forbidden);
@@ -414,10 +416,10 @@ mod tests {
 
     #[test]
     fn a_fixed_lane_count_sets_both_minimum_and_maximum() {
-        let mut plan = RuntimeConfig::default();
+        let mut config = RuntimeConfig::default();
         let mut lanes = |tcp_streams, scaling_thousandths| {
-            plan.transport = Transport { tcp_streams, scaling_thousandths, ..plan.transport };
-            let config = plan.path_limits(&peer("b")).config;
+            config.transport = Transport { tcp_streams, scaling_thousandths, ..config.transport };
+            let config = config.path_limits(&peer("b")).config;
             (config.lanes_min, config.lanes_max, config.scaling_thousandths)
         };
         assert_eq!(lanes(0, 1500), (16, 256, 1500));
@@ -429,7 +431,7 @@ mod tests {
     fn tunnels_reach_only_allowed_targets() {
         let allow =
             |peer: &str, host: &str, ports| TunnelAllow { peer: peer.into(), host: host.into(), ports };
-        let plan = RuntimeConfig {
+        let config = RuntimeConfig {
             tunnel_allow: vec![
                 allow("a", "127.0.0.1", 5432..=5433),
                 allow("", "db", 80..=80),
@@ -446,7 +448,7 @@ mod tests {
             ("root", "anything", 9, true),
             ("root", "anything", 10, false),
         ] {
-            assert_eq!(plan.allows_tunnel(&peer(name), host, port), expected, "{name} {host}:{port}");
+            assert_eq!(config.allows_tunnel(&peer(name), host, port), expected, "{name} {host}:{port}");
         }
         assert!(
             !RuntimeConfig::default().allows_tunnel(&peer("a"), "127.0.0.1", 22),
@@ -456,11 +458,11 @@ mod tests {
 
     #[test]
     fn the_most_specific_export_decides_for_named_peers_only() {
-        let plan = plan(&[("all", "/", Access::Read, &[]), ("in", "/tmp", Access::Write, &["b"])]);
-        assert!(plan.resolve(&peer("b"), b"/tmp/x", Access::Write).is_ok());
-        assert_eq!(plan.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().0, Code::Forbidden);
-        assert_eq!(plan.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().0, Code::Forbidden);
-        assert!(plan.resolve(&peer("c"), b"/usr/lib", Access::Read).is_ok());
-        assert_eq!(plan.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().0, Code::Forbidden);
+        let config = config(&[("all", "/", Access::Read, &[]), ("in", "/tmp", Access::Write, &["b"])]);
+        assert!(config.resolve(&peer("b"), b"/tmp/x", Access::Write).is_ok());
+        assert_eq!(config.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().0, Code::Forbidden);
+        assert_eq!(config.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().0, Code::Forbidden);
+        assert!(config.resolve(&peer("c"), b"/usr/lib", Access::Read).is_ok());
+        assert_eq!(config.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().0, Code::Forbidden);
     }
 }

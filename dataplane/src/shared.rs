@@ -40,9 +40,9 @@ use dwcp_fstree::Flusher;
 
 pub use first_seen::FirstSeen;
 pub use job_messages::{ArrivedPack, ReceiveCommand, ScanCommand, TreeReply};
-pub use receive_trees::{ReceiveTrees, Taken};
+pub use receive_trees::{PackAdmission, ReceiveTrees};
 pub(crate) use stream_resume::Attempt;
-pub use stream_resume::Streamers;
+pub use stream_resume::ResumableStreams;
 pub use tunnel_channel::{TunnelInbox, TunnelMessage, Tunnels};
 pub use tunnel_report::TunnelReport;
 pub(crate) use tunnel_report::{ListenerReport, ListenerStats, PeerReport};
@@ -72,7 +72,7 @@ pub struct SharedState {
     /// Connects stream jobs to their clients.
     pub streams: Arc<Streams>,
     /// Threads of streams that may outlive an attempt.
-    pub streamers: Streamers,
+    pub resumable_streams: ResumableStreams,
     /// Periodically flushes received data.
     pub flusher: Flusher,
     /// Which storage is stalled.
@@ -168,7 +168,7 @@ impl SharedState {
             dictionaries,
             listeners,
             streams,
-            streamers: Streamers::default(),
+            resumable_streams: ResumableStreams::default(),
             flusher: Flusher::default(),
             stalls: Stalls::default(),
             receive_trees: ReceiveTrees::default(),

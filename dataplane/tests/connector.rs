@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv6Addr, Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use connector_support::{Event, Node, PATIENCE, Seen, deaf_address, plan};
+use connector_support::{Event, Node, Seen, TIMEOUT, deaf_address, peer_config};
 use dwcp_abi::wire::hello::VersionRange;
 use dwcp_dataplane::connector::{
     ConnectorConfig, ConnectorLimits, DialFailure, Direction, LaneReady, Payload, PeerConfig,
@@ -38,7 +38,7 @@ impl Carrier {
             (Sealer::new(&secrets.send).expect("key"), Opener::new(&secrets.receive).expect("key"))
         });
         let stream = TcpStream::from(lane.fd);
-        stream.set_read_timeout(Some(PATIENCE)).expect("socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("socket");
         Self { stream, keys }
     }
 
@@ -96,7 +96,10 @@ fn two_nodes_get_lanes_that_carry_bytes() {
             assert_eq!(dialled.chunk_length_max, 1 << 20);
             assert_eq!(dialled.remote, far.address());
         }
-        assert_eq!((near.door.counters().stats().succeeded, far.door.counters().stats().succeeded), (3, 3));
+        assert_eq!(
+            (near.connector.counters().stats().succeeded, far.connector.counters().stats().succeeded),
+            (3, 3)
+        );
     }
 }
 
@@ -132,7 +135,7 @@ fn a_name_is_resolved_and_each_address_tried() {
     let (near, far) = (Node::open(), Node::open());
     far.knows("near", &near, Payload::Encrypted);
     let address = format!("localhost:{}", far.address().port());
-    near.set_plan(plan(&[("far", far.fingerprint(), &address)]));
+    near.set_config(peer_config(&[("far", far.fingerprint(), &address)]));
     near.dial("far", 2, 0);
     assert_eq!((near.lane().remote, near.lane().remote), (far.address(), far.address()));
 }
@@ -144,8 +147,8 @@ fn unresponsive_address_does_not_block_the_next_one() {
     far.knows("near", &near, Payload::Encrypted);
     let port = far.address().port();
     let _full = connector_support::full_listener(SocketAddr::from((Ipv6Addr::LOCALHOST, port)));
-    let plan = plan(&[("far", far.fingerprint(), &format!("localhost:{port}"))]);
-    near.set_plan(PeerConfig { connect_timeout: 10 * PATIENCE, ..plan });
+    let peer_config = peer_config(&[("far", far.fingerprint(), &format!("localhost:{port}"))]);
+    near.set_config(PeerConfig { connect_timeout: 10 * TIMEOUT, ..peer_config });
     near.dial("far", 2, 0);
     assert_eq!((near.lane().remote, near.lane().remote), (far.address(), far.address()));
 }
@@ -154,13 +157,13 @@ fn unresponsive_address_does_not_block_the_next_one() {
 fn unknown_dialler_is_refused_with_a_reason() {
     let (near, far) = (Node::open(), Node::open());
     near.knows("far", &far, Payload::Encrypted);
-    far.set_plan(plan(&[]));
+    far.set_config(peer_config(&[]));
     near.dial("far", 1, 5);
     let failed = near.failure();
     assert_eq!((failed.failure, failed.token, failed.lanes), (DialFailure::NotAccepted, 5, 1));
     assert!(failed.reason.contains(&near.fingerprint().to_string()), "{}", failed.reason);
     assert!(failed.reason.contains(&far.address().to_string()), "{}", failed.reason);
-    far.until(|seen: Seen| seen.figures.refused == 1);
+    far.until(|seen: Seen| seen.stats.refused == 1);
     assert_eq!(far.lanes_so_far(), 0);
 }
 
@@ -169,14 +172,14 @@ fn another_identity_at_the_address_is_refused() {
     let (near, far) = (Node::open(), Node::open());
     let expected = Identity::generate().expect("identity").fingerprint();
     far.knows("near", &near, Payload::Encrypted);
-    near.set_plan(plan(&[("far", expected, &far.address().to_string())]));
+    near.set_config(peer_config(&[("far", expected, &far.address().to_string())]));
     near.dial("far", 1, 0);
     let failed = near.failure();
     assert_eq!(failed.failure, DialFailure::WrongIdentity);
     for part in [expected.to_string(), far.fingerprint().to_string(), "`far`".to_owned()] {
         assert!(failed.reason.contains(&part), "{}", failed.reason);
     }
-    far.until(|seen: Seen| seen.figures.failed + seen.figures.refused == 1);
+    far.until(|seen: Seen| seen.stats.failed + seen.stats.refused == 1);
     assert_eq!(far.lanes_so_far(), 0);
 }
 
@@ -190,7 +193,7 @@ fn without_a_common_version_both_ranges_are_named() {
     let failed = near.failure();
     assert_eq!(failed.failure, DialFailure::Version);
     assert!(failed.reason.contains("1..1") && failed.reason.contains("3..4"), "{}", failed.reason);
-    far.until(|seen: Seen| seen.figures.refused == 1);
+    far.until(|seen: Seen| seen.stats.refused == 1);
 }
 
 #[test]
@@ -198,7 +201,7 @@ fn queued_dials_fail_with_an_unreachable_peer() {
     let near = Node::open_with(|config| config.limits.dialling_per_peer_max = 1);
     let peer = Identity::generate().expect("identity").fingerprint();
     let (vacant, _bound) = deaf_address();
-    near.set_plan(plan(&[("far", peer, &vacant.to_string()), ("silent", peer, "")]));
+    near.set_config(peer_config(&[("far", peer, &vacant.to_string()), ("silent", peer, "")]));
     near.dial("far", 9, 1);
     let (one, other) = (near.failure(), near.failure());
     assert_eq!((one.failure, other.failure), (DialFailure::Unreachable, DialFailure::Unreachable));
@@ -213,7 +216,7 @@ fn queued_dials_fail_with_an_unreachable_peer() {
 fn a_name_without_address_is_reported() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();
-    near.set_plan(plan(&[("far", peer, "no-port-here")]));
+    near.set_config(peer_config(&[("far", peer, "no-port-here")]));
     near.dial("far", 4, 1);
     let failed = near.failure();
     assert_eq!((failed.failure, failed.lanes), (DialFailure::Unresolved, 4));
@@ -225,19 +228,19 @@ fn a_peer_that_never_answers_costs_no_more_than_the_timeout() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();
     let (address, _listener) = connector_support::silent_listener();
-    let plan = plan(&[("far", peer, &address.to_string())]);
-    near.set_plan(PeerConfig { connect_timeout: Duration::from_millis(150), ..plan });
+    let peer_config = peer_config(&[("far", peer, &address.to_string())]);
+    near.set_config(PeerConfig { connect_timeout: Duration::from_millis(150), ..peer_config });
     near.dial("far", 1, 1);
     let failed = near.failure();
     assert_eq!(failed.failure, DialFailure::TimedOut);
     assert!(failed.reason.contains("connect_timeout"), "{}", failed.reason);
-    assert_eq!(near.door.counters().stats().timed_out, 1);
+    assert_eq!(near.connector.counters().stats().timed_out, 1);
 }
 
 #[test]
 fn non_tls_clients_are_disconnected() {
     let far = Node::open();
-    far.set_plan(plan(&[]));
+    far.set_config(peer_config(&[]));
     let mut oversized = vec![22, 3, 1, 0xff, 0xff];
     oversized.resize(2000, 0);
     let mut hello_of_garbage = vec![22, 3, 1, 1, 0];
@@ -251,16 +254,16 @@ fn non_tls_clients_are_disconnected() {
         // Expect at most an alert, and then EOF or a reset.
         let _ = stream.read_to_end(&mut answer);
         assert!(answer.len() <= 7, "{answer:02x?}");
-        far.until(|seen: Seen| seen.figures.failed == count as u64 + 1);
+        far.until(|seen: Seen| seen.stats.failed == count as u64 + 1);
     }
-    far.until(|seen: Seen| seen.figures.half_open == 0);
+    far.until(|seen: Seen| seen.stats.half_open == 0);
     assert_eq!(far.lanes_so_far(), 0);
 }
 
 #[test]
 fn silent_and_slow_clients_time_out() {
     let far = Node::open();
-    far.set_plan(PeerConfig { connect_timeout: Duration::from_millis(200), ..plan(&[]) });
+    far.set_config(PeerConfig { connect_timeout: Duration::from_millis(200), ..peer_config(&[]) });
     let mut silent = far.connect();
     let mut slow = far.connect();
     // Send one byte per read timeout, so that data keeps arriving but no record completes.
@@ -271,7 +274,7 @@ fn silent_and_slow_clients_time_out() {
         }
     }
     assert_eq!(silent.read(&mut [0; 16]).unwrap_or(0), 0, "closed without a word");
-    far.until(|seen: Seen| seen.figures.timed_out == 2 && seen.figures.half_open == 0);
+    far.until(|seen: Seen| seen.stats.timed_out == 2 && seen.stats.half_open == 0);
 }
 
 #[test]
@@ -286,9 +289,9 @@ fn handshakes_cut_short_at_any_byte_leave_nothing_behind() {
         stream.shutdown(Shutdown::Write).expect("shutdown");
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
-        far.until(|seen: Seen| seen.figures.failed == before as u64 + 1);
+        far.until(|seen: Seen| seen.stats.failed == before as u64 + 1);
     }
-    far.until(|seen: Seen| seen.figures.half_open == 0);
+    far.until(|seen: Seen| seen.stats.half_open == 0);
     assert_eq!(far.lanes_so_far(), 0);
 }
 
@@ -296,7 +299,7 @@ fn handshakes_cut_short_at_any_byte_leave_nothing_behind() {
 fn another_application_is_refused() {
     for alpn in [&b"h2"[..], b"dwcp/2", b""] {
         let far = Node::open();
-        far.set_plan(plan(&[]));
+        far.set_config(peer_config(&[]));
         let mut stream = far.connect();
         stream.write_all(&connector_support::client_hello(alpn)).expect("sent");
         if alpn.is_empty() {
@@ -305,7 +308,7 @@ fn another_application_is_refused() {
         }
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
-        far.until(|seen: Seen| seen.figures.failed == 1);
+        far.until(|seen: Seen| seen.stats.failed == 1);
     }
 }
 
@@ -314,14 +317,14 @@ fn half_open_connections_are_bounded() {
     let limits =
         ConnectorLimits { accepting_max: 4, accepting_per_source_max: 3, ..ConnectorLimits::default() };
     let far = Node::open_with(|config: &mut ConnectorConfig| config.limits = limits);
-    far.set_plan(plan(&[]));
+    far.set_config(peer_config(&[]));
     let mut streams: Vec<_> = (0..8).map(|_| far.connect()).collect();
-    far.until(|seen: Seen| seen.figures.over_limit == 5 && seen.figures.half_open == 3);
+    far.until(|seen: Seen| seen.stats.over_limit == 5 && seen.stats.half_open == 3);
     // Connect from other addresses in 127.0.0.0/8. One more is accepted, and the rest wait in the backlog.
     let mut others: Vec<_> = (2..=4_u8).map(|last| far.connect_from([127, 0, 0, last].into())).collect();
-    far.until(|seen: Seen| seen.figures.half_open == 4);
+    far.until(|seen: Seen| seen.stats.half_open == 4);
     drop((streams.drain(..), others.drain(..1)));
-    far.until(|seen: Seen| seen.figures.half_open == 2 && seen.figures.over_limit == 5);
+    far.until(|seen: Seen| seen.stats.half_open == 2 && seen.stats.over_limit == 5);
 }
 
 #[test]
@@ -334,7 +337,7 @@ fn dialling_more_lanes_than_slots_succeeds() {
         assert_eq!(near.lane().direction, Direction::Dialled);
         assert_eq!(far.lane().direction, Direction::Accepted);
     }
-    assert_eq!(far.door.counters().stats().over_limit, 0);
+    assert_eq!(far.connector.counters().stats().over_limit, 0);
 }
 
 #[test]
@@ -344,7 +347,7 @@ fn removed_peer_gets_no_lane() {
     far.knows("near", &near, Payload::Encrypted);
     near.dial("far", 1, 1);
     drop((near.lane(), far.lane()));
-    far.set_plan(plan(&[]));
+    far.set_config(peer_config(&[]));
     near.dial("far", 1, 2);
     assert_eq!(near.failure().failure, DialFailure::NotAccepted);
 }
@@ -354,7 +357,7 @@ fn closing_fails_all_pending_dials() {
     let near = Node::open();
     let peer = Identity::generate().expect("identity").fingerprint();
     let (address, listener) = connector_support::silent_listener();
-    near.set_plan(plan(&[("far", peer, &address.to_string())]));
+    near.set_config(peer_config(&[("far", peer, &address.to_string())]));
     near.dial("far", 20, 1);
     let _connection = listener.accept().expect("a dial");
     let events = near.close();

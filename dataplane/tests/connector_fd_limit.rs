@@ -5,16 +5,16 @@ mod connector_support;
 
 use std::io::Write as _;
 
-use connector_support::{Node, Seen, plan};
+use connector_support::{Node, Seen, peer_config};
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 #[test]
 fn connector_pauses_and_recovers_when_out_of_descriptors() {
     let far = Node::open();
-    far.set_plan(plan(&[]));
+    far.set_config(peer_config(&[]));
     let mut client = far.connect();
-    far.until(|seen: Seen| seen.figures.half_open == 1);
+    far.until(|seen: Seen| seen.stats.half_open == 1);
 
     // Create the client's socket before the shortage, so that only `accept` fails.
     let socket = connector_support::unconnected();
@@ -29,13 +29,13 @@ fn connector_pauses_and_recovers_when_out_of_descriptors() {
     };
     assert_eq!(full, Errno::EMFILE);
     let mut late = connector_support::connect(socket, far.address());
-    far.until(|seen: Seen| seen.figures.pauses >= 2);
+    far.until(|seen: Seen| seen.stats.pauses >= 2);
 
     // Existing connections are still served, and new ones as soon as descriptors are free.
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("sent");
-    far.until(|seen: Seen| seen.figures.failed == 1);
+    far.until(|seen: Seen| seen.stats.failed == 1);
     drop(hoard);
     setrlimit(Resource::RLIMIT_NOFILE, soft, hard).expect("limit");
     late.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("sent");
-    far.until(|seen: Seen| seen.figures.failed == 2);
+    far.until(|seen: Seen| seen.stats.failed == 2);
 }

@@ -106,12 +106,17 @@ mod tests {
             OwnedFd::from(File::open(path).unwrap())
         };
         for length in [2 << 20, 12 << 20] {
-            let former = random_bytes(length, 1);
-            let baseline =
-                || FileBaseline::new(open("former", &former), dwcp_hde::content_id(&former), length as u64);
+            let previous_version = random_bytes(length, 1);
+            let baseline = || {
+                FileBaseline::new(
+                    open("former", &previous_version),
+                    dwcp_hde::content_id(&previous_version),
+                    length as u64,
+                )
+            };
             let map = BaselineIndex::build(&baseline()).unwrap().unwrap();
             let against = PreparedBaseline::new(baseline(), map.clone());
-            let mut next = former.clone();
+            let mut next = previous_version.clone();
             next[100..200].fill(7);
             let worth = |bytes: &[u8]| estimate_delta(&open("next", bytes), length as u64, &against);
             assert_eq!(worth(&next), DeltaEstimate::Most, "{length}");

@@ -58,12 +58,12 @@ impl IndexCache {
         entries.retain(|(other, ..)| *other != content);
         entries.push_front((content, seen, map.clone()));
         let mut bytes = 0;
-        let room = entries.iter().take_while(|(_, _, map)| {
+        let retained = entries.iter().take_while(|(_, _, map)| {
             bytes += map.memory_bytes();
             bytes <= MAPS_BYTES_MAX
         });
-        let room = room.count();
-        entries.truncate(room);
+        let retained = retained.count();
+        entries.truncate(retained);
         Ok(Some(map))
     }
 

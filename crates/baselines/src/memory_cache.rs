@@ -11,7 +11,7 @@ use crate::FileBaseline;
 use crate::metadata::name;
 
 /// Memory limit of the cache, including indexes.
-const SHELF_BYTES_MAX: u64 = 36 << 20;
+const CACHE_BYTES_MAX: u64 = 36 << 20;
 
 /// There is one cache per process, because it bounds the process's memory.
 static CACHE: MemoryCache = MemoryCache { entries: Mutex::new(Vec::new()) };
@@ -71,7 +71,7 @@ impl MemoryCache {
             return Some(entry);
         }
         let memory_bytes = length + length / 8;
-        while entries.iter().map(|entry| entry.memory_bytes).sum::<u64>() + memory_bytes > SHELF_BYTES_MAX {
+        while entries.iter().map(|entry| entry.memory_bytes).sum::<u64>() + memory_bytes > CACHE_BYTES_MAX {
             // Entries are only handed out under this lock, so an unused entry stays unused.
             let idle = entries.iter().position(|entry| Arc::strong_count(entry) == 1)?;
             entries.remove(idle);
@@ -92,20 +92,20 @@ mod tests {
 
     #[test]
     fn only_unused_entries_are_evicted() {
-        let shelf = MemoryCache { entries: Mutex::new(Vec::new()) };
-        let third = SHELF_BYTES_MAX / 4;
+        let cache = MemoryCache { entries: Mutex::new(Vec::new()) };
+        let third = CACHE_BYTES_MAX / 4;
         let [first, second, third_one, fourth] =
-            [1, 2, 3, 4].map(|number| move |shelf: &MemoryCache| shelf.find(ContentId([number; 16]), third));
-        let used = first(&shelf).unwrap();
-        drop((second(&shelf).unwrap(), third_one(&shelf).unwrap()));
-        let also_used = fourth(&shelf).unwrap();
+            [1, 2, 3, 4].map(|number| move |cache: &MemoryCache| cache.find(ContentId([number; 16]), third));
+        let used = first(&cache).unwrap();
+        drop((second(&cache).unwrap(), third_one(&cache).unwrap()));
+        let also_used = fourth(&cache).unwrap();
         let contents =
-            |shelf: &MemoryCache| shelf.lock().iter().map(|entry| entry.content.0[0]).collect::<Vec<_>>();
-        assert_eq!(contents(&shelf), [1, 3, 4], "the least recently used entry was evicted");
-        assert!(Arc::ptr_eq(&used, &first(&shelf).unwrap()), "a cached entry is not read again");
-        let last = third_one(&shelf).unwrap();
-        assert!(second(&shelf).is_none(), "all are in use");
+            |cache: &MemoryCache| cache.lock().iter().map(|entry| entry.content.0[0]).collect::<Vec<_>>();
+        assert_eq!(contents(&cache), [1, 3, 4], "the least recently used entry was evicted");
+        assert!(Arc::ptr_eq(&used, &first(&cache).unwrap()), "a cached entry is not read again");
+        let last = third_one(&cache).unwrap();
+        assert!(second(&cache).is_none(), "all are in use");
         drop((used, also_used, last));
-        assert!(second(&shelf).is_some());
+        assert!(second(&cache).is_some());
     }
 }

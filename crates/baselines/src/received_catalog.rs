@@ -280,10 +280,10 @@ mod tests {
 
     const PEER: identity::Fingerprint = identity::Fingerprint([1; 32]);
 
-    fn note(stock: &ReceivedCatalog, path: &Path, bytes: &[u8]) -> (i64, i64) {
+    fn note(catalog: &ReceivedCatalog, path: &Path, bytes: &[u8]) -> (i64, i64) {
         fs::write(path, bytes).unwrap();
         let file = OwnedFd::from(File::open(path).unwrap());
-        stock.note(PEER, &file, Some(dwcp_hde::content_id(bytes)));
+        catalog.note(PEER, &file, Some(dwcp_hde::content_id(bytes)));
         FileStamp::of_file(&file).unwrap().mtime
     }
 
@@ -292,29 +292,29 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let path = |name: &str| directory.join(name);
-        let found_with = |stock: &ReceivedCatalog, name: &str, size, modified, extra: &[u8]| {
-            let like = stock.like(PEER, IncomingFile { name: name.as_bytes(), size, modified, extra });
+        let found_with = |catalog: &ReceivedCatalog, name: &str, size, modified, extra: &[u8]| {
+            let like = catalog.like(PEER, IncomingFile { name: name.as_bytes(), size, modified, extra });
             let name =
                 |path: &[u8]| String::from_utf8_lossy(&path[directory.as_os_str().len() + 1..]).into_owned();
             like.iter().map(|found| (found.match_kind, name(found.path()))).collect::<Vec<_>>()
         };
-        let found = |stock: &ReceivedCatalog, name: &str, size, modified| {
-            found_with(stock, name, size, modified, b"")
+        let found = |catalog: &ReceivedCatalog, name: &str, size, modified| {
+            found_with(catalog, name, size, modified, b"")
         };
-        let stock = ReceivedCatalog::open(&directory);
-        let modified = note(&stock, &path("db-2024-01-31.dump"), &[1; 1000]);
-        note(&stock, &path("db-2024-02-01.dump"), &[1; 1100]);
-        note(&stock, &path("photo"), &[1; 1000]);
+        let catalog = ReceivedCatalog::open(&directory);
+        let modified = note(&catalog, &path("db-2024-01-31.dump"), &[1; 1000]);
+        note(&catalog, &path("db-2024-02-01.dump"), &[1; 1100]);
+        note(&catalog, &path("photo"), &[1; 1000]);
         let other = (7, 7);
         let series = [
             (MatchKind::Series, "db-2024-02-01.dump".to_owned()),
             (MatchKind::Series, "db-2024-01-31.dump".to_owned()),
         ];
-        assert_eq!(found(&stock, "there/db-2024-2-2.dump", 1050, other), series);
-        assert_eq!(found(&stock, "db-2024-2-2.dump", 5000, other), []);
-        assert_eq!(found(&stock, "renamed", 1000, other), []);
-        assert!(found(&stock, "renamed", 1000, modified).contains(&(MatchKind::Same, series[1].1.clone())));
-        stock.save();
+        assert_eq!(found(&catalog, "there/db-2024-2-2.dump", 1050, other), series);
+        assert_eq!(found(&catalog, "db-2024-2-2.dump", 5000, other), []);
+        assert_eq!(found(&catalog, "renamed", 1000, other), []);
+        assert!(found(&catalog, "renamed", 1000, modified).contains(&(MatchKind::Same, series[1].1.clone())));
+        catalog.save();
         let again = ReceivedCatalog::open(&directory);
         assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it survives a restart");
         let mut listed = [0; 34];
@@ -340,19 +340,19 @@ mod tests {
         let space = tempfile::tempdir().unwrap();
         let directory = space.path().canonicalize().unwrap();
         let (path, moved) = (directory.join("file"), directory.join("file.1"));
-        let (stock, other) = (ReceivedCatalog::open(&directory), identity::Fingerprint([2; 32]));
-        let modified = note(&stock, &path, b"content");
+        let (catalog, other) = (ReceivedCatalog::open(&directory), identity::Fingerprint([2; 32]));
+        let modified = note(&catalog, &path, b"content");
         let open = |path: &Path| OwnedFd::from(File::open(path).unwrap());
         let content = dwcp_hde::content_id(b"content");
-        assert_eq!(stock.content_from(PEER, &open(&path)), Some(content));
-        assert!(stock.content_from(other, &open(&path)).is_none());
-        assert!(stock.untouched_from(PEER, &open(&path)).is_some());
-        assert!(stock.untouched_from(other, &open(&path)).is_none());
+        assert_eq!(catalog.content_from(PEER, &open(&path)), Some(content));
+        assert!(catalog.content_from(other, &open(&path)).is_none());
+        assert!(catalog.untouched_from(PEER, &open(&path)).is_some());
+        assert!(catalog.untouched_from(other, &open(&path)).is_none());
         let mut listed = [0; 17];
         EntryExtension::Like(content).encode(&mut listed).unwrap();
         let own = |peer, is_searched| {
             let incoming = IncomingFile { name: b"new", size: 9, modified: (7, 7), extra: &listed };
-            let found = stock.like(peer, incoming);
+            let found = catalog.like(peer, incoming);
             assert_eq!(found.len(), 1);
             found[0].open_own(is_searched).is_some()
         };
@@ -363,8 +363,8 @@ mod tests {
         let time = std::time::Duration::new(modified.0 as u64, modified.1 as u32);
         let copy = File::options().write(true).open(&path).unwrap();
         copy.set_modified(SystemTime::UNIX_EPOCH + time).unwrap();
-        assert!(stock.content_from(PEER, &open(&path)).is_none() && !own(PEER, false));
-        assert!(stock.content_from(PEER, &open(&moved)).is_some() && own(PEER, true));
+        assert!(catalog.content_from(PEER, &open(&path)).is_none() && !own(PEER, false));
+        assert!(catalog.content_from(PEER, &open(&moved)).is_some() && own(PEER, true));
         fs::remove_file(&moved).unwrap();
         assert!(!own(PEER, true));
     }
@@ -372,15 +372,15 @@ mod tests {
     #[test]
     fn oldest_entries_are_evicted() {
         let space = tempfile::tempdir().unwrap();
-        let stock = ReceivedCatalog::default();
+        let catalog = ReceivedCatalog::default();
         for number in 0..FILES_MAX + 3 {
             let path = number.to_string().into_bytes();
             let mark = FileIdentity { inode: 1, born: 1, size: 1, modified: (0, 0) };
             let stored = ReceivedFile { peer: Tag(1), mark, changed: (0, 0), content: None, path };
-            stock.lock().files.push_back(stored);
+            catalog.lock().files.push_back(stored);
         }
-        note(&stock, &space.path().join("last"), b"1");
-        assert_eq!(stock.lock().files.len(), FILES_MAX + 3, "adding an entry evicts one");
-        stock.save();
+        note(&catalog, &space.path().join("last"), b"1");
+        assert_eq!(catalog.lock().files.len(), FILES_MAX + 3, "adding an entry evicts one");
+        catalog.save();
     }
 }

@@ -69,13 +69,13 @@ impl SenderCache {
     pub fn limit(&self, rules: VersionRules) {
         let Some(store) = &self.store else { return };
         store.lock().set_rules(rules);
-        self.order(WriterCommand::Evict);
+        self.submit(WriterCommand::Evict);
     }
 
     /// Queues a delivered file to be stored, provided that it still has the content that was sent.
     pub fn keep(&self, peer: identity::Fingerprint, file: Arc<OwnedFd>, seen: FileStamp, content: ContentId) {
         let (peer, path) = (Tag::of(&peer.0), path_of(&file));
-        self.order(WriterCommand::Keep(DeliveredFile { peer, file, path, seen, content }));
+        self.submit(WriterCommand::Keep(DeliveredFile { peer, file, path, seen, content }));
     }
 
     /// Waits briefly at shutdown for queued files, so that the next process knows which files peers have.
@@ -91,9 +91,9 @@ impl SenderCache {
         self.sent.to(Tag::of(&peer.0))
     }
 
-    fn order(&self, order: WriterCommand) {
+    fn submit(&self, command: WriterCommand) {
         if let Some(writer) = &self.writer {
-            writer.submit(order);
+            writer.submit(command);
         }
     }
 
@@ -184,7 +184,7 @@ impl SenderCache {
                 store.used(held.content);
                 if store.is_too_large() {
                     // Expanding the version may have pushed the store over its limit.
-                    self.order(WriterCommand::Evict);
+                    self.submit(WriterCommand::Evict);
                 }
                 Some(version)
             }
@@ -203,7 +203,7 @@ impl SenderCache {
 
     /// Returns the current statistics.
     #[must_use]
-    pub fn figures(&self) -> SenderCacheStats {
+    pub fn stats(&self) -> SenderCacheStats {
         let (named, found) = (self.named.load(Ordering::Relaxed), self.found.load(Ordering::Relaxed));
         let (kept, kept_bytes) = self.store.as_ref().map_or((0, 0), |store| {
             let versions = store.lock();
@@ -235,13 +235,13 @@ mod tests {
     }
 
     fn wait_for(kept: &SenderCache, versions: u64) {
-        wait_until(kept, |figures| figures.kept == versions);
+        wait_until(kept, |stats| stats.kept == versions);
     }
 
     fn wait_until(kept: &SenderCache, is_so: impl Fn(&SenderCacheStats) -> bool) {
         let start = Instant::now();
-        while !is_so(&kept.figures()) {
-            assert!(start.elapsed() < Duration::from_secs(20), "{:?}", kept.figures());
+        while !is_so(&kept.stats()) {
+            assert!(start.elapsed() < Duration::from_secs(20), "{:?}", kept.stats());
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -275,11 +275,11 @@ mod tests {
         wait_for(&kept, 2);
         fs::write(space.path().join("baselines").join(name(second.content)), [9; 300_000]).unwrap();
         assert!(kept.find(second).is_none());
-        let figures = kept.figures();
-        assert_eq!((figures.kept, figures.kept_bytes), (1, 300_000));
-        assert_eq!((figures.named, figures.found), (2, 1));
+        let stats = kept.stats();
+        assert_eq!((stats.kept, stats.kept_bytes), (1, 300_000));
+        assert_eq!((stats.named, stats.found), (2, 1));
         assert!(kept.find_expected(second).is_none());
-        assert_eq!(kept.figures().named, 2, "no receiver reported it");
+        assert_eq!(kept.stats().named, 2, "no receiver reported it");
     }
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
         let kept = SenderCache::open(space.path()).unwrap();
         let against = kept.find_all(&parts).unwrap();
         assert_eq!(against.content(), Some(dwcp_hde::compound(&parts).content));
-        assert_eq!((kept.figures().named, kept.figures().found), (1, 1));
+        assert_eq!((kept.stats().named, kept.stats().found), (1, 1));
         assert_eq!(kept.store.as_ref().unwrap().maps.count(), 1, "the parts need no separate indexes");
         let last = space.path().join("baselines").join(name(parts[1].content));
         fs::write(&last, [9; 300_000]).unwrap();
@@ -337,7 +337,7 @@ mod tests {
         thread::sleep(Duration::from_millis(2));
         let last = send(&kept, &space.path().join("last"), &[77; 400_000]);
         wait_to_find(&kept, last);
-        wait_until(&kept, |figures| figures.kept_bytes <= 1_000_000);
+        wait_until(&kept, |stats| stats.kept_bytes <= 1_000_000);
         send(&kept, &space.path().join("long"), &[1; 600_000]);
         let path = space.path().join("changes");
         let file = File::create(&path).unwrap();
@@ -352,7 +352,7 @@ mod tests {
         assert!(kept.find(BaselineRef { content: ContentId([4; 16]), length: 300_000 }).is_none());
     }
 
-    fn ask(kept: &SenderCache, request: &PruneRequest) -> PruneResult {
+    fn prune_and_wait(kept: &SenderCache, request: &PruneRequest) -> PruneResult {
         let (sender, answer) = std::sync::mpsc::channel();
         kept.prune(request.clone(), Box::new(move |answer| sender.send(answer).unwrap()));
         answer.recv_timeout(Duration::from_secs(20)).unwrap()
@@ -372,7 +372,7 @@ mod tests {
             held
         });
         let versions = versions.collect();
-        wait_until(kept, |figures| figures.kept_bytes <= 3_900_000);
+        wait_until(kept, |stats| stats.kept_bytes <= 3_900_000);
         versions
     }
 
@@ -382,20 +382,20 @@ mod tests {
         let path = space.path().canonicalize().unwrap().join("source");
         let kept = SenderCache::open(space.path()).unwrap();
         let versions = send_versions(&kept, &path, 8);
-        let listed = ask(&kept, &LIST).objects;
+        let listed = prune_and_wait(&kept, &LIST).objects;
         assert_eq!((listed.len(), listed[0].versions), (1, 8));
         assert!(listed[0].packed >= 5 && listed[0].stored_bytes <= 3_900_000, "{listed:?}");
         assert_eq!(&listed[0].object[..], path.as_os_str().as_encoded_bytes());
         drop(kept);
         let kept = SenderCache::open(space.path()).unwrap();
-        assert_eq!(ask(&kept, &LIST).objects, listed, "it survives a restart");
+        assert_eq!(prune_and_wait(&kept, &LIST).objects, listed, "it survives a restart");
         for held in &versions {
             assert!(kept.find(*held).is_some(), "{held:?}");
             let whole = fs::read(space.path().join("baselines").join(name(held.content))).unwrap();
             assert_eq!(dwcp_hde::content_id(&whole), held.content);
         }
         assert!(kept.find(BaselineRef { length: 7, ..versions[0] }).is_none());
-        assert_eq!(kept.figures().kept, 8);
+        assert_eq!(kept.stats().kept, 8);
     }
 
     #[test]
@@ -442,16 +442,16 @@ mod tests {
         }
         wait_for(&kept, 3);
         let unused = PruneRequest { keep_bytes: 0, unused: Duration::from_secs(3600), path: Vec::new() };
-        assert_eq!(ask(&kept, &unused).deleted, 0);
+        assert_eq!(prune_and_wait(&kept, &unused).deleted, 0);
         let of_b = PruneRequest { path: directory.join("b").into_os_string().into_encoded_bytes(), ..LIST };
-        let answer = ask(&kept, &PruneRequest { keep_bytes: 0, ..of_b });
+        let answer = prune_and_wait(&kept, &PruneRequest { keep_bytes: 0, ..of_b });
         assert_eq!((answer.deleted, answer.deleted_bytes, answer.objects.len()), (1, 300_000, 2));
-        let answer = ask(&kept, &PruneRequest { keep_bytes: 300_000, ..LIST });
+        let answer = prune_and_wait(&kept, &PruneRequest { keep_bytes: 300_000, ..LIST });
         assert_eq!((answer.deleted, answer.objects.len()), (1, 1));
         assert_eq!(fs::read_dir(space.path().join("baselines")).unwrap().count(), 1);
         assert_eq!(fs::read_dir(space.path().join("versions")).unwrap().count(), 1);
         assert_eq!(
-            ask(&SenderCache::default(), &LIST),
+            prune_and_wait(&SenderCache::default(), &LIST),
             PruneResult::default(),
             "nothing is kept without a directory"
         );

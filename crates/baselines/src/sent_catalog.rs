@@ -167,7 +167,7 @@ impl SimilarityIndex for SentTo {
         let latest = versions.first().copied();
         let mut like: Vec<ContentId> = versions.iter().map(|held| held.content).collect();
         if latest.is_some() && !is_moved {
-            return SimilarFiles { former: latest, like, parts: Vec::new() };
+            return SimilarFiles { previous_version: latest, like, parts: Vec::new() };
         }
         // The worker that reads the chunks will report the error.
         let features = read_pieces(file, length).unwrap_or_default();
@@ -181,12 +181,12 @@ impl SimilarityIndex for SentTo {
             // `like` already lists it.
             parts.clear();
         }
-        let former = match latest {
+        let previous_version = match latest {
             _ if !parts.is_empty() => None,
             None if like.is_empty() => Some(BaselineRef::NOTHING),
             latest => latest,
         };
-        SimilarFiles { former, like, parts }
+        SimilarFiles { previous_version, like, parts }
     }
 }
 
@@ -201,8 +201,8 @@ impl SentTo {
         let state = self.sent.lock();
         let got = || state.files.values().rev().filter(move |sent| sent.peer == peer);
         let versions = |sent: &SentFile| {
-            let former = sent.history.iter().rev().copied();
-            std::iter::once(sent.held()).chain(former).take(LIKE_MAX).collect::<Vec<BaselineRef>>()
+            let previous_version = sent.history.iter().rev().copied();
+            std::iter::once(sent.held()).chain(previous_version).take(LIKE_MAX).collect::<Vec<BaselineRef>>()
         };
         let latest = got().find(|sent| sent.source == source);
         let is_moved =
@@ -343,12 +343,12 @@ mod tests {
         let copy = space.note(b"a", "copy", &[&bytes[..], b"copied"].concat());
         assert_eq!(
             before("file", &bytes),
-            SimilarFiles { former: None, like: vec![copy], parts: Vec::new() }
+            SimilarFiles { previous_version: None, like: vec![copy], parts: Vec::new() }
         );
         for number in 0..4 {
             versions.insert(0, space.note(b"a", "file", &[&bytes[..], &[number]].concat()));
-            let SimilarFiles { former, like, parts } = before("file", &bytes);
-            assert_eq!(former.map(|held| held.content), versions.first().copied());
+            let SimilarFiles { previous_version, like, parts } = before("file", &bytes);
+            assert_eq!(previous_version.map(|held| held.content), versions.first().copied());
             let expected: Vec<_> = versions.iter().copied().take(LIKE_MAX).collect();
             assert_eq!((like, parts), (expected, Vec::new()));
         }
@@ -362,9 +362,9 @@ mod tests {
         let noted = [("first", first), ("second", second), ("third", third)]
             .map(|(name, bytes)| space.note(b"a", name, bytes));
         let before = |file: &OwnedFd, length| {
-            let SimilarFiles { former, parts, .. } =
+            let SimilarFiles { previous_version, parts, .. } =
                 space.sent.to(Tag::of(b"a")).unwrap().similar_files(file, length);
-            assert_eq!(former, None, "only the peer knows which of them it has");
+            assert_eq!(previous_version, None, "only the peer knows which of them it has");
             parts.iter().map(|part| part.content).collect::<BTreeSet<_>>()
         };
         let archive = [&random_bytes(500_000, 4)[..], first, third, &random_bytes(500_000, 5)].concat();

@@ -62,10 +62,10 @@ impl BaselineWriter {
         Ok(Self { sent: Arc::clone(sent), commands: Mutex::new(Some(commands)), ended })
     }
 
-    pub(crate) fn submit(&self, submit: WriterCommand) {
+    pub(crate) fn submit(&self, command: WriterCommand) {
         let commands = self.lock();
         let Some(commands) = &*commands else { return };
-        if let Err(TrySendError::Full(WriterCommand::Keep(_))) = commands.try_send(submit) {
+        if let Err(TrySendError::Full(WriterCommand::Keep(_))) = commands.try_send(command) {
             tracing::debug!("baseline queue is full; a sent file is not stored as a baseline");
         }
     }
@@ -89,12 +89,12 @@ impl BaselineWriter {
 fn run(store: &Store, sent: &SentCatalog, commands: &Receiver<WriterCommand>) {
     let mut saved = Instant::now();
     loop {
-        let order = commands.recv_timeout(QUIET);
-        if order.is_err() || saved.elapsed() >= SAVE_INTERVAL {
+        let command = commands.recv_timeout(QUIET);
+        if command.is_err() || saved.elapsed() >= SAVE_INTERVAL {
             sent.save();
             saved = Instant::now();
         }
-        match order {
+        match command {
             Ok(WriterCommand::Keep(arrived)) => keep(store, sent, &arrived),
             Ok(WriterCommand::Evict) => store.enforce_limits(),
             Err(RecvTimeoutError::Timeout) => {}

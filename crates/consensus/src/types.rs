@@ -70,7 +70,7 @@ pub(crate) mod domain {
     pub(crate) const CONTEXT: u8 = 5;
     pub(crate) const HEADER: u8 = 6;
     pub(crate) const NEW_VIEW: u8 = 7;
-    pub(crate) const PLAN: u8 = 8;
+    pub(crate) const EPOCH_CONFIG: u8 = 8;
     pub(crate) const LOTTERY: u8 = 9;
     pub(crate) const BOUNDARY: u8 = 10;
     pub(crate) const SAMPLE: u8 = 11;

@@ -9,7 +9,7 @@ pub enum Mutation {
     /// Tombstones are never deleted.
     KeepsTombstones,
     /// Entries that the sender has dropped are kept.
-    KeepsGone,
+    KeepsRemoved,
     /// A write replaces entries that its writer had not seen.
     ReplacesUnseen,
     /// A node that lost its state claims to have seen all of its earlier writes.

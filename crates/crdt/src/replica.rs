@@ -271,11 +271,11 @@ impl Replica {
         let me = self.settings.node;
         let mut left = self.settings.response_bytes;
         let (mut sections, mut more) = (Vec::new(), false);
-        let asked = hello.seen.iter().filter(|wanted| {
+        let requested = hello.seen.iter().filter(|wanted| {
             wanted.node == me
                 || wanted.source == Source::Recipient && !mutant!(self.settings.mutation, NeverRelays)
         });
-        let missing = asked.flat_map(|wanted| {
+        let missing = requested.flat_map(|wanted| {
             let spans = self.store.seen_of(wanted.node).without(&wanted.spans);
             spans.into_iter().map(|span| (wanted.node, span))
         });

@@ -222,7 +222,7 @@ impl Store {
             entry.value.is_some() && entries.binary_search_by_key(*stamp, |(stamp, _)| *stamp).is_err()
         });
         let gone: Vec<Stamp> = gone.map(|(stamp, _)| *stamp).collect();
-        if !mutant!(self.mutation, KeepsGone) {
+        if !mutant!(self.mutation, KeepsRemoved) {
             gone.into_iter().for_each(|stamp| self.forget(Dot { stamp, node }));
         }
         let mut begin = from;

@@ -15,9 +15,10 @@ fn main() -> anyhow::Result<()> {
     let root = Root::Local { destination: destination.as_bytes().to_vec() };
     let mut receiver = Receiver::open(root, *b"treecopy", Options::default())?;
     let mut pack = vec![0; 512 << 10];
-    let (mut packs, mut finals) = (0, false);
+    let (mut packs, mut dir_metadata_list) = (0, false);
     loop {
-        let filled = if finals { scanner.fill_finals(&mut pack) } else { scanner.fill(&mut pack) };
+        let filled =
+            if dir_metadata_list { scanner.fill_dir_metadata(&mut pack) } else { scanner.fill(&mut pack) };
         packs += 1;
         let unpacked = receiver.unpack(&pack[..filled.length])?;
         for failure in &unpacked.failures {
@@ -30,10 +31,10 @@ fn main() -> anyhow::Result<()> {
                 receiver.commit(opened.object)?;
             }
         }
-        if filled.end && finals {
+        if filled.end && dir_metadata_list {
             break;
         }
-        finals |= filled.end;
+        dir_metadata_list |= filled.end;
     }
     let totals = receiver.finish()?;
     println!("{packs} packs, {totals:?}");

@@ -55,8 +55,8 @@ impl Changes {
     pub fn to_bytes(&self) -> Vec<u8> {
         let &Self { created, replaced, bytes, deleted, metadata, ref notes, .. } = self;
         let mut names = Names { encoded: Vec::new(), is_full: self.deleted_names.is_full };
-        let room = CHANGED_NAMES_BYTES_MAX - self.deleted_names.encoded.len();
-        self.other_names.iter().for_each(|name| names.push(name, room));
+        let capacity = CHANGED_NAMES_BYTES_MAX - self.deleted_names.encoded.len();
+        self.other_names.iter().for_each(|name| names.push(name, capacity));
         let names = &[&names.encoded[..], &self.deleted_names.encoded].concat();
         let notes = notes.as_str().as_bytes();
         let mut encoded = vec![0; JOB_CHANGES_BYTES_MAX];

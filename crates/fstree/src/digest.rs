@@ -106,17 +106,17 @@ mod tests {
     #[test]
     fn pack_check_gives_same_result_with_and_without_known_crc() {
         let entries: Vec<u8> = (0..70_000).map(|at| (at / 7) as u8).collect();
-        for proof in [DigestKind::Blake3, DigestKind::Crc32c] {
-            let digest = proof.of_pack(&entries);
+        for digest_kind in [DigestKind::Blake3, DigestKind::Crc32c] {
+            let digest = digest_kind.of_pack(&entries);
             let mut pack = [digest.as_slice(), entries.as_slice()].concat();
             assert_eq!(
                 DigestKind::checksum_in(&pack),
-                (proof == DigestKind::Crc32c).then(|| crc32c(&entries))
+                (digest_kind == DigestKind::Crc32c).then(|| crc32c(&entries))
             );
             for damaged in [false, true] {
                 pack[40_000] ^= u8::from(damaged);
                 for of_all in [None, Some(crc32c(&pack))] {
-                    assert_eq!(proof.is_of_pack(&digest, &pack[PACK_DIGEST_BYTES..], of_all), !damaged);
+                    assert_eq!(digest_kind.is_of_pack(&digest, &pack[PACK_DIGEST_BYTES..], of_all), !damaged);
                 }
             }
         }

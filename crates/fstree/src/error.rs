@@ -232,23 +232,23 @@ mod tests {
 
     #[test]
     fn a_line_marks_the_path_that_it_begins_with() {
-        let problem = EntryError { left_out: true, ..EntryError::new(Code::Io, b"a: b\n", "a pipe") };
-        let line = problem.of(b"a: b\n", None).line();
+        let entry_error = EntryError { left_out: true, ..EntryError::new(Code::Io, b"a: b\n", "a pipe") };
+        let line = entry_error.of(b"a: b\n", None).line();
         let entry = FailedEntry { path: r"a: b\n", is_left_out: true, why: "a pipe" };
         assert_eq!(FailedEntry::parse(&line), Some(entry));
         // The message has the source path, which differs from the entry's path.
-        let problem = EntryError::new(Code::Io, b"/srv/a", "a pipe");
-        assert_eq!(problem.of(b"a", None).line(), "/srv/a: a pipe");
+        let entry_error = EntryError::new(Code::Io, b"/srv/a", "a pipe");
+        assert_eq!(entry_error.of(b"a", None).line(), "/srv/a: a pipe");
     }
 
     #[test]
     fn long_path_is_elided_so_the_cause_fits() {
         let path = ["é".repeat(100), "d/".repeat(435), "leaf".to_owned()].concat();
-        let problem = EntryError::system(Errno::ENOSPC, "write it", path.as_bytes());
-        let text = &problem.text;
+        let entry_error = EntryError::system(Errno::ENOSPC, "write it", path.as_bytes());
+        let text = &entry_error.text;
         assert!(text.len() < 1024 && text.contains("/leaf: cannot write it: "), "{text}");
         // The machine-readable line has the full path.
-        let line = problem.of(path.as_bytes(), None).line();
+        let line = entry_error.of(path.as_bytes(), None).line();
         assert_eq!(FailedEntry::parse(&line).map(|entry| entry.path), Some(path.as_str()));
     }
 

@@ -60,7 +60,7 @@ pub struct Options {
     /// The number of directories that are kept open.
     pub directories_max: usize,
     /// Bytes of memory for directories' final metadata. The rest spills to a file.
-    pub finals_memory_max: u32,
+    pub dir_metadata_memory_max: u32,
     /// The limit on received names that are tracked. If it is exceeded, nothing is deleted.
     pub names_max: usize,
 }
@@ -92,7 +92,7 @@ impl Default for Options {
             stream: false,
             objects_max: 256,
             directories_max: 32,
-            finals_memory_max: 64 << 20,
+            dir_metadata_memory_max: 64 << 20,
             names_max: 8 << 20,
         }
     }

@@ -205,11 +205,10 @@ fn prune_removes_only_selected_versions() {
     let mut store = versions(10, 10_000, &all);
     store.touch(id(6), at(60));
     assert_eq!(store.discard(Discard { unused_since: at(20), ..request }), [id(2)], "6 is a delta against 1");
-    let figures = store.stats();
-    let seen: Vec<_> =
-        figures.iter().map(|figures| (&figures.object[..], figures.versions, figures.packed)).collect();
+    let stats = store.stats();
+    let seen: Vec<_> = stats.iter().map(|stats| (&stats.object[..], stats.versions, stats.packed)).collect();
     assert_eq!(seen, [(&b"/srv/a"[..], 2, 1), (b"", 1, 0), (b"/srvx", 1, 0), (b"/srv/b/c", 1, 0)]);
-    assert_eq!((figures[0].stored_bytes, figures[0].kept_at, figures[0].used_at), (200, at(10), at(60)));
+    assert_eq!((stats[0].stored_bytes, stats[0].kept_at, stats[0].used_at), (200, at(10), at(60)));
 }
 
 #[test]

@@ -116,8 +116,8 @@ mod tests {
         let at = Duration::from_secs;
         let served = (0..100).filter(|_| limiter.handle_request("a", at(5)).is_served).count();
         assert_eq!(served, 60);
-        let verdict = limiter.handle_request("a", at(5));
-        assert_eq!((verdict.is_served, verdict.left, verdict.retry_after), (false, 0, at(1)));
+        let decision = limiter.handle_request("a", at(5));
+        assert_eq!((decision.is_served, decision.left, decision.retry_after), (false, 0, at(1)));
         assert!(limiter.handle_request("b", at(5)).is_served);
         assert!(limiter.handle_request("a", at(6)).is_served);
         assert!(!limiter.handle_request("a", at(6)).is_served);

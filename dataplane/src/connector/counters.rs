@@ -77,8 +77,8 @@ impl Counters {
         self.succeeded.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn count(&self, verdict: FailureKind) {
-        let counter = match verdict {
+    pub(super) fn count(&self, kind: FailureKind) {
+        let counter = match kind {
             FailureKind::Failed => &self.failed,
             FailureKind::TimedOut => &self.timed_out,
             FailureKind::Refused => &self.refused,

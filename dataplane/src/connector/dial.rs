@@ -57,8 +57,8 @@ impl DialQueue {
         self.waiting.len()
     }
 
-    pub(super) fn push(&mut self, peer: PeerEntry, lanes: u16, order: (u64, Purpose), resolve_by: Instant) {
-        let (token, purpose) = order;
+    pub(super) fn push(&mut self, peer: PeerEntry, lanes: u16, request: (u64, Purpose), resolve_by: Instant) {
+        let (token, purpose) = request;
         let id = self.next_id;
         self.next_id += 1;
         let resolution = match peer.address.parse() {
@@ -72,8 +72,8 @@ impl DialQueue {
     /// Starts DNS lookups and collects their results. Returns the requests whose lookup failed.
     pub(super) fn resolve(&mut self, resolver: &mut Resolver) -> Vec<(QueuedDial, io::Error)> {
         let mut failed = Vec::new();
-        while let Some(Resolved { request: order, addresses }) = resolver.take() {
-            let Some(at) = self.waiting.iter().position(|waiting| waiting.id == order) else { continue };
+        while let Some(Resolved { request: id, addresses }) = resolver.take() {
+            let Some(at) = self.waiting.iter().position(|waiting| waiting.id == id) else { continue };
             match addresses {
                 Ok(addresses) => self.waiting[at].resolution = Resolution::Known(addresses),
                 Err(error) => failed.extend(self.waiting.remove(at).map(|waiting| (waiting, error))),

@@ -292,7 +292,8 @@ impl EventLoop {
             Phase::Connecting { .. } => self.finish_connect(id, attempt),
             Phase::Handshake { handshake, wanted, .. } => {
                 let times = (attempt.started, Instant::now());
-                let known = Admission { plan: &self.peer_config, incarnations: &self.incarnations, times };
+                let known =
+                    Admission { peer_config: &self.peer_config, incarnations: &self.incarnations, times };
                 match handshake.advance(&mut attempt.stream, known) {
                     Ok(Progress::Complete) => self.finish_handshake(attempt),
                     Ok(progress) => {

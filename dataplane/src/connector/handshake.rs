@@ -44,7 +44,7 @@ use crate::tls_record::LaneSecrets;
 /// The current state that decides which peers are admitted. A peer removed during its handshake gets no `Welcome`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Admission<'a> {
-    pub(super) plan: &'a PeerConfig,
+    pub(super) peer_config: &'a PeerConfig,
     pub(super) incarnations: &'a Incarnations,
     /// The start of the connection and the current time.
     pub(super) times: (Instant, Instant),
@@ -140,7 +140,7 @@ impl Admission<'_> {
         identity: Option<Fingerprint>,
         instance: u64,
     ) -> Result<(), StaleIncarnation> {
-        let Some(peer) = identity.and_then(|identity| self.plan.by_fingerprint(&identity)) else {
+        let Some(peer) = identity.and_then(|identity| self.peer_config.by_fingerprint(&identity)) else {
             return Ok(());
         };
         let process = Process { identity: peer.fingerprint, instance };
@@ -156,10 +156,10 @@ impl Handshake {
         expected: Fingerprint,
         stream: &TcpStream,
         params: LocalParams,
-        order: (u64, Purpose),
+        request: (u64, Purpose),
         pairing: RdmaSetup,
     ) -> Result<Self, HandshakeError> {
-        let (token, purpose) = order;
+        let (token, purpose) = request;
         let (connection, verifier) = tls.dial(expected, stream.peer_addr()?.ip())?;
         Self::new(connection.into(), verifier, params, pairing, stream, State::Dialling { token, purpose })
     }
@@ -168,11 +168,11 @@ impl Handshake {
     pub(super) fn accept(
         tls: &Tls,
         stream: &TcpStream,
-        plan: Arc<PeerConfig>,
+        peer_config: Arc<PeerConfig>,
         params: LocalParams,
         pairing: RdmaSetup,
     ) -> Result<Self, HandshakeError> {
-        let (connection, verifier) = tls.accept(plan)?;
+        let (connection, verifier) = tls.accept(peer_config)?;
         Self::new(connection.into(), verifier, params, pairing, stream, State::Accepting)
     }
 
@@ -341,7 +341,7 @@ impl Handshake {
                 self.agree_as_dialler(agreement)
             }
             (State::AwaitingPair(agreement), HandshakeMessage::Pair(theirs)) => {
-                let task = self.pairing.accept(self.local, theirs, self.peer(known.plan)?)?;
+                let task = self.pairing.accept(self.local, theirs, self.peer(known.peer_config)?)?;
                 self.state = State::Connecting(*agreement, task);
                 Ok(())
             }
@@ -380,16 +380,16 @@ impl Handshake {
     }
 
     /// The authenticated peer. It may have been removed from the configuration since the TLS handshake.
-    fn peer<'a>(&self, plan: &'a PeerConfig) -> Result<&'a PeerEntry, HandshakeError> {
+    fn peer<'a>(&self, peer_config: &'a PeerConfig) -> Result<&'a PeerEntry, HandshakeError> {
         let presented =
             presented(&self.verifier).ok_or(HandshakeError::Protocol("the peer is not authenticated"))?;
-        plan.by_fingerprint(&presented).ok_or(HandshakeError::Identity { presented })
+        peer_config.by_fingerprint(&presented).ok_or(HandshakeError::Identity { presented })
     }
 
     /// Sends the acceptor's `Welcome` or `Refuse`.
     fn handle_hello(&mut self, hello: Hello, known: Admission<'_>) -> Result<(), HandshakeError> {
         self.check_alpn()?;
-        let peer = self.peer(known.plan)?;
+        let peer = self.peer(known.peer_config)?;
         if Purpose::of(hello.features) == Purpose::Jobs && self.pairing.offers(&peer.name) {
             self.params.features |= FEATURE_RDMA;
         }
@@ -405,7 +405,7 @@ impl Handshake {
             let code = if stale.is_clone() { REFUSE_CLONE } else { REFUSE_STALE_INCARNATION };
             return self.refuse(code, &text, stale.into());
         }
-        let clear = hello.clear && known.plan.payload == Payload::PlaintextIfBoth;
+        let clear = hello.clear && known.peer_config.payload == Payload::PlaintextIfBoth;
         let welcome = Welcome {
             version,
             features: self.params.features & hello.features,

@@ -370,7 +370,8 @@ impl Connector {
             sink,
         };
         let event_loop = event_loop::EventLoop::new(config, identity, parts);
-        let thread = thread::Builder::new().name("dwcp-door".to_owned()).spawn(move || event_loop.run())?;
+        let thread =
+            thread::Builder::new().name("dwcp-connector".to_owned()).spawn(move || event_loop.run())?;
         Ok(Self {
             handle: ConnectorHandle { commands: sender, wake },
             addresses,

@@ -313,9 +313,9 @@ fn acceptor(tls: Tls, knows: &Identity, answer: Vec<u8>) -> (String, thread::Joi
     let address = listener.local_addr().expect("address").to_string();
     let (name, fingerprint) = (PeerName::from("dialler"), knows.fingerprint());
     let peers = vec![PeerEntry { name, fingerprint, address: String::new() }];
-    let plan = Arc::new(PeerConfig { peers, ..PeerConfig::default() });
+    let peer_config = Arc::new(PeerConfig { peers, ..PeerConfig::default() });
     let thread = thread::spawn(move || {
-        let (connection, _) = tls.accept(plan).expect("connection");
+        let (connection, _) = tls.accept(peer_config).expect("connection");
         let stream = listener.accept().expect("a dial").0;
         stream.set_read_timeout(Some(TIMEOUT)).expect("socket");
         let mut client = Client { connection: connection.into(), stream };
@@ -402,7 +402,7 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
     let idle = nix::sys::socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::empty(), None);
     let slow = (right, TcpStream::from(idle.expect("socket")));
     for (addresses, others) in [(vec![wrong, right], vec![]), (vec![wrong], vec![slow])] {
-        let ((sender, events), (orders, taken)) = (unbounded(), unbounded());
+        let ((sender, events), (commands, taken)) = (unbounded(), unbounded());
         let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_NONBLOCK).expect("descriptor"));
         let (counters, sink) = (Arc::default(), Box::new(Forward(sender)));
         let parts = Parts { acceptors: Vec::new(), commands: taken, wake: Arc::clone(&wake), counters, sink };
@@ -417,7 +417,7 @@ fn the_next_address_is_tried_if_another_node_answers_first() {
         let running = thread::spawn(move || event_loop.run());
         let Ok(Event::Lane(lane)) = events.recv_timeout(TIMEOUT) else { panic!("no lane") };
         assert_eq!(lane.remote, right);
-        orders.send(Command::Stop).expect("queue capacity");
+        commands.send(Command::Stop).expect("queue capacity");
         wake.write(1).expect("awake");
         running.join().expect("the connector thread");
     }
@@ -433,8 +433,8 @@ fn an_unresponsive_peer_is_reported_once_and_the_dial_continues() {
     let peer = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
     let address = peer.addresses()[0].to_string();
     let node = Node::with_peer(&identity, &address);
-    let order = DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
-    node.connector.handle().dial(order).expect("queue capacity");
+    let request = DialRequest { peer: PeerName::from("peer"), lanes: 3, token: 0, purpose: Purpose::Jobs };
+    node.connector.handle().dial(request).expect("queue capacity");
     let event = node.events.recv_timeout(TIMEOUT);
     assert!(matches!(&event, Ok(Event::Unanswered(text)) if text.starts_with(&address)), "{event:?}");
     let (name, fingerprint) = (PeerName::from("dialler"), node.identity.fingerprint());

@@ -70,8 +70,11 @@ impl Tls {
     }
 
     /// Creates the acceptor's side of a connection from any configured peer.
-    pub(super) fn accept(&self, plan: Arc<PeerConfig>) -> Result<(ServerConnection, Arc<Verifier>), Error> {
-        let verifier = Arc::new(self.verifier(Trusted::Configured(plan)));
+    pub(super) fn accept(
+        &self,
+        peer_config: Arc<PeerConfig>,
+    ) -> Result<(ServerConnection, Arc<Verifier>), Error> {
+        let verifier = Arc::new(self.verifier(Trusted::Configured(peer_config)));
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::clone(&verifier) as _)
@@ -143,9 +146,9 @@ pub(crate) mod testing {
     ) -> (Connection, Connection) {
         let (near, far) = (Identity::generate().expect("identity"), Identity::generate().expect("identity"));
         let peer = PeerEntry { name: "peer".into(), fingerprint: near.fingerprint(), address: String::new() };
-        let plan = Arc::new(PeerConfig { peers: vec![peer], ..PeerConfig::default() });
+        let peer_config = Arc::new(PeerConfig { peers: vec![peer], ..PeerConfig::default() });
         let (dialler, _) = dialler(&near).dial(far.fingerprint(), [127, 0, 0, 1].into()).expect("dialler");
-        let (acceptor, _) = acceptor(&far).accept(plan).expect("acceptor");
+        let (acceptor, _) = acceptor(&far).accept(peer_config).expect("acceptor");
         let (mut dialler, mut acceptor) = (Connection::from(dialler), Connection::from(acceptor));
         while dialler.is_handshaking() || acceptor.is_handshaking() {
             transfer(&mut dialler, &mut acceptor);

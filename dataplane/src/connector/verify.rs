@@ -29,7 +29,7 @@ impl Accept for PeerCheck {
         let presented = *self.presented.get_or_init(|| *shown);
         let known = match &self.known {
             Trusted::One(expected) => expected == shown,
-            Trusted::Configured(plan) => plan.by_fingerprint(shown).is_some(),
+            Trusted::Configured(peer_config) => peer_config.by_fingerprint(shown).is_some(),
         };
         known && presented == *shown
     }

@@ -6,4 +6,4 @@ mod server;
 mod startup;
 mod watchdog;
 
-pub use server::{Manager, Paths, ServeError, serve};
+pub use server::{Paths, ServeError, ServiceManager, serve};

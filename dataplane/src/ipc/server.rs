@@ -89,7 +89,7 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The service manager, if there is one.
 #[derive(Debug, Default)]
-pub struct Manager {
+pub struct ServiceManager {
     /// Sends readiness and watchdog notifications.
     pub notifier: Arc<Notifier>,
     /// Listeners inherited from the previous process.
@@ -100,7 +100,7 @@ pub struct Manager {
 ///
 /// # Errors
 /// [`ServeError`]; the supervisor then restarts the process.
-pub fn serve(paths: &Paths, manager: Manager, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
+pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool) -> Result<(), ServeError> {
     let _claim = lock_runtime_dir(&paths.runtime)?;
     let identity = Identity::load_or_create(&paths.state)?;
     let listener = listen(paths)?;
@@ -290,25 +290,25 @@ impl Server {
         };
         match taken {
             Ok(None) => {}
-            Ok(Some(plan)) => {
+            Ok(Some(config)) => {
                 let Some(running) = &mut self.running else { return };
                 tracing::info!(
-                    generation = plan.generation,
-                    peers = plan.peers.len(),
-                    exports = plan.exports.len(),
+                    generation = config.generation,
+                    peers = config.peers.len(),
+                    exports = config.exports.len(),
                     "applying configuration"
                 );
-                crate::logging::set_level(plan.transport.log_level);
-                running.node.rdma.configure(plan.rdma.clone());
-                running.connector.handle().set_config(Arc::new(for_connector(&plan)));
-                let plan = Arc::new(plan);
-                running.node.set_config(Arc::clone(&plan));
-                running.tunnels.post(crate::shared::TunnelMessage::Config(Arc::clone(&plan)));
+                crate::logging::set_level(config.transport.log_level);
+                running.node.rdma.configure(config.rdma.clone());
+                running.connector.handle().set_config(Arc::new(for_connector(&config)));
+                let config = Arc::new(config);
+                running.node.set_config(Arc::clone(&config));
+                running.tunnels.post(crate::shared::TunnelMessage::Config(Arc::clone(&config)));
                 self.status.kernel.set_peer_addresses(running.node.known_addresses());
                 let ports: Vec<u16> =
                     running.connector.addresses().iter().map(|address| address.port()).collect();
                 self.status.ebpf_line =
-                    self.status.kernel.apply(&plan.kernel, &ports, &self.identity.fingerprint().short());
+                    self.status.kernel.apply(&config.kernel, &ports, &self.identity.fingerprint().short());
                 self.publish_features();
             }
             Err(error) => {
@@ -343,7 +343,7 @@ impl Server {
         let Some(running) = &self.running else { return Ok(()) };
         let mut stats = NodeStats::default();
         let connector = running.connector.counters().stats();
-        let baselines = running.node.sender_cache.figures();
+        let baselines = running.node.sender_cache.stats();
         let counted = [
             (NodeCounter::StartUnixNs, start_unix_ns()),
             (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),

@@ -42,9 +42,9 @@ impl BackupRequest<'_> {
             );
         }
         // Backups would take on the access rules of the export that they land in. A symbolic link may lead into one.
-        let plan = node.config();
+        let config = node.config();
         let mut exports =
-            plan.exports.iter().flat_map(|export| self.canonical_if_nested(&plan, &export.path));
+            config.exports.iter().flat_map(|export| self.canonical_if_nested(&config, &export.path));
         let is_entered = |export: &Path| export.starts_with(&backups) || backups.starts_with(export);
         if self.destination.export.is_some()
             && exports.any(|export| is_entered(&export) && !destination.starts_with(&export))
@@ -56,9 +56,9 @@ impl BackupRequest<'_> {
     }
 
     /// Unrelated exports are not examined: their storage may hang.
-    fn canonical_if_nested(&self, plan: &RuntimeConfig, export: &[u8]) -> Option<PathBuf> {
-        let own = plan.export_name(&self.destination.name)?;
-        let own = plan.exports.iter().find(|export| export.name == own)?;
+    fn canonical_if_nested(&self, config: &RuntimeConfig, export: &[u8]) -> Option<PathBuf> {
+        let own = config.export_name(&self.destination.name)?;
+        let own = config.exports.iter().find(|export| export.name == own)?;
         let export = as_path(export);
         export
             .starts_with(as_path(&own.path))
@@ -75,10 +75,10 @@ impl BackupRequest<'_> {
             let below = normalized(&bytes(self.joined_to(below))).ok_or_else(outside)?;
             [export.strip_suffix(b"/").unwrap_or(export), b"/", &below].concat()
         };
-        let (plan, peer) = (node.config(), node.peer_name(self.job.peer));
-        match plan.directories(&peer, &[name.clone(), path.clone()], Access::Write).as_deref() {
+        let (config, peer) = (node.config(), node.peer_name(self.job.peer));
+        match config.directories(&peer, &[name.clone(), path.clone()], Access::Write).as_deref() {
             Ok([of_destination, of_backups]) if of_destination == of_backups => {
-                Ok(plan.destination(&peer, &path)?.0)
+                Ok(config.destination(&peer, &path)?.0)
             }
             Ok(_) | Err(_) => Err(outside()),
         }

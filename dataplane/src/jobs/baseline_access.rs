@@ -91,15 +91,15 @@ impl BaselineAccess {
         candidate: &Candidate,
         accepts: impl Fn(&OwnedFd) -> bool,
     ) -> Option<PendingHash> {
-        let (plan, peer) = (node.config(), node.peer_name(self.job.peer));
+        let (config, peer) = (node.config(), node.peer_name(self.job.peer));
         let is_listed = candidate.is_own && candidate.match_kind == MatchKind::Listed;
         let is_searched = is_listed && self.searches < SEARCHES_MAX;
-        let may_read_it = || plan.source(&peer, candidate.path()).is_ok();
+        let may_read_it = || config.source(&peer, candidate.path()).is_ok();
         let own = candidate.open_own(is_searched);
         let own = own.map(|own| if may_read_it() { own.for_reader() } else { own });
         self.searches += u32::from(is_searched && own.is_none());
         let readable = || {
-            let file = plan.source(&peer, candidate.path()).ok()?.open_if_file()?;
+            let file = config.source(&peer, candidate.path()).ok()?.open_if_file()?;
             if accepts(&file) { PendingHash::new(file).ok() } else { None }
         };
         own.or_else(readable)

@@ -19,11 +19,11 @@ mod tree_receiver;
 mod tree_sender;
 
 pub use crate::runtime_config::Refusal;
-pub use crate::shared::{ArrivedPack, ReceiveCommand, ScanCommand, Taken, TreeReply};
+pub use crate::shared::{ArrivedPack, PackAdmission, ReceiveCommand, ScanCommand, TreeReply};
 pub use path_server::serve_paths;
 pub use sources::SourcePaths;
-pub use stream_receiver::start_joiner;
-pub use stream_sender::start_streamer;
+pub use stream_receiver::start_stream_receiver;
+pub use stream_sender::start_stream_sender;
 pub use tree_receiver::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
 pub use tree_sender::{SendTree, start_scanner};
 

@@ -26,12 +26,12 @@ impl SourcePaths {
             }
             Self::Exported(list) => list,
         };
-        let (plan, peer) = (node.config(), node.peer_name(job.peer));
-        plan.admit_job()?;
+        let (config, peer) = (node.config(), node.peer_name(job.peer));
+        config.admit_job()?;
         let mut sources = Vec::new();
         for path in strings(&list) {
             let path = path.map_err(|error| (Code::Protocol, error.to_string()))?;
-            sources.push(plan.source(&peer, path)?);
+            sources.push(config.source(&peer, path)?);
         }
         if sources.is_empty() {
             return Err((Code::NotFound, "the fetch specifies no path".to_owned()));

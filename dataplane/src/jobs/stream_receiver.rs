@@ -33,7 +33,7 @@ use dwcp_fstree::{Changes, DigestKind, Notes, Zeros, refusal};
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub fn start_joiner(
+pub fn start_stream_receiver(
     node: &Arc<SharedState>,
     worker: u16,
     job: JobKey,
@@ -495,7 +495,7 @@ mod tests {
     use dwcp_sys::proactor::{BufferId, Options, Proactor, Span};
 
     use super::*;
-    use crate::shared::Taken;
+    use crate::shared::PackAdmission;
 
     /// A pack occupies a worker's buffer until it is answered.
     #[test]
@@ -509,9 +509,9 @@ mod tests {
         let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
         let pack = ArrivedPack { bytes, checksum: None };
         let command = ReceiveCommand::Unpack { worker: 0, task: TaskId(7), attempt: 1, pack };
-        assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), Taken::Yes);
+        assert_eq!(node.receive_trees.unpack(job, command, Some(Instant::now())), PackAdmission::Yes);
         let nowhere = Destination::Exported(b"nowhere".to_vec());
-        start_joiner(&node, 0, job, 1, nowhere, false).unwrap();
+        start_stream_receiver(&node, 0, job, 1, nowhere, false).unwrap();
         let next = || match replies.recv_timeout(Duration::from_secs(30)) {
             Ok(Inbox::Tree { reply, .. }) => reply,
             _ => panic!("no reply"),

@@ -20,7 +20,7 @@ use super::stream_checkpoint::StreamCheckpoint;
 use super::stream_receiver::read_at;
 use super::{SendTree, SourcePaths};
 use crate::file_table::part_of;
-use crate::pipes::{Intake, ReadEvent};
+use crate::pipes::{PipeReader, ReadEvent};
 use crate::runtime_config::Refusal;
 use crate::shared::{Attempt, Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
@@ -31,7 +31,7 @@ use dwcp_fstree::{DigestKind, Source, StreamedVersion};
 ///
 /// # Errors
 /// If the system gives no thread.
-pub fn start_streamer(
+pub fn start_stream_sender(
     node: &Arc<SharedState>,
     worker: u16,
     job: JobKey,
@@ -42,11 +42,11 @@ pub fn start_streamer(
     let mut first = Attempt { worker, serial, commands: received };
     let mut next = None;
     if let SourcePaths::Local(_) = sources {
-        match node.streamers.resume(job.id, first) {
-            Ok(()) => return Ok(SendTree { serial, orders: commands }),
+        match node.resumable_streams.resume(job.id, first) {
+            Ok(()) => return Ok(SendTree { serial, commands }),
             Err(attempt) => first = attempt,
         }
-        next = Some(node.streamers.begin(job.id));
+        next = Some(node.resumable_streams.begin(job.id));
     }
     let node = Arc::clone(node);
     thread::Builder::new().name(format!("stream-{}", job.id)).spawn(move || {
@@ -79,7 +79,7 @@ pub fn start_streamer(
         };
         thread.serve(&first.commands, next.as_ref());
     })?;
-    Ok(SendTree { serial, orders: commands })
+    Ok(SendTree { serial, commands })
 }
 
 /// Opens the file that a peer fetches, or the spool for a local program.
@@ -89,7 +89,7 @@ fn open(
     sources: SourcePaths,
 ) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
     if let SourcePaths::Local(_) = sources {
-        let intake = Intake::start(&node.streams, job.id, PARTS_KEPT_MAX)
+        let intake = PipeReader::start(&node.streams, job.id, PARTS_KEPT_MAX)
             .map_err(|error| (Code::Io, format!("cannot spool a stream: {error}")))?;
         return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
     }
@@ -104,7 +104,7 @@ fn open(
 
 /// The source of the stream's data.
 enum Origin {
-    Program(Intake),
+    Program(PipeReader),
     /// A file, with the version that must not change and the next part to announce.
     File {
         seen: StreamedVersion,
@@ -158,7 +158,7 @@ impl StreamSender {
     fn serve(mut self, first: &Receiver<ScanCommand>, next: Option<&Receiver<Attempt>>) {
         self.reply(TreeReply::ScannerOpened { job: self.job, result: Ok(()) });
         self.run(first);
-        while let Some(attempt) = next.and_then(|next| self.node.streamers.next(self.job.id, next)) {
+        while let Some(attempt) = next.and_then(|next| self.node.resumable_streams.next(self.job.id, next)) {
             self.begin_again(&attempt);
             self.run(&attempt.commands);
         }
@@ -192,15 +192,15 @@ impl StreamSender {
     fn handle(&mut self, command: ScanCommand) {
         let job = self.job;
         match command {
-            ScanCommand::Fill { room: buffer, .. } => {
+            ScanCommand::Fill { buffer, .. } => {
                 self.buffer = Some(buffer);
                 if std::mem::take(&mut self.is_resuming) && (self.header.size > 0 || self.has_ended) {
                     let parts: Vec<StreamPart> = self.open.iter().copied().collect();
                     self.fill(self.checkpoint, &parts, self.has_ended);
                 }
             }
-            ScanCommand::Finals(_) => {
-                self.reply(TreeReply::FinalsFilled { job, pack: Vec::new(), entries: 0, end: true });
+            ScanCommand::FillDirMetadata(_) => {
+                self.reply(TreeReply::DirMetadataFilled { job, pack: Vec::new(), entries: 0, end: true });
             }
             ScanCommand::Check { object, digest } => {
                 let check = match &mut self.origin {
@@ -285,7 +285,7 @@ impl StreamSender {
         // Nearly all of the part matches.
         let whole = shared.as_ref().is_some_and(|shared| shared.bytes() * 16 >= bytes.len() as u64 * 15);
         if let Some(shared) = shared {
-            self.node.files.set_against(part_of(self.id, part), Arc::new(PreparedBaseline::remote(shared)));
+            self.node.files.set_baseline(part_of(self.id, part), Arc::new(PreparedBaseline::remote(shared)));
         }
         self.reply(TreeReply::Prepared { job: self.job, object: part.number(), whole });
     }
@@ -293,9 +293,9 @@ impl StreamSender {
     /// Ends a part. `digest` is set if the part is durable at the receiver.
     fn forget(&mut self, part: StreamPart, digest: Option<Hash>) {
         if let SignatureState::Requested { waiting, .. } = &mut self.signature {
-            let was_asked_about = waiting.first() == Some(&part);
+            let was_requested = waiting.first() == Some(&part);
             waiting.retain(|other| *other != part);
-            if was_asked_about {
+            if was_requested {
                 self.answered(SignatureState::TimedOut);
             }
         }

@@ -10,7 +10,7 @@ use super::baseline_access::BaselineAccess;
 use super::pins::{Attempt, destination_root};
 use super::stream_fsync::FsyncThread;
 use super::stream_reorder::{PARTS_IN_FILE_MAX, PARTS_OPEN_MAX};
-use crate::pipes::{Outlet, Spool};
+use crate::pipes::{PipeWriter, Spool};
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use dwcp_baselines::FileBaseline;
@@ -19,7 +19,7 @@ use dwcp_fstree::{StreamFile, StreamOptions};
 /// The destination of one stream.
 pub(super) enum Sink {
     File(StreamFile, FsyncThread),
-    Program { spool: Spool, outlet: Outlet },
+    Program { spool: Spool, outlet: PipeWriter },
 }
 
 impl Sink {
@@ -32,11 +32,11 @@ impl Sink {
     ) -> Result<(Self, Option<Arc<FileBaseline>>), Refusal> {
         match destination {
             Destination::Exported(path) => {
-                let (plan, peer) = (node.config(), node.peer_name(job.peer));
-                let (root, is_privileged) = plan.destination(&peer, &path)?;
+                let (config, peer) = (node.config(), node.peer_name(job.peer));
+                let (root, is_privileged) = config.destination(&peer, &path)?;
                 let pinning = Attempt { job, number: attempt, deletes: false };
                 pinning.verify_destination(node, &destination_root(&path, &root)?)?;
-                let may_read = plan.source(&peer, &path).is_ok();
+                let may_read = config.source(&peer, &path).is_ok();
                 let options = StreamOptions {
                     tag: node.job_tag(job),
                     attempt,
@@ -51,14 +51,15 @@ impl Sink {
                     (Code::Busy, format!("cannot start a thread for the stream: {error}"))
                 })?;
                 let access = BaselineAccess::new(job, may_read);
-                let replaced = joined.former().and_then(|replaced| access.replaced_by_stream(node, replaced));
+                let replaced =
+                    joined.previous_version().and_then(|replaced| access.replaced_by_stream(node, replaced));
                 Ok((Self::File(joined, fsync), replaced.map(Arc::new)))
             }
             Destination::Local(_) => {
                 let failed =
                     |error| (Code::Io, format!("cannot spool a stream in the state directory: {error}"));
                 let spool = Spool::new(&node.streams).map_err(failed)?;
-                let outlet = Outlet::start(&node.streams, job.id, &spool).map_err(failed)?;
+                let outlet = PipeWriter::start(&node.streams, job.id, &spool).map_err(failed)?;
                 Ok((Self::Program { spool, outlet }, None))
             }
         }

@@ -45,7 +45,7 @@ pub struct ReceiveTree {
     /// Where the entries go.
     pub destination: Destination,
     /// The names that the sender may send.
-    pub asked: FetchScope,
+    pub scope: FetchScope,
     /// Filters that protect entries from deletion.
     pub filters: Filters,
     /// The value of `--backup-dir`; empty = none.
@@ -62,7 +62,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
     let (commands, received) = unbounded();
     let (job, attempt, reports_changes) =
         (tree.job, tree.attempt, tree.options.delete || tree.options.dry_run);
-    let (serial, proof) = (node.next_serial(), tree.options.digest_kind);
+    let (serial, digest_kind) = (node.next_serial(), tree.options.digest_kind);
     let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
@@ -85,7 +85,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             receiver,
             baseline_access: BaselineAccess::new(job, may_read),
             reports_changes,
-            proof,
+            digest_kind,
             files: HashMap::new(),
             readings: Vec::new(),
             lines: Vec::new(),
@@ -108,9 +108,9 @@ fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refus
     let name = name.clone();
     let (root, may_read, privileged) = match tree.destination {
         Destination::Exported(path) => {
-            let (plan, peer) = (node.config(), node.peer_name(tree.job.peer));
-            let (root, privileged) = plan.destination(&peer, &path)?;
-            (root, plan.source(&peer, &path).is_ok(), privileged)
+            let (config, peer) = (node.config(), node.peer_name(tree.job.peer));
+            let (root, privileged) = config.destination(&peer, &path)?;
+            (root, config.source(&peer, &path).is_ok(), privileged)
         }
         // The local operator requested this transfer.
         Destination::Local(destination) => (Root::Local { destination }, true, true),
@@ -160,7 +160,7 @@ fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refus
         receiver.count_changes(node.first_seen.changes_path(tag));
     }
     Ok((
-        receiver.with_scope(tree.asked).with_filters(tree.filters).spilling_to(node.streams.state()),
+        receiver.with_scope(tree.scope).with_filters(tree.filters).spilling_to(node.streams.state()),
         may_read,
     ))
 }
@@ -175,7 +175,7 @@ struct Store {
     baseline_access: BaselineAccess,
     /// The final reply includes the changes.
     reports_changes: bool,
-    proof: DigestKind,
+    digest_kind: DigestKind,
     files: HashMap<u64, (FileId, Arc<OwnedFd>, u64)>,
     /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
     /// on open objects.
@@ -308,9 +308,9 @@ impl Store {
                 if question != 0 {
                     self.reply(self.worker, TreeReply::Wanted { job: self.job, question, missing, held });
                 }
-                let in_vain = unpacked.sent_needlessly;
-                let entries = unpacked.entries + unpacked.lost + in_vain.files;
-                let bytes = unpacked.bytes + in_vain.bytes;
+                let needless = unpacked.sent_needlessly;
+                let entries = unpacked.entries + unpacked.lost + needless.files;
+                let bytes = unpacked.bytes + needless.bytes;
                 TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal: None }
             }
             Err(error) => {
@@ -346,7 +346,7 @@ impl Store {
         let known = self.files.remove(&object);
         self.readings.retain(|reading| reading.object() != object);
         let verified = match &known {
-            Some((_, file, size)) if verify => verify_file(file, *size, self.proof, digest),
+            Some((_, file, size)) if verify => verify_file(file, *size, self.digest_kind, digest),
             _ => Ok(()),
         };
         let result = verified.and_then(|()| {
@@ -360,7 +360,7 @@ impl Store {
         if let Some((file, descriptor, _)) = known {
             self.node.files.remove(file);
             if result.is_ok() {
-                let content = (self.proof == DigestKind::Blake3).then(|| id_of_digest(&digest));
+                let content = (self.digest_kind == DigestKind::Blake3).then(|| id_of_digest(&digest));
                 if let Some(content) = content {
                     self.node.hash_cache.note(&descriptor, content);
                 }
@@ -440,8 +440,13 @@ pub fn nothing_unpacked(task: TaskId) -> TreeReply {
 }
 
 /// Reads a file back and compares it with the digest computed while it was written.
-fn verify_file(file: &Arc<OwnedFd>, size: u64, proof: DigestKind, expected: Hash) -> Result<(), Refusal> {
-    let digest = proof
+fn verify_file(
+    file: &Arc<OwnedFd>,
+    size: u64,
+    digest_kind: DigestKind,
+    expected: Hash,
+) -> Result<(), Refusal> {
+    let digest = digest_kind
         .of_file(file, size)
         .map_err(|errno| (Code::Io, format!("cannot read back a partial file: {}", errno.desc())))?;
     if digest == Some(expected) {

@@ -22,14 +22,14 @@ use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, h
 pub struct SendTree {
     /// Distinguishes this thread's replies from those of an earlier attempt.
     pub serial: u64,
-    pub(super) orders: Sender<ScanCommand>,
+    pub(super) commands: Sender<ScanCommand>,
 }
 
 impl SendTree {
     /// Sends a command. If the thread has exited, the job has ended and the command is dropped.
-    pub fn order(&self, order: ScanCommand) {
+    pub fn submit(&self, command: ScanCommand) {
         // The thread exits only when this sender is dropped, or after a logged panic.
-        drop(self.orders.send(order));
+        drop(self.commands.send(command));
     }
 }
 
@@ -46,7 +46,7 @@ pub fn start_scanner(
     tree: TreeOptions,
     attempt: u32,
 ) -> std::io::Result<SendTree> {
-    let (orders, received) = unbounded();
+    let (commands, received) = unbounded();
     let (serial, node) = (node.next_serial(), Arc::clone(node));
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
         let watch = node.stalls.watch_thread(job);
@@ -76,7 +76,7 @@ pub fn start_scanner(
             parts: HashMap::new(),
             signature_requests: HashMap::new(),
             queued_requests: VecDeque::new(),
-            proof: DigestKind::of(tree),
+            digest_kind: DigestKind::of(tree),
             is_speculative: attempt == 1
                 && !tree.has(TreeOptions::SKIP_UNCHANGED)
                 && !tree.has(TreeOptions::CHECKSUM),
@@ -87,7 +87,7 @@ pub fn start_scanner(
         thread.reply(TreeReply::ScannerOpened { job, result: Ok(()) });
         thread.run(&received, &watch);
     })?;
-    Ok(SendTree { serial, orders })
+    Ok(SendTree { serial, commands })
 }
 
 struct Scan {
@@ -99,7 +99,7 @@ struct Scan {
     pins: SourcePins,
     /// The buffer of a pack that waits for an offer reply.
     buffer: Option<Vec<u8>>,
-    proof: DigestKind,
+    digest_kind: DigestKind,
     /// Every file is sent regardless of the receiver's reply, so chunks may be sent speculatively.
     is_speculative: bool,
     /// Objects that were found and have not ended.
@@ -120,7 +120,7 @@ impl Scan {
     fn run(&mut self, commands: &Receiver<ScanCommand>, watch: &ThreadWatch) {
         while let Ok(command) = watch.idle(|| commands.recv()) {
             match command {
-                ScanCommand::Fill { room: buffer, compare } => {
+                ScanCommand::Fill { buffer, compare } => {
                     let peer = self.node.identity(self.job.peer).filter(|_| compare);
                     self.scanner.compare_with(peer.and_then(|peer| self.node.sender_cache.sent_to(peer)));
                     self.scanner.set_fast_path(!compare);
@@ -131,7 +131,7 @@ impl Scan {
                     self.scanner.on_offer_reply(question, &missing);
                     self.fill_if_ready();
                 }
-                ScanCommand::Finals(buffer) => self.finals(buffer),
+                ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
                 ScanCommand::Check { object, digest } => self.check(object, digest),
                 ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
                 ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
@@ -186,7 +186,7 @@ impl Scan {
         if !found.parts.is_empty() {
             self.parts.insert(found.object, found.parts);
         }
-        let id = self.node.files.insert_source(Arc::clone(&file), self.proof);
+        let id = self.node.files.insert_source(Arc::clone(&file), self.digest_kind);
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
         let may_take = |expected: &BaselineRef| {
@@ -197,7 +197,7 @@ impl Scan {
         if let Some(expected) = ahead.filter(|expected| expected.length > 0) {
             match self.node.sender_cache.find_expected(expected) {
                 Some(against) => {
-                    whole = self.use_against(id, &file, found.size, against) == DeltaEstimate::Most
+                    whole = self.use_baseline(id, &file, found.size, against) == DeltaEstimate::Most
                 }
                 // The baseline is not stored, so a signature may be needed.
                 None => ahead = None,
@@ -207,20 +207,26 @@ impl Scan {
     }
 
     /// Enables delta encoding for a file if that is worthwhile.
-    fn use_against(&self, id: FileId, file: &OwnedFd, size: u64, against: PreparedBaseline) -> DeltaEstimate {
+    fn use_baseline(
+        &self,
+        id: FileId,
+        file: &OwnedFd,
+        size: u64,
+        against: PreparedBaseline,
+    ) -> DeltaEstimate {
         let worth = estimate_delta(file, size, &against);
         if worth != DeltaEstimate::Nothing {
-            self.node.files.set_against(id, Arc::new(against));
+            self.node.files.set_baseline(id, Arc::new(against));
         }
         worth
     }
 
     fn finals(&mut self, mut buffer: Vec<u8>) {
         buffer.resize(CHUNK_BYTES as usize, 0);
-        let filled = self.scanner.fill_finals(&mut buffer);
+        let filled = self.scanner.fill_dir_metadata(&mut buffer);
         buffer.truncate(filled.length);
         let (job, entries, end) = (self.job, u64::from(filled.entries), filled.end);
-        self.reply(TreeReply::FinalsFilled { job, pack: buffer, entries, end });
+        self.reply(TreeReply::DirMetadataFilled { job, pack: buffer, entries, end });
     }
 
     /// Looks up the receiver's baseline among the stored versions, and requests its signature on a miss.
@@ -247,7 +253,7 @@ impl Scan {
         if let Some((file, against)) = found
             && let Some((source, seen)) = self.sources.get(&object)
         {
-            whole = self.use_against(file, source, seen.size(), against) == DeltaEstimate::Most;
+            whole = self.use_baseline(file, source, seen.size(), against) == DeltaEstimate::Most;
         }
         self.reply(TreeReply::Prepared { job: self.job, object, whole });
     }
@@ -281,7 +287,7 @@ impl Scan {
         }
         self.parts.remove(&object);
         let Some((file, seen)) = self.sources.remove(&object) else { return };
-        if let Some(digest) = keep.filter(|_| self.proof == DigestKind::Blake3)
+        if let Some(digest) = keep.filter(|_| self.digest_kind == DigestKind::Blake3)
             && let Some(peer) = self.node.identity(self.job.peer)
         {
             self.node.sender_cache.keep(peer, file, seen.fingerprint, id_of_digest(&digest));
@@ -290,7 +296,8 @@ impl Scan {
 
     fn check(&mut self, object: u64, digest: Hash) {
         let source = self.sources.get(&object);
-        let check = source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, self.proof, digest));
+        let check =
+            source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, self.digest_kind, digest));
         self.reply(TreeReply::Checked { job: self.job, object, check });
     }
 }

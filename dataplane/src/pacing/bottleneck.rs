@@ -73,8 +73,8 @@ impl Evidence {
     }
 }
 
-fn is_used(ceiling: Option<u64>, bytes_per_s: u64) -> bool {
-    ceiling.is_some_and(|ceiling| bytes_per_s as f64 >= ceiling as f64 * BINDING_FRACTION)
+fn is_used(capacity: Option<u64>, bytes_per_s: u64) -> bool {
+    capacity.is_some_and(|capacity| bytes_per_s as f64 >= capacity as f64 * BINDING_FRACTION)
 }
 
 /// Converts a reason to its IPC form.

@@ -1,5 +1,5 @@
 //! The client side of streams. A client process connects to `streams.sock`, identifies its transfer, and then writes
-//! data ([`Intake`]) or reads it ([`Outlet`]). This module pairs the connection with the job's thread. Data in flight
+//! data ([`PipeReader`]) or reads it ([`PipeWriter`]). This module pairs the connection with the job's thread. Data in flight
 //! is held in a [`Spool`]. [`dwcp_abi::ipc::StreamHello`] describes the protocol.
 mod reader;
 mod spool;
@@ -21,9 +21,9 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-pub use reader::{Intake, ReadEvent};
+pub use reader::{PipeReader, ReadEvent};
 pub use spool::Spool;
-pub use writer::{Outlet, WriteEvent};
+pub use writer::{PipeWriter, WriteEvent};
 
 /// Pairs client connections with their jobs.
 #[derive(Debug)]
@@ -101,11 +101,16 @@ impl Streams {
     }
 
     /// Waits for the job's client to connect. Returns `None` on timeout or if the job ends.
-    fn wait_for_client(&self, job: u64, way: StreamDirection, is_over: &AtomicBool) -> Option<UnixStream> {
+    fn wait_for_client(
+        &self,
+        job: u64,
+        direction: StreamDirection,
+        is_over: &AtomicBool,
+    ) -> Option<UnixStream> {
         let deadline = Instant::now() + PROGRAM_TIMEOUT;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         while !is_over.load(Ordering::Relaxed) && Instant::now() < deadline {
-            if let Some(connection) = waiting.remove(&(job, way)) {
+            if let Some(connection) = waiting.remove(&(job, direction)) {
                 return Some(connection);
             }
             let waited = self.connected.wait_timeout(waiting, POLL_INTERVAL);

@@ -25,7 +25,7 @@ pub enum ReadEvent {
 
 /// Reads an outgoing stream from its client. Dropping it disconnects the client.
 #[derive(Debug)]
-pub struct Intake {
+pub struct PipeReader {
     /// The reader's events, in order.
     pub events: Receiver<ReadEvent>,
     /// The spool that holds the parts.
@@ -34,7 +34,7 @@ pub struct Intake {
     is_over: Arc<AtomicBool>,
 }
 
-impl Intake {
+impl PipeReader {
     /// Starts a thread that waits for the job's client and spools at most `parts_max` unreleased parts.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Intake {
     }
 }
 
-impl Drop for Intake {
+impl Drop for PipeReader {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
     }

@@ -26,14 +26,14 @@ pub enum WriteEvent {
 
 /// Writes a fetched stream to its client. Dropping it disconnects the client.
 #[derive(Debug)]
-pub struct Outlet {
+pub struct PipeWriter {
     /// The writer's events, in order.
     pub events: Receiver<WriteEvent>,
     parts: Option<Sender<(StreamPart, u64)>>,
     is_over: Arc<AtomicBool>,
 }
 
-impl Outlet {
+impl PipeWriter {
     /// Starts a thread that waits for the job's client.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Outlet {
     }
 }
 
-impl Drop for Outlet {
+impl Drop for PipeWriter {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
     }

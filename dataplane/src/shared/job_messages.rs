@@ -9,11 +9,11 @@ use crate::runtime_config::Refusal;
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum ScanCommand {
-    /// Fill the buffer `room` with the next pack. With `compare`, deltas are worthwhile: large files are compared with
+    /// Fill the buffer `buffer` with the next pack. With `compare`, deltas are worthwhile: large files are compared with
     /// those sent earlier, and small files with the receiver's checksums.
-    Fill { room: Vec<u8>, compare: bool },
+    Fill { buffer: Vec<u8>, compare: bool },
     /// Fill the next pack of final directory metadata.
-    Finals(Vec<u8>),
+    FillDirMetadata(Vec<u8>),
     /// Check whether an object's source has changed since content with this digest was read from it.
     Check { object: u64, digest: Hash },
     /// Look for the receiver's baseline locally, so that the file's chunks can be sent as deltas.
@@ -74,7 +74,7 @@ pub enum TreeReply {
     /// The offers in the next pack.
     Offers { job: JobKey, offers: Offers },
     /// A pack of final directory metadata is filled.
-    FinalsFilled { job: JobKey, pack: Vec<u8>, entries: u64, end: bool },
+    DirMetadataFilled { job: JobKey, pack: Vec<u8>, entries: u64, end: bool },
     /// The baseline lookup has finished; see [`dwcp_engine::Input::Prepared`].
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored here, so the receiver must send its signature.

@@ -11,13 +11,13 @@ use super::job_messages::ReceiveCommand;
 
 /// Whether a pack was accepted for unpacking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taken {
+pub enum PackAdmission {
     /// It was passed to its job's thread, or queued until the job starts.
     Yes,
     /// Its job is unknown.
     NoJob,
     /// Its job may still start, but the queue of early packs is full.
-    NoRoom,
+    QueueFull,
 }
 
 /// The receiving threads of the process. They are shared because a pack may arrive on any worker.
@@ -35,39 +35,39 @@ pub struct ReceiveTrees {
 #[derive(Debug)]
 struct ReceiverThread {
     serial: u64,
-    orders: Sender<ReceiveCommand>,
+    commands: Sender<ReceiveCommand>,
     thread: JoinHandle<()>,
 }
 
 impl ReceiveTrees {
     /// Registers a job's thread for all workers.
-    pub fn insert(&self, job: JobKey, serial: u64, orders: Sender<ReceiveCommand>, thread: JoinHandle<()>) {
+    pub fn insert(&self, job: JobKey, serial: u64, commands: Sender<ReceiveCommand>, thread: JoinHandle<()>) {
         // Hold both locks, so that each pack either finds the thread or is drained here.
         let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
-        for (_, _, order) in early.extract_if(.., |(other, _, _)| *other == job) {
+        for (_, _, command) in early.extract_if(.., |(other, _, _)| *other == job) {
             // The send cannot fail while the new thread holds the receiver.
-            drop(orders.send(order));
+            drop(commands.send(command));
         }
         self.over.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != job);
-        trees.insert(job, ReceiverThread { serial, orders, thread });
+        trees.insert(job, ReceiverThread { serial, commands, thread });
     }
 
     /// Passes a pack to its job's thread. If the job has not started and `early` gives the arrival time, the pack is
     /// queued.
-    pub fn unpack(&self, job: JobKey, order: ReceiveCommand, early: Option<Instant>) -> Taken {
+    pub fn unpack(&self, job: JobKey, command: ReceiveCommand, early: Option<Instant>) -> PackAdmission {
         let trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(running) = trees.get(&job) {
-            return running.orders.send(order).map_or(Taken::NoJob, |()| Taken::Yes);
+            return running.commands.send(command).map_or(PackAdmission::NoJob, |()| PackAdmission::Yes);
         }
         let is_over = || self.over.lock().unwrap_or_else(PoisonError::into_inner).contains(&job);
-        let Some(now) = early.filter(|_| !is_over()) else { return Taken::NoJob };
+        let Some(now) = early.filter(|_| !is_over()) else { return PackAdmission::NoJob };
         let mut waiting = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= EARLY_MAX {
-            return Taken::NoRoom;
+            return PackAdmission::QueueFull;
         }
-        waiting.push((job, now, order));
-        Taken::Yes
+        waiting.push((job, now, command));
+        PackAdmission::Yes
     }
 
     /// Removes the early packs that have timed out, and returns their workers and tasks.
@@ -78,7 +78,7 @@ impl ReceiveTrees {
     fn take_early(&self, is_due: impl Fn(JobKey, Instant) -> bool) -> Vec<(u16, TaskId)> {
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         let due = early.extract_if(.., |(job, since, _)| is_due(*job, *since));
-        let task = |(_, _, order)| match order {
+        let task = |(_, _, command)| match command {
             ReceiveCommand::Unpack { worker, task, .. } => Some((worker, task)),
             _ => None,
         };
@@ -101,12 +101,12 @@ impl ReceiveTrees {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(&job)
-            .map(|running| running.orders.clone())
+            .map(|running| running.commands.clone())
     }
 
     /// Ends a job; its thread exits after the queued commands. Returns the workers and tasks of any early packs that
     /// were still waiting for the job.
-    pub fn remove(&self, job: JobKey, leftovers: PartialFilePolicy) -> Vec<(u16, TaskId)> {
+    pub fn remove(&self, job: JobKey, policy: PartialFilePolicy) -> Vec<(u16, TaskId)> {
         // Hold the lock throughout, so that no pack starts waiting for an ended job.
         let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
         let unclaimed = self.take_early(|other, _| other == job);
@@ -117,9 +117,9 @@ impl ReceiveTrees {
         let running = trees.remove(&job);
         drop(trees);
         let Some(running) = running else { return unclaimed };
-        if leftovers == PartialFilePolicy::Remove {
+        if policy == PartialFilePolicy::Remove {
             // A thread that has already exited has left nothing to remove.
-            drop(running.orders.send(ReceiveCommand::Abandon));
+            drop(running.commands.send(ReceiveCommand::Abandon));
         }
         let mut ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         ending.retain(|_, thread| !thread.is_finished());
@@ -151,14 +151,14 @@ mod tests {
         let unpack = |job, task| {
             let bytes = proactor.share(Span { buffer: BufferId(0), start: 0, length: 0 });
             let pack = ArrivedPack { bytes, checksum: None };
-            let order = ReceiveCommand::Unpack { worker: 3, task: TaskId(task), attempt: 1, pack };
-            trees.unpack(job, order, Some(Instant::now()))
+            let command = ReceiveCommand::Unpack { worker: 3, task: TaskId(task), attempt: 1, pack };
+            trees.unpack(job, command, Some(Instant::now()))
         };
         for (task, job) in [(10, refused), (11, other), (12, refused)] {
-            assert_eq!(unpack(job, task), Taken::Yes);
+            assert_eq!(unpack(job, task), PackAdmission::Yes);
         }
         assert_eq!(trees.remove(refused, PartialFilePolicy::Keep), [(3, TaskId(10)), (3, TaskId(12))]);
-        assert_eq!(unpack(refused, 13), Taken::NoJob);
-        assert_eq!(unpack(other, 14), Taken::Yes);
+        assert_eq!(unpack(refused, 13), PackAdmission::NoJob);
+        assert_eq!(unpack(other, 14), PackAdmission::Yes);
     }
 }

@@ -18,11 +18,11 @@ pub(crate) struct Attempt {
 
 /// Channels to the stream threads, by local job ID.
 #[derive(Debug, Default)]
-pub struct Streamers {
+pub struct ResumableStreams {
     threads: Mutex<HashMap<u64, Sender<Attempt>>>,
 }
 
-impl Streamers {
+impl ResumableStreams {
     /// Registers a job's thread and returns the channel for its later attempts.
     pub(crate) fn begin(&self, job: u64) -> Receiver<Attempt> {
         let (attempts, receiver) = unbounded();
@@ -71,14 +71,14 @@ mod tests {
 
     #[test]
     fn thread_receives_attempts_until_its_job_ends() {
-        let streamers = Streamers::default();
-        assert_eq!(streamers.resume(1, attempt(7)).unwrap_err().serial, 7, "it has no thread yet");
-        let attempts = streamers.begin(1);
-        streamers.resume(1, attempt(8)).unwrap();
-        assert_eq!(streamers.next(1, &attempts).unwrap().serial, 8);
-        streamers.forget(1);
-        assert!(streamers.next(1, &attempts).is_none());
-        drop(streamers.begin(2));
-        assert!(streamers.resume(2, attempt(9)).is_err(), "its thread has ended");
+        let resumable_streams = ResumableStreams::default();
+        assert_eq!(resumable_streams.resume(1, attempt(7)).unwrap_err().serial, 7, "it has no thread yet");
+        let attempts = resumable_streams.begin(1);
+        resumable_streams.resume(1, attempt(8)).unwrap();
+        assert_eq!(resumable_streams.next(1, &attempts).unwrap().serial, 8);
+        resumable_streams.forget(1);
+        assert!(resumable_streams.next(1, &attempts).is_none());
+        drop(resumable_streams.begin(2));
+        assert!(resumable_streams.resume(2, attempt(9)).is_err(), "its thread has ended");
     }
 }

@@ -205,10 +205,10 @@ fn truncated_and_misfit_records_are_refused() {
     }
     let longer = [&sealed[..], &[0]].concat();
     assert!(matches!(opener.open(&mut longer.to_vec(), &mut [0; 64]), Err(RecordError::Length { .. })));
-    let room = Opener::output_length(sealed.len());
-    let failed = opener.open(&mut sealed.to_vec(), &mut vec![0; room - 1]);
-    assert_eq!(failed, Err(RecordError::OutputTooShort { needed: room, available: room - 1 }));
-    assert_eq!(opener.open(&mut sealed.to_vec(), &mut vec![0; room]), Ok(Opened::Data(5)));
+    let capacity = Opener::output_length(sealed.len());
+    let failed = opener.open(&mut sealed.to_vec(), &mut vec![0; capacity - 1]);
+    assert_eq!(failed, Err(RecordError::OutputTooShort { needed: capacity, available: capacity - 1 }));
+    assert_eq!(opener.open(&mut sealed.to_vec(), &mut vec![0; capacity]), Ok(Opened::Data(5)));
     let mut short = vec![0; sealed_length(5) - 1];
     assert!(matches!(sealer.seal(b"plain", &mut short), Err(RecordError::OutputTooShort { .. })));
 }

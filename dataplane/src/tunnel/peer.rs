@@ -275,7 +275,9 @@ impl Peer {
                         Some(socket) => drop(socket),
                         None => {
                             // If it was requested in this iteration, connecting has not started yet.
-                            cx.requested.retain(|(peer, asked, _)| *asked != key || *peer != self.name);
+                            cx.requested.retain(|(peer, requested_key, _)| {
+                                *requested_key != key || *peer != self.name
+                            });
                             cx.withdrawn.push((self.name.clone(), key));
                         }
                     }

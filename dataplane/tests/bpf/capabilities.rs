@@ -49,7 +49,7 @@ fn three_capabilities_are_enough_and_needed() {
 }
 
 #[test]
-fn as_somebody_else() {
+fn as_unprivileged_user() {
     let (Ok(expected), Some(object)) = (env::var(EXPECTED), env::var_os(OBJECT)) else { return };
     assert!(!nix::unistd::geteuid().is_root());
     let loaded = Programs::load(options(PathBuf::from(object), vec![(9000, Class::Bulk)]));

@@ -297,9 +297,9 @@ fn datagrams_of_a_class_are_in_the_flow_table() {
     for _ in 0..3 {
         loaded.pass(egress, &datagram, &SkbMetadata::default());
     }
-    let mut stranger = datagram.clone();
-    stranger[36..38].copy_from_slice(&4790_u16.to_be_bytes());
-    loaded.pass(egress, &stranger, &SkbMetadata::default());
+    let mut hostile_peer = datagram.clone();
+    hostile_peer[36..38].copy_from_slice(&4790_u16.to_be_bytes());
+    loaded.pass(egress, &hostile_peer, &SkbMetadata::default());
     let table: HashMap<_, [u32; 10], FlowWords> = loaded.0.map(FLOWS_MAP).unwrap().try_into().unwrap();
     let found: Vec<_> = table.iter().map(Result::unwrap).collect();
     let [(key, flow)] = found[..] else { panic!("{found:?}") };

@@ -101,7 +101,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// Loads the programs in the namespace and applies a policy, as a starting dataplane does.
-fn life(near: &str, options: &Options, policy: &Policy) -> Programs {
+fn run_incarnation(near: &str, options: &Options, policy: &Policy) -> Programs {
     let (options, policy) = (options.clone(), policy.clone());
     let begun = inside(near, move || {
         let mut programs = Programs::load(options).expect("programs load");
@@ -145,7 +145,7 @@ fn filters_stay_and_are_taken_over() {
     };
     let mut held = policy(9, 1_000_000);
     held.guard = GuardPolicy { mode: GuardMode::Forced, source_per_s: 8, total_per_s: 100 };
-    let first = life(&pair.near, &options, &held);
+    let first = run_incarnation(&pair.near, &options, &held);
     assert!(first.report().text().contains("persistent tc filter"), "{}", first.report().text());
     let before = filters(&pair);
     assert_eq!(before.len(), 3, "the guard and both directions");
@@ -153,7 +153,7 @@ fn filters_stay_and_are_taken_over() {
     assert_eq!(filters(&pair), before, "in force without a process");
     // The next process keeps the guard until it has its configuration.
     held.guard = GuardPolicy::default();
-    let next = life(&pair.near, &options, &held);
+    let next = run_incarnation(&pair.near, &options, &held);
     let after = filters(&pair);
     assert!(after.len() == 2 && after.iter().all(|id| !before.contains(id)), "{before:?} {after:?}");
     assert!(before.iter().all(|&id| is_unloaded(id)), "what was replaced is gone");
@@ -162,12 +162,12 @@ fn filters_stay_and_are_taken_over() {
     let place = bpffs.pins().unwrap();
     inside(&pair.near, move || dwcp_dataplane::bpf::unpin_all(&place)).join().unwrap();
     assert!(filters(&pair).is_empty(), "switched off");
-    end(&pair.near, life(&pair.near, &options, &Policy::default()));
+    end(&pair.near, run_incarnation(&pair.near, &options, &Policy::default()));
     assert!(filters(&pair).is_empty(), "nothing asked for, nothing left");
     held.guard = GuardPolicy { mode: GuardMode::Forced, source_per_s: 8, total_per_s: 100 };
-    end(&pair.near, life(&pair.near, &options, &held));
+    end(&pair.near, run_incarnation(&pair.near, &options, &held));
     assert_eq!(filters(&pair).len(), 3);
-    let off = life(&pair.near, &options, &Policy { is_off: true, ..held });
+    let off = run_incarnation(&pair.near, &options, &Policy { is_off: true, ..held });
     assert!(filters(&pair).is_empty(), "switched off by a new life");
     end(&pair.near, off);
 }
@@ -189,7 +189,7 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
         ..options(object, Vec::new())
     };
 
-    let first = life(&pair.near, &options, &held);
+    let first = run_incarnation(&pair.near, &options, &held);
     assert!(first.report().text().contains("pins\tyes"), "{}", first.report().text());
     let stream = Stream::start(&pair, listener);
     let links = names(&bpffs.links());
@@ -210,7 +210,7 @@ fn pacing_stays_without_a_process_and_is_taken_over() {
     // This connection was opened while no dataplane was running.
     stream.assert_capped_at(40_000_000);
 
-    let next = life(&pair.near, &options, &held);
+    let next = run_incarnation(&pair.near, &options, &held);
     stream.assert_capped_at(40_000_000);
     assert_eq!(names(&bpffs.links()), links, "no more attachments than before");
     let after: Vec<u32> = links.iter().map(|name| program_of(&bpffs.links().join(name))).collect();
@@ -345,7 +345,7 @@ fn incompatible_pinned_maps_are_replaced() {
     let maps = bpffs.layout().join("maps");
     fs::remove_file(maps.join("DWCP_POLICY")).unwrap();
     fs::rename(maps.join("DWCP_GUARD"), maps.join("DWCP_POLICY")).unwrap();
-    let mut programs = Programs::load(options).expect("begins anew");
+    let mut programs = Programs::load(options).expect("starts without the old pins");
     programs.apply(&policy(9, 1_000_000)).unwrap();
     assert!(programs.paces() && programs.report().text().contains("pins\tyes"));
     assert!(maps.join("DWCP_GUARD").exists());

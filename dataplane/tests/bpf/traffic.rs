@@ -153,7 +153,7 @@ fn recreated_cgroup_is_followed() {
     };
     let mut programs = inside(&pair.near, begin).join().unwrap();
     assert!(programs.report().text().contains("trouble\tselector"), "there is no such group yet");
-    for life in 1..=2 {
+    for run_incarnation in 1..=2 {
         if let Err(error) = fs::create_dir(&place) {
             return println!("skipped: no control group can be made: {error}");
         }
@@ -166,8 +166,8 @@ fn recreated_cgroup_is_followed() {
         send_from(&place, &pair.near);
         // The first datagrams wait for ARP resolution.
         let counted = || programs.read().unwrap().total(Direction::Egress, Class::Tunnel).packets;
-        until("all are counted", || counted() >= 3 * life);
-        assert_eq!(counted(), 3 * life);
+        until("all are counted", || counted() >= 3 * run_incarnation);
+        assert_eq!(counted(), 3 * run_incarnation);
         // The cgroup stays busy briefly after its process exits.
         while let Err(error) = fs::remove_dir(&place) {
             assert_eq!(error.raw_os_error(), Some(Errno::EBUSY as i32), "{error}");

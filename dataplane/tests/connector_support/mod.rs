@@ -15,7 +15,7 @@ use dwcp_dataplane::peer::PeerName;
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, socket};
 
 /// Timeout for anything that a test expects to happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An event from a connector.
 #[derive(Debug)]
@@ -38,11 +38,11 @@ impl LaneSink for Forward {
 
 /// A snapshot of the counters.
 pub(crate) struct Seen {
-    pub(crate) figures: ConnectorStats,
+    pub(crate) stats: ConnectorStats,
 }
 
 pub(crate) struct Node {
-    pub(crate) door: Connector,
+    pub(crate) connector: Connector,
     pub(crate) instance: u64,
     identity: Identity,
     events: Receiver<Event>,
@@ -61,8 +61,8 @@ impl Node {
         let mut config = ConnectorConfig::new(vec![any_port], instance, 1 << 20);
         change(&mut config);
         let (sender, events) = unbounded();
-        let door = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
-        Self { door, instance, identity, events, lanes: RefCell::new(0) }
+        let connector = Connector::open(config, &identity, Box::new(Forward(sender))).expect("open");
+        Self { connector, instance, identity, events, lanes: RefCell::new(0) }
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {
@@ -70,27 +70,27 @@ impl Node {
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        self.door.addresses()[0]
+        self.connector.addresses()[0]
     }
 
-    pub(crate) fn set_plan(&self, plan: PeerConfig) {
-        self.door.handle().set_config(Arc::new(plan));
+    pub(crate) fn set_config(&self, peer_config: PeerConfig) {
+        self.connector.handle().set_config(Arc::new(peer_config));
     }
 
     /// Configures `other` as this node's peer `name`.
     pub(crate) fn knows(&self, name: &str, other: &Self, payload: Payload) {
-        let plan = plan(&[(name, other.fingerprint(), &other.address().to_string())]);
-        self.set_plan(PeerConfig { payload, ..plan });
+        let peer_config = peer_config(&[(name, other.fingerprint(), &other.address().to_string())]);
+        self.set_config(PeerConfig { payload, ..peer_config });
     }
 
     pub(crate) fn dial(&self, peer: &str, lanes: u16, token: u64) {
         let purpose = Purpose::Jobs;
-        let order = DialRequest { peer: PeerName::from(peer), lanes, token, purpose };
-        self.door.handle().dial(order).expect("room for an order");
+        let request = DialRequest { peer: PeerName::from(peer), lanes, token, purpose };
+        self.connector.handle().dial(request).expect("the dial queue has capacity");
     }
 
     pub(crate) fn lane(&self) -> LaneReady {
-        match self.events.recv_timeout(PATIENCE).expect("an event") {
+        match self.events.recv_timeout(TIMEOUT).expect("an event") {
             Event::Lane(lane) => {
                 *self.lanes.borrow_mut() += 1;
                 *lane
@@ -100,7 +100,7 @@ impl Node {
     }
 
     pub(crate) fn failure(&self) -> DialFailed {
-        match self.events.recv_timeout(PATIENCE).expect("an event") {
+        match self.events.recv_timeout(TIMEOUT).expect("an event") {
             Event::Failed(failed) => failed,
             Event::Lane(lane) => panic!("{lane:?}"),
         }
@@ -114,16 +114,16 @@ impl Node {
     /// Waits until the counters satisfy the condition.
     pub(crate) fn until(&self, condition: impl Fn(Seen) -> bool) {
         let started = Instant::now();
-        let counters = self.door.counters();
-        while !condition(Seen { figures: counters.stats() }) {
-            assert!(started.elapsed() < PATIENCE, "{:?}", counters.stats());
+        let counters = self.connector.counters();
+        while !condition(Seen { stats: counters.stats() }) {
+            assert!(started.elapsed() < TIMEOUT, "{:?}", counters.stats());
             std::thread::yield_now();
         }
     }
 
     pub(crate) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.address()).expect("connection");
-        stream.set_read_timeout(Some(PATIENCE)).expect("socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("socket");
         stream
     }
 
@@ -137,8 +137,8 @@ impl Node {
 
     /// Closes the connector and returns its remaining events.
     pub(crate) fn close(self) -> Receiver<Event> {
-        let Self { door, events, .. } = self;
-        drop(door);
+        let Self { connector, events, .. } = self;
+        drop(connector);
         events
     }
 }
@@ -155,7 +155,7 @@ pub(crate) fn connect(socket: OwnedFd, address: SocketAddr) -> TcpStream {
 }
 
 /// A configuration with these peers, each given as name, fingerprint and address.
-pub(crate) fn plan(peers: &[(&str, Fingerprint, &str)]) -> PeerConfig {
+pub(crate) fn peer_config(peers: &[(&str, Fingerprint, &str)]) -> PeerConfig {
     let peer = |(name, fingerprint, address): &(&str, Fingerprint, &str)| PeerEntry {
         name: PeerName::from(*name),
         fingerprint: *fingerprint,

@@ -8,10 +8,10 @@ use dwcp_abi::shm::RECORD_BYTES_MAX;
 use crate::node::Node;
 
 impl Node {
-    pub(crate) fn order(&mut self, worker: usize, command: &Command<'_>) {
+    pub(crate) fn submit(&mut self, worker: usize, command: &Command<'_>) {
         let mut record = vec![0; RECORD_BYTES_MAX];
         let length = command.encode(&mut record).unwrap();
-        self.order_raw(worker, &record[..length]);
+        self.submit_raw(worker, &record[..length]);
     }
 
     fn home(&self, job: u64) -> usize {
@@ -24,21 +24,21 @@ impl Node {
 
     /// Starts a specific attempt of a job.
     pub(crate) fn send_again(&mut self, job: (u64, u32), sources: &[&Path], destination: &str) {
-        self.order_send("peer", job.0, job.1, sources, destination);
+        self.submit_send("peer", job.0, job.1, sources, destination);
     }
 
     /// Starts a job to a peer other than `peer`.
     pub(crate) fn send_to(&mut self, peer: &str, job: u64, sources: &[&Path], destination: &str) {
-        self.order_send(peer, job, 1, sources, destination);
+        self.submit_send(peer, job, 1, sources, destination);
     }
 
-    fn order_send(&mut self, peer: &str, job: u64, attempt: u32, sources: &[&Path], destination: &str) {
+    fn submit_send(&mut self, peer: &str, job: u64, attempt: u32, sources: &[&Path], destination: &str) {
         let options = JobOptions { streams: 0, is_urgent: false, tree: self.tree };
         let filters = self.filters.clone();
         let sources = list(sources);
         let (peer, destination) = (peer.as_bytes(), destination.as_bytes());
         let send = SendJob { job, attempt, peer, destination, options, filters: &filters, sources: &sources };
-        self.order(self.home(job), &Command::Send(send));
+        self.submit(self.home(job), &Command::Send(send));
     }
 
     pub(crate) fn fetch(&mut self, job: u64, sources: &[&str], destination: &Path) {
@@ -49,13 +49,13 @@ impl Node {
         let (peer, destination) = (&b"peer"[..], destination.as_os_str().as_encoded_bytes());
         let fetch =
             FetchJob { job, attempt: 1, peer, destination, options, filters: &filters, sources: &sources };
-        self.order(self.home(job), &Command::Fetch(fetch));
+        self.submit(self.home(job), &Command::Fetch(fetch));
     }
 
     /// Requests a snapshot from every worker.
     pub(crate) fn snapshot(&mut self, token: u64) {
         for worker in 0..usize::from(self.attached().workers) {
-            self.order(worker, &Command::Snapshot(Snapshot { token }));
+            self.submit(worker, &Command::Snapshot(Snapshot { token }));
         }
     }
 }

@@ -45,12 +45,12 @@ pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
 #[track_caller]
 pub(crate) fn assert_same(source: &Path, arrived: &Path) {
     assert_eq!(files(source), files(arrived));
-    assert_no_lie(source, arrived);
+    assert_no_corrupt_file(source, arrived);
 }
 
 /// Asserts that every file with its final name is complete and correct.
 #[track_caller]
-pub(crate) fn assert_no_lie(source: &Path, arrived: &Path) {
+pub(crate) fn assert_no_corrupt_file(source: &Path, arrived: &Path) {
     for name in files(arrived).iter().filter(|name| !is_temporary(name)) {
         assert!(fs::read(source.join(name)).unwrap() == fs::read(arrived.join(name)).unwrap(), "{name:?}");
     }

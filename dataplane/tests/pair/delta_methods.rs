@@ -8,39 +8,39 @@ use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
 use crate::node::{CLEAR, Node, Shape, address, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const MIB: usize = 1 << 20;
 const FAST: u64 = 100_000_000;
 const SLOW: u64 = 10_000_000;
 
-struct Scene {
+struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
     /// Throttles the first lane.
-    valve: Valve,
+    proxy: ThrottleProxy,
 }
 
-impl Scene {
+impl Fixture {
     /// Two nodes that have transferred `previous`, with this number of lanes and rate in bytes per second.
     fn new(shape: Shape, lanes: u16, rate: u64, previous: &[u8]) -> Self {
         let listen = address();
-        let valve = Valve::of_some(&listen, u64::MAX, 1);
-        let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &valve.address);
+        let proxy = ThrottleProxy::of_some(&listen, u64::MAX, 1);
+        let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
-            node.take_differences();
+            node.enable_deltas();
             node.transport.pacing_bytes_per_s = rate;
             (node.transport.initial_streams, node.transport.max_streams) = (lanes, lanes);
         }
-        sender.know(&[receiver.named("peer", &valve.address)]);
+        sender.know(&[receiver.named("peer", &proxy.address)]);
         receiver.know(&[sender.named("peer", "")]);
-        let mut scene = Self { directory, sender, receiver, valve };
-        scene.send(1, previous);
-        let kept = scene.sender.root.join("state/baselines");
+        let mut fixture = Self { directory, sender, receiver, proxy };
+        fixture.send(1, previous);
+        let kept = fixture.sender.root.join("state/baselines");
         let is_kept = |entry: std::io::Result<fs::DirEntry>| entry.unwrap().file_name() != "copy";
-        scene.sender.until("it is kept", |_| fs::read_dir(&kept).unwrap().any(is_kept));
-        scene
+        fixture.sender.until("it is kept", |_| fs::read_dir(&kept).unwrap().any(is_kept));
+        fixture
     }
 
     /// Sends the content and returns the bytes on the wire.
@@ -75,7 +75,7 @@ fn new_content_that_repeats_itself_is_sent_once() {
     for shape in [CLEAR, Shape { encrypt: true, ..CLEAR }] {
         let previous = bytes(4 * MIB, 1);
         // Use one lane. With several, some chunks are sent before the ones that they repeat, and go in full.
-        let wire = Scene::new(shape, 1, FAST, &previous).send(2, &with_repeats(&previous));
+        let wire = Fixture::new(shape, 1, FAST, &previous).send(2, &with_repeats(&previous));
         assert!(wire < 2 * MIB + MIB / 4, "{wire}");
     }
 }
@@ -83,18 +83,18 @@ fn new_content_that_repeats_itself_is_sent_once() {
 #[test]
 fn workers_wait_for_what_others_write() {
     let previous = bytes(4 * MIB, 1);
-    let mut scene = Scene::new(Shape { workers: 2, ..CLEAR }, 8, FAST, &previous);
-    scene.send(2, &with_repeats(&previous));
-    assert_eq!(scene.receiver.counter(WorkerCounter::ProtocolErrors), 0);
+    let mut fixture = Fixture::new(Shape { workers: 2, ..CLEAR }, 8, FAST, &previous);
+    fixture.send(2, &with_repeats(&previous));
+    assert_eq!(fixture.receiver.counter(WorkerCounter::ProtocolErrors), 0);
 }
 
 #[test]
 fn stalled_lane_does_not_block_dependent_chunks() {
     let previous = bytes(4 * MIB, 1);
-    let mut scene = Scene::new(CLEAR, 8, FAST, &previous);
-    scene.valve.allow(100_000);
-    scene.send(2, &with_repeats(&previous));
-    assert_eq!(scene.sender.counter(WorkerCounter::ProtocolErrors), 0);
+    let mut fixture = Fixture::new(CLEAR, 8, FAST, &previous);
+    fixture.proxy.allow(100_000);
+    fixture.send(2, &with_repeats(&previous));
+    assert_eq!(fixture.sender.counter(WorkerCounter::ProtocolErrors), 0);
 }
 
 /// A gzipped dump with this first line.
@@ -112,6 +112,6 @@ fn archives_are_decompressed_only_on_slow_paths() {
     let space = tempfile::tempdir().unwrap();
     let [previous, next] =
         ["-- Monday\n", "-- Wednesday, in the morning\n"].map(|first| gzipped(space.path(), first));
-    let [slow, fast] = [SLOW, FAST].map(|rate| Scene::new(CLEAR, 8, rate, &previous).send(2, &next));
+    let [slow, fast] = [SLOW, FAST].map(|rate| Fixture::new(CLEAR, 8, rate, &previous).send(2, &next));
     assert!(slow < next.len() / 10 && fast > next.len() / 2, "{slow} and {fast} of {}", next.len());
 }

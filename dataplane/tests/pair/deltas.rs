@@ -9,42 +9,42 @@ use dwcp_abi::shm::WorkerCounter;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
-use crate::events::{End, Heard};
-use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::events::{End, ObservedEvent};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair_over};
+use crate::throttle_proxy::ThrottleProxy;
 
 /// Larger than a baseline that is searched in memory.
 const LARGE: usize = 40_000_000;
 const SMALL: usize = 3_000_001;
 
-struct Scene {
+struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    valve: Valve,
+    proxy: ThrottleProxy,
     jobs: u64,
 }
 
-impl Scene {
+impl Fixture {
     /// Two nodes that have transferred two files, on a path slow enough for deltas.
     fn new(shape: Shape) -> Self {
         let listen = address();
-        let valve = Valve::new(&listen, u64::MAX);
-        let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &valve.address);
+        let proxy = ThrottleProxy::new(&listen, u64::MAX);
+        let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
-            node.take_differences();
+            node.enable_deltas();
         }
-        sender.know(&[receiver.named("peer", &valve.address)]);
+        sender.know(&[receiver.named("peer", &proxy.address)]);
         receiver.know(&[sender.named("peer", "")]);
-        let mut scene = Self { directory, sender, receiver, valve, jobs: 0 };
-        fs::create_dir(scene.source()).unwrap();
-        fs::write(scene.source().join("large"), bytes(LARGE, 1)).unwrap();
-        fs::write(scene.source().join("small"), bytes(SMALL, 2)).unwrap();
-        let first = scene.send();
+        let mut fixture = Self { directory, sender, receiver, proxy, jobs: 0 };
+        fs::create_dir(fixture.source()).unwrap();
+        fs::write(fixture.source().join("large"), bytes(LARGE, 1)).unwrap();
+        fs::write(fixture.source().join("small"), bytes(SMALL, 2)).unwrap();
+        let first = fixture.send();
         assert_eq!(first.counts.bytes_total, (LARGE + SMALL) as u64);
         assert!(first.counts.bytes_wire > first.counts.bytes_total, "nothing was there");
-        scene.wait_for_kept(2);
-        scene
+        fixture.wait_for_kept(2);
+        fixture
     }
 
     fn source(&self) -> PathBuf {
@@ -74,7 +74,7 @@ impl Scene {
         });
     }
 
-    fn unmade(&mut self) -> u64 {
+    fn undecodable_chunks(&mut self) -> u64 {
         self.receiver.counter(WorkerCounter::DeltaChunksUnmade)
     }
 }
@@ -91,15 +91,15 @@ fn next_version(path: &Path) {
 }
 
 fn sends_deltas(shape: Shape) {
-    let mut scene = Scene::new(shape);
+    let mut fixture = Fixture::new(shape);
     for name in ["large", "small"] {
-        next_version(&scene.source().join(name));
+        next_version(&fixture.source().join(name));
     }
-    let second = scene.send();
+    let second = fixture.send();
     assert!(second.counts.bytes_wire < second.counts.bytes_total / 50, "{:?}", second.counts);
-    assert_eq!(scene.unmade(), 0);
-    scene.wait_for_kept(4);
-    let third = scene.send();
+    assert_eq!(fixture.undecodable_chunks(), 0);
+    fixture.wait_for_kept(4);
+    let third = fixture.send();
     assert!(third.counts.bytes_wire < 20_000, "nothing differs: {:?}", third.counts);
 }
 
@@ -115,9 +115,9 @@ fn deltas_cross_encrypted_lanes_of_two_workers() {
 
 #[test]
 fn baseline_survives_a_restart_and_a_corrupt_one_is_replaced() {
-    let mut scene = Scene::new(CLEAR);
-    next_version(&scene.source().join("small"));
-    let kept = scene.sender.root.join("state/baselines");
+    let mut fixture = Fixture::new(CLEAR);
+    next_version(&fixture.source().join("small"));
+    let kept = fixture.sender.root.join("state/baselines");
     for entry in fs::read_dir(&kept).unwrap().map(Result::unwrap) {
         let mut content = fs::read(entry.path()).unwrap();
         if content.len() == LARGE {
@@ -125,12 +125,12 @@ fn baseline_survives_a_restart_and_a_corrupt_one_is_replaced() {
             fs::write(entry.path(), content).unwrap();
         }
     }
-    scene.sender.kill_and_restart();
-    scene.sender.know(&[scene.receiver.named("peer", &scene.valve.address)]);
-    let end = scene.send();
+    fixture.sender.kill_and_restart();
+    fixture.sender.know(&[fixture.receiver.named("peer", &fixture.proxy.address)]);
+    let end = fixture.send();
     let wire = end.counts.bytes_wire as usize;
     assert!(wire < LARGE / 100, "the receiver has said what it has of the large one: {wire}");
-    scene.wait_for_kept(3);
+    fixture.wait_for_kept(3);
     for entry in fs::read_dir(&kept).unwrap().map(Result::unwrap) {
         let content = u128::from_be_bytes(dwcp_hde::content_id(&fs::read(entry.path()).unwrap()).0);
         assert_eq!(entry.file_name().to_str().unwrap(), format!("{content:032x}"));
@@ -139,26 +139,26 @@ fn baseline_survives_a_restart_and_a_corrupt_one_is_replaced() {
 
 #[test]
 fn unrelated_file_at_the_receiver_falls_back_to_a_full_send() {
-    let mut scene = Scene::new(CLEAR);
-    next_version(&scene.source().join("small"));
-    fs::write(scene.arrived("small"), bytes(SMALL, 77)).unwrap();
-    fs::remove_file(scene.arrived("large")).unwrap();
-    let end = scene.send();
+    let mut fixture = Fixture::new(CLEAR);
+    next_version(&fixture.source().join("small"));
+    fs::write(fixture.arrived("small"), bytes(SMALL, 77)).unwrap();
+    fs::remove_file(fixture.arrived("large")).unwrap();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire > end.counts.bytes_total, "{:?}", end.counts);
-    assert_eq!(scene.unmade(), 0);
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 /// The receiver's files came from elsewhere, so it sends their signatures.
 fn sends_what_is_new(shape: Shape) {
-    let mut scene = Scene::new(shape);
+    let mut fixture = Fixture::new(shape);
     for name in ["large", "small"] {
-        next_version(&scene.source().join(name));
-        fs::copy(scene.source().join(name), scene.arrived(name)).unwrap();
-        next_version(&scene.source().join(name));
+        next_version(&fixture.source().join(name));
+        fs::copy(fixture.source().join(name), fixture.arrived(name)).unwrap();
+        next_version(&fixture.source().join(name));
     }
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < end.counts.bytes_total / 30, "{:?}", end.counts);
-    assert_eq!(scene.unmade(), 0);
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 #[test]
@@ -173,12 +173,12 @@ fn signatures_cross_encrypted_lanes_of_two_workers() {
 
 #[test]
 fn file_under_another_name_is_used_as_a_baseline() {
-    let mut scene = Scene::new(CLEAR);
-    let source = scene.source();
+    let mut fixture = Fixture::new(CLEAR);
+    let source = fixture.source();
     fs::write(source.join("dump-9"), bytes(SMALL, 5)).unwrap();
-    scene.send();
-    scene.wait_for_kept(3);
-    for entry in fs::read_dir(scene.sender.root.join("state/baselines")).unwrap() {
+    fixture.send();
+    fixture.wait_for_kept(3);
+    for entry in fs::read_dir(fixture.sender.root.join("state/baselines")).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
     let modified = fs::metadata(source.join("large")).unwrap().modified().unwrap();
@@ -186,160 +186,160 @@ fn file_under_another_name_is_used_as_a_baseline() {
     fs::File::options().write(true).open(source.join("copy")).unwrap().set_modified(modified).unwrap();
     fs::copy(source.join("dump-9"), source.join("dump-10")).unwrap();
     next_version(&source.join("dump-10"));
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < end.counts.bytes_total / 30, "{:?}", end.counts);
-    assert_eq!(scene.unmade(), 0);
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 /// Names, sizes and times are new, so only the content reveals the similarity.
 #[test]
 fn edited_copy_and_archive_are_sent_as_deltas() {
-    let mut scene = Scene::new(CLEAR);
-    let source = scene.source();
+    let mut fixture = Fixture::new(CLEAR);
+    let source = fixture.source();
     fs::create_dir(source.join("elsewhere")).unwrap();
     let copy = source.join("elsewhere/renamed");
     fs::copy(source.join("small"), &copy).unwrap();
     next_version(&copy);
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < SMALL as u64 / 20, "{:?}", end.counts);
     let (before, after) = (bytes(900_000, 11), bytes(600_000, 12));
     let small = fs::read(source.join("small")).unwrap();
     fs::write(source.join("archive.tar"), [before, small, after].concat()).unwrap();
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < 1_700_000, "{:?}", end.counts);
-    assert_eq!(scene.unmade(), 0);
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 /// No single file covers most of the new one, but together they cover all but a few bytes.
 #[test]
 fn concatenated_files_are_sent_as_a_delta() {
-    let mut scene = Scene::new(CLEAR);
-    let source = scene.source();
+    let mut fixture = Fixture::new(CLEAR);
+    let source = fixture.source();
     let other = bytes(SMALL, 5);
     fs::write(source.join("other"), &other).unwrap();
-    scene.send();
-    scene.wait_for_kept(3);
+    fixture.send();
+    fixture.wait_for_kept(3);
     let small = fs::read(source.join("small")).unwrap();
     fs::write(source.join("archive"), [&other[..], b"between them", &small].concat()).unwrap();
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < 100_000, "{:?}", end.counts);
-    scene.wait_for_kept(4);
+    fixture.wait_for_kept(4);
     // Without stored baselines, the sender uses a signature of the parts.
-    for entry in fs::read_dir(scene.sender.root.join("state/baselines")).unwrap() {
+    for entry in fs::read_dir(fixture.sender.root.join("state/baselines")).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
     let large = fs::read(source.join("large")).unwrap();
     fs::write(source.join("disk"), [&large[..3 * SMALL], &other].concat()).unwrap();
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < end.counts.bytes_total / 30, "{:?}", end.counts);
-    assert_eq!(scene.unmade(), 0);
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 /// The log's new name holds an older log at the receiver, and its old name starts a new one.
 #[test]
 fn of_a_rotated_log_only_its_last_lines_are_sent() {
-    let mut scene = Scene::new(CLEAR);
-    let source = scene.source();
+    let mut fixture = Fixture::new(CLEAR);
+    let source = fixture.source();
     let (log, rotated) = (source.join("log"), source.join("log.1"));
     fs::write(&rotated, bytes(SMALL, 5)).unwrap();
     fs::write(&log, bytes(SMALL, 6)).unwrap();
-    scene.send();
-    scene.wait_for_kept(4);
+    fixture.send();
+    fixture.wait_for_kept(4);
     fs::rename(&log, &rotated).unwrap();
     let last = [fs::read(&rotated).unwrap(), bytes(1000, 9)].concat();
     fs::write(&rotated, last).unwrap();
     fs::write(&log, "the first line").unwrap();
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < 100_000, "{:?}", end.counts);
-    assert_eq!(scene.unmade(), 0);
+    assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
 /// A chunk that matches nothing in the baseline is still compressed.
 #[test]
 fn unmatched_data_is_compressed() {
-    let mut scene = Scene::new(CLEAR);
-    let transport = &mut scene.sender.transport;
+    let mut fixture = Fixture::new(CLEAR);
+    let transport = &mut fixture.sender.transport;
     (transport.codec, transport.codec_level, transport.codec_adaptive) = (3, 3, false);
-    scene.sender.know(&[scene.receiver.named("peer", &scene.valve.address)]);
-    let path = scene.source().join("small");
+    fixture.sender.know(&[fixture.receiver.named("peer", &fixture.proxy.address)]);
+    let path = fixture.source().join("small");
     let line = |number: u32| format!("{number}: a line that says the same as others, but for its number\n");
     let text: String = (0..80_000).map(line).collect();
     fs::write(&path, [fs::read(&path).unwrap(), text.into_bytes()].concat()).unwrap();
-    let end = scene.send();
+    let end = fixture.send();
     assert!(end.counts.bytes_wire < 1_500_000, "{:?}", end.counts);
 }
 
 /// The receiver's file is modified in place after it was hashed, while deltas against it are in flight.
 #[test]
 fn baseline_change_in_mid_transfer_falls_back_to_a_full_send() {
-    let mut scene = Scene::new(CLEAR);
-    next_version(&scene.source().join("large"));
-    scene.receiver.renew_figures();
-    let before = scene.receiver.counter(WorkerCounter::ChunksReceived);
-    scene.valve.allow(12_000);
-    scene.jobs += 1;
-    let (job, source, large) = (scene.jobs, scene.source(), scene.arrived("large"));
-    scene.sender.send(job, &[&source], "data/");
-    scene
+    let mut fixture = Fixture::new(CLEAR);
+    next_version(&fixture.source().join("large"));
+    fixture.receiver.refresh_stats();
+    let before = fixture.receiver.counter(WorkerCounter::ChunksReceived);
+    fixture.proxy.allow(12_000);
+    fixture.jobs += 1;
+    let (job, source, large) = (fixture.jobs, fixture.source(), fixture.arrived("large"));
+    fixture.sender.send(job, &[&source], "data/");
+    fixture
         .receiver
         .until("the file was named", |node| node.counter(WorkerCounter::ChunksReceived) > before + 2);
     let held = fs::File::options().write(true).open(&large).unwrap();
     for at in (0..LARGE as u64).step_by(50_000) {
         held.write_all_at(b"changed!", at).unwrap();
     }
-    scene.valve.open();
-    let end = scene.sender.end_of(job);
+    fixture.proxy.open();
+    let end = fixture.sender.end_of(job);
     end.assert_done();
-    assert_same(&source, &scene.receiver.export().join("source"));
-    assert!(scene.unmade() > 0, "differences were of no use");
+    assert_same(&source, &fixture.receiver.export().join("source"));
+    assert!(fixture.undecodable_chunks() > 0, "differences were of no use");
     assert!(end.counts.bytes_wire < end.counts.bytes_total / 4 * 5, "as it is once: {:?}", end.counts);
 }
 
 #[test]
 fn receiver_can_disable_deltas() {
-    let mut scene = Scene::new(CLEAR);
-    scene.receiver.transport.deltas = false;
-    scene.receiver.know(&[scene.sender.named("peer", "")]);
-    next_version(&scene.source().join("small"));
-    let end = scene.send();
+    let mut fixture = Fixture::new(CLEAR);
+    fixture.receiver.transport.deltas = false;
+    fixture.receiver.know(&[fixture.sender.named("peer", "")]);
+    next_version(&fixture.source().join("small"));
+    let end = fixture.send();
     assert!(end.counts.bytes_wire > end.counts.bytes_total, "{:?}", end.counts);
 }
 
 #[test]
 fn control_lists_and_prunes_baselines() {
-    let mut scene = Scene::new(CLEAR);
-    next_version(&scene.source().join("small"));
-    scene.send();
-    scene.wait_for_kept(3);
-    let mut ask = |token, path: &Path, keep_bytes| {
+    let mut fixture = Fixture::new(CLEAR);
+    next_version(&fixture.source().join("small"));
+    fixture.send();
+    fixture.wait_for_kept(3);
+    let mut request_reply = |token, path: &Path, keep_bytes| {
         let path = path.as_os_str().as_encoded_bytes();
-        let order = Command::Baselines(BaselinesQuery { token, keep_bytes, unused_s: 0, path });
-        scene.sender.order(0, &order);
-        match scene
-            .sender
-            .hear("the list", |heard| matches!(heard, Heard::Baselines(found, ..) if *found == token))
-        {
-            Heard::Baselines(_, deleted, mut files) => {
+        let submit = Command::Baselines(BaselinesQuery { token, keep_bytes, unused_s: 0, path });
+        fixture.sender.submit(0, &submit);
+        match fixture.sender.receive(
+            "the list",
+            |observed| matches!(observed, ObservedEvent::Baselines(found, ..) if *found == token),
+        ) {
+            ObservedEvent::Baselines(_, deleted, mut files) => {
                 files.sort();
                 (deleted, files)
             }
             other => unreachable!("{other:?}"),
         }
     };
-    let source = scene.directory.path().canonicalize().unwrap().join("source");
+    let source = fixture.directory.path().canonicalize().unwrap().join("source");
     let row = |name: &str, versions, bytes: usize| {
         (source.join(name).display().to_string(), versions, bytes as u64)
     };
     let (large, small) = (row("large", 1, LARGE), row("small", 2, 2 * SMALL + 1000));
-    let (all, deadline) = ((0, vec![large.clone(), small]), Instant::now() + PATIENCE);
+    let (all, deadline) = ((0, vec![large.clone(), small]), Instant::now() + TIMEOUT);
     // The last version's file appears shortly before it is listed.
     for token in 3.. {
-        let listed = ask(token, Path::new(""), u64::MAX);
+        let listed = request_reply(token, Path::new(""), u64::MAX);
         if listed == all {
             break;
         }
         assert!(Instant::now() < deadline, "{listed:?}");
     }
-    assert_eq!(ask(1, &source.join("small"), 0), (2, vec![large]));
-    assert_eq!(ask(2, &source, 0), (1, vec![]));
+    assert_eq!(request_reply(1, &source.join("small"), 0), (2, vec![large]));
+    assert_eq!(request_reply(2, &source, 0), (1, vec![]));
 }

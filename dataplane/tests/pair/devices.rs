@@ -62,7 +62,7 @@ fn block_device_is_sent_only_as_an_explicit_local_source() {
     // A device's mtime does not reflect its content.
     sender.tree = TreeOptions::SKIP_UNCHANGED;
     sender.send(3, &[&device.0], "data/1/");
-    sender.end_of(3).assert_says(Outcome::Partial, &["--checksum"]);
+    sender.end_of(3).assert_outcome(Outcome::Partial, &["--checksum"]);
     sender.tree = TreeOptions::CHECKSUM;
     sender.send(4, &[&device.0], "data/1/");
     sender.end_of(4).assert_done();
@@ -75,8 +75,8 @@ fn block_device_is_sent_only_as_an_explicit_local_source() {
     let into = directory.path().join("into");
     fs::create_dir(&into).unwrap();
     sender.tree = TreeOptions::NONE;
-    let device_there = format!("data/tree/{}", name.display());
-    for (job, source) in [(5, "data/tree"), (6, device_there.as_str())] {
+    let remote_device = format!("data/tree/{}", name.display());
+    for (job, source) in [(5, "data/tree"), (6, remote_device.as_str())] {
         sender.fetch(job, &[source], &into);
         println!("{:?}", sender.end_of(job));
     }

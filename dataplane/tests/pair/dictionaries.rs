@@ -12,7 +12,7 @@ use dwcp_hde::Dictionary;
 use tempfile::TempDir;
 
 use crate::data::assert_same;
-use crate::hostile_peer::{Stranger, frame};
+use crate::hostile_peer::{HostilePeer, frame};
 use crate::node::{CLEAR, Named, Node, Shape, address, whole};
 
 /// One of many documents that differ in their numbers.
@@ -68,63 +68,63 @@ fn documents_get_short_once_the_receiver_has_their_dictionary() {
     assert!(short.is_some_and(|job| job > 2), "{short:?}: it is not given for one document");
     assert_same(&source, &receiver.export());
     sender.until("it is counted", |sender| {
-        let figures = whole(|| sender.control().link.workers[0].region.stats());
-        figures.algorithm(Algorithm::Zstd).blocks > 0 && figures.algorithm(Algorithm::Dictionary).blocks > 0
+        let stats = whole(|| sender.control().link.workers[0].region.stats());
+        stats.algorithm(Algorithm::Zstd).blocks > 0 && stats.algorithm(Algorithm::Dictionary).blocks > 0
     });
     receiver.until("it is there", |receiver| {
-        let figures = whole(|| receiver.control().link.node.stats());
-        figures.value(NodeCounter::DictionaryBytes) > 0
+        let stats = whole(|| receiver.control().link.node.stats());
+        stats.value(NodeCounter::DictionaryBytes) > 0
     });
 }
 
 #[test]
 fn a_pack_that_has_to_be_sent_again_goes_without_a_dictionary() {
     let directory = TempDir::new().unwrap();
-    let (stranger, dictionary) = (Stranger::new(), learned());
+    let (hostile_peer, dictionary) = (HostilePeer::new(), learned());
     let mut sender = Node::start(&directory.path().join("a"), CLEAR, "");
-    begin_with(&mut sender, &stranger.named(""), &dictionary);
+    begin_with(&mut sender, &hostile_peer.named(""), &dictionary);
     (sender.transport.initial_streams, sender.transport.max_streams) = (1, 1);
-    let address = stranger.address();
-    stranger.know(&sender, Payload::PlaintextIfBoth);
-    sender.know(&[Named { name: "peer", ..stranger.named(&address) }]);
+    let address = hostile_peer.address();
+    hostile_peer.know(&sender, Payload::PlaintextIfBoth);
+    sender.know(&[Named { name: "peer", ..hostile_peer.named(&address) }]);
     let source = directory.path().join("a.json");
     fs::write(&source, document(1)).unwrap();
 
     sender.send(1, &[&source], "data/");
-    let mut line = stranger.line();
-    assert_eq!(named_by(&line.hear(FrameKind::Pack)), Names::Nothing, "the peer has nothing yet");
-    line.say(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
-    line.say(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
-    line.hear(FrameKind::Pong);
+    let mut line = hostile_peer.line();
+    assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Nothing, "the peer has nothing yet");
+    line.send_bytes(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
+    line.send_bytes(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
+    line.receive(FrameKind::Pong);
     sender.send(2, &[&source], "data/");
-    assert_eq!(named_by(&line.hear(FrameKind::Pack)), Names::Dictionary);
+    assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Dictionary);
 
     drop(line);
-    let mut line = stranger.line();
+    let mut line = hostile_peer.line();
     for _ in 0..2 {
-        assert_eq!(named_by(&line.hear(FrameKind::Pack)), Names::Nothing, "it may have been the reason");
+        assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Nothing, "it may have been the reason");
     }
     sender.send(3, &[&source], "data/");
-    assert_eq!(named_by(&line.hear(FrameKind::Pack)), Names::Nothing, "the peer may have lost it");
+    assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Nothing, "the peer may have lost it");
 }
 
 #[test]
 fn reassigned_peer_name_does_not_inherit_dictionaries() {
     let directory = TempDir::new().unwrap();
-    let (previous, next, dictionary) = (Stranger::new(), Stranger::new(), learned());
+    let (previous, next, dictionary) = (HostilePeer::new(), HostilePeer::new(), learned());
     let mut sender = Node::start(&directory.path().join("a"), CLEAR, &address());
     begin_with(&mut sender, &previous.named(""), &dictionary);
     (sender.transport.initial_streams, sender.transport.max_streams) = (1, 1);
     let source = directory.path().join("a.json");
     fs::write(&source, document(1)).unwrap();
-    let first_pack = |sender: &mut Node, job, party: &Stranger| {
+    let first_pack = |sender: &mut Node, job, party: &HostilePeer| {
         party.know(sender, Payload::PlaintextIfBoth);
         let mut line = party.dial();
-        line.say(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
-        line.say(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
-        line.hear(FrameKind::Pong);
+        line.send_bytes(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
+        line.send_bytes(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
+        line.receive(FrameKind::Pong);
         sender.send(job, &[&source], "data/");
-        (named_by(&line.hear(FrameKind::Pack)), line)
+        (named_by(&line.receive(FrameKind::Pack)), line)
     };
 
     sender.know(&[Named { name: "peer", ..previous.named("") }]);

@@ -5,13 +5,13 @@ use dwcp_abi::ipc::Outcome;
 
 use crate::data::{assert_same, tree};
 use crate::node::{CLEAR, address, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 #[test]
 fn draining_node_postpones_new_jobs_and_finishes_running_ones() {
     let listen = address();
-    let valve = Valve::new(&listen, 4_000_000);
-    let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);
+    let proxy = ThrottleProxy::new(&listen, 4_000_000);
+    let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
     let (source, into) = (directory.path().join("source"), directory.path().join("into"));
     tree(&source, &[100, 12_000_000]);
     fs::create_dir(&into).unwrap();
@@ -19,11 +19,11 @@ fn draining_node_postpones_new_jobs_and_finishes_running_ones() {
     sender.progress_of(1);
     receiver.draining = true;
     receiver.know(&[sender.named("peer", "")]);
-    valve.open();
+    proxy.open();
     sender.send(2, &[&source], "data/later/");
     sender.fetch(3, &["data/source"], &into);
     for job in [2, 3] {
-        sender.end_of(job).assert_says(Outcome::Postponed, &["the peer is draining"]);
+        sender.end_of(job).assert_outcome(Outcome::Postponed, &["the peer is draining"]);
     }
     sender.end_of(1).assert_done();
     assert_same(&source, &receiver.export().join("source"));

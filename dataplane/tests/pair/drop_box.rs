@@ -25,7 +25,7 @@ impl DropBox {
     fn new(access: Access) -> Self {
         let (directory, mut sender, mut receiver) = pair(CLEAR);
         for node in [&mut sender, &mut receiver] {
-            node.take_differences();
+            node.enable_deltas();
         }
         receiver.access = access;
         sender.know(&[receiver.named("peer", receiver.address())]);
@@ -38,7 +38,7 @@ impl DropBox {
     }
 
     /// Sends the next version of a file under this name. Returns whether it went as a delta.
-    fn sends_differences(&mut self, name: &str) -> bool {
+    fn sends_deltas(&mut self, name: &str) -> bool {
         self.versions += 1;
         let (source, mut content) = (self.directory.path().join("file"), bytes(SIZE, 1));
         content[SIZE / 2] ^= self.versions as u8;
@@ -61,22 +61,22 @@ impl DropBox {
 #[test]
 fn write_only_peer_sends_deltas_against_its_own_files() {
     let mut drop_box = DropBox::new(Access::Write);
-    assert!(!drop_box.sends_differences("p"));
-    assert!(drop_box.sends_differences("p"));
-    assert!(drop_box.sends_differences("q"), "the other one is like it");
+    assert!(!drop_box.sends_deltas("p"));
+    assert!(drop_box.sends_deltas("p"));
+    assert!(drop_box.sends_deltas("q"), "the other one is like it");
 }
 
 /// The peer must not learn of another user's file, even with the same content, size and mtime.
 #[test]
 fn write_only_peer_learns_nothing_of_other_files() {
     let mut drop_box = DropBox::new(Access::Write);
-    assert!(!drop_box.sends_differences("p"));
+    assert!(!drop_box.sends_deltas("p"));
     let (path, copy) = (drop_box.inside("p"), drop_box.inside("copy"));
     fs::copy(&path, &copy).unwrap();
     let modified = fs::metadata(&path).unwrap().modified().unwrap();
     File::options().write(true).open(&copy).unwrap().set_modified(modified).unwrap();
     fs::rename(&copy, &path).unwrap();
-    assert!(!drop_box.sends_differences("p"));
+    assert!(!drop_box.sends_deltas("p"));
 }
 
 #[test]
@@ -101,11 +101,11 @@ fn write_only_peer_cannot_guess_content_with_a_dry_run() {
 fn moved_baseline_is_found() {
     for access in [Access::Write, Access::ReadWrite] {
         let mut drop_box = DropBox::new(access);
-        assert!(!drop_box.sends_differences("in/p"));
+        assert!(!drop_box.sends_deltas("in/p"));
         fs::create_dir(drop_box.inside("in/archive")).unwrap();
         for moved in ["in/archive/p.1", "in/p.2"] {
             fs::rename(drop_box.inside("in/p"), drop_box.inside(moved)).unwrap();
-            assert!(drop_box.sends_differences("in/p"), "{access:?}: {moved}");
+            assert!(drop_box.sends_deltas("in/p"), "{access:?}: {moved}");
         }
     }
 }
@@ -113,12 +113,12 @@ fn moved_baseline_is_found() {
 #[test]
 fn older_version_is_used_if_the_latest_is_deleted() {
     let mut drop_box = DropBox::new(Access::ReadWrite);
-    assert!(!drop_box.sends_differences("in/p"));
-    assert!(drop_box.sends_differences("in/q"));
+    assert!(!drop_box.sends_deltas("in/p"));
+    assert!(drop_box.sends_deltas("in/q"));
     fs::remove_file(drop_box.inside("in/q")).unwrap();
-    assert!(drop_box.sends_differences("in/q"));
+    assert!(drop_box.sends_deltas("in/q"));
     for name in ["in/p", "in/q"] {
         fs::remove_file(drop_box.inside(name)).unwrap();
     }
-    assert!(!drop_box.sends_differences("in/q"), "nothing is left");
+    assert!(!drop_box.sends_deltas("in/q"), "nothing is left");
 }

@@ -5,7 +5,7 @@ use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::ipc::{BaselineObject, Counts, Event, JobProgress, Outcome, TunnelState};
 use dwcp_abi::shm::{Consumer, RECORD_BYTES_MAX};
 
-use crate::node::{Control, Node, PATIENCE};
+use crate::node::{Control, Node, TIMEOUT};
 
 /// How a job ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(crate) struct End {
 
 /// An owned copy of an event.
 #[derive(Debug, Clone)]
-pub(crate) enum Heard {
+pub(crate) enum ObservedEvent {
     Progress(JobProgress),
     Finished(u64),
     /// The reason why a lane closed or failed.
@@ -57,7 +57,7 @@ impl End {
     }
 
     #[track_caller]
-    pub(crate) fn assert_says(&self, outcome: Outcome, words: &[&str]) {
+    pub(crate) fn assert_outcome(&self, outcome: Outcome, words: &[&str]) {
         assert_eq!(self.outcome, outcome, "{self:?}");
         for word in words {
             assert!(self.text.contains(word), "{word:?} is missing in {:?}", self.text);
@@ -70,9 +70,9 @@ impl Node {
     #[track_caller]
     pub(crate) fn end_of(&mut self, job: u64) -> End {
         if !self.ends.contains_key(&job) {
-            self.hear(
+            self.receive(
                 &format!("the end of job {job}"),
-                |heard| matches!(heard, Heard::Finished(id) if *id == job),
+                |observed| matches!(observed, ObservedEvent::Finished(id) if *id == job),
             );
         }
         self.ends.remove(&job).unwrap()
@@ -80,27 +80,31 @@ impl Node {
 
     /// Waits until a job has transferred some bytes.
     pub(crate) fn progress_of(&mut self, job: u64) -> JobProgress {
-        let heard = self.hear(
+        let observed = self.receive(
             "progress",
-            |heard| matches!(heard, Heard::Progress(at) if at.job == job && at.counts.bytes_done > 0),
+            |observed| matches!(observed, ObservedEvent::Progress(at) if at.job == job && at.counts.bytes_done > 0),
         );
-        match heard {
-            Heard::Progress(progress) => progress,
+        match observed {
+            ObservedEvent::Progress(progress) => progress,
             other => unreachable!("{other:?}"),
         }
     }
 
     /// Waits for the first event that satisfies the condition. Job results seen meanwhile are recorded.
     #[track_caller]
-    pub(crate) fn hear(&mut self, what: &str, condition: impl Fn(&Heard) -> bool) -> Heard {
-        let deadline = Instant::now() + PATIENCE;
+    pub(crate) fn receive(
+        &mut self,
+        what: &str,
+        condition: impl Fn(&ObservedEvent) -> bool,
+    ) -> ObservedEvent {
+        let deadline = Instant::now() + TIMEOUT;
         let mut record = vec![0; RECORD_BYTES_MAX];
         loop {
             for worker in 0..self.control().events.len() {
                 while let Some(length) = self.control().events[worker].pop(&mut record).unwrap() {
-                    let heard = self.note(&Event::decode(&record[..length]).unwrap());
-                    if condition(&heard) {
-                        return heard;
+                    let observed = self.note(&Event::decode(&record[..length]).unwrap());
+                    if condition(&observed) {
+                        return observed;
                     }
                 }
             }
@@ -110,28 +114,28 @@ impl Node {
         }
     }
 
-    fn note(&mut self, event: &Event<'_>) -> Heard {
+    fn note(&mut self, event: &Event<'_>) -> ObservedEvent {
         match event {
             Event::Finished(end) => {
                 let text = String::from_utf8_lossy(end.text).into_owned();
                 let (attempt, outcome, counts, lanes) = (end.attempt, end.outcome, end.counts, end.lanes);
                 let changes = end.changes.to_vec();
                 self.ends.insert(end.job, End { attempt, outcome, text, counts, lanes, changes });
-                Heard::Finished(end.job)
+                ObservedEvent::Finished(end.job)
             }
-            Event::Progress(progress) => Heard::Progress(*progress),
-            Event::Lane(lane) if lane.up => Heard::Lanes(lane.lanes),
-            Event::Lane(lane) => Heard::Lane(String::from_utf8_lossy(lane.text).into_owned()),
-            Event::Path(_) | Event::Decision(_) => Heard::Path,
-            Event::Incoming(_) | Event::IncomingEnded(_) => Heard::Incoming,
-            Event::Tunnel(tunnel) => Heard::Tunnel {
+            Event::Progress(progress) => ObservedEvent::Progress(*progress),
+            Event::Lane(lane) if lane.up => ObservedEvent::Lanes(lane.lanes),
+            Event::Lane(lane) => ObservedEvent::Lane(String::from_utf8_lossy(lane.text).into_owned()),
+            Event::Path(_) | Event::Decision(_) => ObservedEvent::Path,
+            Event::Incoming(_) | Event::IncomingEnded(_) => ObservedEvent::Incoming,
+            Event::Tunnel(tunnel) => ObservedEvent::Tunnel {
                 listen: String::from_utf8_lossy(tunnel.listen).into_owned(),
                 state: tunnel.state,
                 bytes_sent: tunnel.bytes_sent,
                 text: String::from_utf8_lossy(tunnel.text).into_owned(),
             },
             Event::Pong(pong) => {
-                Heard::Pong(pong.token, pong.rtt_ns, String::from_utf8_lossy(pong.text).into_owned())
+                ObservedEvent::Pong(pong.token, pong.rtt_ns, String::from_utf8_lossy(pong.text).into_owned())
             }
             Event::Baselines(part) => {
                 let (mut reader, mut files) = (Reader::new(part.objects), Vec::new());
@@ -140,15 +144,15 @@ impl Node {
                     let path = String::from_utf8_lossy(object.path).into_owned();
                     files.push((path, object.versions, object.bytes));
                 }
-                Heard::Baselines(part.token, part.deleted, files)
+                ObservedEvent::Baselines(part.token, part.deleted, files)
             }
-            Event::TunnelPeer(peer) => Heard::TunnelPeer {
+            Event::TunnelPeer(peer) => ObservedEvent::TunnelPeer {
                 lanes: peer.lanes,
                 lanes_lost: peer.lanes_lost,
                 begun_open: peer.begun_open,
             },
-            Event::SnapshotEnd(end) => Heard::SnapshotEnd(end.token),
-            Event::RingReset(_) => Heard::RingReset,
+            Event::SnapshotEnd(end) => ObservedEvent::SnapshotEnd(end.token),
+            Event::RingReset(_) => ObservedEvent::RingReset,
         }
     }
 }

@@ -21,12 +21,14 @@ fn send_fails_when_the_export_becomes_read_only() {
     receiver.until("it arrives", |node| files(&node.export()).iter().any(|name| is_temporary(name)));
     // A reload that does not change the export does not affect the job.
     receiver.know(&[sender.named("peer", "")]);
-    receiver.renew_figures();
-    receiver.renew_figures();
+    receiver.refresh_stats();
+    receiver.refresh_stats();
     assert!(files(&receiver.export()).iter().any(|name| is_temporary(name)));
     receiver.access = Access::Read;
     receiver.know(&[sender.named("peer", "")]);
-    sender.end_of(1).assert_says(Outcome::Failed, &["may not write the export data", "during the transfer"]);
+    sender
+        .end_of(1)
+        .assert_outcome(Outcome::Failed, &["may not write the export data", "during the transfer"]);
     receiver.until("nothing is left", |node| files(&node.export()).is_empty());
 }
 
@@ -42,5 +44,7 @@ fn fetch_fails_when_the_export_becomes_write_only() {
     fetcher.until("it arrives", |_| files(&arrived).iter().any(|name| is_temporary(name)));
     holder.access = Access::Write;
     holder.know(&[fetcher.named("peer", "")]);
-    fetcher.end_of(1).assert_says(Outcome::Failed, &["may not read the export data", "during the transfer"]);
+    fetcher
+        .end_of(1)
+        .assert_outcome(Outcome::Failed, &["may not read the export data", "during the transfer"]);
 }

@@ -46,7 +46,7 @@ fn unexported_and_missing_paths_are_reported() {
     let into = directory.path().join("into");
     fs::create_dir(&into).unwrap();
     fetcher.fetch(1, &["/etc/passwd"], &into);
-    fetcher.end_of(1).assert_says(Outcome::Failed, &["/etc/passwd", "exports"]);
+    fetcher.end_of(1).assert_outcome(Outcome::Failed, &["/etc/passwd", "exports"]);
     fetcher.fetch(2, &["data/../state/node.key"], &into);
     let end = fetcher.end_of(2);
     assert_ne!(end.outcome, Outcome::Done);
@@ -66,7 +66,7 @@ fn missing_source_is_counted_once() {
     fs::create_dir(&into).unwrap();
     fetcher.fetch(1, &["data/missing", "data/0-100", "data/1-2000000"], &into);
     let end = fetcher.end_of(1);
-    end.assert_says(Outcome::Partial, &["missing"]);
+    end.assert_outcome(Outcome::Partial, &["missing"]);
     assert_eq!((end.counts.entries_done, end.counts.entries_total, end.counts.failures), (2, 3, 1));
     assert_eq!(files(&into).len(), 2);
 }

@@ -10,9 +10,9 @@ use dwcp_abi::wire::TreeOptions;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tempfile::TempDir;
 
-use crate::data::{assert_no_lie, bytes, files, is_temporary, tree};
+use crate::data::{assert_no_corrupt_file, bytes, files, is_temporary, tree};
 use crate::node::{CLEAR, Node, address, pair, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const REST: [usize; 3] = [50, 100_000, 700_000];
 
@@ -21,7 +21,7 @@ struct Moving {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    valve: Valve,
+    proxy: ThrottleProxy,
 }
 
 impl Moving {
@@ -31,18 +31,18 @@ impl Moving {
 
     fn treated(tree_options: TreeOptions) -> Self {
         let listen = address();
-        let valve = Valve::new(&listen, 2_000_000);
-        let (directory, mut sender, receiver) = pair_over(CLEAR, &listen, &valve.address);
+        let proxy = ThrottleProxy::new(&listen, 2_000_000);
+        let (directory, mut sender, receiver) = pair_over(CLEAR, &listen, &proxy.address);
         // Most of it must be unread when it changes.
         sender.transport.send_buffer_size = 64 * 1024;
-        sender.know(&[receiver.named("peer", &valve.address)]);
+        sender.know(&[receiver.named("peer", &proxy.address)]);
         let source = directory.path().join("source");
         tree(&source, &REST);
         fs::write(source.join("moving"), bytes(24_000_000, 1)).unwrap();
         sender.tree = tree_options;
         sender.send(1, &[&source], "data/");
         sender.progress_of(1);
-        Self { directory, sender, receiver, valve }
+        Self { directory, sender, receiver, proxy }
     }
 
     fn moving(&self) -> PathBuf {
@@ -51,7 +51,7 @@ impl Moving {
 
     #[track_caller]
     fn assert_opened_version(mut self) {
-        self.valve.open();
+        self.proxy.open();
         self.sender.end_of(1).assert_done();
         assert!(fs::read(self.receiver.export().join("source/moving")).unwrap() == bytes(24_000_000, 1));
     }
@@ -59,13 +59,13 @@ impl Moving {
     /// Asserts that everything except `moving` has arrived.
     #[track_caller]
     fn assert_rest(mut self, words: &[&str]) {
-        self.valve.open();
+        self.proxy.open();
         let end = self.sender.end_of(1);
-        end.assert_says(Outcome::Partial, words);
+        end.assert_outcome(Outcome::Partial, words);
         assert_eq!(end.counts.failures, 1);
         let arrived = self.receiver.export().join("source");
         assert_eq!(files(&arrived).len(), REST.len(), "{:?}", files(&arrived));
-        assert_no_lie(&self.directory.path().join("source"), &arrived);
+        assert_no_corrupt_file(&self.directory.path().join("source"), &arrived);
     }
 }
 
@@ -76,7 +76,7 @@ fn a_file_that_grows_while_it_is_sent_arrives_as_it_was_and_is_sent_again() {
     let (source, arrived) = (moving.moving(), moving.receiver.export().join("source/moving"));
     let before = fs::metadata(&source).unwrap().modified().unwrap();
     File::options().append(true).open(&source).unwrap().write_all(b"more").unwrap();
-    moving.valve.open();
+    moving.proxy.open();
     moving.sender.end_of(1).assert_done();
     assert!(fs::read(&arrived).unwrap() == bytes(24_000_000, 1));
     assert_eq!(fs::metadata(&arrived).unwrap().modified().unwrap(), before);
@@ -111,7 +111,7 @@ fn a_job_that_is_over_holds_no_files() {
     sender.end_of(1).assert_done();
     // Wait for up to ten housekeeping rounds, each of which closes leftover files.
     let is_closed = |_| {
-        receiver.renew_figures();
+        receiver.refresh_stats();
         !receiver.holds_files()
     };
     assert!((0..10).any(is_closed));
@@ -153,11 +153,11 @@ fn tree_deleted_in_mid_transfer_leaves_no_wrong_files() {
         fs::copy(source.join(&name), kept.join(&name)).unwrap();
     }
     fs::remove_dir_all(&source).unwrap();
-    moving.valve.open();
+    moving.proxy.open();
     let end = moving.sender.end_of(1);
     assert!(matches!(end.outcome, Outcome::Done | Outcome::Partial), "{end:?}");
     let arrived = moving.receiver.export().join("source");
-    assert_no_lie(&kept, &arrived);
+    assert_no_corrupt_file(&kept, &arrived);
     assert!(!files(&arrived).iter().any(|name| is_temporary(name)));
 }
 
@@ -169,7 +169,7 @@ fn sources_that_are_not_there_or_not_readable_are_named_and_the_rest_arrives() {
     let missing = directory.path().join("missing");
     sender.send(1, &[&source, &missing], "data/");
     let end = sender.end_of(1);
-    end.assert_says(Outcome::Partial, &["missing"]);
+    end.assert_outcome(Outcome::Partial, &["missing"]);
     assert_eq!(files(&receiver.export().join("source")).len(), REST.len());
 
     let secret = source.join("secret");
@@ -179,7 +179,7 @@ fn sources_that_are_not_there_or_not_readable_are_named_and_the_rest_arrives() {
         return eprintln!("skipped: this user may read every file");
     }
     sender.send(2, &[&source], "data/");
-    sender.end_of(2).assert_says(Outcome::Partial, &["secret"]);
+    sender.end_of(2).assert_outcome(Outcome::Partial, &["secret"]);
 }
 
 /// A small tmpfs, unmounted on drop.
@@ -224,7 +224,7 @@ fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::events
     let mut receiver = receiver;
     let left = mounted.0.clone();
     receiver.until("the leftovers are gone", |_| !files(&left).iter().any(|name| is_temporary(name)));
-    assert_no_lie(&source.join(".."), &left);
+    assert_no_corrupt_file(&source.join(".."), &left);
     Some((end, files(&left)))
 }
 
@@ -232,7 +232,7 @@ fn send_into(at: &str, flags: MsFlags, sizes: &[usize]) -> Option<(crate::events
 fn many_small_files_that_fill_the_disk_end_the_attempt() {
     let sizes = [90_000; 60];
     let Some((end, _)) = send_into("full", MsFlags::empty(), &sizes) else { return };
-    end.assert_says(Outcome::NoSpace, &["-90000"]);
+    end.assert_outcome(Outcome::NoSpace, &["-90000"]);
 }
 
 #[test]

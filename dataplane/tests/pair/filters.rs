@@ -59,8 +59,8 @@ fn fetch_passes_its_filters_to_the_peer() {
     assert_same(&expected, &into.join("source"));
     fetcher.filters = rules(&[(FilterAction::Exclude, b"x[y")]);
     fetcher.fetch(2, &["data/source"], &into);
-    fetcher.end_of(2).assert_says(Outcome::Failed, &["'x[y'", "has no `]`"]);
+    fetcher.end_of(2).assert_outcome(Outcome::Failed, &["'x[y'", "has no `]`"]);
     fetcher.filters = vec![9, 9, 9];
     fetcher.fetch(3, &["data/source"], &into);
-    fetcher.end_of(3).assert_says(Outcome::Failed, &["filters cannot be used"]);
+    fetcher.end_of(3).assert_outcome(Outcome::Failed, &["filters cannot be used"]);
 }

@@ -15,12 +15,12 @@ use dwcp_dataplane::connector::{
 use dwcp_dataplane::identity::{Fingerprint, Identity};
 use dwcp_dataplane::peer::PeerName;
 
-use crate::node::{Named, Node, PATIENCE};
+use crate::node::{Named, Node, TIMEOUT};
 
 /// The malicious peer.
-pub(crate) struct Stranger {
+pub(crate) struct HostilePeer {
     identity: Identity,
-    door: Connector,
+    connector: Connector,
     lanes: Receiver<LaneReady>,
 }
 
@@ -41,7 +41,7 @@ impl LaneSink for Sink {
     }
 }
 
-impl Stranger {
+impl HostilePeer {
     pub(crate) fn new() -> Self {
         Self::lacking(0)
     }
@@ -54,8 +54,8 @@ impl Stranger {
         let instance = u64::from_le_bytes(*identity.fingerprint().0.first_chunk().unwrap());
         let mut config = ConnectorConfig::new(vec![any_port], instance, CHUNK_BYTES);
         config.features &= !features;
-        let door = Connector::open(config, &identity, Box::new(Sink(sender))).unwrap();
-        Self { identity, door, lanes }
+        let connector = Connector::open(config, &identity, Box::new(Sink(sender))).unwrap();
+        Self { identity, connector, lanes }
     }
 
     pub(crate) fn named<'a>(&self, address: &'a str) -> Named<'a> {
@@ -63,7 +63,7 @@ impl Stranger {
     }
 
     pub(crate) fn address(&self) -> String {
-        self.door.addresses()[0].to_string()
+        self.connector.addresses()[0].to_string()
     }
 
     /// Configures a node as this peer's peer, for dialling and accepting.
@@ -73,7 +73,7 @@ impl Stranger {
             fingerprint: Fingerprint(node.attached().fingerprint),
             address: node.address().to_owned(),
         };
-        self.door.handle().set_config(Arc::new(PeerConfig {
+        self.connector.handle().set_config(Arc::new(PeerConfig {
             peers: vec![peer],
             payload,
             ..PeerConfig::default()
@@ -82,24 +82,24 @@ impl Stranger {
 
     /// Dials a new lane to the victim.
     pub(crate) fn dial(&self) -> Line {
-        let order =
+        let request =
             DialRequest { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose: Purpose::Jobs };
-        self.door.handle().dial(order).unwrap();
+        self.connector.handle().dial(request).unwrap();
         self.line()
     }
 
     /// Waits for the next established lane.
     pub(crate) fn line(&self) -> Line {
-        let lane = self.lanes.recv_timeout(PATIENCE).unwrap();
+        let lane = self.lanes.recv_timeout(TIMEOUT).unwrap();
         let stream = TcpStream::from(lane.fd);
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_write_timeout(Some(Duration::from_secs(20))).unwrap();
         Line { stream }
     }
 }
 
 impl Line {
-    pub(crate) fn say(&mut self, bytes: &[u8]) {
+    pub(crate) fn send_bytes(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).unwrap();
     }
 
@@ -116,12 +116,12 @@ impl Line {
         let mut bytes = vec![0; 1024];
         let length =
             dwcp_abi::wire::frame(FrameKind::JobOpen, FLAG_OWNER, job, 1, &open, &mut bytes).unwrap();
-        self.say(&bytes[..length]);
+        self.send_bytes(&bytes[..length]);
     }
 
     /// Returns the payload of the next frame of this kind.
     #[track_caller]
-    pub(crate) fn hear(&mut self, kind: FrameKind) -> Vec<u8> {
+    pub(crate) fn receive(&mut self, kind: FrameKind) -> Vec<u8> {
         loop {
             let mut header = [0; FRAME_HEADER_BYTES];
             self.stream.read_exact(&mut header).unwrap();

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::shm::NodeCounter;
 
-use crate::events::{End, Heard};
+use crate::events::{End, ObservedEvent};
 use crate::node::{CLEAR, Named, Node, Shape, address, pair, whole};
 
 /// Runs a job to `peer` at the address `dial`. `plans` configures the receiver and returns the fingerprint that the
@@ -20,8 +20,8 @@ fn end_of_job(listen: &str, dial: &str, plans: impl FnOnce(&mut Node, &Node) -> 
     std::fs::write(&source, b"never to arrive").unwrap();
     sender.send(1, &[&source], "data/");
     sender.until("a connection has come to nothing", |sender| {
-        let figures = whole(|| sender.control().link.node.stats());
-        figures.value(NodeCounter::HandshakesFailed) + figures.value(NodeCounter::HandshakesRefused) > 0
+        let stats = whole(|| sender.control().link.node.stats());
+        stats.value(NodeCounter::HandshakesFailed) + stats.value(NodeCounter::HandshakesRefused) > 0
     });
     // Shorten the timeout only after the cause of the failure is known.
     sender.transport.connect_timeout_ms = 1000;
@@ -38,7 +38,7 @@ fn another_node_at_the_address_is_not_taken_for_the_peer() {
         receiver.know(&[sender.named("peer", "")]);
         [7; 32]
     });
-    end.assert_says(Outcome::Interrupted, &["`peer`", "identity"]);
+    end.assert_outcome(Outcome::Interrupted, &["`peer`", "identity"]);
 }
 
 #[test]
@@ -48,14 +48,14 @@ fn unknown_node_gets_the_command_that_adds_it() {
         receiver.know(&[]);
         receiver.attached().fingerprint
     });
-    end.assert_says(Outcome::Interrupted, &["does not know this node", "peers add NAME ADDRESS sha256:"]);
+    end.assert_outcome(Outcome::Interrupted, &["does not know this node", "peers add NAME ADDRESS sha256:"]);
 }
 
 #[test]
 fn a_peer_that_does_not_answer_is_named_with_its_address() {
     let nobody = address();
     let end = end_of_job(&address(), &nobody, |receiver, _| receiver.attached().fingerprint);
-    end.assert_says(Outcome::Interrupted, &["`peer`", &nobody]);
+    end.assert_outcome(Outcome::Interrupted, &["`peer`", &nobody]);
 }
 
 #[test]
@@ -69,7 +69,10 @@ fn unresponsive_listener_is_reported_before_the_dial_times_out() {
     sender.know(&[Named { name: "peer", fingerprint: [7; 32], address: &address }]);
     sender.send(1, &[directory.path()], "data/");
     let is_why = |text: &str| text.starts_with(&address) && text.contains("does not respond");
-    sender.hear("why there is no lane", |heard| matches!(heard, Heard::Lane(text) if is_why(text)));
+    sender.receive(
+        "why there is no lane",
+        |observed| matches!(observed, ObservedEvent::Lane(text) if is_why(text)),
+    );
 }
 
 #[test]
@@ -85,13 +88,13 @@ fn nothing_goes_to_the_old_identity_after_a_reload() {
     sender.end_of(1).assert_done();
     sender.know(&[peer.named("peer", &listen)]);
     sender.send(2, &[&source], "data/second");
-    sender.hear(
+    sender.receive(
         "why the lanes went",
-        |heard| matches!(heard, Heard::Lane(text) if text.contains("identity has changed")),
+        |observed| matches!(observed, ObservedEvent::Lane(text) if text.contains("identity has changed")),
     );
     sender.end_of(2).assert_done();
-    let is_there = |node: &Node| ["first", "second"].map(|name| node.export().join(name).exists());
-    assert_eq!((is_there(&previous), is_there(&peer)), ([true, false], [false, true]));
+    let exists = |node: &Node| ["first", "second"].map(|name| node.export().join(name).exists());
+    assert_eq!((exists(&previous), exists(&peer)), ([true, false], [false, true]));
 }
 
 #[test]
@@ -100,5 +103,5 @@ fn unconfigured_peer_is_reported_with_the_fix() {
     let mut sender = Node::start(directory.path(), CLEAR, "");
     sender.know(&[]);
     sender.send(1, &[directory.path()], "data/");
-    sender.end_of(1).assert_says(Outcome::Interrupted, &["not configured", "peers"]);
+    sender.end_of(1).assert_outcome(Outcome::Interrupted, &["not configured", "peers"]);
 }

@@ -8,32 +8,32 @@ use dwcp_abi::shm::WorkerCounter;
 use tempfile::TempDir;
 
 use crate::data::{assert_same, tree};
-use crate::events::Heard;
-use crate::node::{CLEAR, Node, PATIENCE, address, pair};
+use crate::events::ObservedEvent;
+use crate::node::{CLEAR, Node, TIMEOUT, address, pair};
 use crate::tunnels::{echo, exchange};
 
 /// A site that cannot be dialled, and the hub that it stays connected to.
-struct Scene {
+struct Fixture {
     directory: TempDir,
     site: Node,
     hub: Node,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let (directory, mut site, hub) = pair(CLEAR);
         site.stays_connected = true;
-        let mut scene = Self { directory, site, hub };
-        scene.tell_site();
-        scene
+        let mut fixture = Self { directory, site, hub };
+        fixture.configure_site();
+        fixture
     }
 
-    fn tell_site(&mut self) {
+    fn configure_site(&mut self) {
         let address = self.hub.address().to_owned();
         self.site.know(&[self.hub.named("peer", &address)]);
     }
 
-    fn tell_hub(&mut self) {
+    fn configure_hub(&mut self) {
         self.hub.know(&[self.site.named("peer", "")]);
     }
 
@@ -46,89 +46,99 @@ impl Scene {
 
 #[test]
 fn a_hub_begins_transfers_with_a_site_that_it_cannot_dial_whichever_was_killed() {
-    let mut scene = Scene::new();
-    let (source, into) = (scene.directory.path().join("source"), scene.directory.path().join("into"));
+    let mut fixture = Fixture::new();
+    let (source, into) = (fixture.directory.path().join("source"), fixture.directory.path().join("into"));
     tree(&source, &[100, 3_000_000]);
     fs::create_dir(&into).unwrap();
-    scene.deliver(1, &source);
+    fixture.deliver(1, &source);
 
-    scene.site.kill();
-    scene.hub.renew_figures();
-    let before = scene.hub.counter(WorkerCounter::LanesOpened);
-    scene.site.restart();
-    scene.tell_site();
+    fixture.site.kill();
+    fixture.hub.refresh_stats();
+    let before = fixture.hub.counter(WorkerCounter::LanesOpened);
+    fixture.site.restart();
+    fixture.configure_site();
     // A job that started before this would be interrupted, and control would retry it.
-    scene.hub.until("the site is back", |hub| hub.counter(WorkerCounter::LanesOpened) > before);
-    scene.deliver(2, &source);
+    fixture.hub.until("the site is back", |hub| hub.counter(WorkerCounter::LanesOpened) > before);
+    fixture.deliver(2, &source);
 
     // This job waits for the site to reconnect.
-    scene.hub.kill_and_restart();
-    scene.tell_hub();
-    scene.deliver(3, &source);
-    scene.hub.fetch(4, &["data/3/source"], &into);
-    scene.hub.end_of(4).assert_done();
+    fixture.hub.kill_and_restart();
+    fixture.configure_hub();
+    fixture.deliver(3, &source);
+    fixture.hub.fetch(4, &["data/3/source"], &into);
+    fixture.hub.end_of(4).assert_done();
     assert_same(&source, &into.join("source"));
 }
 
 #[test]
 fn site_dials_more_lanes_while_the_hub_sends_to_it() {
-    let mut scene = Scene::new();
-    scene.hub.until("a lane stands", |hub| hub.counter(WorkerCounter::Lanes) > 0);
+    let mut fixture = Fixture::new();
+    fixture.hub.until("a lane stands", |hub| hub.counter(WorkerCounter::Lanes) > 0);
     // Slow enough that the job runs until the lanes are established.
-    scene.hub.peer_bytes_per_s = 1_000_000;
-    scene.tell_hub();
-    let source = scene.directory.path().join("source");
+    fixture.hub.peer_bytes_per_s = 1_000_000;
+    fixture.configure_hub();
+    let source = fixture.directory.path().join("source");
     tree(&source, &[30_000_000]);
-    scene.hub.send(1, &[&source], "data/");
-    scene.hub.until("more lanes", |hub| hub.counter(WorkerCounter::Lanes) > 4);
-    scene.hub.peer_bytes_per_s = 0;
-    scene.tell_hub();
-    scene.hub.hear("the end", |heard| {
-        let is_complaint = matches!(heard, Heard::Lane(text) if text.contains("no address"));
+    fixture.hub.send(1, &[&source], "data/");
+    fixture.hub.until("more lanes", |hub| hub.counter(WorkerCounter::Lanes) > 4);
+    fixture.hub.peer_bytes_per_s = 0;
+    fixture.configure_hub();
+    fixture.hub.receive("the end", |observed| {
+        let is_complaint = matches!(observed, ObservedEvent::Lane(text) if text.contains("no address"));
         assert!(!is_complaint, "the hub dials a site that is connected");
-        matches!(heard, Heard::Finished(1))
+        matches!(observed, ObservedEvent::Finished(1))
     });
-    scene.hub.end_of(1).assert_done();
+    fixture.hub.end_of(1).assert_done();
 }
 
 #[test]
 fn a_tunnel_leads_from_the_hub_to_the_site_also_after_the_hub_was_killed() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     let (entrance, target) = (address(), echo());
     let (host, port) = target.rsplit_once(':').unwrap();
-    scene.site.allow = vec![(host.to_owned(), port.parse().unwrap())];
-    scene.tell_site();
-    scene.hub.tunnels = vec![(entrance.clone(), target)];
+    fixture.site.allow = vec![(host.to_owned(), port.parse().unwrap())];
+    fixture.configure_site();
+    fixture.hub.tunnels = vec![(entrance.clone(), target)];
     for round in 0..2 {
         if round > 0 {
-            scene.hub.kill_and_restart();
+            fixture.hub.kill_and_restart();
         }
-        scene.tell_hub();
-        let listens = |heard: &Heard| matches!(heard, Heard::Tunnel { state: TunnelState::Listening, .. });
-        scene.hub.hear("the listener", listens);
-        scene.hub.hear("a lane for tunnels", |heard| matches!(heard, Heard::TunnelPeer { lanes: 1.., .. }));
+        fixture.configure_hub();
+        let listens = |observed: &ObservedEvent| {
+            matches!(observed, ObservedEvent::Tunnel { state: TunnelState::Listening, .. })
+        };
+        fixture.hub.receive("the listener", listens);
+        fixture.hub.receive("a lane for tunnels", |observed| {
+            matches!(observed, ObservedEvent::TunnelPeer { lanes: 1.., .. })
+        });
         let stream = TcpStream::connect(&entrance).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         exchange(stream, 100_000, round);
     }
 }
 
 #[test]
 fn tunnel_client_at_the_hub_waits_for_the_site_to_reconnect() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     let (entrance, target) = (address(), echo());
     let (host, port) = target.rsplit_once(':').unwrap();
-    scene.site.allow = vec![(host.to_owned(), port.parse().unwrap())];
-    scene.hub.tunnels = vec![(entrance.clone(), target)];
-    scene.tell_hub();
-    let listens = |heard: &Heard| matches!(heard, Heard::Tunnel { state: TunnelState::Listening, .. });
-    scene.hub.hear("the listener", listens);
-    scene.hub.hear("a lane for tunnels", |heard| matches!(heard, Heard::TunnelPeer { lanes: 1.., .. }));
-    scene.site.kill();
-    scene.hub.hear("no lane for tunnels", |heard| matches!(heard, Heard::TunnelPeer { lanes: 0, .. }));
+    fixture.site.allow = vec![(host.to_owned(), port.parse().unwrap())];
+    fixture.hub.tunnels = vec![(entrance.clone(), target)];
+    fixture.configure_hub();
+    let listens = |observed: &ObservedEvent| {
+        matches!(observed, ObservedEvent::Tunnel { state: TunnelState::Listening, .. })
+    };
+    fixture.hub.receive("the listener", listens);
+    fixture.hub.receive("a lane for tunnels", |observed| {
+        matches!(observed, ObservedEvent::TunnelPeer { lanes: 1.., .. })
+    });
+    fixture.site.kill();
+    fixture.hub.receive("no lane for tunnels", |observed| {
+        matches!(observed, ObservedEvent::TunnelPeer { lanes: 0, .. })
+    });
     let waiting = TcpStream::connect(&entrance).unwrap();
-    waiting.set_read_timeout(Some(PATIENCE)).unwrap();
-    scene.site.restart();
-    scene.tell_site();
+    waiting.set_read_timeout(Some(TIMEOUT)).unwrap();
+    fixture.site.restart();
+    fixture.configure_site();
     exchange(waiting, 100_000, 1);
 }

@@ -13,7 +13,7 @@ use crate::node::{CLEAR, Node, Shape, address, pair};
 const RESIDENT_MAX: u64 = 256 << 20;
 
 #[test]
-fn two_nodes_send_to_each_other_at_once() {
+fn two_nodes_send_to_each_other_concurrently() {
     let directory = tempfile::TempDir::new().unwrap();
     let (here, there) = (address(), address());
     let shape = Shape { workers: 2, ..CLEAR };
@@ -44,7 +44,7 @@ fn two_nodes_send_to_each_other_at_once() {
 }
 
 #[test]
-fn twenty_jobs_at_once_stay_within_the_memory_that_was_promised() {
+fn twenty_concurrent_jobs_stay_within_the_memory_limit() {
     let shape = Shape { workers: 2, ..CLEAR };
     let (directory, mut sender, receiver) = pair(shape);
     let source = directory.path().join("source");

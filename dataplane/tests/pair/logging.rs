@@ -6,7 +6,7 @@ use dwcp_abi::ipc::{Attach, LINK_VERSION, LogLevel, PlanEnd, Setup, Transport};
 use dwcp_abi::shm::NodeCounter;
 use dwcp_sys::ipc::{Link, send_message};
 
-use crate::node::{CLEAR, PATIENCE, connect, program, transport};
+use crate::node::{CLEAR, TIMEOUT, connect, program, transport};
 
 #[test]
 fn log_level_follows_the_configuration() {
@@ -32,9 +32,9 @@ fn log_level_follows_the_configuration() {
         send_message(&socket, &Setup::PlanEnd(PlanEnd { generation })).unwrap();
     }
     let begin = std::time::Instant::now();
-    let generation = || link.node.stats().map_or(0, |figures| figures.value(NodeCounter::PlanGeneration));
+    let generation = || link.node.stats().map_or(0, |stats| stats.value(NodeCounter::PlanGeneration));
     while generation() != levels.len() as u64 {
-        assert!(begin.elapsed() < PATIENCE, "the plan is not in force");
+        assert!(begin.elapsed() < TIMEOUT, "the plan is not in force");
         std::thread::yield_now();
     }
     process.kill().unwrap();

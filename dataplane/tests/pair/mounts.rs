@@ -12,13 +12,13 @@ use crate::data::{assert_same, bytes, files, tree};
 use crate::events::End;
 use crate::fuse_support::{Mock, Quirks};
 use crate::node::{CLEAR, Node, Shape, pair};
-use crate::streams::{connect, say};
+use crate::streams::{connect, send_bytes};
 
 fn stream(sender: &mut Node, job: u64, destination: &str, data: &[u8]) -> End {
     sender.tree = TreeOptions::STREAM;
     sender.send(job, &[Path::new("-")], destination);
     let mut program = connect(sender, StreamDirection::In, job);
-    say(&mut program, data);
+    send_bytes(&mut program, data);
     program.write_all(&[0; 4]).unwrap();
     sender.end_of(job)
 }
@@ -58,9 +58,9 @@ fn an_error_that_only_the_first_close_reports_is_not_lost() {
         fs::write(mount.join(name), "old").unwrap();
     }
     sender.send(1, &[&source.join("")], "data/mount/");
-    sender.end_of(1).assert_says(Outcome::Partial, &["large", "cannot flush it to disk"]);
+    sender.end_of(1).assert_outcome(Outcome::Partial, &["large", "cannot flush it to disk"]);
     stream(&mut sender, 2, "data/mount/a", &[b'!'; 5000])
-        .assert_says(Outcome::Failed, &["cannot put it in place"]);
+        .assert_outcome(Outcome::Failed, &["cannot put it in place"]);
     assert_eq!(files(&mount).len(), 4);
     for name in ["a", "b", "c", "large"] {
         assert!(fs::read(mount.join(name)).unwrap() == b"old", "{name}");

@@ -26,7 +26,7 @@ use tempfile::TempDir;
 
 use crate::events::End;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval. Busy polling would take a CPU from the processes under test.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// If this file exists at startup, the node logs to it.
@@ -269,7 +269,7 @@ impl Node {
     }
 
     /// Enables deltas, and limits the rate so that they are worthwhile.
-    pub(crate) fn take_differences(&mut self) {
+    pub(crate) fn enable_deltas(&mut self) {
         (self.transport.deltas, self.transport.pacing_bytes_per_s) = (true, 100_000_000);
     }
 
@@ -342,12 +342,12 @@ impl Node {
             send_message(&self.control().socket, &message).unwrap();
         }
         self.until("the plan is in force", |node| {
-            let figures = node.control().link.node.stats();
-            figures.is_ok_and(|figures| figures.value(NodeCounter::PlanGeneration) == generation)
+            let stats = node.control().link.node.stats();
+            stats.is_ok_and(|stats| stats.value(NodeCounter::PlanGeneration) == generation)
         });
     }
 
-    pub(crate) fn order_raw(&mut self, worker: usize, record: &[u8]) {
+    pub(crate) fn submit_raw(&mut self, worker: usize, record: &[u8]) {
         self.control().commands[worker].push(record).unwrap();
         if !self.holds_bells {
             self.ring_bell(worker);
@@ -369,7 +369,7 @@ impl Node {
     }
 
     /// Waits until each worker has published its statistics again, so that they include all earlier events.
-    pub(crate) fn renew_figures(&mut self) {
+    pub(crate) fn refresh_stats(&mut self) {
         let before = self.counters(WorkerCounter::HeartbeatNs);
         self.until("newer figures", |node| {
             let now = node.counters(WorkerCounter::HeartbeatNs);
@@ -379,7 +379,7 @@ impl Node {
 
     /// The numbers of completed and failed attempts, from freshly published statistics.
     pub(crate) fn ends_counted(&mut self) -> (u64, u64) {
-        self.renew_figures();
+        self.refresh_stats();
         let ends = (self.counter(WorkerCounter::JobsDone), self.counter(WorkerCounter::JobsFailed));
         assert_eq!(
             self.counter(WorkerCounter::Requests),
@@ -391,7 +391,7 @@ impl Node {
 
     /// Polls until the condition holds.
     pub(crate) fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !condition(self) {
             assert!(Instant::now() < deadline, "not in time: {what}");
             self.assert_alive();
@@ -452,7 +452,7 @@ pub(crate) fn program(root: &Path) -> Process {
 
 /// Connects with retries. A killed process leaves its socket file behind, so a refusal may only mean "not yet".
 pub(crate) fn connect(path: &Path) -> UnixStream {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match UnixStream::connect(path) {
             Ok(socket) => return socket,
@@ -464,7 +464,7 @@ pub(crate) fn connect(path: &Path) -> UnixStream {
 
 /// Reads a statistics page. The seqlock read fails while its writer is preempted in mid-update, so this retries.
 pub(crate) fn whole<T>(mut read: impl FnMut() -> Result<T, PageError>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match read() {
             Ok(copy) => return copy,

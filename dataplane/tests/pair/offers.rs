@@ -7,7 +7,7 @@ use dwcp_abi::wire::TreeOptions;
 
 use crate::data::{assert_same, bytes, files, is_temporary};
 use crate::node::{CLEAR, address, pair, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const DIRECTORIES: usize = 20;
 const FILES: usize = 20;
@@ -107,8 +107,8 @@ fn a_fetch_counts_what_it_has() {
 #[test]
 fn another_attempt_sends_only_the_small_files_that_are_missing() {
     let listen = address();
-    let valve = Valve::new(&listen, TOTAL / 2);
-    let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);
+    let proxy = ThrottleProxy::new(&listen, TOTAL / 2);
+    let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
     let (source, arrived) = (directory.path().join("source"), receiver.export().join("source"));
     many(&source);
     sender.send(1, &[&source], "data/");
@@ -116,10 +116,10 @@ fn another_attempt_sends_only_the_small_files_that_are_missing() {
     let is_placed = |name: &&PathBuf| !is_temporary(name);
     let there = || if arrived.exists() { files(&arrived).iter().filter(is_placed).count() } else { 0 };
     receiver.until("some are there", |_| there() > 60);
-    sender.order(0, &Command::Pause(PauseJob { job: 1 }));
+    sender.submit(0, &Command::Pause(PauseJob { job: 1 }));
     assert_eq!(sender.end_of(1).outcome, Outcome::Interrupted);
     let saved = (there() * LENGTH) as u64;
-    valve.open();
+    proxy.open();
     sender.send_again((1, 2), &[&source], "data/");
     let end = sender.end_of(1);
     end.assert_done();

@@ -11,7 +11,7 @@ use dwcp_dataplane::connector::Payload;
 
 use crate::data::{assert_same, files, tree};
 use crate::events::End;
-use crate::hostile_peer::Stranger;
+use crate::hostile_peer::HostilePeer;
 use crate::node::{CLEAR, Named, Node, Shape, pair};
 
 fn exclude(pattern: &[u8]) -> Vec<u8> {
@@ -81,7 +81,7 @@ fn a_fetch_compares_contents_and_deletes_here() {
     fetcher.tree = TreeOptions::DELETE;
     fetcher.fetch(2, &["data/source", "data/missing"], &into);
     let end = fetcher.end_of(2);
-    end.assert_says(Outcome::Partial, &["missing"]);
+    end.assert_outcome(Outcome::Partial, &["missing"]);
     let notes = String::from_utf8(JobChanges::decode(&end.changes).unwrap().notes.to_vec()).unwrap();
     assert!(end.counts.failures == 1 && notes.contains("nothing is deleted"), "{end:?}");
     assert!(into.join("source/stays").exists());
@@ -122,7 +122,7 @@ fn an_export_decides_over_owners() {
 fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
     let directory = tempfile::tempdir().unwrap();
     let mut sender = Node::start(directory.path(), CLEAR, "");
-    let old = Stranger::lacking(FEATURE_SAFEGUARDS);
+    let old = HostilePeer::lacking(FEATURE_SAFEGUARDS);
     old.know(&sender, Payload::PlaintextIfBoth);
     let address = old.address();
     sender.know(&[Named { name: "peer", ..old.named(&address) }]);
@@ -132,7 +132,7 @@ fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
     // The peer never responds to a job. The second one finds its lanes up.
     for job in [1, 2] {
         sender.send(job, &[&sender.export()], "data");
-        sender.end_of(job).assert_says(Outcome::Failed, &["--max-delete", "upgrade the peer"]);
+        sender.end_of(job).assert_outcome(Outcome::Failed, &["--max-delete", "upgrade the peer"]);
     }
 }
 
@@ -148,5 +148,5 @@ fn a_write_only_peer_cannot_probe_names_with_max_delete() {
     sender.filters.extend(exclude(b"a*"));
     sender.tree = TreeOptions::DELETE.with(TreeOptions::SAFEGUARDS, true);
     sender.send(1, &[&empty], "data/");
-    sender.end_of(1).assert_says(Outcome::Failed, &["write-only", "--max-delete"]);
+    sender.end_of(1).assert_outcome(Outcome::Failed, &["write-only", "--max-delete"]);
 }

@@ -8,51 +8,51 @@ use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes};
 use crate::node::{CLEAR, Node, address, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const FILES: u64 = 50;
 const LENGTH: usize = 60_000;
 
-struct Scene {
+struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    valve: Valve,
+    proxy: ThrottleProxy,
     /// Wire bytes of the job that sent all files in full.
     whole: u64,
 }
 
-impl Scene {
+impl Fixture {
     /// A tree that was sent and then overwritten at the receiver by another tool.
     fn new() -> Self {
         let listen = address();
-        let valve = Valve::new(&listen, u64::MAX);
-        let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);
+        let proxy = ThrottleProxy::new(&listen, u64::MAX);
+        let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
         for node in [&mut sender, &mut receiver] {
-            node.take_differences();
+            node.enable_deltas();
             let transport = &mut node.transport;
             (transport.codec, transport.codec_level, transport.codec_adaptive) = (3, 3, false);
         }
-        sender.know(&[receiver.named("peer", &valve.address)]);
+        sender.know(&[receiver.named("peer", &proxy.address)]);
         receiver.know(&[sender.named("peer", "")]);
         sender.tree = TreeOptions::SKIP_UNCHANGED;
-        let mut scene = Self { directory, sender, receiver, valve, whole: 0 };
-        let (source, arrived) = (scene.source(), scene.arrived());
+        let mut fixture = Self { directory, sender, receiver, proxy, whole: 0 };
+        let (source, arrived) = (fixture.source(), fixture.arrived());
         fs::create_dir(&source).unwrap();
         for number in 0..FILES {
             fs::write(source.join(number.to_string()), text(number)).unwrap();
         }
-        scene.sender.send(1, &[&source], "data/");
-        let end = scene.sender.end_of(1);
+        fixture.sender.send(1, &[&source], "data/");
+        let end = fixture.sender.end_of(1);
         end.assert_done();
-        scene.whole = end.counts.bytes_wire;
+        fixture.whole = end.counts.bytes_wire;
         for number in 0..FILES {
             let name = number.to_string();
             fs::remove_file(arrived.join(&name)).unwrap();
             fs::copy(source.join(&name), arrived.join(&name)).unwrap();
             change_line(&source.join(&name));
         }
-        scene
+        fixture
     }
 
     fn source(&self) -> PathBuf {
@@ -81,33 +81,33 @@ fn change_line(path: &Path) {
 
 #[test]
 fn a_changed_line_in_each_of_many_files_costs_less_than_a_tenth_of_them() {
-    let mut scene = Scene::new();
-    assert!(scene.whole > FILES * LENGTH as u64 / 3, "{}", scene.whole);
-    let source = scene.source();
-    scene.sender.send(2, &[&source], "data/");
-    let end = scene.sender.end_of(2);
+    let mut fixture = Fixture::new();
+    assert!(fixture.whole > FILES * LENGTH as u64 / 3, "{}", fixture.whole);
+    let source = fixture.source();
+    fixture.sender.send(2, &[&source], "data/");
+    let end = fixture.sender.end_of(2);
     end.assert_done();
-    assert_same(&source, &scene.arrived());
+    assert_same(&source, &fixture.arrived());
     let wire = end.counts.bytes_wire;
-    assert!(wire * 10 < scene.whole, "{wire} bytes, and {} for all files", scene.whole);
+    assert!(wire * 10 < fixture.whole, "{wire} bytes, and {} for all files", fixture.whole);
 }
 
 /// The receiver's copies change after it has sent their checksums.
 #[test]
 fn baseline_change_in_mid_transfer_restarts_the_job() {
-    let mut scene = Scene::new();
-    let source = scene.source();
+    let mut fixture = Fixture::new();
+    let source = fixture.source();
     // Enough for the offers, but not for the patches.
-    scene.valve.allow(12_000);
-    scene.sender.send(2, &[&source], "data/");
-    let Scene { valve, receiver, .. } = &mut scene;
-    receiver.until("differences are under way", |_| valve.is_shut());
+    fixture.proxy.allow(12_000);
+    fixture.sender.send(2, &[&source], "data/");
+    let Fixture { proxy, receiver, .. } = &mut fixture;
+    receiver.until("differences are under way", |_| proxy.is_shut());
     for number in 0..FILES {
-        fs::write(scene.arrived().join(number.to_string()), text(number + FILES)).unwrap();
+        fs::write(fixture.arrived().join(number.to_string()), text(number + FILES)).unwrap();
     }
-    scene.valve.open();
-    assert_eq!(scene.sender.end_of(2).outcome, Outcome::Interrupted);
-    scene.sender.send_again((2, 2), &[&source], "data/");
-    scene.sender.end_of(2).assert_done();
-    assert_same(&source, &scene.arrived());
+    fixture.proxy.open();
+    assert_eq!(fixture.sender.end_of(2).outcome, Outcome::Interrupted);
+    fixture.sender.send_again((2, 2), &[&source], "data/");
+    fixture.sender.end_of(2).assert_done();
+    assert_same(&source, &fixture.arrived());
 }

@@ -108,7 +108,7 @@ fn a_job_keeps_to_its_own_rate_sent_or_fetched_until_it_gets_another() {
     }
     let share = |near: &mut Node, job: u64, bytes_per_s: u64| {
         let share = JobShare { bytes_per_s, ..JobShare::default() };
-        near.order(job as usize % 2, &Command::Share(ShareJob { job, share }));
+        near.submit(job as usize % 2, &Command::Share(ShareJob { job, share }));
     };
     let mut took = |job: u64, rate: u64, then: Option<u64>| {
         let start = Instant::now();
@@ -149,7 +149,7 @@ fn a_leased_cap_applies_until_it_expires() {
     near.send(1, &[&source], "data/");
     near.holds_bells = false;
     let share = JobShare { weight: 200, bytes_per_s: 10_000 };
-    near.order(0, &Command::Lease(LeaseShare { job: 1, share, duration_ms: 1500 }));
+    near.submit(0, &Command::Lease(LeaseShare { job: 1, share, duration_ms: 1500 }));
     near.end_of(1).assert_done();
     assert!(start.elapsed().as_secs_f64() > 1.4, "{:?}", start.elapsed());
 }

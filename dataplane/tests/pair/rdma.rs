@@ -10,8 +10,8 @@ use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::JobShare;
 use tempfile::TempDir;
 
-use crate::data::{assert_no_lie, assert_same, bytes, tree};
-use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair_over, whole};
+use crate::data::{assert_no_corrupt_file, assert_same, bytes, tree};
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair_over, whole};
 
 const SIZES: [usize; 8] = [0, 1, 4096, 131_073, 524_287, 524_289, 3 << 20, 6_000_001];
 /// This takes at least three seconds at [`LONG_BYTES_PER_S`], so the link is cut in mid-transfer on any machine.
@@ -19,13 +19,13 @@ const LONG: usize = 24_000_000;
 const LONG_BYTES_PER_S: u64 = 8_000_000;
 
 /// A sender and a receiver with one RDMA port each.
-struct Scene {
+struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
 }
 
-impl Scene {
+impl Fixture {
     /// Prints `skipped:` and returns `None` if the ports are missing.
     fn new(shape: Shape, ports: [Option<&'static str>; 2]) -> Option<Self> {
         let demanded = std::env::var("DWCP_TEST_DEMANDS").is_ok_and(|demands| demands.contains("rdma"));
@@ -62,7 +62,7 @@ impl Scene {
         self.sender.send(1, &[&source], "data/");
         self.sender.holds_bells = false;
         let share = JobShare { bytes_per_s: LONG_BYTES_PER_S, ..JobShare::default() };
-        self.sender.order(0, &Order::Share(ShareJob { job: 1, share }));
+        self.sender.submit(0, &Order::Share(ShareJob { job: 1, share }));
         self.sender.progress_of(1);
         assert!(self.over_rdma() > 0, "it does not go over RDMA");
     }
@@ -80,7 +80,7 @@ impl Scene {
         let small = self.directory.path().join("small");
         fs::write(&small, bytes(700_000, 3)).unwrap();
         // RDMA is retried with exponential backoff.
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         for job in 100.. {
             assert!(Instant::now() < deadline, "RDMA is not tried again");
             self.sender.send(job, &[&small], "data/");
@@ -96,17 +96,17 @@ impl Scene {
 const BOTH: [Option<&'static str>; 2] = [Some("rxe0"), Some("rxe1")];
 
 fn send_tree(shape: Shape) {
-    let Some(mut scene) = Scene::new(shape, BOTH) else { return };
-    let source = scene.source();
+    let Some(mut fixture) = Fixture::new(shape, BOTH) else { return };
+    let source = fixture.source();
     tree(&source, &SIZES);
-    scene.sender.send(1, &[&source], "data/");
-    scene.sender.end_of(1).assert_done();
-    assert_same(&source, &scene.arrived());
+    fixture.sender.send(1, &[&source], "data/");
+    fixture.sender.end_of(1).assert_done();
+    assert_same(&source, &fixture.arrived());
     let all: u64 = SIZES.iter().map(|&size| size as u64).sum();
-    scene.sender.until("all bytes went over RDMA", |node| node.counter(Counter::RdmaBytesSent) > all);
-    assert_eq!(scene.sender.counter(Counter::RdmaBytesSent), scene.sender.counter(Counter::BytesSent));
-    assert!(scene.sender.counter(Counter::RdmaLanes) > 0);
-    let features = whole(|| scene.sender.control().link.node.features());
+    fixture.sender.until("all bytes went over RDMA", |node| node.counter(Counter::RdmaBytesSent) > all);
+    assert_eq!(fixture.sender.counter(Counter::RdmaBytesSent), fixture.sender.counter(Counter::BytesSent));
+    assert!(fixture.sender.counter(Counter::RdmaLanes) > 0);
+    let features = whole(|| fixture.sender.control().link.node.features());
     let line = features.lines().find(|line| line.name == "rdma").unwrap();
     assert_eq!(line.state, "on");
     assert!(line.reason.starts_with("rxe0 port 1"), "{}", line.reason);
@@ -126,71 +126,71 @@ fn rdma_carries_a_tree_sealed_between_two_workers_each_and_without_io_uring() {
 #[test]
 fn rdma_carries_a_tree_in_plaintext_within_the_node_rate_limit() {
     const RATE: u64 = 1_000_000;
-    let Some(mut scene) = Scene::new(CLEAR, BOTH) else { return };
-    scene.sender.transport.pacing_bytes_per_s = RATE;
-    let address = scene.receiver.address().to_owned();
-    scene.sender.know(&[scene.receiver.named("peer", &address)]);
-    let source = scene.source();
+    let Some(mut fixture) = Fixture::new(CLEAR, BOTH) else { return };
+    fixture.sender.transport.pacing_bytes_per_s = RATE;
+    let address = fixture.receiver.address().to_owned();
+    fixture.sender.know(&[fixture.receiver.named("peer", &address)]);
+    let source = fixture.source();
     tree(&source, &[3 * RATE as usize]);
     let start = Instant::now();
-    scene.sender.send(1, &[&source], "data/");
-    scene.sender.end_of(1).assert_done();
+    fixture.sender.send(1, &[&source], "data/");
+    fixture.sender.end_of(1).assert_done();
     let took = start.elapsed().as_secs_f64();
-    assert_same(&source, &scene.arrived());
+    assert_same(&source, &fixture.arrived());
     assert!(took > 2.7, "{took} s for the bytes of three");
-    scene.sender.until("all bytes went over RDMA", |node| node.counter(Counter::RdmaBytesSent) > 3 * RATE);
+    fixture.sender.until("all bytes went over RDMA", |node| node.counter(Counter::RdmaBytesSent) > 3 * RATE);
 }
 
 #[test]
 fn rdma_of_one_end_alone_leaves_lanes_on_tcp() {
     for ports in [[Some("rxe0"), None], [None, Some("rxe1")], [Some("rxe0"), Some("no-such-device")]] {
-        let Some(mut scene) = Scene::new(CLEAR, ports) else { return };
-        let source = scene.source();
+        let Some(mut fixture) = Fixture::new(CLEAR, ports) else { return };
+        let source = fixture.source();
         tree(&source, &SIZES);
-        scene.sender.send(1, &[&source], "data/");
-        scene.sender.end_of(1).assert_done();
-        assert_same(&source, &scene.arrived());
-        assert_eq!(scene.over_rdma(), 0);
+        fixture.sender.send(1, &[&source], "data/");
+        fixture.sender.end_of(1).assert_done();
+        assert_same(&source, &fixture.arrived());
+        assert_eq!(fixture.over_rdma(), 0);
     }
 }
 
 #[test]
-fn rdma_whose_port_goes_down_in_mid_transfer_gives_way_to_tcp_and_comes_back() {
-    let Some(mut scene) = Scene::new(CLEAR, BOTH) else { return };
-    scene.begin_long();
+fn rdma_falls_back_to_tcp_and_recovers_after_port_down() {
+    let Some(mut fixture) = Fixture::new(CLEAR, BOTH) else { return };
+    fixture.begin_long();
     run("ip", &["link", "set", "wire0", "down"]);
-    scene.sender.end_of(1).assert_done();
-    assert_same(&scene.source(), &scene.arrived());
-    scene.sender.until("lanes were lost", |node| node.counter(Counter::RdmaLanesLost) > 0);
-    assert!(scene.sender.counter(Counter::BytesSent) > scene.sender.counter(Counter::RdmaBytesSent));
+    fixture.sender.end_of(1).assert_done();
+    assert_same(&fixture.source(), &fixture.arrived());
+    fixture.sender.until("lanes were lost", |node| node.counter(Counter::RdmaLanesLost) > 0);
+    assert!(fixture.sender.counter(Counter::BytesSent) > fixture.sender.counter(Counter::RdmaBytesSent));
     run("ip", &["link", "set", "wire0", "up"]);
-    scene.until_rdma_is_back();
+    fixture.until_rdma_is_back();
 }
 
 #[test]
-fn rdma_whose_packets_are_lost_in_mid_transfer_gives_way_to_tcp_and_comes_back() {
-    let Some(mut scene) = Scene::new(CLEAR, BOTH) else { return };
-    scene.begin_long();
+fn rdma_falls_back_to_tcp_and_recovers_after_packet_loss() {
+    let Some(mut fixture) = Fixture::new(CLEAR, BOTH) else { return };
+    fixture.begin_long();
     run("tc", &["qdisc", "add", "dev", "wire0", "root", "netem", "loss", "100%"]);
-    scene.sender.end_of(1).assert_done();
-    assert_same(&scene.source(), &scene.arrived());
-    scene.sender.until("lanes were lost", |node| node.counter(Counter::RdmaLanesLost) > 0);
+    fixture.sender.end_of(1).assert_done();
+    assert_same(&fixture.source(), &fixture.arrived());
+    fixture.sender.until("lanes were lost", |node| node.counter(Counter::RdmaLanesLost) > 0);
     run("tc", &["qdisc", "del", "dev", "wire0", "root"]);
-    scene.until_rdma_is_back();
+    fixture.until_rdma_is_back();
 }
 
 #[test]
 fn rdma_of_a_receiver_that_is_killed_ends_with_it_and_the_next_attempt_completes() {
-    let Some(mut scene) = Scene::new(CLEAR, BOTH) else { return };
-    scene.begin_long();
-    scene.receiver.kill_and_restart();
-    scene.receiver.know(&[scene.sender.named("peer", "")]);
-    assert_eq!(scene.sender.end_of(1).outcome, Outcome::Interrupted);
-    assert_no_lie(&scene.source(), &scene.arrived());
-    let source = scene.source();
-    scene.sender.send_again((1, 2), &[&source], "data/");
-    scene.sender.end_of(1).assert_done();
-    assert_same(&source, &scene.arrived());
+    let Some(mut fixture) = Fixture::new(CLEAR, BOTH) else { return };
+    fixture.begin_long();
+    fixture.receiver.kill_and_restart();
+    fixture.receiver.know(&[fixture.sender.named("peer", "")]);
+    assert_eq!(fixture.sender.end_of(1).outcome, Outcome::Interrupted);
+    assert_no_corrupt_file(&fixture.source(), &fixture.arrived());
+    let source = fixture.source();
+    fixture.sender.send_again((1, 2), &[&source], "data/");
+    fixture.sender.end_of(1).assert_done();
+    assert_same(&source, &fixture.arrived());
 }
 
 fn run(program: &str, arguments: &[&str]) {

@@ -27,13 +27,13 @@ fn a_receiver_logs_once_why_a_job_of_a_peer_failed_there() {
 
     fs::remove_dir(receiver.export()).unwrap();
     sender.send(1, &[&source], "data/gone/");
-    sender.end_of(1).assert_says(Outcome::Failed, &["No such file"]);
+    sender.end_of(1).assert_outcome(Outcome::Failed, &["No such file"]);
     receiver.until("its log names the directory", |_| lines(&log, "data/gone/", "No such file") == 1);
 
     fs::create_dir(receiver.export()).unwrap();
     let Some(_small) = Mounted::new(receiver.export(), MsFlags::empty(), "size=3m") else { return };
     sender.send(2, &[&source], "data/");
-    sender.end_of(2).assert_says(Outcome::NoSpace, &["No space left"]);
+    sender.end_of(2).assert_outcome(Outcome::NoSpace, &["No space left"]);
     receiver.until("its log names the disk", |_| lines(&log, "data/", "No space left") == 1);
 }
 
@@ -45,7 +45,7 @@ fn partial_data_is_kept_until_space_is_available() {
     tree(&source, &[100, 100_000, 5_000_000]);
     for attempt in 1..=2 {
         sender.send_again((1, attempt), &[&source], "data/");
-        sender.end_of(1).assert_says(Outcome::NoSpace, &["2-5000000", "No space left"]);
+        sender.end_of(1).assert_outcome(Outcome::NoSpace, &["2-5000000", "No space left"]);
     }
     small.grow("size=20m");
     sender.send_again((1, 3), &[&source], "data/");

@@ -12,7 +12,7 @@ const FILES: usize = 300;
 fn renamed_and_copied_directories_of_small_files_cost_less_than_a_tenth_of_them() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
     for node in [&mut sender, &mut receiver] {
-        node.take_differences();
+        node.enable_deltas();
     }
     sender.know(&[receiver.named("peer", receiver.address())]);
     receiver.know(&[sender.named("peer", "")]);
@@ -50,7 +50,7 @@ fn renamed_and_copied_directories_of_small_files_cost_less_than_a_tenth_of_them(
 fn rotated_logs_cost_next_to_nothing_night_after_night() {
     let (directory, mut sender, mut receiver) = pair(CLEAR);
     for node in [&mut sender, &mut receiver] {
-        node.take_differences();
+        node.enable_deltas();
     }
     receiver.know(&[sender.named("peer", "")]);
     sender.tree = TreeOptions::SKIP_UNCHANGED;

@@ -9,10 +9,10 @@ use dwcp_abi::ipc::{CancelJob, Command, Outcome, PauseJob};
 use dwcp_abi::wire::{CHUNK_BYTES, JobChanges};
 use tempfile::TempDir;
 
-use crate::data::{assert_no_lie, assert_same, bytes, files, is_temporary, tree};
+use crate::data::{assert_no_corrupt_file, assert_same, bytes, files, is_temporary, tree};
 use crate::events::End;
 use crate::node::{CLEAR, Node, address, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const SIZES: [usize; 4] = [100, 70_000, 1_500_000, 24_000_001];
 const TOTAL: u64 = 100 + 70_000 + 1_500_000 + 24_000_001;
@@ -22,27 +22,27 @@ const OVERHEAD: u64 = 200_000;
 const FIRST: u64 = 9_000_000;
 const LARGEST: &str = "3-24000001";
 
-/// Two nodes with a valve between them, and job 1 in mid-transfer with a few chunks of the largest file delivered.
-struct Scene {
+/// Two nodes with a throttle proxy between them, and job 1 in mid-transfer with a few chunks of the largest file delivered.
+struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    valve: Valve,
+    proxy: ThrottleProxy,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let listen = address();
-        let valve = Valve::new(&listen, FIRST);
-        let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);
+        let proxy = ThrottleProxy::new(&listen, FIRST);
+        let (directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
         sender.transport.initial_streams = 2;
-        sender.know(&[receiver.named("peer", &valve.address)]);
+        sender.know(&[receiver.named("peer", &proxy.address)]);
         let source = directory.path().join("source");
         tree(&source, &SIZES);
         sender.send(1, &[&source], "data/");
         let arrived = receiver.export().join("source");
         receiver.until("a few chunks are there", |_| held(&arrived) > 2 * u64::from(CHUNK_BYTES));
-        Self { directory, sender, receiver, valve }
+        Self { directory, sender, receiver, proxy }
     }
 
     fn source(&self) -> PathBuf {
@@ -64,7 +64,7 @@ impl Scene {
 
     fn restart_sender(&mut self) {
         self.sender.restart();
-        let address = self.valve.address.clone();
+        let address = self.proxy.address.clone();
         self.sender.know(&[self.receiver.named("peer", &address)]);
     }
 
@@ -78,7 +78,7 @@ impl Scene {
 
     /// Asserts that the next attempt completes and sends only the missing data.
     fn assert_goes_on(mut self, present: u64) {
-        self.valve.open();
+        self.proxy.open();
         let end = self.attempt(2);
         end.assert_done();
         assert_same(&self.source(), &self.arrived());
@@ -117,64 +117,64 @@ fn held(directory: &Path) -> u64 {
 
 #[test]
 fn job_resumes_after_the_receiver_is_killed() {
-    let mut scene = Scene::new();
-    scene.receiver.kill();
-    let present = held(&scene.arrived());
-    assert_no_lie(&scene.source(), &scene.arrived());
-    scene.restart_receiver();
-    scene.valve.open();
-    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer restarted"]);
-    scene.assert_goes_on(present);
+    let mut fixture = Fixture::new();
+    fixture.receiver.kill();
+    let present = held(&fixture.arrived());
+    assert_no_corrupt_file(&fixture.source(), &fixture.arrived());
+    fixture.restart_receiver();
+    fixture.proxy.open();
+    fixture.sender.end_of(1).assert_outcome(Outcome::Interrupted, &["the peer restarted"]);
+    fixture.assert_goes_on(present);
 }
 
 #[test]
 fn job_resumes_after_the_sender_is_killed() {
-    let mut scene = Scene::new();
-    scene.sender.kill();
-    let present = held(&scene.arrived());
-    scene.restart_sender();
-    scene.assert_goes_on(present);
+    let mut fixture = Fixture::new();
+    fixture.sender.kill();
+    let present = held(&fixture.arrived());
+    fixture.restart_sender();
+    fixture.assert_goes_on(present);
 }
 
 #[test]
 fn job_resumes_after_the_peer_is_removed_and_added_again() {
-    let mut scene = Scene::new();
-    scene.receiver.know(&[]);
+    let mut fixture = Fixture::new();
+    fixture.receiver.know(&[]);
     // The configuration takes effect within two loop iterations.
-    scene.receiver.renew_figures();
-    scene.receiver.renew_figures();
-    let present = held(&scene.arrived());
+    fixture.receiver.refresh_stats();
+    fixture.receiver.refresh_stats();
+    let present = held(&fixture.arrived());
     assert!(present > 0);
-    scene.receiver.know(&[scene.sender.named("peer", "")]);
-    scene.valve.open();
-    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &[]);
-    scene.assert_goes_on(present);
+    fixture.receiver.know(&[fixture.sender.named("peer", "")]);
+    fixture.proxy.open();
+    fixture.sender.end_of(1).assert_outcome(Outcome::Interrupted, &[]);
+    fixture.assert_goes_on(present);
 }
 
 #[test]
 fn job_resumes_after_both_nodes_are_killed_and_after_a_second_kill() {
-    let mut scene = Scene::new();
-    scene.sender.kill();
-    scene.receiver.kill();
-    let present = held(&scene.arrived());
-    scene.restart_receiver_first();
-    scene.valve.allow(4_000_000);
-    let source = scene.source();
-    scene.sender.send_again((1, 2), &[&source], "data/");
-    let arrived = scene.arrived();
-    scene.receiver.until("more is there", |_| held(&arrived) > present + 2 * u64::from(CHUNK_BYTES));
-    scene.receiver.kill();
+    let mut fixture = Fixture::new();
+    fixture.sender.kill();
+    fixture.receiver.kill();
+    let present = held(&fixture.arrived());
+    fixture.restart_receiver_first();
+    fixture.proxy.allow(4_000_000);
+    let source = fixture.source();
+    fixture.sender.send_again((1, 2), &[&source], "data/");
+    let arrived = fixture.arrived();
+    fixture.receiver.until("more is there", |_| held(&arrived) > present + 2 * u64::from(CHUNK_BYTES));
+    fixture.receiver.kill();
     let present = held(&arrived);
-    scene.restart_receiver();
-    scene.valve.open();
-    scene.sender.end_of(1);
-    let end = scene.attempt(3);
+    fixture.restart_receiver();
+    fixture.proxy.open();
+    fixture.sender.end_of(1);
+    let end = fixture.attempt(3);
     end.assert_done();
     assert_same(&source, &arrived);
     assert!(end.counts.bytes_wire <= TOTAL - present + OVERHEAD, "{present} were there: {:?}", end.counts);
 }
 
-impl Scene {
+impl Fixture {
     fn restart_receiver_first(&mut self) {
         self.receiver.restart();
         self.restart_sender();
@@ -184,14 +184,14 @@ impl Scene {
 
 #[test]
 fn a_source_that_changed_meanwhile_is_sent_from_its_start() {
-    let mut scene = Scene::new();
-    scene.sender.kill();
-    fs::write(scene.largest(), bytes(SIZES[3], 77)).unwrap();
-    scene.restart_sender();
-    scene.valve.open();
-    let end = scene.attempt(2);
+    let mut fixture = Fixture::new();
+    fixture.sender.kill();
+    fs::write(fixture.largest(), bytes(SIZES[3], 77)).unwrap();
+    fixture.restart_sender();
+    fixture.proxy.open();
+    let end = fixture.attempt(2);
     end.assert_done();
-    assert_same(&scene.source(), &scene.arrived());
+    assert_same(&fixture.source(), &fixture.arrived());
     assert!(end.counts.bytes_wire > SIZES[3] as u64, "{:?}", end.counts);
     let notes = JobChanges::decode(&end.changes).unwrap().notes;
     assert!(String::from_utf8_lossy(notes).contains("changed since an earlier attempt"), "{notes:?}");
@@ -199,65 +199,65 @@ fn a_source_that_changed_meanwhile_is_sent_from_its_start() {
 
 #[test]
 fn source_changed_with_the_same_mtime_is_detected() {
-    let mut scene = Scene::new();
-    scene.sender.kill();
-    let times = fs::metadata(scene.largest()).unwrap().modified().unwrap();
-    fs::write(scene.largest(), bytes(SIZES[3], 77)).unwrap();
-    File::options().write(true).open(scene.largest()).unwrap().set_modified(times).unwrap();
-    scene.restart_sender();
-    scene.valve.open();
-    scene.attempt(2).assert_says(Outcome::Interrupted, &["from the start"]);
-    assert_no_lie(&scene.source(), &scene.arrived());
-    scene.attempt(3).assert_done();
-    assert_same(&scene.source(), &scene.arrived());
+    let mut fixture = Fixture::new();
+    fixture.sender.kill();
+    let times = fs::metadata(fixture.largest()).unwrap().modified().unwrap();
+    fs::write(fixture.largest(), bytes(SIZES[3], 77)).unwrap();
+    File::options().write(true).open(fixture.largest()).unwrap().set_modified(times).unwrap();
+    fixture.restart_sender();
+    fixture.proxy.open();
+    fixture.attempt(2).assert_outcome(Outcome::Interrupted, &["from the start"]);
+    assert_no_corrupt_file(&fixture.source(), &fixture.arrived());
+    fixture.attempt(3).assert_done();
+    assert_same(&fixture.source(), &fixture.arrived());
 }
 
 /// A paused job's data is neither resent nor discarded.
 #[test]
 fn paused_job_resumes() {
-    let mut scene = Scene::new();
-    scene.sender.order(0, &Command::Pause(PauseJob { job: 1 }));
-    scene.sender.end_of(1).assert_says(Outcome::Interrupted, &["paused by the operator"]);
-    assert_eq!(scene.sender.ends_counted(), (0, 0), "a pause is no failure");
-    let present = held(&scene.arrived());
-    scene.assert_goes_on(present);
+    let mut fixture = Fixture::new();
+    fixture.sender.submit(0, &Command::Pause(PauseJob { job: 1 }));
+    fixture.sender.end_of(1).assert_outcome(Outcome::Interrupted, &["paused by the operator"]);
+    assert_eq!(fixture.sender.ends_counted(), (0, 0), "a pause is no failure");
+    let present = held(&fixture.arrived());
+    fixture.assert_goes_on(present);
 }
 
 /// The cancellation sends no data: the attempt ends as soon as the receiver learns of it.
 #[test]
 fn a_paused_job_that_is_cancelled_leaves_nothing() {
-    let mut scene = Scene::new();
-    scene.sender.order(0, &Command::Pause(PauseJob { job: 1 }));
-    scene.sender.end_of(1);
-    scene.valve.open();
-    let (source, arrived) = (scene.source(), scene.arrived());
-    scene.sender.send_again((1, 2), &[&source], "data/");
-    scene.sender.order(0, &Command::Cancel(CancelJob { job: 1 }));
-    let end = scene.sender.end_of(1);
+    let mut fixture = Fixture::new();
+    fixture.sender.submit(0, &Command::Pause(PauseJob { job: 1 }));
+    fixture.sender.end_of(1);
+    fixture.proxy.open();
+    let (source, arrived) = (fixture.source(), fixture.arrived());
+    fixture.sender.send_again((1, 2), &[&source], "data/");
+    fixture.sender.submit(0, &Command::Cancel(CancelJob { job: 1 }));
+    let end = fixture.sender.end_of(1);
     assert_eq!((end.attempt, end.outcome, end.counts.bytes_wire), (2, Outcome::Cancelled, 0));
-    scene
+    fixture
         .receiver
         .until("the leftovers are gone", |_| !files(&arrived).iter().any(|name| is_temporary(name)));
-    assert_no_lie(&source, &arrived);
+    assert_no_corrupt_file(&source, &arrived);
 }
 
 #[test]
 fn a_job_that_is_cancelled_leaves_nothing() {
-    let mut scene = Scene::new();
-    scene.receiver.kill();
-    scene.restart_receiver();
-    scene.valve.allow(2_000_000);
-    scene.sender.end_of(1);
-    let source = scene.source();
-    scene.sender.send_again((1, 2), &[&source], "data/");
-    scene.sender.progress_of(1);
-    scene.sender.order(0, &Command::Cancel(CancelJob { job: 1 }));
-    scene.valve.open();
-    assert_eq!(scene.sender.end_of(1).outcome, Outcome::Cancelled);
-    assert_eq!(scene.sender.ends_counted(), (0, 1), "only the killed receiver was one");
-    let arrived = scene.arrived();
-    scene
+    let mut fixture = Fixture::new();
+    fixture.receiver.kill();
+    fixture.restart_receiver();
+    fixture.proxy.allow(2_000_000);
+    fixture.sender.end_of(1);
+    let source = fixture.source();
+    fixture.sender.send_again((1, 2), &[&source], "data/");
+    fixture.sender.progress_of(1);
+    fixture.sender.submit(0, &Command::Cancel(CancelJob { job: 1 }));
+    fixture.proxy.open();
+    assert_eq!(fixture.sender.end_of(1).outcome, Outcome::Cancelled);
+    assert_eq!(fixture.sender.ends_counted(), (0, 1), "only the killed receiver was one");
+    let arrived = fixture.arrived();
+    fixture
         .receiver
         .until("the leftovers are gone", |_| !files(&arrived).iter().any(|name| is_temporary(name)));
-    assert_no_lie(&source, &arrived);
+    assert_no_corrupt_file(&source, &arrived);
 }

@@ -9,13 +9,13 @@ use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use tempfile::TempDir;
 
 use crate::data::bytes;
-use crate::events::Heard;
-use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair, whole};
+use crate::events::ObservedEvent;
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair, whole};
 use crate::tunnels::echo;
 
 const FILE_BYTES: usize = 48 << 20;
 
-struct Scene {
+struct Fixture {
     directory: TempDir,
     near: Node,
     far: Node,
@@ -23,7 +23,7 @@ struct Scene {
     entrance: String,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let (directory, mut near, mut far) = pair(Shape { workers: 2, encrypt: true, ..CLEAR });
         let logs = [&mut near, &mut far].map(|node| node.restart_with("DWCP_RETIREMENT_RECORDS", "200"));
@@ -54,45 +54,46 @@ fn bytes_read(node: &Node) -> usize {
 
 #[test]
 fn a_file_crosses_retired_lanes_without_a_lost_lane_or_a_second_read() {
-    let mut scene = Scene::new();
-    let source = scene.directory.path().join("large");
+    let mut fixture = Fixture::new();
+    let source = fixture.directory.path().join("large");
     fs::write(&source, bytes(FILE_BYTES, 1)).unwrap();
-    let before = bytes_read(&scene.far);
-    scene.near.send(1, &[&source], "data/");
-    let end = scene.near.end_of(1);
+    let before = bytes_read(&fixture.far);
+    fixture.near.send(1, &[&source], "data/");
+    let end = fixture.near.end_of(1);
     end.assert_done();
     assert_eq!(end.attempt, 1);
-    assert!(fs::read(&source).unwrap() == fs::read(scene.far.export().join("large")).unwrap());
-    scene.near.renew_figures();
-    assert!(scene.near.counter(WorkerCounter::LanesOpened) >= 8, "a lane carries less than 6 MiB");
-    scene.assert_no_lane_was_lost();
-    assert!(bytes_read(&scene.far) - before < FILE_BYTES / 2, "the receiver read the file again");
+    assert!(fs::read(&source).unwrap() == fs::read(fixture.far.export().join("large")).unwrap());
+    fixture.near.refresh_stats();
+    assert!(fixture.near.counter(WorkerCounter::LanesOpened) >= 8, "a lane carries less than 6 MiB");
+    fixture.assert_no_lane_was_lost();
+    assert!(bytes_read(&fixture.far) - before < FILE_BYTES / 2, "the receiver read the file again");
 }
 
 #[test]
-fn files_cross_retired_lanes_in_both_directions_at_once() {
-    let mut scene = Scene::new();
-    let (source, fetched) = (scene.directory.path().join("large"), scene.directory.path().join("fetched"));
+fn files_cross_retired_lanes_in_both_directions() {
+    let mut fixture = Fixture::new();
+    let (source, fetched) =
+        (fixture.directory.path().join("large"), fixture.directory.path().join("fetched"));
     let (sent, there) = (bytes(FILE_BYTES / 2, 1), bytes(FILE_BYTES / 2, 2));
     fs::write(&source, &sent).unwrap();
-    fs::write(scene.far.export().join("there"), &there).unwrap();
-    scene.near.send(1, &[&source], "data/");
-    scene.near.fetch(2, &["data/there"], &fetched);
-    (1..=2).for_each(|job| scene.near.end_of(job).assert_done());
+    fs::write(fixture.far.export().join("there"), &there).unwrap();
+    fixture.near.send(1, &[&source], "data/");
+    fixture.near.fetch(2, &["data/there"], &fetched);
+    (1..=2).for_each(|job| fixture.near.end_of(job).assert_done());
     assert!(
-        fs::read(scene.far.export().join("large")).unwrap() == sent && fs::read(fetched).unwrap() == there
+        fs::read(fixture.far.export().join("large")).unwrap() == sent && fs::read(fetched).unwrap() == there
     );
-    scene.assert_no_lane_was_lost();
+    fixture.assert_no_lane_was_lost();
 }
 
 #[test]
 fn a_tunnelled_connection_crosses_retired_lanes_without_a_warning() {
-    let mut scene = Scene::new();
-    scene
-        .near
-        .hear("the listener", |heard| matches!(heard, Heard::Tunnel { state: TunnelState::Listening, .. }));
-    let mut stream = TcpStream::connect(&scene.entrance).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut fixture = Fixture::new();
+    fixture.near.receive("the listener", |observed| {
+        matches!(observed, ObservedEvent::Tunnel { state: TunnelState::Listening, .. })
+    });
+    let mut stream = TcpStream::connect(&fixture.entrance).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (sent, mut writer) = (bytes(12 << 20, 3), stream.try_clone().unwrap());
     let mut echoed = vec![0; sent.len()];
     std::thread::scope(|scope| {
@@ -100,8 +101,8 @@ fn a_tunnelled_connection_crosses_retired_lanes_without_a_warning() {
         stream.read_exact(&mut echoed).unwrap();
     });
     assert!(echoed == sent);
-    scene.near.until("lanes are replaced", |node| {
+    fixture.near.until("lanes are replaced", |node| {
         whole(|| node.control().link.node.stats()).value(NodeCounter::HandshakesOk) >= 4
     });
-    scene.assert_no_lane_was_lost();
+    fixture.assert_no_lane_was_lost();
 }

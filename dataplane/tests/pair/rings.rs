@@ -8,7 +8,7 @@ use dwcp_abi::shm::{COMMAND_RING, EVENT_RING, RING_HEADER_BYTES, Section, Worker
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, tree};
-use crate::events::Heard;
+use crate::events::ObservedEvent;
 use crate::node::{CLEAR, Node, pair};
 
 /// Byte offsets in a ring's header; the golden files pin them.
@@ -37,10 +37,11 @@ fn assert_works(node: &mut Node, peer: &Node, job: u64) {
     // After a reset, control must repeat its commands, which may have been discarded with the garbage.
     loop {
         node.snapshot(job);
-        let heard = node.hear("the snapshot's end", |heard| {
-            matches!(heard, Heard::SnapshotEnd(token) if *token == job) || matches!(heard, Heard::RingReset)
+        let observed = node.receive("the snapshot's end", |observed| {
+            matches!(observed, ObservedEvent::SnapshotEnd(token) if *token == job)
+                || matches!(observed, ObservedEvent::RingReset)
         });
-        if matches!(heard, Heard::SnapshotEnd(_)) {
+        if matches!(observed, ObservedEvent::SnapshotEnd(_)) {
             break;
         }
     }
@@ -58,8 +59,8 @@ fn commands_that_cannot_be_read_are_reported_and_nothing_happens() {
         let mut garbage = bytes(length, round as u64 + 9);
         // Alternate between an unknown message type and a truncated known one.
         garbage.iter_mut().take(4).for_each(|byte| *byte = if round % 2 == 0 { 0xee } else { 1 });
-        node.order_raw(0, &garbage);
-        node.hear("the reset", |heard| matches!(heard, Heard::RingReset));
+        node.submit_raw(0, &garbage);
+        node.receive("the reset", |observed| matches!(observed, ObservedEvent::RingReset));
     }
     assert_works(&mut node, &peer, 1);
     node.until("they are counted", |node| node.counter(WorkerCounter::RingResets) >= 6);
@@ -70,12 +71,12 @@ fn a_command_ring_full_of_garbage_is_reported_and_used_again() {
     let (_directory, mut node, peer) = pair(CLEAR);
     let tails = [u64::MAX, 3, 1 << 40, 0x1234_5678];
     for (job, tail) in (1..).zip(tails) {
-        let noise = bytes(COMMAND_RING.length_bytes - RING_HEADER_BYTES, job);
-        scribble(&node, &COMMAND_RING, RING_HEADER_BYTES as u64, &noise);
+        let garbage = bytes(COMMAND_RING.length_bytes - RING_HEADER_BYTES, job);
+        scribble(&node, &COMMAND_RING, RING_HEADER_BYTES as u64, &garbage);
         scribble(&node, &COMMAND_RING, HEAD, &bytes(8, job));
         scribble(&node, &COMMAND_RING, TAIL, &u64::to_le_bytes(tail));
         node.ring_bell(0);
-        node.hear("the reset", |heard| matches!(heard, Heard::RingReset));
+        node.receive("the reset", |observed| matches!(observed, ObservedEvent::RingReset));
         node.detach();
         node.attach();
         assert_works(&mut node, &peer, job);
@@ -87,8 +88,8 @@ fn an_event_ring_full_of_garbage_is_used_again_by_the_next_control() {
     let (_directory, mut node, peer) = pair(CLEAR);
     let source = node.root.join("source");
     tree(&source, &[10, 300_000]);
-    let noise = bytes(EVENT_RING.length_bytes - RING_HEADER_BYTES, 5);
-    scribble(&node, &EVENT_RING, RING_HEADER_BYTES as u64, &noise);
+    let garbage = bytes(EVENT_RING.length_bytes - RING_HEADER_BYTES, 5);
+    scribble(&node, &EVENT_RING, RING_HEADER_BYTES as u64, &garbage);
     scribble(&node, &EVENT_RING, HEAD, &[0xff; 8]);
     node.send(1, &[&source], "data/0/");
     node.detach();
@@ -117,8 +118,8 @@ fn reattached_control_gets_the_established_lanes() {
     node.attach();
     node.snapshot(1);
     // All earlier events precede the snapshot's end.
-    node.hear("the snapshot's end", |heard| matches!(heard, Heard::SnapshotEnd(1)));
-    node.hear("the lane", |heard| matches!(heard, Heard::Lanes(1)));
+    node.receive("the snapshot's end", |observed| matches!(observed, ObservedEvent::SnapshotEnd(1)));
+    node.receive("the lane", |observed| matches!(observed, ObservedEvent::Lanes(1)));
 }
 
 #[test]
@@ -126,12 +127,12 @@ fn lane_event_is_deferred_while_the_ring_is_full() {
     let (_directory, mut node, peer) = pair_of_one_lane();
     // The replies fill the event ring.
     for token in 0..3500 {
-        node.order(0, &Command::Ping(Ping { token, peer: b"nobody" }));
+        node.submit(0, &Command::Ping(Ping { token, peer: b"nobody" }));
     }
-    node.renew_figures();
+    node.refresh_stats();
     let source = node.root.join("source");
     node.send(1, &[&source], "data/");
     let arrived = peer.export().join("source");
     node.until("something has arrived", |_| arrived.exists());
-    node.hear("the lane", |heard| matches!(heard, Heard::Lanes(1)));
+    node.receive("the lane", |observed| matches!(observed, ObservedEvent::Lanes(1)));
 }

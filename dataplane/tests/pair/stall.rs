@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use crate::data::bytes;
 use crate::node::{CLEAR, Shape, address, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 fn send_past_a_lane_that_stalls(shape: Shape) {
     let listen = address();
-    let valve = Valve::of_some(&listen, 3_000_000, 1);
-    let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &valve.address);
+    let proxy = ThrottleProxy::of_some(&listen, 3_000_000, 1);
+    let (directory, mut sender, mut receiver) = pair_over(shape, &listen, &proxy.address);
     for node in [&mut sender, &mut receiver] {
         (node.transport.read_timeout_ms, node.transport.write_timeout_ms) = (60_000, 60_000);
     }
-    sender.know(&[receiver.named("peer", &valve.address)]);
+    sender.know(&[receiver.named("peer", &proxy.address)]);
     receiver.know(&[sender.named("peer", "")]);
     let source = directory.path().join("large");
     fs::write(&source, bytes(60_000_000, 1)).unwrap();
@@ -26,7 +26,7 @@ fn send_past_a_lane_that_stalls(shape: Shape) {
     assert!(started.elapsed() < Duration::from_secs(24), "{:?}", started.elapsed());
     assert!(fs::read(&source).unwrap() == fs::read(receiver.export().join("large")).unwrap());
     // The stalled data arrives late and changes nothing.
-    valve.open();
+    proxy.open();
     sender.send(2, &[&source], "data/again/");
     sender.end_of(2).assert_done();
     assert!(fs::read(&source).unwrap() == fs::read(receiver.export().join("again/large")).unwrap());

@@ -15,8 +15,8 @@ use nix::unistd::{Pid, geteuid};
 use tempfile::TempDir;
 
 use crate::data::{assert_same, bytes, tree};
-use crate::events::Heard;
-use crate::node::{CLEAR, Node, PATIENCE, Shape, address, pair, whole};
+use crate::events::ObservedEvent;
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair, whole};
 use crate::tunnels::echo;
 
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
@@ -43,7 +43,7 @@ impl Mount {
         fs::create_dir_all(backing).unwrap();
         fs::create_dir_all(&path).unwrap();
         let device = |path: &Path| fs::metadata(path).unwrap().dev();
-        let (before, deadline) = (device(&path), Instant::now() + PATIENCE);
+        let (before, deadline) = (device(&path), Instant::now() + TIMEOUT);
         let server = Command::new("bindfs").arg("-f").arg(backing).arg(&path).spawn().expect("bindfs");
         let mount = Self { path, server: Some(server) };
         while device(&mount.path) == before {
@@ -87,15 +87,15 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Two nodes with a tunnelled connection. Transfers are slow until [`Scene::set_rate`] lifts the limit.
-struct Scene {
+/// Two nodes with a tunnelled connection. Transfers are slow until [`Fixture::set_rate`] lifts the limit.
+struct Fixture {
     near: Node,
     far: Node,
     tunnel: TcpStream,
     directory: TempDir,
 }
 
-impl Scene {
+impl Fixture {
     fn new(shape: Shape) -> Option<Self> {
         if !geteuid().is_root() {
             println!("skipped: mounting needs root");
@@ -108,15 +108,15 @@ impl Scene {
         near.tunnels = vec![(entrance.clone(), target.clone())];
         far.know(&[near.named("peer", "")]);
         near.know(&[far.named("peer", far.address())]);
-        near.hear("the listener", |heard| {
-            matches!(heard, Heard::Tunnel { state: TunnelState::Listening, .. })
+        near.receive("the listener", |observed| {
+            matches!(observed, ObservedEvent::Tunnel { state: TunnelState::Listening, .. })
         });
         let tunnel = TcpStream::connect(entrance).unwrap();
-        tunnel.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut scene = Self { near, far, tunnel, directory };
-        scene.assert_tunnel_works();
-        scene.set_rate(2_000_000);
-        Some(scene)
+        tunnel.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut fixture = Self { near, far, tunnel, directory };
+        fixture.assert_tunnel_works();
+        fixture.set_rate(2_000_000);
+        Some(fixture)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -138,8 +138,8 @@ impl Scene {
 
     /// The workers run, and the tunnel and another transfer between the same nodes work.
     fn assert_unaffected(&mut self) {
-        self.near.renew_figures();
-        self.far.renew_figures();
+        self.near.refresh_stats();
+        self.far.refresh_stats();
         self.assert_tunnel_works();
         let source = self.path("other");
         tree(&source, &[10, 70_000, 12_000_000]);
@@ -169,22 +169,22 @@ fn await_stall(node: &mut Node, location: &str) {
 }
 
 fn stall_the_destination(shape: Shape, mount: fn(&Path, PathBuf) -> Mount) {
-    let Some(mut scene) = Scene::new(shape) else { return };
-    let mount = mount(&scene.path("backing"), scene.far.export().join("mount"));
-    let (source, small) = (scene.path("large"), scene.path("small"));
+    let Some(mut fixture) = Fixture::new(shape) else { return };
+    let mount = mount(&fixture.path("backing"), fixture.far.export().join("mount"));
+    let (source, small) = (fixture.path("large"), fixture.path("small"));
     fs::write(&source, bytes(LARGE_BYTES, 1)).unwrap();
     tree(&small, &[100_000; 40]);
-    scene.near.send(1, &[&source], "data/mount/");
-    scene.near.progress_of(1);
+    fixture.near.send(1, &[&source], "data/mount/");
+    fixture.near.progress_of(1);
     mount.freeze();
-    scene.set_rate(0);
-    await_stall(&mut scene.far, "export data");
-    scene.near.send(2, &[&small], "data/mount/");
-    scene.assert_unaffected();
-    assert_eq!(stalled(&mut scene.far), ["export data"]);
+    fixture.set_rate(0);
+    await_stall(&mut fixture.far, "export data");
+    fixture.near.send(2, &[&small], "data/mount/");
+    fixture.assert_unaffected();
+    assert_eq!(stalled(&mut fixture.far), ["export data"]);
     mount.thaw();
-    scene.assert_recovers(1);
-    scene.assert_recovers(2);
+    fixture.assert_recovers(1);
+    fixture.assert_recovers(2);
     assert!(fs::read(&source).unwrap() == fs::read(mount.path.join("large")).unwrap());
     assert_same(&small, &mount.path.join("small"));
 }
@@ -205,20 +205,20 @@ fn a_destination_whose_server_hangs_holds_up_only_its_transfers() {
 }
 
 fn stall_the_source(shape: Shape) {
-    let Some(mut scene) = Scene::new(shape) else { return };
-    let mount = Mount::fuse(&scene.path("backing"), scene.path("mount"));
+    let Some(mut fixture) = Fixture::new(shape) else { return };
+    let mount = Mount::fuse(&fixture.path("backing"), fixture.path("mount"));
     let content = bytes(LARGE_BYTES, 1);
-    fs::write(scene.path("backing/large"), &content).unwrap();
+    fs::write(fixture.path("backing/large"), &content).unwrap();
     let source = mount.path.join("large");
-    scene.near.send(1, &[&source], "data/");
-    scene.near.progress_of(1);
+    fixture.near.send(1, &[&source], "data/");
+    fixture.near.progress_of(1);
     mount.freeze();
-    scene.set_rate(0);
-    await_stall(&mut scene.near, source.to_str().unwrap());
-    scene.assert_unaffected();
+    fixture.set_rate(0);
+    await_stall(&mut fixture.near, source.to_str().unwrap());
+    fixture.assert_unaffected();
     mount.thaw();
-    scene.assert_recovers(1);
-    assert!(fs::read(scene.far.export().join("large")).unwrap() == content);
+    fixture.assert_recovers(1);
+    assert!(fs::read(fixture.far.export().join("large")).unwrap() == content);
 }
 
 #[test]
@@ -233,24 +233,24 @@ fn a_source_whose_server_hangs_holds_up_only_its_transfer_with_epoll() {
 
 #[test]
 fn a_fetch_from_an_export_that_cannot_be_opened_holds_up_nothing_else() {
-    let Some(mut scene) = Scene::new(CLEAR) else { return };
-    scene.near.transport.connect_timeout_ms = 600_000;
-    scene.set_rate(0);
-    scene.far.transport.connect_timeout_ms = 600_000;
-    scene.far.know(&[scene.near.named("peer", "")]);
-    let mount = Mount::fuse(&scene.path("backing"), scene.far.export());
-    fs::write(scene.path("backing/file"), b"content").unwrap();
+    let Some(mut fixture) = Fixture::new(CLEAR) else { return };
+    fixture.near.transport.connect_timeout_ms = 600_000;
+    fixture.set_rate(0);
+    fixture.far.transport.connect_timeout_ms = 600_000;
+    fixture.far.know(&[fixture.near.named("peer", "")]);
+    let mount = Mount::fuse(&fixture.path("backing"), fixture.far.export());
+    fs::write(fixture.path("backing/file"), b"content").unwrap();
     mount.freeze();
-    let (file, program) = (scene.path("file"), scene.path("unused"));
-    scene.near.fetch(1, &["data/file"], &file);
+    let (file, program) = (fixture.path("file"), fixture.path("unused"));
+    fixture.near.fetch(1, &["data/file"], &file);
     // The thread of a stream opens the file itself, not only the export's directory.
-    scene.near.tree = TreeOptions::STREAM;
-    scene.near.fetch(2, &["data/missing"], &program);
-    await_stall(&mut scene.far, "export data");
-    scene.far.renew_figures();
-    scene.assert_tunnel_works();
+    fixture.near.tree = TreeOptions::STREAM;
+    fixture.near.fetch(2, &["data/missing"], &program);
+    await_stall(&mut fixture.far, "export data");
+    fixture.far.refresh_stats();
+    fixture.assert_tunnel_works();
     mount.thaw();
-    scene.assert_recovers(1);
+    fixture.assert_recovers(1);
     assert_eq!(fs::read(file).unwrap(), b"content");
-    assert_eq!(scene.near.end_of(2).outcome, Outcome::Failed);
+    assert_eq!(fixture.near.end_of(2).outcome, Outcome::Failed);
 }

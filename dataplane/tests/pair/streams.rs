@@ -13,19 +13,19 @@ use dwcp_abi::wire::{PART_BYTES, TreeOptions};
 use crate::data::{bytes, files, is_temporary};
 use crate::events::End;
 use crate::node::{CLEAR, Node, Shape, address, pair, pair_over};
-use crate::throttle_proxy::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const PART: usize = PART_BYTES as usize;
 
-pub(crate) fn connect(node: &Node, way: StreamDirection, job: u64) -> UnixStream {
+pub(crate) fn connect(node: &Node, direction: StreamDirection, job: u64) -> UnixStream {
     let mut program = UnixStream::connect(node.root.join("run").join(STREAM_SOCKET)).unwrap();
     let mut hello = [0; STREAM_HELLO_BYTES];
-    StreamHello { magic: StreamHello::MAGIC, way, job }.encode(&mut hello).unwrap();
+    StreamHello { magic: StreamHello::MAGIC, way: direction, job }.encode(&mut hello).unwrap();
     program.write_all(&hello).unwrap();
     program
 }
 
-pub(crate) fn say(program: &mut UnixStream, bytes: &[u8]) {
+pub(crate) fn send_bytes(program: &mut UnixStream, bytes: &[u8]) {
     for piece in bytes.chunks(100_000) {
         program.write_all(&(piece.len() as u32).to_le_bytes()).unwrap();
         program.write_all(piece).unwrap();
@@ -33,7 +33,7 @@ pub(crate) fn say(program: &mut UnixStream, bytes: &[u8]) {
 }
 
 /// Reads a stream. Returns its data and whether the end marker arrived.
-fn hear(program: &mut UnixStream) -> (Vec<u8>, bool) {
+fn receive(program: &mut UnixStream) -> (Vec<u8>, bool) {
     let mut all = Vec::new();
     loop {
         let mut length = [0; 4];
@@ -72,7 +72,7 @@ fn client_data_becomes_a_file() {
         let data = bytes(size, job);
         sender.send(job, &[Path::new("-")], "data/deep/stream");
         let mut program = connect(&sender, StreamDirection::In, job);
-        say(&mut program, &data);
+        send_bytes(&mut program, &data);
         program.write_all(&[0; 4]).unwrap();
         let end = sender.end_of(job);
         end.assert_done();
@@ -86,7 +86,7 @@ fn client_data_becomes_a_file() {
 fn sends_what_is_new(access: Access) {
     let (_directory, mut sender, mut receiver) = streams(CLEAR);
     for node in [&mut sender, &mut receiver] {
-        node.take_differences();
+        node.enable_deltas();
     }
     receiver.access = access;
     sender.know(&[receiver.named("peer", receiver.address())]);
@@ -94,7 +94,7 @@ fn sends_what_is_new(access: Access) {
     let mut send = |job, data: &[u8]| {
         sender.send(job, &[Path::new("-")], "data/dump");
         let mut program = connect(&sender, StreamDirection::In, job);
-        say(&mut program, data);
+        send_bytes(&mut program, data);
         program.write_all(&[0; 4]).unwrap();
         let end = sender.end_of(job);
         end.assert_done();
@@ -134,7 +134,7 @@ fn client_reads_a_fetched_file_in_order() {
         let data = bytes(size, job);
         fs::write(holder.export().join("file"), &data).unwrap();
         fetcher.fetch(job, &["data/file"], Path::new("-"));
-        let (got, whole) = hear(&mut connect(&fetcher, StreamDirection::Out, job));
+        let (got, whole) = receive(&mut connect(&fetcher, StreamDirection::Out, job));
         assert!(whole && got == data, "{size}: {} bytes", got.len());
         fetcher.end_of(job).assert_done();
     }
@@ -145,11 +145,11 @@ fn a_program_that_dies_leaves_nothing() {
     let (_directory, mut sender, mut receiver) = streams(CLEAR);
     sender.send(1, &[Path::new("-")], "data/stream");
     let mut program = connect(&sender, StreamDirection::In, 1);
-    say(&mut program, &bytes(3 * PART, 1));
+    send_bytes(&mut program, &bytes(3 * PART, 1));
     receiver
         .until("parts arrive", |receiver| files(&receiver.export()).iter().any(|name| is_temporary(name)));
     drop(program);
-    sender.end_of(1).assert_says(Outcome::Failed, &["before it marked the end of the stream"]);
+    sender.end_of(1).assert_outcome(Outcome::Failed, &["before it marked the end of the stream"]);
     receiver.until("nothing is left", |receiver| files(&receiver.export()).is_empty());
 }
 
@@ -161,7 +161,7 @@ fn transfer_fails_if_the_reader_disconnects() {
     let mut program = connect(&fetcher, StreamDirection::Out, 1);
     program.read_exact(&mut [0; 1000]).unwrap();
     drop(program);
-    fetcher.end_of(1).assert_says(Outcome::Failed, &["was not read to its end"]);
+    fetcher.end_of(1).assert_outcome(Outcome::Failed, &["was not read to its end"]);
 }
 
 #[test]
@@ -175,24 +175,24 @@ fn idle_reader_applies_backpressure() {
         fetcher.counter(WorkerCounter::PlainBytesReceived) >= 30 * PART_BYTES
     });
     std::thread::sleep(std::time::Duration::from_millis(300));
-    let came = fetcher.counter(WorkerCounter::PlainBytesReceived);
-    assert!(came <= 34 * PART_BYTES, "{came} bytes came for a reader that takes none");
-    let (got, whole) = hear(&mut program);
+    let received_bytes = fetcher.counter(WorkerCounter::PlainBytesReceived);
+    assert!(received_bytes <= 34 * PART_BYTES, "{received_bytes} bytes came for a reader that takes none");
+    let (got, whole) = receive(&mut program);
     assert!(whole && got == data);
     fetcher.end_of(1).assert_done();
 }
 
 /// Data on a stalled lane is read from the spool again and sent on another lane.
 #[test]
-fn a_stream_outlives_its_lanes() {
+fn a_stream_survives_the_loss_of_its_lanes() {
     let listen = address();
-    let valve = Valve::of_some(&listen, 3_000_000, 2);
-    let (_directory, mut sender, receiver) = pair_over(CLEAR, &listen, &valve.address);
+    let proxy = ThrottleProxy::of_some(&listen, 3_000_000, 2);
+    let (_directory, mut sender, receiver) = pair_over(CLEAR, &listen, &proxy.address);
     sender.tree = TreeOptions::STREAM;
     let data = bytes(12 * PART, 1);
     sender.send(1, &[Path::new("-")], "data/stream");
     let mut program = connect(&sender, StreamDirection::In, 1);
-    say(&mut program, &data);
+    send_bytes(&mut program, &data);
     program.write_all(&[0; 4]).unwrap();
     let end = sender.end_of(1);
     end.assert_done();
@@ -212,7 +212,7 @@ fn spooled_data_waits_for_an_unreachable_receiver() {
     sender.transport.connect_timeout_ms = 500;
     sender.know(&[peer]);
     let mut program = connect(&sender, StreamDirection::In, 1);
-    say(&mut program, b"all");
+    send_bytes(&mut program, b"all");
     program.write_all(&[0; 4]).unwrap();
     sender.send(1, &[Path::new("-")], "data/stream");
     assert_eq!(sender.end_of(1).outcome, Outcome::Interrupted);
@@ -229,17 +229,17 @@ fn spooled_data_waits_for_an_unreachable_receiver() {
 /// the next attempt's result, the data written, and the files at the receiver.
 fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8>>) {
     let listen = address();
-    let valve = Valve::new(&listen, 8 * PART_BYTES);
-    let (_directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &valve.address);
+    let proxy = ThrottleProxy::new(&listen, 8 * PART_BYTES);
+    let (_directory, mut sender, mut receiver) = pair_over(CLEAR, &listen, &proxy.address);
     sender.tree = TreeOptions::STREAM;
     // Use few lanes, so that parts arrive roughly in order.
     sender.transport.initial_streams = 2;
-    sender.know(&[receiver.named("peer", &valve.address)]);
+    sender.know(&[receiver.named("peer", &proxy.address)]);
     let data = bytes(14 * PART + 12_345, 1);
     let (before, after) = data.split_at(11 * PART + 99);
     sender.send(1, &[Path::new("-")], "data/stream");
     let mut program = connect(&sender, StreamDirection::In, 1);
-    say(&mut program, before);
+    send_bytes(&mut program, before);
     sender.until("parts are done", |sender| sender.counter(WorkerCounter::ObjectsSent) >= 3);
     receiver.kill();
     let left = files(&receiver.export());
@@ -247,9 +247,9 @@ fn killed_in_mid_stream(change: impl FnOnce(&Path)) -> (End, Vec<u8>, Vec<Vec<u8
     change(&receiver.export().join(&left[0]));
     receiver.restart();
     receiver.know(&[sender.named("peer", "")]);
-    valve.open();
-    sender.end_of(1).assert_says(Outcome::Interrupted, &["the peer restarted"]);
-    say(&mut program, after);
+    proxy.open();
+    sender.end_of(1).assert_outcome(Outcome::Interrupted, &["the peer restarted"]);
+    send_bytes(&mut program, after);
     program.write_all(&[0; 4]).unwrap();
     sender.send_again((1, 2), &[Path::new("-")], "data/stream");
     let end = sender.end_of(1);
@@ -281,13 +281,13 @@ fn stream_fails_if_its_partial_file_is_lost_or_changed() {
         fs::write(path, found).unwrap();
     };
     let (end, _, there) = killed_in_mid_stream(change_all);
-    end.assert_says(
+    end.assert_outcome(
         Outcome::Failed,
         &["data/stream", "differs from the data that was sent", "start it again"],
     );
     assert!(there.is_empty());
     let (end, _, there) = killed_in_mid_stream(|path| fs::remove_file(path).unwrap());
-    end.assert_says(Outcome::Failed, &["data/stream", "partial file is missing", "start it again"]);
+    end.assert_outcome(Outcome::Failed, &["data/stream", "partial file is missing", "start it again"]);
     assert!(there.is_empty());
 }
 
@@ -297,10 +297,10 @@ fn invalid_stream_paths_are_reported() {
     fs::create_dir(other.export().join("directory")).unwrap();
     node.send(1, &[Path::new("-")], "data/directory");
     let program = connect(&node, StreamDirection::In, 1);
-    node.end_of(1).assert_says(Outcome::Failed, &["data/directory", "is a directory", "add the name"]);
+    node.end_of(1).assert_outcome(Outcome::Failed, &["data/directory", "is a directory", "add the name"]);
     drop(program);
     node.fetch(2, &["data/directory"], Path::new("-"));
-    node.end_of(2).assert_says(Outcome::Failed, &["directory", "not a regular file"]);
+    node.end_of(2).assert_outcome(Outcome::Failed, &["directory", "not a regular file"]);
     node.fetch(3, &["data/missing"], Path::new("-"));
-    node.end_of(3).assert_says(Outcome::Failed, &["missing"]);
+    node.end_of(3).assert_outcome(Outcome::Failed, &["missing"]);
 }

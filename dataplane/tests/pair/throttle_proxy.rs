@@ -10,7 +10,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The relay. Its threads exit when their connections close.
-pub(crate) struct Valve {
+pub(crate) struct ThrottleProxy {
     pub(crate) address: String,
     gate: Arc<Gate>,
 }
@@ -21,7 +21,7 @@ struct Gate {
     changed: Condvar,
 }
 
-impl Valve {
+impl ThrottleProxy {
     /// Relays to `target`, initially passing only `bytes` from the dialling side.
     pub(crate) fn new(target: &str, bytes: u64) -> Self {
         Self::of_some(target, bytes, usize::MAX)
@@ -30,7 +30,7 @@ impl Valve {
     /// Like [`Self::new`], but limits only the first `gated` connections.
     pub(crate) fn of_some(target: &str, bytes: u64, gated: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        // Keep the data buffered before the valve small compared with the transfer.
+        // Keep the data buffered before the throttle proxy small compared with the transfer.
         setsockopt(&listener, sockopt::RcvBuf, &BUFFER_BYTES).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let gate = Arc::new(Gate { left: Mutex::new(bytes), changed: Condvar::new() });
@@ -56,7 +56,7 @@ impl Valve {
         *self.gate.left.lock().unwrap() == 0
     }
 
-    /// Allows `bytes` more to pass. An open valve becomes limited again.
+    /// Allows `bytes` more to pass. An open throttle proxy becomes limited again.
     pub(crate) fn allow(&self, bytes: u64) {
         let mut left = self.gate.left.lock().unwrap();
         *left = if *left == u64::MAX { bytes } else { left.saturating_add(bytes) };

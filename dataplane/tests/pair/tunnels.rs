@@ -14,11 +14,11 @@ use dwcp_abi::shm::NodeCounter;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::data::bytes;
-use crate::events::Heard;
-use crate::node::{CLEAR, Node, PATIENCE, Shape, address, whole};
+use crate::events::ObservedEvent;
+use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, whole};
 
 /// A pair with a tunnel from the first node to `target` at the second, and the relay that their lanes go through.
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     _directory: tempfile::TempDir,
     pub(crate) near: Node,
     pub(crate) far: Node,
@@ -26,7 +26,7 @@ pub(crate) struct Scene {
     entrance: String,
 }
 
-impl Scene {
+impl Fixture {
     pub(crate) fn new(shape: Shape, target: &str, allowed: bool) -> Self {
         let listen = address();
         let relay = Relay::new(&listen);
@@ -42,33 +42,33 @@ impl Scene {
         far.know(&[near.named("peer", "")]);
         let dial = relay.address.clone();
         near.know(&[far.named("peer", &dial)]);
-        let mut scene = Self { _directory: directory, near, far, relay, entrance };
-        scene.until_state(TunnelState::Listening);
-        scene
+        let mut fixture = Self { _directory: directory, near, far, relay, entrance };
+        fixture.until_state(TunnelState::Listening);
+        fixture
     }
 
     pub(crate) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.entrance).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
     /// Waits until the listener is reported in this state.
     fn until_state(&mut self, wanted: TunnelState) -> String {
         let entrance = self.entrance.clone();
-        let condition = |heard: &Heard| matches!(heard, Heard::Tunnel { listen, state, .. } if *listen == entrance && *state == wanted);
-        match self.near.hear("the listener's state", condition) {
-            Heard::Tunnel { text, .. } => text,
+        let condition = |observed: &ObservedEvent| matches!(observed, ObservedEvent::Tunnel { listen, state, .. } if *listen == entrance && *state == wanted);
+        match self.near.receive("the listener's state", condition) {
+            ObservedEvent::Tunnel { text, .. } => text,
             other => unreachable!("{other:?}"),
         }
     }
 
     /// Waits for the reason of a refusal.
     fn refusal(&mut self) -> String {
-        let condition = |heard: &Heard| matches!(heard, Heard::Tunnel { text, .. } if !text.is_empty());
-        match self.near.hear("a refusal", condition) {
-            Heard::Tunnel { text, .. } => text,
+        let condition = |observed: &ObservedEvent| matches!(observed, ObservedEvent::Tunnel { text, .. } if !text.is_empty());
+        match self.near.receive("a refusal", condition) {
+            ObservedEvent::Tunnel { text, .. } => text,
             other => unreachable!("{other:?}"),
         }
     }
@@ -181,10 +181,10 @@ pub(crate) fn exchange(stream: TcpStream, length: usize, seed: u64) {
 fn a_hundred_connections_arrive_whole_while_their_lanes_are_cut() {
     for shape in [CLEAR, Shape { encrypt: true, ..CLEAR }] {
         let target = echo();
-        let mut scene = Scene::new(shape, &target, true);
+        let mut fixture = Fixture::new(shape, &target, true);
         let programs: Vec<_> = (0..100)
             .map(|seed| {
-                let stream = scene.connect();
+                let stream = fixture.connect();
                 thread::spawn(move || exchange(stream, 1 + (seed as usize * 37_111) % 600_000, seed))
             })
             .collect();
@@ -196,30 +196,31 @@ fn a_hundred_connections_arrive_whole_while_their_lanes_are_cut() {
                     if is_over.load(Ordering::Relaxed) || round == 8 {
                         return;
                     }
-                    scene.relay.cut(if round % 3 == 2 { 1 } else { 2 });
+                    fixture.relay.cut(if round % 3 == 2 { 1 } else { 2 });
                 }
             });
             let results: Vec<_> = programs.into_iter().map(thread::JoinHandle::join).collect();
             is_over.store(true, Ordering::Relaxed);
             assert!(results.iter().all(Result::is_ok));
         });
-        let condition =
-            |heard: &Heard| matches!(heard, Heard::TunnelPeer { lanes_lost, .. } if *lanes_lost > 0);
-        scene.near.hear("lanes were lost", condition);
+        let condition = |observed: &ObservedEvent| matches!(observed, ObservedEvent::TunnelPeer { lanes_lost, .. } if *lanes_lost > 0);
+        fixture.near.receive("lanes were lost", condition);
     }
 }
 
 #[test]
 fn a_lane_cut_in_mid_stream_costs_a_moment_and_not_a_byte() {
     let target = echo();
-    let mut scene = Scene::new(CLEAR, &target, true);
-    scene.near.hear("both lanes stand", |heard| matches!(heard, Heard::TunnelPeer { lanes: 2, .. }));
-    let mut stream = scene.connect();
+    let mut fixture = Fixture::new(CLEAR, &target, true);
+    fixture.near.receive("both lanes stand", |observed| {
+        matches!(observed, ObservedEvent::TunnelPeer { lanes: 2, .. })
+    });
+    let mut stream = fixture.connect();
     stream.set_nodelay(true).unwrap();
     let mut longest = Duration::ZERO;
     for round in 0..300_u32 {
         if round % 60 == 30 {
-            scene.relay.cut(2);
+            fixture.relay.cut(2);
         }
         let begin = Instant::now();
         stream.write_all(&round.to_le_bytes()).unwrap();
@@ -235,18 +236,18 @@ fn a_lane_cut_in_mid_stream_costs_a_moment_and_not_a_byte() {
 #[test]
 fn tunnel_data_is_compressed_on_a_slow_network() {
     let target = echo();
-    let mut scene = Scene::new(CLEAR, &target, true);
-    scene.relay.is_slow.store(true, Ordering::Relaxed);
-    let dial = scene.relay.address.clone();
+    let mut fixture = Fixture::new(CLEAR, &target, true);
+    fixture.relay.is_slow.store(true, Ordering::Relaxed);
+    let dial = fixture.relay.address.clone();
     for (codec, share) in [(0, 1.0..1.2), (1, 0.0..0.5), (3, 0.0..0.5)] {
-        for node in [&mut scene.near, &mut scene.far] {
+        for node in [&mut fixture.near, &mut fixture.far] {
             node.transport.codec = codec;
         }
-        scene.far.know(&[scene.near.named("peer", "")]);
-        let named = scene.far.named("peer", &dial);
-        scene.near.know(&[named]);
-        let before = scene.relay.bytes.load(Ordering::Relaxed);
-        let stream = scene.connect();
+        fixture.far.know(&[fixture.near.named("peer", "")]);
+        let named = fixture.far.named("peer", &dial);
+        fixture.near.know(&[named]);
+        let before = fixture.relay.bytes.load(Ordering::Relaxed);
+        let stream = fixture.connect();
         let mut reader = stream.try_clone().unwrap();
         let text: Vec<u8> =
             (0..500_000_u32).flat_map(|row| format!("row {row} of a table\n").into_bytes()).collect();
@@ -260,13 +261,13 @@ fn tunnel_data_is_compressed_on_a_slow_network() {
         stream.write_all(&text).unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
         reading.join().unwrap();
-        let passed = scene.relay.bytes.load(Ordering::Relaxed) - before;
+        let passed = fixture.relay.bytes.load(Ordering::Relaxed) - before;
         let found = passed as f64 / (2.0 * text.len() as f64);
         assert!(share.contains(&found), "codec {codec}: {found}");
     }
-    scene.near.until("the memory for that is shown, and not as dictionaries", |near| {
-        let figures = whole(|| near.control().link.node.stats());
-        figures.value(NodeCounter::TunnelMemoryBytes) > 0 && figures.value(NodeCounter::DictionaryBytes) == 0
+    fixture.near.until("the memory for that is shown, and not as dictionaries", |near| {
+        let stats = whole(|| near.control().link.node.stats());
+        stats.value(NodeCounter::TunnelMemoryBytes) > 0 && stats.value(NodeCounter::DictionaryBytes) == 0
     });
 }
 
@@ -284,8 +285,8 @@ pub(crate) fn late_echo() -> String {
 fn half_close_and_reset_are_forwarded() {
     // A half close that became a close would lose the answer.
     let target = late_echo();
-    let scene = Scene::new(CLEAR, &target, true);
-    exchange(scene.connect(), 100_000, 3);
+    let fixture = Fixture::new(CLEAR, &target, true);
+    exchange(fixture.connect(), 100_000, 3);
 
     // The target resets the connection.
     let breaking = serve(|mut stream| {
@@ -293,8 +294,8 @@ fn half_close_and_reset_are_forwarded() {
         drop(stream.read_exact(&mut byte));
         reset(stream);
     });
-    let scene = Scene::new(CLEAR, &breaking, true);
-    let mut stream = scene.connect();
+    let fixture = Fixture::new(CLEAR, &breaking, true);
+    let mut stream = fixture.connect();
     stream.write_all(b"x").unwrap();
     let error = stream.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
@@ -307,11 +308,11 @@ fn half_close_and_reset_are_forwarded() {
         let error = stream.read(&mut [0; 10]).map_err(|error| error.kind());
         seen.store(1 + u64::from(error == Err(std::io::ErrorKind::ConnectionReset)), Ordering::Release);
     });
-    let mut scene = Scene::new(CLEAR, &target, true);
-    let mut stream = scene.connect();
+    let mut fixture = Fixture::new(CLEAR, &target, true);
+    let mut stream = fixture.connect();
     stream.read_exact(&mut [0; 5]).unwrap();
     reset(stream);
-    scene.near.until("the target hears of it", |_| broken.load(Ordering::Acquire) > 0);
+    fixture.near.until("the target hears of it", |_| broken.load(Ordering::Acquire) > 0);
     assert_eq!(broken.load(Ordering::Acquire), 2, "it was told of an end, not of a break");
 }
 
@@ -323,13 +324,13 @@ fn killed_dataplane_resets_its_connections() {
         stream.read_exact(&mut [0; 1]).unwrap_err();
     });
     for near_dies in [true, false] {
-        let mut scene = Scene::new(CLEAR, &target, true);
-        let mut stream = scene.connect();
+        let mut fixture = Fixture::new(CLEAR, &target, true);
+        let mut stream = fixture.connect();
         stream.read_exact(&mut [0; 4]).unwrap();
         if near_dies {
-            scene.near.kill()
+            fixture.near.kill()
         } else {
-            scene.far.kill()
+            fixture.far.kill()
         }
         let end = stream.read(&mut [0]).map_err(|error| error.kind());
         assert_eq!(end, Err(std::io::ErrorKind::ConnectionReset), "near: {near_dies}");
@@ -343,15 +344,15 @@ fn reset(stream: TcpStream) {
 #[test]
 fn forbidden_and_unreachable_targets_are_refused_with_a_reason() {
     let target = echo();
-    let mut scene = Scene::new(CLEAR, &target, false);
-    assert!(is_refused(scene.connect()));
-    let text = scene.refusal();
+    let mut fixture = Fixture::new(CLEAR, &target, false);
+    assert!(is_refused(fixture.connect()));
+    let text = fixture.refusal();
     assert!(text.contains("tunnels.allow") && text.contains(&target), "{text}");
 
     let nobody = address();
-    let mut scene = Scene::new(CLEAR, &nobody, true);
-    assert!(is_refused(scene.connect()));
-    let text = scene.refusal();
+    let mut fixture = Fixture::new(CLEAR, &nobody, true);
+    assert!(is_refused(fixture.connect()));
+    let text = fixture.refusal();
     assert!(text.contains(&nobody) && text.contains("refused"), "{text}");
 }
 
@@ -363,30 +364,32 @@ fn is_refused(mut stream: TcpStream) -> bool {
 #[test]
 fn ping_dials_a_lane_or_reports_why_it_cannot() {
     let target = echo();
-    let mut scene = Scene::new(CLEAR, &target, true);
-    let dial = scene.relay.address.clone();
-    scene.near.tunnels.clear();
-    let named = scene.far.named("peer", &dial);
-    scene.near.know(&[named]);
+    let mut fixture = Fixture::new(CLEAR, &target, true);
+    let dial = fixture.relay.address.clone();
+    fixture.near.tunnels.clear();
+    let named = fixture.far.named("peer", &dial);
+    fixture.near.know(&[named]);
     for token in 1..4 {
-        scene.near.order(0, &Command::Ping(Ping { token, peer: b"peer" }));
-        scene.near.hear("an answer", |heard| {
-            matches!(heard, Heard::Pong(found, rtt_ns, text) if *found == token && *rtt_ns > 0 && text.is_empty())
+        fixture.near.submit(0, &Command::Ping(Ping { token, peer: b"peer" }));
+        fixture.near.receive("an answer", |observed| {
+            matches!(observed, ObservedEvent::Pong(found, rtt_ns, text) if *found == token && *rtt_ns > 0 && text.is_empty())
         });
     }
     let is_reported = std::cell::Cell::new(false);
     for (peer, part) in [(&b"stranger"[..], "`peers:`"), (b"peer", "")] {
         if part.is_empty() {
             // With the peer gone, its lanes close and no new one can be established.
-            scene.far.kill();
+            fixture.far.kill();
         }
-        scene.near.until("the answer", |near| {
-            near.order(0, &Command::Ping(Ping { token: 9, peer }));
-            let heard = near.hear("an answer", |heard| {
-                is_reported.set(is_reported.get() || matches!(heard, Heard::Lane(text) if !text.is_empty()));
-                matches!(heard, Heard::Pong(9, ..))
+        fixture.near.until("the answer", |near| {
+            near.submit(0, &Command::Ping(Ping { token: 9, peer }));
+            let observed = near.receive("an answer", |observed| {
+                is_reported.set(
+                    is_reported.get() || matches!(observed, ObservedEvent::Lane(text) if !text.is_empty()),
+                );
+                matches!(observed, ObservedEvent::Pong(9, ..))
             });
-            matches!(heard, Heard::Pong(_, 0, text) if text.contains(part) && !text.is_empty())
+            matches!(observed, ObservedEvent::Pong(_, 0, text) if text.contains(part) && !text.is_empty())
         });
     }
     assert!(is_reported.get(), "control does not hear that nobody is there");
@@ -395,56 +398,71 @@ fn ping_dials_a_lane_or_reports_why_it_cannot() {
 /// Control must be notified even though the lanes are no longer needed.
 #[test]
 fn peer_loss_after_a_ping_is_reported() {
-    let mut scene = Scene::new(CLEAR, &echo(), true);
-    scene.near.hear("both lanes stand", |heard| matches!(heard, Heard::TunnelPeer { lanes: 2, .. }));
-    let dial = scene.relay.address.clone();
-    scene.near.tunnels.clear();
-    let named = scene.far.named("peer", &dial);
-    scene.near.know(&[named]);
-    scene.near.order(0, &Command::Ping(Ping { token: 1, peer: b"peer" }));
-    scene.near.hear("an answer", |heard| matches!(heard, Heard::Pong(1, rtt_ns, _) if *rtt_ns > 0));
-    scene.far.kill();
+    let mut fixture = Fixture::new(CLEAR, &echo(), true);
+    fixture.near.receive("both lanes stand", |observed| {
+        matches!(observed, ObservedEvent::TunnelPeer { lanes: 2, .. })
+    });
+    let dial = fixture.relay.address.clone();
+    fixture.near.tunnels.clear();
+    let named = fixture.far.named("peer", &dial);
+    fixture.near.know(&[named]);
+    fixture.near.submit(0, &Command::Ping(Ping { token: 1, peer: b"peer" }));
+    fixture.near.receive(
+        "an answer",
+        |observed| matches!(observed, ObservedEvent::Pong(1, rtt_ns, _) if *rtt_ns > 0),
+    );
+    fixture.far.kill();
     let left = std::cell::Cell::new(2);
-    scene.near.hear("nobody is there", |heard| {
-        if let Heard::TunnelPeer { lanes, .. } = heard {
+    fixture.near.receive("nobody is there", |observed| {
+        if let ObservedEvent::TunnelPeer { lanes, .. } = observed {
             left.set(*lanes);
         }
-        matches!(heard, Heard::Lane(text) if !text.is_empty())
+        matches!(observed, ObservedEvent::Lane(text) if !text.is_empty())
     });
     assert_eq!(left.get(), 0, "control takes lanes for standing that it was not told of");
 }
 
 #[test]
 fn a_ping_is_answered_though_no_further_lane_can_be_had() {
-    let mut scene = Scene::new(CLEAR, &echo(), true);
-    scene.near.hear("both lanes stand", |heard| matches!(heard, Heard::TunnelPeer { lanes: 2, .. }));
-    scene.near.tunnels.clear();
+    let mut fixture = Fixture::new(CLEAR, &echo(), true);
+    fixture.near.receive("both lanes stand", |observed| {
+        matches!(observed, ObservedEvent::TunnelPeer { lanes: 2, .. })
+    });
+    fixture.near.tunnels.clear();
     let nobody = address();
-    let named = scene.far.named("peer", &nobody);
-    scene.near.know(&[named]);
-    scene.relay.cut(2);
-    scene.near.hear("one is left", |heard| matches!(heard, Heard::TunnelPeer { lanes: 1, .. }));
+    let named = fixture.far.named("peer", &nobody);
+    fixture.near.know(&[named]);
+    fixture.relay.cut(2);
+    fixture
+        .near
+        .receive("one is left", |observed| matches!(observed, ObservedEvent::TunnelPeer { lanes: 1, .. }));
     // The ping triggers a dial of the second lane, which fails before the reply arrives.
-    scene.relay.is_slow.store(true, Ordering::Relaxed);
-    scene.near.order(0, &Command::Ping(Ping { token: 1, peer: b"peer" }));
-    scene.near.hear("an answer", |heard| matches!(heard, Heard::Pong(1, rtt_ns, _) if *rtt_ns > 0));
+    fixture.relay.is_slow.store(true, Ordering::Relaxed);
+    fixture.near.submit(0, &Command::Ping(Ping { token: 1, peer: b"peer" }));
+    fixture.near.receive(
+        "an answer",
+        |observed| matches!(observed, ObservedEvent::Pong(1, rtt_ns, _) if *rtt_ns > 0),
+    );
 }
 
 #[test]
 fn busy_listen_address_is_reported_and_retried() {
     let target = echo();
-    let mut scene = Scene::new(CLEAR, &target, true);
+    let mut fixture = Fixture::new(CLEAR, &target, true);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    scene.entrance = taken.local_addr().unwrap().to_string();
-    scene.near.tunnels = vec![(scene.entrance.clone(), target)];
-    let dial = scene.relay.address.clone();
-    let named = scene.far.named("peer", &dial);
-    scene.near.know(&[named]);
-    let text = scene.until_state(TunnelState::Failed);
-    assert!(text.contains(&scene.entrance) && text.contains("taken") && text.contains("ss -ltnp"), "{text}");
+    fixture.entrance = taken.local_addr().unwrap().to_string();
+    fixture.near.tunnels = vec![(fixture.entrance.clone(), target)];
+    let dial = fixture.relay.address.clone();
+    let named = fixture.far.named("peer", &dial);
+    fixture.near.know(&[named]);
+    let text = fixture.until_state(TunnelState::Failed);
+    assert!(
+        text.contains(&fixture.entrance) && text.contains("taken") && text.contains("ss -ltnp"),
+        "{text}"
+    );
     drop(taken);
-    scene.until_state(TunnelState::Listening);
-    exchange(scene.connect(), 1000, 1);
+    fixture.until_state(TunnelState::Listening);
+    exchange(fixture.connect(), 1000, 1);
 }
 
 #[test]
@@ -460,12 +478,12 @@ fn idle_readers_block_no_others_and_use_little_memory() {
             }
         }
     });
-    let scene = Scene::new(CLEAR, &target, true);
-    let mut lazy: Vec<TcpStream> = (0..20).map(|_| scene.connect()).collect();
+    let fixture = Fixture::new(CLEAR, &target, true);
+    let mut lazy: Vec<TcpStream> = (0..20).map(|_| fixture.connect()).collect();
     for stream in &mut lazy {
         stream.write_all(b"x").unwrap();
     }
-    let mut stream = scene.connect();
+    let mut stream = fixture.connect();
     stream.write_all(b"y").unwrap();
     let mut count = 0;
     let mut buffer = vec![0; 64 * 1024];
@@ -475,6 +493,6 @@ fn idle_readers_block_no_others_and_use_little_memory() {
     }
     assert_eq!(count, 64 << 20);
     // 20 windows of 64 KiB, which had no reason to grow far, and the buffers of two dataplanes.
-    let most = scene.near.resident_most().max(scene.far.resident_most());
+    let most = fixture.near.resident_most().max(fixture.far.resident_most());
     assert!(most < 220 << 20, "{} MiB", most >> 20);
 }

@@ -127,7 +127,7 @@ fn a_running_transfer_is_listed_and_its_interruption_is_recorded() {
     assert!(succeed(&scene.directory, receiver, "$DWCP top --count 1").contains("in-1  running"));
     receiver.kill(receiver.dataplane());
     assert_eq!(ended(receiver, 1)["state"], "interrupted");
-    scene.valve.open();
+    scene.proxy.open();
     assert!(scene.command.wait().unwrap().success());
     let list = document(receiver, "/api/v1/dwcp/incoming");
     assert_eq!(list["transfers"][0]["peer_transfer"], 1, "{list}");

@@ -16,7 +16,7 @@ mod slots;
 mod streams;
 #[path = "../../../dataplane/tests/pair/throttle_proxy.rs"]
 #[expect(dead_code, reason = "these tests do not query the proxy's state")]
-mod valve;
+mod throttle_proxy;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -29,7 +29,7 @@ use nix::sys::signal::Signal;
 use node::{Node, address};
 use serde_json::Value;
 use tempfile::TempDir;
-use valve::Valve;
+use throttle_proxy::ThrottleProxy;
 
 /// Bytes that the proxy forwards before it blocks: the handshakes, the pack and a good part of the files.
 const FORWARDED_BYTES: u64 = 14_000_000;
@@ -48,7 +48,7 @@ struct Scene {
     directory: TempDir,
     sender: Node,
     receiver: Node,
-    valve: Valve,
+    proxy: ThrottleProxy,
     command: Child,
 }
 
@@ -65,22 +65,22 @@ impl Scene {
             fs::write(source.join(format!("{index}")), bytes).unwrap();
         }
         let listen = address();
-        let valve = Valve::new(&listen, FORWARDED_BYTES);
+        let proxy = ThrottleProxy::new(&listen, FORWARDED_BYTES);
         let sender = Node::start("west", &directory.path().join("west"), &address());
         let receiver = Node::start("east", &directory.path().join("east"), &listen);
-        sender.meet(&receiver, &valve.address);
+        sender.meet(&receiver, &proxy.address);
         receiver.meet(&sender, "");
         let command = sender.spawn(&["send", "--json", source.to_str().unwrap(), "east:incoming/"]);
         sender.until("data moves", || {
             let done = sender.transfer()?["counts"]["bytes_done"].as_u64();
             (done > Some(DONE)).then_some(())
         });
-        Self { directory, sender, receiver, valve, command }
+        Self { directory, sender, receiver, proxy, command }
     }
 
     /// Unblocks the proxy, and asserts that the command succeeds and all files arrive.
     fn assert_arrives(self) -> Value {
-        self.valve.open();
+        self.proxy.open();
         self.assert_done()
     }
 

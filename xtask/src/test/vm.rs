@@ -10,7 +10,7 @@ use crate::{Outcome, build, dist, lab, shell, vm};
 /// The subset for `test --full` and CI. It takes minutes because the machine is emulated. The other persistence tests
 /// run on the host's kernel.
 pub(super) fn essential() -> Result<Tally> {
-    run(&["departure", "guard", "pinning::filters"], &["rdma::rdma_carries_a_tree", "rdma::rdma_whose"])
+    run(&["departure", "guard", "pinning::filters"], &["rdma::rdma_carries_a_tree", "rdma::rdma_falls_back"])
 }
 
 /// All eBPF and RDMA tests.

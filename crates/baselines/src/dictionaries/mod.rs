@@ -86,7 +86,7 @@ impl Dictionaries {
         let (files, shared) = (Files::open(state)?, Shared::default());
         for (at, kind, dictionary) in files.all()? {
             let id = dictionary.id();
-            match TrainedDictionary::new(dictionary).filter(|_| shared.has_room_for(kind)) {
+            match TrainedDictionary::new(dictionary).filter(|_| shared.has_capacity_for(kind)) {
                 Some(learned) => {
                     // The table has space, so nothing is evicted.
                     shared.put(kind, Some(Arc::new(learned)), at);

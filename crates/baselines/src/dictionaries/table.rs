@@ -108,7 +108,7 @@ impl Shared {
     }
 
     /// Whether this key is absent and can be added without an eviction.
-    pub(super) fn has_room_for(&self, kind: DictionaryKey) -> bool {
+    pub(super) fn has_capacity_for(&self, kind: DictionaryKey) -> bool {
         let table = self.lock();
         table.kinds.len() < KINDS_MAX && !table.kinds.contains_key(&kind)
     }

@@ -62,8 +62,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<SentFile>, CodecError> {
         let (content, count) = (ContentId(reader.array()?), reader.u16()?);
         let features = (0..count).map(|_| reader.u32()).collect::<Result<Vec<u32>, CodecError>>()?;
         let count = reader.u8()?;
-        let former = (0..count).map(|_| BaselineRef::read(&mut reader)).collect::<Result<_, CodecError>>()?;
-        files.push(SentFile { peer, source, node, length, content, features, history: former });
+        let previous_version =
+            (0..count).map(|_| BaselineRef::read(&mut reader)).collect::<Result<_, CodecError>>()?;
+        files.push(SentFile { peer, source, node, length, content, features, history: previous_version });
     }
     Ok(files)
 }

@@ -30,8 +30,8 @@ const PART_TIMES: u64 = 8;
 impl State {
     /// Adds a file. It replaces the entry for the same peer and source path, as it does at the peer.
     pub(super) fn add(&mut self, mut sent: SentFile) {
-        let is_former = |file: &SentFile| (file.peer, file.source) == (sent.peer, sent.source);
-        let previous = self.files.iter().find(|(_, file)| is_former(file)).map(|(&number, _)| number);
+        let is_previous = |file: &SentFile| (file.peer, file.source) == (sent.peer, sent.source);
+        let previous = self.files.iter().find(|(_, file)| is_previous(file)).map(|(&number, _)| number);
         let oldest = self.files.first_key_value().map(|(&number, _)| number);
         let evicted = previous.or(oldest.filter(|_| self.files.len() >= FILES_MAX));
         if let Some((number, file)) = evicted.and_then(|number| self.files.remove_entry(&number)) {

@@ -56,7 +56,7 @@ wire_struct! {
         client: u64,
         window: Window,
         /// The authors whose batches contained this client's transactions, each with the last such position.
-        heard: Vec<(ReplicaId, u64)>,
+        last_seen: Vec<(ReplicaId, u64)>,
     }
 }
 
@@ -175,7 +175,10 @@ impl Ledger {
         // because a replica ID may be reassigned to another member.
         let mut sessions = head.sessions;
         sessions.retain(|session| session.client < REPLICA_CLIENTS_FIRST);
-        sessions.iter_mut().flat_map(|session| &mut session.heard).for_each(|(_, position)| *position = 0);
+        sessions
+            .iter_mut()
+            .flat_map(|session| &mut session.last_seen)
+            .for_each(|(_, position)| *position = 0);
         self.restore(Head { position: 0, authors: Vec::new(), sessions, command_state, ..head });
     }
 
@@ -210,10 +213,10 @@ impl Sessions {
     fn of(sessions: Vec<Session>) -> Self {
         let mut all = Self::default();
         for session in sessions {
-            for (author, position) in &session.heard {
+            for (author, position) in &session.last_seen {
                 all.by_use.entry(*author).or_default().insert((*position, session.client));
             }
-            all.held += session.heard.len();
+            all.held += session.last_seen.len();
             all.clients.insert(session.client, session);
         }
         all
@@ -229,7 +232,7 @@ impl Sessions {
         mut repeated: impl FnMut(u32),
     ) {
         let client = run.first.client;
-        let fresh = Session { client, window: Window::default(), heard: Vec::new() };
+        let fresh = Session { client, window: Window::default(), last_seen: Vec::new() };
         let session = self.clients.entry(client).or_insert(fresh);
         for nth in 0..run.count {
             if !session.window.insert(run.first.sequence + u64::from(nth)) {
@@ -237,14 +240,14 @@ impl Sessions {
             }
         }
         let by_use = self.by_use.entry(author).or_default();
-        match session.heard.iter_mut().find(|(member, _)| *member == author) {
+        match session.last_seen.iter_mut().find(|(member, _)| *member == author) {
             Some((_, last)) if *last == position => return,
             Some((_, last)) => {
                 by_use.remove(&(*last, client));
                 *last = position;
             }
             None => {
-                session.heard.push((author, position));
+                session.last_seen.push((author, position));
                 self.held += 1;
             }
         }
@@ -262,8 +265,8 @@ impl Sessions {
         let Some((_, evicted)) = by_use.pop_first() else { return };
         self.held -= 1;
         if let Some(session) = self.clients.get_mut(&evicted) {
-            session.heard.retain(|(member, _)| member != author);
-            if session.heard.is_empty() {
+            session.last_seen.retain(|(member, _)| member != author);
+            if session.last_seen.is_empty() {
                 self.clients.remove(&evicted);
             }
         }
@@ -355,10 +358,10 @@ mod tests {
     }
 
     /// Records a client's only transaction and returns whether it was new.
-    fn is_new(sessions: &mut Sessions, heard: (u16, u64), client: u64, clients_max: usize) -> bool {
+    fn is_new(sessions: &mut Sessions, last_seen: (u16, u64), client: u64, clients_max: usize) -> bool {
         let mut fresh = true;
         let run = Run { first: TransactionId { client, sequence: 1 }, count: 1, length: 0 };
-        sessions.take(ReplicaId(heard.0), heard.1, &run, clients_max, |_| fresh = false);
+        sessions.take(ReplicaId(last_seen.0), last_seen.1, &run, clients_max, |_| fresh = false);
         fresh
     }
 

@@ -159,7 +159,7 @@ impl EpochConfig {
     pub fn binding(&self, origin: &Digest) -> Digest {
         let mut bytes = self.encoded();
         origin.write(&mut bytes);
-        Digest::of(domain::PLAN, &bytes)
+        Digest::of(domain::EPOCH_CONFIG, &bytes)
     }
 }
 

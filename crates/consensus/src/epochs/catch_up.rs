@@ -237,14 +237,14 @@ mod tests {
     use crate::types::TransactionId;
 
     #[derive(Debug)]
-    struct TestMaker;
+    struct TestFactory;
 
-    impl ReplicaFactory for TestMaker {
+    impl ReplicaFactory for TestFactory {
         fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
             Config::for_epoch(ReplicaId(0), epoch_config, binding, Digest::default())
         }
 
-        fn crypto(&self, _plan: &EpochConfig) -> Box<dyn Crypto> {
+        fn crypto(&self, _epoch_config: &EpochConfig) -> Box<dyn Crypto> {
             Box::new(AcceptAllCrypto)
         }
     }
@@ -256,7 +256,8 @@ mod tests {
     /// A member that does not have its epoch's initial state.
     fn newcomer(origin: Digest) -> Epochs {
         let anchor = Anchor { epoch_config: settings().epoch_config, position: 0, origin };
-        let parts = EpochParts { me: ReplicaId(0), maker: Box::new(TestMaker), anchor, start: Start::Fresh };
+        let parts =
+            EpochParts { me: ReplicaId(0), maker: Box::new(TestFactory), anchor, start: Start::Fresh };
         Epochs::start(parts, 1).expect("nothing is on its disk")
     }
 

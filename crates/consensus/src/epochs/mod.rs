@@ -41,7 +41,7 @@ pub(crate) use messages::forged_epoch_end;
 
 /// The driver's factory for each epoch's settings, keys and replica.
 pub trait ReplicaFactory: Debug {
-    /// Settings for an epoch: [`Config::of_plan`] plus the driver's overrides. Returns `None` if the epoch
+    /// Settings for an epoch: [`Config::for_epoch`] plus the driver's overrides. Returns `None` if the epoch
     /// configuration is invalid.
     fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config>;
 

@@ -87,20 +87,20 @@ impl Crypto for CostlyKeys {
 }
 
 #[derive(Debug)]
-struct SimMaker {
+struct SimFactory {
     config: Config,
     spent: Rc<Cell<Time>>,
     behaviour: Option<ByzantineBehaviour>,
 }
 
-impl ReplicaFactory for SimMaker {
+impl ReplicaFactory for SimFactory {
     fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
-        let of_plan = Config::for_epoch(self.config.me, epoch_config, binding, self.config.cluster)?;
-        let Config { epoch_config, committee, binding, epoch, .. } = of_plan;
+        let for_epoch = Config::for_epoch(self.config.me, epoch_config, binding, self.config.cluster)?;
+        let Config { epoch_config, committee, binding, epoch, .. } = for_epoch;
         Some(Config { epoch_config, committee, binding, epoch, ..self.config.clone() })
     }
 
-    fn crypto(&self, _plan: &EpochConfig) -> Box<dyn Crypto> {
+    fn crypto(&self, _epoch_config: &EpochConfig) -> Box<dyn Crypto> {
         let signed_statements = SignedStatements::default();
         let keys = SimulatedKeys::new(self.config.me, signed_statements.clone());
         Box::new(CostlyKeys { keys, signed_statements, spent: self.spent.clone() })
@@ -197,7 +197,7 @@ impl Cluster {
             let spent = Rc::new(Cell::new(0));
             let (byzantine, behaviour) = conditions.byzantine;
             let behaviour = (byzantine & (1 << me.0) != 0).then_some(behaviour);
-            let maker = Box::new(SimMaker { config, spent: spent.clone(), behaviour });
+            let maker = Box::new(SimFactory { config, spent: spent.clone(), behaviour });
             let anchor =
                 Anchor { epoch_config: epoch_config.clone(), position: 0, origin: Digest::default() };
             let parts = EpochParts { me, maker, anchor, start: Start::Fresh };
@@ -258,7 +258,7 @@ impl Cluster {
         self.machines[at].replica = None;
     }
 
-    pub(crate) fn figures(&self, at: usize) -> Option<Stats> {
+    pub(crate) fn stats_of(&self, at: usize) -> Option<Stats> {
         self.machines[at].replica.as_ref().map(Replica::stats)
     }
 

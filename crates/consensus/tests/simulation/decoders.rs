@@ -5,7 +5,7 @@ use dwcp_consensus::{
     Replica, ReplicaId, Start, Time, reencoded,
 };
 
-use crate::node::SimMaker;
+use crate::node::SimFactory;
 use crate::rng::Rng;
 use crate::scenario::Scenario;
 use crate::world::World;
@@ -65,7 +65,7 @@ fn sample(protocol: ProtocolKind) -> Sample {
 fn replica(protocol: ProtocolKind, config: &Config, start_with: Start) -> Option<Box<dyn Replica>> {
     let epoch_config = EpochConfig { protocol, ..config.epoch_config.clone() };
     let anchor = Anchor { epoch_config, position: 0, origin: Digest::default() };
-    let maker = Box::new(SimMaker::honest(config.clone()));
+    let maker = Box::new(SimFactory::honest(config.clone()));
     let parts = EpochParts { me: config.me, maker, anchor, start: start_with };
     let replica = Epochs::start(parts, 0).ok()?;
     Some(Box::new(replica))

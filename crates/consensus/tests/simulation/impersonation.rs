@@ -13,7 +13,7 @@ fn forged_commands_cannot_exhaust_other_members_sequences() {
         let mut scenario = Scenario::new(ProtocolKind::Pbft, &mut rng).with_switches(&mut rng);
         scenario.byzantine = vec![(
             0,
-            Fault::Lies(ByzantineBehaviour { forges_commands: true, ..ByzantineBehaviour::default() }),
+            Fault::Byzantine(ByzantineBehaviour { forges_commands: true, ..ByzantineBehaviour::default() }),
         )];
         scenario.amnesiac.clear();
         let summary = World::new(scenario, rng).run();

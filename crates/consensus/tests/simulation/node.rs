@@ -47,7 +47,7 @@ pub(crate) struct Instance {
 }
 
 /// A simulated machine's factory for each epoch's replica.
-pub(crate) struct SimMaker {
+pub(crate) struct SimFactory {
     /// Base settings. Each epoch's configuration overrides its own fields.
     config: Config,
     fault: Option<Fault>,
@@ -56,33 +56,33 @@ pub(crate) struct SimMaker {
     mutation: Option<Mutation>,
 }
 
-impl SimMaker {
+impl SimFactory {
     /// A factory for correct replicas.
     pub(crate) fn honest(config: Config) -> Self {
         Self { config, fault: None, seed: 0, signed_statements: SignedStatements::default(), mutation: None }
     }
 }
 
-impl fmt::Debug for SimMaker {
+impl fmt::Debug for SimFactory {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "replica factory of {:?}", self.config.me)
     }
 }
 
-impl ReplicaFactory for SimMaker {
+impl ReplicaFactory for SimFactory {
     fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
-        let of_plan = Config::for_epoch(self.config.me, epoch_config, binding, self.config.cluster)?;
-        let Config { epoch_config, committee, binding, epoch, .. } = of_plan;
+        let for_epoch = Config::for_epoch(self.config.me, epoch_config, binding, self.config.cluster)?;
+        let Config { epoch_config, committee, binding, epoch, .. } = for_epoch;
         Some(Config { epoch_config, committee, binding, epoch, ..self.config.clone() })
     }
 
-    fn crypto(&self, _plan: &EpochConfig) -> Box<dyn Crypto> {
+    fn crypto(&self, _epoch_config: &EpochConfig) -> Box<dyn Crypto> {
         Box::new(SimulatedKeys::new(self.config.me, self.signed_statements.clone()))
     }
 
     fn replica(&self, kind: ProtocolKind, parts: Parts, now: Time) -> Result<Box<dyn Replica>, Corrupt> {
         match self.fault {
-            Some(Fault::Lies(behaviour)) => start_byzantine(kind, parts, now, behaviour, self.seed),
+            Some(Fault::Byzantine(behaviour)) => start_byzantine(kind, parts, now, behaviour, self.seed),
             // Each twin sees the other's batches. With stale backup detection, it would stop voting.
             Some(Fault::Twins) => {
                 start_mutant(kind, parts, now, self.mutation.or(Some(Mutation::CopyUnnoticed)))
@@ -147,7 +147,7 @@ impl Node {
             _ => Start::Resume(instance.disk.records()),
         };
         instance.signed_statements.borrow_mut().clear();
-        let maker = SimMaker {
+        let maker = SimFactory {
             config,
             fault,
             seed: self.seed ^ instance.incarnation,

@@ -159,7 +159,7 @@ fn a_committee_of_ten_sends_a_hundredth_of_the_messages() {
             cluster.run(cluster.now + 50 * MILLISECOND);
         }
         let position =
-            cluster.figures(epoch_config.committee[0].0.into()).expect("the replica is running").position;
+            cluster.stats_of(epoch_config.committee[0].0.into()).expect("the replica is running").position;
         let each = |votes: u64| votes as f64 / position as f64;
         (each(cluster.votes), each(cluster.votes - cluster.votes_to_followers))
     };
@@ -335,7 +335,7 @@ fn a_graph_stays_small_for_an_hour() {
         }
         cluster.run(cluster.now + SECOND);
         for at in 0..4 {
-            let stats = cluster.figures(at).expect("the replica is running");
+            let stats = cluster.stats_of(at).expect("the replica is running");
             rounds = rounds.max(stats.log_length);
             batches = batches.max(stats.batches);
             aside = aside.max(stats.deferred);
@@ -345,7 +345,7 @@ fn a_graph_stays_small_for_an_hour() {
             bytes = bytes.max(records.values().sum());
         }
     }
-    let [last, away] = [0, 3].map(|at| cluster.figures(at).expect("the replica is running"));
+    let [last, away] = [0, 3].map(|at| cluster.stats_of(at).expect("the replica is running"));
     println!(
         "Bullshark, an hour, {} rounds: at most {vertices} vertices of {rounds} rounds, {batches} batches and {aside} early messages held, {} kB with the last snapshot",
         last.mark,

@@ -159,7 +159,7 @@ fn smaller_samples_are_not_enough_with_a_third_silent() {
 fn a_hundred_members_decide_by_samples_while_a_third_is_silent() {
     let mut scenario: Scenario = quiet(ProtocolKind::ProBft, 100, None);
     let silent = ByzantineBehaviour { silent: true, ..ByzantineBehaviour::default() };
-    scenario.byzantine = (67..100).map(|fault| (fault, Fault::Lies(silent))).collect();
+    scenario.byzantine = (67..100).map(|fault| (fault, Fault::Byzantine(silent))).collect();
     (scenario.transactions, scenario.pause, scenario.block_batches) = (12, 5 * MILLISECOND, 64);
     scenario.delay_min = MILLISECOND;
     scenario.delay_max = 2 * MILLISECOND;

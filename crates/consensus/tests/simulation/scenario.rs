@@ -63,7 +63,7 @@ pub(crate) struct Scenario {
 }
 
 /// An epoch of these members.
-pub(crate) fn plan_of(
+pub(crate) fn epoch_config_of(
     epoch: u64,
     protocol: ProtocolKind,
     members: &[u16],
@@ -80,7 +80,7 @@ pub(crate) fn plan_of(
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Fault {
-    Lies(ByzantineBehaviour),
+    Byzantine(ByzantineBehaviour),
     /// Two correct instances with the same key, each connected to some of the peers (Bano et al., Twins, 2020).
     Twins,
 }
@@ -150,7 +150,7 @@ impl Scenario {
         if rng.chance(500) {
             // Make lagging replicas fetch state, also from peers that corrupt it.
             self.byzantine.iter_mut().for_each(|(_, fault)| match fault {
-                Fault::Lies(behaviour) => {
+                Fault::Byzantine(behaviour) => {
                     (behaviour.poisons, behaviour.silent, behaviour.withholds_from) = (true, false, 0)
                 }
                 Fault::Twins => {}
@@ -265,7 +265,7 @@ impl Scenario {
     /// The first epoch's configuration.
     pub(crate) fn epoch_config(&self) -> EpochConfig {
         let members: Vec<_> = (0..self.replicas - self.newcomers).collect();
-        plan_of(0, self.protocol, &members, self.rotation)
+        epoch_config_of(0, self.protocol, &members, self.rotation)
     }
 
     pub(crate) fn fault_of(&self, replica: ReplicaId) -> Option<Fault> {
@@ -274,7 +274,7 @@ impl Scenario {
 
     /// Whether a replica serves corrupted snapshots.
     pub(crate) fn poisons(&self, replica: ReplicaId) -> bool {
-        matches!(self.fault_of(replica), Some(Fault::Lies(behaviour)) if behaviour.poisons)
+        matches!(self.fault_of(replica), Some(Fault::Byzantine(behaviour)) if behaviour.poisons)
     }
 
     /// Slots or rounds that a replica may hold.
@@ -294,7 +294,7 @@ impl Scenario {
         }
         let everybody = (1_u128 << replicas) - 1;
         let some = |rng: &mut Rng| u128::from(rng.next_u64()) & everybody;
-        Fault::Lies(ByzantineBehaviour {
+        Fault::Byzantine(ByzantineBehaviour {
             silent: rng.chance(100),
             withholds_from: if rng.chance(300) { some(rng) } else { 0 },
             equivocates: rng.chance(600),

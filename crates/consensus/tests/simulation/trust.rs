@@ -68,7 +68,7 @@ fn failing_members_are_dropped_at_the_next_epoch() {
     for (name, behaviour) in [("silent", silent), ("equivocating", equivocating)] {
         for faulty in 0..4 {
             let mut scenario = quiet(ProtocolKind::TPbft, 10, Some(Rotation { positions: 12, seats: 7 }));
-            scenario.byzantine = vec![(faulty, Fault::Lies(behaviour))];
+            scenario.byzantine = vec![(faulty, Fault::Byzantine(behaviour))];
             scenario.transactions = 60;
             let (summary, epoch_configs) = World::new(scenario, Rng::new(3)).run_and_list_plans();
             let sits = |epoch_config: &&EpochConfig| epoch_config.committee.contains(&ReplicaId(faulty));
@@ -98,7 +98,7 @@ fn failing_members_are_dropped_at_the_next_epoch() {
 fn bullshark_with_a_dead_member_does_not_wait_for_it() {
     let silent = ByzantineBehaviour { silent: true, ..ByzantineBehaviour::default() };
     let mut scenario = quiet(ProtocolKind::Bullshark, 4, None);
-    scenario.byzantine = vec![(2, Fault::Lies(silent))];
+    scenario.byzantine = vec![(2, Fault::Byzantine(silent))];
     scenario.transactions = 60;
     scenario.pause = 200 * MILLISECOND;
     (scenario.delay_min, scenario.delay_max) = (MILLISECOND, 2 * MILLISECOND);

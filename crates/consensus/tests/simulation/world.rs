@@ -414,7 +414,7 @@ impl World {
             *submitted == self.scenario.transactions && waiting.is_empty()
         };
         let highest = self.check.highest();
-        let newest = self.newest_plan();
+        let newest = self.newest_epoch_config();
         // A removed member does not need to catch up.
         let matters =
             |node: &&Node| newest.as_ref().is_none_or(|epoch_config| epoch_config.contains(node.id));

@@ -20,7 +20,7 @@ fn bugs_are_found() {
     let mutations = [
         Mutation::TakesAgain,
         Mutation::KeepsTombstones,
-        Mutation::KeepsGone,
+        Mutation::KeepsRemoved,
         Mutation::ReplacesUnseen,
         Mutation::RemembersAll,
         Mutation::ClockAlone,

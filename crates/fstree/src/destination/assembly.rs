@@ -55,7 +55,7 @@ impl SpoolDirectory {
 }
 
 /// Whether the spool can take `bytes` more and still leave the state directory its reserve.
-pub(crate) fn spool_has_room(spooled: &OwnedFd, bytes: u64) -> bool {
+pub(crate) fn spool_has_space(spooled: &OwnedFd, bytes: u64) -> bool {
     // A tmpfs without a size limit reports no blocks.
     fstatvfs(spooled).map_or(true, |disk| disk.blocks() == 0 || has_room(&disk, bytes))
 }
@@ -107,7 +107,7 @@ impl Upload<'_> {
     }
 }
 
-/// The reason for a refusal by [`spool_has_room`].
+/// The reason for a refusal by [`spool_has_space`].
 pub(crate) const SPOOL_FULL: &str = "the destination accepts only sequential writes, so the file is assembled in the \
     receiver's state directory, which needs the file's size plus 1 GiB of free space: free some there";
 const COPY_BYTES: u64 = 1 << 20;

@@ -119,7 +119,7 @@ impl Directories {
             };
             let opened = opened
                 .and_then(|descriptor| self.adopt(descriptor))
-                .map_err(|errno| problem(errno, &path[..end], directory.volume))?;
+                .map_err(|errno| entry_error(errno, &path[..end], directory.volume))?;
             directory = opened;
             self.remember(&path[..end], &directory);
         }
@@ -203,7 +203,7 @@ fn open_child(
     }
 }
 
-fn problem(errno: Errno, path: &[u8], volume: VolumeIndex) -> EntryError {
+fn entry_error(errno: Errno, path: &[u8], volume: VolumeIndex) -> EntryError {
     match errno {
         Errno::ENOTDIR | Errno::ELOOP => {
             let text =

@@ -46,7 +46,7 @@ struct Volume {
     /// The next flush must call `syncfs`.
     dirty: bool,
     /// Whether files are created with `O_TMPFILE` and linked afterwards.
-    nameless: bool,
+    tmpfile: bool,
     /// Whether the file system is case-insensitive.
     folds: bool,
     /// A directory on this file system, for `syncfs`.
@@ -108,7 +108,7 @@ impl Volumes {
             device,
             durability,
             dirty: false,
-            nameless: durability == Durability::Volatile,
+            tmpfile: durability == Durability::Volatile,
             folds: folds_case(directory),
             directory: dup_directory(directory)?,
             is_readable: is_readable(directory)?,
@@ -160,14 +160,14 @@ impl Volumes {
 
     /// Whether to create files with `O_TMPFILE` and link them when they are complete. On tmpfs that is 10% cheaper than
     /// a rename. It does not help if files are flushed in batches, because they would have to stay open.
-    pub(crate) fn takes_nameless(&self, index: VolumeIndex) -> bool {
-        self.get(index).is_some_and(|volume| volume.nameless)
+    pub(crate) fn uses_tmpfile(&self, index: VolumeIndex) -> bool {
+        self.get(index).is_some_and(|volume| volume.tmpfile)
     }
 
     /// Stops using `O_TMPFILE` on a file system, for example because the kernel is too old or a capability is missing.
-    pub(crate) fn refuse_nameless(&mut self, index: VolumeIndex) {
+    pub(crate) fn disable_tmpfile(&mut self, index: VolumeIndex) {
         if let Some(volume) = self.known.get_mut(usize::from(index.0)) {
-            volume.nameless = false;
+            volume.tmpfile = false;
         }
     }
 

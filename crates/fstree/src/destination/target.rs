@@ -188,11 +188,11 @@ impl Destination {
     }
 
     /// Prefixes the error of a job's only entry with the destination, which may give the entry another name.
-    pub(crate) fn named(&self, problem: EntryError, sole: IsOnlyEntry) -> EntryError {
+    pub(crate) fn named(&self, entry_error: EntryError, sole: IsOnlyEntry) -> EntryError {
         if sole == IsOnlyEntry::No || self.destination.is_empty() {
-            return problem;
+            return entry_error;
         }
-        EntryError { text: format!("{}: {}", shortened(&self.destination), problem.text), ..problem }
+        EntryError { text: format!("{}: {}", shortened(&self.destination), entry_error.text), ..entry_error }
     }
 
     /// As [`Destination::target`], but creates nothing. Returns `None` if the destination does not exist.
@@ -255,12 +255,12 @@ impl Destination {
     pub(crate) fn inside(
         &mut self,
         directories: &mut Directories,
-        made_with: Mode,
+        creation_mode: Mode,
     ) -> Result<&Arc<Directory>, TreeError> {
         let inside = match self.inside.take() {
             Some(inside) => inside,
             None => {
-                let (inside, is_created) = self.make(directories, &self.components(), made_with)?;
+                let (inside, is_created) = self.make(directories, &self.components(), creation_mode)?;
                 self.is_created = is_created;
                 inside
             }
@@ -320,10 +320,10 @@ impl Destination {
         &self,
         directories: &mut Directories,
         components: &[&[u8]],
-        made_with: Mode,
+        creation_mode: Mode,
     ) -> Result<(Arc<Directory>, bool), TreeError> {
         Cursor::new(self.export.as_ref())
-            .and_then(|cursor| make_all(cursor, directories, components, made_with))
+            .and_then(|cursor| make_all(cursor, directories, components, creation_mode))
             .map_err(|errno| {
                 unusable(EntryError::resolving(errno, "create the destination", &self.destination))
             })
@@ -386,8 +386,8 @@ fn make_all(
         match cursor.enter(component) {
             Err(Errno::ENOENT) => {
                 let parent = directories.adopt(open_for_job(cursor.directory())?)?;
-                let made_with = if index + 1 == components.len() { last } else { mode(0o777) };
-                is_created = make_directory(&parent, component, made_with)?;
+                let creation_mode = if index + 1 == components.len() { last } else { mode(0o777) };
+                is_created = make_directory(&parent, component, creation_mode)?;
                 directories.volumes.mark(&parent);
                 cursor.enter(component)?;
             }
@@ -398,11 +398,11 @@ fn make_all(
 }
 
 /// Creates a directory, also in a read-only directory of this user. Returns false if the name exists already.
-fn make_directory(parent: &Directory, name: &[u8], made_with: Mode) -> Result<bool, Errno> {
-    let mut made = mkdirat(parent, name, made_with);
+fn make_directory(parent: &Directory, name: &[u8], creation_mode: Mode) -> Result<bool, Errno> {
+    let mut made = mkdirat(parent, name, creation_mode);
     if made == Err(Errno::EACCES) {
         let before = closed_mode(parent);
-        made = open_up(parent).and_then(|()| mkdirat(parent, name, made_with));
+        made = open_up(parent).and_then(|()| mkdirat(parent, name, creation_mode));
         restore_mode(parent, before);
     }
     match made {
@@ -444,8 +444,8 @@ fn closed_mode(directory: &Directory) -> Option<u32> {
     (mode & 0o700 != 0o700).then_some(mode)
 }
 
-fn unusable(problem: EntryError) -> TreeError {
-    TreeError::Destination(problem.of(b"", None))
+fn unusable(entry_error: EntryError) -> TreeError {
+    TreeError::Destination(entry_error.of(b"", None))
 }
 
 const LINK_OUT_OF_EXPORT: &str = "cannot be the destination: it is a symbolic link that leads out of the export; \

@@ -138,16 +138,16 @@ mod tests {
     #[test]
     fn deepest_come_first_and_the_bound_holds() {
         // Space for four records with six bytes of paths and three bytes of optional records.
-        let mut finals = DirMetadata::new(4 * (4 + PREVIOUS_BYTES + HEAD_BYTES) as u32 + 9);
+        let mut dir_metadata_list = DirMetadata::new(4 * (4 + PREVIOUS_BYTES + HEAD_BYTES) as u32 + 9);
         for (mode, path) in [(1, &b"a"[..]), (2, b"b/c"), (0, b""), (3, b"bb"), (4, b"x")] {
-            finals.push(&header(mode), path, &path[..path.len().min(1)]);
+            dir_metadata_list.push(&header(mode), path, &path[..path.len().min(1)]);
         }
-        assert_eq!(finals.dropped, 1);
+        assert_eq!(dir_metadata_list.dropped, 1);
         let mut seen = Vec::new();
-        while let Some((header, path, extra)) = finals.last() {
+        while let Some((header, path, extra)) = dir_metadata_list.last() {
             assert_eq!((header.mtime_s, extra), (-1, &path[..path.len().min(1)]));
             seen.push((header.mode, path.to_vec()));
-            finals.pop();
+            dir_metadata_list.pop();
         }
         assert_eq!(seen[0], (2, b"b/c".to_vec()));
         assert_eq!((seen.len(), seen[3].0), (4, 0), "the root is last");

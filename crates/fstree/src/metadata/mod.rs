@@ -6,7 +6,7 @@ pub(crate) mod owners;
 pub(crate) mod refused;
 pub(crate) mod xattr;
 
-use crate::metadata::refused::Unset;
+use crate::metadata::refused::UnappliedMetadata;
 use dwcp_abi::wire::{EntryHeader, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -62,13 +62,21 @@ impl Policy {
     }
 
     /// Applies the header's metadata to a file that was created with [`Policy::creation_mode`].
-    pub(crate) fn finish_created(self, file: &OwnedFd, header: &EntryHeader) -> Result<Unset, Errno> {
+    pub(crate) fn finish_created(
+        self,
+        file: &OwnedFd,
+        header: &EntryHeader,
+    ) -> Result<UnappliedMetadata, Errno> {
         let wanted = self.wanted(header);
         self.finish(file, header, wanted & 0o777 & !self.umask, wanted)
     }
 
     /// Applies the header's metadata to a file with any other mode.
-    pub(crate) fn finish_private(self, file: &OwnedFd, header: &EntryHeader) -> Result<Unset, Errno> {
+    pub(crate) fn finish_private(
+        self,
+        file: &OwnedFd,
+        header: &EntryHeader,
+    ) -> Result<UnappliedMetadata, Errno> {
         self.finish(file, header, u32::MAX, self.wanted(header))
     }
 
@@ -79,15 +87,21 @@ impl Policy {
         directory: &OwnedFd,
         header: &EntryHeader,
         now: &FileStat,
-    ) -> Result<Unset, Errno> {
+    ) -> Result<UnappliedMetadata, Errno> {
         let current = now.st_mode & 0o7777;
         let wanted = self.wanted(header) | current & 0o2000 & !self.mode_mask;
         self.finish(directory, header, current, wanted)
     }
 
     /// Sets owner, mode and time. A call that the file system refuses is not an error; the result says what differs.
-    fn finish(self, file: &OwnedFd, header: &EntryHeader, current: u32, wanted: u32) -> Result<Unset, Errno> {
-        let (mut wanted, mut current, mut refused) = (wanted, current, Unset::default());
+    fn finish(
+        self,
+        file: &OwnedFd,
+        header: &EntryHeader,
+        current: u32,
+        wanted: u32,
+    ) -> Result<UnappliedMetadata, Errno> {
+        let (mut wanted, mut current, mut refused) = (wanted, current, UnappliedMetadata::default());
         if self.owns() {
             let chown = |owner, group| fchownat(file, c"", owner, group, AtFlags::AT_EMPTY_PATH);
             refused.owner = !self.own(header, chown)?;
@@ -105,17 +119,17 @@ impl Policy {
     /// Reduces the refused calls to those after which the file differs from `wanted`.
     fn differences(
         self,
-        refused: Unset,
+        refused: UnappliedMetadata,
         wanted: &EntryHeader,
         stat: impl FnOnce() -> Result<FileStat, Errno>,
-    ) -> Result<Unset, Errno> {
-        if refused == Unset::default() {
+    ) -> Result<UnappliedMetadata, Errno> {
+        if refused == UnappliedMetadata::default() {
             return Ok(refused);
         }
         let now = stat()?;
         let has_other_owner = self.owner && now.st_uid != wanted.uid
             || self.group && now.st_gid != wanted.gid && self.may_give(wanted.gid);
-        Ok(Unset {
+        Ok(UnappliedMetadata {
             is_refused: refused.mode || refused.time || has_other_owner,
             owner: refused.owner && has_other_owner,
             mode: refused.mode && now.st_mode & 0o7777 != wanted.mode,
@@ -153,7 +167,7 @@ impl Policy {
         directory: impl AsFd,
         name: &[u8],
         header: &EntryHeader,
-    ) -> Result<Unset, Errno> {
+    ) -> Result<UnappliedMetadata, Errno> {
         let no_follow = AtFlags::AT_SYMLINK_NOFOLLOW;
         let wanted = EntryHeader { mode: self.wanted(header) & 0o1777, ..*header };
         let chown = |owner, group| fchownat(&directory, name, owner, group, no_follow);
@@ -163,7 +177,7 @@ impl Policy {
         let omit = TimeSpec::UTIME_OMIT;
         let time =
             was_refused(utimensat(&directory, name, &omit, &mtime(header), UtimensatFlags::NoFollowSymlink))?;
-        let refused = Unset { owner, mode, time, ..Unset::default() };
+        let refused = UnappliedMetadata { owner, mode, time, ..UnappliedMetadata::default() };
         self.differences(refused, &wanted, || fstatat(&directory, name, no_follow))
     }
 

@@ -5,7 +5,7 @@ use crate::warnings::Notes;
 
 /// The result of setting the metadata of one entry.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unset {
+pub(crate) struct UnappliedMetadata {
     /// A call was refused, even if the entry has the wanted value anyway.
     pub(crate) is_refused: bool,
     /// The owner or the group differs from the source.
@@ -28,7 +28,7 @@ pub(crate) struct RefusedMetadata {
 
 impl RefusedMetadata {
     /// Counts one entry.
-    pub(crate) fn add(&mut self, unset: Unset, path: &[u8]) {
+    pub(crate) fn add(&mut self, unset: UnappliedMetadata, path: &[u8]) {
         self.any |= unset.is_refused;
         self.owners += u64::from(unset.owner);
         self.modes += u64::from(unset.mode);

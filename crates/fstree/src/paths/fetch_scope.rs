@@ -37,10 +37,10 @@ mod tests {
 
     #[test]
     fn requested_name_covers_its_subtree_and_contents_allow_any_name() {
-        let asked = |sources: &[&str]| {
+        let scope_of = |sources: &[&str]| {
             FetchScope::of(&sources.iter().map(|source| source.as_bytes().to_vec()).collect::<Vec<_>>())
         };
-        let two = asked(&["data/report", "data/deep/tree"]);
+        let two = scope_of(&["data/report", "data/deep/tree"]);
         for path in ["report", "tree", "tree/a/b"] {
             assert!(two.covers(path.as_bytes()), "{path}");
         }
@@ -48,7 +48,7 @@ mod tests {
             assert!(!two.covers(path.as_bytes()), "{path}");
         }
         for any in ["data", "data/", "data/tree/", "data/tree/.", "/srv/tree"] {
-            assert!(asked(&["data/report", any]).covers(b"other"), "{any}");
+            assert!(scope_of(&["data/report", any]).covers(b"other"), "{any}");
         }
         assert!(FetchScope::default().covers(b"other"));
     }

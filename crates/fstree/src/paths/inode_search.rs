@@ -39,8 +39,8 @@ pub fn find_moved(path: &[u8], inode: u64, is_it: impl Fn(&OwnedFd) -> bool) -> 
         if found.is_some() {
             return found;
         }
-        let room = WAITING_MAX.saturating_sub(waiting.len());
-        waiting.extend(below.iter().take(room).filter_map(|name| open(&listing, name)));
+        let capacity = WAITING_MAX.saturating_sub(waiting.len());
+        waiting.extend(below.iter().take(capacity).filter_map(|name| open(&listing, name)));
     }
     None
 }

@@ -33,7 +33,7 @@ impl Receiver {
         self.count_last_changes();
         self.queue_root_metadata();
         let is_tried = self.check_deletion(&mut failures)?;
-        self.place_waiting(&mut failures);
+        self.rename_deferred(&mut failures);
         self.objects.remove_orphans();
         self.count_deferred();
         self.delete_extraneous(&mut failures);
@@ -43,14 +43,14 @@ impl Receiver {
         }
         self.totals.failed += failures.count - counted;
         self.attributes.note_refusals(&mut self.totals.changes.notes);
-        if self.finals.dropped > 0 {
-            let dropped = self.finals.dropped;
+        if self.dir_metadata_list.dropped > 0 {
+            let dropped = self.dir_metadata_list.dropped;
             let text = format!(
                 "{dropped} directories keep a provisional mode: their metadata exceeds the limit of 1 GiB, or the free \
                  space, in the receiver's state directory"
             );
             failures.push(EntryError::new(Code::Busy, b"tree", &text).of(b"", None));
-            self.totals.failed += self.finals.dropped;
+            self.totals.failed += self.dir_metadata_list.dropped;
         }
         self.note_refused_metadata();
         self.flush()?;
@@ -67,22 +67,31 @@ impl Receiver {
     }
 
     /// Replaces non-empty directories with the deferred entries that need their names.
-    fn place_waiting(&mut self, failures: &mut Failures) {
-        let (before, dropped) = (failures.count, self.finals.dropped);
+    fn rename_deferred(&mut self, failures: &mut Failures) {
+        let (before, dropped) = (failures.count, self.dir_metadata_list.dropped);
         let mut replacing = self.replacing();
         let Some(root) = replacing.root else { return };
         replacing.errors += dropped;
-        replacing.place_waiting(root, failures);
+        replacing.rename_deferred(root, failures);
         self.errors += failures.count - before;
     }
 
     /// Applies the metadata of all directories, deepest first.
     pub(crate) fn finish_directories(&mut self, pass: Pass, failures: &mut Failures) {
         let is_made = self.destination.is_created();
-        let Self { destination: place, directories, options, policy, attributes, finals, totals, .. } = self;
+        let Self {
+            destination: place,
+            directories,
+            options,
+            policy,
+            attributes,
+            dir_metadata_list,
+            totals,
+            ..
+        } = self;
         let Some(root) = place.opened() else { return };
-        let start = finals.position();
-        while let Some((header, path, extra)) = finals.last() {
+        let start = dir_metadata_list.position();
+        while let Some((header, path, extra)) = dir_metadata_list.last() {
             let finished = directories.open(root, path, MkdirPolicy::Refuse).and_then(|directory| {
                 if options.dry_run {
                     return Ok(());
@@ -99,15 +108,15 @@ impl Receiver {
                 finish_directory(directories, &directory, &header, shown, *policy, pass)
             });
             // A dry run has not created the directory, and the trial has reported its failures.
-            if let Err(problem) = finished
+            if let Err(entry_error) = finished
                 && !options.dry_run
                 && !(pass == Pass::AfterTrial && failures.kept.iter().any(|failure| failure.path == path))
             {
-                failures.push(problem.of(path, None));
+                failures.push(entry_error.of(path, None));
             }
-            finals.pop();
+            dir_metadata_list.pop();
         }
-        finals.rewind(start);
+        dir_metadata_list.rewind(start);
     }
 }
 

@@ -7,13 +7,13 @@ use super::compare::offer_reply::Offered;
 use super::compare::rename_detect::RenameDetector;
 use super::compare::shared_inodes::SharedInodes;
 use super::deletion::backups::Backups;
-use super::deletion::seen_names::Sent;
+use super::deletion::seen_names::SeenNames;
 use super::preview::forecast::DirectoriesBefore;
 use super::preview::tally::Tally;
-use super::write::deferred_rename::Waiting;
+use super::write::deferred_rename::DeferredRenames;
 use super::write::hard_links::Links;
 use super::write::large_files::{IncomingFile, Objects, OpenedObject};
-use super::write::rename_into_place::Replacing;
+use super::write::rename_into_place::RenameContext;
 use super::write::staged::Staged;
 use crate::changes::Changes;
 use crate::destination::assembly::SpoolDirectory;
@@ -87,9 +87,9 @@ pub struct Receiver {
     pub(crate) directories: Directories,
     pub(crate) staged: Staged,
     pub(crate) objects: Objects,
-    pub(crate) finals: DirMetadata,
+    pub(crate) dir_metadata_list: DirMetadata,
     /// Entries that replace non-empty directories when the job ends.
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: DeferredRenames,
     pub(crate) backups: Backups,
     /// Mount points below the destination whose file system an earlier attempt saw and this one does not.
     missing_mounts: Vec<Vec<u8>>,
@@ -102,7 +102,7 @@ pub struct Receiver {
     scope: FetchScope,
     /// The job's filters. Excluded names are not deleted.
     pub(crate) filters: Filters,
-    pub(crate) sent: Sent,
+    pub(crate) sent: SeenNames,
     /// The number of failures that forbid deletion, because the source may have entries that did not arrive.
     pub(crate) errors: u64,
     /// The first entry that failed for lack of space.
@@ -155,8 +155,8 @@ impl Receiver {
             directories,
             staged: Staged::default(),
             objects: Objects::new(options.abandoned_before),
-            finals: DirMetadata::new(options.finals_memory_max),
-            waiting: Waiting::default(),
+            dir_metadata_list: DirMetadata::new(options.dir_metadata_memory_max),
+            waiting: DeferredRenames::default(),
             backups: Backups::default(),
             missing_mounts: Vec::new(),
             root_entry: None,
@@ -165,7 +165,7 @@ impl Receiver {
             scope: FetchScope::default(),
             filters: Filters::default(),
             // Counting hard links takes a second record for each file that is written.
-            sent: Sent::new(options.names_max << u32::from(marks_replacements)),
+            sent: SeenNames::new(options.names_max << u32::from(marks_replacements)),
             errors: 0,
             no_space: None,
             links: Links::new(LINKS_MEMORY_MAX),
@@ -213,7 +213,7 @@ impl Receiver {
     /// destination that accepts only sequential writes.
     #[must_use]
     pub fn spilling_to(mut self, state: &Path) -> Self {
-        self.finals.records.spill_to(state);
+        self.dir_metadata_list.records.spill_to(state);
         self.links.records.spill_to(state);
         self.objects.spool = SpoolDirectory::below(state);
         self
@@ -306,8 +306,18 @@ impl Receiver {
             ..
         } = self;
         let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
-        let mut replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
+        let mut replacing = RenameContext {
+            root,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            changes,
+            waiting,
+            backups,
+        };
         match open.commit(self.policy, &self.attributes, &mut replacing) {
             Ok(size) => {
                 self.objects.settle(object);
@@ -318,15 +328,15 @@ impl Receiver {
                 }
                 Ok(())
             }
-            Err(problem) => {
+            Err(entry_error) => {
                 self.totals.failed += 1;
                 self.errors += 1;
-                if problem.code == Code::NoSpace {
+                if entry_error.code == Code::NoSpace {
                     open.leave_whole(&self.names);
                 } else {
                     open.discard(&self.names);
                 }
-                Err(error(problem, &open.path, Some(object)))
+                Err(error(entry_error, &open.path, Some(object)))
             }
         }
     }
@@ -337,7 +347,7 @@ impl Receiver {
     }
 
     /// Describes an open object for the baseline search, if the job uses baselines.
-    pub fn coming(&self, object: u64) -> Option<IncomingFile<'_>> {
+    pub fn incoming_file(&self, object: u64) -> Option<IncomingFile<'_>> {
         if self.options.baselines { self.objects.incoming(object) } else { None }
     }
 
@@ -364,7 +374,7 @@ impl Receiver {
     }
 
     /// Borrows the parts that give a file its final name.
-    pub(crate) fn replacing(&mut self) -> Replacing<'_> {
+    pub(crate) fn replacing(&mut self) -> RenameContext<'_> {
         let Self {
             destination,
             directories,
@@ -379,7 +389,7 @@ impl Receiver {
             ..
         } = self;
         let (root, errors, changes) = (destination.opened(), *errors, &mut totals.changes);
-        Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups }
+        RenameContext { root, directories, sent, filters, names, options, errors, changes, waiting, backups }
     }
 
     fn note_no_space(&mut self, failures: &[Failure]) {
@@ -404,8 +414,18 @@ impl Receiver {
             ..
         } = self;
         let (root, errors, changes) = (destination.opened(), *errors + before, &mut totals.changes);
-        let mut replacing =
-            Replacing { root, directories, sent, filters, names, options, errors, changes, waiting, backups };
+        let mut replacing = RenameContext {
+            root,
+            directories,
+            sent,
+            filters,
+            names,
+            options,
+            errors,
+            changes,
+            waiting,
+            backups,
+        };
         let flushed = self.staged.publish(&mut replacing, failures);
         if flushed.is_ok() {
             self.count_published(failures);
@@ -420,15 +440,15 @@ impl Receiver {
     }
 }
 
-pub(crate) fn stop(problem: EntryError) -> EntryError {
-    EntryError { stops_job: true, ..problem }
+pub(crate) fn stop(entry_error: EntryError) -> EntryError {
+    EntryError { stops_job: true, ..entry_error }
 }
 
-pub(crate) fn error(problem: EntryError, path: &[u8], object: Option<u64>) -> TreeError {
-    if problem.stops_job {
-        TreeError::Destination(problem.of(path, object))
+pub(crate) fn error(entry_error: EntryError, path: &[u8], object: Option<u64>) -> TreeError {
+    if entry_error.stops_job {
+        TreeError::Destination(entry_error.of(path, object))
     } else {
-        TreeError::Entry(problem.of(path, object))
+        TreeError::Entry(entry_error.of(path, object))
     }
 }
 

@@ -48,8 +48,8 @@ impl OpenedVersion {
 
     /// Checks a file that was read to its end and had this digest. May read all of it again.
     #[must_use]
-    pub fn check(&self, file: &OwnedFd, proof: DigestKind, digest: Hash) -> FinalCheck {
-        self.check_with(file, || proof.of_file(file, self.size()) == Ok(Some(digest)))
+    pub fn check(&self, file: &OwnedFd, digest_kind: DigestKind, digest: Hash) -> FinalCheck {
+        self.check_with(file, || digest_kind.of_file(file, self.size()) == Ok(Some(digest)))
     }
 
     fn check_with(&self, file: &OwnedFd, second_read_matches: impl FnOnce() -> bool) -> FinalCheck {
@@ -183,8 +183,8 @@ fn is_removed(file: &OwnedFd) -> bool {
     let marked = marked.as_os_str().as_bytes();
     let Some(name) = marked.strip_suffix(b" (deleted)") else { return false };
     // The suffix may be part of the real name.
-    let look = |name| fs::symlink_metadata(OsStr::from_bytes(name));
-    look(marked).is_err() && look(name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    let stat_of = |name| fs::symlink_metadata(OsStr::from_bytes(name));
+    stat_of(marked).is_err() && stat_of(name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 const BUFFER_BYTES: usize = 16 << 10;

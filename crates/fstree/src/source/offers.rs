@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The state of a job's offers.
 #[derive(Debug, Default)]
-pub(crate) struct Offering {
+pub(crate) struct OfferState {
     /// Whether the receiver may already have files.
     pub(crate) is_wanted: bool,
     /// Whether the receiver replies to offers.
@@ -74,7 +74,7 @@ const REOFFERS_IN_FLIGHT_MAX: usize = 16;
 /// The limit on files that wait for the end of the walk (about 3 MB). Further ones are sent immediately.
 const LATE_MAX: usize = 1 << 14;
 
-impl Offering {
+impl OfferState {
     /// Whether a file of this size is worth offering.
     pub(crate) fn takes(&self, size: i64) -> bool {
         self.is_wanted
@@ -173,7 +173,7 @@ impl Offering {
         Some(offer)
     }
 
-    /// The next hard-linked file to offer again. Call this after the walk, when [`Offering::next`] returns `None`; the
+    /// The next hard-linked file to offer again. Call this after the walk, when [`OfferState::next`] returns `None`; the
     /// receiver knows the file's other names by then.
     pub(crate) fn next_late(&mut self) -> Option<Offer> {
         let offer = self.late.pop_front()?;

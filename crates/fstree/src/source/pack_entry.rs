@@ -37,11 +37,11 @@ impl Scanner {
         let kind = match item {
             Item::Name(kind) => *kind,
             Item::Contents(directory) => {
-                let directory = directory.try_clone().map_err(|_| self.walk.problem(Errno::EMFILE))?;
+                let directory = directory.try_clone().map_err(|_| self.walk.entry_error(Errno::EMFILE))?;
                 return self.visit_directory(directory, pack);
             }
-            Item::Broken(problem) => {
-                return Err(problem.clone());
+            Item::Broken(entry_error) => {
+                return Err(entry_error.clone());
             }
             Item::Renewed(header) => {
                 let appended = pack.append(*header, &self.walk.path, &self.walk.path);
@@ -76,9 +76,9 @@ impl Scanner {
             Ok(file) => file,
             Err(Errno::ELOOP) => return self.visit_link(pack),
             Err(Errno::ENXIO) => return Err(self.special()),
-            Err(errno) => return Err(self.walk.problem(errno)),
+            Err(errno) => return Err(self.walk.entry_error(errno)),
         };
-        let stat = fstat(&file).map_err(|errno| self.walk.problem(errno))?;
+        let stat = fstat(&file).map_err(|errno| self.walk.entry_error(errno))?;
         match kind_of(&stat) {
             Some(Type::Directory) if self.walk.was_offered() => Err(self.changed()),
             Some(Type::Directory) => self.visit_directory(file, pack),
@@ -157,7 +157,7 @@ impl Scanner {
             old_version: self.offering.old_version.as_ref(),
         };
         match source_file::read_whole(pack, &file, stat, entry, limit, &settle)
-            .map_err(|errno| self.walk.problem(errno))?
+            .map_err(|errno| self.walk.entry_error(errno))?
         {
             Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
             Read::PackFull => Ok(Visited::PackFull),
@@ -223,7 +223,7 @@ impl Scanner {
         }
         let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
         let sent = self.sent.as_ref().filter(|_| !self.tree.has(TreeOptions::DRY_RUN));
-        let SimilarFiles { former, like, parts } =
+        let SimilarFiles { previous_version, like, parts } =
             sent.map_or(SimilarFiles::NOTHING, |sent| sent.similar_files(&file, size));
         for content in like {
             extra.push(&EntryExtension::Like(content));
@@ -242,7 +242,14 @@ impl Scanner {
             return Ok(Visited::Packed(0));
         }
         let fingerprint = FileStamp::of(stat);
-        Ok(Visited::Object(FoundObject { object, file, size, fingerprint, old_version: former, parts }))
+        Ok(Visited::Object(FoundObject {
+            object,
+            file,
+            size,
+            fingerprint,
+            old_version: previous_version,
+            parts,
+        }))
     }
 
     /// The digest of a file's content, for a receiver that compares content before it requests the file.
@@ -250,7 +257,7 @@ impl Scanner {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         self.settle();
         let read = || DigestKind::Blake3.of_file(file, size);
-        let digest = read().map_err(|errno| self.walk.problem(errno))?;
+        let digest = read().map_err(|errno| self.walk.entry_error(errno))?;
         let is_consistent = match compare(file, &FileStamp::of(stat)) {
             Timestamps::Same => true,
             Timestamps::Inconclusive => read() == Ok(digest),
@@ -267,7 +274,7 @@ impl Scanner {
     fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
         let stat = self.walk.stat()?;
         let target =
-            readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.problem(errno))?;
+            readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.entry_error(errno))?;
         if target.len() > TEXT_BYTES_MAX {
             let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
             return Err(EntryError::new(Code::Io, &self.walk.path, &text));
@@ -291,7 +298,7 @@ impl Scanner {
                 format!("directories are nested deeper than the limit of {} levels", self.limits.depth_max);
             return Err(EntryError::new(Code::Io, &self.walk.path, &text));
         }
-        let stat = fstat(&directory).map_err(|errno| self.walk.problem(errno))?;
+        let stat = fstat(&directory).map_err(|errno| self.walk.entry_error(errno))?;
         if self.walk.path.is_empty() {
             return Ok(self.visit_root(directory, stat, pack));
         }
@@ -333,8 +340,8 @@ impl Scanner {
             return Err(EntryError::new(Code::Io, &self.walk.path, text));
         }
         let file = source_file::open_device(self.walk.parent(), self.walk.leaf())
-            .map_err(|errno| self.walk.problem(errno))?;
-        let stat = source_file::stat_file(&file).map_err(|errno| self.walk.problem(errno))?;
+            .map_err(|errno| self.walk.entry_error(errno))?;
+        let stat = source_file::stat_file(&file).map_err(|errno| self.walk.entry_error(errno))?;
         if kind_of(&stat) != Some(Type::BlockDevice) {
             return Err(self.changed());
         }

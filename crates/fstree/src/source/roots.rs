@@ -60,7 +60,7 @@ impl Source {
                 (Cursor::new(Some(export)), Links::Refuse)
             }
         };
-        let from = from.map_err(|errno| self.problem(errno))?;
+        let from = from.map_err(|errno| self.entry_error(errno))?;
         let Some(components) = beneath::components(&self.path, links) else {
             return Err(EntryError::new(
                 Code::Forbidden,
@@ -70,14 +70,14 @@ impl Source {
         };
         match components.split_last() {
             Some((leaf, parents)) if !beneath::names_directory(&self.path) => {
-                let parent = from.walk(parents).map_err(|errno| self.problem(errno))?;
+                let parent = from.walk(parents).map_err(|errno| self.entry_error(errno))?;
                 Ok(OpenedSource::Entry(parent, leaf.to_vec()))
             }
             _ => from
                 .walk(&components)
                 .and_then(|directory| beneath::open_directory(directory, b".", Links::Refuse))
                 .map(OpenedSource::Contents)
-                .map_err(|errno| self.problem(errno)),
+                .map_err(|errno| self.entry_error(errno)),
         }
     }
 
@@ -87,7 +87,7 @@ impl Source {
     /// # Errors
     /// The code and message for the requester.
     pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), (Code, String)> {
-        let refuse = |problem: EntryError| (problem.code, problem.text);
+        let refuse = |entry_error: EntryError| (entry_error.code, entry_error.text);
         let not_a_file = || {
             let text = "is not a regular file: only one file at a time can be written to a stream";
             refuse(EntryError::new(Code::Forbidden, self.shown(), text))
@@ -96,7 +96,7 @@ impl Source {
             OpenedSource::Entry(parent, name) => (parent, name),
             OpenedSource::Contents(_) => return Err(not_a_file()),
         };
-        let failed = |errno| refuse(self.problem(errno));
+        let failed = |errno| refuse(self.entry_error(errno));
         let file = source_file::open(&parent, &name, &mut NoAtime::Allowed).map_err(|errno| match errno {
             Errno::ELOOP | Errno::ENXIO => not_a_file(),
             errno => failed(errno),
@@ -134,18 +134,18 @@ impl Source {
         }
     }
 
-    fn problem(&self, errno: Errno) -> EntryError {
+    fn entry_error(&self, errno: Errno) -> EntryError {
         tracing::debug!(path = %Escaped(&self.path), %errno, "source cannot be opened");
         self.refused(errno, "open it to read")
     }
 
     /// The error of a system call that tried to `action` the source.
     pub(crate) fn refused(&self, errno: Errno, action: &str) -> EntryError {
-        let mut problem = EntryError::resolving(errno, action, self.shown());
+        let mut entry_error = EntryError::resolving(errno, action, self.shown());
         if errno == Errno::ENOENT && self.path.iter().any(|byte| b"*?[".contains(byte)) {
-            problem.text.push_str(NO_PATTERN);
+            entry_error.text.push_str(NO_PATTERN);
         }
-        problem
+        entry_error
     }
 
     /// Its name in messages. A peer's path is relative to an export, and empty for the export itself.

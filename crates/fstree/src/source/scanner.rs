@@ -3,13 +3,13 @@
 //!
 //! Memory use:
 //! - one path, and one open directory (a descriptor and glibc's 32 KiB buffer) per level, up to [`Limits::depth_max`];
-//! - the final metadata of every directory, about 100 bytes each, up to [`Limits::finals_memory_max`]; the rest spills
+//! - the final metadata of every directory, about 100 bytes each, up to [`Limits::dir_metadata_memory_max`]; the rest spills
 //!   to a file;
 //! - with hard links, files whose names have not all been seen: 69 MB for 1.8 million files, and 64 MiB for their
 //!   names; further names spill to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;
 //! - the paths of up to 16384 hard-linked files that are offered again after the walk.
-use super::offers::Offering;
+use super::offers::OfferState;
 use super::pack_entry::Visited;
 use super::roots::Source;
 use super::seen_files::SeenFiles;
@@ -46,7 +46,7 @@ pub struct Limits {
     /// The maximum nesting of directories.
     pub depth_max: usize,
     /// Bytes of memory for directories' final metadata. The rest spills to a file.
-    pub finals_memory_max: u32,
+    pub dir_metadata_memory_max: u32,
 }
 
 impl Default for Limits {
@@ -56,7 +56,7 @@ impl Default for Limits {
             objects_per_pack_max: 32,
             offered_bytes_max: u64::MAX,
             depth_max: COMPONENTS_MAX,
-            finals_memory_max: 64 << 20,
+            dir_metadata_memory_max: 64 << 20,
         }
     }
 }
@@ -98,7 +98,7 @@ pub struct Scanner {
     pub(crate) pending_error: Option<EntryError>,
     /// The current file's new header, if links to it were sent with another mtime.
     pub(crate) renewed: Option<EntryHeader>,
-    pub(crate) offering: Offering,
+    pub(crate) offering: OfferState,
     /// The header of the source directory whose contents are sent, once it has been packed.
     pub(crate) root_header: Option<EntryHeader>,
     /// The files sent to this receiver before, for finding similar ones.
@@ -107,7 +107,7 @@ pub struct Scanner {
     is_walked: bool,
     /// The file system of the source that is being walked.
     device: u64,
-    finals: DirMetadata,
+    dir_metadata_list: DirMetadata,
     #[cfg(test)]
     settle: Option<Settle>,
 }
@@ -146,12 +146,12 @@ impl Scanner {
             owners: OwnerNames::default(),
             pending_error: None,
             renewed: None,
-            offering: Offering::default(),
+            offering: OfferState::default(),
             root_header: None,
             sent: None,
             is_walked: false,
             device: 0,
-            finals: DirMetadata::new(limits.finals_memory_max),
+            dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
             #[cfg(test)]
             settle: None,
         }
@@ -185,7 +185,7 @@ impl Scanner {
     /// Lets records that exceed their memory limit spill to a file in the state directory.
     #[must_use]
     pub fn spilling_to(mut self, state: &Path) -> Self {
-        self.finals.records.spill_to(state);
+        self.dir_metadata_list.records.spill_to(state);
         self.seen.names.spill_to(state);
         self
     }
@@ -240,9 +240,9 @@ impl Scanner {
                 break;
             };
             let mut visited = self.visit(&item, &mut pack);
-            if let Err(problem) = visited {
-                visited = self.fail(&problem, &mut pack, &mut filled);
-                item = Item::Broken(problem);
+            if let Err(entry_error) = visited {
+                visited = self.fail(&entry_error, &mut pack, &mut filled);
+                item = Item::Broken(entry_error);
             }
             match visited {
                 Ok(Visited::Packed(bytes)) => filled.bytes += bytes,
@@ -254,8 +254,8 @@ impl Scanner {
                     break;
                 }
             }
-            if let Some(problem) = self.pending_error.take() {
-                self.held.get_or_insert(Item::Broken(problem));
+            if let Some(entry_error) = self.pending_error.take() {
+                self.held.get_or_insert(Item::Broken(entry_error));
             }
             if let Some(header) = self.renewed.take() {
                 self.held.get_or_insert(Item::Renewed(header));
@@ -275,18 +275,18 @@ impl Scanner {
     ///
     /// # Panics
     /// If `out` is smaller than [`PACK_BYTES_MIN`].
-    pub fn fill_finals(&mut self, out: &mut [u8]) -> Filled {
+    pub fn fill_dir_metadata(&mut self, out: &mut [u8]) -> Filled {
         assert!(out.len() >= PACK_BYTES_MIN, "a pack needs {PACK_BYTES_MIN} bytes");
         let mut filled = Filled::default();
         let (mut pack, repeated) = self.begin(out);
         filled.end = loop {
-            let Some((header, path, extra)) = self.finals.last() else {
+            let Some((header, path, extra)) = self.dir_metadata_list.last() else {
                 break self.report_dropped(&mut pack, &mut filled) && self.append_notes(&mut pack);
             };
             if pack.append_with(header, (path, extra), &[]).is_err() {
                 break false;
             }
-            self.finals.pop();
+            self.dir_metadata_list.pop();
         };
         filled.entries = pack.entries() - repeated;
         filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
@@ -295,7 +295,7 @@ impl Scanner {
 
     /// Reports the directories whose metadata could not be stored. Returns false if the pack is full.
     fn report_dropped(&mut self, pack: &mut PackWriter<'_>, filled: &mut Filled) -> bool {
-        let dropped = self.finals.dropped;
+        let dropped = self.dir_metadata_list.dropped;
         if dropped == 0 {
             return true;
         }
@@ -305,7 +305,7 @@ impl Scanner {
         let visited = self.fail(&EntryError::new(Code::Busy, b"tree", &text), pack, filled);
         let is_reported = !matches!(visited, Ok(Visited::PackFull));
         if is_reported {
-            self.finals.dropped = 0;
+            self.dir_metadata_list.dropped = 0;
         }
         is_reported
     }
@@ -359,7 +359,7 @@ impl Scanner {
         if !path.is_empty() && !self.walk.is_merged {
             let flags = if is_left_out { FLAG_MOUNTED } else { 0 };
             let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
-            self.finals.push(&header, path, extra.as_bytes());
+            self.dir_metadata_list.push(&header, path, extra.as_bytes());
         }
         if is_left_out {
             return;
@@ -371,7 +371,7 @@ impl Scanner {
     /// ancestor is used.
     fn fail(
         &self,
-        problem: &EntryError,
+        entry_error: &EntryError,
         pack: &mut PackWriter<'_>,
         filled: &mut Filled,
     ) -> Result<Visited, EntryError> {
@@ -382,13 +382,13 @@ impl Scanner {
                 name = b"source";
             }
         }
-        let text = problem.text.as_bytes();
+        let text = entry_error.text.as_bytes();
         let text = &text[..text.len().min(TEXT_BYTES_MAX)];
-        let flags = if problem.left_out { FLAG_LEFT_OUT } else { 0 };
+        let flags = if entry_error.left_out { FLAG_LEFT_OUT } else { 0 };
         if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
             return Ok(Visited::PackFull);
         }
-        filled.failures.push(problem.clone().of(name, None));
+        filled.failures.push(entry_error.clone().of(name, None));
         Ok(Visited::Packed(0))
     }
 

@@ -15,7 +15,7 @@ pub trait SimilarityIndex: Debug + Send {
 pub struct SimilarFiles {
     /// The version that the peer probably has under this name, or `None` if only the peer knows which baseline it will
     /// use.
-    pub former: Option<BaselineRef>,
+    pub previous_version: Option<BaselineRef>,
     /// Content IDs to list in the announcement, best first.
     pub like: Vec<ContentId>,
     /// Files that each contain part of the new one, largest share first. Empty if they add nothing to `like`.
@@ -25,7 +25,7 @@ pub struct SimilarFiles {
 impl SimilarFiles {
     /// No similar file is known.
     pub const NOTHING: Self =
-        Self { former: Some(BaselineRef::NOTHING), like: Vec::new(), parts: Vec::new() };
+        Self { previous_version: Some(BaselineRef::NOTHING), like: Vec::new(), parts: Vec::new() };
 }
 
 /// Maximum number of similar files in an announcement.

@@ -35,7 +35,7 @@ pub(crate) struct Walk {
     /// The number of skipped temporary files of other transfers.
     pub(crate) incomplete: u64,
     /// Set while the walk is suspended to revisit an offered file.
-    again: Option<Again>,
+    again: Option<Rescan>,
 }
 
 /// A directory that is being read.
@@ -47,7 +47,7 @@ struct Frame {
 
 /// The location of an offered file that is being revisited.
 #[derive(Debug)]
-struct Again {
+struct Rescan {
     parent: Option<OwnedFd>,
     linked: Option<Linked>,
     /// The path at which the walk resumes.
@@ -99,7 +99,7 @@ impl Walk {
             Ok(_) => Item::Name(Some(Type::File)),
             Err(errno) => Item::Broken(EntryError::system(*errno, "read it", &self.path)),
         };
-        self.again = Some(Again { parent: parent.ok(), linked: offer.linked, walked });
+        self.again = Some(Rescan { parent: parent.ok(), linked: offer.linked, walked });
         item
     }
 
@@ -208,16 +208,16 @@ impl Walk {
                 self.top = Some(parent);
                 Item::Name(None)
             }
-            Err(problem) => {
+            Err(entry_error) => {
                 self.path = source.name();
-                Item::Broken(problem)
+                Item::Broken(entry_error)
             }
         }
     }
 
     /// Descends into the current directory.
     pub(crate) fn enter(&mut self, directory: OwnedFd) -> Result<(), EntryError> {
-        let directory = Dir::from_fd(directory).map_err(|errno| self.problem(errno))?;
+        let directory = Dir::from_fd(directory).map_err(|errno| self.entry_error(errno))?;
         self.stack.push(Frame { directory, path_length: self.path.len() });
         Ok(())
     }
@@ -269,7 +269,8 @@ impl Walk {
     }
 
     pub(crate) fn stat(&self) -> Result<FileStat, EntryError> {
-        fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW).map_err(|errno| self.problem(errno))
+        fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW)
+            .map_err(|errno| self.entry_error(errno))
     }
 
     /// The type of the current name, for directory entries that have none.
@@ -277,13 +278,14 @@ impl Walk {
         self.stat().map(|stat| kind_of(&stat))
     }
 
-    pub(crate) fn problem(&self, errno: Errno) -> EntryError {
+    pub(crate) fn entry_error(&self, errno: Errno) -> EntryError {
         let is_source = self.stack.is_empty() && self.again.is_none();
         if errno == Errno::ENOENT && !is_source {
             // The source no longer has the entry, so the receiver lacks nothing. The name is not deleted there in this
             // job.
-            let problem = EntryError::new(Code::Changed, &self.path, "vanished while its directory was read");
-            return EntryError { left_out: true, ..problem };
+            let entry_error =
+                EntryError::new(Code::Changed, &self.path, "vanished while its directory was read");
+            return EntryError { left_out: true, ..entry_error };
         }
         // For a source, report the full path as it was specified.
         match self.sources.current().filter(|_| is_source) {

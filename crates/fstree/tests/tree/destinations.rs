@@ -36,11 +36,11 @@ fn new_destination_is_as_private_as_its_source_in_any_pack_order() {
     }
     let time = fs::metadata(&from).unwrap().modified().unwrap();
     let to = space.path().join("new/to");
-    let (packs, finals) = scan(source(from.join("")), Limits::default());
+    let (packs, dir_metadata_list) = scan(source(from.join("")), Limits::default());
     assert!(packs.len() > 1);
     let mut receiving = receiver(&to);
     let mut entries = 0;
-    for pack in finals.iter().chain(packs.iter().rev().map(|(pack, _)| pack)) {
+    for pack in dir_metadata_list.iter().chain(packs.iter().rev().map(|(pack, _)| pack)) {
         entries += receiving.unpack(pack).unwrap().entries;
         assert_eq!(mode(&to) & !0o710, 0, "the destination is never more permissive than its source");
     }

@@ -23,13 +23,13 @@ pub(crate) fn list(rules: &[&str]) -> Vec<u8> {
 /// The sorted names that are sent. Asserts that each directory has a closing entry.
 fn sent(path: impl AsRef<Path>, rules: &[&str]) -> Vec<String> {
     let filters = Filters::parse(&list(rules)).unwrap();
-    let (packs, finals) = drain(Scanner::new(source(path), filters, Limits::default()));
+    let (packs, dir_metadata_list) = drain(Scanner::new(source(path), filters, Limits::default()));
     assert!(packs.iter().all(|(_, filled)| filled.failures.is_empty()));
     let entries: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
     let name = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();
     let directories = entries.iter().filter(|entry| entry.header.kind == EntryKind::Directory);
     let directories = directories.filter(|entry| !entry.name.is_empty()).count();
-    let closing = finals.iter().flat_map(|pack| self::entries(pack));
+    let closing = dir_metadata_list.iter().flat_map(|pack| self::entries(pack));
     assert_eq!(closing.filter(|entry| !entry.name.is_empty()).count(), directories);
     let mut names: Vec<_> = entries.iter().map(|entry| name(entry.name)).collect();
     names.retain(|name| !name.is_empty());

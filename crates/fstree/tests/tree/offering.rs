@@ -32,8 +32,8 @@ fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<
         }
         end = filled.end;
     }
-    let finals = scanner.fill_finals(&mut space);
-    receiver.unpack(&space[..finals.length]).unwrap();
+    let dir_metadata_list = scanner.fill_dir_metadata(&mut space);
+    receiver.unpack(&space[..dir_metadata_list.length]).unwrap();
     assert_eq!(receiver.finish().unwrap().failed, 0);
     kinds.retain(|kind| *kind != EntryKind::Directory);
     kinds.sort_by_key(|kind| *kind as u8);

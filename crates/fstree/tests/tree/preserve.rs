@@ -398,7 +398,7 @@ fn directory_set_group_id_bit_follows_the_source() {
 fn a_tree_without_options_has_no_records() {
     let (_space, from, _) = pair();
     fs::write(from.join("file"), "x").unwrap();
-    let (packs, finals) = crate::support::scan(source(&from), dwcp_fstree::Limits::default());
+    let (packs, dir_metadata_list) = crate::support::scan(source(&from), dwcp_fstree::Limits::default());
     let plain = |pack: &Vec<u8>| crate::support::entries(pack).iter().all(|entry| entry.extra.is_empty());
-    assert!(packs.iter().all(|(pack, _)| plain(pack)) && finals.iter().all(plain));
+    assert!(packs.iter().all(|(pack, _)| plain(pack)) && dir_metadata_list.iter().all(plain));
 }

@@ -104,20 +104,20 @@ fn staged_packs_become_visible_together() {
 fn the_last_of_two_equal_names_wins() {
     // On tmpfs, a file gets its final name without being staged.
     for space in [tempfile::tempdir(), tempfile::tempdir_in("/dev/shm")].into_iter().flatten() {
-    let mut receiver = receiver(space.path());
-    let unpacked = receiver
-        .unpack(&pack(&[
-            inline(b"a", b"first"),
-            inline(b"a", b"second"),
-            link(b"b", b"x"),
-            inline(b"b", b"file"),
-        ]))
-        .unwrap();
-    assert_eq!(unpacked.failures, []);
-    receiver.finish().unwrap();
-    assert_eq!(fs::read(space.path().join("a")).unwrap(), b"second");
-    assert_eq!(fs::read(space.path().join("b")).unwrap(), b"file");
-}
+        let mut receiver = receiver(space.path());
+        let unpacked = receiver
+            .unpack(&pack(&[
+                inline(b"a", b"first"),
+                inline(b"a", b"second"),
+                link(b"b", b"x"),
+                inline(b"b", b"file"),
+            ]))
+            .unwrap();
+        assert_eq!(unpacked.failures, []);
+        receiver.finish().unwrap();
+        assert_eq!(fs::read(space.path().join("a")).unwrap(), b"second");
+        assert_eq!(fs::read(space.path().join("b")).unwrap(), b"file");
+    }
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_name_that_the_file_system_refuses_fails_alone() {
 fn metadata_of_too_many_directories_is_reported() {
     let space = tempfile::tempdir().unwrap();
     // Memory for two directories, and no spill file.
-    let options = Options { finals_memory_max: 90, ..Options::default() };
+    let options = Options { dir_metadata_memory_max: 90, ..Options::default() };
     let mut receiver = receiver_with(space.path(), options).unwrap();
     let directory = header(EntryKind::Directory);
     let last = EntryHeader { mode: 0o711, ..header(EntryKind::DirectoryFinal) };

@@ -80,8 +80,8 @@ fn spilled_directory_metadata_is_applied() {
     let (from, to) = (space.path().join("from"), space.path().join("to"));
     fs::create_dir(&from).unwrap();
     nasty(&from);
-    let limits = Limits { finals_memory_max: 200, ..Limits::default() };
-    let options = Options { finals_memory_max: 100, ..Options::default() };
+    let limits = Limits { dir_metadata_memory_max: 200, ..Limits::default() };
+    let options = Options { dir_metadata_memory_max: 100, ..Options::default() };
     let scanner = Scanner::new(source(&from), Filters::default(), limits).spilling_to(space.path());
     let report = deliver(scanner, receiver_with(&to, options).unwrap().spilling_to(space.path()));
     assert_eq!((report.failures, report.totals.failures), (vec![], vec![]));
@@ -145,11 +145,13 @@ fn packs_may_come_in_any_order_and_more_than_once() {
         let mode = if directory % 2 == 0 { 0o500 } else { 0o755 };
         fs::set_permissions(from.join(format!("a/{directory}/b")), Permissions::from_mode(mode)).unwrap();
     }
-    let (packs, finals) = scan(source(&from), Limits::default());
+    let (packs, dir_metadata_list) = scan(source(&from), Limits::default());
     assert!(packs.len() > 2);
     let to = space.path().join("to");
     let mut receiver = receiver(&to);
-    for pack in finals.iter().chain(packs.iter().rev().map(|(pack, _)| pack)).chain(&finals) {
+    for pack in
+        dir_metadata_list.iter().chain(packs.iter().rev().map(|(pack, _)| pack)).chain(&dir_metadata_list)
+    {
         assert_eq!(receiver.unpack(pack).unwrap().failures, []);
         assert_eq!(receiver.unpack(pack).unwrap().failures, []);
     }

@@ -100,11 +100,11 @@ fn one_file_system_skips_the_contents_of_mounts() {
     for (sources, inside) in [(&["/dev/"][..], false), (&["/dev/", "/dev/shm"][..], true)] {
         let sources = sources.iter().flat_map(source).collect();
         let scanner = Scanner::new(sources, Filters::parse(&rules).unwrap(), Limits::default());
-        let (packs, finals) = drain(scanner.with_options(TreeOptions::ONE_FILE_SYSTEM));
+        let (packs, dir_metadata_list) = drain(scanner.with_options(TreeOptions::ONE_FILE_SYSTEM));
         let packed: Vec<_> = packs.iter().flat_map(|(pack, _)| entries(pack)).collect();
         let has = |name: &str| packed.iter().any(|entry| entry.name == name.as_bytes());
         assert_eq!((has("shm"), has(&format!("shm/{name}/file"))), (true, inside));
-        let closing = entries(&finals[0]).into_iter().find(|entry| entry.name == b"shm").unwrap();
+        let closing = entries(&dir_metadata_list[0]).into_iter().find(|entry| entry.name == b"shm").unwrap();
         assert_eq!(closing.header.flags & FLAG_MOUNTED, FLAG_MOUNTED);
     }
 }
@@ -160,13 +160,17 @@ fn directories_beyond_the_bound_are_reported() {
     for number in 0..10 {
         fs::create_dir(space.path().join(format!("{number}"))).unwrap();
     }
-    let limits = Limits { finals_memory_max: 200, ..Limits::default() };
+    let limits = Limits { dir_metadata_memory_max: 200, ..Limits::default() };
     let mut scanner = Scanner::new(source(space.path()), Filters::default(), limits);
     let mut bytes = vec![0; 96 << 10];
     assert!(scanner.fill(&mut bytes).end);
-    let finals = scanner.fill_finals(&mut bytes);
-    assert_eq!(finals.failures.len(), 1);
-    assert!(finals.failures[0].text.contains("are not kept"), "{}", finals.failures[0].text);
+    let dir_metadata_list = scanner.fill_dir_metadata(&mut bytes);
+    assert_eq!(dir_metadata_list.failures.len(), 1);
+    assert!(
+        dir_metadata_list.failures[0].text.contains("are not kept"),
+        "{}",
+        dir_metadata_list.failures[0].text
+    );
 }
 
 #[test]

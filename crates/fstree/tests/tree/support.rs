@@ -62,12 +62,12 @@ pub(crate) fn drain(mut scanner: Scanner) -> (Vec<Packed>, Vec<Vec<u8>>) {
             break;
         }
     }
-    let mut finals = Vec::new();
+    let mut dir_metadata_list = Vec::new();
     loop {
-        let filled = scanner.fill_finals(&mut space);
-        finals.push(space[..filled.length].to_vec());
+        let filled = scanner.fill_dir_metadata(&mut space);
+        dir_metadata_list.push(space[..filled.length].to_vec());
         if filled.end {
-            return (packs, finals);
+            return (packs, dir_metadata_list);
         }
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn send_with(
 
 /// Delivers all packs and objects of a scanner to a receiver.
 pub(crate) fn deliver(scanner: Scanner, mut receiver: Receiver) -> Report {
-    let (packs, finals) = drain(scanner);
+    let (packs, dir_metadata_list) = drain(scanner);
     let mut failures = Vec::new();
     for (pack, filled) in &packs {
         let unpacked = receiver.unpack(pack).unwrap();
@@ -111,7 +111,7 @@ pub(crate) fn deliver(scanner: Scanner, mut receiver: Receiver) -> Report {
             }
         }
     }
-    for pack in &finals {
+    for pack in &dir_metadata_list {
         failures.extend(receiver.unpack(pack).unwrap().failures);
     }
     let totals = receiver.finish().unwrap();
@@ -137,9 +137,9 @@ pub(crate) fn deliver_with_replies(mut scanner: Scanner, mut receiver: Receiver)
         scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
         end = filled.end;
     }
-    let finals = scanner.fill_finals(&mut space);
-    assert!(finals.end);
-    failures.extend(receiver.unpack(&space[..finals.length]).unwrap().failures);
+    let dir_metadata_list = scanner.fill_dir_metadata(&mut space);
+    assert!(dir_metadata_list.end);
+    failures.extend(receiver.unpack(&space[..dir_metadata_list.length]).unwrap().failures);
     Report { failures, totals: receiver.finish().unwrap() }
 }
 

@@ -62,7 +62,7 @@ impl Store {
     /// Chooses an object's baseline: the parts that the sender listed, else the file that it replaces, else a similar
     /// file.
     fn choose_baseline(&mut self, object: u64, replaced: Option<&OwnedFd>) -> BaselineParts {
-        let incoming = self.receiver.as_ref().and_then(|receiver| receiver.coming(object));
+        let incoming = self.receiver.as_ref().and_then(|receiver| receiver.incoming_file(object));
         let made_of_parts = incoming.filter(|_| self.files.len() + self.readings.len() < WITH_PARTS_MAX);
         let parts = made_of_parts
             .map(|incoming| self.baseline_access.parts(&self.node, incoming))
@@ -109,7 +109,7 @@ impl Store {
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
         let id = self.node.files.insert_target(
             Arc::clone(&file),
-            self.proof,
+            self.digest_kind,
             zeros,
             path,
             partial,
@@ -122,7 +122,7 @@ impl Store {
     /// Signs the file that an object will replace.
     pub(super) fn sign(&mut self, object: u64, seed: u64) {
         let file = self.files.get(&object).map(|(file, _, _)| *file);
-        match file.and_then(|file| self.node.files.former(file)) {
+        match file.and_then(|file| self.node.files.previous_version(file)) {
             Some(baseline_file) => {
                 self.readings
                     .push(PendingRead::Sign { object, signing: SignatureBuilder::new(baseline_file, seed) });
@@ -192,7 +192,7 @@ mod tests {
             receiver: None,
             baseline_access: BaselineAccess::new(job, true),
             reports_changes: false,
-            proof: DigestKind::Blake3,
+            digest_kind: DigestKind::Blake3,
             files: HashMap::new(),
             readings: Vec::new(),
             lines: Vec::new(),

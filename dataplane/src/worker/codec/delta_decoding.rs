@@ -108,7 +108,7 @@ impl DeltaDecoding {
         let owner = if chunk.header.flags & FLAG_OWNER != 0 { Owner::Remote } else { Owner::Local };
         let file = self.files.entry(id).or_insert_with(|| TargetFile {
             job: JobKey { peer: request.lane.peer, owner, id: chunk.header.job },
-            baseline: table.former(id),
+            baseline: table.previous_version(id),
             partial_file: table.descriptor(id),
             device: table.device(id).unwrap_or(0),
             must_not_wait: false,

@@ -83,7 +83,7 @@ impl JobTable {
         match self.mark_stopped(id) {
             Some(job) => cx.input(Input::Cancel { job }),
             // A stream's thread survives between attempts.
-            None => cx.node.streamers.forget(id),
+            None => cx.node.resumable_streams.forget(id),
         }
     }
 

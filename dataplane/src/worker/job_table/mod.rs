@@ -82,7 +82,7 @@ impl JobTable {
             count_outcome(&mut cx.stats, outcome);
         }
         if !matches!(outcome, Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace) {
-            cx.node.streamers.forget(job.id);
+            cx.node.resumable_streams.forget(job.id);
         }
         let (text, changes) = (text.as_bytes(), &changes[..]);
         cx.control.finished(JobFinished {

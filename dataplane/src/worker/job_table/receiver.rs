@@ -6,8 +6,8 @@ use dwcp_sys::proactor::Span;
 
 use super::{AttemptId, JobTable, no_thread};
 use crate::jobs::{
-    ArrivedPack, Destination, ReceiveCommand, ReceiveTree, Refusal, Taken, TreeReply, nothing_unpacked,
-    start_joiner, start_receiver,
+    ArrivedPack, Destination, PackAdmission, ReceiveCommand, ReceiveTree, Refusal, TreeReply,
+    nothing_unpacked, start_receiver, start_stream_receiver,
 };
 use crate::shared::Inbox;
 use crate::tree::{FetchScope, Filters, Options};
@@ -70,13 +70,13 @@ impl JobTable {
             return Err((Code::Protocol, "safeguards do not apply to a stream".to_owned()));
         }
         if options.stream {
-            return start_joiner(&cx.node, cx.worker, job, attempt, destination, options.baselines)
+            return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, options.baselines)
                 .map_err(no_thread);
         }
         let filters = Filters::parse(filters).map_err(|text| (Code::Protocol, text))?;
         let options = Options { max_delete: safeguards.limit(), ..options };
         let backup_dir = safeguards.backup_dir.to_vec();
-        let tree = ReceiveTree { job, attempt, destination, asked: scope, filters, backup_dir, options };
+        let tree = ReceiveTree { job, attempt, destination, scope, filters, backup_dir, options };
         start_receiver(&cx.node, cx.worker, tree).map_err(no_thread)
     }
 
@@ -94,10 +94,10 @@ impl JobTable {
         let pack = ArrivedPack { bytes: cx.proactor.share(data), checksum: cx.checksums.cached(data) };
         let command = ReceiveCommand::Unpack { worker: cx.worker, task, attempt: id.attempt, pack };
         match cx.node.receive_trees.unpack(id.job, command, is_early.then_some(cx.now)) {
-            Taken::Yes => {}
+            PackAdmission::Yes => {}
             // The job has ended, and its final message gives the outcome.
-            Taken::NoJob => self.apply_reply(cx, nothing_unpacked(task)),
-            Taken::NoRoom => self.apply_reply(cx, TreeReply::Unclaimed { task }),
+            PackAdmission::NoJob => self.apply_reply(cx, nothing_unpacked(task)),
+            PackAdmission::QueueFull => self.apply_reply(cx, TreeReply::Unclaimed { task }),
         }
     }
 }

@@ -25,7 +25,7 @@ impl JobTable {
             TreeReply::ScannerOpened { job, .. }
             | TreeReply::Filled { job, .. }
             | TreeReply::Offers { job, .. }
-            | TreeReply::FinalsFilled { job, .. }
+            | TreeReply::DirMetadataFilled { job, .. }
             | TreeReply::Prepared { job, .. }
             | TreeReply::Unknown { job, .. }
             | TreeReply::Checked { job, .. } => self.scanners.get(job).map(|tree| tree.serial),
@@ -65,7 +65,7 @@ impl JobTable {
             TreeReply::Wanted { job, question, missing, held } => {
                 cx.input(Input::Wanted { job, question, missing, held });
             }
-            TreeReply::FinalsFilled { job, pack, entries, end } => {
+            TreeReply::DirMetadataFilled { job, pack, entries, end } => {
                 let pack = cx.node.packs.insert(pack);
                 cx.input(Input::DirMetadataFilled { job, pack, entries, end });
             }

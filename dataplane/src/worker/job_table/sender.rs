@@ -4,7 +4,7 @@ use dwcp_abi::wire::{Code, TreeOptions};
 use dwcp_engine::{FetchSpec, Input, JobKey, Owner, PackId};
 
 use super::{AttemptId, JobTable, no_thread};
-use crate::jobs::{Refusal, ScanCommand, SendTree, SourcePaths, start_scanner, start_streamer};
+use crate::jobs::{Refusal, ScanCommand, SendTree, SourcePaths, start_scanner, start_stream_sender};
 use crate::tree::Filters;
 use crate::worker::PACKS_MAX;
 use crate::worker::codec::CodecPolicy;
@@ -44,7 +44,7 @@ impl JobTable {
             (None, None) => return Err((Code::NotFound, "the job's sources are gone".to_owned())),
         };
         if tree.has(TreeOptions::STREAM) {
-            return start_streamer(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
+            return start_stream_sender(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
         }
         let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
         start_scanner(&cx.node, cx.worker, id.job, sources, filters, tree, id.attempt).map_err(no_thread)
@@ -62,7 +62,7 @@ impl JobTable {
 
     pub(in crate::worker) fn command_scanner(&self, job: JobKey, command: ScanCommand) {
         if let Some(scanner) = self.scanners.get(&job) {
-            scanner.order(command);
+            scanner.submit(command);
         }
     }
 
@@ -72,12 +72,12 @@ impl JobTable {
     pub(in crate::worker) fn fill_pack(&mut self, cx: &Context, policy: &CodecPolicy, job: JobKey) {
         let compare = cx.node.config().transport.deltas && policy.delta_may_be_worthwhile(job.peer, 1);
         let buffer = self.pack_buffers.pop().unwrap_or_default();
-        self.command_scanner(job, ScanCommand::Fill { room: buffer, compare });
+        self.command_scanner(job, ScanCommand::Fill { buffer, compare });
     }
 
     pub(in crate::worker) fn fill_dir_metadata(&mut self, job: JobKey) {
         let buffer = self.pack_buffers.pop().unwrap_or_default();
-        self.command_scanner(job, ScanCommand::Finals(buffer));
+        self.command_scanner(job, ScanCommand::FillDirMetadata(buffer));
     }
 
     pub(in crate::worker) fn drop_pack(&mut self, cx: &Context, pack: PackId) {

@@ -3,11 +3,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::{Scene, echo, exchange, is_refused, serve};
-use crate::events::Heard;
-use crate::node::{CLEAR, PATIENCE};
+use super::{Fixture, echo, exchange, is_refused, serve};
+use crate::events::ObservedEvent;
+use crate::node::{CLEAR, TIMEOUT};
 
-impl Scene {
+impl Fixture {
     /// Reapplies both configurations, starting with the node that connects to targets.
     fn tell(&mut self) {
         self.far.know(&[self.near.named("peer", "")]);
@@ -19,10 +19,10 @@ impl Scene {
 
 #[test]
 fn changing_the_target_keeps_the_listener_and_its_connections() {
-    let mut scene = Scene::new(CLEAR, &echo(), true);
-    let mut established = scene.connect();
-    assert_eq!(ask(&mut established).as_ref(), Some(b"hello"));
-    let entrance = scene.entrance.clone();
+    let mut fixture = Fixture::new(CLEAR, &echo(), true);
+    let mut established = fixture.connect();
+    assert_eq!(request_reply(&mut established).as_ref(), Some(b"hello"));
+    let entrance = fixture.entrance.clone();
     let socket = socket_at(&entrance);
     let other = serve(|mut stream| {
         if stream.read_exact(&mut [0; 5]).is_ok() {
@@ -30,76 +30,79 @@ fn changing_the_target_keeps_the_listener_and_its_connections() {
         }
     });
     let (host, port) = other.rsplit_once(':').unwrap();
-    scene.far.allow.push((host.to_owned(), port.parse().unwrap()));
-    scene.near.tunnels = vec![(entrance.clone(), other)];
-    scene.tell();
-    scene.near.until("the other target answers", |_| {
+    fixture.far.allow.push((host.to_owned(), port.parse().unwrap()));
+    fixture.near.tunnels = vec![(entrance.clone(), other)];
+    fixture.tell();
+    fixture.near.until("the other target answers", |_| {
         let mut stream = TcpStream::connect(&entrance).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        ask(&mut stream).as_ref() == Some(b"other")
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        request_reply(&mut stream).as_ref() == Some(b"other")
     });
     assert!(socket.is_some() && socket_at(&entrance) == socket, "it is another socket");
-    assert_eq!(ask(&mut established).as_ref(), Some(b"hello"));
+    assert_eq!(request_reply(&mut established).as_ref(), Some(b"hello"));
 }
 
 /// A drain waits for this connection.
 #[test]
 fn a_connection_outlives_its_tunnel_and_is_still_counted() {
-    let mut scene = Scene::new(CLEAR, &echo(), true);
-    let mut established = scene.connect();
-    assert!(ask(&mut established).is_some());
-    scene.near.hear("it is counted", begun(1));
-    scene.near.tunnels.clear();
-    scene.tell();
-    let entrance = scene.entrance.clone();
-    scene.near.until("nobody listens", |_| socket_at(&entrance).is_none());
-    scene.near.hear("it is still counted", begun(1));
-    assert!(ask(&mut established).is_some());
+    let mut fixture = Fixture::new(CLEAR, &echo(), true);
+    let mut established = fixture.connect();
+    assert!(request_reply(&mut established).is_some());
+    fixture.near.receive("it is counted", begun(1));
+    fixture.near.tunnels.clear();
+    fixture.tell();
+    let entrance = fixture.entrance.clone();
+    fixture.near.until("nobody listens", |_| socket_at(&entrance).is_none());
+    fixture.near.receive("it is still counted", begun(1));
+    assert!(request_reply(&mut established).is_some());
     drop(established);
-    scene.near.hear("it is over", begun(0));
+    fixture.near.receive("it is over", begun(0));
 }
 
 #[test]
 fn connections_end_when_their_target_is_not_allowed_any_more() {
-    let mut scene = Scene::new(CLEAR, &echo(), true);
-    let mut established = scene.connect();
-    assert!(ask(&mut established).is_some());
+    let mut fixture = Fixture::new(CLEAR, &echo(), true);
+    let mut established = fixture.connect();
+    assert!(request_reply(&mut established).is_some());
     // Connections survive a reload that keeps the target, and the reload that starts a drain.
-    scene.tell();
-    assert!(ask(&mut established).is_some());
-    scene.far.allow.clear();
-    scene.far.draining = true;
-    scene.tell();
-    assert!(ask(&mut established).is_some());
-    scene.far.draining = false;
-    scene.tell();
+    fixture.tell();
+    assert!(request_reply(&mut established).is_some());
+    fixture.far.allow.clear();
+    fixture.far.draining = true;
+    fixture.tell();
+    assert!(request_reply(&mut established).is_some());
+    fixture.far.draining = false;
+    fixture.tell();
     assert!(is_refused(established));
 }
 
 #[test]
 fn bytes_count_as_sent_once_their_target_is_connected() {
-    let mut scene = Scene::new(CLEAR, &echo(), true);
-    exchange(scene.connect(), 1000, 1);
-    scene.near.hear("what was sent", |heard| matches!(heard, Heard::Tunnel { bytes_sent: 1000, .. }));
-    scene.far.kill();
-    let mut stream = scene.connect();
+    let mut fixture = Fixture::new(CLEAR, &echo(), true);
+    exchange(fixture.connect(), 1000, 1);
+    fixture.near.receive("what was sent", |observed| {
+        matches!(observed, ObservedEvent::Tunnel { bytes_sent: 1000, .. })
+    });
+    fixture.far.kill();
+    let mut stream = fixture.connect();
     stream.write_all(&[1; 10_000]).unwrap();
-    scene.far.allow.clear();
-    scene.far.restart();
-    scene.tell();
+    fixture.far.allow.clear();
+    fixture.far.restart();
+    fixture.tell();
     assert!(is_refused(stream));
-    let is_refusal = |heard: &Heard| matches!(heard, Heard::Tunnel { text, .. } if !text.is_empty());
-    let heard = scene.near.hear("a refusal", is_refusal);
-    assert!(matches!(heard, Heard::Tunnel { bytes_sent: 1000, .. }), "{heard:?}");
+    let is_refusal =
+        |observed: &ObservedEvent| matches!(observed, ObservedEvent::Tunnel { text, .. } if !text.is_empty());
+    let observed = fixture.near.receive("a refusal", is_refusal);
+    assert!(matches!(observed, ObservedEvent::Tunnel { bytes_sent: 1000, .. }), "{observed:?}");
 }
 
 /// Matches the event that reports this many open local client connections.
-pub(super) fn begun(count: u32) -> impl Fn(&Heard) -> bool {
-    move |heard| matches!(heard, Heard::TunnelPeer { begun_open, .. } if *begun_open == count)
+pub(super) fn begun(count: u32) -> impl Fn(&ObservedEvent) -> bool {
+    move |observed| matches!(observed, ObservedEvent::TunnelPeer { begun_open, .. } if *begun_open == count)
 }
 
 /// Sends a word and returns the target's reply, or `None` if the connection fails.
-fn ask(stream: &mut TcpStream) -> Option<[u8; 5]> {
+fn request_reply(stream: &mut TcpStream) -> Option<[u8; 5]> {
     let mut reply = [0; 5];
     stream.write_all(b"hello").and_then(|()| stream.read_exact(&mut reply)).ok().map(|()| reply)
 }

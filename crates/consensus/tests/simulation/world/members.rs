@@ -3,13 +3,13 @@ use dwcp_consensus::{EpochConfig, Input, MILLISECOND, ProtocolKind, ReplicaId};
 
 use super::{Event, World};
 use crate::node::InstanceId;
-use crate::scenario::plan_of;
+use crate::scenario::epoch_config_of;
 
 impl World {
     /// All correct nodes propose the same next epoch, as operators or a policy would. Byzantine nodes may propose
     /// another.
     pub(super) fn switch(&mut self) {
-        let Some(newest) = self.newest_plan() else { return };
+        let Some(newest) = self.newest_epoch_config() else { return };
         let epoch_config = self.successor(&newest);
         let mut other = epoch_config.clone();
         other.committee.reverse();
@@ -38,7 +38,7 @@ impl World {
         let protocol = self.rng.pick(&possible);
         let rotation =
             (protocol == ProtocolKind::TPbft).then(|| self.scenario.some_rotation(&members, &mut self.rng));
-        let mut epoch_config = plan_of(newest.epoch + 1, protocol, &members, rotation);
+        let mut epoch_config = epoch_config_of(newest.epoch + 1, protocol, &members, rotation);
         if rotation.is_none() {
             let turn = self.rng.below(epoch_config.committee.len() as u64) as usize;
             epoch_config.committee.rotate_left(turn);
@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    pub(super) fn newest_plan(&self) -> Option<EpochConfig> {
+    pub(super) fn newest_epoch_config(&self) -> Option<EpochConfig> {
         let replicas = self.correct().filter_map(|node| node.instances[0].replica.as_ref());
         replicas.map(|replica| replica.epoch_config()).max_by_key(|epoch_config| epoch_config.epoch).cloned()
     }

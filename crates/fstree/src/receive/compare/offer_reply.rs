@@ -1,7 +1,7 @@
 //! The reply to a pack that offers files: which files the receiver wants, and the block signatures of their old
 //! versions, so that small files can be sent as deltas. The receiver writes the reply, and [`crate::source::offers`] reads it.
 use super::quick_check::SmallFile;
-use crate::receive::write::write_entry::Done;
+use crate::receive::write::write_entry::EntryOutcome;
 use crate::source::old_version::SIGNATURE_BYTES_MAX;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
@@ -32,16 +32,21 @@ pub struct Offered {
 
 impl Offered {
     /// Adds the result for the next offered file. `place` is its index in the pack.
-    pub(crate) fn answer(&mut self, question: u64, place: usize, done: Option<&Done>) {
-        let is_wanted = matches!(done, Some(Done::Wanted(_) | Done::NeedsDigest));
+    pub(crate) fn answer(&mut self, question: u64, place: usize, done: Option<&EntryOutcome>) {
+        let is_wanted = matches!(done, Some(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest));
         self.question = question;
         self.missing.resize(place / 8 + 1, 0);
         self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
         match done {
-            Some(Done::Wanted(Some(old))) => self.add_signature(place, old),
-            Some(Done::NeedsDigest) => self.request_reoffer(place),
-            Some(Done::Wanted(None) | Done::Stored(_) | Done::Skipped | Done::Opened(_)) => {}
-            Some(Done::Copied | Done::Duplicate | Done::SenderFailure(_)) | None => {}
+            Some(EntryOutcome::Wanted(Some(old))) => self.add_signature(place, old),
+            Some(EntryOutcome::NeedsDigest) => self.request_reoffer(place),
+            Some(
+                EntryOutcome::Wanted(None)
+                | EntryOutcome::Stored(_)
+                | EntryOutcome::Skipped
+                | EntryOutcome::Opened(_),
+            ) => {}
+            Some(EntryOutcome::Copied | EntryOutcome::Duplicate | EntryOutcome::SenderFailure(_)) | None => {}
         }
     }
 

@@ -2,7 +2,7 @@
 use super::shared_inodes::SharedInodes;
 use crate::destination::dir_cache::Directory;
 use crate::digest::DigestKind;
-use crate::metadata::refused::Unset;
+use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{self, Policy};
 use crate::options::Options;
@@ -75,12 +75,12 @@ impl Same {
         parent: &Directory,
         leaf: &[u8],
         entry: &Entry<'_>,
-    ) -> Option<Unset> {
+    ) -> Option<UnappliedMetadata> {
         let finish = |file: &OwnedFd| {
             // Even a chown to the same owner would remove the file's capabilities.
             let header = parent.as_stored(&entry.header, &self.stat);
             if !policy.would_change(&header, &self.stat) && !attributes.differ(file, entry.extra) {
-                return Some(Unset::default());
+                return Some(UnappliedMetadata::default());
             }
             attributes.apply(file, entry.extra, entry.name);
             let unset = policy.finish_private(file, &header).ok();
@@ -101,9 +101,13 @@ impl Same {
                 {
                     // Usually the file belongs to another user. A new copy would change its owner.
                     tracing::debug!(path = %Escaped(entry.name), %errno, "a file keeps its mode");
-                    return Some(Unset { is_refused: true, mode: true, ..Unset::default() });
+                    return Some(UnappliedMetadata {
+                        is_refused: true,
+                        mode: true,
+                        ..UnappliedMetadata::default()
+                    });
                 }
-                Some(Unset::default())
+                Some(UnappliedMetadata::default())
             }
         }
     }

@@ -98,7 +98,7 @@ impl RenameDetector {
 
     /// Looks for a file that is missing under the entry's name.
     pub(crate) fn find(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
-        let found = self.look_for(root, entry);
+        let found = self.search_for(root, entry);
         self.count(found, MISS_COST)
     }
 
@@ -125,7 +125,7 @@ impl RenameDetector {
         found
     }
 
-    fn look_for(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
+    fn search_for(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
         let expected = self.expected(entry.name);
         if let Some(found) = expected.and_then(|path| self.compare(root, &path, entry)) {
             return Some(found);
@@ -226,13 +226,13 @@ impl RenameDetector {
             if self.memory_left == 0 || self.names_left < -NAMES_AT_ONCE || Instant::now() > until {
                 return;
             }
-            let look = || fstatat(&directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
-            match entry.file_type().or_else(|| kind_of(&look()?)) {
+            let stat_of = || fstatat(&directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
+            match entry.file_type().or_else(|| kind_of(&stat_of()?)) {
                 Some(Type::Directory) => {
                     self.waiting.insert((depth + 1, [path, leaf, b"/"].concat()));
                 }
                 Some(Type::File) => {
-                    if let Some(stat) = look() {
+                    if let Some(stat) = stat_of() {
                         self.note(path, leaf, &stat);
                     }
                 }

@@ -263,14 +263,14 @@ impl BackupTree {
                         MkdirPolicy::Create(mode(0o700)),
                         |_| true,
                     );
-                    let made = made.map_err(|problem| failed(problem.code, &problem.text))?;
+                    let made = made.map_err(|entry_error| failed(entry_error.code, &entry_error.text))?;
                     copy::adopt_directory(&made, original(depth));
                     self.directories.volumes.mark(&made);
                 }
             }
             opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
         }
-        let directory = opened.map_err(|problem| failed(problem.code, &problem.text))?;
+        let directory = opened.map_err(|entry_error| failed(entry_error.code, &entry_error.text))?;
         self.directories.volumes.mark(&directory);
         self.is_dirty = true;
         Ok(directory)
@@ -309,14 +309,14 @@ impl BackupTree {
 
 impl Existing<'_> {
     fn not_backed_up(&self, errno: Errno) -> EntryError {
-        let mut problem = EntryError::system(errno, BACK_UP, self.path);
+        let mut entry_error = EntryError::system(errno, BACK_UP, self.path);
         if errno == Errno::ENOSPC {
             // Other failures for lack of space resend the entry, which would not help here.
-            problem.code = Code::Io;
-            problem.text =
+            entry_error.code = Code::Io;
+            entry_error.text =
                 format!("{}: cannot {BACK_UP}: its disk is full; free space there", shortened(self.path));
         }
-        problem
+        entry_error
     }
 }
 

@@ -4,7 +4,7 @@
 //! outside it can be deleted. Unexpired temporary files of other jobs, excluded names and other file systems are kept,
 //! along with the directories that contain them.
 use super::backups::{Backups, Existing};
-use super::seen_names::Sent;
+use super::seen_names::SeenNames;
 use crate::changes::Changes;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::unlink;
@@ -36,7 +36,7 @@ pub(crate) enum DeleteMode {
 
 /// The parts of a receiver that deletion needs.
 pub(crate) struct Deleter<'a> {
-    pub(crate) sent: &'a Sent,
+    pub(crate) sent: &'a SeenNames,
     pub(crate) filters: &'a Filters,
     /// The job's temporary names. Files of earlier attempts with these names may be removed.
     pub(crate) names: &'a TemporaryNames,
@@ -173,8 +173,8 @@ impl Deleter<'_> {
                 }
                 is_gone
             }
-            Err(problem) => {
-                self.fail(problem, path);
+            Err(entry_error) => {
+                self.fail(entry_error, path);
                 false
             }
         }
@@ -279,13 +279,13 @@ impl Deleter<'_> {
         unlinked.map_err(|errno| EntryError::system(errno, "delete it", path))
     }
 
-    fn fail(&mut self, problem: EntryError, path: &[u8]) {
+    fn fail(&mut self, entry_error: EntryError, path: &[u8]) {
         // The name may belong to another peer's file.
-        let problem = match self.changes.hides_names {
-            true => EntryError::new(problem.code, b"destination", UNNAMED),
-            false => problem,
+        let entry_error = match self.changes.hides_names {
+            true => EntryError::new(entry_error.code, b"destination", UNNAMED),
+            false => entry_error,
         };
-        self.failures.push(problem.of(path, None));
+        self.failures.push(entry_error.of(path, None));
     }
 }
 

@@ -30,7 +30,7 @@ impl Receiver {
             failures.push(EntryError::new(Code::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
         }
         if failures.count == before {
-            let replaced = self.replacing().check_waiting(failures);
+            let replaced = self.replacing().check_deferred(failures);
             if failures.count == before {
                 self.check_limit(replaced, failures);
             }
@@ -76,13 +76,13 @@ impl Receiver {
         let mut changes = std::mem::take(&mut self.totals.changes);
         self.delete_all(delete_mode, &mut changes, failures);
         self.totals.changes = changes;
-        if let Err(problem) = self.backups.commit(b"destination") {
-            failures.push(problem.of(b"", None));
+        if let Err(entry_error) = self.backups.commit(b"destination") {
+            failures.push(entry_error.of(b"", None));
         }
     }
 
     fn has_failed(&self) -> bool {
-        self.errors > 0 || self.finals.dropped > 0
+        self.errors > 0 || self.dir_metadata_list.dropped > 0
     }
 
     /// Cleans every directory that was sent. Without `delete_mode` only temporary files are removed.
@@ -93,8 +93,17 @@ impl Receiver {
         failures: &mut Failures,
     ) {
         let is_root_listed = self.applies_root_metadata();
-        let Self { destination: place, directories, options, finals, sent, filters, names, backups, .. } =
-            self;
+        let Self {
+            destination: place,
+            directories,
+            options,
+            dir_metadata_list,
+            sent,
+            filters,
+            names,
+            backups,
+            ..
+        } = self;
         let Some(root) = place.opened() else { return };
         let mut deleter = Deleter {
             sent,
@@ -108,21 +117,21 @@ impl Receiver {
             changes,
             failures,
         };
-        let start = finals.position();
-        while let Some((header, path, _)) = finals.last() {
+        let start = dir_metadata_list.position();
+        while let Some((header, path, _)) = dir_metadata_list.last() {
             if header.flags & FLAG_MOUNTED == 0 {
                 match directories.open(root, path, MkdirPolicy::Refuse) {
                     Ok(directory) => delete_in(&mut deleter, directories, &directory, path),
-                    Err(problem) if delete_mode == Some(DeleteMode::Delete) => {
-                        deleter.failures.push(problem.of(path, None))
+                    Err(entry_error) if delete_mode == Some(DeleteMode::Delete) => {
+                        deleter.failures.push(entry_error.of(path, None))
                     }
                     // A dry run has not created the directory.
                     Err(_) => {}
                 }
             }
-            finals.pop();
+            dir_metadata_list.pop();
         }
-        finals.rewind(start);
+        dir_metadata_list.rewind(start);
         if !is_root_listed && (deleter.only_empty || deleter.sent.root) {
             delete_in(&mut deleter, directories, root, b"");
         }

@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 
 /// The type under which a name was received. It is stored in the low bits of the hash.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum SentAs {
+pub(crate) enum SeenAs {
     /// The sender could not read it.
     Failure = 0,
     Directory = 1,
@@ -20,7 +20,7 @@ pub(crate) enum SentAs {
     Replacement = 3,
 }
 
-impl SentAs {
+impl SeenAs {
     /// The type for entries of this kind.
     pub(crate) fn of(kind: EntryKind) -> Self {
         match kind {
@@ -40,7 +40,7 @@ impl SentAs {
 
 /// A set of names.
 #[derive(Debug)]
-pub(crate) struct Sent {
+pub(crate) struct SeenNames {
     hasher: RandomState,
     hashes: Vec<u64>,
     /// The length of the sorted prefix of `hashes`.
@@ -52,7 +52,7 @@ pub(crate) struct Sent {
     pub(crate) root: bool,
 }
 
-impl Sent {
+impl SeenNames {
     /// Holds at most `names_max` names.
     pub(crate) fn new(names_max: usize) -> Self {
         let (hasher, hashes) = (RandomState::new(), Vec::new());
@@ -60,7 +60,7 @@ impl Sent {
     }
 
     /// Adds a name, which may be a duplicate.
-    pub(crate) fn insert(&mut self, path: &[u8], sent_as: SentAs) {
+    pub(crate) fn insert(&mut self, path: &[u8], sent_as: SeenAs) {
         if self.is_full {
             return;
         }
@@ -75,7 +75,7 @@ impl Sent {
     }
 
     /// Whether a name may have been received with this type. Always true after an overflow.
-    pub(crate) fn may_have(&mut self, path: &[u8], sent_as: SentAs) -> bool {
+    pub(crate) fn may_have(&mut self, path: &[u8], sent_as: SeenAs) -> bool {
         if self.hashes.len() - self.sorted > UNSORTED_MAX {
             self.sort();
         }
@@ -84,7 +84,7 @@ impl Sent {
         self.is_full || sorted.binary_search(&hash).is_ok() || others.contains(&hash)
     }
 
-    /// Sorts the set, which makes [`Sent::contains`] fast. Returns false if it has overflowed.
+    /// Sorts the set, which makes [`SeenNames::contains`] fast. Returns false if it has overflowed.
     pub(crate) fn close(&mut self) -> bool {
         self.sort();
         !self.is_full
@@ -110,7 +110,7 @@ impl Sent {
     }
 }
 
-/// The bits that a [`SentAs`] takes.
+/// The bits that a [`SeenAs`] takes.
 const SENT_AS: u64 = 3;
 /// The limit on names that are searched linearly, which takes about a microsecond.
 const UNSORTED_MAX: usize = 4096;
@@ -121,9 +121,9 @@ mod tests {
 
     #[test]
     fn a_million_names_cost_eight_bytes_each() {
-        let mut sent = Sent::new(1 << 20);
+        let mut sent = SeenNames::new(1 << 20);
         for number in 0..1_000_000 {
-            sent.insert(format!("directory/{}/{number}", number % 1000).as_bytes(), SentAs::Other);
+            sent.insert(format!("directory/{}/{number}", number % 1000).as_bytes(), SeenAs::Other);
         }
         assert!(sent.close());
         assert!(sent.hashes.capacity() * size_of::<u64>() <= 8 << 20);
@@ -132,24 +132,24 @@ mod tests {
 
     #[test]
     fn names_beyond_the_bound_are_noticed_and_repeated_ones_are_not() {
-        let mut sent = Sent::new(3);
+        let mut sent = SeenNames::new(3);
         for name in ["a", "b", "a", "b", "a", "c"] {
-            sent.insert(name.as_bytes(), SentAs::Other);
+            sent.insert(name.as_bytes(), SeenAs::Other);
         }
         assert!(sent.close() && sent.contains(b"c"));
-        assert!(!sent.may_have(b"d", SentAs::Other));
-        sent.insert(b"d", SentAs::Other);
-        assert!(!sent.close() && sent.may_have(b"d", SentAs::Other));
+        assert!(!sent.may_have(b"d", SeenAs::Other));
+        sent.insert(b"d", SeenAs::Other);
+        assert!(!sent.close() && sent.may_have(b"d", SeenAs::Other));
     }
 
     #[test]
     fn type_of_a_name_is_found_before_and_after_sorting() {
-        let mut sent = Sent::new(1 << 20);
-        sent.insert(b"a", SentAs::Directory);
+        let mut sent = SeenNames::new(1 << 20);
+        sent.insert(b"a", SeenAs::Directory);
         for count in [1, UNSORTED_MAX, 1] {
-            (0..count).for_each(|number| sent.insert(&number.to_le_bytes(), SentAs::Other));
-            assert!(sent.may_have(b"a", SentAs::Directory) && !sent.may_have(b"a", SentAs::Other));
-            assert!(sent.may_have(&[0; 8], SentAs::Other) && !sent.may_have(&[0; 8], SentAs::Directory));
+            (0..count).for_each(|number| sent.insert(&number.to_le_bytes(), SeenAs::Other));
+            assert!(sent.may_have(b"a", SeenAs::Directory) && !sent.may_have(b"a", SeenAs::Other));
+            assert!(sent.may_have(&[0; 8], SeenAs::Other) && !sent.may_have(&[0; 8], SeenAs::Directory));
             assert!(sent.contains(b"a") && sent.contains(&[0; 8]) && !sent.contains(b"b"));
         }
         assert!(sent.sorted > 0, "the set was sorted");

@@ -6,11 +6,11 @@ use crate::error::EntryError;
 use crate::metadata::kind_of;
 use crate::paths::regular::is_regular;
 use crate::receive::compare::quick_check::find_unchanged;
-use crate::receive::deletion::seen_names::SentAs;
+use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
-use crate::receive::write::hard_links::link_problem;
+use crate::receive::write::hard_links::link_error;
 use crate::receive::write::special;
-use crate::receive::write::write_entry::Done;
+use crate::receive::write::write_entry::EntryOutcome;
 use dwcp_abi::wire::{Change, Entry, EntryKind};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -22,12 +22,12 @@ impl Receiver {
         entry: &Entry<'_>,
         sole: IsOnlyEntry,
         forecast: &Forecast,
-    ) -> Result<Done, EntryError> {
+    ) -> Result<EntryOutcome, EntryError> {
         let mut is_kept = !matches!(forecast.if_written, Some(Change::Created | Change::Replaced));
         match entry.header.kind {
             EntryKind::DirectoryFinal => {
-                self.finals.push(&entry.header, entry.name, &[]);
-                return Ok(Done::Stored(0));
+                self.dir_metadata_list.push(&entry.header, entry.name, &[]);
+                return Ok(EntryOutcome::Stored(0));
             }
             EntryKind::HardLink => return self.defer_link(entry, sole),
             EntryKind::Directory if entry.name.is_empty() => {
@@ -40,7 +40,7 @@ impl Receiver {
             EntryKind::Directory | EntryKind::Symlink | EntryKind::Failed | EntryKind::StreamEnd => {}
         }
         self.dry_run_replacement(forecast)?;
-        Ok(if is_kept { Done::Skipped } else { Done::Stored(0) })
+        Ok(if is_kept { EntryOutcome::Skipped } else { EntryOutcome::Stored(0) })
     }
 
     /// Fails as a real run would if a directory keeps the name of the link's target.
@@ -51,10 +51,10 @@ impl Receiver {
         forecast: &Forecast,
     ) -> Result<(), EntryError> {
         let is_blocked = !self.options.write_only
-            && !self.sent.may_have(target, SentAs::Replacement)
+            && !self.sent.may_have(target, SeenAs::Replacement)
             && self.stat_of(target).is_some_and(|stat| !is_regular(&stat));
         if is_blocked {
-            return Err(link_problem(Errno::EINVAL, name));
+            return Err(link_error(Errno::EINVAL, name));
         }
         self.dry_run_replacement(forecast)
     }

@@ -7,7 +7,7 @@ use crate::metadata::kind_of;
 use crate::paths::regular::{is_regular, is_same};
 use crate::paths::temp_name::split;
 use crate::receive::compare::quick_check::needs_metadata;
-use crate::receive::deletion::seen_names::SentAs;
+use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::special;
 use dwcp_abi::wire::{Change, Code, Entry, EntryHeader, EntryKind};
@@ -158,7 +158,7 @@ impl Receiver {
             Ok(Ok(Lookup::Missing)) => return Forecast::certain(Some(Change::Created)),
             Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => return Forecast::certain(Some(Change::Replaced)),
         };
-        let is_linked = !self.sent.may_have(target, SentAs::Replacement)
+        let is_linked = !self.sent.may_have(target, SeenAs::Replacement)
             && self.stat_of(target).is_some_and(|first| is_same(&first, &existing.stat));
         Forecast { existing: Some(existing), ..Forecast::certain((!is_linked).then_some(Change::Replaced)) }
     }
@@ -231,7 +231,7 @@ impl Receiver {
     }
 
     fn look_up(&mut self, name: &[u8], sole: IsOnlyEntry) -> Result<Result<Lookup, EntryError>, TreeError> {
-        // A real run flushes through the first descriptor of a file system, and `look` can return an O_PATH one.
+        // A real run flushes through the first descriptor of a file system, and `stat_of` can return an O_PATH one.
         let target = match sole == IsOnlyEntry::Yes && !self.options.dry_run {
             true => Some(self.destination.target(&mut self.directories, name, sole)?),
             false => self.destination.existing_target(&mut self.directories, name, sole)?,
@@ -240,9 +240,9 @@ impl Receiver {
         let (parent, leaf) = split(target.path);
         let parent = match self.directories.open(&target.root, parent, MkdirPolicy::Refuse) {
             Ok(parent) => parent,
-            Err(problem) if problem.code == Code::NotFound => return Ok(Ok(Lookup::Missing)),
-            Err(problem) if problem.code == Code::Forbidden => return Ok(Ok(Lookup::Denied)),
-            Err(problem) => return Ok(Err(problem)),
+            Err(entry_error) if entry_error.code == Code::NotFound => return Ok(Ok(Lookup::Missing)),
+            Err(entry_error) if entry_error.code == Code::Forbidden => return Ok(Ok(Lookup::Denied)),
+            Err(entry_error) => return Ok(Err(entry_error)),
         };
         Ok(match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
             Ok(stat) => Ok(Lookup::Found(Box::new(Existing { parent, path: target.path.to_vec(), stat }))),

@@ -7,10 +7,10 @@ use crate::error::Failure;
 use crate::metadata::capabilities::Capability;
 use crate::metadata::kind_of;
 use crate::receive::compare::shared_inodes::INODES_MAX;
-use crate::receive::deletion::seen_names::SentAs;
+use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::large_files::Opening;
-use crate::receive::write::write_entry::Done;
+use crate::receive::write::write_entry::EntryOutcome;
 use dwcp_abi::wire::{Change, Entry, EntryKind};
 use nix::dir::Type;
 use nix::sys::stat::fstat;
@@ -108,21 +108,24 @@ impl Receiver {
     }
 
     /// Counts an entry that was processed without an error, or remembers it until it has its final name.
-    pub(crate) fn count_entry(&mut self, entry: &Entry<'_>, forecast: &Forecast, done: &Done) {
+    pub(crate) fn count_entry(&mut self, entry: &Entry<'_>, forecast: &Forecast, done: &EntryOutcome) {
         let (mut size, kind) = (entry.header.size, entry.header.kind);
         let change = match done {
-            Done::Stored(bytes) if kind == EntryKind::Patched => {
+            EntryOutcome::Stored(bytes) if kind == EntryKind::Patched => {
                 size = *bytes;
                 forecast.if_written
             }
-            Done::Stored(_) | Done::Copied => forecast.if_written,
-            Done::Skipped => forecast.if_kept,
-            Done::Opened(opened) => match opened.opening {
+            EntryOutcome::Stored(_) | EntryOutcome::Copied => forecast.if_written,
+            EntryOutcome::Skipped => forecast.if_kept,
+            EntryOutcome::Opened(opened) => match opened.opening {
                 Opening::Write(_) => forecast.if_written,
                 Opening::Unchanged => forecast.if_kept,
                 Opening::Committed => None,
             },
-            Done::Wanted(_) | Done::NeedsDigest | Done::Duplicate | Done::SenderFailure(_) => None,
+            EntryOutcome::Wanted(_)
+            | EntryOutcome::NeedsDigest
+            | EntryOutcome::Duplicate
+            | EntryOutcome::SenderFailure(_) => None,
         };
         let Some(change) = change else { return };
         let is_file = matches!(
@@ -139,10 +142,10 @@ impl Receiver {
                 }
             }
             _ if self.options.dry_run || kind == EntryKind::Directory => self.count(pending),
-            Done::Opened(opened) if matches!(opened.opening, Opening::Write(_)) => {
+            EntryOutcome::Opened(opened) if matches!(opened.opening, Opening::Write(_)) => {
                 self.tally.objects.insert(opened.object, pending);
             }
-            Done::Stored(_) | Done::Copied => self.tally.staged.push(pending),
+            EntryOutcome::Stored(_) | EntryOutcome::Copied => self.tally.staged.push(pending),
             _ => self.count(pending),
         }
     }
@@ -163,7 +166,7 @@ impl Receiver {
             return;
         }
         if pending.file_bytes.is_some() && self.options.hard_links {
-            self.sent.insert(&pending.name, SentAs::Replacement);
+            self.sent.insert(&pending.name, SeenAs::Replacement);
         }
         if self.waiting.name_of(&pending.name).is_some() {
             return self.tally.deferred.push(pending);

@@ -10,9 +10,9 @@ use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
 use crate::metadata::mode;
 use crate::paths::temp_name::{Escaped, has_temporary, split};
-use crate::receive::deletion::seen_names::SentAs;
+use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::preview::forecast::Forecast;
-use crate::receive::write::write_entry::{Done, Store};
+use crate::receive::write::write_entry::{EntryOutcome, Store};
 
 impl Receiver {
     pub(super) fn stage_entries(&mut self, entries: &[u8], unpacked: &mut Unpacked) -> Result<(), TreeError> {
@@ -26,13 +26,13 @@ impl Receiver {
             }
             match result {
                 // The entry is counted when its content arrives, or was counted before.
-                Ok(Done::Wanted(_) | Done::NeedsDigest | Done::Duplicate) => {}
-                Ok(Done::Stored(bytes)) => {
+                Ok(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest | EntryOutcome::Duplicate) => {}
+                Ok(EntryOutcome::Stored(bytes)) => {
                     // A directory's closing entry does not count as another entry.
                     unpacked.entries += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
                     unpacked.bytes += bytes;
                 }
-                Ok(Done::Skipped | Done::Copied) => {
+                Ok(EntryOutcome::Skipped | EntryOutcome::Copied) => {
                     unpacked.skipped += 1;
                     match entry.header.kind {
                         EntryKind::Offered => unpacked.offered.held.add(entry.header.size),
@@ -40,23 +40,23 @@ impl Receiver {
                         _ => {}
                     }
                 }
-                Ok(Done::Opened(opened)) => {
+                Ok(EntryOutcome::Opened(opened)) => {
                     unpacked.entries += 1;
                     unpacked.opened.push(opened);
                 }
-                Ok(Done::SenderFailure(failure)) => {
+                Ok(EntryOutcome::SenderFailure(failure)) => {
                     unpacked.lost += 1;
                     unpacked.left_out += u64::from(failure.left_out);
                     unpacked.failures.push(failure);
                 }
-                Err(problem) => {
+                Err(entry_error) => {
                     let is_object = entry.header.kind == EntryKind::Object;
                     let object = is_object.then_some(entry.header.object);
-                    if problem.stops_job {
-                        return Err(error(problem, entry.name, object));
+                    if entry_error.stops_job {
+                        return Err(error(entry_error, entry.name, object));
                     }
                     unpacked.lost += u64::from(entry.header.kind != EntryKind::DirectoryFinal);
-                    unpacked.failures.push(problem.of(entry.name, object));
+                    unpacked.failures.push(entry_error.of(entry.name, object));
                 }
             }
             if self.staged.is_full() {
@@ -83,12 +83,12 @@ impl Receiver {
     }
 
     /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
-    fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<Done, EntryError>, TreeError> {
+    fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
             if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
                 self.note(&Escaped(entry.content).to_string());
             }
-            return Ok(Ok(Done::Duplicate));
+            return Ok(Ok(EntryOutcome::Duplicate));
         }
         let is_link = entry.header.kind == EntryKind::HardLink;
         let is_requested = self.scope.covers(entry.name) && (!is_link || self.scope.covers(entry.content));
@@ -97,12 +97,12 @@ impl Receiver {
             return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
         }
         self.refuse_missing_mount(entry.name)?;
-        self.sent.insert(entry.name, SentAs::of(entry.header.kind));
+        self.sent.insert(entry.name, SeenAs::of(entry.header.kind));
         self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
         if entry.header.kind == EntryKind::Failed {
             let text = format!("{} (at the sender)", Escaped(entry.content));
             let (path, left_out) = (entry.name.to_vec(), entry.header.flags & FLAG_LEFT_OUT != 0);
-            return Ok(Ok(Done::SenderFailure(Failure {
+            return Ok(Ok(EntryOutcome::SenderFailure(Failure {
                 path,
                 object: None,
                 code: Code::Io,
@@ -132,7 +132,7 @@ impl Receiver {
         }
         let forecast = match self.forecast(entry, sole) {
             Ok(Ok(forecast)) => forecast,
-            Ok(Err(problem)) if self.options.dry_run => return Ok(Err(problem)),
+            Ok(Err(entry_error)) if self.options.dry_run => return Ok(Err(entry_error)),
             Err(error) if self.options.dry_run => return Err(error),
             // A real run reports the error that it gets when it writes.
             Ok(Err(_)) | Err(_) => Forecast::certain(Some(Change::Replaced)),
@@ -146,7 +146,11 @@ impl Receiver {
     }
 
     /// Writes an entry that has passed all checks.
-    fn apply(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Result<Result<Done, EntryError>, TreeError> {
+    fn apply(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         if entry.name.is_empty() {
             return self.handle_root_entry(entry).map(Ok);
         }
@@ -159,7 +163,7 @@ impl Receiver {
         // An entry must not replace the destination itself.
         let may_remove = |path: &[u8]| {
             sole == IsOnlyEntry::No
-                && !sent.may_have(path, SentAs::Other)
+                && !sent.may_have(path, SeenAs::Other)
                 && backups.before_directory(&target.root, path)
         };
         let result = match entry.header.kind {
@@ -168,13 +172,13 @@ impl Receiver {
                 let opened = directories.open_replacing(&target.root, target.path, made, may_remove);
                 opened
                     .and_then(|directory| check_case_collision(&directories.volumes, &directory))
-                    .map(|()| Done::Stored(0))
+                    .map(|()| EntryOutcome::Stored(0))
             }
             EntryKind::DirectoryFinal => {
                 // Do not store records that will not be applied.
                 let extra = if self.attributes.any() { entry.extra } else { &[] };
-                self.finals.push(&entry.header, target.path, extra);
-                Ok(Done::Stored(0))
+                self.dir_metadata_list.push(&entry.header, target.path, extra);
+                Ok(EntryOutcome::Stored(0))
             }
             EntryKind::HardLink => self.defer_link(entry, sole),
             EntryKind::StreamEnd => {
@@ -207,10 +211,10 @@ impl Receiver {
                 })
             }
         };
-        let result = result.map_err(|problem| self.backups.failed.take().unwrap_or(problem));
-        if matches!(result, Ok(Done::Wanted(_))) && self.take_other_name(entry) {
-            return Ok(Ok(Done::Copied));
+        let result = result.map_err(|entry_error| self.backups.failed.take().unwrap_or(entry_error));
+        if matches!(result, Ok(EntryOutcome::Wanted(_))) && self.take_other_name(entry) {
+            return Ok(Ok(EntryOutcome::Copied));
         }
-        Ok(result.map_err(|problem| self.destination.named(problem, sole)))
+        Ok(result.map_err(|entry_error| self.destination.named(entry_error, sole)))
     }
 }

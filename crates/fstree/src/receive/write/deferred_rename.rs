@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The deferred renames of one job.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct DeferredRenames {
     /// Maps each path below the destination to its temporary name in the same directory.
     files: BTreeMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
@@ -19,7 +19,7 @@ pub(crate) struct Waiting {
     renamed: u64,
 }
 
-impl Waiting {
+impl DeferredRenames {
     /// Defers a rename. An earlier file for the same path is removed.
     pub(crate) fn push(
         &mut self,
@@ -61,7 +61,7 @@ impl Waiting {
         std::mem::take(&mut self.files)
     }
 
-    /// Puts back an entry that [`Waiting::take`] has returned.
+    /// Puts back an entry that [`DeferredRenames::take`] has returned.
     pub(crate) fn put_back(&mut self, path: Vec<u8>, temporary: Vec<u8>) {
         self.files.insert(path, temporary);
     }

@@ -3,8 +3,8 @@
 //!
 //! All names get the content that was sent, even if the source is modified meanwhile. If a file is offered and then
 //! sent with a different mtime than its links carry, a link from the first name to itself announces the new mtime.
-use super::rename_into_place::Replacing;
-use super::write_entry::Done;
+use super::rename_into_place::RenameContext;
+use super::write_entry::EntryOutcome;
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::destination::target::IsOnlyEntry;
@@ -36,10 +36,10 @@ pub(crate) struct Links {
 }
 
 /// The state needed to create links.
-struct Linking<'a> {
+struct LinkContext<'a> {
     root: &'a Arc<Directory>,
     names: &'a mut TemporaryNames,
-    replacing: Replacing<'a>,
+    replacing: RenameContext<'a>,
 }
 
 impl Links {
@@ -97,14 +97,18 @@ const NAMES_MAX: usize = 64;
 
 impl Receiver {
     /// Stores a hard link entry until the job ends.
-    pub(crate) fn defer_link(&mut self, entry: &Entry<'_>, sole: IsOnlyEntry) -> Result<Done, EntryError> {
+    pub(crate) fn defer_link(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<EntryOutcome, EntryError> {
         if !self.options.hard_links || sole == IsOnlyEntry::Yes {
             return Err(EntryError::new(Code::Protocol, entry.name, "unexpected hard link entry"));
         }
         if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
             return Err(EntryError::new(Code::Busy, entry.name, TOO_MANY_LINKS));
         }
-        Ok(Done::Stored(0))
+        Ok(EntryOutcome::Stored(0))
     }
 
     /// Creates and counts all stored links; a dry run only counts them.
@@ -135,7 +139,7 @@ impl Receiver {
                     self.count(Pending { change, name: name.to_vec(), file_bytes: None })
                 }
                 (Ok(()), None) => {}
-                (Err(problem), _) => failures.push(problem.of(name, None)),
+                (Err(entry_error), _) => failures.push(entry_error.of(name, None)),
             }
         }
         self.totals.failed += failures.count - before;
@@ -175,14 +179,14 @@ impl Receiver {
         let Some(root) = self.destination.opened().cloned() else {
             return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
         };
-        Linking { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
+        LinkContext { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
     }
 }
 
-impl Linking<'_> {
+impl LinkContext<'_> {
     /// Creates a link if `is_meant` accepts the mtime of the file at `target`.
     fn make(&mut self, name: &[u8], target: &[u8], is_meant: impl Fn(i64) -> bool) -> Result<(), EntryError> {
-        let failed = |errno| link_problem(errno, name);
+        let failed = |errno| link_error(errno, name);
         let ((to, to_leaf), (at, leaf)) = (split(target), split(name));
         let to = self.replacing.directories.open(self.root, to, MkdirPolicy::Refuse)?;
         let at = self.replacing.directories.open(self.root, at, MkdirPolicy::Refuse)?;
@@ -221,7 +225,7 @@ impl Linking<'_> {
 }
 
 /// The failure of a system call that creates the link `name`.
-pub(crate) fn link_problem(errno: Errno, name: &[u8]) -> EntryError {
+pub(crate) fn link_error(errno: Errno, name: &[u8]) -> EntryError {
     EntryError::system(errno, "create the hard link", name)
 }
 

@@ -1,5 +1,5 @@
 //! Large files at the receiver. They stay open under temporary names until all their data has arrived.
-use super::rename_into_place::Replacing;
+use super::rename_into_place::RenameContext;
 use crate::destination::assembly::{SpoolDirectory, Upload};
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::{Access, create_exclusive, remove};
@@ -340,7 +340,7 @@ impl OpenObject {
         &self,
         policy: Policy,
         attributes: &Attributes,
-        replacing: &mut Replacing<'_>,
+        replacing: &mut RenameContext<'_>,
     ) -> Result<u64, EntryError> {
         let mut space = NameBuffer::new();
         let temporary = self.temporary.name(replacing.names, &mut space);

@@ -3,7 +3,7 @@
 //!
 //! Such a directory is deleted entirely or not at all: it stays intact if it contains excluded names, incomplete files
 //! or a mount point. An entry of this job is never replaced by one of another type.
-use super::deferred_rename::Waiting;
+use super::deferred_rename::DeferredRenames;
 use crate::changes::Changes;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
@@ -16,7 +16,7 @@ use crate::paths::regular::is_same;
 use crate::paths::temp_name::{TemporaryNames, split};
 use crate::receive::deletion::backups::{Backups, Existing};
 use crate::receive::deletion::delete::{DeleteMode, Deleter};
-use crate::receive::deletion::seen_names::{Sent, SentAs};
+use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
 use dwcp_abi::wire::Code;
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -26,11 +26,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 /// The parts of a receiver that a rename needs.
-pub(crate) struct Replacing<'a> {
+pub(crate) struct RenameContext<'a> {
     /// The destination, if it is a directory. It is never replaced.
     pub(crate) root: Option<&'a Arc<Directory>>,
     pub(crate) directories: &'a mut Directories,
-    pub(crate) sent: &'a mut Sent,
+    pub(crate) sent: &'a mut SeenNames,
     pub(crate) filters: &'a Filters,
     pub(crate) names: &'a TemporaryNames,
     pub(crate) options: &'a Options,
@@ -38,11 +38,11 @@ pub(crate) struct Replacing<'a> {
     pub(crate) errors: u64,
     pub(crate) changes: &'a mut Changes,
     /// Entries whose rename is deferred to the end of the job.
-    pub(crate) waiting: &'a mut Waiting,
+    pub(crate) waiting: &'a mut DeferredRenames,
     pub(crate) backups: &'a mut Backups,
 }
 
-impl Replacing<'_> {
+impl RenameContext<'_> {
     /// Backs up what has the final name, and renames a complete file, link or special file to it. `path` is its name
     /// below the destination. If a directory that is not empty must give way, the rename waits for the end of the job.
     pub(crate) fn rename(
@@ -81,7 +81,7 @@ impl Replacing<'_> {
 
     /// Checks that each directory that a deferred entry replaces can be deleted, and fails the entry if not.
     /// Returns the number of entries in the deletable directories.
-    pub(crate) fn check_waiting(&mut self, failures: &mut Failures) -> u64 {
+    pub(crate) fn check_deferred(&mut self, failures: &mut Failures) -> u64 {
         let Some(root) = self.root else { return 0 };
         let mut count = 0;
         for (path, temporary) in self.waiting.take() {
@@ -95,7 +95,7 @@ impl Replacing<'_> {
                     count += entries;
                     self.waiting.put_back(path, temporary);
                 }
-                Err(problem) => failures.push(problem.of(&path, None)),
+                Err(entry_error) => failures.push(entry_error.of(&path, None)),
             }
         }
         count
@@ -122,11 +122,11 @@ impl Replacing<'_> {
     }
 
     /// Renames the deferred entries, after everything else has arrived.
-    pub(crate) fn place_waiting(&mut self, root: &Arc<Directory>, failures: &mut Failures) {
+    pub(crate) fn rename_deferred(&mut self, root: &Arc<Directory>, failures: &mut Failures) {
         for (path, temporary) in self.waiting.take() {
-            if let Err(problem) = self.place(root, &temporary, &path) {
+            if let Err(entry_error) = self.place(root, &temporary, &path) {
                 self.errors += 1;
-                failures.push(problem.of(&path, None));
+                failures.push(entry_error.of(&path, None));
             }
         }
     }
@@ -184,7 +184,7 @@ impl Replacing<'_> {
         let existing = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;
         let is_inside =
             self.root.is_some_and(|root| fstat(root).is_ok_and(|root| !is_same(&root, &existing)));
-        if !is_inside || self.sent.may_have(path, SentAs::Directory) {
+        if !is_inside || self.sent.may_have(path, SeenAs::Directory) {
             return Err(failed(Errno::EISDIR));
         }
         let device = fstat(parent).map_err(failed)?.st_dev;

@@ -1,7 +1,7 @@
 //! Metadata of the destination directory when a directory's contents are sent. A destination that the job creates gets
 //! the source directory's metadata. So does an existing one if owners and groups are preserved, as with `rsync -a`.
 //! Otherwise an existing destination keeps its own.
-use super::write_entry::Done;
+use super::write_entry::EntryOutcome;
 use crate::destination::dir_cache::Directory;
 use crate::error::TreeError;
 use crate::metadata::change_mode;
@@ -14,7 +14,7 @@ impl Receiver {
     /// Handles the source directory's entry before anything is written into the destination, so that the destination is
     /// never more permissive than the source. Every pack starts with this entry, because packs can be reordered. Only
     /// one of the copies has the optional records.
-    pub(crate) fn handle_root_entry(&mut self, entry: &Entry<'_>) -> Result<Done, TreeError> {
+    pub(crate) fn handle_root_entry(&mut self, entry: &Entry<'_>) -> Result<EntryOutcome, TreeError> {
         self.destination.inside(&mut self.directories, self.policy.directory_mode(&entry.header))?;
         if self.destination.is_created() && self.root_entry.is_none() {
             // Another entry may have arrived first and created the directory with the default mode.
@@ -24,7 +24,7 @@ impl Receiver {
         if known.is_none_or(|length| length < entry.extra.len()) {
             self.root_entry = Some((entry.header, entry.extra.to_vec()));
         }
-        Ok(if known.is_some() { Done::Duplicate } else { Done::Stored(0) })
+        Ok(if known.is_some() { EntryOutcome::Duplicate } else { EntryOutcome::Stored(0) })
     }
 
     /// Whether the destination gets its final metadata like the directories inside it.
@@ -40,7 +40,7 @@ impl Receiver {
             && let Some((header, extra)) = &self.root_entry
         {
             self.destination.forget_mode();
-            self.finals.push(header, b"", extra);
+            self.dir_metadata_list.push(header, b"", extra);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Creates named pipes, sockets and device nodes at the receiver. They are never opened.
 use crate::destination::dir_cache::Directory;
 use crate::error::EntryError;
-use crate::metadata::refused::Unset;
+use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::{self, Policy};
 use crate::options::Options;
 use dwcp_abi::wire::{Code, Entry, EntryExtension, EntryHeader, Node, NodeKind, extras};
@@ -32,7 +32,7 @@ pub(crate) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, EntryE
         ));
     };
     let is_allowed = if is_device(node) { options.devices } else { options.specials };
-    if is_allowed { Ok(node) } else { Err(EntryError::new(Code::Forbidden, entry.name, NOT_MADE)) }
+    if is_allowed { Ok(node) } else { Err(EntryError::new(Code::Forbidden, entry.name, NOT_CREATED)) }
 }
 
 fn is_device(node: Node) -> bool {
@@ -55,7 +55,7 @@ pub(crate) fn make(
     node: Node,
     policy: Policy,
     header: &EntryHeader,
-) -> Result<Unset, Errno> {
+) -> Result<UnappliedMetadata, Errno> {
     let make = || mknodat(directory, name, kind(node), metadata::mode(0o600), number(node));
     match make() {
         Err(Errno::EEXIST) => {
@@ -81,5 +81,5 @@ fn number(node: Node) -> u64 {
     if is_device(node) { makedev(node.major.into(), node.minor.into()) } else { 0 }
 }
 
-const NOT_MADE: &str = "special files of this kind are not created: the job needs --specials or --devices, and \
+const NOT_CREATED: &str = "special files of this kind are not created: the job needs --specials or --devices, and \
     devices from a peer also need `privileged` in `exports`";

@@ -1,5 +1,5 @@
 //! A batch of complete small files and links under temporary names. They are flushed together and then renamed.
-use super::rename_into_place::Replacing;
+use super::rename_into_place::RenameContext;
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::remove;
 use crate::destination::filesystems::Volumes;
@@ -107,7 +107,7 @@ impl Staged {
     /// shows that the destination is full or read-only.
     pub(crate) fn publish(
         &mut self,
-        replacing: &mut Replacing<'_>,
+        replacing: &mut RenameContext<'_>,
         failures: &mut Vec<Failure>,
     ) -> Result<(), Errno> {
         if self.files.is_empty() {
@@ -133,16 +133,17 @@ impl Staged {
             let placed = match file.error {
                 None => replacing.rename(&file.directory, temporary, leaf, path),
                 Some(errno) => {
-                    let problem = EntryError::storage(errno, "flush it to disk", path, file.directory.volume);
-                    if problem.stops_job {
+                    let entry_error =
+                        EntryError::storage(errno, "flush it to disk", path, file.directory.volume);
+                    if entry_error.stops_job {
                         result = Err(errno);
                     }
-                    Err(problem)
+                    Err(entry_error)
                 }
             };
-            if let Err(problem) = placed {
+            if let Err(entry_error) = placed {
                 remove(&file.directory, temporary);
-                failures.push(problem.of(path, None));
+                failures.push(entry_error.of(path, None));
             }
             replacing.directories.volumes.mark(&file.directory);
         }

@@ -73,7 +73,7 @@ impl StreamFile {
         if !write_only {
             place.inspect_outside_link();
         }
-        let refuse = |problem| error(stop(problem), destination, None);
+        let refuse = |entry_error| error(stop(entry_error), destination, None);
         if place.is_directory() {
             let text = "is a directory: add the name of the file to write the stream to";
             return Err(refuse(EntryError::new(Code::Forbidden, destination, text)));
@@ -149,7 +149,7 @@ impl StreamFile {
 
     /// The file that will be replaced, if it is readable and not empty.
     #[must_use]
-    pub fn former(&self) -> Option<OwnedFd> {
+    pub fn previous_version(&self) -> Option<OwnedFd> {
         regular_file(&*self.directory, &self.leaf)
     }
 
@@ -184,9 +184,9 @@ impl StreamFile {
     pub fn finish(mut self, end: &EntryHeader) -> Result<Notes, TreeError> {
         if let Err(errno) = self.put_in_place(end) {
             self.stays |= matches!(errno, Errno::ENOSPC | Errno::EDQUOT);
-            let problem =
+            let entry_error =
                 EntryError::storage(errno, "put it in place", &self.destination, self.directory.volume);
-            return Err(error(stop(problem), &self.destination, None));
+            return Err(error(stop(entry_error), &self.destination, None));
         }
         let mut notes = Notes::default();
         // The mode is that of the replaced file, of which a write-only peer must learn nothing.

@@ -2,13 +2,13 @@
 use super::large_files::{Announced, Objects, OpenedObject, Opening};
 use super::special;
 use super::staged::{Staged, Written};
-use crate::destination::assembly::{SPOOL_FULL, spool_has_room};
+use crate::destination::assembly::{SPOOL_FULL, spool_has_space};
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::write_all;
 use crate::destination::files::{Access, create_exclusive, remove};
 use crate::destination::filesystems::Volumes;
 use crate::error::{EntryError, Failure};
-use crate::metadata::refused::Unset;
+use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{self, Policy};
 use crate::options::Options;
@@ -29,7 +29,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 /// The result of processing one entry.
-pub(crate) enum Done {
+pub(crate) enum EntryOutcome {
     Stored(u64),
     /// The existing file was kept.
     Skipped,
@@ -67,12 +67,12 @@ impl Store<'_> {
         parent: Arc<Directory>,
         leaf: &[u8],
         entry: &Entry<'_>,
-    ) -> Result<Done, EntryError> {
+    ) -> Result<EntryOutcome, EntryError> {
         match entry.header.kind {
-            EntryKind::InlineFile if self.keep_existing(&parent, leaf, entry) => Ok(Done::Skipped),
+            EntryKind::InlineFile if self.keep_existing(&parent, leaf, entry) => Ok(EntryOutcome::Skipped),
             EntryKind::InlineFile => self.inline(parent, leaf, entry),
             EntryKind::Patched => self.patched(parent, leaf, entry),
-            EntryKind::Offered if self.keep_existing(&parent, leaf, entry) => Ok(Done::Skipped),
+            EntryKind::Offered if self.keep_existing(&parent, leaf, entry) => Ok(EntryOutcome::Skipped),
             EntryKind::Offered => self.offered(parent, leaf, entry),
             EntryKind::Symlink => self.link(parent, leaf, entry),
             EntryKind::Object => self.object(parent, leaf, entry),
@@ -81,11 +81,16 @@ impl Store<'_> {
             | EntryKind::DirectoryFinal
             | EntryKind::HardLink
             | EntryKind::Failed
-            | EntryKind::StreamEnd => Ok(Done::Skipped),
+            | EntryKind::StreamEnd => Ok(EntryOutcome::Skipped),
         }
     }
 
-    fn inline(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
+    fn inline(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<EntryOutcome, EntryError> {
         let number = self.names.take_number();
         let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
@@ -94,16 +99,16 @@ impl Store<'_> {
         let mut file = None;
         if self.options.backs_up {
             // The backup journal must see every final name, and an unnamed file gets its name without a rename.
-            self.volumes.refuse_nameless(volume);
+            self.volumes.disable_tmpfile(volume);
         }
-        if self.volumes.takes_nameless(volume) {
-            match self.nameless(&parent, leaf, temporary, entry).map_err(failed)? {
-                Named::Finally => return Ok(Done::Stored(entry.header.size)),
-                Named::Temporarily => {}
-                Named::NotAtAll => self.volumes.refuse_nameless(volume),
+        if self.volumes.uses_tmpfile(volume) {
+            match self.tmpfile(&parent, leaf, temporary, entry).map_err(failed)? {
+                TmpfileLink::Finally => return Ok(EntryOutcome::Stored(entry.header.size)),
+                TmpfileLink::Temporarily => {}
+                TmpfileLink::NotAtAll => self.volumes.disable_tmpfile(volume),
             }
         }
-        if !self.volumes.takes_nameless(volume) {
+        if !self.volumes.uses_tmpfile(volume) {
             let mode = self.policy.creation_mode(&entry.header);
             let created = create_exclusive(&parent, temporary, mode, Access::Write).map_err(failed)?;
             if let Err(errno) = self.fill(&parent, &created, entry) {
@@ -116,7 +121,7 @@ impl Store<'_> {
         }
         let (bytes, path) = (entry.header.size, entry.name);
         self.staged.push(Written { directory: parent, number, bytes, path, leaf, file }, self.volumes);
-        Ok(Done::Stored(entry.header.size))
+        Ok(EntryOutcome::Stored(entry.header.size))
     }
 
     /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
@@ -125,15 +130,15 @@ impl Store<'_> {
         parent: Arc<Directory>,
         leaf: &[u8],
         entry: &Entry<'_>,
-    ) -> Result<Done, EntryError> {
+    ) -> Result<EntryOutcome, EntryError> {
         match self.find_renamed(&parent, leaf, entry) {
             Some(Candidate::Content(content)) => {
                 let header = EntryHeader { kind: EntryKind::InlineFile, ..entry.header };
                 let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
-                self.inline(parent, leaf, &whole).map(|_| Done::Copied)
+                self.inline(parent, leaf, &whole).map(|_| EntryOutcome::Copied)
             }
-            Some(Candidate::Unconfirmed) => Ok(Done::NeedsDigest),
-            None => Ok(Done::Wanted(self.old_version(&parent, leaf, entry))),
+            Some(Candidate::Unconfirmed) => Ok(EntryOutcome::NeedsDigest),
+            None => Ok(EntryOutcome::Wanted(self.old_version(&parent, leaf, entry))),
         }
     }
 
@@ -174,7 +179,7 @@ impl Store<'_> {
         parent: Arc<Directory>,
         leaf: &[u8],
         entry: &Entry<'_>,
-    ) -> Result<Done, EntryError> {
+    ) -> Result<EntryOutcome, EntryError> {
         if !self.options.takes_patches() {
             return Err(EntryError::new(Code::Protocol, entry.name, "unexpected delta entry"));
         }
@@ -190,26 +195,26 @@ impl Store<'_> {
     }
 
     /// Creates the file with `O_TMPFILE`, so that a crash leaves nothing behind, and links it when it is complete.
-    fn nameless(
+    fn tmpfile(
         &mut self,
         parent: &Directory,
         leaf: &[u8],
         temporary: &[u8],
         entry: &Entry<'_>,
-    ) -> Result<Named, Errno> {
+    ) -> Result<TmpfileLink, Errno> {
         let flags = OFlag::O_TMPFILE | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
         let Ok(file) = openat(parent, c".", flags, self.policy.creation_mode(&entry.header)) else {
-            return Ok(Named::NotAtAll);
+            return Ok(TmpfileLink::NotAtAll);
         };
         self.fill(parent, &file, entry)?;
         let name = |name: &[u8]| linkat(&file, c"", parent, name, AtFlags::AT_EMPTY_PATH);
         // A staged symlink of the same name would later replace this file, so the file must be renamed after it.
         let linked = if self.staged.may_have_node(entry.name) { Err(Errno::EEXIST) } else { name(leaf) };
         match linked {
-            Ok(()) => return Ok(Named::Finally),
+            Ok(()) => return Ok(TmpfileLink::Finally),
             Err(Errno::EEXIST) => {}
             // Without CAP_DAC_READ_SEARCH before Linux 6.10 (open_by_handle_at(2) has the same rule).
-            Err(Errno::ENOENT) => return Ok(Named::NotAtAll),
+            Err(Errno::ENOENT) => return Ok(TmpfileLink::NotAtAll),
             Err(errno) => return Err(errno),
         }
         if let Err(errno) = name(temporary) {
@@ -220,7 +225,7 @@ impl Store<'_> {
             remove(parent, temporary);
             name(temporary)?;
         }
-        Ok(Named::Temporarily)
+        Ok(TmpfileLink::Temporarily)
     }
 
     /// Writes the content and the metadata of a new small file.
@@ -242,7 +247,12 @@ impl Store<'_> {
         Ok(())
     }
 
-    fn link(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
+    fn link(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<EntryOutcome, EntryError> {
         let number = self.names.take_number();
         let mut space = NameBuffer::new();
         let temporary = self.names.inline(number, &mut space);
@@ -264,10 +274,10 @@ impl Store<'_> {
     }
 
     /// Adds a symlink or special file to the batch.
-    fn stage_node(&mut self, written: Written<'_>, unset: Unset) -> Done {
+    fn stage_node(&mut self, written: Written<'_>, unset: UnappliedMetadata) -> EntryOutcome {
         self.volumes.refused.add(unset, written.path);
         self.staged.push_node(written, self.volumes);
-        Done::Stored(0)
+        EntryOutcome::Stored(0)
     }
 
     fn special(
@@ -275,7 +285,7 @@ impl Store<'_> {
         parent: Arc<Directory>,
         leaf: &[u8],
         entry: &Entry<'_>,
-    ) -> Result<Done, EntryError> {
+    ) -> Result<EntryOutcome, EntryError> {
         let node = special::admit(self.options, entry)?;
         let number = self.names.take_number();
         let mut space = NameBuffer::new();
@@ -289,9 +299,14 @@ impl Store<'_> {
         Ok(self.stage_node(written, unset))
     }
 
-    fn object(&mut self, parent: Arc<Directory>, leaf: &[u8], entry: &Entry<'_>) -> Result<Done, EntryError> {
+    fn object(
+        &mut self,
+        parent: Arc<Directory>,
+        leaf: &[u8],
+        entry: &Entry<'_>,
+    ) -> Result<EntryOutcome, EntryError> {
         let (object, size) = (entry.header.object, entry.header.size);
-        let opened = |opening| Ok(Done::Opened(OpenedObject { object, size, opening }));
+        let opened = |opening| Ok(EntryOutcome::Opened(OpenedObject { object, size, opening }));
         if let Some(opening) = self.objects.known(&entry.header, entry.name)? {
             return opened(opening);
         }
@@ -329,7 +344,7 @@ impl Store<'_> {
             let checked_min = if volume.is_root() { CHECKED_BYTES_MIN } else { 1 };
             let lack = if is_spooled {
                 let missing = free_space::needed(size, entry.extra).unwrap_or(size).saturating_sub(held);
-                (!spool_has_room(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
+                (!spool_has_space(&open_partial.file, missing)).then(|| SPOOL_FULL.to_owned())
             } else {
                 self.objects.free_space.lacking(&open_partial.file, size, held, checked_min, entry.extra)
             };
@@ -337,10 +352,10 @@ impl Store<'_> {
                 if let Some(open) = self.objects.take(object) {
                     open.leave(self.names);
                 }
-                let problem = EntryError::new(Code::NoSpace, entry.name, &lack);
+                let entry_error = EntryError::new(Code::NoSpace, entry.name, &lack);
                 // A resumed file stops the job, or new files would use up the space that is freed for it. A file on
                 // another disk does not compete with them.
-                return Err(EntryError { stops_job: held > 0 && volume.is_root(), ..problem });
+                return Err(EntryError { stops_job: held > 0 && volume.is_root(), ..entry_error });
             }
         }
         opened(opening)
@@ -369,7 +384,7 @@ const PATCHED_BYTES_MIN: usize = 2048;
 const CHANGED: &str = "changed at the destination while its delta was in transit: the job is retried";
 
 /// The name that a file created with `O_TMPFILE` has received.
-enum Named {
+enum TmpfileLink {
     Finally,
     /// The final name exists or is promised to a staged entry, so a rename must replace it.
     Temporarily,

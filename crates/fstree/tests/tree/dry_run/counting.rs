@@ -131,18 +131,21 @@ fn packs_that_arrive_twice_and_in_reverse_order_count_once() {
     }
     fs::create_dir_all(to.join("old")).unwrap();
     [&from, &to].into_iter().for_each(|root| date(&root.join("old"), 5).unwrap());
-    let (packs, finals) = drain(Scanner::new(source(from.join("")), Filters::default(), Limits::default()));
+    let (packs, dir_metadata_list) =
+        drain(Scanner::new(source(from.join("")), Filters::default(), Limits::default()));
     assert!(packs.len() > 2);
     let mut receiver = receiver_with(&to, Options::of(TreeOptions::DELETE)).unwrap();
     receiver.count_changes(None);
-    for pack in packs.iter().map(|(pack, _)| pack).chain(&finals).rev().flat_map(|pack| [pack, pack]) {
+    for pack in
+        packs.iter().map(|(pack, _)| pack).chain(&dir_metadata_list).rev().flat_map(|pack| [pack, pack])
+    {
         assert_eq!(receiver.unpack(pack).unwrap().failures, []);
     }
     assert_eq!(counts(&receiver.finish().unwrap().changes), [13, 0, 0, 0, 1_200_000]);
 }
 
 #[test]
-fn counts_carry_over_to_the_next_attempt_or_a_note_says_that_they_do_not() {
+fn counts_carry_over_to_the_next_attempt_or_a_warning_is_given() {
     for is_killed in [false, true] {
         let space = tempfile::tempdir().unwrap();
         let [from, to, saved] = ["from", "to", "saved"].map(|name| space.path().join(name));

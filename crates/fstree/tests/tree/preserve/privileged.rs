@@ -121,11 +121,11 @@ fn older_peers_and_security_labels_get_a_note() {
     let notes = deliver_with_replies(trees.scanner(TREE), trees.privileged(TREE)).totals.changes.notes;
     assert!(notes.as_str().contains("SELinux") && notes.as_str().lines().count() == 1, "{notes:?}");
     // An older receiver shows every note that it gets.
-    let finals = drain(trees.scanner(TREE)).1;
+    let dir_metadata_list = drain(trees.scanner(TREE)).1;
     let is_the_note = |entry: &Entry<'_>| {
         entry.name == NOTE_NAME && entry.content.ends_with(b"upgrade the receiver to keep them")
     };
-    assert!(entries(&finals[0]).iter().any(is_the_note));
+    assert!(entries(&dir_metadata_list[0]).iter().any(is_the_note));
     let mut receiver = trees.privileged(TREE);
     receiver.unpack(&pack(&[inline(b"file", b"x")])).unwrap();
     assert!(receiver.finish().unwrap().changes.notes.as_str().contains("older versions"));
