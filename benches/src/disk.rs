@@ -54,14 +54,14 @@ fn make(data_dir: &Path, before: &Path, after: &Path) -> Result<()> {
     let unfinished = after.with_extension("part");
     fs::copy(before, &unfinished)?;
     let script = data_dir.join("disk/upgrade");
-    fs::write(&script, upgrade(&roots)?)?;
+    fs::write(&script, upgrade(&roots[0], &roots[1])?)?;
     run(Command::new("debugfs").arg("-w").arg("-f").arg(&script).arg(&unfinished))?;
     fs::remove_dir_all(data_dir.join("disk"))?;
     Ok(fs::rename(unfinished, after)?)
 }
 
 /// Builds a debugfs(8) script that writes the second tree over the first. Removed files are left in place.
-fn upgrade([before, after]: &[PathBuf; 2]) -> Result<String> {
+fn upgrade(before: &Path, after: &Path) -> Result<String> {
     let mut script = String::new();
     let mut directories = vec![PathBuf::new()];
     while let Some(directory) = directories.pop() {

@@ -31,7 +31,7 @@ pub struct LinkProfile {
 impl LinkProfile {
     /// The mean RTT in seconds.
     #[must_use]
-    pub fn round_trip_s(&self) -> f64 {
+    pub fn rtt_s(&self) -> f64 {
         (2 * self.delay_ms + self.jitter_ms) as f64 / 1e3
     }
 
@@ -126,14 +126,14 @@ pub enum Tuning {
     /// The kernel's defaults.
     None,
     /// TCP buffers may grow to 64 MiB at both ends.
-    ByHand,
+    LargeBuffers,
 }
 
 impl fmt::Display for Tuning {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::None => ", untuned",
-            Self::ByHand => ", tuned",
+            Self::LargeBuffers => ", tuned",
         })
     }
 }
@@ -182,7 +182,7 @@ impl EmulatedLink {
     /// # Errors
     /// Fails if a sysctl cannot be set.
     pub fn tune(&self, tuning: Tuning) -> io::Result<()> {
-        if tuning == Tuning::ByHand {
+        if tuning == Tuning::LargeBuffers {
             for end in [self.first(), self.second()] {
                 end.set("net/ipv4/tcp_rmem", "4096 131072 67108864")?;
                 end.set("net/ipv4/tcp_wmem", "4096 65536 67108864")?;

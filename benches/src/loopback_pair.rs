@@ -6,7 +6,7 @@ use anyhow::Result;
 use dwcp_abi::ipc::Transport;
 
 use crate::measure::Cost;
-use crate::node::{Node, Shape};
+use crate::node::{Node, NodeConfig};
 use crate::reference_tools::free_port;
 use crate::scratch::Scratch;
 
@@ -14,7 +14,7 @@ use crate::scratch::Scratch;
 pub struct Pair {
     sender: Node,
     receiver: Node,
-    shape: Shape,
+    config: NodeConfig,
     next_job: u64,
 }
 
@@ -23,24 +23,24 @@ impl Pair {
     ///
     /// # Errors
     /// Fails if a dataplane does not start.
-    pub fn start(scratch: &Scratch, shape: Shape) -> Result<Self> {
-        Self::start_with(scratch, shape, shape.transport())
+    pub fn start(scratch: &Scratch, config: NodeConfig) -> Result<Self> {
+        Self::start_with(scratch, config, config.transport())
     }
 
     /// Starts both with custom settings.
     ///
     /// # Errors
     /// Fails if a dataplane does not start.
-    pub fn start_with(scratch: &Scratch, shape: Shape, transport: Transport) -> Result<Self> {
+    pub fn start_with(scratch: &Scratch, config: NodeConfig, transport: Transport) -> Result<Self> {
         let root = scratch.fresh("pair")?;
         let address = format!("127.0.0.1:{}", free_port()?);
-        let sender = Node::start(&root.join("a"), shape, 0, "")?;
-        let receiver = Node::start(&root.join("b"), shape, shape.workers, &address)?;
+        let sender = Node::start(&root.join("a"), config, 0, "")?;
+        let receiver = Node::start(&root.join("b"), config, config.workers, &address)?;
         sender.configure(transport, &receiver, &address)?;
         receiver.configure(transport, &sender, "")?;
         sender.await_config()?;
         receiver.await_config()?;
-        Ok(Self { sender, receiver, shape, next_job: 1 })
+        Ok(Self { sender, receiver, config, next_job: 1 })
     }
 
     /// Sends a file or tree and measures both processes, including lane handshakes.
@@ -49,7 +49,7 @@ impl Pair {
     /// Fails if the job fails.
     pub fn send(&mut self, source: &Path, bytes: u64) -> Result<Cost> {
         let (start, before) = (Instant::now(), self.sender.cpu()? + self.receiver.cpu()?);
-        self.sender.send(self.next_job, source, self.shape.lanes)?;
+        self.sender.send(self.next_job, source, self.config.lanes)?;
         self.next_job += 1;
         let wall_s = start.elapsed().as_secs_f64();
         let cpu_s = (self.sender.cpu()? + self.receiver.cpu()? - before).as_secs_f64();

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::ipc::{
-    Access, Attach, Attached, CONGESTION_AUTO, Command, Event, Export, Fairness, JobOptions, LINK_VERSION,
-    Links, LogLevel, Outcome, Peer, PlanEnd, SendJob, Setup, Transport,
+    Access, Attach, Attached, CONGESTION_AUTO, Command, ConfigEnd, Event, Export, Fairness, IPC_VERSION,
+    JobOptions, LogLevel, Outcome, PathClassification, Peer, SendJob, Setup, Transport,
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, Producer, RECORD_BYTES_MAX, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A dataplane's configuration.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
+pub struct NodeConfig {
     /// Workers.
     pub workers: u16,
     /// Lanes of a job.
@@ -36,7 +36,7 @@ pub struct Shape {
     pub cipher: Cipher,
 }
 
-impl Shape {
+impl NodeConfig {
     /// Settings for short paths, on which many lanes cost more than they gain.
     #[must_use]
     pub fn transport(self) -> Transport {
@@ -62,7 +62,7 @@ impl Shape {
 #[must_use]
 pub fn defaults() -> Transport {
     Transport {
-        links: Links::Hybrid,
+        links: PathClassification::Hybrid,
         min_streams: 16,
         initial_streams: 32,
         max_streams: 256,
@@ -95,7 +95,7 @@ pub fn defaults() -> Transport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cipher {
     /// TLS off after the handshake.
-    Clear,
+    Plaintext,
     /// TLS 1.3.
     Tls,
 }
@@ -117,7 +117,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if it does not start.
-    pub fn start(root: &Path, shape: Shape, first_core: u16, listen: &str) -> Result<Self> {
+    pub fn start(root: &Path, config: NodeConfig, first_core: u16, listen: &str) -> Result<Self> {
         fs::create_dir_all(root.join("export"))?;
         let program = binary()?;
         let mut process = Process::new(&program)
@@ -133,10 +133,10 @@ impl Node {
         let socket = connect(&root.join("run/dataplane.sock"), &mut process.0)?;
         let online = std::thread::available_parallelism()?.get() as u16;
         let cores: Vec<u8> =
-            (0..shape.workers).flat_map(|worker| ((first_core + worker) % online).to_le_bytes()).collect();
+            (0..config.workers).flat_map(|worker| ((first_core + worker) % online).to_le_bytes()).collect();
         let attach = Attach {
-            version: LINK_VERSION,
-            workers: shape.workers,
+            version: IPC_VERSION,
+            workers: config.workers,
             cores: &cores,
             backend: crate::setting("DWCP_BENCH_BACKEND", 0) as u8,
             hugepages: true,
@@ -191,7 +191,7 @@ impl Node {
         for message in messages.iter().chain(more) {
             send_message(&self.socket, message)?;
         }
-        Ok(send_message(&self.socket, &Setup::PlanEnd(PlanEnd { generation: 1 }))?)
+        Ok(send_message(&self.socket, &Setup::ConfigEnd(ConfigEnd { generation: 1 }))?)
     }
 
     /// Waits until the configuration is applied, because an earlier command would find no peer.
@@ -202,7 +202,7 @@ impl Node {
         let deadline = Instant::now() + TIMEOUT;
         // A read that races with an update is retried.
         let is_applied =
-            || self.link.node.stats().is_ok_and(|figures| figures.value(NodeCounter::PlanGeneration) > 0);
+            || self.link.node.stats().is_ok_and(|values| values.value(NodeCounter::ConfigGeneration) > 0);
         while !is_applied() {
             ensure!(Instant::now() < deadline, "the configuration was not applied");
             std::thread::sleep(Duration::from_millis(2));

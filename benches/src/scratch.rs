@@ -102,10 +102,10 @@ impl Scratch {
         let seed = name.bytes().fold(0x9E37_79B9_7F4A_7C15, |seed: u64, byte| {
             (seed ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3)
         });
-        let mut noise = Noise(seed | 1);
+        let mut incompressible = Incompressible(seed | 1);
         let mut left = bytes;
         while left > 0 {
-            let block = noise.bytes(left.min(1 << 20) as usize);
+            let block = incompressible.bytes(left.min(1 << 20) as usize);
             file.write_all(&block)?;
             left -= block.len() as u64;
         }
@@ -119,16 +119,16 @@ impl Scratch {
     /// Fails if there is not enough memory.
     pub fn tree(&self, name: &str, files: u64, bytes_mean: u64) -> Result<(PathBuf, u64)> {
         let root = self.fresh(name)?;
-        let mut noise = Noise(0xD1B5_4A32_D192_ED03);
+        let mut incompressible = Incompressible(0xD1B5_4A32_D192_ED03);
         let mut total = 0;
         for index in 0..files {
             let directory = root.join(format!("{:03}", index / 100));
             if index % 100 == 0 {
                 fs::create_dir(&directory)?;
             }
-            let share = noise.next() as f64 / u64::MAX as f64;
+            let share = incompressible.next() as f64 / u64::MAX as f64;
             let size = (4.0 * bytes_mean as f64 * share.powi(3)) as usize;
-            fs::write(directory.join(format!("{index:05}")), noise.bytes(size))?;
+            fs::write(directory.join(format!("{index:05}")), incompressible.bytes(size))?;
             total += size as u64;
         }
         Ok((root, total))
@@ -139,8 +139,8 @@ impl Scratch {
     /// # Errors
     /// Fails if there is not enough memory.
     pub fn equal_files(&self, name: &str, files: u64, bytes: u64) -> Result<PathBuf> {
-        let mut noise = Noise(0xA076_1D64_78BD_642F);
-        self.equal_files_of(name, (0..files).map(|_| noise.bytes(bytes as usize)))
+        let mut incompressible = Incompressible(0xA076_1D64_78BD_642F);
+        self.equal_files_of(name, (0..files).map(|_| incompressible.bytes(bytes as usize)))
     }
 
     /// Creates a tree of equal-size files from pieces of the files under `/usr/share`.
@@ -215,15 +215,15 @@ pub fn same(source: &Path, copy: &Path) -> Result<()> {
 
 /// Returns incompressible bytes. `seed` must not be 0.
 #[must_use]
-pub fn noise(length: usize, seed: u64) -> Vec<u8> {
-    Noise(seed).bytes(length)
+pub fn incompressible(length: usize, seed: u64) -> Vec<u8> {
+    Incompressible(seed).bytes(length)
 }
 
 /// A generator of incompressible bytes. The seed must not be 0.
 #[derive(Debug)]
-pub struct Noise(pub u64);
+pub struct Incompressible(pub u64);
 
-impl Noise {
+impl Incompressible {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

@@ -10,7 +10,7 @@ use dwcp_abi::ipc::{Setup, Transport};
 use dwcp_abi::shm::{NodeCounter, WorkerCounter};
 use dwcp_wan::Namespace;
 
-use crate::node::{Cipher, Node, Shape, defaults};
+use crate::node::{Cipher, Node, NodeConfig, defaults};
 use crate::scratch::Scratch;
 use crate::setting;
 
@@ -26,8 +26,8 @@ impl WanPair {
     ///
     /// # Errors
     /// Fails if a dataplane does not start.
-    pub fn start(scratch: &Scratch, ends: (&Namespace, &Namespace), address: IpAddr) -> Result<Self> {
-        Self::start_with(scratch, ends, address, defaults(), (&[], &[]))
+    pub fn start(scratch: &Scratch, first: &Namespace, second: &Namespace, address: IpAddr) -> Result<Self> {
+        Self::start_with(scratch, first, second, address, defaults(), &[], &[])
     }
 
     /// Starts both with custom settings, and extra configuration for each, such as tunnels.
@@ -36,18 +36,20 @@ impl WanPair {
     /// Fails if a dataplane does not start.
     pub fn start_with(
         scratch: &Scratch,
-        (first, second): (&Namespace, &Namespace),
+        first: &Namespace,
+        second: &Namespace,
         address: IpAddr,
         transport: Transport,
-        (near, far): (&[Setup<'_>], &[Setup<'_>]),
+        sender_setup: &[Setup<'_>],
+        receiver_setup: &[Setup<'_>],
     ) -> Result<Self> {
         let root = scratch.fresh("pair")?;
         let address = format!("{address}:9000");
-        let shape = Shape { workers: 1, lanes: transport.initial_streams, cipher: Cipher::Tls };
-        let sender = first.run(|| Node::start(&root.join("a"), shape, 0, ""))?;
-        let receiver = second.run(|| Node::start(&root.join("b"), shape, 1, &address))?;
-        sender.configure_with(transport, &receiver, &address, near)?;
-        receiver.configure_with(transport, &sender, "", far)?;
+        let config = NodeConfig { workers: 1, lanes: transport.initial_streams, cipher: Cipher::Tls };
+        let sender = first.run(|| Node::start(&root.join("a"), config, 0, ""))?;
+        let receiver = second.run(|| Node::start(&root.join("b"), config, 1, &address))?;
+        sender.configure_with(transport, &receiver, &address, sender_setup)?;
+        receiver.configure_with(transport, &sender, "", receiver_setup)?;
         sender.await_config()?;
         receiver.await_config()?;
         Ok(Self { sender, receiver, next_job: 1 })
@@ -101,17 +103,17 @@ impl WanPair {
     ///
     /// # Errors
     /// Fails if the sender has exited.
-    pub fn kept(&self) -> Result<u64> {
-        self.sender.node_counter(NodeCounter::BaselinesKept)
+    pub fn stored_baselines(&self) -> Result<u64> {
+        self.sender.node_counter(NodeCounter::BaselinesStored)
     }
 
     /// Waits until the sender has stored `versions` baselines.
     ///
     /// # Errors
     /// Times out after 30 seconds.
-    pub fn await_kept(&self, versions: u64) -> Result<()> {
+    pub fn await_baselines(&self, versions: u64) -> Result<()> {
         let begun = Instant::now();
-        while self.kept()? < versions {
+        while self.stored_baselines()? < versions {
             ensure!(begun.elapsed() < Duration::from_secs(30), "the sent file was not stored as a baseline");
             sleep(Duration::from_millis(20));
         }

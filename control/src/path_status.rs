@@ -7,16 +7,16 @@ pub(crate) fn limit(limit: Measured) -> PathLimit {
     match limit {
         Measured::Unknown => PathLimit::Unknown,
         Measured::Short => PathLimit::Short,
-        Measured::Searching => PathLimit::Searching,
+        Measured::Startup => PathLimit::Searching,
         Measured::Queue => PathLimit::Queue,
         Measured::Loss => PathLimit::Loss,
-        Measured::Room => PathLimit::Room,
-        Measured::Demand => PathLimit::Demand,
+        Measured::Headroom => PathLimit::Room,
+        Measured::AppLimited => PathLimit::Demand,
         Measured::Configured => PathLimit::Configured,
         Measured::Receiver => PathLimit::Receiver,
         Measured::Buffer => PathLimit::Buffer,
         Measured::Losses => PathLimit::Losses,
-        Measured::Silent => PathLimit::Silent,
+        Measured::Stalled => PathLimit::Silent,
     }
 }
 
@@ -69,16 +69,16 @@ impl LastDecision {
 fn reason(limit: Measured) -> &'static str {
     match limit {
         Measured::Unknown | Measured::Short => "the path has a high RTT",
-        Measured::Searching => "the rate is still increasing",
+        Measured::Startup => "the rate is still increasing",
         Measured::Queue => "queueing delay indicates the path's capacity",
         Measured::Loss => "packet loss indicates the path's capacity",
-        Measured::Room => "the path has headroom",
-        Measured::Demand => "the sender is app-limited",
+        Measured::Headroom => "the path has headroom",
+        Measured::AppLimited => "the sender is app-limited",
         Measured::Configured => "the configured limit is reached",
         Measured::Receiver => "the receiver is the bottleneck",
         Measured::Buffer => "the send buffers are smaller than the bandwidth-delay product",
         Measured::Losses => "packet loss",
-        Measured::Silent => "no data is being delivered",
+        Measured::Stalled => "no data is being delivered",
     }
 }
 

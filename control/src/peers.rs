@@ -89,7 +89,7 @@ impl Peers {
             rtt_min_us: path.rtt_min_us,
             resent_share: f64::from(path.resent_millionths) / 1e6,
             delivered_bytes_per_s: path.delivered_bytes_per_s,
-            ceiling_bytes_per_s: Some(path.ceiling_bytes_per_s).filter(|&rate| rate > 0),
+            ceiling_bytes_per_s: Some(path.pacing_bytes_per_s).filter(|&rate| rate > 0),
             configured_bytes_per_s: Some(path.configured_bytes_per_s).filter(|&rate| rate > 0),
             congestion: Some(crate::util::clean(path.congestion)).filter(|name| !name.is_empty()),
             busy_lanes: path.busy,
@@ -249,7 +249,7 @@ mod tests {
     fn a_peer_that_tunnels_reach_is_not_down_and_its_last_error_has_an_age() {
         let mut peers = paris();
         let failed =
-            LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, stood_ms: 0, text: b"no" };
+            LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, lifetime_ms: 0, text: b"no" };
         let now = Now { uptime: Duration::ZERO, unix_ms: 1_000 };
         peers.handle_lane(0, &failed, now);
         assert_eq!(peers.count(PeerState::Down), 1);
@@ -258,7 +258,7 @@ mod tests {
                 peer: b"paris",
                 lanes,
                 rtt_us: 0,
-                begun_open: 0,
+                initiated_open: 0,
                 accepted_open: 0,
                 accepted: 0,
                 refused: 0,
@@ -282,7 +282,7 @@ mod tests {
         let mut peers = paris();
         let at = |unix_ms| Now { uptime: Duration::ZERO, unix_ms };
         let down =
-            LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, stood_ms: 0, text: b"no" };
+            LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, lifetime_ms: 0, text: b"no" };
         peers.handle_lane(0, &down, at(1_000));
         assert_eq!(peers.recent_error("paris", at(2_000)), Some("no"));
         assert_eq!(
@@ -304,7 +304,7 @@ mod tests {
             rtt_min_us: 1,
             resent_millionths: 0,
             delivered_bytes_per_s: 1_000,
-            ceiling_bytes_per_s: 0,
+            pacing_bytes_per_s: 0,
             busy: 1,
             transitions: 0,
             configured_bytes_per_s: 1_000,
@@ -328,7 +328,7 @@ mod tests {
         let mut peers = paris();
         let mut report = |lanes, unix_ms| {
             let (up, encrypted) = (lanes > 0, lanes > 0);
-            let change = LaneChange { peer: b"paris", up, lanes, encrypted, stood_ms: 0, text: b"" };
+            let change = LaneChange { peer: b"paris", up, lanes, encrypted, lifetime_ms: 0, text: b"" };
             peers.handle_lane(0, &change, Now { uptime: Duration::ZERO, unix_ms });
             let stats = peers.stats(&BTreeMap::new()).remove(0);
             (stats.state, stats.lanes, stats.changed_at)

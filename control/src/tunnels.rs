@@ -127,7 +127,7 @@ impl Tunnels {
             lanes: stats.lanes,
             lanes_lost: stats.lanes_lost,
             rtt_us: Some(stats.rtt_us).filter(|&rtt| rtt > 0),
-            begun_connections: stats.begun_open,
+            begun_connections: stats.initiated_open,
             accepted_connections: stats.accepted_open,
             accepted_total: stats.accepted,
             refused_total: stats.refused,

@@ -7,13 +7,13 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::ipc::{Attached, LINK_VERSION};
+use dwcp_abi::ipc::{Attached, IPC_VERSION};
 use support::dataplane::FakeDataplane;
 use support::{DEADLINE, Site, wait_for};
 
 /// A complete response to `Attach`, but without its file descriptors.
 fn attached(workers: u16) -> Vec<u8> {
-    let attached = Attached { version: LINK_VERSION, workers, instance: 1, pid: 1, fingerprint: [1; 32] };
+    let attached = Attached { version: IPC_VERSION, workers, instance: 1, pid: 1, fingerprint: [1; 32] };
     let mut body = vec![0; 1024];
     let length = attached.encode(&mut body).unwrap();
     [&(length as u32).to_le_bytes()[..], &body[..length]].concat()

@@ -284,7 +284,7 @@ fn drain_refuses_transfers_until_it_ends() {
         peer: b"paris",
         lanes: 2,
         rtt_us: 0,
-        begun_open: 0,
+        initiated_open: 0,
         accepted_open: 3,
         accepted: 3,
         refused: 0,
@@ -361,7 +361,7 @@ fn path_decisions_are_events_with_a_reason() {
         congestion: 1,
         active: 4,
         target: 16,
-        limit: PathLimit::Searching,
+        limit: PathLimit::Startup,
         rtt_min_us: 50_000,
         rate_bytes_per_s: 0,
     };

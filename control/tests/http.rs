@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
-use dwcp_abi::ipc::{FOR_PEERS_DSCP, Outcome};
+use dwcp_abi::ipc::{Outcome, TUNNEL_TARGET_DSCP};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
 use nix::sys::socket::{setsockopt, sockopt};
 use support::dataplane::{FakeDataplane, Received};
@@ -128,9 +128,9 @@ fn tunnelled_requests_are_not_trusted_as_local() {
         line.split(' ').nth(1).unwrap().parse::<u16>().unwrap()
     };
     assert_eq!(request("/api/v1/auth/keys", 0), 200);
-    assert_eq!(request("/api/v1/auth/keys", FOR_PEERS_DSCP), 403);
-    assert_eq!(request("/api/v1/dwcp/status", FOR_PEERS_DSCP), 403);
-    assert_eq!(request("/live", FOR_PEERS_DSCP), 200);
+    assert_eq!(request("/api/v1/auth/keys", TUNNEL_TARGET_DSCP), 403);
+    assert_eq!(request("/api/v1/dwcp/status", TUNNEL_TARGET_DSCP), 403);
+    assert_eq!(request("/live", TUNNEL_TARGET_DSCP), 200);
 }
 
 /// Every local user can connect to the port, but other users get only read access.

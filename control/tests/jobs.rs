@@ -73,7 +73,7 @@ fn transfer_to_a_down_peer_reports_the_last_dial_error() {
     let control = site.start();
     dataplane.wait_for_snapshots(1);
     let text = b"no route to it";
-    let down = LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, stood_ms: 0, text };
+    let down = LaneChange { peer: b"paris", up: false, lanes: 0, encrypted: false, lifetime_ms: 0, text };
     dataplane.emit(0, &Event::Lane(down));
     let id = control.submit();
     assert_eq!(dataplane.next(), start(id, 1));

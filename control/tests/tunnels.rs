@@ -56,7 +56,7 @@ fn added_tunnel_persists_and_reaches_the_dataplane() {
             peer: b"paris",
             lanes: 2,
             rtt_us: 50_000,
-            begun_open: 3,
+            initiated_open: 3,
             accepted_open: 1,
             accepted: 7,
             refused: 4,

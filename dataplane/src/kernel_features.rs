@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::bpf::{Class, Direction, Guarded};
+use dwcp_abi::bpf::{Class, Direction, GuardDecision};
 use dwcp_abi::shm::{FlowRecord, NodeCounter, NodeStats, ProgramFlag};
 use dwcp_sys::ipc::{Link, NodeRegion};
 use dwcp_sys::proactor::{Backend, Features};
@@ -205,7 +205,7 @@ impl Kernel {
 
 fn count(programs: &Programs, stats: &mut NodeStats) -> Result<(), Unavailable> {
     let snapshot = programs.read()?;
-    stats.set(NodeCounter::OddPackets, snapshot.odd());
+    stats.set(NodeCounter::MalformedPackets, snapshot.odd());
     stats.set(NodeCounter::Fragments, snapshot.fragments());
     for (core, counters) in snapshot.cores.iter().enumerate() {
         for direction in Direction::ALL {
@@ -223,9 +223,9 @@ fn count(programs: &Programs, stats: &mut NodeStats) -> Result<(), Unavailable> 
     }
     stats.set(NodeCounter::Programs, flags);
     let guarded = programs.guarded()?;
-    let sum = |which: [Guarded; 2]| which.iter().map(|&one| guarded[one as usize]).sum();
-    stats.set(NodeCounter::GuardPassed, sum([Guarded::Known, Guarded::Stranger]));
-    stats.set(NodeCounter::GuardDropped, sum([Guarded::SourceRate, Guarded::TotalRate]));
+    let sum = |which: [GuardDecision; 2]| which.iter().map(|&one| guarded[one as usize]).sum();
+    stats.set(NodeCounter::GuardPassed, sum([GuardDecision::Known, GuardDecision::Unknown]));
+    stats.set(NodeCounter::GuardDropped, sum([GuardDecision::SourceRate, GuardDecision::TotalRate]));
     let [delayed, dropped] = programs.departures()?;
     stats.set(NodeCounter::DeparturesDelayed, delayed);
     stats.set(NodeCounter::DeparturesDropped, dropped);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Device, PathOptions, PortRequest, Prepared, RdmaError, SharedReceives};
 
@@ -103,7 +103,7 @@ impl Rdma {
     pub fn prepare(
         &self,
         near: IpAddr,
-        theirs: Option<&PairEnd>,
+        theirs: Option<&QueuePairInfo>,
         peer: Option<Fingerprint>,
     ) -> Result<Prepared, RdmaError> {
         let device = self.state().device_for(Some(near), theirs)?;
@@ -178,7 +178,7 @@ impl State {
     fn device_for(
         &mut self,
         local: Option<IpAddr>,
-        theirs: Option<&PairEnd>,
+        theirs: Option<&QueuePairInfo>,
     ) -> Result<Arc<Device>, RdmaError> {
         if let Some(refusal) = self.config.refusal {
             return Err(RdmaError::Unavailable(refusal.to_owned()));

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_abi::bpf::Class;
-use dwcp_abi::ipc::{Access, Fairness, Links, LogLevel, Transport, strings};
-use dwcp_abi::wire::Code;
+use dwcp_abi::ipc::{Access, Fairness, LogLevel, PathClassification, Transport, strings};
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{PathConfig, PathMode};
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
@@ -16,7 +16,7 @@ use crate::peer::PeerName;
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// An error code with a human-readable message.
-pub type Refusal = (Code, String);
+pub type Refusal = (ErrorCode, String);
 
 /// Peers, exports and settings.
 #[derive(Debug, Clone)]
@@ -96,7 +96,7 @@ pub struct Export {
 impl Default for RuntimeConfig {
     fn default() -> Self {
         let transport = Transport {
-            links: Links::Hybrid,
+            links: PathClassification::Hybrid,
             min_streams: 16,
             initial_streams: 32,
             max_streams: 256,
@@ -192,9 +192,9 @@ impl RuntimeConfig {
         PathLimits {
             config: PathConfig {
                 mode: match transport.links {
-                    Links::Hybrid => None,
-                    Links::Datacenter => Some(PathMode::Datacenter),
-                    Links::Internet => Some(PathMode::Internet),
+                    PathClassification::Hybrid => None,
+                    PathClassification::Datacenter => Some(PathMode::Datacenter),
+                    PathClassification::Internet => Some(PathMode::Internet),
                 },
                 lanes_min,
                 lanes_max,
@@ -214,7 +214,7 @@ impl RuntimeConfig {
         if self.open {
             return Ok(());
         }
-        Err((Code::Draining, "the peer is draining or disabled: it accepts no new transfers".to_owned()))
+        Err((ErrorCode::Draining, "the peer is draining or disabled: it accepts no new transfers".to_owned()))
     }
 
     /// Resolves the destination of a peer's new job in an export that it may write to. Also returns whether the export
@@ -316,7 +316,7 @@ impl RuntimeConfig {
             let text = format!(
                 "{shown}: no export covers it; create one with `dwcp exports add` on the peer, or specify one as NAME/path"
             );
-            return Err((Code::Forbidden, text));
+            return Err((ErrorCode::Forbidden, text));
         };
         if !export.admits(peer, access) {
             let verb = if access == Access::Read { "read" } else { "write" };
@@ -325,7 +325,7 @@ impl RuntimeConfig {
                 "{shown}: {peer} may not {verb} the export {name}: see `--access` and `--peer` of `dwcp exports add` \
                  there"
             );
-            return Err((Code::Forbidden, text));
+            return Err((ErrorCode::Forbidden, text));
         }
         Ok((export, below))
     }
@@ -364,9 +364,9 @@ mod tests {
         assert_eq!(below(b"/tmp").unwrap(), b"");
         assert_eq!(below(b"tmp/x").unwrap(), b"x");
         assert_eq!(below(b"tmp").unwrap(), b"");
-        assert_eq!(below(b"/tmpfoo/x").unwrap_err().0, Code::Forbidden);
-        assert_eq!(below(b"other/x").unwrap_err().0, Code::Forbidden);
-        assert_eq!(below(b"/etc/passwd").unwrap_err().0, Code::Forbidden);
+        assert_eq!(below(b"/tmpfoo/x").unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(below(b"other/x").unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(below(b"/etc/passwd").unwrap_err().0, ErrorCode::Forbidden);
     }
 
     #[test]
@@ -376,9 +376,9 @@ mod tests {
             ("file", "/proc/version", Access::Write, &[]),
         ]);
         let refused = |path: &[u8]| config.resolve(&peer("b"), path, Access::Write).unwrap_err();
-        assert_eq!(refused(b"gone/x").0, Code::NotFound);
+        assert_eq!(refused(b"gone/x").0, ErrorCode::NotFound);
         let (code, text) = refused(b"file/x");
-        assert!(code == Code::Io && text.starts_with("file/x: cannot open"), "{text}");
+        assert!(code == ErrorCode::Io && text.starts_with("file/x: cannot open"), "{text}");
     }
 
     #[test]
@@ -397,7 +397,7 @@ mod tests {
         // A transfer to the outer export could do this.
         std::fs::remove_dir(&inner).unwrap();
         std::os::unix::fs::symlink("/", &inner).unwrap();
-        assert_eq!(refused(&config), Some(Code::Io));
+        assert_eq!(refused(&config), Some(ErrorCode::Io));
         let alone = RuntimeConfig { exports: config.exports[1..].to_vec(), ..config };
         assert_eq!(refused(&alone), None, "symlinks outside writable exports are trusted");
     }
@@ -410,8 +410,8 @@ mod tests {
         let directories = |peer, access| config.directories(&peer, &paths, access);
         let ours = (b"/srv/in".to_vec(), false);
         assert_eq!(directories(peer("b"), Access::Write).unwrap(), [ours.clone(), ours]);
-        assert_eq!(directories(peer("b"), Access::Read).unwrap_err().0, Code::Forbidden);
-        assert_eq!(directories(peer("c"), Access::Write).unwrap_err().0, Code::Forbidden);
+        assert_eq!(directories(peer("b"), Access::Read).unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(directories(peer("c"), Access::Write).unwrap_err().0, ErrorCode::Forbidden);
     }
 
     #[test]
@@ -460,9 +460,12 @@ mod tests {
     fn the_most_specific_export_decides_for_named_peers_only() {
         let config = config(&[("all", "/", Access::Read, &[]), ("in", "/tmp", Access::Write, &["b"])]);
         assert!(config.resolve(&peer("b"), b"/tmp/x", Access::Write).is_ok());
-        assert_eq!(config.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().0, Code::Forbidden);
-        assert_eq!(config.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().0, Code::Forbidden);
+        assert_eq!(config.resolve(&peer("c"), b"/tmp/x", Access::Write).unwrap_err().0, ErrorCode::Forbidden);
+        assert_eq!(config.resolve(&peer("b"), b"/tmp/x", Access::Read).unwrap_err().0, ErrorCode::Forbidden);
         assert!(config.resolve(&peer("c"), b"/usr/lib", Access::Read).is_ok());
-        assert_eq!(config.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().0, Code::Forbidden);
+        assert_eq!(
+            config.resolve(&peer("c"), b"/usr/lib", Access::Write).unwrap_err().0,
+            ErrorCode::Forbidden
+        );
     }
 }

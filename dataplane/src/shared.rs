@@ -122,7 +122,7 @@ pub struct Stores {
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Inbox {
     /// A message from another worker.
-    Tell { worker: u16, tell: WorkerMessage },
+    EngineMessage { worker: u16, message: WorkerMessage },
     /// A reply from a job's tree thread, identified by its serial number.
     Tree { serial: u64, reply: TreeReply },
     /// A new lane for this worker.

@@ -10,7 +10,7 @@ use aya_ebpf::{
 use aya_log_ebpf::debug;
 use core::ptr::{read_unaligned, read_volatile, write_volatile};
 use dwcp_abi::bpf::{
-    ClassPolicy, DepartureCounter, Direction, Flow, FlowState, ODD_LOG_INTERVAL, USES_CGROUPS,
+    ClassPolicy, DepartureCounter, Direction, Flow, FlowState, MALFORMED_LOG_INTERVAL, USES_CGROUPS,
     USES_DEPARTURE, aggregate, counter_index,
 };
 use dwcp_ebpf::{
@@ -181,7 +181,7 @@ fn note_odd(context: &TcContext, direction: Direction, oddity: ParseError) {
     };
     // SAFETY: as in `count`.
     let odd = unsafe { &mut *slot };
-    if *odd % ODD_LOG_INTERVAL == 0 {
+    if *odd % MALFORMED_LOG_INTERVAL == 0 {
         debug!(
             context,
             "odd packet: oddity={} direction={} length={}",

@@ -7,7 +7,7 @@ use aya_ebpf::{
     macros::classifier,
     programs::TcContext,
 };
-use dwcp_abi::bpf::{GuardRules, Guarded};
+use dwcp_abi::bpf::{GuardDecision, GuardRules};
 use dwcp_ebpf::{
     gcra,
     parse::{Kind, PROTOCOL_TCP, ParsedHeaders},
@@ -31,29 +31,31 @@ fn dwcp_guard(context: TcContext) -> i32 {
     let decided = check_source(&segment.source, rules);
     maps::count(&maps::DWCP_GUARDED, decided as u32);
     match decided {
-        Guarded::Known | Guarded::Stranger => TC_ACT_UNSPEC,
-        Guarded::SourceRate | Guarded::TotalRate => TC_ACT_SHOT,
+        GuardDecision::Known | GuardDecision::Unknown => TC_ACT_UNSPEC,
+        GuardDecision::SourceRate | GuardDecision::TotalRate => TC_ACT_SHOT,
     }
 }
 
 #[inline(always)]
-fn check_source(source: &[u32; 4], rules: &GuardRules) -> Guarded {
+fn check_source(source: &[u32; 4], rules: &GuardRules) -> GuardDecision {
     if maps::is_known(source, rules) {
-        return Guarded::Known;
+        return GuardDecision::Known;
     }
     // Use jiffies: the verifier inlines this helper as one memory read, while any clock is a call.
     // SAFETY: reads a counter.
     let now_ns = unsafe { bpf_jiffies64() } * rules.tick_ns;
-    let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(gcra::slot(source)) else { return Guarded::Stranger };
+    let Some(spent) = maps::DWCP_SOURCES.get_ptr_mut(gcra::slot(source)) else {
+        return GuardDecision::Unknown;
+    };
     // SAFETY: an array slot is valid for the whole run. Two CPUs that race on one bucket may both get its last token.
     if !gcra::take(unsafe { &mut *spent }, now_ns, rules.source_gap_ns) {
-        return Guarded::SourceRate;
+        return GuardDecision::SourceRate;
     }
-    let Some(spent) = maps::DWCP_TOTAL.get_ptr_mut(0) else { return Guarded::Stranger };
+    let Some(spent) = maps::DWCP_TOTAL.get_ptr_mut(0) else { return GuardDecision::Unknown };
     // SAFETY: this is the current CPU's slot, which is valid for the whole run and has no concurrent writer.
     if gcra::take(unsafe { &mut *spent }, now_ns, rules.total_gap_ns) {
-        Guarded::Stranger
+        GuardDecision::Unknown
     } else {
-        Guarded::TotalRate
+        GuardDecision::TotalRate
     }
 }

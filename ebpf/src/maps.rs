@@ -9,9 +9,9 @@ use aya_ebpf::{
 use core::ptr;
 use dwcp_abi::bpf::{
     AggregateClock, COUNTERS_LENGTH, Class, ClassPolicy, Counter, DEPARTURES_LENGTH, DSCP_LENGTH,
-    DepartureCounter, FLOWS_LENGTH_MAX, FQ_LENGTH, Flow, FlowKey, GuardRules, Guarded, Held, KNOWN_LENGTH,
-    LOCAL_LENGTH, MORE_KNOWN_LENGTH_MAX, POLICY_LENGTH, PORTS_LENGTH, SELECTORS_LENGTH_MAX, SOURCES_LENGTH,
-    Switch, departure_slot, fq_slot, known_slots, local_slots, port_place,
+    DepartureCounter, FLOWS_LENGTH_MAX, FQ_LENGTH, Flow, FlowKey, GuardDecision, GuardRules, KNOWN_LENGTH,
+    KNOWN_OVERFLOW_LENGTH_MAX, LOCAL_LENGTH, POLICY_LENGTH, PORTS_LENGTH, PolicyState, SELECTORS_LENGTH_MAX,
+    SOURCES_LENGTH, SavedPacingRate, departure_slot, fq_slot, known_slots, local_slots, port_position,
 };
 use dwcp_ebpf::class::Tables;
 
@@ -34,7 +34,7 @@ static DWCP_CGROUPS: HashMap<u64, u32> = HashMap::with_max_entries(SELECTORS_LEN
 #[map]
 static DWCP_POLICY: Array<ClassPolicy> = Array::with_max_entries(POLICY_LENGTH, 0);
 #[map]
-static DWCP_SWITCH: Array<Switch> = Array::with_max_entries(1, 0);
+static DWCP_SWITCH: Array<PolicyState> = Array::with_max_entries(1, 0);
 #[map]
 pub(crate) static DWCP_FLOWS: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(FLOWS_LENGTH_MAX, 0);
 #[map]
@@ -46,11 +46,11 @@ static DWCP_FQ: Array<u32> = Array::with_max_entries(FQ_LENGTH, 0);
 #[map]
 pub(crate) static DWCP_GUARD: Array<GuardRules> = Array::with_max_entries(1, 0);
 #[map]
-pub(crate) static DWCP_GUARDED: PerCpuArray<u64> = PerCpuArray::with_max_entries(Guarded::COUNT, 0);
+pub(crate) static DWCP_GUARDED: PerCpuArray<u64> = PerCpuArray::with_max_entries(GuardDecision::COUNT, 0);
 #[map]
 static DWCP_KNOWN: Array<[u32; 4]> = Array::with_max_entries(KNOWN_LENGTH, 0);
 #[map]
-static DWCP_MORE_KNOWN: HashMap<[u32; 4], u32> = HashMap::with_max_entries(MORE_KNOWN_LENGTH_MAX, 0);
+static DWCP_MORE_KNOWN: HashMap<[u32; 4], u32> = HashMap::with_max_entries(KNOWN_OVERFLOW_LENGTH_MAX, 0);
 #[map]
 static DWCP_LOCAL: Array<[u32; 4]> = Array::with_max_entries(LOCAL_LENGTH, 0);
 #[map]
@@ -60,11 +60,11 @@ pub(crate) static DWCP_TOTAL: PerCpuArray<u64> = PerCpuArray::with_max_entries(1
 
 /// The kernel requires BTF type information for socket storage.
 #[btf_map]
-static DWCP_HELD: SkStorage<Held> = SkStorage::new();
+static DWCP_HELD: SkStorage<SavedPacingRate> = SkStorage::new();
 
 /// The tables' current generation and in-use bits.
 #[inline(always)]
-pub(crate) fn switch() -> Switch {
+pub(crate) fn switch() -> PolicyState {
     DWCP_SWITCH.get(0).copied().unwrap_or_default()
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn clock(aggregate: u64, now_ns: u64) -> Option<*mut u64> {
 #[inline(always)]
 pub(crate) fn is_known(address: &[u32; 4], rules: &GuardRules) -> bool {
     holds(&DWCP_KNOWN, known_slots(address), address)
-        || rules.more_known != 0 && DWCP_MORE_KNOWN.get_ptr(address).is_some()
+        || rules.known_overflow != 0 && DWCP_MORE_KNOWN.get_ptr(address).is_some()
 }
 
 /// Whether an address is this host's.
@@ -125,18 +125,18 @@ fn holds(table: &Array<[u32; 4]>, [first, second]: [u32; 2], address: &[u32; 4])
 
 /// Returns a socket's saved pacing rate, if it has one.
 #[inline(always)]
-pub(crate) fn held(socket: *mut bpf_sock) -> Option<*mut Held> {
+pub(crate) fn held(socket: *mut bpf_sock) -> Option<*mut SavedPacingRate> {
     storage(socket, 0)
 }
 
 /// Returns a socket's saved pacing rate, creating the entry if necessary.
 #[inline(always)]
-pub(crate) fn hold(socket: *mut bpf_sock) -> Option<*mut Held> {
+pub(crate) fn hold(socket: *mut bpf_sock) -> Option<*mut SavedPacingRate> {
     storage(socket, BPF_SK_STORAGE_GET_F_CREATE)
 }
 
 #[inline(always)]
-fn storage(socket: *mut bpf_sock, flags: u32) -> Option<*mut Held> {
+fn storage(socket: *mut bpf_sock, flags: u32) -> Option<*mut SavedPacingRate> {
     let map = (&raw const DWCP_HELD).cast_mut().cast();
     // SAFETY: the map is socket storage, and the verifier checks that the socket is not null.
     let found = unsafe { bpf_sk_storage_get(map, socket.cast(), ptr::null_mut(), flags.into()) };
@@ -154,7 +154,7 @@ pub(crate) fn count(counters: &PerCpuArray<u64>, index: u32) {
 
 /// The BPF maps as classification tables for one packet or connection.
 pub(crate) struct Kernel {
-    /// [`Switch::uses`].
+    /// [`PolicyState::uses`].
     pub(crate) uses: u64,
     /// `skb->mark`; 0 = none.
     pub(crate) mark: u32,
@@ -194,7 +194,7 @@ impl Tables for Kernel {
 
     #[inline(always)]
     fn port(&self, protocol: u8, port: u16) -> Option<u32> {
-        let (word, shift) = port_place(protocol, port);
+        let (word, shift) = port_position(protocol, port);
         let value = (DWCP_PORTS.get(word)? >> shift) as u8;
         (value != 0).then_some(u32::from(value))
     }

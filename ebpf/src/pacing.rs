@@ -1,12 +1,12 @@
 //! Computes a connection's pacing rate: the policy's limit, but never more than the application had set. The sockops
 //! program calls it when a connection starts or the policy changes.
-use dwcp_abi::bpf::Held;
+use dwcp_abi::bpf::SavedPacingRate;
 
 /// Returns the new pacing state of a socket. `found` is its current rate (0 if the kernel does not report it), `held`
 /// is the saved state, and `policy` is the limit in bytes per second (0 for none).
 #[inline(always)]
 #[must_use]
-pub const fn hold(found: u32, held: Held, policy: u64) -> Held {
+pub const fn hold(found: u32, held: SavedPacingRate, policy: u64) -> SavedPacingRate {
     let is_unchanged = held.set != 0 && (found == 0 || found == held.set);
     let own = match found {
         _ if is_unchanged => held.own,
@@ -14,7 +14,7 @@ pub const fn hold(found: u32, held: Held, policy: u64) -> Held {
         // The application has changed the rate since it was last set here.
         found => found,
     };
-    Held { own, set: rate(own, policy) }
+    SavedPacingRate { own, set: rate(own, policy) }
 }
 
 /// The value for SO_MAX_PACING_RATE. An eBPF program can write only four bytes of it.
@@ -40,18 +40,18 @@ mod tests {
     #[test]
     fn removing_policy_restores_application_rate() {
         for (own, found) in [(UNPACED, UNPACED), (UNPACED, 0), (5_000_000, 5_000_000)] {
-            let held = hold(found, Held::default(), 1_000_000);
-            assert_eq!(held, Held { own, set: 1_000_000 });
+            let held = hold(found, SavedPacingRate::default(), 1_000_000);
+            assert_eq!(held, SavedPacingRate { own, set: 1_000_000 });
             let lower = hold(if found == 0 { 0 } else { held.set }, held, 500_000);
-            assert_eq!(lower, Held { own, set: 500_000 });
-            assert_eq!(hold(lower.set, lower, 0), Held { own, set: own });
+            assert_eq!(lower, SavedPacingRate { own, set: 500_000 });
+            assert_eq!(hold(lower.set, lower, 0), SavedPacingRate { own, set: own });
         }
     }
 
     #[test]
     fn application_rate_change_is_honoured() {
-        let held = Held { own: UNPACED, set: 1_000_000 };
-        assert_eq!(hold(700_000, held, 1_000_000), Held { own: 700_000, set: 700_000 });
-        assert_eq!(hold(3_000_000, held, 0), Held { own: 3_000_000, set: 3_000_000 });
+        let held = SavedPacingRate { own: UNPACED, set: 1_000_000 };
+        assert_eq!(hold(700_000, held, 1_000_000), SavedPacingRate { own: 700_000, set: 700_000 });
+        assert_eq!(hold(3_000_000, held, 0), SavedPacingRate { own: 3_000_000, set: 3_000_000 });
     }
 }

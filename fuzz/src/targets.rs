@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, Names};
+use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, ContentId};
 use dwcp_abi::{disk, ipc, wire};
 use dwcp_consensus::{ProtocolKind, reencoded};
 use dwcp_crdt::{
@@ -72,7 +72,7 @@ const WIRE: &[Check] = values![
     wire::SignatureRequest,
     wire::Signature<'_>,
     wire::OfferReply<'_>,
-    wire::GivenDictionary<'_>,
+    wire::DictionaryMessage<'_>,
     wire::ObjectEnd,
     wire::ObjectDone<'_>,
     wire::JobEnd,
@@ -88,10 +88,10 @@ const WIRE: &[Check] = values![
     wire::TunnelAck,
     wire::TunnelReset<'_>,
     wire::ClusterJoin<'_>,
-    wire::ClusterAbout<'_>,
+    wire::MemberInfo<'_>,
     wire::ClusterAdmitted,
     wire::ReplicatedCommand<'_>,
-    wire::ReplicatedFact<'_>,
+    wire::SnapshotRecord<'_>,
     wire::OldVersionsHead,
     wire::OldVersionSignature<'_>,
     wire::PatchHead,
@@ -106,7 +106,7 @@ const LINK: &[Check] = values![
     ipc::Event<'_>,
     ipc::BaselineObject<'_>,
     ipc::StreamHello,
-    disk::VersionNote<'_>,
+    disk::VersionMetadata<'_>,
 ];
 
 /// An accepted header must re-encode to the same bytes. Its last four bytes are set to a checksum, which is harmless
@@ -139,7 +139,7 @@ fn head_seeds() -> Vec<Vec<u8>> {
     let frame = wire::FrameHeader { kind, flags: 1, length: 9, job: 8, sequence: 7, payload_crc: 6 };
     let kind = wire::TunnelKind::Data;
     let tunnel = wire::TunnelHeader { kind, flags: 1, length: 5, connection: 7, offset: 1, payload_crc: 6 };
-    let (codec, names) = (BlockCodec::Zstd, Names::Nothing);
+    let (codec, names) = (BlockCodec::Zstd, BlockReference::Nothing);
     let block = BlockHeader { codec, level: 3, names, plain_length: 9, coded_length: 5, plain_crc: 6 };
     let partial = disk::PartialHeader { boot: [1; 16], path: [2; 32], size: 3, mtime_s: 4, mtime_ns: 5 };
     let sealed = disk::SealedHeader { iterations: 600_000, salt: [7; 16] };
@@ -170,7 +170,10 @@ fn pack(bytes: &[u8]) {
         assert!(is_root || wire::check_name(entry.name).is_ok(), "a pack yields a name that escapes");
         let is_link = entry.header.kind == wire::EntryKind::HardLink;
         assert!(!is_link || wire::check_name(entry.content).is_ok(), "a pack yields a link that escapes");
-        assert!(wire::extras(entry.extra).count() <= entry.extra.len(), "zero-length extension records");
+        assert!(
+            wire::extension_records(entry.extra).count() <= entry.extra.len(),
+            "zero-length extension records"
+        );
     }
 }
 
@@ -256,20 +259,20 @@ fn block(bytes: &[u8]) {
 }
 
 /// The codecs that the first byte selects from.
-const CODECS: [(BlockCodec, Names); 9] = [
-    (BlockCodec::Delta, Names::Baseline),
-    (BlockCodec::Lz4, Names::Nothing),
-    (BlockCodec::Snappy, Names::Nothing),
-    (BlockCodec::Zstd, Names::Nothing),
-    (BlockCodec::Reference, Names::Baseline),
-    (BlockCodec::Same, Names::Baseline),
-    (BlockCodec::Raw, Names::Nothing),
-    (BlockCodec::Zstd, Names::Dictionary),
-    (BlockCodec::Archive, Names::Baseline),
+const CODECS: [(BlockCodec, BlockReference); 9] = [
+    (BlockCodec::Delta, BlockReference::Baseline),
+    (BlockCodec::Lz4, BlockReference::Nothing),
+    (BlockCodec::Snappy, BlockReference::Nothing),
+    (BlockCodec::Zstd, BlockReference::Nothing),
+    (BlockCodec::Reference, BlockReference::Baseline),
+    (BlockCodec::Same, BlockReference::Baseline),
+    (BlockCodec::Raw, BlockReference::Nothing),
+    (BlockCodec::Zstd, BlockReference::Dictionary),
+    (BlockCodec::Archive, BlockReference::Baseline),
 ];
 
-fn name_bytes(names: Names) -> usize {
-    if names == Names::Nothing { 0 } else { 16 }
+fn name_bytes(names: BlockReference) -> usize {
+    if names == BlockReference::Nothing { 0 } else { 16 }
 }
 
 fn limits() -> Limits {
@@ -313,7 +316,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
                     .expect("the buffer is large enough");
                 encoded.map_or(0, |encoded| encoded.length)
             }
-            BlockCodec::Zstd if names == Names::Dictionary => {
+            BlockCodec::Zstd if names == BlockReference::Dictionary => {
                 let prepared = PreparedDictionary::new(&DICTIONARY, 3).expect("allocation succeeds");
                 encoder
                     .encode_with_dictionary(&sample(9), &prepared, &mut out)

@@ -2,23 +2,23 @@
 //! trip. `DWCP_DECODER_ROUNDS` sets the number of rounds.
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::disk::{
-    CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, VersionNote, written_runs,
+    CHUNK_WRITTEN, PARTIAL_HEADER_BYTES, PartialHeader, PartialLayout, VersionMetadata, written_runs,
 };
 use dwcp_abi::ipc::{
-    Access, Attach, Attached, BaselineObject, Baselines, BaselinesQuery, CancelJob, Class, Command, Counts,
-    Event, Export, FetchJob, ForgetJob, GuardMode, JobFinished, JobOptions, JobProgress, JobState, Kernel,
-    LaneChange, Outcome, PathLimit, PathStats, Peer, PlanEnd, Rdma, RingReset, Selector, SelectorKind,
-    SendJob, Setup, Snapshot, SnapshotEnd, Transport, envelope, strings,
+    Access, Attach, Attached, BaselineObject, Baselines, BaselinesQuery, CancelJob, Class, Command,
+    ConfigEnd, Counts, Ebpf, Event, Export, FetchJob, ForgetJob, GuardMode, JobFinished, JobOptions,
+    JobProgress, JobState, LaneChange, Outcome, PathLimit, PathStats, Peer, Rdma, RingReset, Selector,
+    SelectorKind, SendJob, Setup, Snapshot, SnapshotEnd, Transport, envelope, strings,
 };
 use dwcp_abi::wire::hello::{HandshakeMessage, Hello, Refuse, VersionRange, Welcome};
 use dwcp_abi::wire::{
-    Ack, Attribute, BaselineRef, BlockHeader, Change, ChangedName, ChunkHead, ChunkRanges, Close, Code,
-    Codec, ContentDigest, ContentId, DELTA_HEAD_BYTES, DeltaHead, DeltaKind, Entry, EntryExtension,
-    EntryHeader, EntryKind, FLAG_EXTRA, FetchRequest, FilterAction, FilterRule, FrameHeader, FrameKind,
-    GivenDictionary, JobAbort, JobAccept, JobChanges, JobDone, JobEnd, JobOpen, JobShare, Node, NodeKind,
-    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, OldVersionSignature, OldVersionsHead,
-    OwnerName, Pack, PackHead, PatchHead, PatchStep, Ping, Signature, SignatureRequest, TreeOptions,
-    check_name, extras, open_pack,
+    Ack, Attribute, BaselineRef, BlockHeader, Change, ChangedName, ChunkHead, ChunkRanges, Close, Codec,
+    ContentDigest, ContentId, DELTA_HEAD_BYTES, DeltaHead, DeltaKind, DictionaryMessage, Entry,
+    EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_EXTENSIONS, FetchRequest, FilterAction,
+    FilterRule, FrameHeader, FrameKind, JobAbort, JobAccept, JobChanges, JobDone, JobEnd, JobOpen, JobShare,
+    Node, NodeKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, OldVersionSignature,
+    OldVersionsHead, OwnerName, Pack, PackHead, PatchHead, PatchStep, Ping, Signature, SignatureRequest,
+    TreeOptions, check_name, extension_records, open_pack,
 };
 use dwcp_tests::mutate;
 use dwcp_tests::sim::Rng;
@@ -55,7 +55,7 @@ fn wire_frames() {
     let mut rng = Rng::new(1);
     let mut ack = Ack::new(77);
     [1, 2, 9, 12].iter().for_each(|&sequence| assert!(ack.add(sequence)));
-    let (code, text, digest) = (Code::Io, &b"why"[..], [3; 32]);
+    let (code, text, digest) = (ErrorCode::Io, &b"why"[..], [3; 32]);
     let head = ChunkHead { object: 1, offset: 2, length: 3, codec: Codec::Raw, reserved: [0; 3], attempt: 4 };
     check_mutations!(&mut rng,
         Ack: ack,
@@ -64,7 +64,7 @@ fn wire_frames() {
         JobOpen<'_>: JobOpen { attempt: 1, options: TreeOptions::SKIP_UNCHANGED, baselines: true, packs: 0, destination: b"/there", filters: b"\x02\x01\0*" },
         FetchRequest<'_>: FetchRequest { attempt: 1, options: TreeOptions::NONE, sources: b"\x02\0/a", filters: b"\x02\x01\0*" },
         FilterRule<'_>: FilterRule { action: FilterAction::Exclude, pattern: b"*.o" },
-        JobAccept: JobAccept { question: true },
+        JobAccept: JobAccept { is_query: true },
         ObjectOpened: ObjectOpened {
             object: 5,
             held: true,
@@ -73,12 +73,12 @@ fn wire_frames() {
         },
         ObjectPlain: ObjectPlain { object: 5, chunks: ChunkRanges::of_bytes([(0, 1 << 20)], 1 << 30) },
         SignatureRequest: SignatureRequest { object: 5, seed: 1 << 60 },
-        OfferReply<'_>: OfferReply { question: 6, missing: b"\x05" },
+        OfferReply<'_>: OfferReply { offer_id: 6, missing: b"\x05" },
         OldVersionsHead: OldVersionsHead { factor: 1 << 60 },
-        OldVersionSignature<'_>: OldVersionSignature { place: 1, length: 2, sums: b"12345" },
+        OldVersionSignature<'_>: OldVersionSignature { index: 1, length: 2, sums: b"12345" },
         PatchHead: PatchHead { content: ContentId([6; 16]), length: 2, steps: 1 },
         PatchStep: PatchStep { literal: 1, start: 2, copied: 3 },
-        GivenDictionary<'_>: GivenDictionary { id: ContentId([6; 16]), bytes: &[8; 1024] },
+        DictionaryMessage<'_>: DictionaryMessage { id: ContentId([6; 16]), bytes: &[8; 1024] },
         Signature<'_>: Signature { object: 5, baseline: BaselineRef { content: ContentId([6; 16]), length: 7 }, offset: 15 << 10, total: 16 << 10, bytes: &[8; 1024] },
         ObjectEnd: ObjectEnd { object: 5, size: 6, digest },
         ObjectDone<'_>: ObjectDone { object: 5, code, text },
@@ -98,7 +98,7 @@ fn wire_frames() {
         EntryExtension<'_>: EntryExtension::Attribute(Attribute { name: b"user.a", value: b"v" }),
         EntryExtension<'_>: EntryExtension::User(OwnerName { name: b"daemon" }),
         EntryExtension<'_>: EntryExtension::Node(Node { kind: NodeKind::Block, major: 8, minor: 1 }),
-        EntryExtension<'_>: EntryExtension::Like(ContentId([6; 16])),
+        EntryExtension<'_>: EntryExtension::Similar(ContentId([6; 16])),
         EntryExtension<'_>: EntryExtension::Allocated(1 << 40),
         EntryExtension<'_>: EntryExtension::Part(ContentId([6; 16])),
         JobAbort<'_>: JobAbort { code, text },
@@ -170,7 +170,7 @@ fn ipc_messages() {
             text,
         }),
         Event<'_>: Event::Finished(finished),
-        Event<'_>: Event::Lane(LaneChange { peer, up: true, lanes: 3, encrypted: true, stood_ms: 5, text }),
+        Event<'_>: Event::Lane(LaneChange { peer, up: true, lanes: 3, encrypted: true, lifetime_ms: 5, text }),
         Event<'_>: Event::SnapshotEnd(SnapshotEnd { token: 1 }),
         Event<'_>: Event::RingReset(RingReset { count: 1 }),
         Event<'_>: Event::Decision(dwcp_abi::ipc::PathDecision {
@@ -179,19 +179,19 @@ fn ipc_messages() {
             congestion: 1,
             active: 2,
             target: 3,
-            limit: PathLimit::Room,
+            limit: PathLimit::Headroom,
             rtt_min_us: 4,
             rate_bytes_per_s: 5,
         }),
         Event<'_>: Event::Path(PathStats {
             peer,
             internet: true,
-            limit: PathLimit::Room,
+            limit: PathLimit::Headroom,
             rtt_us: 1,
             rtt_min_us: 1,
             resent_millionths: 1,
             delivered_bytes_per_s: 1,
-            ceiling_bytes_per_s: 1,
+            pacing_bytes_per_s: 1,
             busy: 1,
             transitions: 1,
             configured_bytes_per_s: 1,
@@ -204,7 +204,7 @@ fn ipc_messages() {
             deleted_bytes: 4,
             objects: b"o",
         }),
-        BaselineObject<'_>: BaselineObject { versions: 1, packed: 2, bytes: 3, kept_at_s: 4, used_at_s: 5, path: b"/a" },
+        BaselineObject<'_>: BaselineObject { versions: 1, packed: 2, bytes: 3, stored_at_s: 4, used_at_s: 5, path: b"/a" },
         Event<'_>: Event::Pong(dwcp_abi::ipc::Pong { token: 1, rtt_ns: 2, text }),
         Event<'_>: Event::Tunnel(dwcp_abi::ipc::TunnelStats {
             listen: b"127.0.0.1:1",
@@ -225,7 +225,7 @@ fn ipc_messages() {
 fn setup_messages() {
     let mut rng = Rng::new(3);
     let transport = Transport {
-        links: dwcp_abi::ipc::Links::Hybrid,
+        links: dwcp_abi::ipc::PathClassification::Hybrid,
         min_streams: 1,
         initial_streams: 2,
         max_streams: 3,
@@ -266,7 +266,7 @@ fn setup_messages() {
         buffer_bytes: 3,
         listen: b":7433",
     };
-    let kernel = Kernel {
+    let kernel = Ebpf {
         enabled: true,
         cgroup: b"a/b",
         guard: GuardMode::On,
@@ -286,7 +286,7 @@ fn setup_messages() {
         path: b"c/d",
     };
     check_mutations!(&mut rng,
-        Setup<'_>: Setup::Kernel(kernel),
+        Setup<'_>: Setup::Ebpf(kernel),
         Setup<'_>: Setup::Class(class),
         Setup<'_>: Setup::Selector(selector),
         Setup<'_>: Setup::Rdma(Rdma { wanted: true, device: b"mlx5_0", port: 1, pkey_index: 2, service_level: 3, traffic_class: 4 }),
@@ -295,7 +295,7 @@ fn setup_messages() {
         Setup<'_>: Setup::Transport(transport),
         Setup<'_>: Setup::Peer(peer),
         Setup<'_>: Setup::Export(export),
-        Setup<'_>: Setup::PlanEnd(PlanEnd { generation: 1 }),
+        Setup<'_>: Setup::ConfigEnd(ConfigEnd { generation: 1 }),
         Attached: attached,
     );
 }
@@ -307,8 +307,21 @@ fn handshake_messages() {
     let (features, instance, clear) = (1, 2, true);
     let chunk_length_max = 3;
     let samples = [
-        HandshakeMessage::Hello(Hello { versions, features, instance, token: 9, clear, chunk_length_max }),
-        HandshakeMessage::Welcome(Welcome { version: 1, features, instance, clear, chunk_length_max }),
+        HandshakeMessage::Hello(Hello {
+            versions,
+            features,
+            instance,
+            token: 9,
+            plaintext: clear,
+            chunk_length_max,
+        }),
+        HandshakeMessage::Welcome(Welcome {
+            version: 1,
+            features,
+            instance,
+            plaintext: clear,
+            chunk_length_max,
+        }),
         HandshakeMessage::Refuse(Refuse { code: 1, versions, text: b"why" }),
     ];
     for sample in samples {
@@ -380,7 +393,7 @@ fn packs() {
         entry(EntryKind::Symlink, b"d/l", b"../f", 4),
         entry(EntryKind::HardLink, b"d/h", b"d/f", 3),
         Entry {
-            header: EntryHeader { flags: FLAG_EXTRA, ..header(EntryKind::Special, b"d/p", 0) },
+            header: EntryHeader { flags: FLAG_EXTENSIONS, ..header(EntryKind::Special, b"d/p", 0) },
             name: b"d/p",
             extra: b"\x05\x01\0\0\0\0\0\0\0\0",
             content: b"",
@@ -399,7 +412,7 @@ fn packs() {
             assert!(is_root || check_name(entry.name).is_ok(), "a pack hands out a name that escapes");
             let leads = entry.header.kind != EntryKind::HardLink || check_name(entry.content).is_ok();
             assert!(leads, "a pack hands out a hard link that escapes");
-            assert!(extras(entry.extra).count() <= entry.extra.len(), "records that take no room");
+            assert!(extension_records(entry.extra).count() <= entry.extra.len(), "records that take no room");
             assert_eq!(Entry::decode(&encoded(&entry)).expect("what was written can be read"), entry);
         }
     }
@@ -408,15 +421,15 @@ fn packs() {
 #[test]
 fn baseline_metadata() {
     let mut rng = Rng::new(8);
-    let note = VersionNote { length: 1, kept_at_ms: 2, parent: [3; 16], path: b"/srv/dump" };
+    let note = VersionMetadata { length: 1, stored_at_ms: 2, parent: [3; 16], path: b"/srv/dump" };
     let mut sample = vec![0; 200];
-    let length = note.seal(&mut sample).expect("a sample fits");
+    let length = note.encode_framed(&mut sample).expect("a sample fits");
     sample.truncate(length);
     for _ in 0..10 * rounds() {
         let bytes = mutate(&mut rng, &sample);
-        if let Ok((read, end)) = VersionNote::open(&bytes) {
+        if let Ok((read, end)) = VersionMetadata::decode_framed(&bytes) {
             let mut again = vec![0; 200];
-            assert_eq!(read.seal(&mut again), Ok(end));
+            assert_eq!(read.encode_framed(&mut again), Ok(end));
             assert_eq!(again[..end], bytes[..end]);
         }
     }

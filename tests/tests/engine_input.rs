@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    BaselineRef, CHUNK_HEAD_BYTES, ChunkHead, Code, ContentId, FLAG_OWNER, FLAG_SPECULATIVE, FrameHeader,
-    FrameKind, JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
+    BaselineRef, CHUNK_HEAD_BYTES, ChunkHead, ContentId, ErrorCode, FLAG_OWNER, FLAG_SPECULATIVE,
+    FrameHeader, FrameKind, JobShare, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{
     BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId, MissingInput,
@@ -18,16 +18,16 @@ const SECOND: u64 = 1_000_000_000;
 const BUFFERS: u32 = 4;
 const LANES: u32 = 3;
 const PEER: PeerId = PeerId(1);
-const WHY: &str = "the test says so";
+const ERROR_TEXT: &str = "the test says so";
 
 struct Node {
     rng: Rng,
     now: u64,
     engines: Vec<Engine>,
     /// Outputs that the driver has not completed yet, with their worker.
-    owed: Vec<(usize, Output)>,
+    pending: Vec<(usize, Output)>,
     /// Messages between workers: sender, recipient and message.
-    tells: VecDeque<(u16, u16, WorkerMessage)>,
+    messages: VecDeque<(u16, u16, WorkerMessage)>,
     /// The header of the task that is being received, by worker and lane.
     announced: Vec<[Option<FrameHeader>; LANES as usize]>,
     ready: Vec<[Option<BufferId>; LANES as usize]>,
@@ -59,8 +59,8 @@ impl Node {
             rng,
             now: 0,
             engines: (0..workers).map(engine).collect(),
-            owed: Vec::new(),
-            tells: VecDeque::new(),
+            pending: Vec::new(),
+            messages: VecDeque::new(),
             announced: vec![[None; LANES as usize]; count],
             ready: vec![[None; LANES as usize]; count],
             up: vec![[false; LANES as usize]; count],
@@ -72,11 +72,11 @@ impl Node {
     fn handle(&mut self, worker: usize, input: Input<'_>) {
         self.engines[worker].handle(self.now, input);
         self.drain(worker);
-        let mut tells = 0;
-        while let Some((from, to, tell)) = self.tells.pop_front() {
-            tells += 1;
-            assert!(tells < 5000, "the workers exchange messages endlessly");
-            self.engines[usize::from(to)].handle(self.now, Input::FromWorker { worker: from, tell });
+        let mut messages = 0;
+        while let Some((from, to, message)) = self.messages.pop_front() {
+            messages += 1;
+            assert!(messages < 5000, "the workers exchange messages endlessly");
+            self.engines[usize::from(to)].handle(self.now, Input::FromWorker { worker: from, message });
             self.drain(usize::from(to));
         }
     }
@@ -88,13 +88,15 @@ impl Node {
             outputs += 1;
             assert!(outputs < 5000, "one input has too many outputs");
             match output {
-                Output::ToWorker { worker: to, tell } => self.tells.push_back((worker as u16, to, tell)),
+                Output::ToWorker { worker: to, message } => {
+                    self.messages.push_back((worker as u16, to, message))
+                }
                 Output::Receive { lane, buffer } => {
                     let slot = &mut self.ready[worker][lane.0 as usize];
                     assert!(slot.replace(buffer).is_none(), "a lane gets two buffers");
                 }
                 Output::Ended { .. } => {}
-                output => self.owed.push((worker, output)),
+                output => self.pending.push((worker, output)),
             }
         }
         assert!(self.engines[worker].tasks() < 1000, "an engine has too many tasks");
@@ -102,15 +104,16 @@ impl Node {
     }
 
     /// Completes a random pending output.
-    fn answer(&mut self) {
-        if self.owed.is_empty() {
+    fn complete_one(&mut self) {
+        if self.pending.is_empty() {
             return;
         }
-        let index = self.rng.below(self.owed.len() as u64) as usize;
-        let (worker, output) = self.owed.remove(index);
+        let index = self.rng.below(self.pending.len() as u64) as usize;
+        let (worker, output) = self.pending.remove(index);
         let fails = self.rng.chance(100);
-        let code = self.rng.pick(&[Code::Io, Code::NoSpace, Code::Forbidden, Code::Changed]);
-        let result = if fails { Err((code, WHY)) } else { Ok(()) };
+        let code =
+            self.rng.pick(&[ErrorCode::Io, ErrorCode::NoSpace, ErrorCode::Forbidden, ErrorCode::Changed]);
+        let result = if fails { Err((code, ERROR_TEXT)) } else { Ok(()) };
         let hash = if fails { Err(code) } else { Ok([self.rng.next_u64() as u8 & 1; 32]) };
         match output {
             Output::SendOutbox { lane } => {
@@ -121,7 +124,7 @@ impl Node {
             Output::CloseLane { lane, .. } => self.lane_down(worker, lane),
             Output::Read { task, .. } => self.handle(worker, Input::Read { task, result: hash }),
             Output::Write { task, .. } => {
-                self.handle(worker, Input::Written { task, result: hash, text: WHY })
+                self.handle(worker, Input::Written { task, result: hash, text: ERROR_TEXT })
             }
             Output::OpenScanner { job, .. } => self.handle(worker, Input::ScannerOpened { job, result }),
             Output::Fill { job } => self.fill(worker, job),
@@ -156,7 +159,10 @@ impl Node {
             }
             Output::Finish { job } => {
                 let failures = self.rng.below(2);
-                self.handle(worker, Input::Finished { job, result, failures, text: WHY, changes: b"" });
+                self.handle(
+                    worker,
+                    Input::Finished { job, result, failures, text: ERROR_TEXT, changes: b"" },
+                );
             }
             _ => {}
         }
@@ -178,7 +184,7 @@ impl Node {
                 Some(BaselineRef { length: 7, ..BaselineRef::NOTHING }),
             ]);
             let extents = vec![(0, size.min(1 << 19))];
-            objects.push(FoundObject { object, file, size, extents, ahead, whole: false });
+            objects.push(FoundObject { object, file, size, extents, expected_baseline: ahead, whole: false });
         }
         let (pack, end) = (PackId(self.number()), self.rng.chance(200));
         let (entries, bytes, failures) = (objects.len() as u64 + self.rng.below(3), 10, 0);
@@ -191,14 +197,20 @@ impl Node {
             let file = FileId(self.number());
             let open = TargetState::Open(file);
             let place =
-                self.rng.pick(&[open, open, TargetState::Held, TargetState::Refused(Code::Forbidden)]);
+                self.rng.pick(&[open, open, TargetState::Held, TargetState::Refused(ErrorCode::Forbidden)]);
             let size = self.rng.pick(&[0, 1, 1 << 19, 3 << 19, u64::MAX]);
             let held = if self.rng.chance(300) { vec![(0, size.min(1 << 19))] } else { Vec::new() };
             let baseline = BaselineRef { content: ContentId([3; 16]), length: self.rng.below(2) };
-            opened.push(OpenedObject { object: some_number(&mut self.rng), place, size, held, baseline });
+            opened.push(OpenedObject {
+                object: random_number(&mut self.rng),
+                target: place,
+                size,
+                held,
+                baseline,
+            });
         }
-        let fatal = self.rng.chance(20).then_some((Code::NoSpace, WHY));
-        let (entries, bytes) = (some_number(&mut self.rng), some_number(&mut self.rng));
+        let fatal = self.rng.chance(20).then_some((ErrorCode::NoSpace, ERROR_TEXT));
+        let (entries, bytes) = (random_number(&mut self.rng), random_number(&mut self.rng));
         self.handle(worker, Input::Unpacked { task, entries, bytes, opened, failures: 0, fatal });
     }
 
@@ -224,7 +236,7 @@ impl Node {
             return;
         }
         (self.announced[worker][index], self.ready[worker][index]) = (None, None);
-        self.owed.retain(|(owing, output)| {
+        self.pending.retain(|(owing, output)| {
             let of = match output {
                 Output::SendOutbox { lane }
                 | Output::SendChunk { lane, .. }
@@ -261,16 +273,16 @@ impl Node {
             header.sequence = self.sequences[worker][index];
             header.length = self.rng.pick(&[CHUNK_HEAD_BYTES as u32, CHUNK_HEAD_BYTES as u32 + (1 << 19)]);
             if self.rng.chance(10) {
-                header.sequence = some_number(&mut self.rng);
+                header.sequence = random_number(&mut self.rng);
             }
             self.sequences[worker][index] += 1;
             self.announced[worker][index] = Some(header);
             return self.handle(worker, Input::TaskHeader { lane, header });
         }
-        header.sequence = if self.rng.chance(900) { 1 } else { some_number(&mut self.rng) };
+        header.sequence = if self.rng.chance(900) { 1 } else { random_number(&mut self.rng) };
         let mut payload = vec![0; self.rng.pick(&[0, 1, 4, 9, 13, 24, 40, 48, 64])];
         for part in payload.chunks_mut(8) {
-            let value = some_number(&mut self.rng).to_le_bytes();
+            let value = random_number(&mut self.rng).to_le_bytes();
             part.copy_from_slice(&value[..part.len()]);
         }
         if self.rng.chance(300) {
@@ -283,7 +295,7 @@ impl Node {
     fn task(&mut self, worker: usize, lane: LaneId, header: FrameHeader, buffer: BufferId) {
         let mut bytes = [0; CHUNK_HEAD_BYTES];
         for part in bytes.chunks_mut(8) {
-            part.copy_from_slice(&some_number(&mut self.rng).to_le_bytes());
+            part.copy_from_slice(&random_number(&mut self.rng).to_le_bytes());
         }
         let attempt = 1u32.to_le_bytes();
         if header.kind == FrameKind::Pack {
@@ -297,8 +309,9 @@ impl Node {
         bytes[28..].copy_from_slice(&attempt);
         let head = ChunkHead::decode(&bytes).expect("the codec is known");
         if self.rng.chance(200) {
-            let lack = self.rng.pick(&[MissingInput::Baseline, MissingInput::Changed, MissingInput::Parts]);
-            return self.handle(worker, Input::DecodeFailed { lane, header, head, buffer, lack });
+            let missing =
+                self.rng.pick(&[MissingInput::Baseline, MissingInput::Changed, MissingInput::Parts]);
+            return self.handle(worker, Input::DecodeFailed { lane, header, head, buffer, missing });
         }
         self.handle(worker, Input::Chunk { lane, header, head, buffer });
     }
@@ -318,7 +331,7 @@ impl Node {
             ),
             2 => self.handle(worker, Input::Pause { job }),
             3 => {
-                let (weight, bytes_per_s) = (self.rng.below(256) as u8, some_number(&mut self.rng));
+                let (weight, bytes_per_s) = (self.rng.below(256) as u8, random_number(&mut self.rng));
                 self.handle(worker, Input::Share { job, share: JobShare { weight, bytes_per_s } });
             }
             _ => self.handle(worker, Input::Cancel { job }),
@@ -336,19 +349,19 @@ impl Node {
                 self.lane_down(worker, lane);
             }
             5 => self.handle(worker, Input::Tick),
-            6..=50 => self.answer(),
+            6..=50 => self.complete_one(),
             _ => self.frame(worker),
         }
     }
 
     /// Closes all lanes, completes all operations and advances time. The engines must then be idle.
-    fn wind_up(&mut self) {
+    fn shut_down(&mut self) {
         for worker in 0..self.engines.len() {
             (0..LANES).for_each(|lane| self.lane_down(worker, LaneId(lane)));
         }
         for _ in 0..100 {
-            for _ in 0..self.owed.len() {
-                self.answer();
+            for _ in 0..self.pending.len() {
+                self.complete_one();
             }
             self.now += SECOND;
             (0..self.engines.len()).for_each(|worker| self.handle(worker, Input::Tick));
@@ -361,21 +374,21 @@ impl Node {
 }
 
 /// Usually a small number, and sometimes an extreme one.
-fn some_number(rng: &mut Rng) -> u64 {
+fn random_number(rng: &mut Rng) -> u64 {
     let (near, any) = (rng.below(5), rng.next_u64());
     let chunk = near << 19;
     rng.pick(&[near, near, near, chunk, chunk, any, u64::MAX])
 }
 
 #[test]
-fn anything_from_a_peer_is_survived() {
+fn engine_survives_arbitrary_peer_input() {
     let seeds = std::env::var("DWCP_INPUT_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(150);
     let first = std::env::var("DWCP_INPUT_SEED").ok().and_then(|text| text.parse().ok());
     for seed in first.map_or(0..seeds, |seed| seed..seed + 1) {
         let survived = std::panic::catch_unwind(|| {
             let mut node = Node::new(seed);
             (0..3000).for_each(|_| node.step());
-            node.wind_up();
+            node.shut_down();
         });
         let line = "cargo test -p dwcp-tests anything_from_a_peer -- --nocapture";
         assert!(survived.is_ok(), "DWCP_INPUT_SEED={seed} {line}");

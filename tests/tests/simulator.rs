@@ -15,9 +15,9 @@ struct Total {
     done: usize,
     not_done: usize,
     resumed: u64,
-    unmade: u64,
-    ahead: u64,
-    back: u64,
+    undecodable: u64,
+    speculative: u64,
+    returned: u64,
 }
 
 impl Total {
@@ -26,9 +26,9 @@ impl Total {
         self.done += other.done;
         self.not_done += other.not_done;
         self.resumed += other.resumed;
-        self.unmade += other.unmade;
-        self.ahead += other.ahead;
-        self.back += other.back;
+        self.undecodable += other.undecodable;
+        self.speculative += other.speculative;
+        self.returned += other.returned;
     }
 
     fn run(&mut self, seed: u64) {
@@ -39,9 +39,9 @@ impl Total {
         self.done += summary.done;
         self.not_done += summary.not_done;
         self.resumed += summary.resumed;
-        self.unmade += summary.unmade;
-        self.ahead += summary.ahead;
-        self.back += summary.back;
+        self.undecodable += summary.undecodable;
+        self.speculative += summary.speculative;
+        self.returned += summary.returned;
     }
 }
 
@@ -68,17 +68,17 @@ fn every_seed_keeps_the_invariants() {
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(some)).collect();
         threads.into_iter().for_each(|thread| total.add(thread.join().expect("a seed's panic is caught")));
     });
-    let Total { failed, done, not_done, resumed, unmade, ahead, back } = total;
+    let Total { failed, done, not_done, resumed, undecodable, speculative, returned } = total;
     println!(
-        "{seeds} seeds: {done} jobs done, {not_done} not, as the faults allow; {resumed} objects resumed, {unmade} \
-         delta chunks could not be decoded; {ahead} were sent speculatively, {back} came back"
+        "{seeds} seeds: {done} jobs done, {not_done} not, as the faults allow; {resumed} objects resumed, \
+         {undecodable} delta chunks could not be decoded; {speculative} were sent speculatively, {returned} were returned"
     );
     assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
     assert!(seeds < SEEDS || done > not_done, "most jobs get through");
     assert!(seeds < SEEDS || resumed > seeds / 20, "objects resume from partial files");
-    assert!(seeds < SEEDS || unmade > seeds / 5, "deltas are sent, and some cannot be decoded");
+    assert!(seeds < SEEDS || undecodable > seeds / 5, "deltas are sent, and some cannot be decoded");
     assert!(
-        seeds < SEEDS || ahead > seeds && back > seeds / 20,
+        seeds < SEEDS || speculative > seeds && returned > seeds / 20,
         "chunks are sent speculatively, and some are returned"
     );
 }
@@ -89,7 +89,7 @@ fn a_stalled_lane_does_not_delay_the_job() {
     for seed in 0..40 {
         let summary = sim::run_with_stalled_lane(seed);
         assert_eq!(summary.done, 1, "seed {seed}");
-        let seconds = summary.over as f64 / 1e9;
+        let seconds = summary.jobs_ended as f64 / 1e9;
         assert!(seconds < 9.0, "seed {seed}: the job took {seconds:.1} s");
     }
 }

@@ -83,7 +83,7 @@ fn an_unknown_key_is_detected() {
 }
 
 #[test]
-fn units_expose_little() {
+fn units_stay_below_the_exposure_limit() {
     let directory = tempfile::tempdir().unwrap();
     installed(directory.path());
     for (name, threshold) in EXPOSURE_MAX {

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, Shape, defaults};
+use dwcp_benches::node::{Cipher, NodeConfig, defaults};
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
@@ -94,8 +94,8 @@ fn transfer() -> Result<()> {
     let scratch = Scratch::new()?;
     let bytes = setting("DWCP_BENCH_MIB", MANY) << 20;
     let source = scratch.file("large", bytes)?;
-    let shape = Shape { workers: 1, lanes: 0, cipher: Cipher::Tls };
-    let mut pair = Pair::start_with(&scratch, shape, defaults())?;
+    let config = NodeConfig { workers: 1, lanes: 0, cipher: Cipher::Tls };
+    let mut pair = Pair::start_with(&scratch, config, defaults())?;
     pair.send(&source, bytes)?;
     pair.end()
 }

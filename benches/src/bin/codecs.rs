@@ -43,7 +43,7 @@ fn main() -> Result<()> {
         rows.push(json!({ "codec": label, "reduction_percent": reduction,
             "encode_mb_per_s": rate(encode_s), "decode_mb_per_s": rate(decode_s) }));
     }
-    let Noise { mb_per_s, ratio, line_percent } = noise()?;
+    let Incompressible { mb_per_s, ratio, line_percent } = incompressible()?;
     println!(
         "noise: chosen, stored and checksummed at {mb_per_s:.0} MB/s, {ratio:.3} of the rate without \
          compression (target 0.97); choosing costs {line_percent:.2} % of a line rate of 10 Gbit/s (target 1); \
@@ -98,7 +98,7 @@ fn measure(blocks: &[&[u8]], choice: Choice) -> Result<Totals> {
 }
 
 /// Results for incompressible data.
-struct Noise {
+struct Incompressible {
     /// Throughput of selection plus encoding.
     mb_per_s: f64,
     /// Ratio to the throughput with compression off.
@@ -110,8 +110,8 @@ struct Noise {
 /// 10 Gbit/s.
 const LINE_MB_PER_S: f64 = 1250.0;
 
-fn noise() -> Result<Noise> {
-    let noise = dwcp_benches::scratch::noise(16 << 20, 88_172_645_463_325_252);
+fn incompressible() -> Result<Incompressible> {
+    let incompressible = dwcp_benches::scratch::incompressible(16 << 20, 88_172_645_463_325_252);
     let limits = Limits::new(BLOCK_BYTES as u32, 1000)?;
     let mut encoder = Encoder::new(limits);
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
@@ -119,25 +119,25 @@ fn noise() -> Result<Noise> {
         // Assume a link as fast as the core, because a slower one leaves time for more probes.
         let conditions =
             Conditions { link_bytes_per_s: Some(5_000_000_000), cores_thousandths: 1000, configured };
-        let (mut chooser, mut memory) = (CodecSelector::new(), ObjectState::default());
+        let (mut selector, mut memory) = (CodecSelector::new(), ObjectState::default());
         let start = thread_cpu_s()?;
-        for block in noise.chunks(BLOCK_BYTES) {
-            let decision = chooser.choose(block, &conditions, &mut memory);
+        for block in incompressible.chunks(BLOCK_BYTES) {
+            let decision = selector.choose(block, &conditions, &mut memory);
             let encoded = encoder.encode(block, decision.choice, &mut coded)?;
             let outcome = Outcome::new(decision.choice, block.len(), encoded, Duration::ZERO);
-            chooser.record(&decision, &mut memory, &outcome);
+            selector.record(&decision, &mut memory, &outcome);
         }
-        Ok(noise.len() as f64 * 1e-6 / (thread_cpu_s()? - start))
+        Ok(incompressible.len() as f64 * 1e-6 / (thread_cpu_s()? - start))
     };
     let (mut rates, mut ratios, mut line_percents) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..NOISE_ROUNDS {
+    for _ in 0..INCOMPRESSIBLE_ROUNDS {
         let (chosen, stored) = (rate(Configured::Auto)?, rate(Configured::Fixed(Choice::RAW))?);
         rates.push(chosen);
         ratios.push(chosen / stored);
         line_percents.push(100.0 * LINE_MB_PER_S * (1.0 / chosen - 1.0 / stored));
     }
-    Ok(Noise { mb_per_s: median(rates), ratio: median(ratios), line_percent: median(line_percents) })
+    Ok(Incompressible { mb_per_s: median(rates), ratio: median(ratios), line_percent: median(line_percents) })
 }
 
 /// A round takes milliseconds.
-const NOISE_ROUNDS: usize = 25;
+const INCOMPRESSIBLE_ROUNDS: usize = 25;

@@ -5,20 +5,20 @@
 //! copying: its bytes stay in the kernel and are not checked.
 use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, Shape};
+use dwcp_benches::node::{Cipher, NodeConfig};
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::{blocking_copy, reference_tools, setting};
 
-const SHAPES: &[(&str, Shape)] = &[
-    ("dwcp clear, 1 lane, 1 worker", Shape { workers: 1, lanes: 1, cipher: Cipher::Clear }),
-    ("dwcp clear, 2 lanes, 1 worker", Shape { workers: 1, lanes: 2, cipher: Cipher::Clear }),
-    ("dwcp clear, 4 lanes, 1 worker", Shape { workers: 1, lanes: 4, cipher: Cipher::Clear }),
-    ("dwcp clear, 8 lanes, 1 worker", Shape { workers: 1, lanes: 8, cipher: Cipher::Clear }),
-    ("dwcp clear, 4 lanes, 2 workers", Shape { workers: 2, lanes: 4, cipher: Cipher::Clear }),
-    ("dwcp tls, 1 lane, 1 worker", Shape { workers: 1, lanes: 1, cipher: Cipher::Tls }),
-    ("dwcp tls, 4 lanes, 1 worker", Shape { workers: 1, lanes: 4, cipher: Cipher::Tls }),
-    ("dwcp tls, 4 lanes, 2 workers", Shape { workers: 2, lanes: 4, cipher: Cipher::Tls }),
+const CONFIGS: &[(&str, NodeConfig)] = &[
+    ("dwcp clear, 1 lane, 1 worker", NodeConfig { workers: 1, lanes: 1, cipher: Cipher::Plaintext }),
+    ("dwcp clear, 2 lanes, 1 worker", NodeConfig { workers: 1, lanes: 2, cipher: Cipher::Plaintext }),
+    ("dwcp clear, 4 lanes, 1 worker", NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Plaintext }),
+    ("dwcp clear, 8 lanes, 1 worker", NodeConfig { workers: 1, lanes: 8, cipher: Cipher::Plaintext }),
+    ("dwcp clear, 4 lanes, 2 workers", NodeConfig { workers: 2, lanes: 4, cipher: Cipher::Plaintext }),
+    ("dwcp tls, 1 lane, 1 worker", NodeConfig { workers: 1, lanes: 1, cipher: Cipher::Tls }),
+    ("dwcp tls, 4 lanes, 1 worker", NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Tls }),
+    ("dwcp tls, 4 lanes, 2 workers", NodeConfig { workers: 2, lanes: 4, cipher: Cipher::Tls }),
 ];
 
 fn main() -> Result<()> {
@@ -37,12 +37,12 @@ fn main() -> Result<()> {
         ("rsync daemon".to_owned(), Box::new(|| reference_tools::rsync(&source, &room()?, bytes))),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
-    for &(label, shape) in SHAPES.iter().filter(|(label, _)| label.contains(&only)) {
+    for &(label, config) in CONFIGS.iter().filter(|(label, _)| label.contains(&only)) {
         let (scratch, warm, source) = (&scratch, &warm, &source);
         let mut checked = false;
         let send = move || {
             scratch.fresh("to")?;
-            let mut pair = Pair::start(scratch, shape)?;
+            let mut pair = Pair::start(scratch, config)?;
             pair.send(warm, 64 << 20)?;
             scratch.warm_free(bytes)?;
             let cost = pair.send(source, bytes)?;

@@ -58,7 +58,7 @@ fn main() -> Result<()> {
     for (label, transport) in [("chosen", defaults())].into_iter().chain(fixed) {
         let (scratch, warm, source, saved) = (&scratch, &warm, &source, &saved);
         let send = move || {
-            let (cost, carried) = send(scratch, &SLOW_LINK, transport, warm, (source, bytes))?;
+            let (cost, carried) = send(scratch, &SLOW_LINK, transport, warm, source, bytes)?;
             if transport.codec_adaptive {
                 saved.set(100.0 - 100.0 * carried as f64 / bytes as f64);
             }
@@ -71,16 +71,17 @@ fn main() -> Result<()> {
     let best = FIXED.map(|(label, ..)| report.wall_ratio(label)).into_iter().fold(f64::INFINITY, f64::min);
     println!("chosen: {:.3} of the time of the best fixed codec (target: at most 1.05)", 1.0 / best);
     println!("chosen: {:.1} % of the bytes saved in the last round (target: 75)", saved.get());
-    if only.is_empty() { noise(&scratch, &warm) } else { Ok(()) }
+    if only.is_empty() { incompressible(&scratch, &warm) } else { Ok(()) }
 }
 
-fn noise(scratch: &Scratch, warm: &Path) -> Result<()> {
-    let source = scratch.file("noise", NOISE_BYTES)?;
+fn incompressible(scratch: &Scratch, warm: &Path) -> Result<()> {
+    let source = scratch.file("noise", INCOMPRESSIBLE_BYTES)?;
     let uncompressed = Transport { codec: 0, ..defaults() };
     let variants =
         [("noise, chosen", defaults()), ("noise, none", uncompressed)].map(|(label, transport)| {
             let source = &source;
-            let send = move || Ok(Some(send(scratch, &LINKS[0], transport, warm, (source, NOISE_BYTES))?.0));
+            let send =
+                move || Ok(Some(send(scratch, &LINKS[0], transport, warm, source, INCOMPRESSIBLE_BYTES)?.0));
             (label.to_owned(), Box::new(send) as _)
         });
     let report = Report::run("first, noise", setting("DWCP_BENCH_ROUNDS", 3), variants.into())?;
@@ -90,7 +91,7 @@ fn noise(scratch: &Scratch, warm: &Path) -> Result<()> {
     Ok(())
 }
 
-const NOISE_BYTES: u64 = 250_000_000;
+const INCOMPRESSIBLE_BYTES: u64 = 250_000_000;
 
 /// Uses new nodes and a new link, so that no state carries over. Also returns the bytes that the link carried to the
 /// receiver.
@@ -99,11 +100,12 @@ fn send(
     link: &'static LinkProfile,
     transport: Transport,
     warm: &Path,
-    (source, bytes): (&Path, u64),
+    source: &Path,
+    bytes: u64,
 ) -> Result<(Cost, u64)> {
     let wan = EmulatedLink::create(link)?;
-    let ends = (wan.first(), wan.second());
-    let mut nodes = WanPair::start_with(scratch, ends, Emulator::ADDRESSES[1], transport, (&[], &[]))?;
+    let mut nodes =
+        WanPair::start_with(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1], transport, &[], &[])?;
     nodes.send(warm)?;
     let before = nodes.cpu()?;
     let (wall_s, counted) = wan.count(|| {

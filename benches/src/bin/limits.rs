@@ -2,11 +2,11 @@
 use anyhow::Result;
 use dwcp_abi::ipc::Transport;
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, Shape};
+use dwcp_benches::node::{Cipher, NodeConfig};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
 
-const SHAPE: Shape = Shape { workers: 1, lanes: 4, cipher: Cipher::Clear };
+const CONFIG: NodeConfig = NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Plaintext };
 
 fn main() -> Result<()> {
     let scratch = Scratch::new()?;
@@ -14,8 +14,8 @@ fn main() -> Result<()> {
     println!("{:<14} {:>8}", "limit", "share");
     for mbit_per_s in [8, 64, 400] {
         let bytes_per_s = mbit_per_s * 125_000;
-        let transport = Transport { pacing_bytes_per_s: bytes_per_s, ..SHAPE.transport() };
-        let mut pair = Pair::start_with(&scratch, SHAPE, transport)?;
+        let transport = Transport { pacing_bytes_per_s: bytes_per_s, ..CONFIG.transport() };
+        let mut pair = Pair::start_with(&scratch, CONFIG, transport)?;
         // The first transfer opens the lanes.
         pair.send(&scratch.file("warm", bytes_per_s)?, bytes_per_s)?;
         let bytes = seconds * bytes_per_s;

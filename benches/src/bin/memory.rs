@@ -12,7 +12,7 @@ use std::time::Instant;
 use anyhow::Result;
 use dwcp_benches::emulated_link::{EmulatedLink, LINKS};
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{BUFFER_BYTES, Cipher, Shape, defaults};
+use dwcp_benches::node::{BUFFER_BYTES, Cipher, NodeConfig, defaults};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::setting;
 use dwcp_benches::wan_pair::WanPair;
@@ -35,8 +35,8 @@ fn main() -> Result<()> {
     );
     let mut rows = Vec::new();
     for (workers, lanes) in [(1, 0), (2, 0), (2, 200)] {
-        let shape = Shape { workers, lanes, cipher: Cipher::Tls };
-        let mut pair = Pair::start_with(&scratch, shape, defaults())?;
+        let config = NodeConfig { workers, lanes, cipher: Cipher::Tls };
+        let mut pair = Pair::start_with(&scratch, config, defaults())?;
         for (count, what, source, bytes) in
             [(1, "file", &large, bytes), (files, "files", &small, small_bytes)]
         {
@@ -74,11 +74,11 @@ fn next_version(scratch: &Scratch, source: &Path) -> Result<Option<Value>> {
         return Ok(None);
     }
     let wan = EmulatedLink::create(&LINKS[0])?;
-    let mut nodes = WanPair::start(scratch, (wan.first(), wan.second()), Emulator::ADDRESSES[1])?;
+    let mut nodes = WanPair::start(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
     nodes.send(&scratch.file("warm", 40_000_000)?)?;
-    nodes.await_kept(1)?;
+    nodes.await_baselines(1)?;
     nodes.send(source)?;
-    nodes.await_kept(2)?;
+    nodes.await_baselines(2)?;
     let bytes = change(source)?;
     let begun = Instant::now();
     let ((), counted) = wan.count(|| nodes.send(source))?;

@@ -2,7 +2,7 @@
 //! total CPU time with `cp -r` (target: at most 1.6 times) and the rsync daemon.
 use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, Shape};
+use dwcp_benches::node::{Cipher, NodeConfig};
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::{Scratch, same};
 use dwcp_benches::{reference_tools, setting};
@@ -10,11 +10,11 @@ use dwcp_benches::{reference_tools, setting};
 const FILES: u64 = 10_000;
 const BYTES_MEAN: u64 = 13_300;
 
-const SHAPES: &[(&str, Shape)] = &[
-    ("dwcp clear, 1 lane, 1 worker", Shape { workers: 1, lanes: 1, cipher: Cipher::Clear }),
-    ("dwcp clear, 4 lanes, 1 worker", Shape { workers: 1, lanes: 4, cipher: Cipher::Clear }),
-    ("dwcp clear, 4 lanes, 2 workers", Shape { workers: 2, lanes: 4, cipher: Cipher::Clear }),
-    ("dwcp tls, 4 lanes, 1 worker", Shape { workers: 1, lanes: 4, cipher: Cipher::Tls }),
+const CONFIGS: &[(&str, NodeConfig)] = &[
+    ("dwcp clear, 1 lane, 1 worker", NodeConfig { workers: 1, lanes: 1, cipher: Cipher::Plaintext }),
+    ("dwcp clear, 4 lanes, 1 worker", NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Plaintext }),
+    ("dwcp clear, 4 lanes, 2 workers", NodeConfig { workers: 2, lanes: 4, cipher: Cipher::Plaintext }),
+    ("dwcp tls, 4 lanes, 1 worker", NodeConfig { workers: 1, lanes: 4, cipher: Cipher::Tls }),
 ];
 
 fn main() -> Result<()> {
@@ -31,10 +31,10 @@ fn main() -> Result<()> {
         ),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
-    for &(label, shape) in SHAPES.iter().filter(|(label, _)| label.contains(&only)) {
+    for &(label, config) in CONFIGS.iter().filter(|(label, _)| label.contains(&only)) {
         let (scratch, warm, source) = (&scratch, &warm, &source);
         let send = move || {
-            let mut pair = Pair::start(scratch, shape)?;
+            let mut pair = Pair::start(scratch, config)?;
             pair.send(warm, warm_bytes)?;
             let cost = pair.send(source, bytes)?;
             let name = "source/042/04242";

@@ -1,7 +1,7 @@
 //! `bench tls`: goodput of the same transfer with and without encryption. Target: at least half.
 use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
-use dwcp_benches::node::{Cipher, Shape};
+use dwcp_benches::node::{Cipher, NodeConfig};
 use dwcp_benches::report::{Report, Variant};
 use dwcp_benches::scratch::Scratch;
 use dwcp_benches::setting;
@@ -13,10 +13,10 @@ fn main() -> Result<()> {
     // The file is sent twice, and the first copy exists until the second is renamed over it.
     scratch.keep_free(3 * bytes)?;
     let mut variants: Vec<Variant<'_>> = Vec::new();
-    for (label, cipher) in [("clear, 4 lanes", Cipher::Clear), ("tls, 4 lanes", Cipher::Tls)] {
+    for (label, cipher) in [("clear, 4 lanes", Cipher::Plaintext), ("tls, 4 lanes", Cipher::Tls)] {
         let (scratch, source) = (&scratch, &source);
         let send = move || {
-            let mut pair = Pair::start(scratch, Shape { workers: 1, lanes: 4, cipher })?;
+            let mut pair = Pair::start(scratch, NodeConfig { workers: 1, lanes: 4, cipher })?;
             // The first transfer opens the lanes and touches the buffers.
             pair.send(source, bytes)?;
             pair.send(source, bytes).map(Some)

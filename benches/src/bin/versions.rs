@@ -55,7 +55,7 @@ fn main() -> Result<()> {
         "rsync B",
         "rsync s",
         "faster",
-        "asked B",
+        "by_signature B",
         "asked s",
         "faster"
     );
@@ -100,7 +100,8 @@ fn link() -> &'static LinkProfile {
     if setting("DWCP_BENCH_SLOW", 0) > 0 { &SHARED_LINK } else { &SLOW_LINK }
 }
 
-fn print(name: &str, plain: usize, [first, ours, rsync, asked]: [Sent; 4]) {
+fn print(name: &str, plain: usize, results: [Sent; 4]) {
+    let [first, ours, rsync, by_signature] = results;
     println!(
         "{name:<24} {:>6.1} {:>10} {:>8.3} {:>10} {:>8.3} {:>10} {:>8.3} {:>7.2} {:>10} {:>8.3} {:>7.2}",
         plain as f64 / 1e6,
@@ -111,9 +112,9 @@ fn print(name: &str, plain: usize, [first, ours, rsync, asked]: [Sent; 4]) {
         rsync.bytes,
         rsync.seconds,
         rsync.seconds / ours.seconds,
-        asked.bytes,
-        asked.seconds,
-        rsync.seconds / asked.seconds
+        by_signature.bytes,
+        by_signature.seconds,
+        rsync.seconds / by_signature.seconds
     );
 }
 
@@ -124,26 +125,26 @@ fn measure(pair: &Pair) -> Result<[Sent; 4]> {
     let wan = EmulatedLink::create(link())?;
     let source = scratch.path().join(&pair.name);
     fs::write(&source, &pair.baseline)?;
-    let mut nodes = WanPair::start(&scratch, (wan.first(), wan.second()), Emulator::ADDRESSES[1])?;
+    let mut nodes = WanPair::start(&scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
     nodes.send(&scratch.file("warm", 4_000_000)?)?;
-    nodes.await_kept(1)?;
+    nodes.await_baselines(1)?;
     let first = timed(&wan, || nodes.send(&source))?;
-    nodes.await_kept(2)?;
+    nodes.await_baselines(2)?;
     fs::write(&source, &pair.target)?;
     sleep(PAUSE);
     let ours = timed(&wan, || nodes.send(&source))?;
     let arrived = nodes.export_dir().join(&pair.name);
     same(&source, &arrived)?;
-    nodes.await_kept(3)?;
+    nodes.await_baselines(3)?;
     nodes.clear_baselines()?;
     fs::write(&arrived, &pair.baseline)?;
     sleep(PAUSE);
-    let asked = timed(&wan, || nodes.send(&source))?;
+    let by_signature = timed(&wan, || nodes.send(&source))?;
     same(&source, &arrived)?;
     drop(nodes);
     let rsync = if installed("rsync") { rsync(&wan, &scratch, &source, pair)? } else { Sent::default() };
     wan.close()?;
-    Ok([first, ours, rsync, asked])
+    Ok([first, ours, rsync, by_signature])
 }
 
 fn timed(wan: &EmulatedLink, work: impl FnOnce() -> Result<()>) -> Result<Sent> {

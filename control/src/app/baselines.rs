@@ -91,7 +91,7 @@ fn add(records: &[u8], objects: &mut Vec<BaselineObject>) -> Result<(), CodecErr
             versions: object.versions,
             packed: object.packed,
             bytes: object.bytes,
-            kept: time(object.kept_at_s),
+            kept: time(object.stored_at_s),
             used: time(object.used_at_s),
         });
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::ClusterAbout;
+use dwcp_abi::wire::MemberInfo;
 use dwcp_api::{ClusterNodeState, ClusterState, ExchangeStats, NodeFreshness};
 use dwcp_cluster::{Latency, LocalMember};
 use dwcp_config::Sync as Settings;
@@ -71,7 +71,7 @@ impl GossipState {
         let epoch_config = local.view().epoch_config;
         let now_ns = monotonic_ns();
         let entry = |member: &Member| {
-            let about = ClusterAbout::decode(&member.about).ok()?;
+            let about = MemberInfo::decode(&member.about).ok()?;
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let id = id(member);
             let before = self.members.iter().find(|entry| entry.id == id);

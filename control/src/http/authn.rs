@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
-use dwcp_abi::ipc::FOR_PEERS_DSCP;
+use dwcp_abi::ipc::TUNNEL_TARGET_DSCP;
 use dwcp_api::Role;
 use dwcp_config::{Mechanism, Security, SubjectRole};
 
@@ -115,7 +115,7 @@ pub(super) fn identify(
         PeerKind::Unix { uid } => local(Some(uid), Role::Read),
         PeerKind::Loopback { client, server } if security.trust_loopback => {
             let owner = dwcp_sys::sock_diag::owner(client, server).unwrap_or_default();
-            if owner.dscp == FOR_PEERS_DSCP {
+            if owner.dscp == TUNNEL_TARGET_DSCP {
                 return Caller::anonymous("tunnel")
                     .with_reason("requests through a peer's tunnel are not trusted as local");
             }

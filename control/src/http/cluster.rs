@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterAbout, ReplicatedCommand, ReplicatedProtocol, ReplicatedPut};
+use dwcp_abi::wire::{MemberInfo, ReplicatedCommand, ReplicatedProtocol, ReplicatedPut};
 use dwcp_api::{
     ClusterJoinRequest, ClusterLeaveQuery, ClusterMember, ClusterMembers, ClusterNode, ClusterPut,
     ClusterState, ClusterToken, ClusterValue, ConsensusChange, ConsensusMessages, ConsensusStatus,
@@ -398,8 +398,8 @@ fn unknown() -> ClusterMembers {
 }
 
 fn member(member: &dwcp_consensus::Member, view: &MemberStatus) -> ClusterMember {
-    let about = ClusterAbout::decode(&member.about).ok();
-    let text = |part: fn(&ClusterAbout<'_>) -> Vec<u8>| {
+    let about = MemberInfo::decode(&member.about).ok();
+    let text = |part: fn(&MemberInfo<'_>) -> Vec<u8>| {
         about.as_ref().map(|about| String::from_utf8_lossy(&part(about)).into_owned()).unwrap_or_default()
     };
     let trust = view.trust.iter().find(|(replica, _)| *replica == member.replica);

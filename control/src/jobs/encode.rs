@@ -2,7 +2,7 @@
 use dwcp_abi::codec::{CodecError, Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{Command, FetchJob, JobOptions, SendJob};
 use dwcp_abi::shm::RECORD_BYTES_MAX;
-use dwcp_abi::wire::{self, FilterAction, JobChanges, NOTES_BYTES_MAX, TreeOptions, changed_names};
+use dwcp_abi::wire::{self, FilterAction, JobChanges, TreeOptions, WARNINGS_BYTES_MAX, changed_names};
 use dwcp_api::{Change, ChangedName, Changes, Direction, Filter, PathText, Safeguards, TransferOptions};
 
 use super::record::{JobRecord, JobRequest};
@@ -106,7 +106,7 @@ pub(super) fn changes(bytes: &[u8]) -> Option<Changes> {
 /// Decodes a job's warnings, which may come from a peer.
 pub(super) fn notes(bytes: &[u8]) -> Vec<String> {
     let notes = JobChanges::decode(bytes).map_or(&[][..], |changes| changes.notes);
-    let notes = String::from_utf8_lossy(&notes[..notes.len().min(NOTES_BYTES_MAX)]);
+    let notes = String::from_utf8_lossy(&notes[..notes.len().min(WARNINGS_BYTES_MAX)]);
     notes.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 

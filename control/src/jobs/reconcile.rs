@@ -444,8 +444,8 @@ fn clean_lines(text: &[u8]) -> String {
     let one = |line: &str| match FailedEntry::parse(line) {
         // Do not truncate the path, which would then name another file. The ring already bounds the whole text.
         Some(entry) => {
-            let (path, why) = (printable(entry.path).collect::<String>(), clean(entry.why.as_bytes()));
-            FailedEntry { path: &path, is_left_out: entry.is_left_out, why: &why }.to_string()
+            let (path, why) = (printable(entry.path).collect::<String>(), clean(entry.reason.as_bytes()));
+            FailedEntry { path: &path, is_omitted: entry.is_omitted, reason: &why }.to_string()
         }
         None => clean(line.as_bytes()),
     };

@@ -173,10 +173,10 @@ impl JobRecord {
 /// Parses the line of a failed entry.
 fn failure(line: &str) -> TransferFailure {
     let entry = FailedEntry::parse(line);
-    let left_out = entry.is_some_and(|entry| entry.is_left_out);
+    let left_out = entry.is_some_and(|entry| entry.is_omitted);
     // A backslash may be an escape, so such a path is not exact and is reported only as text.
     let named = entry.filter(|entry| !entry.path.contains('\\'));
-    match named.and_then(|entry| Some((PathText::new(entry.path).ok()?, entry.why))) {
+    match named.and_then(|entry| Some((PathText::new(entry.path).ok()?, entry.reason))) {
         Some((path, why)) => TransferFailure { path: Some(path), error: strip_separators(why), left_out },
         None => TransferFailure { path: None, error: strip_separators(line), left_out },
     }

@@ -13,8 +13,8 @@ pub(super) fn is_request_error(error: &str) -> bool {
 
 fn blames_request(line: &str) -> bool {
     let entry = FailedEntry::parse(line);
-    let cause = entry.map_or(line, |entry| entry.why);
-    entry.is_some_and(|entry| entry.is_left_out)
+    let cause = entry.map_or(line, |entry| entry.reason);
+    entry.is_some_and(|entry| entry.is_omitted)
         || PATH_ERRORS.iter().any(|errno| cause.contains(errno.desc()))
         || EXPORT_REFUSALS.iter().any(|refusal| cause.contains(refusal))
 }
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn one_fault_among_request_errors_makes_it_a_fault() {
-        let line = |path, is_left_out, why| FailedEntry { path, is_left_out, why }.to_string();
+        let line = |path, is_omitted, reason| FailedEntry { path, is_omitted, reason }.to_string();
         let typo = line("/srv/tpyo", false, "cannot open: No such file or directory; check the path");
         let pipe = line("/srv/fifo", true, "a named pipe is not sent");
         let fault = line("/srv/Permission denied", false, "cannot read: I/O error");

@@ -1,6 +1,6 @@
 //! Consensus metrics. A node outside a cluster exports no `dwcp_acp_*` samples, so no alert fires.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::ClusterAbout;
+use dwcp_abi::wire::MemberInfo;
 use dwcp_cluster::{Cluster, LATENCY_BOUNDS_S, Latency, LocalMember, MESSAGE_KINDS};
 use dwcp_consensus::ProtocolKind;
 
@@ -83,7 +83,7 @@ fn members(page: &mut Page, local: &LocalMember) {
             .iter()
             .flat_map(|epoch_config| &epoch_config.members)
             .find(|member| member.replica == *replica);
-        let about = member.and_then(|member| ClusterAbout::decode(&member.about).ok());
+        let about = member.and_then(|member| MemberInfo::decode(&member.about).ok());
         let name = about.map(|about| String::from_utf8_lossy(about.name).into_owned());
         let name = name.unwrap_or_else(|| replica.0.to_string());
         page.sample(&[("peer", &name)], f64::from(*millionths) / 1e6);

@@ -191,7 +191,9 @@ pub(super) fn ebpf(page: &mut Page, stats: &DataplaneStats) {
         page.sample(&[("class", class), ("direction", direction), ("core", core)], flow.bytes);
     }
     page.family("dwcp_ebpf_unread_packets_total");
-    for (reason, counter) in [("fragment", NodeCounter::Fragments), ("damaged", NodeCounter::OddPackets)] {
+    for (reason, counter) in
+        [("fragment", NodeCounter::Fragments), ("damaged", NodeCounter::MalformedPackets)]
+    {
         page.sample(&[("reason", reason)], stats.node.value(counter));
     }
     page.family("dwcp_ebpf_guard_packets_total");

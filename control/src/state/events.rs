@@ -74,8 +74,8 @@ impl NodeState {
             self.jobs.handle_peer_back(change.peer, now);
         }
         // A lane that was never established has no lifetime.
-        if !change.up && change.stood_ms > 0 {
-            self.dataplane.totals().lane_lifetimes.observe(Duration::from_millis(change.stood_ms));
+        if !change.up && change.lifetime_ms > 0 {
+            self.dataplane.totals().lane_lifetimes.observe(Duration::from_millis(change.lifetime_ms));
         }
         if !change.up && !change.text.is_empty() {
             let text = clean(change.text);

@@ -72,10 +72,10 @@ impl DataplaneStats {
         Deltas {
             bytes_original: self.sum(WorkerCounter::DeltaBytesIn),
             bytes_sent: self.sum(WorkerCounter::DeltaBytesOut),
-            chunks_unmade: self.sum(WorkerCounter::DeltaChunksUnmade),
-            named: self.node.value(NodeCounter::BaselinesNamed),
+            chunks_unmade: self.sum(WorkerCounter::DeltaChunksUndecodable),
+            named: self.node.value(NodeCounter::BaselinesAdvertised),
             found: self.node.value(NodeCounter::BaselinesFound),
-            baselines: self.node.value(NodeCounter::BaselinesKept),
+            baselines: self.node.value(NodeCounter::BaselinesStored),
             baseline_bytes: self.node.value(NodeCounter::BaselineBytes),
             dictionary_bytes: self.node.value(NodeCounter::DictionaryBytes),
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    CLUSTER_FRAME_HEADER_BYTES, ClusterAbout, ClusterFrameKind, ReplicatedCommand, ReplicatedProtocol,
+    CLUSTER_FRAME_HEADER_BYTES, ClusterFrameKind, MemberInfo, ReplicatedCommand, ReplicatedProtocol,
     ReplicatedPut, read_cluster_frame_header,
 };
 use dwcp_cluster::transport::{ConnectionPool, Tls};
@@ -42,7 +42,7 @@ pub(crate) fn run_byzantine(state: &Path, behaviour: ByzantineBehaviour, is_over
         .iter()
         .find(|member| member.replica == me)
         .context("the epoch has no such member")?;
-    let about = ClusterAbout::decode(&own.about).map_err(|error| anyhow!("{error}"))?;
+    let about = MemberInfo::decode(&own.about).map_err(|error| anyhow!("{error}"))?;
     let address = std::str::from_utf8(about.address)?.to_owned();
     let listener = runtime.block_on(TcpListener::bind(&address)).context(address)?;
     let (received, inbox) = sync_channel(4096);

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{
-    Attached, BaselineObject, Baselines, BaselinesQuery, Command, Counts, Event, JobFinished, JobProgress,
-    JobState, LINK_VERSION, LogLevel, Outcome, Pong, Setup, SnapshotEnd,
+    Attached, BaselineObject, Baselines, BaselinesQuery, Command, Counts, Event, IPC_VERSION, JobFinished,
+    JobProgress, JobState, LogLevel, Outcome, Pong, Setup, SnapshotEnd,
 };
 use dwcp_abi::shm::{
     Algorithm, AlgorithmStats, Consumer, Producer, RECORD_BYTES_MAX, WorkerCounter, WorkerStats,
@@ -78,7 +78,7 @@ pub(crate) struct FakeDataplane {
 
 impl FakeDataplane {
     pub(crate) fn start(socket: PathBuf, instance: u64, workers: u16) -> Self {
-        Self::start_with_version(socket, instance, workers, LINK_VERSION)
+        Self::start_with_version(socket, instance, workers, IPC_VERSION)
     }
 
     pub(crate) fn start_with_version(socket: PathBuf, instance: u64, workers: u16, version: u32) -> Self {
@@ -258,8 +258,8 @@ impl FakeDataplane {
         let deleted = u32::from(request.keep_bytes < 1000);
         let files = [&b"/srv/a"[..], b""];
         for (parts_left, path) in [(1, files[0]), (0, files[1])].into_iter().skip(deleted as usize) {
-            let (versions, bytes, kept_at_s, used_at_s) = (2, 700, 1_700_000_000, 1_700_003_600);
-            let object = BaselineObject { versions, packed: 1, bytes, kept_at_s, used_at_s, path };
+            let (versions, bytes, stored_at_s, used_at_s) = (2, 700, 1_700_000_000, 1_700_003_600);
+            let object = BaselineObject { versions, packed: 1, bytes, stored_at_s, used_at_s, path };
             let mut objects = vec![0; 100];
             let length = object.encode(&mut objects).unwrap();
             objects.truncate(length);
@@ -362,7 +362,7 @@ fn serve(
             }
             Setup::Transport(transport) => *log_level.lock().unwrap() = Some(transport.log_level),
             Setup::Export(_)
-            | Setup::Kernel(_)
+            | Setup::Ebpf(_)
             | Setup::Class(_)
             | Setup::TunnelAllow(_)
             | Setup::Selector(_)
@@ -371,7 +371,7 @@ fn serve(
             Setup::Admission(_) => peers.push("admission closed".into()),
             Setup::Peer(peer) => peers.push(String::from_utf8_lossy(peer.name).into_owned()),
             // The test may have dropped the receiver.
-            Setup::PlanEnd(_) => drop(runtime_config.send(std::mem::take(&mut peers))),
+            Setup::ConfigEnd(_) => drop(runtime_config.send(std::mem::take(&mut peers))),
         }
     }
 }

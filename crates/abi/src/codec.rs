@@ -1,5 +1,5 @@
 //! A little-endian reader and writer over borrowed bytes, used for every message of [`crate::wire`] and
-//! [`crate::link`]. Neither allocates or panics.
+//! [`crate::ipc`]. Neither allocates or panics.
 
 /// Why bytes could not be read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,7 +9,7 @@ pub enum CodecError {
     /// Bytes remain after the last field.
     Trailing,
     /// The value does not fit the given buffer.
-    NoRoom,
+    BufferTooSmall,
     /// A tag, flag or enumeration has no meaning in this version.
     Unknown {
         /// The field's name.
@@ -38,7 +38,7 @@ impl core::fmt::Display for CodecError {
         match *self {
             Self::Truncated => write!(f, "message ends too early"),
             Self::Trailing => write!(f, "message has bytes after its last field"),
-            Self::NoRoom => write!(f, "message does not fit its buffer"),
+            Self::BufferTooSmall => write!(f, "message does not fit its buffer"),
             Self::Unknown { field, value } => write!(f, "{field} has the unknown value {value}"),
             Self::TooLarge { field, value, max } => write!(f, "{field} is {value}, above the limit of {max}"),
             Self::Checksum { what } => write!(f, "checksum of {what} does not match"),
@@ -143,7 +143,7 @@ macro_rules! write_integer {
         #[doc = concat!("Appends a little-endian `", stringify!($type), "`.")]
         ///
         /// # Errors
-        /// [`CodecError::NoRoom`] if the slice is full.
+        /// [`CodecError::BufferTooSmall`] if the slice is full.
         #[inline]
         pub fn $name(&mut self, value: $type) -> Result<(), CodecError> {
             self.bytes(&value.to_le_bytes())
@@ -163,11 +163,11 @@ impl<'a> Writer<'a> {
     /// Appends raw bytes.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] if they do not fit.
+    /// [`CodecError::BufferTooSmall`] if they do not fit.
     pub fn bytes(&mut self, value: &[u8]) -> Result<(), CodecError> {
-        let end = self.at.checked_add(value.len()).ok_or(CodecError::NoRoom)?;
-        let room = self.bytes.get_mut(self.at..end).ok_or(CodecError::NoRoom)?;
-        room.copy_from_slice(value);
+        let end = self.at.checked_add(value.len()).ok_or(CodecError::BufferTooSmall)?;
+        let space = self.bytes.get_mut(self.at..end).ok_or(CodecError::BufferTooSmall)?;
+        space.copy_from_slice(value);
         self.at = end;
         Ok(())
     }
@@ -175,7 +175,7 @@ impl<'a> Writer<'a> {
     /// Appends a `u16` length and the bytes.
     ///
     /// # Errors
-    /// [`CodecError::TooLarge`] if the length exceeds `max`, [`CodecError::NoRoom`] if they do not fit.
+    /// [`CodecError::TooLarge`] if the length exceeds `max`, [`CodecError::BufferTooSmall`] if they do not fit.
     pub fn short_bytes(&mut self, field: &'static str, value: &[u8], max: usize) -> Result<(), CodecError> {
         let too_large = CodecError::TooLarge { field, value: value.len() as u64, max: max as u64 };
         let length = u16::try_from(value.len()).map_err(|_| too_large)?;
@@ -204,7 +204,7 @@ pub trait Encoded<'a>: Sized {
     /// Appends the value to `writer`.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] or [`CodecError::TooLarge`].
+    /// [`CodecError::BufferTooSmall`] or [`CodecError::TooLarge`].
     fn write(&self, writer: &mut Writer<'_>) -> Result<(), CodecError>;
 
     /// Reads a value that must fill `bytes`.

@@ -1,5 +1,5 @@
 //! The formats of all bytes that leave a process: peer frames ([`wire`]), IPC messages between control and dataplane
-//! ([`link`]), shared-memory layouts ([`shm`]), on-disk formats ([`disk`]) and eBPF maps ([`bpf`]).
+//! ([`ipc`]), shared-memory layouts ([`shm`]), on-disk formats ([`disk`]) and eBPF maps ([`bpf`]).
 //!
 //! Every other crate uses this one. It does not allocate, perform I/O or implement policy. Decoders borrow from their
 //! input, check every length first, and never panic.

@@ -1,5 +1,5 @@
 //! Compares every layout, identifier and message that control and dataplane share with the files in `golden/`. A change
-//! there requires a new version: raise `SHM_VERSION` or `LINK_VERSION`, regenerate the files with `DWCP_BLESS=1 cargo
+//! there requires a new version: raise `SHM_VERSION` or `IPC_VERSION`, regenerate the files with `DWCP_BLESS=1 cargo
 //! test -p dwcp-abi --test golden`, and review the diff.
 #[path = "golden/shm.rs"]
 mod shm;
@@ -49,7 +49,7 @@ fn commands() {
             duration_ms: 5000,
         }),
     ];
-    let mut text = format!("version {LINK_VERSION}\n");
+    let mut text = format!("version {IPC_VERSION}\n");
     for command in all {
         // Exhaustive, so that a new message cannot be left out.
         let name = match command {
@@ -101,7 +101,7 @@ fn events() {
             up: true,
             lanes,
             encrypted: false,
-            stood_ms: 0x5152_5354,
+            lifetime_ms: 0x5152_5354,
             text,
         }),
         Event::SnapshotEnd(SnapshotEnd { token: 0x5152_5354_5556_5758 }),
@@ -114,7 +114,7 @@ fn events() {
             rtt_min_us: 0x7576_7778,
             resent_millionths: 0x7900_0001,
             delivered_bytes_per_s: 0x8182_8384_8586_8788,
-            ceiling_bytes_per_s: 0x9192_9394_9596_9798,
+            pacing_bytes_per_s: 0x9192_9394_9596_9798,
             busy: 0xa1a2,
             transitions: 0xb1b2_b3b4,
             configured_bytes_per_s: 0xc1c2_c3c4_c5c6_c7c8,
@@ -136,7 +136,7 @@ fn events() {
             peer: b"peer",
             lanes: 0x0102,
             rtt_us: 0x1112_1314,
-            begun_open: 0x8182_8384,
+            initiated_open: 0x8182_8384,
             accepted_open: 0x2122_2324,
             accepted: 0x3132_3334_3536_3738,
             refused: 0x4142_4344_4546_4748,
@@ -171,7 +171,7 @@ fn events() {
             text,
         }),
     ];
-    let mut rendered = format!("version {LINK_VERSION}\n");
+    let mut rendered = format!("version {IPC_VERSION}\n");
     for event in all {
         // Exhaustive, so that a new message cannot be left out.
         let name = match event {
@@ -195,7 +195,7 @@ fn events() {
         versions: 0x6162_6364,
         packed: 0x7172_7374,
         bytes: 0x8182_8384_8586_8788,
-        kept_at_s: 0x9192_9394_9596_9798,
+        stored_at_s: 0x9192_9394_9596_9798,
         used_at_s: 0xa1a2_a3a4_a5a6_a7a8,
         path: b"/d",
     };
@@ -229,7 +229,7 @@ fn incoming_job() -> ipc::IncomingJob<'static> {
 fn setup() {
     let fingerprint: [u8; 32] = std::array::from_fn(|index| 0xa0 + index as u8);
     let transport = Transport {
-        links: Links::Internet,
+        links: PathClassification::Internet,
         min_streams: 0x0102,
         initial_streams: 0x0304,
         max_streams: 0x0506,
@@ -285,8 +285,8 @@ fn setup() {
         Setup::Export(export),
         Setup::Tunnel(Tunnel { listen: b"127.0.0.1:1", peer: b"peer", target: b"db:5432" }),
         Setup::TunnelAllow(TunnelAllow { peer: b"peer", host: b"db", port_first: 0x0102, port_last: 0x0304 }),
-        Setup::PlanEnd(PlanEnd { generation: 0x7172_7374_7576_7778 }),
-        Setup::Kernel(Kernel {
+        Setup::ConfigEnd(ConfigEnd { generation: 0x7172_7374_7576_7778 }),
+        Setup::Ebpf(Ebpf {
             enabled: true,
             cgroup: b"dwcp.slice",
             guard: GuardMode::Force,
@@ -321,7 +321,7 @@ fn setup() {
         }),
         Setup::Admission(Admission { open: true }),
     ];
-    let mut text = format!("version {LINK_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
+    let mut text = format!("version {IPC_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
     for message in all {
         // Exhaustive, so that a new message cannot be left out.
         let name = match message {
@@ -331,8 +331,8 @@ fn setup() {
             Setup::Export(_) => "Export",
             Setup::Tunnel(_) => "Tunnel",
             Setup::TunnelAllow(_) => "TunnelAllow",
-            Setup::PlanEnd(_) => "PlanEnd",
-            Setup::Kernel(_) => "Kernel",
+            Setup::ConfigEnd(_) => "ConfigEnd",
+            Setup::Ebpf(_) => "Ebpf",
             Setup::Class(_) => "Class",
             Setup::Selector(_) => "Selector",
             Setup::Rdma(_) => "Rdma",
@@ -355,7 +355,7 @@ fn tunnel_frames() {
     use dwcp_abi::wire::*;
     let (connection, offset) = (0x1112_1314, 0x2122_2324_2526_2728);
     let mut text = format!(
-        "header {TUNNEL_HEADER_BYTES}\npayload at most {TUNNEL_PAYLOAD_MAX}\nfirst window {TUNNEL_WINDOW_FIRST}\n\
+        "header {TUNNEL_HEADER_BYTES}\npayload at most {TUNNEL_PAYLOAD_MAX}\nfirst window {TUNNEL_INITIAL_WINDOW}\n\
          target at most {TUNNEL_TARGET_MAX}\ntext at most {TUNNEL_TEXT_MAX}\nfeature {}\n",
         hello::FEATURE_TUNNEL
     );
@@ -369,18 +369,18 @@ fn tunnel_frames() {
             }
             TunnelKind::Data => {
                 bytes[TUNNEL_HEADER_BYTES..][..5].copy_from_slice(b"bytes");
-                let flags = TUNNEL_FLAG_BLOCKED | TUNNEL_FLAG_CODED;
-                tunnel_seal(*kind, flags, connection, offset, 5, &mut bytes)
+                let flags = TUNNEL_FLAG_BLOCKED | TUNNEL_FLAG_COMPRESSED;
+                write_tunnel_header(*kind, flags, connection, offset, 5, &mut bytes)
             }
             TunnelKind::Accept | TunnelKind::Fin | TunnelKind::Ping | TunnelKind::Pong => {
-                tunnel_seal(*kind, 0, connection, offset, 0, &mut bytes)
+                write_tunnel_header(*kind, 0, connection, offset, 0, &mut bytes)
             }
             TunnelKind::Ack => {
                 let ack = TunnelAck { credit: 0x4142_4344_4546_4748 };
                 tunnel_frame(*kind, 0, connection, offset, &ack, &mut bytes)
             }
             TunnelKind::Reset => {
-                let reset = TunnelReset { code: Code::Cancelled, text: b"why" };
+                let reset = TunnelReset { code: ErrorCode::Cancelled, text: b"why" };
                 tunnel_frame(*kind, 0, connection, 0, &reset, &mut bytes)
             }
             TunnelKind::Seek | TunnelKind::Found => {
@@ -408,14 +408,14 @@ fn sealed_files() {
 
 #[test]
 fn kept_versions() {
-    let note = VersionNote {
+    let note = VersionMetadata {
         length: 0x0102_0304_0506_0708,
-        kept_at_ms: 0x1112_1314_1516_1718,
+        stored_at_ms: 0x1112_1314_1516_1718,
         parent: [0x21; 16],
         path: b"/srv/dump",
     };
     let mut bytes = [0; 100];
-    let length = note.seal(&mut bytes).unwrap();
+    let length = note.encode_framed(&mut bytes).unwrap();
     let text: String = bytes[..length].iter().map(|byte| format!("{byte:02x}")).collect();
     assert_golden("kept_versions.txt", &format!("{text}\n"));
 }
@@ -450,7 +450,7 @@ fn clusters() {
     let protocol = ReplicatedProtocol { protocol: 2, positions: 1000, seats: 10 };
     let put = ReplicatedPut { key: b"key", value: b"value", expected: u64::MAX };
     let (certificate, signature) = (&b"certificate"[..], [9; 64]);
-    let candidate = ReplicatedCandidate { node, asked_at: 5, certificate, signature };
+    let candidate = ReplicatedCandidate { node, requested_at: 5, certificate, signature };
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| {
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -458,34 +458,33 @@ fn clusters() {
     };
     let mut bytes = [0; 512];
     for command in [
-        ReplicatedCommand::Pass(0),
+        ReplicatedCommand::Noop(0),
         ReplicatedCommand::Put(put),
         ReplicatedCommand::Delete(b"key"),
         ReplicatedCommand::Admit(candidate),
         ReplicatedCommand::Remove(3),
         ReplicatedCommand::Protocol(protocol),
-        ReplicatedCommand::Named(ReplicatedNamed { name: [8; 16], command: b"command" }),
+        ReplicatedCommand::Identified(IdentifiedCommand { name: [8; 16], command: b"command" }),
     ] {
         let length = command.encode(&mut bytes).unwrap();
         assert_eq!(ReplicatedCommand::decode(&bytes[..length]), Ok(command));
         line("command", &bytes[..length]);
     }
     for fact in [
-        ReplicatedFact::Protocol(protocol),
-        ReplicatedFact::Seat(ReplicatedSeat { replica: 3, node }),
-        ReplicatedFact::Value(ReplicatedValue { key: b"key", version: 7, value: b"value" }),
-        ReplicatedFact::Proposal(ReplicatedProposal { replica: 3, epoch: 4, command: b"command" }),
+        SnapshotRecord::Protocol(protocol),
+        SnapshotRecord::Member(ReplicatedMember { replica: 3, node }),
+        SnapshotRecord::Value(ReplicatedValue { key: b"key", version: 7, value: b"value" }),
+        SnapshotRecord::Proposal(ReplicatedProposal { replica: 3, epoch: 4, command: b"command" }),
     ] {
         let length = fact.encode(&mut bytes).unwrap();
-        assert_eq!(ReplicatedFact::decode(&bytes[..length]), Ok(fact));
+        assert_eq!(SnapshotRecord::decode(&bytes[..length]), Ok(fact));
         line("fact", &bytes[..length]);
     }
-    let about =
-        ClusterAbout { fingerprint: [3; 32], name: b"paris", address: b"10.0.0.1:6000", region: b"eu" };
+    let about = MemberInfo { fingerprint: [3; 32], name: b"paris", address: b"10.0.0.1:6000", region: b"eu" };
     let length = about.encode(&mut bytes).unwrap();
     line("about", &bytes[..length]);
     let (signing, random, about) = ([5; 32], [6; 32], &b"about"[..]);
-    let join = ClusterJoin { secret: [4; 16], signing, random, about, asked_at: 5, signature };
+    let join = ClusterJoin { secret: [4; 16], signing, random, about, requested_at: 5, signature };
     let length = join.encode(&mut bytes).unwrap();
     line("join", &bytes[..length]);
     let length = ClusterAdmitted { cluster: [7; 32], replica: 4 }.encode(&mut bytes).unwrap();

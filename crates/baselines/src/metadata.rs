@@ -1,6 +1,6 @@
-//! Metadata files of stored versions ([`VersionNote`]), one per version and named by its content ID. The file's mtime
-//! is the version's last use. If the version is stored as a delta, the delta follows the note in the same file. Used
-//! only by [`super::store`].
+//! Metadata files of stored versions ([`VersionMetadata`]), one per version and named by its content ID. The file's
+//! mtime is the version's last use. If the version is stored as a delta, the delta follows the note in the same file.
+//! Used only by [`super::store`].
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dwcp_abi::disk::{VERSION_NOTE_BYTES_MAX, VersionNote};
+use dwcp_abi::disk::{VERSION_METADATA_BYTES_MAX, VersionMetadata};
 use dwcp_abi::wire::ContentId;
 
 /// The directory of metadata files.
@@ -55,30 +55,30 @@ impl Notes {
     pub(crate) fn read(&self, content: ContentId) -> io::Result<(Note, BufReader<File>)> {
         let mut file = File::open(self.path(content))?;
         let mut bytes = Vec::new();
-        (&mut file).take(VERSION_NOTE_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-        let (note, length) = VersionNote::open(&bytes).map_err(io::Error::other)?;
+        (&mut file).take(VERSION_METADATA_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+        let (note, length) = VersionMetadata::decode_framed(&bytes).map_err(io::Error::other)?;
         file.seek(SeekFrom::Start(length as u64))?;
         let note = Note {
             length: note.length,
             object: note.path.into(),
             parent: (note.parent != [0; 16]).then_some(ContentId(note.parent)),
-            kept_at: Duration::from_millis(note.kept_at_ms),
+            kept_at: Duration::from_millis(note.stored_at_ms),
         };
         Ok((note, BufReader::new(file)))
     }
 
     /// Writes a note to a temporary file. The caller may append a delta before it calls [`Self::finish`].
     pub(crate) fn begin(&self, note: &Note) -> io::Result<File> {
-        let sealed = VersionNote {
+        let sealed = VersionMetadata {
             length: note.length,
-            kept_at_ms: note.kept_at.as_millis() as u64,
+            stored_at_ms: note.kept_at.as_millis() as u64,
             parent: note.parent.map_or([0; 16], |parent| parent.0),
             path: &note.object,
         };
         // The directory may have been removed since startup.
         fs::create_dir_all(&self.0)?;
-        let mut bytes = vec![0; VERSION_NOTE_BYTES_MAX];
-        let length = sealed.seal(&mut bytes).map_err(io::Error::other)?;
+        let mut bytes = vec![0; VERSION_METADATA_BYTES_MAX];
+        let length = sealed.encode_framed(&mut bytes).map_err(io::Error::other)?;
         let options = File::options().write(true).create(true).truncate(true).mode(0o600).to_owned();
         let mut file = options.open(self.new_path())?;
         file.write_all(&bytes[..length])?;

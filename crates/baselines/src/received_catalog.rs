@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dwcp_abi::wire::{ContentId, EntryExtension, extras};
+use dwcp_abi::wire::{ContentId, EntryExtension, extension_records};
 use dwcp_hde::PARTS_MAX;
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
@@ -204,11 +204,11 @@ impl ReceivedCatalog {
 /// Returns the content IDs that the sender listed: similar files, and files that contain parts.
 fn listed_contents(incoming: IncomingFile<'_>) -> (Vec<ContentId>, Vec<ContentId>) {
     let (mut like, mut parts) = (Vec::new(), Vec::new());
-    for extra in extras(incoming.extra).map_while(Result::ok) {
+    for extra in extension_records(incoming.extra).map_while(Result::ok) {
         match extra {
-            EntryExtension::Like(content) if like.len() < CANDIDATES_MAX => like.push(content),
+            EntryExtension::Similar(content) if like.len() < CANDIDATES_MAX => like.push(content),
             EntryExtension::Part(content) if parts.len() < PARTS_MAX => parts.push(content),
-            EntryExtension::Like(_)
+            EntryExtension::Similar(_)
             | EntryExtension::Part(_)
             | EntryExtension::Digest(_)
             | EntryExtension::Attribute(_)
@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(found(&again, "db-2024-2-2.dump", 1050, other), series, "it survives a restart");
         let mut listed = [0; 34];
         for (record, like) in listed.chunks_exact_mut(17).zip([&[9][..], &[1; 1100]]) {
-            EntryExtension::Like(dwcp_hde::content_id(like)).encode(record).unwrap();
+            EntryExtension::Similar(dwcp_hde::content_id(like)).encode(record).unwrap();
         }
         let listed = found_with(&again, "renamed", 7, other, &listed);
         assert_eq!(listed, [(MatchKind::Listed, series[0].1.clone())]);
@@ -349,7 +349,7 @@ mod tests {
         assert!(catalog.untouched_from(PEER, &open(&path)).is_some());
         assert!(catalog.untouched_from(other, &open(&path)).is_none());
         let mut listed = [0; 17];
-        EntryExtension::Like(content).encode(&mut listed).unwrap();
+        EntryExtension::Similar(content).encode(&mut listed).unwrap();
         let own = |peer, is_searched| {
             let incoming = IncomingFile { name: b"new", size: 9, modified: (7, 7), extra: &listed };
             let found = catalog.like(peer, incoming);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterAbout, ReplicatedCandidate, ReplicatedCommand, ReplicatedProtocol};
+use dwcp_abi::wire::{MemberInfo, ReplicatedCandidate, ReplicatedCommand, ReplicatedProtocol};
 use dwcp_config::{Config, Mode};
 use dwcp_consensus::{EpochConfig, ProtocolKind, ReplicaId};
 
@@ -69,8 +69,8 @@ impl Approver {
             ReplicatedCommand::Protocol(wanted) => self.may_change_to(*wanted, config),
             ReplicatedCommand::Put(_)
             | ReplicatedCommand::Delete(_)
-            | ReplicatedCommand::Pass(_)
-            | ReplicatedCommand::Named(_) => false,
+            | ReplicatedCommand::Noop(_)
+            | ReplicatedCommand::Identified(_) => false,
         }
     }
 
@@ -81,11 +81,11 @@ impl Approver {
     /// Whether the candidate is a configured peer, or an unreachable member that rejoins after losing its records. The
     /// state machine verified the request's signature before it became a proposal.
     fn may_admit(&self, request: &ReplicatedCandidate<'_>, config: &Config, view: &MemberStatus) -> bool {
-        let Ok(about) = ClusterAbout::decode(request.node.about) else { return false };
+        let Ok(about) = MemberInfo::decode(request.node.about) else { return false };
         let is_peer = config.peers.iter().any(|peer| peer.identity.0 == about.fingerprint);
         let mut members = view.epoch_config.iter().flat_map(|epoch_config| &epoch_config.members);
         let member = members.find(|member| {
-            ClusterAbout::decode(&member.about).is_ok_and(|known| known.fingerprint == about.fingerprint)
+            MemberInfo::decode(&member.about).is_ok_and(|known| known.fingerprint == about.fingerprint)
         });
         let may_join = member.map_or(is_peer, |member| self.is_unreachable(member.replica, Duration::ZERO));
         may_join && join::is_fresh(request)

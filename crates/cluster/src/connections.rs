@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, cluster_frame_header};
+use dwcp_abi::wire::{ClusterFrameKind, MemberInfo, cluster_frame_header};
 use dwcp_consensus::{Bytes, EpochConfig, ReplicaId};
 use dwcp_sys::identity::Fingerprint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -102,7 +102,7 @@ impl ConnectionPool {
         let mut known = BTreeMap::new();
         let mut wanted = BTreeMap::new();
         for member in &epoch_config.members {
-            let Ok(about) = ClusterAbout::decode(&member.about) else { continue };
+            let Ok(about) = MemberInfo::decode(&member.about) else { continue };
             known.insert(about.fingerprint, member.replica);
             let Ok(address) = std::str::from_utf8(about.address) else { continue };
             if member.replica != me {

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CLUSTER_TEXT_BYTES_MAX, ClusterAbout, ClusterAdmitted, ClusterFrameKind, ClusterJoin,
-    ReplicatedCandidate, ReplicatedNode, cluster_frame_header,
+    CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterFrameKind, ClusterJoin, MemberInfo, ReplicatedCandidate,
+    ReplicatedNode, cluster_frame_header,
 };
 use dwcp_consensus::{Anchor, Ed25519, PublicKeys};
 use dwcp_sys::identity::{Fingerprint, Identity, has_signed};
@@ -43,7 +43,7 @@ pub(crate) struct Keys {
 pub(crate) struct Candidate {
     pub(crate) keys: Keys,
     about: Vec<u8>,
-    asked_at: u64,
+    requested_at: u64,
     signature: [u8; 64],
 }
 
@@ -56,7 +56,7 @@ impl NodeInfo {
                 return Err(ClusterError::Impossible(detail));
             }
         }
-        let about = ClusterAbout {
+        let about = MemberInfo {
             fingerprint: fingerprint.0,
             name: self.name.as_bytes(),
             address: self.address.as_bytes(),
@@ -81,24 +81,24 @@ impl Keys {
 impl Candidate {
     pub(crate) fn new(node: &Identity, about: Vec<u8>) -> Result<Self, ClusterError> {
         let keys = Keys::generate()?;
-        let asked_at = unix_s();
+        let requested_at = unix_s();
         let (signing, random) = keys.public;
-        let statement = statement(&ReplicatedNode { signing, random, about: &about }, asked_at);
+        let statement = statement(&ReplicatedNode { signing, random, about: &about }, requested_at);
         let signature = statement.and_then(|statement| node.sign(&statement));
         let signature =
             signature.ok_or_else(|| ClusterError::Impossible("cannot sign with the node's key".into()))?;
-        Ok(Self { keys, about, asked_at, signature })
+        Ok(Self { keys, about, requested_at, signature })
     }
 
     /// Whether this request can be reused. Approvals add up only if all members submit the identical request.
     pub(crate) fn is_reusable(&self, about: &[u8]) -> bool {
-        self.about == about && is_recent(self.asked_at, REQUEST_LIFETIME / 2)
+        self.about == about && is_recent(self.requested_at, REQUEST_LIFETIME / 2)
     }
 
     pub(crate) fn join(&self, secret: [u8; 16]) -> ClusterJoin<'_> {
         let (signing, random) = self.keys.public;
-        let Self { about, asked_at, signature, .. } = self;
-        ClusterJoin { secret, signing, random, about, asked_at: *asked_at, signature: *signature }
+        let Self { about, requested_at, signature, .. } = self;
+        ClusterJoin { secret, signing, random, about, requested_at: *requested_at, signature: *signature }
     }
 
     /// Sends the request to the member that issued the token, and returns its response. Both sides first check
@@ -190,27 +190,32 @@ pub(crate) fn replicated_candidate<'a>(
     join: &ClusterJoin<'a>,
     certificate: &'a [u8],
 ) -> ReplicatedCandidate<'a> {
-    let ClusterJoin { signing, random, about, asked_at, signature, .. } = *join;
-    ReplicatedCandidate { node: ReplicatedNode { signing, random, about }, asked_at, certificate, signature }
+    let ClusterJoin { signing, random, about, requested_at, signature, .. } = *join;
+    ReplicatedCandidate {
+        node: ReplicatedNode { signing, random, about },
+        requested_at,
+        certificate,
+        signature,
+    }
 }
 
 /// Whether the certificate's owner signed a join request for exactly these keys.
 pub(crate) fn is_proven(candidate: &ReplicatedCandidate<'_>) -> bool {
-    let ReplicatedCandidate { node, asked_at, certificate, signature } = candidate;
+    let ReplicatedCandidate { node, requested_at, certificate, signature } = candidate;
     let fingerprint = Fingerprint::of_certificate(certificate).0;
-    ClusterAbout::decode(node.about).is_ok_and(|about| about.fingerprint == fingerprint)
-        && statement(node, *asked_at).is_some_and(|signed| has_signed(certificate, &signed, signature))
+    MemberInfo::decode(node.about).is_ok_and(|about| about.fingerprint == fingerprint)
+        && statement(node, *requested_at).is_some_and(|signed| has_signed(certificate, &signed, signature))
 }
 
 /// Whether the request has not expired.
 pub(crate) fn is_fresh(candidate: &ReplicatedCandidate<'_>) -> bool {
-    is_recent(candidate.asked_at, REQUEST_LIFETIME)
+    is_recent(candidate.requested_at, REQUEST_LIFETIME)
 }
 
 /// The bytes that a joining node signs. They start with a domain separator, because the key also signs TLS handshakes.
-fn statement(node: &ReplicatedNode<'_>, asked_at: u64) -> Option<Vec<u8>> {
+fn statement(node: &ReplicatedNode<'_>, requested_at: u64) -> Option<Vec<u8>> {
     let node = encoded(node).ok()?;
-    Some([b"dwcp cluster admission", &asked_at.to_le_bytes()[..], &node].concat())
+    Some([b"dwcp cluster admission", &requested_at.to_le_bytes()[..], &node].concat())
 }
 
 /// Parses the response to a successful join.
@@ -266,11 +271,11 @@ mod tests {
         let other_keys = ReplicatedNode { signing: [7; 32], ..sound.node };
         for forged in [
             ReplicatedCandidate { node: other_keys, ..sound },
-            ReplicatedCandidate { asked_at: sound.asked_at + 1, ..sound },
+            ReplicatedCandidate { requested_at: sound.requested_at + 1, ..sound },
             ReplicatedCandidate { certificate: attacker.certificate_der(), ..sound },
         ] {
             assert!(!is_proven(&forged), "{forged:?}");
         }
-        assert!(!is_fresh(&ReplicatedCandidate { asked_at: sound.asked_at - 700, ..sound }));
+        assert!(!is_fresh(&ReplicatedCandidate { requested_at: sound.requested_at - 700, ..sound }));
     }
 }

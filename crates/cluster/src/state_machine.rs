@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
 use dwcp_abi::wire::{
-    ClusterAbout, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
-    ReplicatedCommand, ReplicatedFact, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
-    ReplicatedSeat, ReplicatedValue,
+    MemberInfo, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate, ReplicatedCommand,
+    ReplicatedMember, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut, ReplicatedValue,
+    SnapshotRecord,
 };
 use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
 
@@ -72,7 +72,7 @@ pub(crate) fn needs_approval(command: &ReplicatedCommand<'_>) -> bool {
     match command {
         ReplicatedCommand::Admit(_) | ReplicatedCommand::Remove(_) | ReplicatedCommand::Protocol(_) => true,
         ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key) => is_common(key),
-        ReplicatedCommand::Pass(_) | ReplicatedCommand::Named(_) => false,
+        ReplicatedCommand::Noop(_) | ReplicatedCommand::Identified(_) => false,
     }
 }
 
@@ -93,11 +93,11 @@ fn is_common(key: &[u8]) -> bool {
 /// Decodes a command, unwrapping it if it is named. A command that needs approvals must not be named, because several
 /// members submit it.
 fn read(bytes: &[u8]) -> Option<ReplicatedCommand<'_>> {
-    let ReplicatedCommand::Named(named) = ReplicatedCommand::decode(bytes).ok()? else {
+    let ReplicatedCommand::Identified(named) = ReplicatedCommand::decode(bytes).ok()? else {
         return ReplicatedCommand::decode(bytes).ok();
     };
     let inner = ReplicatedCommand::decode(named.command).ok()?;
-    (!needs_approval(&inner) && !matches!(inner, ReplicatedCommand::Named(_))).then_some(inner)
+    (!needs_approval(&inner) && !matches!(inner, ReplicatedCommand::Identified(_))).then_some(inner)
 }
 
 impl State {
@@ -133,7 +133,7 @@ impl State {
     /// Returns the change that a command would make, or its outcome if it changes nothing.
     fn validate<'a>(&self, position: u64, command: &ReplicatedCommand<'a>) -> Result<Change<'a>, Outcome> {
         match command {
-            ReplicatedCommand::Pass(_) => Ok(Change::Nothing),
+            ReplicatedCommand::Noop(_) => Ok(Change::Nothing),
             ReplicatedCommand::Put(put) => self.validate_put(put),
             ReplicatedCommand::Delete(name) => {
                 let known = key(name).filter(|key| self.values.get(key).is_some());
@@ -151,7 +151,7 @@ impl State {
             ReplicatedCommand::Protocol(next_epoch_config) => {
                 self.validate_protocol(position, *next_epoch_config)
             }
-            ReplicatedCommand::Named(_) => Err(Outcome::Rejected("named commands cannot be nested")),
+            ReplicatedCommand::Identified(_) => Err(Outcome::Rejected("named commands cannot be nested")),
         }
     }
 
@@ -195,7 +195,7 @@ impl State {
     /// An existing member that lost its keys keeps its replica ID and gets the new keys.
     fn validate_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
         let node = &candidate.node;
-        let about = ClusterAbout::decode(node.about)
+        let about = MemberInfo::decode(node.about)
             .map_err(|_| Outcome::Rejected("the node's description is invalid"))?;
         if !Ed25519::are_valid_keys(&(node.signing, node.random)) {
             return Err(Outcome::Rejected("the node's public keys are invalid"));
@@ -203,11 +203,10 @@ impl State {
         if !is_proven(candidate) {
             return Err(Outcome::Rejected("the join request is not signed by the node"));
         }
-        let fingerprint =
-            |member: &Member| ClusterAbout::decode(&member.about).map(|about| about.fingerprint);
+        let fingerprint = |member: &Member| MemberInfo::decode(&member.about).map(|about| about.fingerprint);
         let known = self.members.values().find(|member| fingerprint(member) == Ok(about.fingerprint));
         let is_named =
-            |member: &Member| ClusterAbout::decode(&member.about).is_ok_and(|other| other.name == about.name);
+            |member: &Member| MemberInfo::decode(&member.about).is_ok_and(|other| other.name == about.name);
         if self.members.values().any(|member| Some(member) != known && is_named(member)) {
             return Err(Outcome::Rejected("another member has this name"));
         }
@@ -267,18 +266,18 @@ impl State {
             positions: rotation.positions,
             seats: rotation.seats,
         };
-        let mut bytes = fact(&ReplicatedFact::Protocol(protocol));
+        let mut bytes = fact(&SnapshotRecord::Protocol(protocol));
         for member in self.members.values() {
             let (signing, random) = member.keys;
             let node = ReplicatedNode { signing, random, about: &member.about };
-            bytes.extend(fact(&ReplicatedFact::Seat(ReplicatedSeat { replica: member.replica.0, node })));
+            bytes.extend(fact(&SnapshotRecord::Member(ReplicatedMember { replica: member.replica.0, node })));
         }
         for (key, value) in self.values.iter() {
             let value = ReplicatedValue { key: key.as_bytes(), version: value.version, value: &value.bytes };
-            bytes.extend(fact(&ReplicatedFact::Value(value)));
+            bytes.extend(fact(&SnapshotRecord::Value(value)));
         }
         for (member, epoch, command) in self.proposals.approvals() {
-            bytes.extend(fact(&ReplicatedFact::Proposal(ReplicatedProposal {
+            bytes.extend(fact(&SnapshotRecord::Proposal(ReplicatedProposal {
                 replica: member.0,
                 epoch,
                 command,
@@ -301,8 +300,8 @@ impl State {
         };
         let mut reader = Reader::new(bytes);
         while reader.remaining() > 0 {
-            match ReplicatedFact::read(&mut reader)? {
-                ReplicatedFact::Protocol(next_epoch_config) => {
+            match SnapshotRecord::read(&mut reader)? {
+                SnapshotRecord::Protocol(next_epoch_config) => {
                     let known =
                         ProtocolKind::ALL.into_iter().find(|kind| *kind as u8 == next_epoch_config.protocol);
                     let unknown = CodecError::Unknown {
@@ -314,17 +313,17 @@ impl State {
                         Rotation { positions: next_epoch_config.positions, seats: next_epoch_config.seats };
                     state.rotation = (state.protocol == ProtocolKind::TPbft).then_some(rotation);
                 }
-                ReplicatedFact::Seat(seat) => {
+                SnapshotRecord::Member(seat) => {
                     let replica = ReplicaId(seat.replica);
                     let keys = (seat.node.signing, seat.node.random);
                     state.members.insert(replica, Member { replica, keys, about: seat.node.about.into() });
                 }
-                ReplicatedFact::Value(value) => {
+                SnapshotRecord::Value(value) => {
                     let key = key(value.key).unwrap_or_default().to_owned();
                     let value = Value { bytes: value.value.to_vec(), version: value.version };
                     state.values.put(key, value);
                 }
-                ReplicatedFact::Proposal(proposal) => {
+                SnapshotRecord::Proposal(proposal) => {
                     state.proposals.add(ReplicaId(proposal.replica), proposal.epoch, proposal.command);
                 }
             }
@@ -345,7 +344,7 @@ pub fn is_key(text: &str) -> bool {
     (1..=REPLICATED_KEY_BYTES_MAX).contains(&text.len()) && text.chars().all(usable)
 }
 
-fn fact(fact: &ReplicatedFact<'_>) -> Vec<u8> {
+fn fact(fact: &SnapshotRecord<'_>) -> Vec<u8> {
     let mut bytes = vec![0; FACT_BYTES_MAX];
     let mut writer = Writer::new(&mut bytes);
     // Sizes are checked before anything enters the state, so every record fits.
@@ -362,7 +361,7 @@ const FACT_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + 1024;
 mod tests {
     use super::*;
     use crate::join::{Candidate, NodeInfo, replicated_candidate};
-    use dwcp_abi::wire::ReplicatedNamed;
+    use dwcp_abi::wire::IdentifiedCommand;
     use dwcp_sys::identity::Identity;
 
     fn command(command: &ReplicatedCommand<'_>) -> Vec<u8> {
@@ -471,7 +470,7 @@ mod tests {
     fn named_command_cannot_be_nested_or_cluster_wide() {
         let mut one = Cluster::of(1);
         let named = |inner: &[u8]| {
-            command(&ReplicatedCommand::Named(ReplicatedNamed { name: [1; 16], command: inner }))
+            command(&ReplicatedCommand::Identified(IdentifiedCommand { name: [1; 16], command: inner }))
         };
         assert_eq!(one.apply(0, 1, &named(&put("a", b"1", 0))), Outcome::Done(1));
         for refused in [named(&put("a", b"2", u64::MAX)), command(&ReplicatedCommand::Remove(0))] {

@@ -90,7 +90,8 @@ impl World {
         let home = id as usize % self.engines.len();
         let size = CHUNKS * CHUNK;
         let extents = vec![(0, size)];
-        let found = FoundObject { object: 1, file: FileId(id), size, extents, ahead: None, whole: false };
+        let found =
+            FoundObject { object: 1, file: FileId(id), size, extents, expected_baseline: None, whole: false };
         self.fill(job, 0, vec![found]);
         let opened = ObjectOpened {
             object: 1,
@@ -98,7 +99,7 @@ impl World {
             chunks: ChunkRanges::NONE,
             baseline: BaselineRef::NOTHING,
         };
-        self.inject(home, (FrameKind::ObjectOpened, id), &opened);
+        self.inject(home, FrameKind::ObjectOpened, id, &opened);
         self.settle();
         job
     }
@@ -112,7 +113,7 @@ impl World {
         let engine = &mut self.engines[home];
         engine.handle(now, Input::Send { job, attempt: 1, destination, filters, streams, options });
         engine.handle(now, Input::ScannerOpened { job, result: Ok(()) });
-        self.inject(home, (FrameKind::JobAccept, id), &JobAccept { question: false });
+        self.inject(home, FrameKind::JobAccept, id, &JobAccept { is_query: false });
         job
     }
 
@@ -130,8 +131,8 @@ impl World {
     fn slow_down(&mut self, bytes_per_s: u64) {
         self.link = Some(bytes_per_s / 1000);
         for engine in &mut self.engines {
-            let (bytes_per_s, round_trip) = (Some(bytes_per_s), 50 * MS);
-            engine.handle(self.now, Input::PathRate { peer: PEER, bytes_per_s, round_trip });
+            let (bytes_per_s, rtt_ns) = (Some(bytes_per_s), 50 * MS);
+            engine.handle(self.now, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns });
         }
         self.settle();
     }
@@ -143,7 +144,7 @@ impl World {
         self.settle();
     }
 
-    fn inject<'a>(&mut self, worker: usize, (kind, job): (FrameKind, u64), payload: &impl Encoded<'a>) {
+    fn inject<'a>(&mut self, worker: usize, kind: FrameKind, job: u64, payload: &impl Encoded<'a>) {
         let mut bytes = vec![0; 4096];
         let length = payload.encode(&mut bytes).expect("a payload fits");
         let (payload, sequence) = (&bytes[..length], u64::from(job > 0));
@@ -175,24 +176,25 @@ impl World {
             }
             Output::SendChunk { lane, job, sequence, head, .. } => {
                 *self.sent.entry((job, worker)).or_default() += head.length;
-                self.begin_sending((worker, lane), (job, sequence), head.length);
+                self.begin_sending(worker, lane, job, sequence, head.length);
             }
             Output::SendPack { lane, job, sequence, pack, .. } => {
-                self.begin_sending((worker, lane), (job, sequence), 100 + self.packs[&pack]);
+                self.begin_sending(worker, lane, job, sequence, 100 + self.packs[&pack]);
             }
             Output::SendOutbox { lane } => {
                 let length = self.engines[worker].outbox(lane, &mut vec![0; 1 << 20]);
                 assert!(length >= FRAME_HEADER_BYTES);
                 self.engines[worker].handle(now, Input::Sent { lane, bytes: length as u64 });
             }
-            Output::ToWorker { worker: to, tell } => {
-                self.engines[usize::from(to)].handle(now, Input::FromWorker { worker: worker as u16, tell });
+            Output::ToWorker { worker: to, message } => {
+                self.engines[usize::from(to)]
+                    .handle(now, Input::FromWorker { worker: worker as u16, message });
             }
             _ => {}
         }
     }
 
-    fn begin_sending(&mut self, (worker, lane): (usize, LaneId), (job, sequence): (u64, u64), bytes: u64) {
+    fn begin_sending(&mut self, worker: usize, lane: LaneId, job: u64, sequence: u64, bytes: u64) {
         self.sending.push(Sending { worker, lane, job, sequence, bytes, left: bytes, is_taken: false });
     }
 
@@ -309,7 +311,7 @@ fn low_priority_job_keeps_its_share_of_a_slow_path() {
 }
 
 #[test]
-fn a_peer_whose_only_job_has_a_rate_waits_for_it() {
+fn a_peer_whose_only_job_is_rate_limited_reports_the_wait() {
     let mut world = World::new(1, 2);
     let job = world.begin(2);
     world.run(100);
@@ -320,7 +322,7 @@ fn a_peer_whose_only_job_has_a_rate_waits_for_it() {
 }
 
 #[test]
-fn a_job_keeps_to_its_rate_and_leaves_the_rest_to_others() {
+fn a_rate_limited_job_leaves_the_remaining_capacity_to_others() {
     for workers in [1, 2] {
         let mut world = World::new(workers, 2);
         let (limited, free) = (world.begin(2), world.begin(3));

@@ -3,7 +3,7 @@ use nix::errno::Errno;
 use nix::sys::uio::pread;
 use std::os::fd::OwnedFd;
 
-use dwcp_abi::wire::{CHUNK_BYTES, PACK_DIGEST_BYTES, TreeOptions, checksum, joined_checksum};
+use dwcp_abi::wire::{CHUNK_BYTES, PACK_DIGEST_BYTES, TreeOptions, checksum, combine_checksums};
 use dwcp_engine::SubtreeDigests;
 use dwcp_sys::checksum::crc32c;
 
@@ -40,7 +40,7 @@ impl DigestKind {
         let found = match (self, of_all) {
             (Self::Crc32c, Some(of_all)) => {
                 // CRC combination is an XOR, so combining with the prefix's CRC again cancels the prefix.
-                let of_entries = joined_checksum(checksum(digest), of_all, entries.len() as u64);
+                let of_entries = combine_checksums(checksum(digest), of_all, entries.len() as u64);
                 SubtreeDigests::leaf_of_checksum(of_entries)
             }
             (Self::Crc32c, None) | (Self::Blake3, _) => self.of_pack(entries),

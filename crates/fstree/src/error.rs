@@ -2,7 +2,7 @@
 use super::volume_index::VolumeIndex;
 use crate::paths::temp_name::Escaped;
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::wire::{Code, FailedEntry};
+use dwcp_abi::wire::{ErrorCode, FailedEntry};
 use nix::errno::Errno;
 
 /// An entry that was not transferred. The job continues.
@@ -13,35 +13,35 @@ pub struct Failure {
     /// The object number, if the entry is an object. No more of its data should be sent.
     pub object: Option<u64>,
     /// The machine-readable cause.
-    pub code: Code,
+    pub code: ErrorCode,
     /// The message: path, cause and fix.
     pub text: String,
-    /// The entry was skipped on purpose; see [`dwcp_abi::wire::FLAG_LEFT_OUT`].
-    pub left_out: bool,
+    /// The entry was skipped on purpose; see [`dwcp_abi::wire::FLAG_OMITTED`].
+    pub omitted: bool,
 }
 
 impl Failure {
     /// Its line in the job's final report.
     #[must_use]
     pub fn line(&self) -> String {
-        failure_line(&self.path, &self.text, self.left_out)
+        failure_line(&self.path, &self.text, self.omitted)
     }
 }
 
 /// The report line for an entry. If `text` starts with the path, the line has the [`FailedEntry`] format.
-pub fn failure_line(path: &[u8], text: &str, is_left_out: bool) -> String {
+pub fn failure_line(path: &[u8], text: &str, is_omitted: bool) -> String {
     let shortened = shortened(path);
     let path = Escaped(path).to_string();
     let begins = [&path, &shortened].into_iter().find_map(|path| text.strip_prefix(path.as_str()));
     match begins.and_then(|rest| rest.strip_prefix(": ")).filter(|_| !path.is_empty()) {
-        Some(why) => FailedEntry { path: &path, is_left_out, why }.to_string(),
+        Some(reason) => FailedEntry { path: &path, is_omitted, reason }.to_string(),
         None => text.to_owned(),
     }
 }
 
 /// As [`failure_line`], for a message that does not contain the path.
-pub fn line_of(path: &[u8], why: &str, is_left_out: bool) -> String {
-    FailedEntry { path: &Escaped(path).to_string(), is_left_out, why }.to_string()
+pub fn line_of(path: &[u8], reason: &str, is_omitted: bool) -> String {
+    FailedEntry { path: &Escaped(path).to_string(), is_omitted, reason }.to_string()
 }
 
 /// A path for the start of a message. Long messages are truncated and the cause follows the path, so the middle of a
@@ -97,10 +97,10 @@ pub enum TreeError {
 impl TreeError {
     /// The code to report.
     #[must_use]
-    pub fn code(&self) -> Code {
+    pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Malformed(_) => Code::Protocol,
-            Self::Damaged => Code::Integrity,
+            Self::Malformed(_) => ErrorCode::Protocol,
+            Self::Damaged => ErrorCode::Integrity,
             Self::Destination(failure) | Self::Entry(failure) => failure.code,
         }
     }
@@ -109,34 +109,34 @@ impl TreeError {
 /// The error of one step, not yet attributed to an entry.
 #[derive(Debug, Clone)]
 pub(crate) struct EntryError {
-    pub(crate) code: Code,
+    pub(crate) code: ErrorCode,
     pub(crate) text: String,
     /// Every further entry would fail too.
     pub(crate) stops_job: bool,
     /// The entry is skipped because its type is not sent. This is not an error.
-    pub(crate) left_out: bool,
+    pub(crate) omitted: bool,
 }
 
 impl EntryError {
     /// An error that does not come from a system call.
-    pub(crate) fn new(code: Code, path: &[u8], text: &str) -> Self {
-        Self { code, text: format!("{}: {text}", shortened(path)), stops_job: false, left_out: false }
+    pub(crate) fn new(code: ErrorCode, path: &[u8], text: &str) -> Self {
+        Self { code, text: format!("{}: {text}", shortened(path)), stops_job: false, omitted: false }
     }
 
     /// The error of a system call that tried to `action` the path.
     pub(crate) fn system(errno: Errno, action: &str, path: &[u8]) -> Self {
         let (cause, hint, sandbox_hint) = (errno.desc(), hint(errno), sandbox_hint(errno, path));
         let text = format!("{}: cannot {action}: {cause}{hint}{sandbox_hint}", shortened(path));
-        Self { code: code(errno), text, stops_job: false, left_out: false }
+        Self { code: code(errno), text, stops_job: false, omitted: false }
     }
 
     /// As [`EntryError::system`], for a source or destination path. `EXDEV` means that a symlink leaves the export.
     pub(crate) fn resolving(errno: Errno, action: &str, path: &[u8]) -> Self {
         let (code, cause) = match errno {
-            Errno::EXDEV => (Code::Forbidden, LEAVES_EXPORT),
-            Errno::ELOOP => (Code::Io, "too many levels of symbolic links; check the links in the path"),
+            Errno::EXDEV => (ErrorCode::Forbidden, LEAVES_EXPORT),
+            Errno::ELOOP => (ErrorCode::Io, "too many levels of symbolic links; check the links in the path"),
             Errno::ENOTDIR => {
-                (Code::Io, "Not a directory; a file is in the way: remove it or choose another path")
+                (ErrorCode::Io, "Not a directory; a file is in the way: remove it or choose another path")
             }
             _ => return Self::system(errno, action, path),
         };
@@ -152,12 +152,12 @@ impl EntryError {
 
     /// Attributes the error to an entry.
     pub(crate) fn of(self, path: &[u8], object: Option<u64>) -> Failure {
-        Failure { path: path.to_vec(), object, code: self.code, text: self.text, left_out: self.left_out }
+        Failure { path: path.to_vec(), object, code: self.code, text: self.text, omitted: self.omitted }
     }
 }
 
 /// The code and message for a peer whose request failed in a system call that tried to `action` the path.
-pub fn refusal(errno: Errno, action: &str, path: &[u8]) -> (Code, String) {
+pub fn refusal(errno: Errno, action: &str, path: &[u8]) -> (ErrorCode, String) {
     let EntryError { code, text, .. } = EntryError::system(errno, action, path);
     (code, text)
 }
@@ -165,13 +165,13 @@ pub fn refusal(errno: Errno, action: &str, path: &[u8]) -> (Code, String) {
 const LEAVES_EXPORT: &str = "a symbolic link in the path leads out of the export; export its target, or choose \
     another path";
 
-fn code(errno: Errno) -> Code {
+fn code(errno: Errno) -> ErrorCode {
     match errno {
-        Errno::ENOSPC | Errno::EDQUOT => Code::NoSpace,
-        Errno::EACCES | Errno::EPERM | Errno::EROFS => Code::Forbidden,
-        Errno::ENOENT => Code::NotFound,
-        Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => Code::Busy,
-        _ => Code::Io,
+        Errno::ENOSPC | Errno::EDQUOT => ErrorCode::NoSpace,
+        Errno::EACCES | Errno::EPERM | Errno::EROFS => ErrorCode::Forbidden,
+        Errno::ENOENT => ErrorCode::NotFound,
+        Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM => ErrorCode::Busy,
+        _ => ErrorCode::Io,
     }
 }
 
@@ -227,17 +227,20 @@ mod tests {
     fn temporary_resource_shortages_are_retried() {
         let codes = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOENT, Errno::EACCES]
             .map(|errno| refusal(errno, "open it", b"in/a").0);
-        assert_eq!(codes, [Code::Busy, Code::Busy, Code::Busy, Code::NotFound, Code::Forbidden]);
+        assert_eq!(
+            codes,
+            [ErrorCode::Busy, ErrorCode::Busy, ErrorCode::Busy, ErrorCode::NotFound, ErrorCode::Forbidden]
+        );
     }
 
     #[test]
     fn a_line_marks_the_path_that_it_begins_with() {
-        let entry_error = EntryError { left_out: true, ..EntryError::new(Code::Io, b"a: b\n", "a pipe") };
+        let entry_error = EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, b"a: b\n", "a pipe") };
         let line = entry_error.of(b"a: b\n", None).line();
-        let entry = FailedEntry { path: r"a: b\n", is_left_out: true, why: "a pipe" };
+        let entry = FailedEntry { path: r"a: b\n", is_omitted: true, reason: "a pipe" };
         assert_eq!(FailedEntry::parse(&line), Some(entry));
         // The message has the source path, which differs from the entry's path.
-        let entry_error = EntryError::new(Code::Io, b"/srv/a", "a pipe");
+        let entry_error = EntryError::new(ErrorCode::Io, b"/srv/a", "a pipe");
         assert_eq!(entry_error.of(b"a", None).line(), "/srv/a: a pipe");
     }
 

@@ -1,6 +1,6 @@
 //! Block decoding, called by the dataplane's workers for received chunks. Everything in a block is untrusted.
 use dwcp_abi::wire::{
-    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, Names, REFERENCE_PLAIN_MAX, checksum,
+    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, ContentId, REFERENCE_PLAIN_MAX, checksum,
 };
 use zstd_safe::DCtx;
 
@@ -94,13 +94,13 @@ impl Decoder {
             return Err(DecodeError::NoRoom { needed, available });
         };
         match header.names {
-            Names::Nothing => self.decode_alone(header.codec, rest, plain)?,
-            Names::Dictionary => {
+            BlockReference::Nothing => self.decode_alone(header.codec, rest, plain)?,
+            BlockReference::Dictionary => {
                 let (id, coded) = split_content_id(rest)?;
                 let dictionary = resolver.dictionary(id).ok_or(DecodeError::DictionaryMissing(id))?;
                 zstd::decode_with(&mut self.zstd, dictionary, coded, plain)?;
             }
-            Names::Baseline => {
+            BlockReference::Baseline => {
                 let (id, coded) = split_content_id(rest)?;
                 let baseline = resolver.baseline(id).ok_or(DecodeError::BaselineMissing(id))?;
                 self.decode_against(header.codec, baseline, resolver.before(), coded, plain)?;

@@ -59,7 +59,7 @@ impl From<CodecError> for DecodeError {
             CodecError::Unknown { field, value } => Self::Unknown { field, value },
             CodecError::TooLarge { field, value, max } => Self::Bomb { field, value, max },
             CodecError::Checksum { what } => Self::Corrupt { field: what },
-            CodecError::Truncated | CodecError::Trailing | CodecError::NoRoom => {
+            CodecError::Truncated | CodecError::Trailing | CodecError::BufferTooSmall => {
                 Self::Corrupt { field: "block header" }
             }
         }

@@ -1,7 +1,7 @@
 //! Block encoding, called by the dataplane's workers and helper threads for outgoing chunks. The caller selects the
 //! codec (see [`crate::selector`]); this module only falls back to raw if the result is not small enough.
 use dwcp_abi::wire::{
-    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CONTENT_ID_BYTES, ContentId, Names, checksum,
+    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CONTENT_ID_BYTES, ContentId, checksum,
 };
 use zstd_safe::CCtx;
 
@@ -119,7 +119,7 @@ impl Encoder {
         let header = BlockHeader {
             codec: choice.codec(),
             level: choice.level(),
-            names: Names::Nothing,
+            names: BlockReference::Nothing,
             plain_length: plain.len() as u32,
             coded_length: coded_length as u32,
             plain_crc: checksum(plain),
@@ -366,7 +366,7 @@ impl Encoder {
         let header = BlockHeader {
             codec: BlockCodec::Zstd,
             level: dictionary.level(),
-            names: Names::Dictionary,
+            names: BlockReference::Dictionary,
             plain_length: plain.len() as u32,
             coded_length: coded_length as u32,
             plain_crc: checksum(plain),
@@ -421,7 +421,7 @@ fn finish(plain: &[u8], coded: Coded, level: u8, baseline: ContentId, out: &mut 
     let header = BlockHeader {
         codec: coded.codec,
         level: if coded.codec == BlockCodec::Same { 0 } else { level },
-        names: Names::Baseline,
+        names: BlockReference::Baseline,
         plain_length: plain.len() as u32,
         coded_length: coded.length as u32,
         plain_crc: checksum(plain),

@@ -13,8 +13,8 @@ use dwcp_abi::wire::{
 
 use crate::baseline::content_id;
 
-/// Computes a file's block checksums for `dwcp_abi::wire::FormerFile`, with the reply's `factor`. The last checksum
-/// covers a full-length block, because one over a few bytes would reveal them.
+/// Computes a file's block checksums for `dwcp_abi::wire::OldVersionSignature`, with the reply's `factor`. The last
+/// checksum covers a full-length block, because one over a few bytes would reveal them.
 #[must_use]
 pub fn block_sums(file: &[u8], factor: u64) -> Vec<u8> {
     let (polynomial, bytes) = (Polynomial::new(factor), block_bytes(file.len()));

@@ -4,7 +4,9 @@ mod data;
 use std::cell::Cell;
 
 use data::{limits, mixed, next, text};
-use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CONTENT_ID_BYTES, Names, checksum};
+use dwcp_abi::wire::{
+    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CONTENT_ID_BYTES, checksum,
+};
 use dwcp_hde::{
     Auto, Baseline, BaselineError, CoarseIndex, ContentId, Copied, DecodeError, Decoder, Dictionary, Encoder,
     Index, Limits, MatchContext, MemoryBaseline, Resolver, Window, encoded_length_max,
@@ -350,7 +352,7 @@ fn forged_codec_or_missing_baseline_is_rejected() {
             }
             let level = *codec.levels().start();
             let plain_crc = checksum(plain);
-            let header = BlockHeader { codec, level, names: Names::Baseline, plain_crc, ..own };
+            let header = BlockHeader { codec, level, names: BlockReference::Baseline, plain_crc, ..own };
             let id = dwcp_hde::content_id(&baseline);
             let forged = [&header.to_bytes()[..], &id.0, body].concat();
             assert!(decode(&forged, plain.len(), &baseline).is_err(), "{:?} as {codec:?}", own.codec);
@@ -455,7 +457,7 @@ proptest! {
         let codec = [BlockCodec::Delta, BlockCodec::Reference][which];
         let coded_length = coded.len() as u32;
         let header = BlockHeader {
-            codec, level: 3, names: Names::Baseline, plain_length, coded_length, plain_crc: checksum(&zeros),
+            codec, level: 3, names: BlockReference::Baseline, plain_length, coded_length, plain_crc: checksum(&zeros),
         };
         let id = dwcp_hde::content_id(&baseline);
         let block = [&header.to_bytes()[..], &id.0, &coded].concat();

@@ -4,7 +4,7 @@ mod data;
 
 use common::{choices, decode, encode};
 use data::{PLAIN_MAX, limits, mixed, next, text};
-use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, Names, checksum};
+use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, checksum};
 use dwcp_hde::{Choice, DecodeError, Decoder, Encoder, Limits};
 use proptest::prelude::*;
 
@@ -25,7 +25,7 @@ fn blocks(plain: &[u8]) -> Vec<Vec<u8>> {
 fn forge(codec: BlockCodec, plain_length: u32, plain: &[u8], coded: &[u8]) -> Vec<u8> {
     let coded_length = coded.len() as u32;
     let level = u8::from(codec == BlockCodec::Zstd);
-    let (names, plain_crc) = (Names::Nothing, checksum(plain));
+    let (names, plain_crc) = (BlockReference::Nothing, checksum(plain));
     let header = BlockHeader { codec, level, names, plain_length, coded_length, plain_crc };
     [&header.to_bytes()[..], coded].concat()
 }

@@ -26,7 +26,7 @@ mod vectors {
         _mm256_xor_si256,
     };
 
-    use dwcp_abi::wire::{checksum, joined_checksum};
+    use dwcp_abi::wire::{checksum, combine_checksums};
 
     /// Rounds per block. Each round folds 128 bytes and feeds 32 bytes to each of the three CRC32 streams.
     const ROUNDS: usize = 256;
@@ -51,7 +51,7 @@ mod vectors {
             // SAFETY: the only caller has checked `are_supported`.
             state = unsafe { add_block(state, block) };
         }
-        joined_checksum(!state, checksum(rest), rest.len() as u64)
+        combine_checksums(!state, checksum(rest), rest.len() as u64)
     }
 
     /// Advances the CRC state over one block.
@@ -127,7 +127,7 @@ mod vectors {
 
     /// x^(8 * bytes + 7) modulo the polynomial, in bit-reflected form.
     const fn power(bytes: u64) -> i64 {
-        joined_checksum(1 << 24, 0, bytes) as i64
+        combine_checksums(1 << 24, 0, bytes) as i64
     }
 
     // A bit-reflected product lacks one factor of x, and a 32-bit constant in a 64-bit word carries a factor of x^32.

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::ipc::{
-    ATTACH_ERROR_TEXT_MAX, Attach, AttachError, Attached, ENVELOPE_MAX, LINK_VERSION, Setup, envelope,
+    ATTACH_ERROR_TEXT_MAX, Attach, AttachError, Attached, ENVELOPE_MAX, IPC_VERSION, Setup, envelope,
 };
 use dwcp_abi::shm::{
-    COMMAND_RING, Consumer, EVENT_RING, Features, FeaturesWriter, Flows, FlowsWriter, NODE_FEATURES,
-    NODE_FLOWS, NODE_KERNEL, NODE_STALLS, NODE_STATS, NodeStats, NodeStatsWriter, PageError, Producer,
+    COMMAND_RING, Consumer, EVENT_RING, Features, FeaturesWriter, Flows, FlowsWriter, NODE_EBPF,
+    NODE_FEATURES, NODE_FLOWS, NODE_STALLS, NODE_STATS, NodeStats, NodeStatsWriter, PageError, Producer,
     RegionError, RegionKind, RingError, Section, Traces, TracesWriter, WORKER_STATS, WORKER_TRACES,
     WORKERS_MAX, WorkerSnapshot, WorkerStatsWriter, check_header, write_header,
 };
@@ -146,7 +146,7 @@ impl Link {
             if length >= wanted {
                 break;
             }
-            let unfilled = buffer.get_mut(length..wanted).ok_or(CodecError::NoRoom)?;
+            let unfilled = buffer.get_mut(length..wanted).ok_or(CodecError::BufferTooSmall)?;
             length += read_some(socket, unfilled)?;
         }
         let response = &buffer[4..length];
@@ -154,8 +154,8 @@ impl Link {
             return Err(LinkError::Unable(String::from_utf8_lossy(text).into_owned()));
         }
         let attached = Attached::decode(response)?;
-        if attached.version != LINK_VERSION {
-            return Err(LinkError::Version { ours: LINK_VERSION, theirs: attached.version });
+        if attached.version != IPC_VERSION {
+            return Err(LinkError::Version { ours: IPC_VERSION, theirs: attached.version });
         }
         let link = Self::open(&attached, descriptors)?;
         Ok((attached, link))
@@ -287,7 +287,7 @@ impl NodeRegion {
     /// The writer for the eBPF status report.
     #[must_use]
     pub fn kernel_writer(&self) -> FeaturesWriter<Part> {
-        FeaturesWriter::attach(Part::new(&self.memory, &NODE_KERNEL))
+        FeaturesWriter::attach(Part::new(&self.memory, &NODE_EBPF))
     }
 
     /// The writer for the list of busiest flows.
@@ -315,7 +315,7 @@ impl NodeRegion {
     /// # Errors
     /// Any [`PageError`].
     pub fn kernel(&self) -> Result<Features, PageError> {
-        Features::read(Part::new(&self.memory, &NODE_KERNEL))
+        Features::read(Part::new(&self.memory, &NODE_EBPF))
     }
 
     /// A consistent copy of the busiest flows.
@@ -388,9 +388,9 @@ fn closed(error: std::io::Error) -> LinkError {
 }
 
 fn fill_envelope<'a>(buffer: &mut [u8], message: &impl Encoded<'a>) -> Result<usize, CodecError> {
-    let (head, body) = buffer.split_first_chunk_mut().ok_or(CodecError::NoRoom)?;
+    let (head, body) = buffer.split_first_chunk_mut().ok_or(CodecError::BufferTooSmall)?;
     let length = message.encode(body)?;
-    *head = u32::try_from(length).map_err(|_| CodecError::NoRoom)?.to_le_bytes();
+    *head = u32::try_from(length).map_err(|_| CodecError::BufferTooSmall)?.to_le_bytes();
     Ok(4 + length)
 }
 
@@ -414,7 +414,7 @@ fn producer(part: impl Fn() -> Part) -> Result<Producer<Part>, RingError> {
     match Producer::attach(part()) {
         Err(error @ RingError::Corrupt { .. }) => {
             tracing::warn!(%error, "ring is damaged: producer starts over");
-            Producer::start_over(part())
+            Producer::attach_reset(part())
         }
         attached => attached,
     }
@@ -424,7 +424,7 @@ fn consumer(part: impl Fn() -> Part) -> Result<Consumer<Part>, RingError> {
     match Consumer::attach(part()) {
         Err(error @ RingError::Corrupt { .. }) => {
             tracing::warn!(%error, "ring is damaged: consumer starts over");
-            Consumer::start_over(part())
+            Consumer::attach_reset(part())
         }
         attached => attached,
     }

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::ipc::{Attach, Attached, LINK_VERSION, Setup};
+use dwcp_abi::ipc::{Attach, Attached, IPC_VERSION, Setup};
 use dwcp_abi::shm::{
     COMMAND_RING, NodeCounter, NodeStats, Ordering, RECORD_BYTES_MAX, RING_TAIL_WORD, RegionKind,
     WorkerCounter, WorkerStats,
@@ -20,7 +20,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 const INSTANCE: u64 = 0x1122_3344_5566_7788;
 
 const ATTACH: Attach<'_> = Attach {
-    version: LINK_VERSION,
+    version: IPC_VERSION,
     workers: 0,
     cores: b"",
     backend: 0,
@@ -30,7 +30,7 @@ const ATTACH: Attach<'_> = Attach {
 };
 
 fn attached(workers: u16) -> Attached {
-    Attached { version: LINK_VERSION, workers, instance: INSTANCE, pid: 1, fingerprint: [9; 32] }
+    Attached { version: IPC_VERSION, workers, instance: INSTANCE, pid: 1, fingerprint: [9; 32] }
 }
 
 /// Runs a dataplane that answers one `Attach` with `answer`, and returns control's result.
@@ -195,7 +195,7 @@ fn a_reader_of_busy_statistics_gets_consistent_copies_only() {
 fn another_version_count_instance_or_memory_is_refused() {
     let link = Link::create(2, INSTANCE).unwrap();
     let refused = |answer: Attached| exchange(|socket| link.offer(socket, &answer).unwrap()).unwrap_err();
-    let version = refused(Attached { version: LINK_VERSION + 1, ..attached(2) });
+    let version = refused(Attached { version: IPC_VERSION + 1, ..attached(2) });
     assert!(matches!(version, LinkError::Version { .. }), "{version}");
     for workers in [0, 1, 3, 65, u16::MAX] {
         let count = refused(attached(workers));
@@ -242,7 +242,7 @@ fn garbage_and_silence_on_the_socket_are_errors() {
 
     let (left, right) = UnixStream::pair().unwrap();
     let mut buffer = Vec::new();
-    send_message(&left, &Setup::PlanEnd(dwcp_abi::ipc::PlanEnd { generation: 4 })).unwrap();
+    send_message(&left, &Setup::ConfigEnd(dwcp_abi::ipc::ConfigEnd { generation: 4 })).unwrap();
     assert!(receive_message(&right, &mut buffer).unwrap().is_some());
     fd_passing::send(left.as_fd(), &[9, 0], &[]).unwrap();
     drop(left);

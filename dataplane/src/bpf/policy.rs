@@ -43,7 +43,7 @@ impl Policy {
     }
 
     /// Handles the first eBPF message of a configuration.
-    pub fn begin(&mut self, message: &ipc::Kernel<'_>) {
+    pub fn begin(&mut self, message: &ipc::Ebpf<'_>) {
         self.is_off = !message.enabled;
         self.cgroup = (!message.cgroup.is_empty()).then(|| path(message.cgroup));
         self.guard = GuardPolicy {

@@ -11,8 +11,8 @@ use aya::{
 use aya_log::EbpfLogger;
 use dwcp_abi::bpf::{
     COUNTERS_MAP, Class, Counter, DEPARTURE_COUNTS_MAP, DepartureCounter, Direction, FRAGMENTS_MAP, Flow,
-    FlowState, GUARD_COUNTS_MAP, GuardRules, Guarded, ODD_MAP, SWITCH_MAP, SwitchWords, USES_DEPARTURE,
-    counter_index, gap_ns,
+    FlowState, GUARD_COUNTS_MAP, GuardDecision, GuardRules, MALFORMED_MAP, POLICY_STATE_MAP,
+    PolicyStateWords, USES_DEPARTURE, counter_index, gap_ns,
 };
 
 use super::{
@@ -164,7 +164,7 @@ impl Programs {
         if known == self.known {
             return Ok(());
         }
-        self.rules.more_known = self.arrays.set_known(&mut self.ebpf, &known)?;
+        self.rules.known_overflow = self.arrays.set_known(&mut self.ebpf, &known)?;
         self.known = known;
         tables::write_guard(&mut self.ebpf, &self.rules)
     }
@@ -209,7 +209,7 @@ impl Programs {
     /// [`Unavailable::Map`] if the object is from another version.
     pub fn read(&self) -> Result<Snapshot, Unavailable> {
         let counters: PerCpuArray<_, [u64; 2]> = open(COUNTERS_MAP, self.ebpf.map(COUNTERS_MAP))?;
-        let (odd, fragments) = (self.per_core(ODD_MAP, 0)?, self.per_core(FRAGMENTS_MAP, 0)?);
+        let (odd, fragments) = (self.per_core(MALFORMED_MAP, 0)?, self.per_core(FRAGMENTS_MAP, 0)?);
         let pairs = odd.iter().zip(fragments.iter());
         let mut cores: Vec<_> = pairs
             .map(|(&odd, &fragments)| CoreCounters { odd, fragments, ..CoreCounters::default() })
@@ -234,11 +234,11 @@ impl Programs {
         self.meter.read(self.ebpf.map(dwcp_abi::bpf::FLOWS_MAP), now)
     }
 
-    /// The guard's counters, indexed by [`Guarded`].
+    /// The guard's counters, indexed by [`GuardDecision`].
     ///
     /// # Errors
     /// [`Unavailable::Map`].
-    pub fn guarded(&self) -> Result<[u64; Guarded::COUNT as usize], Unavailable> {
+    pub fn guarded(&self) -> Result<[u64; GuardDecision::COUNT as usize], Unavailable> {
         self.totals(GUARD_COUNTS_MAP)
     }
 
@@ -282,9 +282,9 @@ impl Programs {
         })
     }
 
-    fn switch(&self) -> Result<SwitchWords, Unavailable> {
-        let table: Array<_, SwitchWords> = open(SWITCH_MAP, self.ebpf.map(SWITCH_MAP))?;
-        table.get(&0, 0).map_err(|error| map_error(SWITCH_MAP, &error))
+    fn switch(&self) -> Result<PolicyStateWords, Unavailable> {
+        let table: Array<_, PolicyStateWords> = open(POLICY_STATE_MAP, self.ebpf.map(POLICY_STATE_MAP))?;
+        table.get(&0, 0).map_err(|error| map_error(POLICY_STATE_MAP, &error))
     }
 
     fn totals<const N: usize>(&self, name: &'static str) -> Result<[u64; N], Unavailable> {
@@ -330,16 +330,16 @@ impl Programs {
             tracing::warn!(reason, "the peer port is not guarded");
         }
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
-        let more_known = self.rules.more_known;
+        let known_overflow = self.rules.known_overflow;
         self.rules = match (&self.guard, port) {
             (Ok(true), Some(port)) => GuardRules {
                 port: u64::from(port),
                 source_gap_ns: gap_ns(u64::from(policy.source_per_s)),
                 total_gap_ns: gap_ns((u64::from(policy.total_per_s) / cores).max(1)),
                 tick_ns: guard::tick_ns(),
-                more_known,
+                known_overflow,
             },
-            _ => GuardRules { more_known, ..GuardRules::default() },
+            _ => GuardRules { known_overflow, ..GuardRules::default() },
         };
         tables::write_guard(&mut self.ebpf, &self.rules)
     }
@@ -474,14 +474,14 @@ const SHARED_MAPS: [&str; 17] = [
     dwcp_abi::bpf::MARKS_MAP,
     dwcp_abi::bpf::CGROUPS_MAP,
     dwcp_abi::bpf::POLICY_MAP,
-    dwcp_abi::bpf::SWITCH_MAP,
+    dwcp_abi::bpf::POLICY_STATE_MAP,
     dwcp_abi::bpf::FLOWS_MAP,
-    dwcp_abi::bpf::HELD_MAP,
+    dwcp_abi::bpf::SAVED_RATES_MAP,
     dwcp_abi::bpf::DEPARTURES_MAP,
     dwcp_abi::bpf::FQ_MAP,
     dwcp_abi::bpf::GUARD_MAP,
     dwcp_abi::bpf::KNOWN_MAP,
-    dwcp_abi::bpf::MORE_KNOWN_MAP,
+    dwcp_abi::bpf::KNOWN_OVERFLOW_MAP,
     dwcp_abi::bpf::LOCAL_MAP,
     dwcp_abi::bpf::SOURCES_MAP,
     dwcp_abi::bpf::TOTAL_MAP,

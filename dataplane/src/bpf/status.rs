@@ -6,7 +6,7 @@ use aya::{
     maps::MapInfo,
     programs::{Program, ProgramError, ProgramInfo},
 };
-use dwcp_abi::bpf::{DepartureCounter, Guarded};
+use dwcp_abi::bpf::{DepartureCounter, GuardDecision};
 
 use super::{
     attach::Interfaces,
@@ -30,7 +30,7 @@ pub(super) struct State<'a> {
     /// The policy has settings that should outlive this process.
     pub(super) wants_persistent: bool,
     pub(super) guard: Result<&'a bool, &'a str>,
-    pub(super) guarded: [u64; Guarded::COUNT as usize],
+    pub(super) guarded: [u64; GuardDecision::COUNT as usize],
     pub(super) fq: usize,
     pub(super) uses_departure: bool,
     pub(super) departures: [u64; DepartureCounter::COUNT as usize],
@@ -144,7 +144,7 @@ impl Report {
         match state.guard {
             Ok(false) => self.line("guard", "off", "guard.mode is off"),
             Ok(true) => {
-                let counts = Guarded::ALL.iter().zip(state.guarded);
+                let counts = GuardDecision::ALL.iter().zip(state.guarded);
                 let counts: Vec<String> =
                     counts.map(|(what, count)| format!("{count} {}", what.name())).collect();
                 self.line("guard", "on", &counts.join("; "));

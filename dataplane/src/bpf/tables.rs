@@ -11,10 +11,10 @@ use aya::{
 };
 use dwcp_abi::bpf::{
     CGROUPS_MAP, Class, ClassPolicyWords, DSCP_LENGTH, DSCP_MAP, FQ_LENGTH, FQ_MAP, GUARD_MAP, GuardRules,
-    GuardRulesWords, KNOWN_LENGTH, KNOWN_MAP, LOCAL_LENGTH, LOCAL_MAP, MARKS_MAP, MORE_KNOWN_LENGTH_MAX,
-    MORE_KNOWN_MAP, POLICY_MAP, PORT_OWN, PORT_PEER, PORTS_LENGTH, PORTS_MAP, SELECTORS_LENGTH_MAX,
-    SWITCH_MAP, SwitchWords, TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES,
-    address_words, fq_slot, known_slots, local_slots, mapped, port_place,
+    GuardRulesWords, KNOWN_LENGTH, KNOWN_MAP, KNOWN_OVERFLOW_LENGTH_MAX, KNOWN_OVERFLOW_MAP, LOCAL_LENGTH,
+    LOCAL_MAP, MARKS_MAP, POLICY_MAP, POLICY_STATE_MAP, PORT_OWN, PORT_PEER, PORTS_LENGTH, PORTS_MAP,
+    PolicyStateWords, SELECTORS_LENGTH_MAX, TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP, USES_MARKS,
+    USES_TUPLES, address_words, fq_slot, known_slots, local_slots, mapped, port_position,
 };
 
 use super::{
@@ -44,7 +44,7 @@ struct Tables {
 
 impl Tables {
     fn set_port(&mut self, protocol: u8, port: u16, value: u8) {
-        let (word, shift) = port_place(protocol, port);
+        let (word, shift) = port_position(protocol, port);
         let word = self.ports.entry(word).or_default();
         *word = *word & !(0xff << shift) | u64::from(value) << shift;
     }
@@ -72,7 +72,7 @@ impl Arrays {
         let (slots, overflow) = assign_slots(known, known_slots);
         let overflow: BTreeMap<_, u32> = overflow.into_iter().map(|address| (address, 1)).collect();
         // Write the overflow table first, so that an address that moves into it is never missing from both.
-        replace(ebpf, MORE_KNOWN_MAP, &overflow, MORE_KNOWN_LENGTH_MAX)?;
+        replace(ebpf, KNOWN_OVERFLOW_MAP, &overflow, KNOWN_OVERFLOW_LENGTH_MAX)?;
         self.known.set(ebpf, slots)?;
         Ok(overflow.len() as u64)
     }
@@ -122,9 +122,9 @@ pub(super) fn write(
         set(ebpf, POLICY_MAP, class.number(), words)?;
     }
     let uses = uses(&wanted, policy);
-    let table: Array<_, SwitchWords> = open(SWITCH_MAP, ebpf.map(SWITCH_MAP))?;
-    let [_, generation] = table.get(&0, 0).map_err(|error| map_error(SWITCH_MAP, &error))?;
-    set::<SwitchWords>(ebpf, SWITCH_MAP, 0, [uses, generation.wrapping_add(1)])?;
+    let table: Array<_, PolicyStateWords> = open(POLICY_STATE_MAP, ebpf.map(POLICY_STATE_MAP))?;
+    let [_, generation] = table.get(&0, 0).map_err(|error| map_error(POLICY_STATE_MAP, &error))?;
+    set::<PolicyStateWords>(ebpf, POLICY_STATE_MAP, 0, [uses, generation.wrapping_add(1)])?;
     Ok(warnings)
 }
 
@@ -284,7 +284,7 @@ mod tests {
         let port = Selector::Port { protocol: 6, port: 9000 };
         let policy = Policy { selectors: vec![(Class::Control, port)], ..Policy::default() };
         let (wanted, warnings) = gather(&policy, &[(9000, Class::Bulk)]);
-        let (word, shift) = port_place(6, 9000);
+        let (word, shift) = port_position(6, 9000);
         assert_eq!(wanted.ports[&word] >> shift & 0xff, u64::from(Class::Bulk.number() as u8 | PORT_OWN));
         assert!(warnings.is_empty());
     }
@@ -339,7 +339,7 @@ mod tests {
         };
         let (wanted, _) = gather(&policy, &[(9000, Class::Bulk)]);
         let value = |port| {
-            let (word, shift) = port_place(6, port);
+            let (word, shift) = port_position(6, port);
             (wanted.ports[&word] >> shift) as u8
         };
         let bulk = Class::Bulk.number() as u8;

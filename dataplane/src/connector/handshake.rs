@@ -266,7 +266,7 @@ impl Handshake {
             features: self.params.features,
             instance: self.params.instance,
             token,
-            clear: self.params.payload == Payload::PlaintextIfBoth,
+            plaintext: self.params.payload == Payload::PlaintextIfBoth,
             chunk_length_max: self.params.chunk_length_max,
         };
         self.send(&HandshakeMessage::Hello(hello))?;
@@ -353,7 +353,7 @@ impl Handshake {
             }
             (
                 State::AwaitingPair(agreement) | State::Paired(agreement, _),
-                HandshakeMessage::Unpaired(unpaired),
+                HandshakeMessage::RdmaDeclined(unpaired),
             ) => {
                 log_unpaired(&unpaired);
                 self.state = State::Agreed(*agreement);
@@ -405,12 +405,12 @@ impl Handshake {
             let code = if stale.is_clone() { REFUSE_CLONE } else { REFUSE_STALE_INCARNATION };
             return self.refuse(code, &text, stale.into());
         }
-        let clear = hello.clear && known.peer_config.payload == Payload::PlaintextIfBoth;
+        let plaintext = hello.plaintext && known.peer_config.payload == Payload::PlaintextIfBoth;
         let welcome = Welcome {
             version,
             features: self.params.features & hello.features,
             instance: self.params.instance,
-            clear,
+            plaintext,
             chunk_length_max: self.params.chunk_length_max,
         };
         self.send(&HandshakeMessage::Welcome(welcome))?;
@@ -419,7 +419,7 @@ impl Handshake {
             features: welcome.features,
             instance: hello.instance,
             token: hello.token,
-            payload: if clear { LanePayload::Plaintext } else { LanePayload::Encrypted },
+            payload: if plaintext { LanePayload::Plaintext } else { LanePayload::Encrypted },
             chunk_length_max: hello.chunk_length_max.min(self.params.chunk_length_max),
         };
         let paired = agreement.features & FEATURE_RDMA != 0;
@@ -464,7 +464,7 @@ impl Handshake {
         if ours.common(chosen).is_none() {
             return Err(HandshakeError::Version { ours, theirs: chosen });
         }
-        let payload = match (welcome.clear, self.params.payload) {
+        let payload = match (welcome.plaintext, self.params.payload) {
             (false, _) => LanePayload::Encrypted,
             (true, Payload::PlaintextIfBoth) => LanePayload::Plaintext,
             (true, Payload::Encrypted) => {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dwcp_abi::wire::hello::HandshakeMessage;
-use dwcp_abi::wire::rdma::{PairEnd, UNPAIRED_TEXT_MAX, Unpaired};
+use dwcp_abi::wire::rdma::{QueuePairInfo, RDMA_DECLINED_TEXT_MAX, RdmaDeclined};
 use dwcp_sys::identity::Fingerprint;
 use dwcp_sys::rdma::{Prepared, QueuePair, RdmaError};
 use nix::sys::eventfd::EventFd;
@@ -32,7 +32,7 @@ pub(super) struct RdmaSetup {
 /// The message that one side sends about its queue pair.
 #[derive(Debug)]
 pub(super) enum PairMessage {
-    Pair(PairEnd),
+    Pair(QueuePairInfo),
     None(String),
 }
 
@@ -72,7 +72,12 @@ impl RdmaSetup {
 
     /// Creates and connects the acceptor's queue pair. If that fails, the lane uses TCP, and the failure is recorded so
     /// that the peer's next lanes do not wait for the same timeout.
-    pub(super) fn accept(&self, local: IpAddr, theirs: PairEnd, peer: &PeerEntry) -> io::Result<Connecting> {
+    pub(super) fn accept(
+        &self,
+        local: IpAddr,
+        theirs: QueuePairInfo,
+        peer: &PeerEntry,
+    ) -> io::Result<Connecting> {
         let (rdma, name, fingerprint) = (Arc::clone(&self.rdma), peer.name.clone(), peer.fingerprint);
         Task::start(THREAD_NAME, &self.wake, move || {
             let checked = theirs.check().map_err(|error| RdmaError::End(error.to_string()));
@@ -90,7 +95,7 @@ impl RdmaSetup {
     }
 
     /// Connects the dialler's queue pair to the one in the acceptor's answer.
-    pub(super) fn connect(&self, ours: Prepared, theirs: PairEnd) -> io::Result<Connecting> {
+    pub(super) fn connect(&self, ours: Prepared, theirs: QueuePairInfo) -> io::Result<Connecting> {
         let connect = move || Ok(Connected { answer: None, pair: Some(ours.connect(&theirs)?) });
         Task::start(THREAD_NAME, &self.wake, connect)
     }
@@ -102,15 +107,15 @@ impl PairMessage {
         match self {
             Self::Pair(end) => HandshakeMessage::Pair(*end),
             Self::None(text) => {
-                let end = text.floor_char_boundary(UNPAIRED_TEXT_MAX);
-                HandshakeMessage::Unpaired(Unpaired { text: &text.as_bytes()[..end] })
+                let end = text.floor_char_boundary(RDMA_DECLINED_TEXT_MAX);
+                HandshakeMessage::RdmaDeclined(RdmaDeclined { text: &text.as_bytes()[..end] })
             }
         }
     }
 }
 
 /// Logs why the peer has no queue pair.
-pub(super) fn log_unpaired(unpaired: &Unpaired<'_>) {
+pub(super) fn log_unpaired(unpaired: &RdmaDeclined<'_>) {
     let why = String::from_utf8_lossy(unpaired.text);
     tracing::info!(%why, "the peer has no queue pair; the lane uses TCP");
 }

@@ -136,11 +136,11 @@ impl Client {
 }
 
 fn hello() -> Hello {
-    Hello { versions: VERSIONS, features: 0, instance: 2, token: 3, clear: false, chunk_length_max: 4096 }
+    Hello { versions: VERSIONS, features: 0, instance: 2, token: 3, plaintext: false, chunk_length_max: 4096 }
 }
 
 fn welcome() -> Welcome {
-    Welcome { version: 1, features: 0, instance: 2, clear: false, chunk_length_max: 4096 }
+    Welcome { version: 1, features: 0, instance: 2, plaintext: false, chunk_length_max: 4096 }
 }
 
 fn framed(greeting: &HandshakeMessage<'_>) -> Vec<u8> {
@@ -197,7 +197,7 @@ fn a_cloned_peer_is_refused_with_the_reason() {
 
 #[test]
 fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure() {
-    use dwcp_abi::wire::{hello::FEATURE_RDMA, rdma::PairEnd};
+    use dwcp_abi::wire::{hello::FEATURE_RDMA, rdma::QueuePairInfo};
     let (known, rdma) = (Identity::generate().expect("identity"), Arc::new(Rdma::default()));
     // RDMA is negotiated, but there is no device.
     let node = Node::configured(&known, "", |config| {
@@ -212,7 +212,7 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
     ));
     let (peer, much_later) = (PeerName::from("peer"), Instant::now() + Duration::from_secs(3600));
     assert!(!rdma.is_retry_due(&peer, much_later));
-    client.send(&framed(&HandshakeMessage::Pair(PairEnd {
+    client.send(&framed(&HandshakeMessage::Pair(QueuePairInfo {
         queue_pair: 1,
         packet_sequence: 0,
         gid: [0; 16],
@@ -225,7 +225,7 @@ fn an_acceptor_that_cannot_connect_a_queue_pair_uses_tcp_and_records_the_failure
     })));
     assert!(matches!(
         HandshakeMessage::decode_framed(&client.receive(1)),
-        Ok(Some((HandshakeMessage::Unpaired(_), _)))
+        Ok(Some((HandshakeMessage::RdmaDeclined(_), _)))
     ));
     assert!(matches!(node.events.recv_timeout(TIMEOUT), Ok(Event::Lane(lane)) if lane.pair.is_none()));
     assert!(rdma.is_retry_due(&peer, much_later), "RDMA is retried after a pause");
@@ -360,7 +360,7 @@ fn an_acceptor_that_breaks_the_rules_gets_no_lane() {
     };
     let followed = [answer(|_| {}), b"frame".to_vec()].concat();
     for bytes in [
-        answer(|welcome| welcome.clear = true),
+        answer(|welcome| welcome.plaintext = true),
         framed(&HandshakeMessage::Hello(hello())),
         followed,
         vec![0; 50],

@@ -59,7 +59,7 @@ impl Builder {
                     ports: allow.port_first..=allow.port_last,
                 });
             }
-            Setup::Kernel(kernel) => self.config.kernel.begin(kernel),
+            Setup::Ebpf(kernel) => self.config.kernel.begin(kernel),
             Setup::Class(class) => self.config.kernel.set_class(class)?,
             Setup::Selector(selector) => {
                 check("selectors", self.config.kernel.selectors.len())?;
@@ -67,7 +67,7 @@ impl Builder {
             }
             Setup::Rdma(rdma) => self.config.rdma = RdmaConfig::from_message(rdma),
             Setup::Admission(admission) => self.config.open = admission.open,
-            Setup::PlanEnd(end) => {
+            Setup::ConfigEnd(end) => {
                 let mut config = std::mem::take(&mut self.config);
                 config.generation = end.generation;
                 config.kernel.peer_ports = config.peers.iter().filter_map(port).collect();

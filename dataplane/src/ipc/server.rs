@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::ipc::{Attached, LINK_VERSION, STREAM_SOCKET, Setup};
+use dwcp_abi::ipc::{Attached, IPC_VERSION, STREAM_SOCKET, Setup};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
 use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::dir_lock::DirLock;
@@ -232,7 +232,7 @@ impl Server {
             tracing::warn!("control's first message was not attach");
             return Ok(());
         };
-        if self.running.is_none() && attach.version == LINK_VERSION {
+        if self.running.is_none() && attach.version == IPC_VERSION {
             let running = Running::start(
                 &attach,
                 &self.identity,
@@ -252,14 +252,14 @@ impl Server {
         }
         let workers = self.running.as_ref().map_or(0, |running| running.link.workers.len()) as u16;
         let attached = Attached {
-            version: LINK_VERSION,
+            version: IPC_VERSION,
             workers,
             instance: self.instance,
             pid: std::process::id(),
             fingerprint: self.identity.fingerprint().0,
         };
         let Some(running) = &self.running else {
-            tracing::warn!(theirs = attach.version, ours = LINK_VERSION, "control uses another IPC version");
+            tracing::warn!(theirs = attach.version, ours = IPC_VERSION, "control uses another IPC version");
             return Ok(());
         };
         if let Err(error) = running.link.offer(&socket, &attached) {
@@ -347,7 +347,7 @@ impl Server {
         let counted = [
             (NodeCounter::StartUnixNs, start_unix_ns()),
             (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),
-            (NodeCounter::PlanGeneration, running.node.config().generation),
+            (NodeCounter::ConfigGeneration, running.node.config().generation),
             (NodeCounter::HandshakesOk, connector.succeeded),
             (NodeCounter::HandshakesFailed, connector.failed),
             (NodeCounter::HandshakesTimedOut, connector.timed_out),
@@ -356,9 +356,9 @@ impl Server {
             (NodeCounter::AcceptFailedNs, connector.paused_ns),
             (NodeCounter::Workers, running.link.workers.len() as u64),
             (NodeCounter::HeartbeatNs, monotonic_ns()),
-            (NodeCounter::BaselinesKept, baselines.kept),
+            (NodeCounter::BaselinesStored, baselines.kept),
             (NodeCounter::BaselineBytes, baselines.kept_bytes),
-            (NodeCounter::BaselinesNamed, baselines.named),
+            (NodeCounter::BaselinesAdvertised, baselines.named),
             (NodeCounter::BaselinesFound, baselines.found),
             (NodeCounter::DictionaryBytes, running.node.dictionaries.memory_bytes()),
             (NodeCounter::TunnelMemoryBytes, running.tunnels.context_bytes()),

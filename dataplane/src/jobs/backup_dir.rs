@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::Access;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::JobKey;
 use dwcp_sys::roots::JobRoot;
 
@@ -93,11 +93,12 @@ impl BackupRequest<'_> {
     }
 
     fn canonical(&self, root: &JobRoot) -> Result<PathBuf, Refusal> {
-        root.canonical().map_err(|error| (Code::Io, format!("--backup-dir {}: {error}", Escaped(self.path))))
+        root.canonical()
+            .map_err(|error| (ErrorCode::Io, format!("--backup-dir {}: {error}", Escaped(self.path))))
     }
 
     fn refused(&self, why: &str) -> Refusal {
-        (Code::Forbidden, format!("--backup-dir {}: {why}", Escaped(self.path)))
+        (ErrorCode::Forbidden, format!("--backup-dir {}: {why}", Escaped(self.path)))
     }
 }
 

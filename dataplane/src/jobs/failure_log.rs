@@ -2,7 +2,7 @@
 //! who cannot fix it.
 use std::cell::Cell;
 
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{JobKey, Owner};
 
 use crate::peer::PeerName;
@@ -24,7 +24,7 @@ impl FailureLog {
     pub(super) fn on_reply(&self, reply: &TreeReply) {
         if let TreeReply::ReceiverOpened { result: Err((code, reason)), .. }
         | TreeReply::Unpacked { fatal: Some((code, reason)), .. }
-        | TreeReply::Committed { result: Err((code @ Code::NoSpace, reason)), .. }
+        | TreeReply::Committed { result: Err((code @ ErrorCode::NoSpace, reason)), .. }
         | TreeReply::Finished { result: Err((code, reason)), .. } = reply
         {
             self.ends(*code, reason);
@@ -32,9 +32,10 @@ impl FailureLog {
     }
 
     /// Logs that the job fails for this reason.
-    pub(super) fn ends(&self, code: Code, reason: &str) {
+    pub(super) fn ends(&self, code: ErrorCode, reason: &str) {
         // Other errors are caused by the peer or are transient.
-        let is_local_fault = matches!(code, Code::NoSpace | Code::Forbidden | Code::NotFound | Code::Io);
+        let is_local_fault =
+            matches!(code, ErrorCode::NoSpace | ErrorCode::Forbidden | ErrorCode::NotFound | ErrorCode::Io);
         if is_local_fault && let Some((peer, path)) = self.0.take() {
             tracing::warn!(%peer, %path, reason, "a peer's transfer to this node cannot continue");
         }

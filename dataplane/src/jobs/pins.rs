@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-use dwcp_abi::wire::{Code, ROOT_CHANGED, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, ROOT_CHANGED, TreeOptions};
 use dwcp_engine::{JobKey, Owner};
 use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, Role, Storing};
 
@@ -85,7 +85,7 @@ impl SourcePins {
                 let text = format!(
                     "--delete needs to store the identity of its sources in the sender's state directory: {error}"
                 );
-                return Err((Code::Io, text));
+                return Err((ErrorCode::Io, text));
             }
             Err(error) => tracing::warn!(%error, "the identity of a source cannot be stored"),
             Ok(()) => {}
@@ -179,15 +179,16 @@ fn source_root(index: usize, source: &Source) -> JobRoot {
     }
 }
 
-/// [`Code::Draining`] makes the job's owner retry without blaming the peer, and the receiver keep its partial files.
+/// [`ErrorCode::Draining`] makes the job's owner retry without blaming the peer, and the receiver keep its partial
+/// files.
 fn changed(root: &JobRoot, why: &str) -> Refusal {
     let name = Escaped(&root.name);
     (
-        Code::Draining,
+        ErrorCode::Draining,
         format!("{ROOT_CHANGED}{name}: {why}; restore it, or cancel the transfer and start a new one"),
     )
 }
 
 fn unverifiable(error: io::Error) -> Refusal {
-    (Code::Again, format!("the identity of the transfer's directories cannot be verified: {error}"))
+    (ErrorCode::Again, format!("the identity of the transfer's directories cannot be verified: {error}"))
 }

@@ -1,7 +1,7 @@
 //! The sources of a sending job before they are opened. A worker passes them to the job's thread, because opening an
 //! export's directory can wait for storage.
 use dwcp_abi::ipc::strings;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::JobKey;
 
 use crate::runtime_config::Refusal;
@@ -30,11 +30,11 @@ impl SourcePaths {
         config.admit_job()?;
         let mut sources = Vec::new();
         for path in strings(&list) {
-            let path = path.map_err(|error| (Code::Protocol, error.to_string()))?;
+            let path = path.map_err(|error| (ErrorCode::Protocol, error.to_string()))?;
             sources.push(config.source(&peer, path)?);
         }
         if sources.is_empty() {
-            return Err((Code::NotFound, "the fetch specifies no path".to_owned()));
+            return Err((ErrorCode::NotFound, "the fetch specifies no path".to_owned()));
         }
         Ok(sources)
     }

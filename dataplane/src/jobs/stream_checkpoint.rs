@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{ContentDigest, Entry, EntryExtension, PART_BYTES, StreamPart, extras};
+use dwcp_abi::wire::{ContentDigest, Entry, EntryExtension, PART_BYTES, StreamPart, extension_records};
 use dwcp_engine::Hash;
 
 use super::stream_receiver::read_at;
@@ -22,7 +22,7 @@ pub(super) struct StreamCheckpoint {
 impl StreamCheckpoint {
     /// Parses the checkpoint in an entry, if it has one.
     pub(super) fn of(entry: &Entry<'_>) -> Option<Self> {
-        let digest = extras(entry.extra).find_map(|extra| match extra {
+        let digest = extension_records(entry.extra).find_map(|extra| match extra {
             Ok(EntryExtension::Digest(ContentDigest { digest })) => Some(digest),
             _ => None,
         });
@@ -111,7 +111,7 @@ impl CheckpointVerifier {
 mod tests {
     use std::os::unix::fs::FileExt;
 
-    use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_EXTRA, STREAM_CHECKPOINT};
+    use dwcp_abi::wire::{EntryHeader, EntryKind, FLAG_EXTENSIONS, STREAM_CHECKPOINT};
 
     use super::*;
 
@@ -135,7 +135,7 @@ mod tests {
         placed.extend([7; 32]);
         assert_eq!(checkpoint.digest, *blake3::hash(&placed).as_bytes());
         let header = EntryHeader {
-            flags: FLAG_EXTRA,
+            flags: FLAG_EXTENSIONS,
             size: checkpoint.bytes,
             object: STREAM_CHECKPOINT,
             ..EntryHeader::bare(EntryKind::Object)

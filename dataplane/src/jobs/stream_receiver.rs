@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, after, never, select, unbounded};
-use dwcp_abi::wire::{BaselineRef, Code, EntryHeader, Pack, STREAM_CHECKPOINT, StreamPart, open_pack};
+use dwcp_abi::wire::{BaselineRef, EntryHeader, ErrorCode, Pack, STREAM_CHECKPOINT, StreamPart, open_pack};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use nix::errno::Errno;
 use nix::sys::uio::pread;
@@ -186,7 +186,7 @@ impl StreamReceiver {
                 recv(settled) -> settled => match settled {
                     Ok((parts, Ok(()))) => parts.into_iter().for_each(|part| self.committed(part)),
                     Ok((_, Err(errno))) => self.give_up(refusal(errno, "flush it to disk", &self.path)),
-                    Err(_) => self.give_up((Code::Io, LOST.to_owned())),
+                    Err(_) => self.give_up((ErrorCode::Io, LOST.to_owned())),
                 },
                 recv(write_event) -> write_event => match write_event {
                     Ok(write_event) => self.on_write_event(write_event),
@@ -210,7 +210,7 @@ impl StreamReceiver {
 
     /// Fails the stream and notifies the sender immediately, rather than after the remaining data.
     fn give_up(&mut self, refusal: Refusal) {
-        if refusal.0 == Code::NoSpace {
+        if refusal.0 == ErrorCode::NoSpace {
             // Keep the partial file until there is space for the rest.
             self.leave();
         }
@@ -240,12 +240,12 @@ impl StreamReceiver {
                 match (self.verify(object, digest, verify), StreamPart::new(object)) {
                     (Ok(()), Some(part)) => self.complete(part),
                     // If the destination is a file, the sender still has the part and can retry.
-                    (Err(text), _) => self.abort((Code::Again, text)),
+                    (Err(text), _) => self.abort((ErrorCode::Again, text)),
                     (Ok(()), None) => {}
                 }
             }
             ReceiveCommand::Discard { text, .. } => {
-                self.give_up((Code::Io, format!("a part of the stream is lost: {text}")));
+                self.give_up((ErrorCode::Io, format!("a part of the stream is lost: {text}")));
             }
             ReceiveCommand::Finish => self.finish(),
             ReceiveCommand::Sign { object, seed } => {
@@ -298,17 +298,17 @@ impl StreamReceiver {
             }
             Ok(false) => {
                 self.give_up(
-                    self.lost(Code::Integrity, "the partial file differs from the data that was sent"),
+                    self.lost(ErrorCode::Integrity, "the partial file differs from the data that was sent"),
                 );
             }
             Err(error) => {
                 let why = format!("cannot read back the partial file ({error})");
-                self.give_up(self.lost(Code::Io, &why));
+                self.give_up(self.lost(ErrorCode::Io, &why));
             }
         }
     }
 
-    fn lost(&self, code: Code, why: &str) -> Refusal {
+    fn lost(&self, code: ErrorCode, why: &str) -> Refusal {
         let path = String::from_utf8_lossy(&self.path);
         let hint = "a stream can be read only once: start it again from its beginning";
         (code, format!("{path}: {why}; {hint}"))
@@ -327,7 +327,7 @@ impl StreamReceiver {
             // The previous attempt may have renamed the file and been killed before it reported success.
             let end = self.parts.end.filter(|_| self.may_read_replaced);
             let Some(placed) = end.and_then(|end| joined.placed(&end)) else {
-                return Err(self.lost(Code::NotFound, "the partial file is missing"));
+                return Err(self.lost(ErrorCode::NotFound, "the partial file is missing"));
             };
             self.sink = None;
             Arc::new(placed)
@@ -343,7 +343,7 @@ impl StreamReceiver {
         let baseline = self.replaced.held();
         let result = open_pack(&pack.bytes).map_err(damaged).and_then(|(digest, entries)| {
             if digest.is_some_and(|digest| blake3::hash(entries) != *digest) {
-                return Err((Code::Integrity, "a pack was corrupted in transit".to_owned()));
+                return Err((ErrorCode::Integrity, "a pack was corrupted in transit".to_owned()));
             }
             let (mut checkpoint, mut again) = (None, BTreeSet::new());
             for entry in Pack::new(entries) {
@@ -351,14 +351,14 @@ impl StreamReceiver {
                 let (size, held) = (entry.header.size, Vec::new());
                 if entry.header.object == STREAM_CHECKPOINT {
                     checkpoint = StreamCheckpoint::of(&entry);
-                    let (object, place, baseline) =
+                    let (object, target, baseline) =
                         (STREAM_CHECKPOINT, TargetState::Held, BaselineRef::NOTHING);
-                    opened.push(OpenedObject { object, place, size, held, baseline });
+                    opened.push(OpenedObject { object, target, size, held, baseline });
                 } else if let Some((part, is_wanted)) = self.parts.announce(&entry)? {
                     again.insert(part);
-                    let place =
+                    let target =
                         if is_wanted { TargetState::Open(part_of(self.id, part)) } else { TargetState::Held };
-                    opened.push(OpenedObject { object: part.number(), place, size, held, baseline });
+                    opened.push(OpenedObject { object: part.number(), target, size, held, baseline });
                 }
             }
             checkpoint.map_or(Ok(()), |checkpoint| self.resume(checkpoint, again))
@@ -406,7 +406,7 @@ impl StreamReceiver {
             }
             WriteEvent::End => self.finished(Ok(Notes::default())),
             WriteEvent::Broken(text) => {
-                self.abort((Code::Io, format!("the stream was not read to its end: {text}")));
+                self.abort((ErrorCode::Io, format!("the stream was not read to its end: {text}")));
             }
         }
     }
@@ -458,7 +458,7 @@ impl StreamReceiver {
 impl Drop for StreamReceiver {
     fn drop(&mut self) {
         if let Some(reason) = self.node.files.no_space_error(self.id) {
-            self.log.ends(Code::NoSpace, &reason);
+            self.log.ends(ErrorCode::NoSpace, &reason);
         }
         self.node.files.remove(self.id);
         self.node.close_files();
@@ -484,7 +484,7 @@ pub(super) fn read_at(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> std::io:
 }
 
 fn damaged(error: dwcp_abi::codec::CodecError) -> Refusal {
-    (Code::Protocol, format!("malformed pack: {error}"))
+    (ErrorCode::Protocol, format!("malformed pack: {error}"))
 }
 
 #[cfg(test)]

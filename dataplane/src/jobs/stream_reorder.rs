@@ -2,7 +2,7 @@
 //! complete. Used by the receiving thread.
 use std::collections::BTreeMap;
 
-use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, PART_BYTES, StreamPart};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, PART_BYTES, StreamPart};
 
 use super::stream_checkpoint::CommittedParts;
 use crate::runtime_config::Refusal;
@@ -29,7 +29,7 @@ impl Parts {
 
     /// Handles an announced entry. For a part, returns whether its data is needed.
     pub(super) fn announce(&mut self, entry: &Entry<'_>) -> Result<Option<(StreamPart, bool)>, Refusal> {
-        let invalid = |text: &str| (Code::Protocol, format!("the peer sent an invalid stream: {text}"));
+        let invalid = |text: &str| (ErrorCode::Protocol, format!("the peer sent an invalid stream: {text}"));
         match entry.header.kind {
             EntryKind::Object => {}
             EntryKind::StreamEnd => {
@@ -47,7 +47,7 @@ impl Parts {
             return Ok(Some((part, false)));
         }
         if self.open.len() >= PARTS_OPEN_MAX || self.open.len() + self.ahead.len() >= self.capacity {
-            return Err((Code::Busy, "the peer has too many stream parts in flight".to_owned()));
+            return Err((ErrorCode::Busy, "the peer has too many stream parts in flight".to_owned()));
         }
         match self.open.insert(part, size) {
             Some(before) if before != size => Err(invalid("a part was announced with two different sizes")),
@@ -71,7 +71,7 @@ impl Parts {
             } else if self.ahead.len() < self.capacity {
                 self.ahead.insert(part, size);
             } else {
-                return Err((Code::Protocol, "the peer resumed a stream with too many gaps".to_owned()));
+                return Err((ErrorCode::Protocol, "the peer resumed a stream with too many gaps".to_owned()));
             }
         }
         self.join();
@@ -92,7 +92,9 @@ impl Parts {
     pub(super) fn whole(&self) -> Result<EntryHeader, Refusal> {
         match self.end {
             Some(end) if end.size == self.joined && self.open.is_empty() && self.ahead.is_empty() => Ok(end),
-            Some(_) | None => Err((Code::Protocol, "the peer ended a stream with parts missing".to_owned())),
+            Some(_) | None => {
+                Err((ErrorCode::Protocol, "the peer ended a stream with parts missing".to_owned()))
+            }
         }
     }
 }
@@ -179,7 +181,7 @@ mod tests {
             entry(EntryKind::Object, 1, 0),
             entry(EntryKind::Object, 1, PART_BYTES + 1),
         ] {
-            assert_eq!(parts.announce(&invalid).unwrap_err().0, Code::Protocol);
+            assert_eq!(parts.announce(&invalid).unwrap_err().0, ErrorCode::Protocol);
         }
         // A short part in the middle leaves a gap that nothing fills.
         parts.announce(&entry(EntryKind::Object, 1, 5)).unwrap();

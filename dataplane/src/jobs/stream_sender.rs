@@ -11,8 +11,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, never, select, unbounded};
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{
-    BaselineRef, Code, EntryHeader, EntryKind, FLAG_SOLE, PART_BYTES, PackWriter, STREAM_CHECKPOINT,
-    Signature, StreamPart,
+    BaselineRef, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY, PART_BYTES, PackWriter,
+    STREAM_CHECKPOINT, Signature, StreamPart,
 };
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey};
 
@@ -90,14 +90,14 @@ fn open(
 ) -> Result<(Arc<OwnedFd>, EntryHeader, Origin), Refusal> {
     if let SourcePaths::Local(_) = sources {
         let intake = PipeReader::start(&node.streams, job.id, PARTS_KEPT_MAX)
-            .map_err(|error| (Code::Io, format!("cannot spool a stream: {error}")))?;
+            .map_err(|error| (ErrorCode::Io, format!("cannot spool a stream: {error}")))?;
         return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
     }
     let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job)?) else {
-        return Err((Code::Forbidden, "only one file can be fetched as a stream".to_owned()));
+        return Err((ErrorCode::Forbidden, "only one file can be fetched as a stream".to_owned()));
     };
     let (file, header, seen) = source.open_file()?;
-    let header = EntryHeader { flags: FLAG_SOLE, ..header };
+    let header = EntryHeader { flags: FLAG_ONLY_ENTRY, ..header };
     let seen = StreamedVersion::new(&file, seen);
     Ok((Arc::new(file), header, Origin::File { seen, next: StreamPart::new(1) }))
 }
@@ -168,7 +168,7 @@ impl StreamSender {
         (self.worker, self.serial) = (attempt.worker, attempt.serial);
         (self.signature, self.buffer, self.is_resuming) = (SignatureState::Unknown, None, true);
         let can_resume = self.checkpoint.bytes == 0 || self.node.resumes_streams(self.job.peer);
-        let result = if can_resume { Ok(()) } else { Err((Code::Io, CANNOT_RESUME.to_owned())) };
+        let result = if can_resume { Ok(()) } else { Err((ErrorCode::Io, CANNOT_RESUME.to_owned())) };
         self.reply(TreeReply::ScannerOpened { job: self.job, result });
     }
 
@@ -325,8 +325,10 @@ impl StreamSender {
                 ReadEvent::End => self.has_ended = true,
                 ReadEvent::Broken(text) => {
                     let text = format!("the stream was aborted: {text}; the peer keeps none of it");
-                    return self
-                        .reply(TreeReply::ScannerOpened { job: self.job, result: Err((Code::Io, text)) });
+                    return self.reply(TreeReply::ScannerOpened {
+                        job: self.job,
+                        result: Err((ErrorCode::Io, text)),
+                    });
                 }
             }
         }
@@ -360,10 +362,17 @@ impl StreamSender {
         if checkpoint.bytes > 0 {
             let (object, size) = (STREAM_CHECKPOINT, checkpoint.bytes);
             let header = EntryHeader { kind: EntryKind::Object, object, size, ..whole };
-            let appended = pack.append_with(header, (NAME, &checkpoint.records()[..]), &[]);
+            let appended = pack.append_with(header, NAME, &checkpoint.records()[..], &[]);
             debug_assert!(appended.is_ok(), "a pack has room for the checkpoint");
             let extents = Vec::new();
-            objects.push(FoundObject { object, file: NO_FILE, size, extents, ahead: None, whole: true });
+            objects.push(FoundObject {
+                object,
+                file: NO_FILE,
+                size,
+                extents,
+                expected_baseline: None,
+                whole: true,
+            });
         }
         for &part in parts {
             let (object, size) = (part.number(), part.length(whole.size));
@@ -371,7 +380,7 @@ impl StreamSender {
             let appended = pack.append(header, NAME, &[]);
             debug_assert!(appended.is_ok(), "a pack has room for its parts");
             let (file, extents) = (part_of(self.id, part), vec![(0, size)]);
-            objects.push(FoundObject { object, file, size, extents, ahead: None, whole: false });
+            objects.push(FoundObject { object, file, size, extents, expected_baseline: None, whole: false });
         }
         if end {
             let appended = pack.append(whole, NAME, &[]);
@@ -386,7 +395,7 @@ impl StreamSender {
         }
         self.open.extend(parts);
         let entries = u64::from(pack.entries());
-        let length = pack.seal(|entries| *blake3::hash(entries).as_bytes());
+        let length = pack.finish(|entries| *blake3::hash(entries).as_bytes());
         buffer.truncate(length);
         let (job, failures) = (self.job, Vec::new());
         self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes: 0, objects, failures, end });
@@ -407,7 +416,7 @@ impl Drop for StreamSender {
 fn new_stream_header() -> EntryHeader {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     EntryHeader {
-        flags: FLAG_SOLE,
+        flags: FLAG_ONLY_ENTRY,
         mode: 0o644,
         mtime_ns: now.subsec_nanos(),
         mtime_s: now.as_secs() as i64,

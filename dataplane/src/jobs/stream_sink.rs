@@ -2,7 +2,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::JobKey;
 
 use super::Destination;
@@ -48,7 +48,7 @@ impl Sink {
                 let joined = StreamFile::open(root, &path, options);
                 let joined = joined.map_err(|error| (error.code(), error.to_string()))?;
                 let fsync = FsyncThread::start(job.id, joined.file()).map_err(|error| {
-                    (Code::Busy, format!("cannot start a thread for the stream: {error}"))
+                    (ErrorCode::Busy, format!("cannot start a thread for the stream: {error}"))
                 })?;
                 let access = BaselineAccess::new(job, may_read);
                 let replaced =
@@ -57,7 +57,7 @@ impl Sink {
             }
             Destination::Local(_) => {
                 let failed =
-                    |error| (Code::Io, format!("cannot spool a stream in the state directory: {error}"));
+                    |error| (ErrorCode::Io, format!("cannot spool a stream in the state directory: {error}"));
                 let spool = Spool::new(&node.streams).map_err(failed)?;
                 let outlet = PipeWriter::start(&node.streams, job.id, &spool).map_err(failed)?;
                 Ok((Self::Program { spool, outlet }, None))

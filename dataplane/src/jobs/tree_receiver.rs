@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 
 use crossbeam_channel::{Receiver as Orders, TryRecvError, unbounded};
-use dwcp_abi::wire::{BaselineRef, Code};
+use dwcp_abi::wire::{BaselineRef, ErrorCode};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 
@@ -118,7 +118,7 @@ fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refus
     // Whether the limit is exceeded would tell the peer, without changing anything, if a name matches its patterns.
     if !may_read && tree.options.max_delete.is_some() && !tree.filters.is_empty() {
         let text = "a write-only export does not accept --max-delete together with --include or --exclude";
-        return Err((Code::Forbidden, text.to_owned()));
+        return Err((ErrorCode::Forbidden, text.to_owned()));
     }
     let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
     let destination = destination_root(&name, &root)?;
@@ -196,7 +196,7 @@ impl Store {
                 }
                 ReceiveCommand::Commit { object, digest, verify } => self.commit(object, digest, verify),
                 ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
-                ReceiveCommand::Discard { object, text, left_out } => self.discard(object, &text, left_out),
+                ReceiveCommand::Discard { object, text, omitted } => self.discard(object, &text, omitted),
                 ReceiveCommand::Finish => self.finish(),
                 ReceiveCommand::Abandon => {
                     self.readings.clear();
@@ -216,7 +216,7 @@ impl Store {
         }
         for (file, _, _) in self.files.values() {
             if let Some(reason) = self.node.files.no_space_error(*file) {
-                self.log.ends(Code::NoSpace, &reason);
+                self.log.ends(ErrorCode::NoSpace, &reason);
             }
             self.node.files.remove(*file);
         }
@@ -299,14 +299,17 @@ impl Store {
                 let failures = unpacked.failures.len() as u64;
                 let mut opened = Vec::new();
                 for object in unpacked.opened {
-                    opened.extend(self.place(object));
+                    opened.extend(self.open_target(object));
                 }
                 for failure in unpacked.failures {
                     opened.extend(self.failed(failure));
                 }
-                let Offered { question, missing, held, .. } = unpacked.offered;
-                if question != 0 {
-                    self.reply(self.worker, TreeReply::Wanted { job: self.job, question, missing, held });
+                let Offered { offer_id, missing, held, .. } = unpacked.offered;
+                if offer_id != 0 {
+                    self.reply(
+                        self.worker,
+                        TreeReply::OffersChecked { job: self.job, offer_id, missing, held },
+                    );
                 }
                 let needless = unpacked.sent_needlessly;
                 let entries = unpacked.entries + unpacked.lost + needless.files;
@@ -314,7 +317,7 @@ impl Store {
                 TreeReply::Unpacked { task, entries, bytes, opened, failures, fatal: None }
             }
             Err(error) => {
-                if error.code() == Code::Again {
+                if error.code() == ErrorCode::Again {
                     // A patch did not apply, so the next attempt receives small files in full.
                     self.node.first_seen.note_mismatch(self.node.job_tag(self.job));
                 }
@@ -330,10 +333,10 @@ impl Store {
     fn failed(&mut self, failure: Failure) -> Option<OpenedObject> {
         self.failures += 1;
         add_line(&mut self.lines, failure.line());
-        let place = TargetState::Refused(failure.code);
+        let target = TargetState::Refused(failure.code);
         failure.object.map(|object| OpenedObject {
             object,
-            place,
+            target,
             size: 0,
             held: Vec::new(),
             baseline: BaselineRef::NOTHING,
@@ -372,7 +375,7 @@ impl Store {
         self.reply(self.worker, TreeReply::Committed { job: self.job, object, result });
     }
 
-    fn discard(&mut self, object: u64, text: &str, is_left_out: bool) {
+    fn discard(&mut self, object: u64, text: &str, is_omitted: bool) {
         if let Some((file, _, _)) = self.files.remove(&object) {
             self.node.files.remove(file);
         }
@@ -380,9 +383,9 @@ impl Store {
         self.readings.retain(|reading| reading.object() != object);
         self.failures += 1;
         let Some(receiver) = &mut self.receiver else { return };
-        let path = if is_left_out { receiver.leave_out(object) } else { receiver.discard(object) };
+        let path = if is_omitted { receiver.leave_out(object) } else { receiver.discard(object) };
         if let Some(path) = path {
-            add_line(&mut self.lines, line_of(&path, text, is_left_out));
+            add_line(&mut self.lines, line_of(&path, text, is_omitted));
         }
     }
 
@@ -448,12 +451,12 @@ fn verify_file(
 ) -> Result<(), Refusal> {
     let digest = digest_kind
         .of_file(file, size)
-        .map_err(|errno| (Code::Io, format!("cannot read back a partial file: {}", errno.desc())))?;
+        .map_err(|errno| (ErrorCode::Io, format!("cannot read back a partial file: {}", errno.desc())))?;
     if digest == Some(expected) {
         return Ok(());
     }
     Err((
-        Code::Integrity,
+        ErrorCode::Integrity,
         "a file on disk differs from the data received; check for failing memory or storage, or for a source \
          that changed during the transfer"
             .to_owned(),

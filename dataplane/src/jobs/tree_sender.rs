@@ -127,8 +127,8 @@ impl Scan {
                     self.buffer = Some(buffer);
                     self.fill_if_ready();
                 }
-                ScanCommand::OnOfferReply { question, missing } => {
-                    self.scanner.on_offer_reply(question, &missing);
+                ScanCommand::OnOfferReply { offer_id, missing } => {
+                    self.scanner.on_offer_reply(offer_id, &missing);
                     self.fill_if_ready();
                 }
                 ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
@@ -192,18 +192,19 @@ impl Scan {
         let may_take = |expected: &BaselineRef| {
             expected.length == 0 || self.node.accepts_speculative_chunks(self.job.peer)
         };
-        let mut ahead = found.old_version.filter(|expected| self.is_speculative && may_take(expected));
+        let mut expected_baseline =
+            found.old_version.filter(|expected| self.is_speculative && may_take(expected));
         let mut whole = false;
-        if let Some(expected) = ahead.filter(|expected| expected.length > 0) {
+        if let Some(expected) = expected_baseline.filter(|expected| expected.length > 0) {
             match self.node.sender_cache.find_expected(expected) {
                 Some(against) => {
                     whole = self.use_baseline(id, &file, found.size, against) == DeltaEstimate::Most
                 }
                 // The baseline is not stored, so a signature may be needed.
-                None => ahead = None,
+                None => expected_baseline = None,
             }
         }
-        FoundObject { object: found.object, file: id, size: found.size, extents, ahead, whole }
+        FoundObject { object: found.object, file: id, size: found.size, extents, expected_baseline, whole }
     }
 
     /// Enables delta encoding for a file if that is worthwhile.

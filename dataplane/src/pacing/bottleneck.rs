@@ -35,7 +35,7 @@ impl Evidence {
             return PathLimit::Configured;
         }
         if self.delivered == 0 {
-            return PathLimit::Silent;
+            return PathLimit::Stalled;
         }
         if is_used(self.configured, self.delivered)
             && self.configured.unwrap_or(0) <= self.pacing_rate.unwrap_or(u64::MAX)
@@ -52,7 +52,7 @@ impl Evidence {
             // Short paths use large segments, so a slow lane may send only one in several seconds. The average over one
             // second is then unreliable, and the peak is used instead.
             Reason::Short if is_used(self.configured, self.peak) => PathLimit::Configured,
-            Reason::Searching | Reason::Room | Reason::Queue | Reason::Loss
+            Reason::Startup | Reason::Headroom | Reason::Queue | Reason::Loss
                 if self.is_loss_limited(congestion) =>
             {
                 PathLimit::Losses
@@ -82,11 +82,11 @@ pub(super) fn limit(reason: Reason) -> PathLimit {
     match reason {
         Reason::Unknown => PathLimit::Unknown,
         Reason::Short => PathLimit::Short,
-        Reason::Searching => PathLimit::Searching,
+        Reason::Startup => PathLimit::Startup,
         Reason::Queue => PathLimit::Queue,
         Reason::Loss => PathLimit::Loss,
-        Reason::Room => PathLimit::Room,
-        Reason::Demand => PathLimit::Demand,
+        Reason::Headroom => PathLimit::Headroom,
+        Reason::AppLimited => PathLimit::AppLimited,
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     const EVIDENCE: Evidence = Evidence {
-        reason: Reason::Searching,
+        reason: Reason::Startup,
         delivered: 10_000_000,
         peak: 10_000_000,
         pacing_rate: None,
@@ -115,9 +115,9 @@ mod tests {
     #[test]
     fn the_limiting_factor_is_identified() {
         let cases = [
-            (EVIDENCE, PathLimit::Searching),
+            (EVIDENCE, PathLimit::Startup),
             (Evidence { configured: Some(11_000_000), ..EVIDENCE }, PathLimit::Configured),
-            (Evidence { configured: Some(20_000_000), ..EVIDENCE }, PathLimit::Searching),
+            (Evidence { configured: Some(20_000_000), ..EVIDENCE }, PathLimit::Startup),
             (
                 Evidence {
                     configured: Some(11_000_000),
@@ -141,27 +141,30 @@ mod tests {
                 PathLimit::Configured,
             ),
             (Evidence { configured: Some(20_000_000), reason: Reason::Short, ..EVIDENCE }, PathLimit::Short),
-            (Evidence { delivered: 0, configured: Some(0), ..EVIDENCE }, PathLimit::Silent),
-            (Evidence { job_limited: true, reason: Reason::Demand, ..EVIDENCE }, PathLimit::Configured),
+            (Evidence { delivered: 0, configured: Some(0), ..EVIDENCE }, PathLimit::Stalled),
+            (Evidence { job_limited: true, reason: Reason::AppLimited, ..EVIDENCE }, PathLimit::Configured),
             (Evidence { receiver_us: 700_000, ..EVIDENCE }, PathLimit::Receiver),
-            (Evidence { receiver_us: 300_000, ..EVIDENCE }, PathLimit::Searching),
+            (Evidence { receiver_us: 300_000, ..EVIDENCE }, PathLimit::Startup),
             (Evidence { buffer_us: 700_000, ..EVIDENCE }, PathLimit::Buffer),
             (Evidence { resent_millionths: 10_000, ..EVIDENCE }, PathLimit::Losses),
-            (Evidence { resent_millionths: 10_000, reason: Reason::Demand, ..EVIDENCE }, PathLimit::Demand),
+            (
+                Evidence { resent_millionths: 10_000, reason: Reason::AppLimited, ..EVIDENCE },
+                PathLimit::AppLimited,
+            ),
             (
                 Evidence {
                     resent_millionths: 10_000,
                     pacing_rate: Some(10_500_000),
-                    reason: Reason::Room,
+                    reason: Reason::Headroom,
                     ..EVIDENCE
                 },
-                PathLimit::Room,
+                PathLimit::Headroom,
             ),
         ];
         for (evidence, limit) in cases {
             assert_eq!(evidence.limit(b"cubic"), limit, "{evidence:?}");
         }
         let lossy = Evidence { resent_millionths: 10_000, ..EVIDENCE };
-        assert_eq!(lossy.limit(b"bbr"), PathLimit::Searching, "BBR does not back off on loss");
+        assert_eq!(lossy.limit(b"bbr"), PathLimit::Startup, "BBR does not back off on loss");
     }
 }

@@ -145,7 +145,7 @@ impl PathStatus {
             rtt_min_us: self.rtt_min_us,
             resent_millionths: self.evidence.resent_millionths,
             delivered_bytes_per_s: self.evidence.delivered,
-            ceiling_bytes_per_s: self.evidence.pacing_rate.unwrap_or(0),
+            pacing_bytes_per_s: self.evidence.pacing_rate.unwrap_or(0),
             busy: self.busy,
             transitions: self.transitions,
             configured_bytes_per_s: self.evidence.configured.unwrap_or(0),

@@ -298,7 +298,7 @@ impl Path {
 
     /// The bottleneck rate in bytes per second, if it was found by saturating the path.
     fn bottleneck_rate(&self) -> Option<u64> {
-        let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Searching);
+        let is_found = !matches!(self.control.reason(), Reason::Unknown | Reason::Startup);
         self.control.decision().rate_bytes_per_s.filter(|_| is_found)
     }
 

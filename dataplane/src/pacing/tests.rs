@@ -222,7 +222,7 @@ fn a_path_that_stops_delivering_is_reported_as_silent() {
         .filter_map(|half_second| limit(half_second, if half_second < 4 { &flows } else { &stuck }))
         .collect();
     assert!(
-        reports.starts_with(&[PathLimit::Short]) && reports.ends_with(&[PathLimit::Silent]),
+        reports.starts_with(&[PathLimit::Short]) && reports.ends_with(&[PathLimit::Stalled]),
         "{reports:?}"
     );
     let idle = Measurement { busy: 0, busy_us: 0, ..stuck };

@@ -95,7 +95,7 @@ impl Streams {
                 "the limit of {WAITING_MAX} streams waiting to start is reached"
             )));
         }
-        waiting.entry((hello.job, hello.way)).or_insert(connection);
+        waiting.entry((hello.job, hello.direction)).or_insert(connection);
         self.connected.notify_all();
         Ok(())
     }

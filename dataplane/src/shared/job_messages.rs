@@ -21,7 +21,7 @@ pub enum ScanCommand {
     /// A part of a requested [`dwcp_abi::wire::Signature`] has arrived.
     OnSignature { object: u64, part: Vec<u8> },
     /// The receiver has replied to an offer with the files that it wants.
-    OnOfferReply { question: u64, missing: Vec<u8> },
+    OnOfferReply { offer_id: u64, missing: Vec<u8> },
     /// The object has ended. `keep` is the digest of the delivered content, which is stored as a baseline unless it
     /// belongs to a stream.
     Forget { object: u64, keep: Option<Hash> },
@@ -37,8 +37,8 @@ pub enum ReceiveCommand {
     Commit { object: u64, digest: Hash, verify: bool },
     /// Compute the signature of the file that an object will replace.
     Sign { object: u64, seed: u64 },
-    /// Discard the object for the reason in `text`. With `left_out`, it was skipped and has not failed.
-    Discard { object: u64, text: String, left_out: bool },
+    /// Discard the object for the reason in `text`. With `omitted`, it was skipped and has not failed.
+    Discard { object: u64, text: String, omitted: bool },
     /// Finalise the tree.
     Finish,
     /// Remove partial files, because no attempt will resume them.
@@ -93,9 +93,9 @@ pub enum TreeReply {
         fatal: Option<Refusal>,
     },
     /// An announced object is open. The reply to its pack did not include it.
-    Placed { job: JobKey, placed: OpenedObject },
+    TargetOpened { job: JobKey, opened: OpenedObject },
     /// The offered files that the receiver wants.
-    Wanted { job: JobKey, question: u64, missing: Vec<u8>, held: Files },
+    OffersChecked { job: JobKey, offer_id: u64, missing: Vec<u8>, held: Files },
     /// An early pack timed out waiting for its job.
     Unclaimed { task: TaskId },
     /// An object was committed, or its commit failed.

@@ -67,7 +67,7 @@ impl TunnelReport {
                 peer: &peer.0,
                 lanes: stats.lanes,
                 rtt_us: stats.rtt_us,
-                begun_open: stats.outgoing_open,
+                initiated_open: stats.outgoing_open,
                 accepted_open: stats.incoming_open,
                 accepted: stats.accepted,
                 refused: stats.refused,

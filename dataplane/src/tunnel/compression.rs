@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::{
-    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, TUNNEL_FLAG_CODED, TUNNEL_FLAG_OPENER,
-    TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelHeader, TunnelKind, tunnel_seal,
+    BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, ContentId, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER,
+    TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelHeader, TunnelKind, write_tunnel_header,
 };
 use dwcp_hde::{
     Baseline, Choice, DecodeError, Decoder, Dictionary, Encoded, Encoder, Limits, MemoryBaseline, Resolver,
@@ -96,7 +96,8 @@ impl Compressor {
         let block = &self.coded[..encoded.length];
         bytes[TUNNEL_HEADER_BYTES..][..block.len()].copy_from_slice(block);
         // The block is shorter than the payload that it replaces, so it fits.
-        tunnel_seal(kind, flags | TUNNEL_FLAG_CODED, connection, offset, block.len(), bytes).unwrap_or(length)
+        write_tunnel_header(kind, flags | TUNNEL_FLAG_COMPRESSED, connection, offset, block.len(), bytes)
+            .unwrap_or(length)
     }
 
     /// Compresses a payload with the connection's history as context, unless it is too short or backing off.
@@ -138,7 +139,7 @@ impl Compressor {
         frame: &TunnelFrame<'a>,
         context: Option<&mut LaneContext>,
     ) -> Result<TunnelFrame<'a>, DecompressError> {
-        if frame.header.flags & TUNNEL_FLAG_CODED == 0 {
+        if frame.header.flags & TUNNEL_FLAG_COMPRESSED == 0 {
             return Ok(*frame);
         }
         let head = frame.payload.first_chunk::<BLOCK_HEADER_BYTES>().ok_or(CodecError::Truncated)?;
@@ -151,7 +152,7 @@ impl Compressor {
         if let Some(context) = context {
             context.received.append(key, &self.plain[..count]);
         }
-        let flags = frame.header.flags & !TUNNEL_FLAG_CODED;
+        let flags = frame.header.flags & !TUNNEL_FLAG_COMPRESSED;
         // The decoder's limits keep the length within a `u16`.
         let header = TunnelHeader { flags, length: count as u16, ..frame.header };
         Ok(TunnelFrame { header, payload: &self.plain[..count] })
@@ -189,7 +190,7 @@ mod tests {
     fn frame(payload: &[u8]) -> Vec<u8> {
         let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
         bytes[TUNNEL_HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
-        let length = tunnel_seal(TunnelKind::Data, 1, 7, 99, payload.len(), &mut bytes).unwrap();
+        let length = write_tunnel_header(TunnelKind::Data, 1, 7, 99, payload.len(), &mut bytes).unwrap();
         bytes.truncate(length);
         bytes
     }
@@ -257,7 +258,8 @@ mod tests {
             let mut damaged = bytes[..length].to_vec();
             damaged[at] ^= 0x41;
             let count = length - TUNNEL_HEADER_BYTES;
-            tunnel_seal(TunnelKind::Data, 1 | TUNNEL_FLAG_CODED, 7, 99, count, &mut damaged).unwrap();
+            write_tunnel_header(TunnelKind::Data, 1 | TUNNEL_FLAG_COMPRESSED, 7, 99, count, &mut damaged)
+                .unwrap();
             let frame = TunnelFrame::decode_front(&damaged).unwrap().unwrap();
             assert!(sender.decode(&frame, None).is_err(), "byte {at}");
         }
@@ -281,7 +283,7 @@ mod tests {
             let text = if number % 4 == 0 { message(number).repeat(6) } else { message(number) };
             let mut bytes = frame(&text);
             let plain_length =
-                tunnel_seal(TunnelKind::Data, 1, connection, 99, text.len(), &mut bytes).unwrap();
+                write_tunnel_header(TunnelKind::Data, 1, connection, 99, text.len(), &mut bytes).unwrap();
             let length = compressor.encode(&mut bytes, plain_length, Some(&mut sent));
             let coded = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
             let decoded = compressor.decode(&coded, Some(&mut received)).unwrap();

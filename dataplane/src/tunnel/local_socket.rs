@@ -4,7 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{ConnectionKey, Mux};
 use dwcp_sys::socket::{Keepalive, set_keepalive, set_no_delay};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -157,12 +157,12 @@ fn linger(stream: &TcpStream, resets: bool) {
 }
 
 /// The reset code and text for an error on a local socket.
-pub(super) fn reset_reason(error: &io::Error) -> (Code, String) {
+pub(super) fn reset_reason(error: &io::Error) -> (ErrorCode, String) {
     match error.kind() {
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-            (Code::Cancelled, "the application at the other end reset the connection".to_owned())
+            (ErrorCode::Cancelled, "the application at the other end reset the connection".to_owned())
         }
-        _ => (Code::Io, format!("the application's connection at the other end failed: {error}")),
+        _ => (ErrorCode::Io, format!("the application's connection at the other end failed: {error}")),
     }
 }
 

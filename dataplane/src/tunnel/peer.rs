@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
 use super::event_loop::LoopContext;
@@ -164,7 +164,7 @@ impl Peer {
         cx: &mut LoopContext<'_>,
     ) -> Result<(), String> {
         let key = self.mux.open(target.as_bytes(), cx.time).map_err(|code| {
-            if code == Code::Busy {
+            if code == ErrorCode::Busy {
                 let limit = TunnelLimits::default().connections_max;
                 format!("the limit of {limit} tunnelled connections to {} is reached", self.name)
             } else {
@@ -213,7 +213,7 @@ impl Peer {
     }
 
     /// Refuses a connection that the peer requested.
-    pub(super) fn refuse(&mut self, key: ConnectionKey, code: Code, text: &str) {
+    pub(super) fn refuse(&mut self, key: ConnectionKey, code: ErrorCode, text: &str) {
         tracing::info!(peer = %self.name, text, "a tunnelled connection was refused");
         self.stats.refused += 1;
         self.mux.reset(key, code, text);
@@ -287,7 +287,7 @@ impl Peer {
                         cx.pongs.push((number, rtt_ns, String::new()));
                     }
                 }
-                TunnelEvent::Silent { lane } => {
+                TunnelEvent::LaneTimedOut { lane } => {
                     if self.sockets.is_empty() {
                         tracing::debug!(peer = %self.name, lane = lane.0, "tunnel lane silent");
                     } else {
@@ -355,7 +355,7 @@ impl Peer {
     /// Resets all connections and closes all lanes.
     pub(super) fn end(&mut self, text: &str, cx: &mut LoopContext<'_>) {
         for key in self.mux.connections() {
-            self.mux.reset(key, Code::Draining, text);
+            self.mux.reset(key, ErrorCode::Draining, text);
             match self.detach(key, cx) {
                 Some(socket) => drop(socket),
                 None => cx.withdrawn.push((self.name.clone(), key)),

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::ipc::FOR_PEERS_DSCP;
-use dwcp_abi::wire::Code;
+use dwcp_abi::ipc::TUNNEL_TARGET_DSCP;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::ConnectionKey;
 
 use super::local_socket::reset_on_close;
@@ -31,7 +31,7 @@ pub(super) struct Target {
 }
 
 /// The error code and text that the opener gets if a target cannot be connected.
-pub(super) type Refusal = (Code, String);
+pub(super) type Refusal = (ErrorCode, String);
 
 /// A parsed target.
 pub(super) enum TargetAddress {
@@ -51,7 +51,7 @@ pub(super) fn check_target(
     target: &[u8],
 ) -> Result<TargetAddress, Refusal> {
     let shown = String::from_utf8_lossy(target).into_owned();
-    let malformed = || (Code::Protocol, format!("{shown}: expected host:port such as db.example:5432"));
+    let malformed = || (ErrorCode::Protocol, format!("{shown}: expected host:port such as db.example:5432"));
     let text = std::str::from_utf8(target).map_err(|_| malformed())?;
     let (host, port) = text.rsplit_once(':').ok_or_else(malformed)?;
     let port: u16 = port.parse().ok().filter(|&port| port != 0).ok_or_else(malformed)?;
@@ -63,7 +63,7 @@ pub(super) fn check_target(
         let text = format!(
             "{shown}: not a target for {peer}: add \"{peer}:{shown}\" to `tunnels.allow` in the configuration of the node that connects it"
         );
-        return Err((Code::Forbidden, text));
+        return Err((ErrorCode::Forbidden, text));
     }
     Ok(match host.parse() {
         Ok(address) => TargetAddress::Address(SocketAddr::new(address, port)),
@@ -95,7 +95,9 @@ impl Target {
                 self.addresses = addresses;
                 Ok(())
             }
-            Err(error) => Err((Code::NotFound, format!("{}: cannot resolve the name: {error}", self.text))),
+            Err(error) => {
+                Err((ErrorCode::NotFound, format!("{}: cannot resolve the name: {error}", self.text)))
+            }
         }
     }
 
@@ -105,7 +107,7 @@ impl Target {
             let left = self.addresses.len() - self.next;
             let Some(&address) = self.addresses.get(self.next) else {
                 let why = self.last_error.take().unwrap_or_else(|| "it has no address".to_owned());
-                return Err((Code::Io, format!("{}: cannot connect: {why}", self.text)));
+                return Err((ErrorCode::Io, format!("{}: cannot connect: {why}", self.text)));
             };
             self.next += 1;
             // Divide the remaining time, so that an unresponsive address leaves some for the others.
@@ -156,7 +158,7 @@ fn options(address: SocketAddr) -> SocketOptions {
     let ip = address.ip().to_canonical();
     // The unspecified address also means this host.
     let is_local = ip.is_loopback() || ip.is_unspecified();
-    SocketOptions { dscp: if is_local { FOR_PEERS_DSCP } else { 0 }, ..SocketOptions::default() }
+    SocketOptions { dscp: if is_local { TUNNEL_TARGET_DSCP } else { 0 }, ..SocketOptions::default() }
 }
 
 /// RFC 1035 §2.3.4.
@@ -183,7 +185,7 @@ mod tests {
             target.handle_resolved(Ok([address].into())).unwrap();
             let stream = target.connect_next(now).unwrap();
             let service = getsockopt(stream, sockopt::Ipv4Tos).unwrap();
-            assert_eq!(service >> 2, i32::from(FOR_PEERS_DSCP), "{ip}");
+            assert_eq!(service >> 2, i32::from(TUNNEL_TARGET_DSCP), "{ip}");
         }
         assert_eq!(options("192.0.2.1:80".parse().unwrap()).dscp, 0);
     }
@@ -201,14 +203,14 @@ mod tests {
             matches!(check_target(&config, &west, b"db:7"), Ok(TargetAddress::Name(name)) if name == "db:7")
         );
         for (target, code) in [
-            (&b"db:70"[..], Code::Forbidden),
-            (b"127.0.0.1:22", Code::Forbidden),
-            (b"db", Code::Protocol),
-            (b"db:0", Code::Protocol),
-            (b"db:99999", Code::Protocol),
-            (b":7", Code::Protocol),
-            (b"d\nb:7", Code::Protocol),
-            (b"\xff:7", Code::Protocol),
+            (&b"db:70"[..], ErrorCode::Forbidden),
+            (b"127.0.0.1:22", ErrorCode::Forbidden),
+            (b"db", ErrorCode::Protocol),
+            (b"db:0", ErrorCode::Protocol),
+            (b"db:99999", ErrorCode::Protocol),
+            (b":7", ErrorCode::Protocol),
+            (b"d\nb:7", ErrorCode::Protocol),
+            (b"\xff:7", ErrorCode::Protocol),
         ] {
             let refusal = check_target(&config, &west, target).err().map(|(code, _)| code);
             assert_eq!(refusal, Some(code), "{}", String::from_utf8_lossy(target));

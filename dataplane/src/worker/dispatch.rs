@@ -61,8 +61,8 @@ impl Parts {
                 files.write(cx, ChunkRequest { task, file, offset, length, source, buffer, digest });
             }
 
-            Output::OpenScanner { job, attempt, asked, options } => {
-                jobs.open_scanner(cx, AttemptId { job, attempt }, asked, options);
+            Output::OpenScanner { job, attempt, spec, options } => {
+                jobs.open_scanner(cx, AttemptId { job, attempt }, spec, options);
             }
             Output::Fill { job } => jobs.fill_pack(cx, codec.policy(), job),
             Output::FillDirMetadata { job } => jobs.fill_dir_metadata(job),
@@ -73,8 +73,8 @@ impl Parts {
             Output::OnSignature { job, object, part } => {
                 jobs.command_scanner(job, ScanCommand::OnSignature { object, part });
             }
-            Output::OnOfferReply { job, question, missing } => {
-                jobs.command_scanner(job, ScanCommand::OnOfferReply { question, missing });
+            Output::OnOfferReply { job, offer_id, missing } => {
+                jobs.command_scanner(job, ScanCommand::OnOfferReply { offer_id, missing });
             }
             Output::SendPlain { file } => Codec::disable_deltas(cx, file),
             Output::CheckSource { job, object, digest, .. } => {
@@ -87,8 +87,8 @@ impl Parts {
             }
             Output::CloseScanner { job } => jobs.close_scanner(cx, job),
 
-            Output::OpenReceiver { job, attempt, offered, options, baselines } => {
-                jobs.open_receiver(cx, AttemptId { job, attempt }, offered, options, baselines);
+            Output::OpenReceiver { job, attempt, spec, options, baselines } => {
+                jobs.open_receiver(cx, AttemptId { job, attempt }, spec, options, baselines);
             }
             Output::Unpack { task, job, attempt, early, buffer, length } => {
                 let (id, data) = (AttemptId { job, attempt }, buffer_layout::data(buffer, length));
@@ -100,11 +100,11 @@ impl Parts {
             Output::Sign { job, object, seed } => {
                 command_receiver(cx, job, ReceiveCommand::Sign { object, seed })
             }
-            Output::Discard { job, object, text, left_out } => {
-                command_receiver(cx, job, ReceiveCommand::Discard { object, text, left_out });
+            Output::Discard { job, object, text, omitted } => {
+                command_receiver(cx, job, ReceiveCommand::Discard { object, text, omitted });
             }
             Output::Finish { job } => command_receiver(cx, job, ReceiveCommand::Finish),
-            Output::CloseReceiver { job, leftovers } => jobs.close_receiver(cx, job, leftovers),
+            Output::CloseReceiver { job, partial_files } => jobs.close_receiver(cx, job, partial_files),
 
             // `track_incoming` has reported these.
             Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}
@@ -115,8 +115,8 @@ impl Parts {
                 let end = AttemptEnd { outcome, lanes, counts, elapsed_ns, text, changes };
                 jobs.finish(cx, AttemptId { job, attempt }, end);
             }
-            Output::ToWorker { worker, tell } => {
-                cx.node.post(worker, Inbox::Tell { worker: cx.worker, tell })
+            Output::ToWorker { worker, message } => {
+                cx.node.post(worker, Inbox::EngineMessage { worker: cx.worker, message })
             }
         }
     }

@@ -83,7 +83,7 @@ impl Worker {
         let mut has_more = parts.dispatch_outputs(cx);
         has_more |= parts.lanes.advance_decoding(cx, &mut parts.codec);
         cx.control.ring();
-        cx.stats.add(Counter::Turns, 1);
+        cx.stats.add(Counter::LoopIterations, 1);
         cx.stats.add(Counter::BusyNs, busy_since.elapsed().as_nanos() as u64);
         let wait = self.wait_time(has_more);
         self.poll(wait);
@@ -166,7 +166,7 @@ impl Worker {
         // The senders may use a newer configuration, and their data must not go to a peer that it has removed.
         self.apply_config();
         for _ in 0..waiting {
-            if !self.cx.engine.takes_more() {
+            if !self.cx.engine.accepts_input() {
                 return false;
             }
             let Ok(message) = self.inbox.try_recv() else { return true };
@@ -178,11 +178,11 @@ impl Worker {
     fn handle_message(&mut self, message: Inbox) {
         let (cx, Parts { lanes, files, codec, jobs }) = (&mut self.cx, &mut self.parts);
         match message {
-            Inbox::Tell { worker, tell } => {
-                if let Some((peer, bytes)) = tell.frame_of() {
+            Inbox::EngineMessage { worker, message } => {
+                if let Some((peer, bytes)) = message.frame_of() {
                     cx.node.dequeue_frame(peer, bytes);
                 }
-                cx.input(Input::FromWorker { worker, tell });
+                cx.input(Input::FromWorker { worker, message });
             }
             Inbox::Tree { serial, reply } => jobs.on_reply(cx, files, serial, reply),
             Inbox::Lane(ready) => {
@@ -214,7 +214,7 @@ impl Worker {
     fn take_completions(&mut self) {
         let (cx, Parts { lanes, files, codec, .. }) = (&mut self.cx, &mut self.parts);
         let mut taken = 0;
-        while taken < self.completions.len() && cx.engine.takes_more() {
+        while taken < self.completions.len() && cx.engine.accepts_input() {
             let Completion { token, result } = self.completions[taken];
             match Token::unpack(token) {
                 Some(Token::Receive(lane)) => lanes.on_received(cx, codec, lane, result),
@@ -231,7 +231,7 @@ impl Worker {
     /// Handles the operations that the I/O threads have finished, as long as the engine accepts input.
     fn take_io_outcomes(&mut self) {
         let (cx, Parts { lanes, files, codec, .. }) = (&mut self.cx, &mut self.parts);
-        while cx.engine.takes_more()
+        while cx.engine.accepts_input()
             && let Some(outcome) = cx.io_threads.poll_outcome()
         {
             match outcome {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK};
 use dwcp_sys::proactor::{Backend, Errno, Handle, Proactor, Span, read_cached};
 
@@ -72,7 +72,7 @@ impl FileIo {
     pub(super) fn read(&mut self, cx: &mut Context, request: ChunkRequest) {
         let (task, (id, object_start)) = (request.task, split_id(request.file));
         let Some(file) = self.acquire(cx, id) else {
-            return cx.input(Input::Read { task, result: Err(Code::Io) });
+            return cx.input(Input::Read { task, result: Err(ErrorCode::Io) });
         };
         let digest_kind = file.digest_kind;
         if request.source == Source::Hole {
@@ -113,8 +113,8 @@ impl FileIo {
                 Ok(hash)
             }
             // The file is shorter than it was when it was scanned.
-            Ok(_) => Err(Code::Changed),
-            Err(_) => Err(Code::Io),
+            Ok(_) => Err(ErrorCode::Changed),
+            Err(_) => Err(ErrorCode::Io),
         };
         cx.input(Input::Read { task, result });
     }
@@ -124,7 +124,7 @@ impl FileIo {
         cx.stats.add(Counter::PlainBytesReceived, u64::from(length));
         let (id, object_start) = split_id(request.file);
         let Some(file) = self.acquire(cx, id) else {
-            return cx.input(Input::Written { task, result: Err(Code::Io), text: CLOSED });
+            return cx.input(Input::Written { task, result: Err(ErrorCode::Io), text: CLOSED });
         };
         let digest_kind = file.digest_kind;
         let data = (request.source == Source::File).then(|| request.data());
@@ -155,14 +155,16 @@ impl FileIo {
                 cx.tracer.end_stage(request.buffer, Stage::Write);
                 return cx.input(Input::Written { task, result: Ok(hash), text: "" });
             }
-            Err(WriteError::Closed) => (Code::Io, CLOSED.to_owned()),
+            Err(WriteError::Closed) => (ErrorCode::Io, CLOSED.to_owned()),
             Err(WriteError::System(errno @ (Errno::ENOSPC | Errno::EDQUOT))) => {
                 let path = cx.node.files.path(file);
                 let text = format!("{path}: {}: free up space at the receiver", errno.desc());
                 cx.node.files.set_no_space_error(file, &text);
-                (Code::NoSpace, text)
+                (ErrorCode::NoSpace, text)
             }
-            Err(WriteError::System(errno)) => (Code::Io, format!("writing at the receiver failed: {errno}")),
+            Err(WriteError::System(errno)) => {
+                (ErrorCode::Io, format!("writing at the receiver failed: {errno}"))
+            }
         };
         cx.input(Input::Written { task, result: Err(code), text: &text });
     }

@@ -181,8 +181,8 @@ impl ControlChannel {
 
     /// Reports the number of lanes to a peer. Returns false if the ring is full.
     pub(super) fn lane_count(&mut self, peer: &[u8], lanes: u16, encrypted: bool) -> bool {
-        let (up, stood_ms, text) = (lanes > 0, 0, &b""[..]);
-        self.try_send(&Event::Lane(LaneChange { peer, up, lanes, encrypted, stood_ms, text }))
+        let (up, lifetime_ms, text) = (lanes > 0, 0, &b""[..]);
+        self.try_send(&Event::Lane(LaneChange { peer, up, lanes, encrypted, lifetime_ms, text }))
     }
 
     /// `lanes` is the number that remain, and `lifetime` is how long this one was open.
@@ -195,8 +195,8 @@ impl ControlChannel {
         text: &str,
     ) {
         let text = &text.as_bytes()[..text.len().min(TEXT_MAX)];
-        let stood_ms = lifetime.as_millis() as u64;
-        let change = LaneChange { peer, up: false, lanes, encrypted, stood_ms, text };
+        let lifetime_ms = lifetime.as_millis() as u64;
+        let change = LaneChange { peer, up: false, lanes, encrypted, lifetime_ms, text };
         let is_sent = self.try_send(&Event::Lane(change));
         self.record_lane_event(is_sent);
     }
@@ -319,7 +319,7 @@ fn encode_parts(objects: &[ObjectStats]) -> Vec<Vec<u8>> {
             versions: stats.versions,
             packed: stats.packed,
             bytes: stats.stored_bytes,
-            kept_at_s: stats.kept_at.as_secs(),
+            stored_at_s: stats.kept_at.as_secs(),
             used_at_s: stats.used_at.as_secs(),
             path: &stats.object,
         };

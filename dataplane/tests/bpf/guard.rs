@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use dwcp_abi::bpf::{Class, Guarded};
+use dwcp_abi::bpf::{Class, GuardDecision};
 use dwcp_dataplane::bpf::{GuardMode, GuardPolicy, Policy, Programs};
 
 use crate::support::{Pair, inside, object_or_skip, options};
@@ -48,7 +48,7 @@ fn unknown_sources_are_rate_limited_and_peers_are_not() {
         assert_eq!(connects(&far, peer_at, AT_ONCE), TRIES, "a peer");
         let counts = programs.guarded().unwrap();
         assert!(
-            counts[Guarded::SourceRate as usize] > 0 && counts[Guarded::Known as usize] >= 40,
+            counts[GuardDecision::SourceRate as usize] > 0 && counts[GuardDecision::Known as usize] >= 40,
             "{counts:?}"
         );
         programs.apply(&Policy::default()).unwrap();

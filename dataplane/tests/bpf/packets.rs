@@ -8,10 +8,10 @@ use aya::{
 };
 use dwcp_abi::bpf::{
     COUNTERS_MAP, Class, ClassPolicy, Counter, DSCP_MAP, Direction, FLOWS_MAP, FQ_MAP, FRAGMENTS_MAP, Flow,
-    FlowKey, FlowWords, GUARD_COUNTS_MAP, GUARD_MAP, GUARD_PROGRAM, GuardRules, Guarded, KNOWN_MAP,
-    LOCAL_MAP, MARKS_MAP, MORE_KNOWN_MAP, ODD_MAP, POLICY_MAP, PORT_OWN, PORT_PEER, PORTS_MAP, SWITCH_MAP,
-    TUNNEL_DSCP, TUPLES_MAP, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES, counter_index, fq_slot,
-    gap_ns, known_slots, local_slots, mapped, port_place,
+    FlowKey, FlowWords, GUARD_COUNTS_MAP, GUARD_MAP, GUARD_PROGRAM, GuardDecision, GuardRules, KNOWN_MAP,
+    KNOWN_OVERFLOW_MAP, LOCAL_MAP, MALFORMED_MAP, MARKS_MAP, POLICY_MAP, POLICY_STATE_MAP, PORT_OWN,
+    PORT_PEER, PORTS_MAP, TUNNEL_DSCP, TUPLES_MAP, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES,
+    counter_index, fq_slot, gap_ns, known_slots, local_slots, mapped, port_position,
 };
 
 use dwcp_dataplane::bpf::tick_ns;
@@ -81,13 +81,13 @@ impl Loaded {
     }
 
     fn flagged_port(&mut self, protocol: u8, port: u16, class: Class, flags: u8) {
-        let (word, shift) = port_place(protocol, port);
+        let (word, shift) = port_position(protocol, port);
         self.set(PORTS_MAP, word, u64::from(class.number() as u8 | flags) << shift);
     }
 
     fn policy(&mut self, class: Class, policy: &ClassPolicy, uses: u64) {
         self.set(POLICY_MAP, class.number(), policy.words());
-        self.set(SWITCH_MAP, 0, [uses, 1_u64]);
+        self.set(POLICY_STATE_MAP, 0, [uses, 1_u64]);
     }
 
     /// Runs a program on a packet. Returns its return value and the resulting metadata.
@@ -126,7 +126,7 @@ impl Loaded {
     }
 
     fn odd(&self) -> u64 {
-        let map: aya::maps::PerCpuArray<_, u64> = self.0.map(ODD_MAP).unwrap().try_into().unwrap();
+        let map: aya::maps::PerCpuArray<_, u64> = self.0.map(MALFORMED_MAP).unwrap().try_into().unwrap();
         map.get(&0, 0).unwrap().iter().sum()
     }
 }
@@ -363,7 +363,7 @@ fn guard_limits_only_unknown_sources_on_its_port() {
         source_gap_ns: gap_ns(5),
         total_gap_ns: gap_ns(1_000_000),
         tick_ns: tick_ns(),
-        more_known: 0,
+        known_overflow: 0,
     };
     loaded.set(GUARD_MAP, 0, rules.words());
     let pass = |loaded: &Loaded, packet: &[u8]| loaded.pass(GUARD_PROGRAM, packet, &SkbMetadata::default()).0;
@@ -390,12 +390,12 @@ fn guard_limits_only_unknown_sources_on_its_port() {
     loaded.set(KNOWN_MAP, known_slots(&peer)[1], peer);
     assert_eq!(dropped(&loaded, &frame(&[0x8100], 7000), 100), 0, "a peer");
     loaded.set(KNOWN_MAP, known_slots(&peer)[1], [0_u32; 4]);
-    loaded.insert(MORE_KNOWN_MAP, peer, 1_u32);
+    loaded.insert(KNOWN_OVERFLOW_MAP, peer, 1_u32);
     assert!(dropped(&loaded, &frame(&[], 7000), 100) >= 90, "nothing says that there are more");
-    loaded.set(GUARD_MAP, 0, GuardRules { more_known: 1, ..rules }.words());
+    loaded.set(GUARD_MAP, 0, GuardRules { known_overflow: 1, ..rules }.words());
     assert_eq!(dropped(&loaded, &frame(&[], 7000), 100), 0, "a peer whose slots were taken");
-    assert!(loaded.totals(GUARD_COUNTS_MAP, Guarded::SourceRate as u32) >= 90);
-    assert_eq!(loaded.totals(GUARD_COUNTS_MAP, Guarded::Known as u32), 200);
+    assert!(loaded.totals(GUARD_COUNTS_MAP, GuardDecision::SourceRate as u32) >= 90);
+    assert_eq!(loaded.totals(GUARD_COUNTS_MAP, GuardDecision::Known as u32), 200);
     // The limit for all unknown sources together.
     loaded.set(GUARD_MAP, 0, GuardRules { total_gap_ns: gap_ns(3), ..rules }.words());
     let strangers = (0..200_u8).map(|host| {
@@ -404,7 +404,7 @@ fn guard_limits_only_unknown_sources_on_its_port() {
         packet
     });
     assert!(strangers.filter(|packet| pass(&loaded, packet) == TC_ACT_SHOT).count() >= 150);
-    assert!(loaded.totals(GUARD_COUNTS_MAP, Guarded::TotalRate as u32) >= 150);
+    assert!(loaded.totals(GUARD_COUNTS_MAP, GuardDecision::TotalRate as u32) >= 150);
 }
 
 /// Collects the log lines of the eBPF programs.

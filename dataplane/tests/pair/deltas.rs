@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     fn undecodable_chunks(&mut self) -> u64 {
-        self.receiver.counter(WorkerCounter::DeltaChunksUnmade)
+        self.receiver.counter(WorkerCounter::DeltaChunksUndecodable)
     }
 }
 

@@ -4,7 +4,8 @@ use std::fs;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::{Algorithm, NodeCounter};
 use dwcp_abi::wire::{
-    BLOCK_HEADER_BYTES, BlockHeader, ContentId, FrameKind, GivenDictionary, Names, PACK_HEAD_BYTES, PackHead,
+    BLOCK_HEADER_BYTES, BlockHeader, BlockReference, ContentId, DictionaryMessage, FrameKind,
+    PACK_HEAD_BYTES, PackHead,
 };
 use dwcp_dataplane::connector::Payload;
 use dwcp_dataplane::identity::Fingerprint;
@@ -92,20 +93,28 @@ fn a_pack_that_has_to_be_sent_again_goes_without_a_dictionary() {
 
     sender.send(1, &[&source], "data/");
     let mut line = hostile_peer.line();
-    assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Nothing, "the peer has nothing yet");
+    assert_eq!(named_by(&line.receive(FrameKind::Pack)), BlockReference::Nothing, "the peer has nothing yet");
     line.send_bytes(&frame(FrameKind::Dictionary, 0, 0, &dictionary_ack(dictionary.id())));
     line.send_bytes(&frame(FrameKind::Ping, 0, 0, &[0; 8]));
     line.receive(FrameKind::Pong);
     sender.send(2, &[&source], "data/");
-    assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Dictionary);
+    assert_eq!(named_by(&line.receive(FrameKind::Pack)), BlockReference::Dictionary);
 
     drop(line);
     let mut line = hostile_peer.line();
     for _ in 0..2 {
-        assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Nothing, "it may have been the reason");
+        assert_eq!(
+            named_by(&line.receive(FrameKind::Pack)),
+            BlockReference::Nothing,
+            "it may have been the reason"
+        );
     }
     sender.send(3, &[&source], "data/");
-    assert_eq!(named_by(&line.receive(FrameKind::Pack)), Names::Nothing, "the peer may have lost it");
+    assert_eq!(
+        named_by(&line.receive(FrameKind::Pack)),
+        BlockReference::Nothing,
+        "the peer may have lost it"
+    );
 }
 
 #[test]
@@ -129,25 +138,25 @@ fn reassigned_peer_name_does_not_inherit_dictionaries() {
 
     sender.know(&[Named { name: "peer", ..previous.named("") }]);
     let (named, mut line) = first_pack(&mut sender, 1, &previous);
-    assert_eq!(named, Names::Dictionary);
+    assert_eq!(named, BlockReference::Dictionary);
     sender.know(&[Named { name: "peer", ..next.named("") }]);
     line.assert_closed("the name is another party's now");
     let (named, _) = first_pack(&mut sender, 2, &next);
-    assert_eq!(named, Names::Nothing);
+    assert_eq!(named, BlockReference::Nothing);
 }
 
 fn dictionary_ack(id: ContentId) -> Vec<u8> {
     let mut bytes = vec![0; 32];
-    let length = GivenDictionary { id, bytes: b"" }.encode(&mut bytes).unwrap();
+    let length = DictionaryMessage { id, bytes: b"" }.encode(&mut bytes).unwrap();
     bytes.truncate(length);
     bytes
 }
 
 /// What the block in a pack frame references.
-fn named_by(payload: &[u8]) -> Names {
+fn named_by(payload: &[u8]) -> BlockReference {
     let (head, block) = payload.split_at(PACK_HEAD_BYTES);
     if PackHead::decode(head).unwrap().plain_length == 0 {
-        return Names::Nothing;
+        return BlockReference::Nothing;
     }
     BlockHeader::from_bytes(block.first_chunk::<BLOCK_HEADER_BYTES>().unwrap()).unwrap().names
 }

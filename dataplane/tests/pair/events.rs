@@ -41,7 +41,7 @@ pub(crate) enum ObservedEvent {
     TunnelPeer {
         lanes: u16,
         lanes_lost: u64,
-        begun_open: u32,
+        initiated_open: u32,
     },
     Pong(u64, u64, String),
     /// The token, the number of deleted versions, and each file's path, version count and size.
@@ -149,7 +149,7 @@ impl Node {
             Event::TunnelPeer(peer) => ObservedEvent::TunnelPeer {
                 lanes: peer.lanes,
                 lanes_lost: peer.lanes_lost,
-                begun_open: peer.begun_open,
+                initiated_open: peer.initiated_open,
             },
             Event::SnapshotEnd(end) => ObservedEvent::SnapshotEnd(end.token),
             Event::RingReset(_) => ObservedEvent::RingReset,

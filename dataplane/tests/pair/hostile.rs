@@ -7,9 +7,9 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
-    BLOCK_HEADER_BYTES, BlockHeader, CHUNK_BYTES, ChunkHead, Codec, ContentId, EARLY_PACKS_MAX, EntryHeader,
-    EntryKind, FrameKind, GivenDictionary, JobEnd, JobOpen, ObjectDone, ObjectOpened, PACK_HEAD_BYTES,
-    PackHead, PackWriter, TreeOptions, checksum,
+    BLOCK_HEADER_BYTES, BlockHeader, CHUNK_BYTES, ChunkHead, Codec, ContentId, DictionaryMessage,
+    EARLY_PACKS_MAX, EntryHeader, EntryKind, FrameKind, JobEnd, JobOpen, ObjectDone, ObjectOpened,
+    PACK_HEAD_BYTES, PackHead, PackWriter, TreeOptions, checksum,
 };
 use dwcp_dataplane::connector::Payload;
 use dwcp_hde::{Choice, Encoder, Limits, PreparedDictionary};
@@ -278,7 +278,7 @@ fn packs_that_are_bombs_cost_their_lane_and_no_memory() {
 fn invalid_or_unknown_dictionary_closes_the_lane() {
     let mut fixture = Fixture::new(CLEAR);
     let (dictionary, document) = (learned(), document(7));
-    let given = |id, bytes| frame(FrameKind::Dictionary, 0, 0, &encoded(&GivenDictionary { id, bytes }));
+    let given = |id, bytes| frame(FrameKind::Dictionary, 0, 0, &encoded(&DictionaryMessage { id, bytes }));
     let rules = Counter::ProtocolErrors;
     fixture.offend(rules, "no dictionary", |line| line.send_bytes(&given(dictionary.id(), b"no dictionary")));
     let other = ContentId([7; 16]);
@@ -302,7 +302,7 @@ fn invalid_or_unknown_dictionary_closes_the_lane() {
     let mut line = fixture.hostile_peer.dial();
     line.send_bytes(&given(dictionary.id(), dictionary.bytes()));
     let answer = line.receive(FrameKind::Dictionary);
-    assert_eq!(answer, encoded(&GivenDictionary { id: dictionary.id(), bytes: b"" }));
+    assert_eq!(answer, encoded(&DictionaryMessage { id: dictionary.id(), bytes: b"" }));
     line.open(2, "data/");
     line.receive(FrameKind::JobAccept);
     line.send_bytes(&frame(FrameKind::Pack, 2, 0, &coded));
@@ -324,7 +324,7 @@ fn an_object_with_a_wrong_digest_is_never_renamed_into_place() {
     line.send_bytes(&frame(FrameKind::ObjectEnd, 1, 1, &encoded(&end)));
     let done = line.receive(FrameKind::ObjectDone);
     let done = ObjectDone::decode(&done).unwrap();
-    assert_eq!(done.code, dwcp_abi::wire::Code::Integrity);
+    assert_eq!(done.code, dwcp_abi::wire::ErrorCode::Integrity);
     fixture.victim.until("it is counted", |victim| victim.counter(Counter::IntegrityFailures) == 1);
     let end = JobEnd { packs: 1, entries: 1, objects: 1 };
     line.send_bytes(&frame(FrameKind::JobEnd, 1, 1, &encoded(&end)));
@@ -425,7 +425,7 @@ fn pack(entries: &[(EntryKind, &[u8], u64, &[u8])]) -> Vec<u8> {
         let header = EntryHeader { mode: 0o644, size, object, ..EntryHeader::bare(kind) };
         writer.append(header, name, content).unwrap();
     }
-    let length = writer.seal(|entries| *blake3::hash(entries).as_bytes());
+    let length = writer.finish(|entries| *blake3::hash(entries).as_bytes());
     [encoded(&PackHead { number: 0, attempt: 1, plain_length: 0 }), body[..length].to_vec()].concat()
 }
 

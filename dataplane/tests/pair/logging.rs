@@ -2,7 +2,7 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use dwcp_abi::ipc::{Attach, LINK_VERSION, LogLevel, PlanEnd, Setup, Transport};
+use dwcp_abi::ipc::{Attach, ConfigEnd, IPC_VERSION, LogLevel, Setup, Transport};
 use dwcp_abi::shm::NodeCounter;
 use dwcp_sys::ipc::{Link, send_message};
 
@@ -15,7 +15,7 @@ fn log_level_follows_the_configuration() {
     let mut process = command.env_remove("DWCP_LOG_LEVEL").stderr(Stdio::piped()).spawn().unwrap();
     let socket = connect(&directory.path().join("run/dataplane.sock"));
     let attach = Attach {
-        version: LINK_VERSION,
+        version: IPC_VERSION,
         workers: 1,
         cores: b"",
         backend: 0,
@@ -29,10 +29,10 @@ fn log_level_follows_the_configuration() {
     for (generation, log_level) in (1..).zip(levels) {
         let transport = Transport { log_level, ..transport(CLEAR) };
         send_message(&socket, &Setup::Transport(transport)).unwrap();
-        send_message(&socket, &Setup::PlanEnd(PlanEnd { generation })).unwrap();
+        send_message(&socket, &Setup::ConfigEnd(ConfigEnd { generation })).unwrap();
     }
     let begin = std::time::Instant::now();
-    let generation = || link.node.stats().map_or(0, |stats| stats.value(NodeCounter::PlanGeneration));
+    let generation = || link.node.stats().map_or(0, |stats| stats.value(NodeCounter::ConfigGeneration));
     while generation() != levels.len() as u64 {
         assert!(begin.elapsed() < TIMEOUT, "the plan is not in force");
         std::thread::yield_now();

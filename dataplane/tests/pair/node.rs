@@ -10,8 +10,8 @@ use std::process::{Child, Command as Process};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::{
-    Access, Admission, Attach, Attached, Class, Export, Fairness, GuardMode, Kernel, LINK_VERSION, Links,
-    LogLevel, Peer, PlanEnd, Rdma, Setup, Transport, Tunnel, TunnelAllow,
+    Access, Admission, Attach, Attached, Class, ConfigEnd, Ebpf, Export, Fairness, GuardMode, IPC_VERSION,
+    LogLevel, PathClassification, Peer, Rdma, Setup, Transport, Tunnel, TunnelAllow,
 };
 use dwcp_abi::shm::{Consumer, NodeCounter, PageError, Producer, WorkerCounter};
 use dwcp_abi::wire::TreeOptions;
@@ -98,7 +98,7 @@ pub(crate) struct Named<'a> {
 
 pub(crate) fn transport(shape: Shape) -> Transport {
     Transport {
-        links: Links::Hybrid,
+        links: PathClassification::Hybrid,
         min_streams: 1,
         initial_streams: 8,
         max_streams: 256,
@@ -242,7 +242,7 @@ impl Node {
     pub(crate) fn attach(&mut self) {
         let socket = connect(&self.root.join("run/dataplane.sock"));
         let attach = Attach {
-            version: LINK_VERSION,
+            version: IPC_VERSION,
             workers: self.shape.workers,
             cores: b"",
             backend: self.shape.backend,
@@ -309,7 +309,7 @@ impl Node {
         }));
         if self.bulk_bytes_per_s > 0 {
             // Disable the eBPF programs, which would leave pins behind.
-            messages.push(Setup::Kernel(Kernel {
+            messages.push(Setup::Ebpf(Ebpf {
                 enabled: false,
                 cgroup: b"",
                 guard: GuardMode::Off,
@@ -337,13 +337,13 @@ impl Node {
         messages.push(Setup::Admission(Admission { open: !self.draining }));
         self.generation += 1;
         let generation = self.generation;
-        messages.push(Setup::PlanEnd(PlanEnd { generation }));
+        messages.push(Setup::ConfigEnd(ConfigEnd { generation }));
         for message in messages {
             send_message(&self.control().socket, &message).unwrap();
         }
         self.until("the plan is in force", |node| {
             let stats = node.control().link.node.stats();
-            stats.is_ok_and(|stats| stats.value(NodeCounter::PlanGeneration) == generation)
+            stats.is_ok_and(|stats| stats.value(NodeCounter::ConfigGeneration) == generation)
         });
     }
 

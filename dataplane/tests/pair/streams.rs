@@ -20,7 +20,7 @@ const PART: usize = PART_BYTES as usize;
 pub(crate) fn connect(node: &Node, direction: StreamDirection, job: u64) -> UnixStream {
     let mut program = UnixStream::connect(node.root.join("run").join(STREAM_SOCKET)).unwrap();
     let mut hello = [0; STREAM_HELLO_BYTES];
-    StreamHello { magic: StreamHello::MAGIC, way: direction, job }.encode(&mut hello).unwrap();
+    StreamHello { magic: StreamHello::MAGIC, direction, job }.encode(&mut hello).unwrap();
     program.write_all(&hello).unwrap();
     program
 }

@@ -9,11 +9,11 @@ use super::world::World;
 pub(super) const TASKS_MAX: usize = 4000;
 
 impl World {
-    pub(super) fn jobs_are_over(&self) -> bool {
+    pub(super) fn jobs_have_ended(&self) -> bool {
         self.jobs.iter().all(|job| job.end.is_some()) && !self.faults_on()
     }
 
-    pub(super) fn engines_are_quiet(&self) -> bool {
+    pub(super) fn engines_are_idle(&self) -> bool {
         let honest = (0..self.nodes.len()).filter(|&node| !self.is_hostile(node));
         honest.into_iter().all(|node| {
             let node = &self.nodes[node];
@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Stops all dialling.
-    pub(super) fn stop_wanting(&mut self) {
+    pub(super) fn stop_dialling(&mut self) {
         for node in &mut self.nodes {
             node.wants.clear();
         }
@@ -70,10 +70,13 @@ impl World {
             assert!(node.files.is_empty(), "node {index} keeps files open: {:?}", node.files.keys());
             assert!(node.scanners.is_empty(), "node {index} keeps scanners");
             assert!(node.trees.is_empty(), "node {index} keeps trees");
-            for (job, entry) in node.leftovers.keys() {
+            for (job, entry) in node.partial_files.keys() {
                 let end = &self.jobs[*job].end;
-                let over = matches!(end, Some((Outcome::Done | Outcome::Partial, _, _)));
-                assert!(!over, "node {index} keeps a part of entry {entry} of job {job}, which has arrived");
+                let is_complete = matches!(end, Some((Outcome::Done | Outcome::Partial, _, _)));
+                assert!(
+                    !is_complete,
+                    "node {index} keeps a part of entry {entry} of job {job}, which has arrived"
+                );
             }
         }
     }
@@ -95,9 +98,9 @@ impl World {
                 Outcome::Partial => {
                     assert!(!text.is_empty(), "job {index} is partial without an error message");
                     assert!(counts.failures > 0, "job {index} is partial without failures");
-                    let sound = job.entries.iter().all(super::source::Entry::is_sound);
+                    let without_faults = job.entries.iter().all(super::source::Entry::is_fault_free);
                     assert!(
-                        !sound || job.scan_failures > 0,
+                        !without_faults || job.scan_failures > 0,
                         "job {index} is partial without a reason: {text}"
                     );
                     self.check_partial(index);
@@ -120,7 +123,10 @@ impl World {
             bytes += entry.size();
             let visible = self.nodes[job.to()].visible.get(&(index, number));
             let Some(visible) = visible else { panic!("job {index} is done without entry {number}") };
-            assert!(entry.can_be(visible), "job {index} is done with other bytes in entry {number}");
+            assert!(
+                entry.matches_a_version(visible),
+                "job {index} is done with other bytes in entry {number}"
+            );
         }
         assert_eq!(counts.failures, 0, "job {index} is done with failures");
         assert_eq!(counts.bytes_total, bytes, "job {index} counts other bytes");
@@ -136,7 +142,7 @@ impl World {
     /// Entries without a fault must arrive even if others fail.
     fn check_partial(&self, index: usize) {
         let job = &self.jobs[index];
-        for (number, _) in job.entries.iter().enumerate().filter(|(_, entry)| entry.is_sound()) {
+        for (number, _) in job.entries.iter().enumerate().filter(|(_, entry)| entry.is_fault_free()) {
             let visible = self.nodes[job.to()].visible.contains_key(&(index, number));
             assert!(visible, "job {index} misses entry {number}, which had no fault");
         }

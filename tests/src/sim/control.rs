@@ -47,7 +47,7 @@ impl Job {
 }
 
 impl World {
-    pub(super) fn plan_jobs(&mut self) {
+    pub(super) fn schedule_jobs(&mut self) {
         for index in 0..self.scenario.jobs {
             let honest = if self.scenario.hostile { 2 } else { self.nodes.len() as u64 };
             let owner = self.rng.below(honest) as usize;
@@ -65,7 +65,7 @@ impl World {
     fn add_job(&mut self, index: usize, owner: usize, peer: usize, entries: u64) {
         let faults = self.scenario.object_faults;
         let entries: Vec<Entry> = match self.scenario.sizes {
-            Some(sizes) => sizes.iter().map(|&size| Entry::sound(&mut self.rng, size)).collect(),
+            Some(sizes) => sizes.iter().map(|&size| Entry::without_faults(&mut self.rng, size)).collect(),
             None => (0..entries).map(|_| Entry::new(&mut self.rng, &faults)).collect(),
         };
         for (entry, _) in entries.iter().enumerate().filter(|(_, entry)| entry.will_change) {
@@ -94,9 +94,9 @@ impl World {
         }
     }
 
-    pub(super) fn plan_faults(&mut self) {
-        if self.scenario.lane_deaths > 0 {
-            let at = self.rng.below(2 * self.scenario.lane_deaths);
+    pub(super) fn schedule_faults(&mut self) {
+        if self.scenario.lane_failure_interval > 0 {
+            let at = self.rng.below(2 * self.scenario.lane_failure_interval);
             self.at(at, Event::LaneFault);
         }
         for _ in 0..self.scenario.crashes {
@@ -121,7 +121,7 @@ impl World {
             self.at(at, Event::Outage { length });
         }
         if self.scenario.hostile {
-            self.at(100 * MS, Event::Mischief);
+            self.at(100 * MS, Event::HostileSend);
         }
     }
 
@@ -197,7 +197,8 @@ impl World {
         node: usize,
         key: JobKey,
         attempt: u32,
-        (outcome, counts): (Outcome, Counts),
+        outcome: Outcome,
+        counts: Counts,
         text: String,
     ) {
         let index = self.job_of_key(node, key).expect("only known jobs end");

@@ -1,7 +1,7 @@
 //! The simulated disk: executes a worker's operations when they are due, including chunk reads and writes. The sender's
 //! tree operations are in `scanner`, and the receiver's in `tree`.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{BaselineRef, Code, ContentId, EARLY_PACKS_MAX, PACK_HEAD_BYTES, PackHead};
+use dwcp_abi::wire::{BaselineRef, ContentId, EARLY_PACKS_MAX, ErrorCode, PACK_HEAD_BYTES, PackHead};
 use dwcp_engine::{Hash, Source, SubtreeDigests, Time, ZERO_CHUNK};
 
 use super::node::File;
@@ -13,7 +13,7 @@ use super::world::{Event, World};
 pub(super) const SMALL: u8 = 1;
 pub(super) const LARGE: u8 = 2;
 pub(super) const OFFERED: u8 = 9;
-pub(super) const FINAL: u8 = 3;
+pub(super) const DIR_METADATA: u8 = 3;
 pub(super) const FAILED: u8 = 4;
 /// Probability that a changing entry changes between two reads.
 const CHANGES_PER_MILLE: u64 = 300;
@@ -43,7 +43,7 @@ impl World {
             Op::Write(piece) => Some(self.execute_write(node, worker, piece)),
             Op::OpenScanner { job, serial, sources } => self.open_scanner(node, job, serial, sources),
             Op::Fill { job, serial } => self.fill(node, worker, job, serial),
-            Op::FillFinals { job, serial } => self.fill_finals(node, job, serial),
+            Op::FillDirMetadata { job, serial } => self.fill_dir_metadata(node, job, serial),
             Op::Prepare { job, serial, object, file } => self.prepare(node, job, serial, object, file),
             Op::Sign { job, serial, object } => {
                 let signature = vec![7; self.rng.below(SIGNATURE_BYTES) as usize];
@@ -53,16 +53,16 @@ impl World {
             Op::OpenReceiver { job, serial, destination } => {
                 self.open_receiver(node, job, serial, destination)
             }
-            Op::Unpack { task, job, attempt, patience, buffer, length } => {
-                let (tree, is_over) =
-                    (self.nodes[node].trees.get(&job), self.nodes[node].over.contains(&job));
-                let may_come = tree.map_or(!is_over, |tree| tree.attempt == attempt && !tree.ready);
+            Op::Unpack { task, job, attempt, polls_left, buffer, length } => {
+                let (tree, is_closed) =
+                    (self.nodes[node].trees.get(&job), self.nodes[node].closed_trees.contains(&job));
+                let may_come = tree.map_or(!is_closed, |tree| tree.attempt == attempt && !tree.ready);
                 let bytes = &self.nodes[node].workers[worker].buffers[buffer.0 as usize];
                 let head = PackHead::decode(&bytes[..PACK_HEAD_BYTES]);
                 let is_early = head.is_ok_and(|head| head.number < EARLY_PACKS_MAX);
-                if patience > 0 && may_come {
-                    let patience = patience - 1;
-                    let op = Op::Unpack { task, job, attempt, patience, buffer, length };
+                if polls_left > 0 && may_come {
+                    let polls_left = polls_left - 1;
+                    let op = Op::Unpack { task, job, attempt, polls_left, buffer, length };
                     let epoch = self.nodes[node].epoch;
                     return self.after(EARLY_POLL_INTERVAL, Event::Op { node, epoch, worker, op });
                 }
@@ -72,7 +72,7 @@ impl World {
                 }
                 self.nodes[node].workers[worker].busy.remove(&buffer);
                 let bytes = self.nodes[node].workers[worker].buffers[buffer.0 as usize].clone();
-                Some(self.unpack(node, task, (job, attempt), &bytes[..PACK_HEAD_BYTES + length as usize]))
+                Some(self.unpack(node, task, job, attempt, &bytes[..PACK_HEAD_BYTES + length as usize]))
             }
             Op::Commit { job, serial, object, verify } => self.commit(node, job, serial, object, verify),
             Op::Finish { job, serial } => self.finish(node, job, serial),
@@ -88,9 +88,9 @@ impl World {
         Completion::Read { task, result: self.read(node, worker, piece) }
     }
 
-    fn read(&mut self, node: usize, worker: usize, piece: Piece) -> Result<Hash, Code> {
+    fn read(&mut self, node: usize, worker: usize, piece: Piece) -> Result<Hash, ErrorCode> {
         let Some(&File::Source { job, entry, .. }) = self.nodes[node].files.get(&piece.file) else {
-            return Err(Code::Io);
+            return Err(ErrorCode::Io);
         };
         let changes = self.faults_on() && self.rng.chance(CHANGES_PER_MILLE);
         let node = &mut self.nodes[node];
@@ -102,7 +102,7 @@ impl World {
         let range = piece.offset as usize..piece.offset as usize + piece.length as usize;
         let end = piece.offset + u64::from(piece.length);
         if entry.read_fails && end == entry.size() {
-            return Err(Code::Io);
+            return Err(ErrorCode::Io);
         }
         let bytes = match piece.source {
             Source::Hole => &ZERO_CHUNK[..piece.length as usize],
@@ -122,13 +122,13 @@ impl World {
         Completion::Written { task, result: self.write(node, worker, piece) }
     }
 
-    fn write(&mut self, index: usize, worker: usize, piece: Piece) -> Result<Hash, Code> {
+    fn write(&mut self, index: usize, worker: usize, piece: Piece) -> Result<Hash, ErrorCode> {
         let full = self.is_full(index);
         let node = &mut self.nodes[index];
         let flushes = self.rng.chance(FLUSHES_PER_MILLE);
         let Some(File::Partial { tree, partial, writes, committing }) = node.files.get_mut(&piece.file)
         else {
-            return Err(Code::Io);
+            return Err(ErrorCode::Io);
         };
         assert!(!*committing, "a chunk is written into a file that is being committed");
         *writes -= 1;
@@ -137,10 +137,10 @@ impl World {
             Some(&self.jobs[tree.job?].entries[object.entry])
         });
         if object.is_some_and(|entry| entry.write_fails) {
-            return Err(Code::Io);
+            return Err(ErrorCode::Io);
         }
         if full {
-            return Err(Code::NoSpace);
+            return Err(ErrorCode::NoSpace);
         }
         let range = piece.offset as usize..piece.offset as usize + piece.length as usize;
         let target = partial.bytes.get_mut(range).expect("a write beyond the end of its file");
@@ -152,7 +152,7 @@ impl World {
             }
         };
         target.copy_from_slice(payload);
-        partial.wrote((piece.offset, u64::from(piece.length)), flushes);
+        partial.record_write(piece.offset, u64::from(piece.length), flushes);
         Ok(SubtreeDigests::leaf(payload, piece.offset, piece.object_size))
     }
 

@@ -1,24 +1,24 @@
 //! A hostile peer. It sends frames with valid checksums and invalid contents, in any order and beyond its credit.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Ack, BaselineRef, CHUNK_BYTES, ChunkRanges, Close, Code, ContentId, FLAG_OWNER, FLAG_SPECULATIVE,
-    FetchRequest, FrameHeader, FrameKind, GivenDictionary, JobAbort, JobAccept, JobDone, JobEnd, JobOpen,
+    Ack, BaselineRef, CHUNK_BYTES, ChunkRanges, Close, ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER,
+    FLAG_SPECULATIVE, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen,
     JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature, SignatureRequest,
     TreeOptions, checksum,
 };
 use dwcp_engine::{LaneId, PeerId};
 
-use super::disk::{FAILED, FINAL, LARGE, SMALL, path_of};
+use super::disk::{DIR_METADATA, FAILED, LARGE, SMALL, path_of};
 use super::op::Completion;
 use super::scenario::MS;
-use super::worker::task_frame;
+use super::worker::{FrameMeta, task_frame};
 use super::world::{Event, World};
 
 /// State of the hostile node.
 #[derive(Debug, Default)]
 pub(super) struct Hostile {
     /// Frames received from honest nodes, which are replayed to them.
-    heard: Vec<Vec<u8>>,
+    recorded: Vec<Vec<u8>>,
     /// The next sequence number of each connection.
     sequences: std::collections::BTreeMap<usize, u64>,
     frames: u32,
@@ -26,7 +26,7 @@ pub(super) struct Hostile {
 
 /// Maximum number of frames per run.
 const FRAMES_MAX: u32 = 1500;
-const HEARD_MAX: usize = 200;
+const RECORDED_MAX: usize = 200;
 
 impl World {
     pub(super) fn is_hostile(&self, node: usize) -> bool {
@@ -34,9 +34,9 @@ impl World {
     }
 
     /// Consumes all completions and stores some received frames.
-    pub(super) fn hostile_turn(&mut self, node: usize) {
+    pub(super) fn run_hostile_once(&mut self, node: usize) {
         let worker = 0;
-        self.nodes[node].workers[worker].turn_at = None;
+        self.nodes[node].workers[worker].wake_time = None;
         for completion in std::mem::take(&mut self.nodes[node].workers[worker].completions) {
             match completion {
                 Completion::LaneUp { lane, .. } => {
@@ -47,13 +47,13 @@ impl World {
                 Completion::LaneDown { lane } => {
                     self.nodes[node].workers[worker].lanes[lane.0 as usize] = None
                 }
-                Completion::Arrived { lane } => self.hostile_hears(node, lane),
+                Completion::Arrived { lane } => self.hostile_receive(node, lane),
                 _ => {}
             }
         }
     }
 
-    fn hostile_hears(&mut self, node: usize, id: LaneId) {
+    fn hostile_receive(&mut self, node: usize, id: LaneId) {
         let reads = self.rng.chance(900);
         let Some(lane) = self.nodes[node].workers[0].lane_mut(id) else { return };
         if !lane.up || !reads {
@@ -62,19 +62,19 @@ impl World {
         let (connection, side) = (lane.connection, lane.side);
         let bytes: Vec<u8> = lane.inbox.drain(..).collect();
         self.taken(connection, side, bytes.len() as u64);
-        if self.hostile.heard.len() < HEARD_MAX && bytes.len() < 4096 {
-            self.hostile.heard.push(bytes);
+        if self.hostile.recorded.len() < RECORDED_MAX && bytes.len() < 4096 {
+            self.hostile.recorded.push(bytes);
         }
     }
 
     /// Sends a few frames on the open lanes, and requests more lanes.
-    pub(super) fn mischief(&mut self) {
+    pub(super) fn hostile_send(&mut self) {
         if self.hostile.frames >= FRAMES_MAX || !self.faults_on() && self.now > 15_000 * MS {
             self.nodes[2].wants.clear();
             return;
         }
         let after = self.rng.below(20 * MS);
-        self.after(after, Event::Mischief);
+        self.after(after, Event::HostileSend);
         if !self.nodes[2].up {
             return;
         }
@@ -92,7 +92,7 @@ impl World {
                 return;
             }
             let (index, connection, side) = self.rng.pick(&idle);
-            let bytes = self.nonsense(connection);
+            let bytes = self.invalid_frame(connection);
             self.hostile.frames += 1;
             if let Some(lane) = self.nodes[2].workers[0].lane_mut(LaneId(index as u32)) {
                 lane.sending = Some((bytes.len() as u64, None));
@@ -101,30 +101,30 @@ impl World {
         }
     }
 
-    fn nonsense(&mut self, connection: usize) -> Vec<u8> {
+    fn invalid_frame(&mut self, connection: usize) -> Vec<u8> {
         match self.rng.below(20) {
             0 => {
                 let mut bytes = vec![0; self.rng.between(1, 200) as usize];
                 self.rng.fill(&mut bytes);
                 bytes
             }
-            1..=3 if !self.hostile.heard.is_empty() => {
-                let index = self.rng.below(self.hostile.heard.len() as u64) as usize;
-                self.hostile.heard[index].clone()
+            1..=3 if !self.hostile.recorded.is_empty() => {
+                let index = self.rng.below(self.hostile.recorded.len() as u64) as usize;
+                self.hostile.recorded[index].clone()
             }
             4..=9 => self.task(connection),
             _ => self.small_frame(),
         }
     }
 
-    fn some_job(&mut self) -> u64 {
+    fn random_job(&mut self) -> u64 {
         let jobs: Vec<u64> = self.jobs.iter().map(|job| job.id).collect();
         let known = self.rng.pick(&jobs);
         let other = self.rng.below(40);
         if self.rng.chance(700) { known } else { other }
     }
 
-    fn some_number(&mut self) -> u64 {
+    fn random_number(&mut self) -> u64 {
         let wide = self.rng.next_u64();
         let near = self.rng.below(6);
         self.rng.pick(&[near, near, near, wide, u64::MAX])
@@ -135,42 +135,42 @@ impl World {
         let mut sequence = *next;
         *next += 1;
         if self.rng.chance(20) {
-            sequence = self.some_number();
+            sequence = self.random_number();
         }
-        let job = self.some_job();
+        let job = self.random_job();
         let flags = self.rng.pick(&[0, FLAG_OWNER, FLAG_SPECULATIVE, FLAG_OWNER | FLAG_SPECULATIVE]);
         let attempt = self.rng.between(1, 2) as u32;
         if self.rng.chance(500) {
             let pack = self.pack();
-            let mut head = Vec::from(self.some_number().to_le_bytes());
+            let mut head = Vec::from(self.random_number().to_le_bytes());
             head.extend_from_slice(&attempt.to_le_bytes());
             head.extend_from_slice(&[0; 4]);
-            return task_frame(FrameKind::Pack, (job, flags, sequence), &head, &pack);
+            return task_frame(FrameKind::Pack, FrameMeta { job, flags, sequence }, &head, &pack);
         }
         let length = self.rng.pick(&[0, 1, 100, u64::from(CHUNK_BYTES), 7]);
-        let claimed = if self.rng.chance(800) { length } else { self.some_number() };
-        let mut head = Vec::from(self.some_number().to_le_bytes());
+        let claimed = if self.rng.chance(800) { length } else { self.random_number() };
+        let mut head = Vec::from(self.random_number().to_le_bytes());
         let near = self.rng.below(4) * u64::from(CHUNK_BYTES);
-        let offset = if self.rng.chance(800) { near } else { self.some_number() };
+        let offset = if self.rng.chance(800) { near } else { self.random_number() };
         head.extend_from_slice(&offset.to_le_bytes());
         head.extend_from_slice(&claimed.to_le_bytes());
         head.extend_from_slice(&[self.rng.below(4) as u8, 0, 0, 0]);
         head.extend_from_slice(&attempt.to_le_bytes());
         let data = vec![0x5a; length as usize];
-        task_frame(FrameKind::Chunk, (job, flags, sequence), &head, &data)
+        task_frame(FrameKind::Chunk, FrameMeta { job, flags, sequence }, &head, &data)
     }
 
     fn pack(&mut self) -> Vec<u8> {
         let mut pack = Vec::new();
         for _ in 0..self.rng.below(6) {
-            let kind = self.rng.pick(&[SMALL, LARGE, LARGE, FINAL, FAILED, 9]);
+            let kind = self.rng.pick(&[SMALL, LARGE, LARGE, DIR_METADATA, FAILED, 9]);
             pack.push(kind);
             pack.extend_from_slice(&(self.rng.below(6) as u32).to_le_bytes());
             if kind == LARGE {
-                pack.extend_from_slice(&self.some_number().to_le_bytes());
+                pack.extend_from_slice(&self.random_number().to_le_bytes());
                 let size = self.rng.pick(&[0, 1, 100, u64::from(CHUNK_BYTES) * 2, u64::MAX]);
                 pack.extend_from_slice(&size.to_le_bytes());
-                pack.extend_from_slice(&self.some_number().to_le_bytes());
+                pack.extend_from_slice(&self.random_number().to_le_bytes());
             } else if kind == SMALL {
                 pack.extend_from_slice(&3u32.to_le_bytes());
                 pack.extend_from_slice(b"bad");
@@ -183,17 +183,17 @@ impl World {
         let kind = self.rng.pick(FrameKind::ALL);
         let job = self.rng.below(self.jobs.len() as u64) as usize;
         let path = path_of(job);
-        let (attempt, object) = (self.rng.between(0, 3) as u32, self.some_number());
-        let code = self.rng.pick(Code::ALL);
+        let (attempt, object) = (self.rng.between(0, 3) as u32, self.random_number());
+        let code = self.rng.pick(ErrorCode::ALL);
         let flag = self.rng.chance(500);
         let mut bytes = vec![0u8; 16 << 10];
         let text = &b"nonsense"[..];
-        let (a, b, c) = (self.some_number(), self.some_number(), self.some_number());
+        let (a, b, c) = (self.random_number(), self.random_number(), self.random_number());
         let length = match kind {
             FrameKind::Ack => {
                 let mut ack = Ack::new(a);
                 for _ in 0..self.rng.below(40) {
-                    ack.add(self.some_number() >> 1);
+                    ack.add(self.random_number() >> 1);
                 }
                 ack.encode(&mut bytes)
             }
@@ -228,13 +228,13 @@ impl World {
                 let (offset, total) = (a as u32, c as u32);
                 Signature { object, baseline, offset, total, bytes: text }.encode(&mut bytes)
             }
-            FrameKind::Wanted => OfferReply { question: a, missing: text }.encode(&mut bytes),
-            FrameKind::TaskBack => {
+            FrameKind::OfferReply => OfferReply { offer_id: a, missing: text }.encode(&mut bytes),
+            FrameKind::TaskReturn => {
                 bytes[..8].copy_from_slice(&(a >> self.rng.below(60)).to_le_bytes());
                 Ok(8)
             }
             FrameKind::Dictionary => {
-                GivenDictionary { id: ContentId([1; 16]), bytes: text }.encode(&mut bytes)
+                DictionaryMessage { id: ContentId([1; 16]), bytes: text }.encode(&mut bytes)
             }
             FrameKind::ObjectEnd => ObjectEnd { object, size: a, digest: [7; 32] }.encode(&mut bytes),
             FrameKind::ObjectDone => ObjectDone { object, code, text }.encode(&mut bytes),
@@ -244,7 +244,7 @@ impl World {
             FrameKind::Close => Close { code, text }.encode(&mut bytes),
             FrameKind::JobShare => JobShare { weight: a as u8, bytes_per_s: b }.encode(&mut bytes),
             FrameKind::Ping | FrameKind::Pong => Ok(8),
-            FrameKind::JobAccept => JobAccept { question: flag }.encode(&mut bytes),
+            FrameKind::JobAccept => JobAccept { is_query: flag }.encode(&mut bytes),
             FrameKind::Chunk | FrameKind::Pack => Ok(0),
         };
         bytes.truncate(length.unwrap_or(0));
@@ -253,7 +253,7 @@ impl World {
             bytes[at] ^= 1 << self.rng.below(8);
         }
         let flags = self.rng.below(2) as u8 * FLAG_OWNER;
-        let (id, payload_crc) = (self.some_job(), checksum(&bytes));
+        let (id, payload_crc) = (self.random_job(), checksum(&bytes));
         let sequence = if self.rng.chance(800) { u64::from(attempt) } else { 0 };
         let header = FrameHeader { kind, flags, length: bytes.len() as u32, job: id, sequence, payload_crc };
         [&header.to_bytes()[..], &bytes].concat()

@@ -32,15 +32,15 @@ pub struct Summary {
     /// Objects that resumed from an earlier attempt's partial file.
     pub resumed: u64,
     /// Delta chunks that the receiver could not decode.
-    pub unmade: u64,
+    pub undecodable: u64,
     /// Chunks that were sent speculatively, before any response from the receiver.
-    pub ahead: u64,
-    /// Tasks that the receiver returned with `TaskBack`.
-    pub back: u64,
+    pub speculative: u64,
+    /// Tasks that the receiver returned with `TaskReturn`.
+    pub returned: u64,
     /// Events that were handled.
     pub steps: u64,
     /// When the last job ended, in nanoseconds of virtual time.
-    pub over: u64,
+    pub jobs_ended: u64,
     /// When the run ended, in nanoseconds of virtual time.
     pub ended: u64,
     /// A digest of the whole run: equal for equal seeds.
@@ -62,7 +62,7 @@ pub fn run(seed: u64) -> Summary {
 /// As [`run`].
 #[must_use]
 pub fn run_with_stalled_lane(seed: u64) -> Summary {
-    world::World::under(seed, Scenario::with_stalled_lane).run()
+    world::World::with_scenario(seed, Scenario::with_stalled_lane).run()
 }
 
 /// Sends one large file over four lanes. All lanes stall midway, and dialling fails for a while.
@@ -71,7 +71,7 @@ pub fn run_with_stalled_lane(seed: u64) -> Summary {
 /// As [`run`].
 #[must_use]
 pub fn run_with_outage(seed: u64) -> Summary {
-    world::World::under(seed, Scenario::with_outage).run()
+    world::World::with_scenario(seed, Scenario::with_outage).run()
 }
 
 /// Runs a random scenario in which one node's storage also freezes for several seconds.
@@ -80,7 +80,7 @@ pub fn run_with_outage(seed: u64) -> Summary {
 /// As [`run`].
 #[must_use]
 pub fn run_with_frozen_disk(seed: u64) -> Summary {
-    world::World::under(seed, Scenario::with_frozen_disk).run()
+    world::World::with_scenario(seed, Scenario::with_frozen_disk).run()
 }
 
 /// Runs a small job between nodes 0 and 1, and crashes `node` before the given step.
@@ -89,5 +89,5 @@ pub fn run_with_frozen_disk(seed: u64) -> Summary {
 /// As [`run`].
 #[must_use]
 pub fn run_with_crash(seed: u64, step: u64, node: usize) -> Summary {
-    world::World::under(seed, |_| Scenario::with_crash(step, node)).run()
+    world::World::with_scenario(seed, |_| Scenario::with_crash(step, node)).run()
 }

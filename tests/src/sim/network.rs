@@ -1,5 +1,6 @@
 //! Simulated lanes. A lane is two byte streams between two workers, each with a delay, bandwidth and window. It may
 //! stall in one direction or break at any byte, and its two ends notice that at different times.
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use dwcp_engine::{LaneEnd, LaneId, PeerId, Time};
@@ -13,7 +14,7 @@ use super::world::{Event, World};
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) ends: [End; 2],
-    pub(super) ways: [Direction; 2],
+    pub(super) directions: [Direction; 2],
     pub(super) dead: bool,
 }
 
@@ -69,7 +70,7 @@ impl World {
         let other = PeerId(node as u16);
         let full = self.nodes[peer].lanes_with(other) >= self.scenario.lanes_max;
         let faulty = self.faults_on() && self.rng.chance(self.scenario.dial_failures);
-        if !self.nodes[peer].up || full || faulty || self.now < self.dark_until {
+        if !self.nodes[peer].up || full || faulty || self.now < self.outage_until {
             for worker in 0..self.nodes[node].workers.len() {
                 if self.nodes[node].wants.get(&(id, worker as u16)).is_some_and(|&lanes| lanes > 0) {
                     self.complete(node, worker, Completion::DialFailed { peer: id });
@@ -107,8 +108,8 @@ impl World {
         }
         if let [Some(first), Some(second)] = ends {
             let extra_delay = self.rng.below(4) * self.rng.below(self.scenario.delay);
-            let ways = [(); 2].map(|()| Direction { extra_delay, ..Direction::default() });
-            self.connections.push(Connection { ends: [first, second], ways, dead: false });
+            let directions = [(); 2].map(|()| Direction { extra_delay, ..Direction::default() });
+            self.connections.push(Connection { ends: [first, second], directions, dead: false });
         }
     }
 
@@ -136,9 +137,9 @@ impl World {
 
     /// Starts a send. `Sent` follows when the simulated kernel has accepted all bytes.
     pub(super) fn transmit(&mut self, connection: usize, side: usize, bytes: Vec<u8>) {
-        let way = &mut self.connections[connection].ways[side];
-        if way.in_transit > self.scenario.window {
-            way.waiting = Some(bytes);
+        let direction = &mut self.connections[connection].directions[side];
+        if direction.in_transit > self.scenario.window {
+            direction.waiting = Some(bytes);
         } else {
             self.push_out(connection, side, bytes);
         }
@@ -147,11 +148,11 @@ impl World {
     fn push_out(&mut self, connection: usize, side: usize, bytes: Vec<u8>) {
         let length = bytes.len() as u64;
         let (now, rate, delay) = (self.now, self.scenario.bytes_per_s, self.scenario.delay);
-        let way = &mut self.connections[connection].ways[side];
-        let delay = delay + way.extra_delay;
-        let start = way.busy_until.max(now);
+        let direction = &mut self.connections[connection].directions[side];
+        let delay = delay + direction.extra_delay;
+        let start = direction.busy_until.max(now);
         let end = start + length * 1_000_000_000 / rate;
-        (way.busy_until, way.in_transit) = (end, way.in_transit + length);
+        (direction.busy_until, direction.in_transit) = (end, direction.in_transit + length);
         let to_end = self.rng.below(end - now + 1);
         // The send completes during transmission, almost immediately, or even after the peer has responded.
         let sent = match self.rng.below(10) {
@@ -166,9 +167,9 @@ impl World {
             let rest = bytes.len() - at;
             let part = if self.rng.chance(700) { rest } else { self.rng.between(1, rest as u64) as usize };
             let time = start + (at + part) as u64 * 1_000_000_000 / rate + delay;
-            let way = &mut self.connections[connection].ways[side];
-            way.last_arrival = way.last_arrival.max(time);
-            let time = way.last_arrival;
+            let direction = &mut self.connections[connection].directions[side];
+            direction.last_arrival = direction.last_arrival.max(time);
+            let time = direction.last_arrival;
             let range = at..at + part;
             self.at(time, Event::Arrive { connection, side, bytes: bytes.clone(), range });
             at += part;
@@ -188,9 +189,9 @@ impl World {
 
     pub(super) fn arrive(&mut self, connection: usize, side: usize, bytes: &[u8]) {
         let now = self.now;
-        let way = &mut self.connections[connection].ways[side];
-        if way.cut.is_some_and(|cut| now > cut) {
-            way.swallowed = true;
+        let direction = &mut self.connections[connection].directions[side];
+        if direction.cut.is_some_and(|cut| now > cut) {
+            direction.swallowed = true;
             return;
         }
         let end = self.connections[connection].ends[1 - side];
@@ -207,10 +208,10 @@ impl World {
     pub(super) fn taken(&mut self, connection: usize, receiver: usize, bytes: u64) {
         let side = 1 - receiver;
         let window = self.scenario.window;
-        let way = &mut self.connections[connection].ways[side];
-        way.in_transit -= bytes;
-        if way.in_transit <= window
-            && let Some(waiting) = way.waiting.take()
+        let direction = &mut self.connections[connection].directions[side];
+        direction.in_transit -= bytes;
+        if direction.in_transit <= window
+            && let Some(waiting) = direction.waiting.take()
         {
             self.push_out(connection, side, waiting);
         }
@@ -224,28 +225,28 @@ impl World {
         for side in 0..2 {
             let left = self.rng.below(3 * self.scenario.delay + MS);
             let cut = self.now + left;
-            let way = &mut self.connections[connection].ways[side];
-            way.cut = Some(way.cut.map_or(cut, |earlier| earlier.min(cut)));
+            let direction = &mut self.connections[connection].directions[side];
+            direction.cut = Some(direction.cut.map_or(cut, |earlier| earlier.min(cut)));
             let after = self.rng.below(spread + 1);
             self.after(after, Event::Notice { connection, side });
         }
     }
 
     /// Stalls one direction. The connection times out after a random delay in the range `seconds`.
-    pub(super) fn silence(&mut self, connection: usize, seconds: (u64, u64)) {
+    pub(super) fn stall_direction(&mut self, connection: usize, seconds: RangeInclusive<u64>) {
         let side = self.rng.below(2) as usize;
         let now = self.now;
-        let way = &mut self.connections[connection].ways[side];
-        way.cut = Some(way.cut.map_or(now, |earlier| earlier.min(now)));
-        let after = self.rng.between(seconds.0 * 1000, seconds.1 * 1000) * MS;
+        let direction = &mut self.connections[connection].directions[side];
+        direction.cut = Some(direction.cut.map_or(now, |earlier| earlier.min(now)));
+        let after = self.rng.between(seconds.start() * 1000, seconds.end() * 1000) * MS;
         self.after(after, Event::Kill { connection });
     }
 
     /// Stalls both directions. The connection times out after 15 to 25 s.
-    pub(super) fn darken(&mut self, connection: usize) {
+    pub(super) fn blackhole(&mut self, connection: usize) {
         let now = self.now;
-        for way in &mut self.connections[connection].ways {
-            way.cut = Some(way.cut.map_or(now, |earlier| earlier.min(now)));
+        for direction in &mut self.connections[connection].directions {
+            direction.cut = Some(direction.cut.map_or(now, |earlier| earlier.min(now)));
         }
         let after = self.rng.between(15_000, 25_000) * MS;
         self.after(after, Event::Kill { connection });

@@ -24,14 +24,14 @@ pub(super) struct Node {
     pub(super) scanners: BTreeMap<JobKey, Scanner>,
     pub(super) trees: BTreeMap<JobKey, Tree>,
     /// Jobs whose trees are closed. Speculative packs do not wait for them.
-    pub(super) over: BTreeSet<JobKey>,
+    pub(super) closed_trees: BTreeSet<JobKey>,
     /// The number of lanes requested, by peer and worker.
     pub(super) wants: BTreeMap<(PeerId, u16), u16>,
     pub(super) dialling: BTreeMap<PeerId, u16>,
     /// Files that have their final name, by job and entry.
     pub(super) visible: BTreeMap<(usize, usize), Rc<Vec<u8>>>,
     /// Partial files that wait for another attempt, by job and entry.
-    pub(super) leftovers: BTreeMap<(usize, usize), Partial>,
+    pub(super) partial_files: BTreeMap<(usize, usize), Partial>,
     pub(super) next_number: u64,
 }
 
@@ -43,8 +43,8 @@ pub(super) struct Worker {
     pub(super) busy: BTreeSet<BufferId>,
     pub(super) lanes: Vec<Option<Lane>>,
     pub(super) completions: Vec<Completion>,
-    pub(super) tells: VecDeque<(u16, WorkerMessage)>,
-    pub(super) turn_at: Option<Time>,
+    pub(super) messages: VecDeque<(u16, WorkerMessage)>,
+    pub(super) wake_time: Option<Time>,
 }
 
 /// The driver's end of a lane.
@@ -71,19 +71,19 @@ pub(super) struct Lane {
 /// An open file.
 #[derive(Debug)]
 pub(super) enum File {
-    Source { job: usize, entry: usize, against: Against },
+    Source { job: usize, entry: usize, encoding: Encoding },
     Partial { tree: JobKey, partial: Partial, writes: u32, committing: bool },
 }
 
 /// How a source's chunks are encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Against {
+pub(super) enum Encoding {
     /// Without a baseline.
     Nothing,
     /// As deltas, which the receiver may fail to decode.
     Baseline,
     /// Without a baseline, at the receiver's request.
-    NothingAnyMore,
+    PlainOnRequest,
 }
 
 /// The sender's side of a job.
@@ -99,17 +99,17 @@ pub(super) struct Scanner {
     pub(super) objects: BTreeMap<u64, (usize, usize)>,
     /// Objects whose source was found to have changed.
     pub(super) changed: BTreeSet<u64>,
-    pub(super) finals: u64,
+    pub(super) dir_metadata_left: u64,
     pub(super) busy: bool,
     /// Small entries are offered before they are sent.
     pub(super) offers: bool,
     /// Unanswered offers, with their entries.
-    pub(super) questions: BTreeMap<u64, Vec<usize>>,
-    pub(super) question: u64,
+    pub(super) open_offers: BTreeMap<u64, Vec<usize>>,
+    pub(super) offer_id: u64,
     /// Offered entries that the receiver has requested.
     pub(super) wanted: BTreeSet<usize>,
     /// Offer statistics that have not been reported to the engine yet.
-    pub(super) told: Offers,
+    pub(super) unreported: Offers,
     /// A `Fill` is waiting for the reply to an offer.
     pub(super) waits: bool,
 }
@@ -135,7 +135,7 @@ pub(super) struct Tree {
 pub(super) struct TreeObject {
     pub(super) entry: usize,
     pub(super) file: Option<FileId>,
-    pub(super) place: dwcp_engine::TargetState,
+    pub(super) target: dwcp_engine::TargetState,
 }
 
 impl Node {
@@ -149,27 +149,28 @@ impl Node {
             packs: BTreeMap::new(),
             scanners: BTreeMap::new(),
             trees: BTreeMap::new(),
-            over: BTreeSet::new(),
+            closed_trees: BTreeSet::new(),
             wants: BTreeMap::new(),
             dialling: BTreeMap::new(),
             visible: BTreeMap::new(),
-            leftovers: BTreeMap::new(),
+            partial_files: BTreeMap::new(),
             next_number: 0,
         }
     }
 
     /// Restarts the process. Only the files on disk survive.
     pub(super) fn boot(&mut self, instance: u64, workers: u16, scenario: &Scenario) {
-        let (visible, leftovers) = (std::mem::take(&mut self.visible), std::mem::take(&mut self.leftovers));
+        let (visible, partial_files) =
+            (std::mem::take(&mut self.visible), std::mem::take(&mut self.partial_files));
         let (epoch, next_number) = (self.epoch, self.next_number);
-        *self = Self { up: true, epoch, instance, visible, leftovers, next_number, ..Self::new() };
+        *self = Self { up: true, epoch, instance, visible, partial_files, next_number, ..Self::new() };
         self.workers = (0..workers).map(|worker| Worker::new(worker, workers, scenario)).collect();
     }
 
     pub(super) fn crash(&mut self) {
         self.up = false;
         self.epoch += 1;
-        self.leave(|_| true);
+        self.keep_partial_files(|_| true);
     }
 
     pub(super) fn number(&mut self) -> u64 {
@@ -210,8 +211,8 @@ impl Worker {
             busy: BTreeSet::new(),
             lanes: Vec::new(),
             completions: Vec::new(),
-            tells: VecDeque::new(),
-            turn_at: None,
+            messages: VecDeque::new(),
+            wake_time: None,
         }
     }
 
@@ -237,26 +238,26 @@ pub(super) const JOB_TIMEOUT: Time = 10 * SECOND;
 
 impl Node {
     /// Closes a tree, and keeps or removes its partial files.
-    pub(super) fn close_tree(&mut self, key: JobKey, leftovers: PartialFilePolicy) {
+    pub(super) fn close_tree(&mut self, key: JobKey, partial_files: PartialFilePolicy) {
         let tree = self.trees.remove(&key);
-        self.over.insert(key);
-        match leftovers {
-            PartialFilePolicy::Keep => self.leave(|tree| tree == key),
+        self.closed_trees.insert(key);
+        match partial_files {
+            PartialFilePolicy::Keep => self.keep_partial_files(|tree| tree == key),
             PartialFilePolicy::Remove => {
                 self.files.retain(|_, file| !matches!(file, File::Partial { tree, .. } if *tree == key));
                 let job = tree.and_then(|tree| tree.job);
-                self.leftovers.retain(|&(other, _), _| Some(other) != job);
+                self.partial_files.retain(|&(other, _), _| Some(other) != job);
             }
         }
     }
 
     /// Closes the partial files of the selected trees and keeps them for the next attempt.
-    fn leave(&mut self, of: impl Fn(JobKey) -> bool) {
+    fn keep_partial_files(&mut self, of: impl Fn(JobKey) -> bool) {
         let left =
             self.files.extract_if(.., |_, file| matches!(file, File::Partial { tree, .. } if of(*tree)));
         for (_, file) in left {
             if let File::Partial { partial, .. } = file {
-                self.leftovers.insert(partial.place, partial);
+                self.partial_files.insert((partial.job, partial.entry), partial);
             }
         }
     }

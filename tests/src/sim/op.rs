@@ -1,5 +1,5 @@
 //! Operations in flight and their completions: owned counterparts of the engine's outputs and inputs.
-use dwcp_abi::wire::{Code, JobShare, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, JobShare, TreeOptions};
 use dwcp_engine::{
     BufferId, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers, OpenedObject,
     PackId, PeerId, Source, TaskId,
@@ -24,12 +24,12 @@ pub(super) enum Op {
     Write(Piece),
     OpenScanner { job: JobKey, serial: u64, sources: Option<Vec<u8>> },
     Fill { job: JobKey, serial: u64 },
-    FillFinals { job: JobKey, serial: u64 },
+    FillDirMetadata { job: JobKey, serial: u64 },
     Prepare { job: JobKey, serial: u64, object: u64, file: FileId },
     CheckSource { job: JobKey, serial: u64, object: u64 },
     Sign { job: JobKey, serial: u64, object: u64 },
     OpenReceiver { job: JobKey, serial: u64, destination: Option<Vec<u8>> },
-    Unpack { task: TaskId, job: JobKey, attempt: u32, patience: u32, buffer: BufferId, length: u32 },
+    Unpack { task: TaskId, job: JobKey, attempt: u32, polls_left: u32, buffer: BufferId, length: u32 },
     Commit { job: JobKey, serial: u64, object: u64, verify: Option<Hash> },
     Finish { job: JobKey, serial: u64 },
 }
@@ -85,16 +85,16 @@ pub(super) enum Completion {
     },
     Read {
         task: TaskId,
-        result: Result<Hash, Code>,
+        result: Result<Hash, ErrorCode>,
     },
     Written {
         task: TaskId,
-        result: Result<Hash, Code>,
+        result: Result<Hash, ErrorCode>,
     },
     ScannerOpened {
         job: JobKey,
         serial: u64,
-        result: Result<(), Code>,
+        result: Result<(), ErrorCode>,
     },
     Filled {
         job: JobKey,
@@ -106,7 +106,7 @@ pub(super) enum Completion {
         failures: u64,
         end: bool,
     },
-    FinalsFilled {
+    DirMetadataFilled {
         job: JobKey,
         serial: u64,
         pack: PackId,
@@ -118,10 +118,10 @@ pub(super) enum Completion {
         serial: u64,
         offers: Offers,
     },
-    Wanted {
+    OffersChecked {
         job: JobKey,
         serial: u64,
-        question: u64,
+        offer_id: u64,
         missing: Vec<u8>,
         held: Files,
     },
@@ -130,7 +130,7 @@ pub(super) enum Completion {
         serial: u64,
         object: u64,
     },
-    Unknown {
+    BaselineMissing {
         job: JobKey,
         serial: u64,
         object: u64,
@@ -150,7 +150,7 @@ pub(super) enum Completion {
     ReceiverOpened {
         job: JobKey,
         serial: u64,
-        result: Result<(), Code>,
+        result: Result<(), ErrorCode>,
     },
     Unpacked {
         task: TaskId,
@@ -158,21 +158,21 @@ pub(super) enum Completion {
         bytes: u64,
         opened: Vec<OpenedObject>,
         failures: u64,
-        fatal: Option<Code>,
+        fatal: Option<ErrorCode>,
     },
     Unclaimed {
         task: TaskId,
     },
-    Placed {
+    TargetOpened {
         job: JobKey,
         serial: u64,
-        placed: OpenedObject,
+        opened: OpenedObject,
     },
     Committed {
         job: JobKey,
         serial: u64,
         object: u64,
-        result: Result<(), Code>,
+        result: Result<(), ErrorCode>,
     },
     Finished {
         job: JobKey,

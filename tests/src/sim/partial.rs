@@ -7,8 +7,8 @@ use super::rng::Rng;
 /// An incomplete object at the receiver.
 #[derive(Debug)]
 pub(super) struct Partial {
-    /// Job and entry.
-    pub(super) place: (usize, usize),
+    pub(super) job: usize,
+    pub(super) entry: usize,
     pub(super) bytes: Vec<u8>,
     /// Stands for the source's modification time.
     stamp: u64,
@@ -23,15 +23,17 @@ pub(super) struct Partial {
 
 impl Partial {
     /// Resumes an earlier attempt's file if its source is unchanged, or creates a new one.
-    pub(super) fn open(left: Option<Self>, place: (usize, usize), (size, stamp): (u64, u64)) -> Self {
-        if let Some(left) = left.filter(|left| left.bytes.len() as u64 == size && left.stamp == stamp) {
-            let parts = vec![RangeSet::new(); left.parts.len()];
-            return Self { held: left.written.clone(), parts, ..left };
+    pub(super) fn open(previous: Option<Self>, job: usize, entry: usize, size: u64, stamp: u64) -> Self {
+        if let Some(previous) =
+            previous.filter(|previous| previous.bytes.len() as u64 == size && previous.stamp == stamp)
+        {
+            let parts = vec![RangeSet::new(); previous.parts.len()];
+            return Self { held: previous.written.clone(), parts, ..previous };
         }
         let none = vec![false; size.div_ceil(CHUNK) as usize];
         let parts = vec![RangeSet::new(); none.len()];
         let (written, synced, held) = (none.clone(), none.clone(), none);
-        Self { place, bytes: vec![0xaa; size as usize], stamp, written, parts, synced, held }
+        Self { job, entry, bytes: vec![0xaa; size as usize], stamp, written, parts, synced, held }
     }
 
     /// The byte ranges that were present when the file was opened.
@@ -47,7 +49,7 @@ impl Partial {
     }
 
     /// Records a write of part of a chunk, and optionally a flush of the file.
-    pub(super) fn wrote(&mut self, (offset, length): (u64, u64), flushes: bool) {
+    pub(super) fn record_write(&mut self, offset: u64, length: u64, flushes: bool) {
         let (chunk, size) = ((offset / CHUNK) as usize, self.bytes.len() as u64);
         self.parts[chunk].insert(offset, offset + length);
         let whole = CHUNK.min(size - chunk as u64 * CHUNK);

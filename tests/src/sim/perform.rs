@@ -3,7 +3,7 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{Signature, TreeOptions};
 use dwcp_engine::{BufferId, FileId, JobKey, LaneId, Output, Time};
 
-use super::node::{Against, File, Scanner, Tree};
+use super::node::{Encoding, File, Scanner, Tree};
 use super::op::{Completion, Op, Piece};
 use super::worker::NO_BUFFER;
 use super::world::{Event, World};
@@ -45,13 +45,13 @@ impl World {
                 }
                 self.start(node, worker, Op::Write(piece));
             }
-            Output::OpenScanner { job, attempt, asked, options } => {
+            Output::OpenScanner { job, attempt, spec, options } => {
                 let offers = attempt > 1 || options.has(TreeOptions::SKIP_UNCHANGED);
-                self.start_scanner(node, worker, job, (asked.map(|asked| asked.sources), offers));
+                self.start_scanner(node, worker, job, spec.map(|spec| spec.sources), offers);
             }
             Output::Fill { job } => self.on_scanner(node, worker, job, |serial| Op::Fill { job, serial }),
             Output::FillDirMetadata { job } => {
-                self.on_scanner(node, worker, job, |serial| Op::FillFinals { job, serial });
+                self.on_scanner(node, worker, job, |serial| Op::FillDirMetadata { job, serial });
             }
             Output::DropPack { pack } => {
                 let known = self.nodes[node].packs.remove(&pack);
@@ -76,8 +76,8 @@ impl World {
                     self.complete(node, worker, Completion::Prepared { job, serial, object });
                 }
             }
-            Output::OnOfferReply { job, question, missing } => {
-                self.hear_wanted(node, worker, job, question, &missing);
+            Output::OnOfferReply { job, offer_id, missing } => {
+                self.on_offer_reply(node, worker, job, offer_id, &missing);
             }
             Output::Sign { job, object, .. } => {
                 let serial = self.nodes[node].trees.get(&job).map(|tree| tree.serial);
@@ -85,7 +85,7 @@ impl World {
                 self.start(node, worker, Op::Sign { job, serial, object });
             }
             Output::SendPlain { file } => match self.nodes[node].files.get_mut(&file) {
-                Some(File::Source { against, .. }) => *against = Against::NothingAnyMore,
+                Some(File::Source { encoding, .. }) => *encoding = Encoding::PlainOnRequest,
                 Some(File::Partial { .. }) | None => panic!("a source is sent plain that is not open"),
             },
             Output::CloseFile { file, .. } => self.close_source(node, file),
@@ -93,22 +93,22 @@ impl World {
                 let known = self.nodes[node].scanners.remove(&job);
                 assert!(known.is_some(), "a scanner is closed that is not open");
             }
-            Output::OpenReceiver { job, attempt, offered, options, baselines } => {
+            Output::OpenReceiver { job, attempt, spec, options, baselines } => {
                 let serial = self.nodes[node].number();
                 let tree = Tree { baselines, ..Tree::new(serial, attempt, options) };
                 let previous = self.nodes[node].trees.insert(job, tree);
                 assert!(previous.is_none(), "a tree is opened that is open already");
-                self.nodes[node].over.remove(&job);
+                self.nodes[node].closed_trees.remove(&job);
                 self.start(
                     node,
                     worker,
-                    Op::OpenReceiver { job, serial, destination: offered.map(|offered| offered.destination) },
+                    Op::OpenReceiver { job, serial, destination: spec.map(|spec| spec.destination) },
                 );
             }
             Output::Unpack { task, job, attempt, early, buffer, length } => {
                 self.use_buffer(node, worker, buffer);
-                let patience = if early { EARLY_POLLS } else { 0 };
-                self.start(node, worker, Op::Unpack { task, job, attempt, patience, buffer, length });
+                let polls_left = if early { EARLY_POLLS } else { 0 };
+                self.start(node, worker, Op::Unpack { task, job, attempt, polls_left, buffer, length });
             }
             Output::Commit { job, object, digest, verify } => {
                 self.start_commit(node, worker, job, object, verify.then_some(digest));
@@ -119,15 +119,15 @@ impl World {
                 let serial = serial.expect("a tree is finished that is open");
                 self.start(node, worker, Op::Finish { job, serial });
             }
-            Output::CloseReceiver { job, leftovers } => self.nodes[node].close_tree(job, leftovers),
+            Output::CloseReceiver { job, partial_files } => self.nodes[node].close_tree(job, partial_files),
             Output::Progress { .. } => {}
             Output::Ended { job, .. } if job.owner == dwcp_engine::Owner::Remote => {}
             Output::Ended { job, attempt, outcome, counts, text, .. } => {
-                self.ended(node, job, attempt, (outcome, counts), text);
+                self.ended(node, job, attempt, outcome, counts, text);
             }
-            Output::ToWorker { worker: to, tell } => {
+            Output::ToWorker { worker: to, message } => {
                 assert_ne!(usize::from(to), worker, "a worker sends a message to itself");
-                self.nodes[node].workers[usize::from(to)].tells.push_back((worker as u16, tell));
+                self.nodes[node].workers[usize::from(to)].messages.push_back((worker as u16, message));
                 self.wake(node, usize::from(to));
             }
         }
@@ -162,7 +162,7 @@ impl World {
         assert!(lane.task.is_some() && lane.buffer.is_none(), "a receive starts without an announced task");
         lane.buffer = Some(buffer);
         self.use_buffer(node, worker, buffer);
-        self.look_again(node, worker, id);
+        self.parse_again(node, worker, id);
     }
 
     fn start_scanner(
@@ -170,7 +170,8 @@ impl World {
         node: usize,
         worker: usize,
         job: JobKey,
-        (sources, offers): (Option<Vec<u8>>, bool),
+        sources: Option<Vec<u8>>,
+        offers: bool,
     ) {
         let serial = self.nodes[node].number();
         let scanner = Scanner { offers, ..Scanner::new(serial) };
@@ -238,13 +239,13 @@ impl Scanner {
             next_object: 0,
             objects: std::collections::BTreeMap::new(),
             changed: std::collections::BTreeSet::new(),
-            finals: 0,
+            dir_metadata_left: 0,
             busy: false,
             offers: false,
-            questions: std::collections::BTreeMap::new(),
-            question: 0,
+            open_offers: std::collections::BTreeMap::new(),
+            offer_id: 0,
             wanted: std::collections::BTreeSet::new(),
-            told: dwcp_engine::Offers::default(),
+            unreported: dwcp_engine::Offers::default(),
             waits: false,
         }
     }

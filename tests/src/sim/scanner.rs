@@ -2,11 +2,11 @@
 //! changed. Called by the fake driver's operations.
 use std::rc::Rc;
 
-use dwcp_abi::wire::{BaselineRef, Code, TASK_PAYLOAD_MAX};
+use dwcp_abi::wire::{BaselineRef, ErrorCode, TASK_PAYLOAD_MAX};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, JobKey, Offers, PackId};
 
-use super::disk::{FAILED, FINAL, LARGE, OFFERED, SMALL, baseline, job_of};
-use super::node::{Against, File};
+use super::disk::{DIR_METADATA, FAILED, LARGE, OFFERED, SMALL, baseline, job_of};
+use super::node::{Encoding, File};
 use super::op::{Completion, Op};
 use super::source::SMALL_MAX;
 use super::world::World;
@@ -14,7 +14,7 @@ use super::world::World;
 /// Probability that the sender has the receiver's baseline.
 const FOUND_PER_MILLE: u64 = 800;
 /// Probability that it requests a signature otherwise.
-const ASKED_PER_MILLE: u64 = 800;
+const SIGNATURE_PER_MILLE: u64 = 800;
 
 impl World {
     pub(super) fn open_scanner(
@@ -31,31 +31,31 @@ impl World {
         let entries = job.map_or(0, |job| self.jobs[job].entries.len());
         let mut order: Vec<usize> = (0..entries).collect();
         self.rng.shuffle(&mut order);
-        let finals = self.rng.below(3);
+        let dir_metadata_left = self.rng.below(3);
         let scanner = self.nodes[node].scanners.get_mut(&key).filter(|scanner| scanner.serial == serial)?;
-        (scanner.job, scanner.order, scanner.finals) = (job, order, finals);
-        let result = if job.is_some() { Ok(()) } else { Err(Code::NotFound) };
+        (scanner.job, scanner.order, scanner.dir_metadata_left) = (job, order, dir_metadata_left);
+        let result = if job.is_some() { Ok(()) } else { Err(ErrorCode::NotFound) };
         Some(Completion::ScannerOpened { job: key, serial, result })
     }
 
     /// Handles the receiver's reply to an offer of small entries.
-    pub(super) fn hear_wanted(
+    pub(super) fn on_offer_reply(
         &mut self,
         node: usize,
         worker: usize,
         key: JobKey,
-        question: u64,
+        offer_id: u64,
         missing: &[u8],
     ) {
-        let scanner = self.nodes[node].scanners.get_mut(&key).expect("an answer is for an open scanner");
-        let entries = scanner.questions.remove(&question).expect("a question is answered once");
-        let job = scanner.job.expect("a scanner that asked has a job");
+        let scanner = self.nodes[node].scanners.get_mut(&key).expect("a reply is for an open scanner");
+        let entries = scanner.open_offers.remove(&offer_id).expect("an offer is answered once");
+        let job = scanner.job.expect("a scanner that made an offer has a job");
         for (index, entry) in entries.into_iter().enumerate() {
             if missing.get(index / 8).is_some_and(|bits| bits >> (index % 8) & 1 == 1) {
                 scanner.order.push(entry);
                 scanner.wanted.insert(entry);
             } else {
-                scanner.told.held.add(self.jobs[job].entries[entry].size());
+                scanner.unreported.held.add(self.jobs[job].entries[entry].size());
             }
         }
         if std::mem::take(&mut scanner.waits) {
@@ -73,7 +73,7 @@ impl World {
     ) -> Option<Completion> {
         let most = self.rng.between(1, 8) as usize;
         let scanner = self.nodes[node].scanners.get_mut(&key).filter(|scanner| scanner.serial == serial)?;
-        if scanner.next == scanner.order.len() && !scanner.questions.is_empty() {
+        if scanner.next == scanner.order.len() && !scanner.open_offers.is_empty() {
             scanner.waits = true;
             return None;
         }
@@ -91,13 +91,13 @@ impl World {
             let size = self.jobs[job].entries[entry].size();
             let scanner = self.nodes[node].scanners.get_mut(&key)?;
             if scanner.wanted.remove(&entry) {
-                scanner.told.wanted.add(size);
+                scanner.unreported.wanted.add(size);
             } else if scanner.offers && !large {
-                scanner.told.offered.add(size);
+                scanner.unreported.offered.add(size);
                 offered.push(entry);
                 pack.push(OFFERED);
                 pack.extend_from_slice(&(entry as u32).to_le_bytes());
-                pack.extend_from_slice(&(scanner.question + 1).to_le_bytes());
+                pack.extend_from_slice(&(scanner.offer_id + 1).to_le_bytes());
                 pack.extend_from_slice(&size.to_le_bytes());
                 continue;
             }
@@ -111,14 +111,14 @@ impl World {
                 continue;
             }
             let file = FileId(self.nodes[node].number());
-            let ahead = match self.rng.below(4) {
+            let expected_baseline = match self.rng.below(4) {
                 0 => None,
                 1 => Some(baseline(self.rng.between(1, 2))),
                 _ => Some(BaselineRef::NOTHING),
             };
-            let differs = ahead.is_some_and(|guess| guess.length > 0);
-            let against = if differs { Against::Baseline } else { Against::Nothing };
-            self.nodes[node].files.insert(file, File::Source { job, entry, against });
+            let differs = expected_baseline.is_some_and(|guess| guess.length > 0);
+            let encoding = if differs { Encoding::Baseline } else { Encoding::Nothing };
+            self.nodes[node].files.insert(file, File::Source { job, entry, encoding });
             let scanner = self.nodes[node].scanners.get_mut(&key)?;
             let object = scanner.next_object;
             scanner.next_object += 1;
@@ -128,7 +128,14 @@ impl World {
             pack.extend_from_slice(&size.to_le_bytes());
             pack.extend_from_slice(&self.jobs[job].entries[entry].stamp().to_le_bytes());
             let extents = self.jobs[job].entries[entry].extents();
-            objects.push(FoundObject { object, file, size, extents, ahead, whole: object.is_multiple_of(3) });
+            objects.push(FoundObject {
+                object,
+                file,
+                size,
+                extents,
+                expected_baseline,
+                whole: object.is_multiple_of(3),
+            });
         }
         let failures = if first { self.jobs[job].scan_failures } else { 0 };
         for _ in 0..failures {
@@ -139,12 +146,12 @@ impl World {
         let scanner = self.nodes[node].scanners.get_mut(&key)?;
         (scanner.next, scanner.busy) = (range.end, false);
         if !offered.is_empty() {
-            scanner.question += 1;
-            scanner.told.question = scanner.question;
-            scanner.questions.insert(scanner.question, offered);
+            scanner.offer_id += 1;
+            scanner.unreported.offer_id = scanner.offer_id;
+            scanner.open_offers.insert(scanner.offer_id, offered);
         }
-        end &= scanner.questions.is_empty();
-        let offers = std::mem::take(&mut scanner.told);
+        end &= scanner.open_offers.is_empty();
+        let offers = std::mem::take(&mut scanner.unreported);
         if offers != Offers::default() {
             self.complete(node, worker, Completion::Offers { job: key, serial, offers });
         }
@@ -158,15 +165,15 @@ impl World {
         id
     }
 
-    pub(super) fn fill_finals(&mut self, node: usize, key: JobKey, serial: u64) -> Option<Completion> {
+    pub(super) fn fill_dir_metadata(&mut self, node: usize, key: JobKey, serial: u64) -> Option<Completion> {
         let scanner = self.nodes[node].scanners.get_mut(&key).filter(|scanner| scanner.serial == serial)?;
         scanner.busy = false;
-        let entries = scanner.finals;
-        scanner.finals = scanner.finals.saturating_sub(1);
-        let end = scanner.finals == 0;
-        let record = [&[FINAL][..], &0u32.to_le_bytes()].concat();
+        let entries = scanner.dir_metadata_left;
+        scanner.dir_metadata_left = scanner.dir_metadata_left.saturating_sub(1);
+        let end = scanner.dir_metadata_left == 0;
+        let record = [&[DIR_METADATA][..], &0u32.to_le_bytes()].concat();
         let pack = self.store_pack(node, record.repeat(entries as usize));
-        Some(Completion::FinalsFilled { job: key, serial, pack, entries, end })
+        Some(Completion::DirMetadataFilled { job: key, serial, pack, entries, end })
     }
 
     /// Looks up the receiver's baseline, which usually succeeds.
@@ -180,14 +187,14 @@ impl World {
     ) -> Option<Completion> {
         self.nodes[node].scanners.get(&key).filter(|scanner| scanner.serial == serial)?;
         let found = self.rng.chance(FOUND_PER_MILLE);
-        if let Some(File::Source { against, .. }) = self.nodes[node].files.get_mut(&file)
-            && *against == Against::Nothing
+        if let Some(File::Source { encoding, .. }) = self.nodes[node].files.get_mut(&file)
+            && *encoding == Encoding::Nothing
             && found
         {
-            *against = Against::Baseline;
+            *encoding = Encoding::Baseline;
         }
-        if !found && self.rng.chance(ASKED_PER_MILLE) {
-            return Some(Completion::Unknown { job: key, serial, object });
+        if !found && self.rng.chance(SIGNATURE_PER_MILLE) {
+            return Some(Completion::BaselineMissing { job: key, serial, object });
         }
         Some(Completion::Prepared { job: key, serial, object })
     }
@@ -202,7 +209,7 @@ impl World {
         let scanner = self.nodes[node].scanners.get_mut(&key).filter(|scanner| scanner.serial == serial)?;
         let &(entry, version) = scanner.objects.get(&object)?;
         let entry = &self.jobs[scanner.job?].entries[entry];
-        let changed = entry.versions.len() != version && !entry.sneaky;
+        let changed = entry.versions.len() != version && !entry.keeps_mtime;
         if changed {
             scanner.changed.insert(object);
         }

@@ -26,11 +26,11 @@ pub(super) struct Scenario {
     pub(super) window: u64,
     pub(super) disk_delay: Time,
     /// Maximum delay before a woken worker runs.
-    pub(super) turn_delay: Time,
+    pub(super) wakeup_delay: Time,
     /// No faults are injected after this time.
     pub(super) faults_until: Time,
     /// Mean time between lane failures; 0 disables them.
-    pub(super) lane_deaths: Time,
+    pub(super) lane_failure_interval: Time,
     pub(super) crashes: u32,
     pub(super) dial_failures: u64,
     pub(super) object_faults: ObjectFaults,
@@ -73,10 +73,10 @@ pub(super) struct ObjectFaults {
 
 impl Scenario {
     pub(super) fn new(rng: &mut Rng) -> Self {
-        let calm = rng.chance(200);
+        let fault_free = rng.chance(200);
         let hostile = rng.chance(200);
         let nodes = if hostile { 3 } else { rng.between(2, 3) as usize };
-        let fault = |rng: &mut Rng, per_mille: u64| if calm || rng.chance(600) { 0 } else { per_mille };
+        let fault = |rng: &mut Rng, per_mille: u64| if fault_free || rng.chance(600) { 0 } else { per_mille };
         let object_faults = ObjectFaults {
             read_fails: fault(rng, 60),
             write_fails: fault(rng, 60),
@@ -97,15 +97,19 @@ impl Scenario {
             delay: rng.pick(&[20_000, MS, 20 * MS, 100 * MS]),
             window: rng.pick(&[64 << 10, 1 << 20, 4 << 20]),
             disk_delay: rng.pick(&[50_000, MS, 30 * MS, 200 * MS]),
-            turn_delay: rng.pick(&[10_000, 100_000, 5 * MS, 40 * MS]),
-            faults_until: if calm { 0 } else { rng.between(1, 10) * SECOND },
-            lane_deaths: if calm || rng.chance(300) { 0 } else { rng.pick(&[5, 50, 500, 3000]) * MS },
-            crashes: if calm || rng.chance(600) { 0 } else { rng.between(1, 3) as u32 },
+            wakeup_delay: rng.pick(&[10_000, 100_000, 5 * MS, 40 * MS]),
+            faults_until: if fault_free { 0 } else { rng.between(1, 10) * SECOND },
+            lane_failure_interval: if fault_free || rng.chance(300) {
+                0
+            } else {
+                rng.pick(&[5, 50, 500, 3000]) * MS
+            },
+            crashes: if fault_free || rng.chance(600) { 0 } else { rng.between(1, 3) as u32 },
             dial_failures: fault(rng, 300),
             object_faults,
-            disk_full: !calm && rng.chance(50),
-            cancels: !calm && rng.chance(100),
-            retries: if calm || rng.chance(500) { 0 } else { rng.between(1, 8) as u32 },
+            disk_full: !fault_free && rng.chance(50),
+            cancels: !fault_free && rng.chance(100),
+            retries: if fault_free || rng.chance(500) { 0 } else { rng.between(1, 8) as u32 },
             shares: if rng.chance(500) { 0 } else { rng.between(1, 8) as u32 },
             hostile,
             jobs: rng.between(1, 4) as usize,
@@ -119,13 +123,13 @@ impl Scenario {
 
     /// One lane stalls, and there are no other faults.
     pub(super) fn with_stalled_lane(rng: &mut Rng) -> Self {
-        Self { stall: Some(rng.between(1000, 2700) * MS), ..Self::calm() }
+        Self { stall: Some(rng.between(1000, 2700) * MS), ..Self::fault_free() }
     }
 
     /// The whole link is down for a while.
     pub(super) fn with_outage(rng: &mut Rng) -> Self {
         let length = rng.pick(&[SECOND, 20 * SECOND, 200 * SECOND]);
-        Self { outage: Some((rng.between(100, 2700) * MS, length)), ..Self::calm() }
+        Self { outage: Some((rng.between(100, 2700) * MS, length)), ..Self::fault_free() }
     }
 
     /// A random scenario in which one node's storage freezes for long enough that its engines detect the stall.
@@ -137,10 +141,10 @@ impl Scenario {
 
     /// A small job, and a crash.
     pub(super) fn with_crash(step: u64, node: usize) -> Self {
-        Self { crash_at: Some((step, node)), sizes: Some(SMALL), ..Self::calm() }
+        Self { crash_at: Some((step, node)), sizes: Some(SMALL), ..Self::fault_free() }
     }
 
-    fn calm() -> Self {
+    fn fault_free() -> Self {
         Self {
             nodes: 2,
             // Each worker estimates the normal task time separately. With several workers, one may have too few
@@ -155,9 +159,9 @@ impl Scenario {
             delay: 20 * MS,
             window: 1 << 20,
             disk_delay: MS,
-            turn_delay: 100_000,
+            wakeup_delay: 100_000,
             faults_until: 0,
-            lane_deaths: 0,
+            lane_failure_interval: 0,
             crashes: 0,
             dial_failures: 0,
             object_faults: ObjectFaults::default(),

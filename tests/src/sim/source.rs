@@ -19,7 +19,7 @@ pub(super) struct Entry {
     /// Announced as an object, not packed.
     pub(super) large: bool,
     /// Changes do not update the timestamp.
-    pub(super) sneaky: bool,
+    pub(super) keeps_mtime: bool,
     pub(super) will_change: bool,
     pub(super) read_fails: bool,
     pub(super) write_fails: bool,
@@ -44,7 +44,7 @@ impl Entry {
             versions: vec![content],
             holes,
             large,
-            sneaky: rng.chance(600),
+            keeps_mtime: rng.chance(600),
             will_change: rng.chance(faults.changes),
             read_fails: large && rng.chance(faults.read_fails),
             write_fails: large && rng.chance(faults.write_fails),
@@ -54,13 +54,13 @@ impl Entry {
     }
 
     /// A file without faults or holes.
-    pub(super) fn sound(rng: &mut Rng, size: u64) -> Self {
+    pub(super) fn without_faults(rng: &mut Rng, size: u64) -> Self {
         let holes = vec![false; size.div_ceil(u64::from(CHUNK_BYTES)) as usize];
         Self {
             versions: vec![Rc::new(content(rng, size, &holes))],
             holes,
             large: size > SMALL_MAX as u64,
-            sneaky: false,
+            keeps_mtime: false,
             will_change: false,
             read_fails: false,
             write_fails: false,
@@ -85,7 +85,7 @@ impl Entry {
 
     /// Stands for the modification time.
     pub(super) fn stamp(&self) -> u64 {
-        if self.sneaky { 0 } else { self.versions.len() as u64 }
+        if self.keeps_mtime { 0 } else { self.versions.len() as u64 }
     }
 
     /// The byte ranges that are not holes, with adjacent ranges merged.
@@ -103,7 +103,7 @@ impl Entry {
     }
 
     /// Whether each piece of `bytes` matches some version of this entry.
-    pub(super) fn can_be(&self, bytes: &[u8]) -> bool {
+    pub(super) fn matches_a_version(&self, bytes: &[u8]) -> bool {
         if bytes.len() as u64 != self.size() {
             return false;
         }
@@ -115,7 +115,7 @@ impl Entry {
     }
 
     /// Whether the entry has no fault, and so must arrive despite lane failures and crashes.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_fault_free(&self) -> bool {
         !(self.will_change || self.read_fails || self.write_fails || self.commit_fails || self.refused)
     }
 }

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{BaselineRef, Code, PACK_HEAD_BYTES, PackHead, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, ErrorCode, PACK_HEAD_BYTES, PackHead, TreeOptions};
 use dwcp_engine::{FileId, Files, Hash, JobKey, OpenedObject, PartialFilePolicy, TargetState, TaskId};
 
-use super::disk::{FAILED, FINAL, LARGE, OFFERED, SMALL, baseline, job_of};
+use super::disk::{DIR_METADATA, FAILED, LARGE, OFFERED, SMALL, baseline, job_of};
 use super::node::{File, TreeObject};
 use super::op::Completion;
 use super::partial::Partial;
@@ -33,7 +33,7 @@ impl World {
         };
         let tree = self.nodes[node].trees.get_mut(&key).filter(|tree| tree.serial == serial)?;
         (tree.job, tree.ready) = (job, job.is_some());
-        let result = if job.is_some() { Ok(()) } else { Err(Code::Forbidden) };
+        let result = if job.is_some() { Ok(()) } else { Err(ErrorCode::Forbidden) };
         Some(Completion::ReceiverOpened { job: key, serial, result })
     }
 
@@ -41,7 +41,8 @@ impl World {
         &mut self,
         node: usize,
         task: TaskId,
-        (key, attempt): (JobKey, u32),
+        key: JobKey,
+        attempt: u32,
         bytes: &[u8],
     ) -> Completion {
         let nothing = |fatal| Completion::Unpacked {
@@ -59,32 +60,32 @@ impl World {
             return nothing(None);
         }
         if full {
-            return nothing(Some(Code::NoSpace));
+            return nothing(Some(ErrorCode::NoSpace));
         }
         let again = !tree.packs.insert(head.number);
-        let (serial, mut asked, mut missing) = (tree.serial, 0, 0u8);
-        let (mut question, mut present) = (0, Files::default());
+        let (serial, mut offered, mut missing) = (tree.serial, 0, 0u8);
+        let (mut offer_id, mut present) = (0, Files::default());
         let (mut entries, mut plain, mut failures, mut opened) = (0, 0, 0, Vec::new());
         let mut rest = &bytes[PACK_HEAD_BYTES..];
         while let Some((&kind, tail)) = rest.split_first() {
             let Some((entry, tail)) = tail.split_first_chunk::<4>() else {
-                return nothing(Some(Code::Protocol));
+                return nothing(Some(ErrorCode::Protocol));
             };
             let entry = u32::from_le_bytes(*entry) as usize;
             rest = match kind {
-                FINAL => tail,
+                DIR_METADATA => tail,
                 FAILED => {
                     (entries, failures) = (entries + 1, failures + 1);
                     tail
                 }
                 OFFERED => {
                     let Some((number, tail)) = tail.split_first_chunk::<8>() else {
-                        return nothing(Some(Code::Protocol));
+                        return nothing(Some(ErrorCode::Protocol));
                     };
                     let Some((size, tail)) = tail.split_first_chunk::<8>() else {
-                        return nothing(Some(Code::Protocol));
+                        return nothing(Some(ErrorCode::Protocol));
                     };
-                    question = u64::from_le_bytes(*number);
+                    offer_id = u64::from_le_bytes(*number);
                     let job = self.nodes[node].trees.get(&key).and_then(|tree| tree.job);
                     let existing = job.and_then(|job| self.nodes[node].visible.get(&(job, entry)));
                     let exists =
@@ -92,62 +93,71 @@ impl World {
                     if exists {
                         present.add(u64::from_le_bytes(*size));
                     }
-                    missing |= u8::from(!exists).checked_shl(asked).unwrap_or(0);
-                    asked += 1;
+                    missing |= u8::from(!exists).checked_shl(offered).unwrap_or(0);
+                    offered += 1;
                     tail
                 }
                 SMALL => {
-                    let Some((content, tail)) = small(tail) else { return nothing(Some(Code::Protocol)) };
+                    let Some((content, tail)) = small(tail) else {
+                        return nothing(Some(ErrorCode::Protocol));
+                    };
                     (entries, plain) = (entries + 1, plain + content.len() as u64);
                     self.store_small(node, key, entry, content);
                     tail
                 }
                 LARGE => {
                     let Some((object, tail)) = tail.split_first_chunk::<8>() else {
-                        return nothing(Some(Code::Protocol));
+                        return nothing(Some(ErrorCode::Protocol));
                     };
                     let Some((size, tail)) = tail.split_first_chunk::<8>() else {
-                        return nothing(Some(Code::Protocol));
+                        return nothing(Some(ErrorCode::Protocol));
                     };
                     let Some((stamp, tail)) = tail.split_first_chunk::<8>() else {
-                        return nothing(Some(Code::Protocol));
+                        return nothing(Some(ErrorCode::Protocol));
                     };
                     let (object, size) = (u64::from_le_bytes(*object), u64::from_le_bytes(*size));
                     let stamp = u64::from_le_bytes(*stamp);
                     entries += 1;
-                    let (place, held) = self.place(node, key, entry, object, (size, stamp));
-                    failures += u64::from(matches!(place, TargetState::Refused(_)));
-                    let baseline = self.baseline(node, key, place);
-                    let placed = OpenedObject { object, place, size, held, baseline };
-                    if baseline.length > 0 && placed.held.is_empty() && self.rng.chance(READ_PER_MILLE) {
+                    let (target, held) = self.open_target(node, key, entry, object, size, stamp);
+                    failures += u64::from(matches!(target, TargetState::Refused(_)));
+                    let baseline = self.baseline(node, key, target);
+                    let opened_object = OpenedObject { object, target, size, held, baseline };
+                    if baseline.length > 0 && opened_object.held.is_empty() && self.rng.chance(READ_PER_MILLE)
+                    {
                         let (epoch, worker) = (self.nodes[node].epoch, self.home(node, key));
-                        let (completion, after) =
-                            (Completion::Placed { job: key, serial, placed }, self.rng.below(500 * MS));
+                        let (completion, after) = (
+                            Completion::TargetOpened { job: key, serial, opened: opened_object },
+                            self.rng.below(500 * MS),
+                        );
                         self.after(after, Event::Complete { node, epoch, worker, completion });
                     } else {
-                        opened.push(placed);
+                        opened.push(opened_object);
                     }
                     tail
                 }
-                _ => return nothing(Some(Code::Protocol)),
+                _ => return nothing(Some(ErrorCode::Protocol)),
             };
         }
         if again {
             failures = 0;
         }
-        if question > 0 {
+        if offer_id > 0 {
             let home = self.home(node, key);
             let missing = vec![missing];
             let held = present;
-            self.complete(node, home, Completion::Wanted { job: key, serial, question, missing, held });
+            self.complete(
+                node,
+                home,
+                Completion::OffersChecked { job: key, serial, offer_id, missing, held },
+            );
         }
         Completion::Unpacked { task, entries, bytes: plain, opened, failures, fatal: None }
     }
 
     /// The existing file's baseline, if the sender has asked for baselines.
-    fn baseline(&mut self, node: usize, key: JobKey, place: TargetState) -> BaselineRef {
-        let asked = self.nodes[node].trees.get(&key).is_some_and(|tree| tree.baselines);
-        if !asked || !matches!(place, TargetState::Open(_)) || self.rng.chance(300) {
+    fn baseline(&mut self, node: usize, key: JobKey, target: TargetState) -> BaselineRef {
+        let is_requested = self.nodes[node].trees.get(&key).is_some_and(|tree| tree.baselines);
+        if !is_requested || !matches!(target, TargetState::Open(_)) || self.rng.chance(300) {
             return BaselineRef::NOTHING;
         }
         baseline(self.rng.between(1, 2))
@@ -156,53 +166,57 @@ impl World {
     fn store_small(&mut self, node: usize, key: JobKey, entry: usize, content: &[u8]) {
         let Some(job) = self.nodes[node].trees.get(&key).and_then(|tree| tree.job) else { return };
         if !self.is_hostile(self.jobs[job].from()) {
-            assert!(self.jobs[job].entries[entry].can_be(content), "a small file arrived with other bytes");
+            assert!(
+                self.jobs[job].entries[entry].matches_a_version(content),
+                "a small file arrived with other bytes"
+            );
         }
         self.nodes[node].visible.insert((job, entry), Rc::new(content.to_vec()));
     }
 
     /// Opens a partial file for an announced object. A repeated announcement gets the same result.
-    fn place(
+    fn open_target(
         &mut self,
         node: usize,
         key: JobKey,
         entry: usize,
         object: u64,
-        (size, stamp): (u64, u64),
+        size: u64,
+        stamp: u64,
     ) -> (TargetState, Vec<(u64, u64)>) {
         let file = FileId(self.nodes[node].number());
         let node = &mut self.nodes[node];
-        let no_target = (TargetState::Refused(Code::Io), Vec::new());
+        let no_target = (TargetState::Refused(ErrorCode::Io), Vec::new());
         let Some(tree) = node.trees.get_mut(&key) else { return no_target };
         if let Some(known) = tree.objects.get(&object) {
-            return (known.place, Vec::new());
+            return (known.target, Vec::new());
         }
         let Some(job) = tree.job else { return no_target };
         let source = self.jobs[job].entries.get(entry);
         // Only this job writes to this name, so a file from an earlier attempt is kept.
-        let placed = tree.attempt > 1 && source.is_some_and(|entry| !entry.will_change);
-        let held = (tree.options.has(TreeOptions::SKIP_UNCHANGED) || placed)
+        let is_retry = tree.attempt > 1 && source.is_some_and(|entry| !entry.will_change);
+        let held = (tree.options.has(TreeOptions::SKIP_UNCHANGED) || is_retry)
             && node.visible.contains_key(&(job, entry));
         let refused = source.is_none_or(|entry| entry.refused) || size > OBJECT_MAX;
-        let place = match (held, refused) {
+        let target = match (held, refused) {
             (true, _) => TargetState::Held,
             (false, true) => {
                 tree.failures += 1;
                 tree.text = format!("entry {entry}: not allowed");
-                TargetState::Refused(Code::Forbidden)
+                TargetState::Refused(ErrorCode::Forbidden)
             }
             (false, false) => TargetState::Open(file),
         };
         let (mut object_file, mut held) = (None, Vec::new());
-        if place == TargetState::Open(file) {
-            let partial = Partial::open(node.leftovers.remove(&(job, entry)), (job, entry), (size, stamp));
+        if target == TargetState::Open(file) {
+            let partial = Partial::open(node.partial_files.remove(&(job, entry)), job, entry, size, stamp);
             held = partial.held();
             self.resumed += u64::from(!held.is_empty());
             node.files.insert(file, File::Partial { tree: key, partial, writes: 0, committing: false });
             object_file = Some(file);
         }
-        tree.objects.insert(object, TreeObject { entry, file: object_file, place });
-        (place, held)
+        tree.objects.insert(object, TreeObject { entry, file: object_file, target });
+        (target, held)
     }
 
     pub(super) fn commit(
@@ -221,12 +235,12 @@ impl World {
         let entry = state.entry;
         let Some(File::Partial { partial, .. }) = node.files.remove(&file) else { return None };
         let bytes = partial.bytes;
-        let truth = &self.jobs[job].entries[entry];
+        let original = &self.jobs[job].entries[entry];
         let (attempt, digest) = (tree.attempt, *blake3::hash(&bytes).as_bytes());
         let failure = if verify.is_some_and(|hash| digest != hash) {
-            Some(Code::Integrity)
-        } else if truth.commit_fails {
-            Some(Code::Io)
+            Some(ErrorCode::Integrity)
+        } else if original.commit_fails {
+            Some(ErrorCode::Io)
         } else {
             None
         };
@@ -238,9 +252,9 @@ impl World {
             }
             None => {
                 let honest = !self.is_hostile(self.jobs[job].from());
-                let truth = &self.jobs[job].entries[entry];
+                let original = &self.jobs[job].entries[entry];
                 assert!(
-                    !honest || truth.can_be(&bytes),
+                    !honest || original.matches_a_version(&bytes),
                     "job {job} entry {entry} is visible with other bytes"
                 );
                 let announced = self.digests.get(&(job, attempt, object));

@@ -7,7 +7,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{BufferId, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
 
-use super::node::{Against, File};
+use super::node::{Encoding, File};
 use super::op::Completion;
 use super::scenario::MS;
 use super::world::{Event, World};
@@ -27,13 +27,13 @@ const OUTPUTS_MAX: usize = 20_000;
 pub(super) const NO_BUFFER: BufferId = BufferId(u32::MAX);
 
 impl World {
-    pub(super) fn turn(&mut self, node: usize, worker: usize) {
+    pub(super) fn run_once(&mut self, node: usize, worker: usize) {
         let state = &mut self.nodes[node].workers[worker];
-        state.turn_at = None;
+        state.wake_time = None;
         let completions = std::mem::take(&mut state.completions);
-        let tells = std::mem::take(&mut state.tells);
-        for (from, tell) in tells {
-            state.engine.handle(self.now, Input::FromWorker { worker: from, tell });
+        let messages = std::mem::take(&mut state.messages);
+        for (from, message) in messages {
+            state.engine.handle(self.now, Input::FromWorker { worker: from, message });
         }
         for completion in completions {
             self.feed(node, worker, completion);
@@ -47,10 +47,10 @@ impl World {
         let mut outputs = 0;
         while let Some(output) = self.nodes[node].workers[worker].engine.poll_output() {
             outputs += 1;
-            assert!(outputs < OUTPUTS_MAX, "one turn has more than {OUTPUTS_MAX} outputs");
+            assert!(outputs < OUTPUTS_MAX, "one loop iteration has more than {OUTPUTS_MAX} outputs");
             self.perform(node, worker, output);
         }
-        self.note(outputs as u64);
+        self.trace_value(outputs as u64);
         let state = &mut self.nodes[node].workers[worker];
         for lane in &mut state.lanes {
             lane.take_if(|lane| lane.gone);
@@ -68,7 +68,7 @@ impl World {
         if serial_of == Some(Stale) {
             return self.free_stale(node, completion);
         }
-        let why = "the simulator says so";
+        let error_text = "simulated failure";
         let input = match &completion {
             Completion::Arrived { lane } => return self.parse(node, worker, *lane),
             Completion::LaneUp { lane, peer, instance, end } => {
@@ -76,9 +76,9 @@ impl World {
                     lane.up = true;
                 }
                 let (lane, peer, instance, end) = (*lane, *peer, *instance, *end);
-                let pay = self.rng.chance(DELTAS_WORTHWHILE_PER_MILLE);
+                let worthwhile = self.rng.chance(DELTAS_WORTHWHILE_PER_MILLE);
                 let state = &mut self.nodes[node].workers[worker];
-                state.engine.handle(now, Input::Deltas { peer, worthwhile: pay });
+                state.engine.handle(now, Input::Deltas { peer, worthwhile });
                 state.completions.push(Completion::Arrived { lane });
                 self.wake(node, worker);
                 let up = Input::LaneUp { lane, peer, instance, end };
@@ -91,7 +91,7 @@ impl World {
                 let bytes_per_s = is_slow.then(|| self.rng.between(500_000, most));
                 let round_trip = 2 * self.scenario.delay;
                 let engine = &mut self.nodes[node].workers[worker].engine;
-                engine.handle(now, Input::PathRate { peer, bytes_per_s, round_trip });
+                engine.handle(now, Input::PathRate { peer, bytes_per_s, rtt_ns: round_trip });
                 engine.handle(now, up);
                 // On half of the lanes, the peer supports deferred tasks.
                 if lane.0 % 2 == 0 {
@@ -127,15 +127,15 @@ impl World {
             Completion::Cancel { job } => Input::Cancel { job: *job },
             Completion::Pause { job } => Input::Pause { job: *job },
             Completion::Share { job, share } => Input::Share { job: *job, share: *share },
-            Completion::DialFailed { peer } => Input::DialFailed { peer: *peer, text: why },
+            Completion::DialFailed { peer } => Input::DialFailed { peer: *peer, text: error_text },
             Completion::LaneClosing { lane } => Input::LaneClosing { lane: *lane },
             Completion::Sent { lane, bytes } => Input::Sent { lane: *lane, bytes: *bytes },
             Completion::Read { task, result, .. } => Input::Read { task: *task, result: *result },
             Completion::Written { task, result, .. } => {
-                Input::Written { task: *task, result: *result, text: why }
+                Input::Written { task: *task, result: *result, text: error_text }
             }
             Completion::ScannerOpened { job, result, .. } => {
-                Input::ScannerOpened { job: *job, result: result.map_err(|code| (code, why)) }
+                Input::ScannerOpened { job: *job, result: result.map_err(|code| (code, error_text)) }
             }
             Completion::Filled { job, pack, entries, bytes, objects, failures, end, .. } => Input::Filled {
                 job: *job,
@@ -146,17 +146,17 @@ impl World {
                 failures: *failures,
                 end: *end,
             },
-            Completion::FinalsFilled { job, pack, entries, end, .. } => {
+            Completion::DirMetadataFilled { job, pack, entries, end, .. } => {
                 Input::DirMetadataFilled { job: *job, pack: *pack, entries: *entries, end: *end }
             }
             Completion::Offers { job, offers, .. } => Input::Offers { job: *job, offers: *offers },
-            Completion::Wanted { job, question, missing, held, .. } => {
-                Input::Wanted { job: *job, question: *question, missing: missing.clone(), held: *held }
+            Completion::OffersChecked { job, offer_id, missing, held, .. } => {
+                Input::OffersChecked { job: *job, offer_id: *offer_id, missing: missing.clone(), held: *held }
             }
             Completion::Prepared { job, object, .. } => {
                 Input::Prepared { job: *job, object: *object, whole: object.is_multiple_of(2) }
             }
-            Completion::Unknown { job, object, .. } => {
+            Completion::BaselineMissing { job, object, .. } => {
                 Input::RequestSignature { job: *job, object: *object, seed: 5 }
             }
             Completion::Signed { job, object, signature, .. } => {
@@ -166,7 +166,7 @@ impl World {
                 Input::SourceChecked { job: *job, object: *object, check: *check }
             }
             Completion::ReceiverOpened { job, result, .. } => {
-                Input::ReceiverOpened { job: *job, result: result.map_err(|code| (code, why)) }
+                Input::ReceiverOpened { job: *job, result: result.map_err(|code| (code, error_text)) }
             }
             Completion::Unpacked { task, entries, bytes, opened, failures, fatal, .. } => Input::Unpacked {
                 task: *task,
@@ -174,13 +174,17 @@ impl World {
                 bytes: *bytes,
                 opened: opened.clone(),
                 failures: *failures,
-                fatal: fatal.map(|code| (code, why)),
+                fatal: fatal.map(|code| (code, error_text)),
             },
             Completion::Unclaimed { task } => Input::Unclaimed { task: *task },
-            Completion::Placed { job, placed, .. } => Input::Placed { job: *job, placed: placed.clone() },
-            Completion::Committed { job, object, result, .. } => {
-                Input::Committed { job: *job, object: *object, result: result.map_err(|code| (code, why)) }
+            Completion::TargetOpened { job, opened, .. } => {
+                Input::TargetOpened { job: *job, opened: opened.clone() }
             }
+            Completion::Committed { job, object, result, .. } => Input::Committed {
+                job: *job,
+                object: *object,
+                result: result.map_err(|code| (code, error_text)),
+            },
             Completion::Finished { job, failures, text, .. } => {
                 Input::Finished { job: *job, result: Ok(()), failures: *failures, text, changes: b"" }
             }
@@ -204,7 +208,7 @@ impl World {
                 (lane.task, lane.buffer) = (None, None);
                 let payload: Vec<u8> = lane.inbox.drain(..header.length as usize).collect();
                 self.taken(connection, side, u64::from(header.length));
-                if !self.feed_task(node, worker, (id, buffer), header, payload) {
+                if !self.feed_task(node, worker, id, buffer, header, payload) {
                     return self.protocol_error(node, worker, id);
                 }
                 continue;
@@ -236,7 +240,7 @@ impl World {
             };
             if matches!(header.kind, FrameKind::JobAccept | FrameKind::ObjectOpened) {
                 let owner = if header.flags & FLAG_OWNER == 0 { Owner::Local } else { Owner::Remote };
-                self.heard.insert((node, JobKey { peer, owner, id: header.job }));
+                self.answered.insert((node, JobKey { peer, owner, id: header.job }));
             }
             let now = self.now;
             self.nodes[node].workers[worker].engine.handle(now, input);
@@ -248,7 +252,8 @@ impl World {
         &mut self,
         node: usize,
         worker: usize,
-        (lane, buffer): (LaneId, BufferId),
+        lane: LaneId,
+        buffer: BufferId,
         header: FrameHeader,
         payload: Vec<u8>,
     ) -> bool {
@@ -262,10 +267,10 @@ impl World {
             let Ok(head) = ChunkHead::decode(bytes) else { return false };
             self.check_not_held(node, worker, lane, &header, &head);
             if head.codec == Codec::Block && self.rng.chance(DECODE_FAILURE_PER_MILLE) {
-                self.unmade += 1;
-                let lack =
+                self.undecodable += 1;
+                let missing =
                     self.rng.pick(&[MissingInput::Baseline, MissingInput::Changed, MissingInput::Parts]);
-                Input::DecodeFailed { lane, header, head, buffer, lack }
+                Input::DecodeFailed { lane, header, head, buffer, missing }
             } else {
                 Input::Chunk { lane, header, head, buffer }
             }
@@ -328,9 +333,10 @@ impl World {
             Output::SendChunk { job, flags, sequence, buffer, file, head, .. } => {
                 let mut head = *head;
                 let owner = if flags & FLAG_OWNER == 0 { Owner::Remote } else { Owner::Local };
-                self.ahead += u64::from(!self.heard.contains(&(node, JobKey { peer, owner, id: *job })));
-                let against = self.nodes[node].files.get(file);
-                let differs = matches!(against, Some(File::Source { against: Against::Baseline, .. }));
+                self.speculative +=
+                    u64::from(!self.answered.contains(&(node, JobKey { peer, owner, id: *job })));
+                let encoding = self.nodes[node].files.get(file);
+                let differs = matches!(encoding, Some(File::Source { encoding: Encoding::Baseline, .. }));
                 if differs && head.codec == Codec::Raw && self.rng.chance(DELTA_PER_MILLE) {
                     (head.codec, saved) = (
                         Codec::Block,
@@ -348,13 +354,23 @@ impl World {
                 };
                 let mut bytes = [0; CHUNK_HEAD_BYTES];
                 head.encode(&mut bytes).expect("a chunk's head has a fixed size");
-                task_frame(FrameKind::Chunk, (*job, *flags, *sequence), &bytes, data)
+                task_frame(
+                    FrameKind::Chunk,
+                    FrameMeta { job: *job, flags: *flags, sequence: *sequence },
+                    &bytes,
+                    data,
+                )
             }
             Output::SendPack { job, flags, sequence, pack, head, .. } => {
                 let mut bytes = [0; PACK_HEAD_BYTES];
                 head.encode(&mut bytes).expect("a pack's head has a fixed size");
                 let pack = self.nodes[node].packs.get(pack).expect("a pack is sent after it was dropped");
-                task_frame(FrameKind::Pack, (*job, *flags, *sequence), &bytes, pack)
+                task_frame(
+                    FrameKind::Pack,
+                    FrameMeta { job: *job, flags: *flags, sequence: *sequence },
+                    &bytes,
+                    pack,
+                )
             }
             _ => {
                 let mut bytes = vec![0; 64 << 10];
@@ -367,7 +383,7 @@ impl World {
         if matches!(output, Output::SendOutbox { .. }) {
             let mut frames = std::mem::take(&mut open.begun);
             frames.extend(&bytes);
-            let begun = self.note_digests(node, peer, &frames).to_vec();
+            let begun = self.record_digests(node, peer, &frames).to_vec();
             let Some(open) = self.nodes[node].workers[worker].lane_mut(lane) else { return };
             open.begun = begun;
         }
@@ -378,7 +394,7 @@ impl World {
 
     /// Records the object digests that a node sends, for comparison with the committed files. Returns the trailing
     /// bytes that are not a complete frame yet.
-    fn note_digests<'a>(&mut self, node: usize, peer: PeerId, mut bytes: &'a [u8]) -> &'a [u8] {
+    fn record_digests<'a>(&mut self, node: usize, peer: PeerId, mut bytes: &'a [u8]) -> &'a [u8] {
         while let Some((head, tail)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() {
             let header = FrameHeader::from_bytes(head).expect("an engine emits valid frames");
             let Some((payload, tail)) = tail.split_at_checked(header.length as usize) else { break };
@@ -386,7 +402,7 @@ impl World {
             let owner = if header.flags & FLAG_OWNER == 0 { Owner::Remote } else { Owner::Local };
             let key = JobKey { peer, owner, id: header.job };
             let job = self.job_of_key(node, key);
-            self.back += u64::from(header.kind == FrameKind::TaskBack);
+            self.returned += u64::from(header.kind == FrameKind::TaskReturn);
             if let (FrameKind::ObjectEnd, Some(job)) = (header.kind, job)
                 && let Ok(end) = ObjectEnd::decode(payload)
             {
@@ -401,7 +417,7 @@ impl World {
     }
 
     /// Makes a worker parse a lane again, for bytes that arrived before it had a buffer for them.
-    pub(super) fn look_again(&mut self, node: usize, worker: usize, lane: LaneId) {
+    pub(super) fn parse_again(&mut self, node: usize, worker: usize, lane: LaneId) {
         let epoch = self.nodes[node].epoch;
         let completion = Completion::Arrived { lane };
         self.after(0, Event::Complete { node, epoch, worker, completion });
@@ -413,17 +429,17 @@ impl World {
         let (now, then) = match completion {
             Completion::ScannerOpened { job, serial, .. }
             | Completion::Filled { job, serial, .. }
-            | Completion::FinalsFilled { job, serial, .. }
+            | Completion::DirMetadataFilled { job, serial, .. }
             | Completion::Offers { job, serial, .. }
             | Completion::Prepared { job, serial, .. }
-            | Completion::Unknown { job, serial, .. }
+            | Completion::BaselineMissing { job, serial, .. }
             | Completion::SourceChecked { job, serial, .. } => {
                 (node.scanners.get(job).map(|scanner| scanner.serial), serial)
             }
             Completion::ReceiverOpened { job, serial, .. }
             | Completion::Signed { job, serial, .. }
-            | Completion::Placed { job, serial, .. }
-            | Completion::Wanted { job, serial, .. }
+            | Completion::TargetOpened { job, serial, .. }
+            | Completion::OffersChecked { job, serial, .. }
             | Completion::Committed { job, serial, .. } => {
                 (node.trees.get(job).map(|tree| tree.serial), serial)
             }
@@ -444,7 +460,7 @@ impl World {
                     self.nodes[node].files.remove(&object.file);
                 }
             }
-            Completion::FinalsFilled { pack, .. } => {
+            Completion::DirMetadataFilled { pack, .. } => {
                 self.nodes[node].packs.remove(&pack);
             }
             _ => {}
@@ -456,12 +472,16 @@ impl World {
 #[derive(PartialEq, Eq)]
 struct Stale;
 
-pub(super) fn task_frame(
-    kind: FrameKind,
-    (job, flags, sequence): (u64, u8, u64),
-    head: &[u8],
-    data: &[u8],
-) -> Vec<u8> {
+/// The fields of a task's frame header that do not depend on its payload.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FrameMeta {
+    pub(super) job: u64,
+    pub(super) flags: u8,
+    pub(super) sequence: u64,
+}
+
+pub(super) fn task_frame(kind: FrameKind, meta: FrameMeta, head: &[u8], data: &[u8]) -> Vec<u8> {
+    let FrameMeta { job, flags, sequence } = meta;
     let payload = [head, data].concat();
     let (length, payload_crc) = (payload.len() as u32, checksum(&payload));
     let header = FrameHeader { kind, flags, length, job, sequence, payload_crc };

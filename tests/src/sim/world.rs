@@ -28,15 +28,15 @@ pub(super) struct World {
     /// Objects that resumed from a partial file.
     pub(super) resumed: u64,
     /// Delta chunks that could not be decoded.
-    pub(super) unmade: u64,
+    pub(super) undecodable: u64,
     /// Jobs for which the sender has received a response.
-    pub(super) heard: BTreeSet<(usize, JobKey)>,
+    pub(super) answered: BTreeSet<(usize, JobKey)>,
     /// Chunks that were sent before that response.
-    pub(super) ahead: u64,
-    /// Tasks that were returned with `TaskBack`.
-    pub(super) back: u64,
+    pub(super) speculative: u64,
+    /// Tasks that were returned with `TaskReturn`.
+    pub(super) returned: u64,
     /// Dialling fails before this time.
-    pub(super) dark_until: Time,
+    pub(super) outage_until: Time,
     events: BTreeMap<(Time, u64), Event>,
     order: u64,
     steps: u64,
@@ -46,7 +46,7 @@ pub(super) struct World {
 /// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Event {
-    Turn { node: usize, epoch: u32, worker: usize },
+    RunWorker { node: usize, epoch: u32, worker: usize },
     Complete { node: usize, epoch: u32, worker: usize, completion: Completion },
     Op { node: usize, epoch: u32, worker: usize, op: Op },
     Sent { connection: usize, side: usize },
@@ -67,7 +67,7 @@ pub(super) enum Event {
     Retry { job: usize },
     Share { job: usize },
     Change { job: usize, entry: usize },
-    Mischief,
+    HostileSend,
 }
 
 /// More events than this in one run indicate an endless loop.
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Creates a run with a specific scenario.
-    pub(super) fn under(seed: u64, conditions: impl FnOnce(&mut Rng) -> Scenario) -> Self {
+    pub(super) fn with_scenario(seed: u64, conditions: impl FnOnce(&mut Rng) -> Scenario) -> Self {
         let mut rng = Rng::new(seed);
         let scenario = conditions(&mut rng);
         Self::of(seed, rng, scenario)
@@ -105,11 +105,11 @@ impl World {
             hostile: Hostile::default(),
             digests: BTreeMap::new(),
             resumed: 0,
-            unmade: 0,
-            heard: BTreeSet::new(),
-            ahead: 0,
-            back: 0,
-            dark_until: 0,
+            undecodable: 0,
+            answered: BTreeSet::new(),
+            speculative: 0,
+            returned: 0,
+            outage_until: 0,
             events: BTreeMap::new(),
             order: 0,
             steps: 0,
@@ -118,25 +118,25 @@ impl World {
         for node in 0..world.nodes.len() {
             world.after(0, Event::Boot { node });
         }
-        world.plan_jobs();
-        world.plan_faults();
+        world.schedule_jobs();
+        world.schedule_faults();
         world
     }
 
     pub(super) fn run(mut self) -> Summary {
-        while !self.jobs_are_over() {
+        while !self.jobs_have_ended() {
             assert!(self.now < DEADLINE, "jobs do not end: {}", self.open_jobs());
             self.step();
         }
-        let over = self.now;
-        while !self.engines_are_quiet() {
+        let jobs_ended = self.now;
+        while !self.engines_are_idle() {
             assert!(self.now < QUIET_DEADLINE, "the other ends of jobs stay open: {}", self.open_jobs());
             self.step();
         }
         for connection in 0..self.connections.len() {
             self.kill(connection, 10 * MS);
         }
-        self.stop_wanting();
+        self.stop_dialling();
         let end = self.now + 20 * SECOND;
         while self.now < end && !self.events.is_empty() {
             self.step();
@@ -147,11 +147,11 @@ impl World {
             done,
             not_done: self.jobs.len() - done,
             resumed: self.resumed,
-            unmade: self.unmade,
-            ahead: self.ahead,
-            back: self.back,
+            undecodable: self.undecodable,
+            speculative: self.speculative,
+            returned: self.returned,
             steps: self.steps,
-            over,
+            jobs_ended,
             ended: self.now,
             trace: self.trace,
         }
@@ -167,24 +167,30 @@ impl World {
         }
         assert!(self.steps < STEPS_MAX, "the run has too many steps: {}", self.open_jobs());
         self.now = time;
-        self.happen(event);
+        self.dispatch(event);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Turn { node, epoch, worker } => {
-                if self.lives(node, epoch) && self.nodes[node].workers[worker].turn_at == Some(self.now) {
-                    self.note((node * 4 + worker) as u64);
-                    if self.is_hostile(node) { self.hostile_turn(node) } else { self.turn(node, worker) }
+            Event::RunWorker { node, epoch, worker } => {
+                if self.is_running(node, epoch)
+                    && self.nodes[node].workers[worker].wake_time == Some(self.now)
+                {
+                    self.trace_value((node * 4 + worker) as u64);
+                    if self.is_hostile(node) {
+                        self.run_hostile_once(node)
+                    } else {
+                        self.run_once(node, worker)
+                    }
                 }
             }
             Event::Complete { node, epoch, worker, completion } => {
-                if self.lives(node, epoch) {
+                if self.is_running(node, epoch) {
                     self.complete(node, worker, completion);
                 }
             }
             Event::Op { node, epoch, worker, op } => {
-                if self.lives(node, epoch) {
+                if self.is_running(node, epoch) {
                     self.execute(node, worker, op);
                 }
             }
@@ -197,12 +203,12 @@ impl World {
             Event::Stall => self.stall(),
             Event::Outage { length } => self.outage(length),
             Event::Dialled { node, epoch, peer } => {
-                if self.lives(node, epoch) {
+                if self.is_running(node, epoch) {
                     self.dialled(node, peer);
                 }
             }
             Event::Redial { node, epoch } => {
-                if self.lives(node, epoch) {
+                if self.is_running(node, epoch) {
                     self.dial(node);
                     self.after(REDIAL, Event::Redial { node, epoch });
                 }
@@ -218,11 +224,11 @@ impl World {
                 let entry = &mut self.jobs[job].entries[entry];
                 entry.change(&mut self.rng);
             }
-            Event::Mischief => self.mischief(),
+            Event::HostileSend => self.hostile_send(),
         }
     }
 
-    fn lives(&self, node: usize, epoch: u32) -> bool {
+    fn is_running(&self, node: usize, epoch: u32) -> bool {
         self.nodes[node].up && self.nodes[node].epoch == epoch
     }
 
@@ -242,7 +248,7 @@ impl World {
         }
         self.nodes[node].crash();
         if self.rng.chance(POWER_LOSSES_PER_MILLE) {
-            for partial in self.nodes[node].leftovers.values_mut() {
+            for partial in self.nodes[node].partial_files.values_mut() {
                 partial.lose_power(&mut self.rng);
             }
         }
@@ -264,27 +270,27 @@ impl World {
             let connection = self.rng.pick(&alive);
             if self.rng.chance(250) {
                 // The kernel drops a stalled connection after at most 25 s.
-                let seconds = if self.rng.chance(700) { (1, 4) } else { (15, 25) };
-                self.silence(connection, seconds);
+                let seconds = if self.rng.chance(700) { 1..=4 } else { 15..=25 };
+                self.stall_direction(connection, seconds);
             } else {
                 self.kill(connection, 1000 * MS);
             }
         }
-        let after = self.rng.between(1, 2 * self.scenario.lane_deaths);
+        let after = self.rng.between(1, 2 * self.scenario.lane_failure_interval);
         self.after(after, Event::LaneFault);
     }
 
     fn stall(&mut self) {
         let alive = self.connections_alive();
         let connection = self.rng.pick(&alive);
-        self.silence(connection, (25, 30));
+        self.stall_direction(connection, 25..=30);
     }
 
     /// Stalls every lane, and makes dialling fail for `length`.
     fn outage(&mut self, length: Time) {
-        self.dark_until = self.now + length;
+        self.outage_until = self.now + length;
         for connection in self.connections_alive() {
-            self.darken(connection);
+            self.blackhole(connection);
         }
     }
 
@@ -312,7 +318,7 @@ impl World {
     }
 
     pub(super) fn wake(&mut self, node: usize, worker: usize) {
-        let most = self.scenario.turn_delay;
+        let most = self.scenario.wakeup_delay;
         let delay =
             if self.rng.chance(900) { self.rng.below(most / 10 + 1) } else { self.rng.below(most + 1) };
         self.wake_at(node, worker, self.now + delay);
@@ -322,15 +328,15 @@ impl World {
         let epoch = self.nodes[node].epoch;
         let state = &mut self.nodes[node].workers[worker];
         let time = time.max(self.now);
-        if state.turn_at.is_some_and(|at| at <= time) {
+        if state.wake_time.is_some_and(|at| at <= time) {
             return;
         }
-        state.turn_at = Some(time);
-        self.at(time, Event::Turn { node, epoch, worker });
+        state.wake_time = Some(time);
+        self.at(time, Event::RunWorker { node, epoch, worker });
     }
 
     /// Mixes a value into the run's digest.
-    pub(super) fn note(&mut self, value: u64) {
+    pub(super) fn trace_value(&mut self, value: u64) {
         self.trace = (self.trace ^ self.now ^ value << 48).wrapping_mul(0x0100_0000_01b3).rotate_left(17);
     }
 }

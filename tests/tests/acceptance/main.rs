@@ -9,7 +9,7 @@ mod ports;
 mod table;
 
 use node::Node;
-use table::{COMMANDS, Command, Wanted};
+use table::{COMMANDS, Command, Expected};
 
 #[test]
 fn runbook_commands_give_the_expected_results() {
@@ -32,26 +32,26 @@ fn runbook_commands_give_the_expected_results() {
 }
 
 fn check(command: &Command, status: i32, text: &str) -> Result<(), String> {
-    let holds = |wanted: &str| text.contains(wanted);
-    match command.wanted {
-        Wanted::Text(wanted) if status == 0 && holds(wanted) => Ok(()),
-        Wanted::Text(wanted) => Err(format!("wanted 0 and {wanted:?}")),
-        Wanted::Only(wanted) if status == 0 && text.trim() == wanted => Ok(()),
-        Wanted::Only(wanted) => Err(format!("wanted 0 and nothing but {wanted:?}")),
-        Wanted::Status(wanted, _) if status != wanted => Err(format!("wanted {wanted}")),
-        Wanted::Status(_, part) if !holds(part) => Err(format!("wanted {part:?}")),
-        Wanted::Status(..) => Ok(()),
+    let holds = |expected: &str| text.contains(expected);
+    match command.expected {
+        Expected::Text(expected) if status == 0 && holds(expected) => Ok(()),
+        Expected::Text(expected) => Err(format!("wanted 0 and {expected:?}")),
+        Expected::Only(expected) if status == 0 && text.trim() == expected => Ok(()),
+        Expected::Only(expected) => Err(format!("wanted 0 and nothing but {expected:?}")),
+        Expected::Status(expected, _) if status != expected => Err(format!("wanted {expected}")),
+        Expected::Status(_, part) if !holds(part) => Err(format!("wanted {part:?}")),
+        Expected::Status(..) => Ok(()),
     }
 }
 
 #[test]
 fn an_unexpected_result_is_detected() {
-    let text = Command { source: "S0", line: "x", wanted: Wanted::Text("healthy") };
+    let text = Command { source: "S0", line: "x", expected: Expected::Text("healthy") };
     assert!(check(&text, 0, "it is healthy").is_ok());
     assert!(check(&text, 1, "it is healthy").is_err() && check(&text, 0, "it is not").is_err());
-    let only = Command { wanted: Wanted::Only("\"closed\""), ..text };
+    let only = Command { expected: Expected::Only("\"closed\""), ..text };
     assert!(check(&only, 0, "\"closed\"\n").is_ok() && check(&only, 0, "\"closed\" x").is_err());
-    let status = Command { wanted: Wanted::Status(78, "key"), ..text };
+    let status = Command { expected: Expected::Status(78, "key"), ..text };
     assert!(check(&status, 78, "no key").is_ok());
     assert!(check(&status, 0, "no key").is_err() && check(&status, 78, "nothing").is_err());
 }

@@ -8,12 +8,12 @@ pub(crate) struct Command {
     #[expect(dead_code, reason = "documents where a command comes from")]
     pub(crate) source: &'static str,
     pub(crate) line: &'static str,
-    pub(crate) wanted: Wanted,
+    pub(crate) expected: Expected,
 }
 
 /// The expected result of a command.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Wanted {
+pub(crate) enum Expected {
     /// It succeeds, and its output contains this text.
     Text(&'static str),
     /// It succeeds, and prints only this text.
@@ -21,7 +21,7 @@ pub(crate) enum Wanted {
     /// It exits with this code, and its output contains this text.
     Status(i32, &'static str),
 }
-use Wanted::{Only, Status, Text};
+use Expected::{Only, Status, Text};
 
 impl Command {
     /// The external tools that the command needs.
@@ -33,8 +33,8 @@ impl Command {
     }
 }
 
-const fn row(source: &'static str, line: &'static str, wanted: Wanted) -> Command {
-    Command { source, line, wanted }
+const fn row(source: &'static str, line: &'static str, expected: Expected) -> Command {
+    Command { source, line, expected }
 }
 
 /// The commands run in this order.

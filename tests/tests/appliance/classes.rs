@@ -62,8 +62,8 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     let more = ["10.79.0.1:6000", "10.79.0.2:6000"].map(|at| format!("consensus: {{listen: \"{at}\"}}\n"));
     let west = start(&near, "west", west_at, &more[0]);
     let east = start(&far, "east", east_at, &more[1]);
-    west.meet_with(&east, east_at, &more[0]);
-    east.meet_with(&west, "", &more[1]);
+    west.add_peer_with(&east, east_at, &more[0]);
+    east.add_peer_with(&west, "", &more[1]);
     for node in [&west, &east] {
         node.until("the kernel counts", || ebpf_stats(node));
     }

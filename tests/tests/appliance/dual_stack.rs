@@ -17,8 +17,8 @@ fn the_default_peer_address_accepts_both_families() {
         let server =
             Node::start("server", &home.path().join("server"), &SocketAddr::new(default, port).to_string());
         let client = Node::start("client", &home.path().join("client"), &address());
-        server.meet(&client, "");
-        client.meet(&server, &format!("{host}:{port}"));
+        server.add_peer(&client, "");
+        client.add_peer(&server, &format!("{host}:{port}"));
         assert!(client.spawn(&["ping", "server"]).wait().unwrap().success(), "{host}: {}", client.log());
     }
 }

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::Scene;
+use crate::Fixture;
 use crate::node::{Node, address};
 
 /// Starts the nodes west and east as each other's peers.
@@ -14,8 +14,8 @@ pub(crate) fn pair() -> (TempDir, Node, Node) {
     let directory = TempDir::new().unwrap();
     let west = Node::start("west", &directory.path().join("west"), &address());
     let east = Node::start("east", &directory.path().join("east"), &address());
-    west.meet(&east, east.listen());
-    east.meet(&west, "");
+    west.add_peer(&east, east.listen());
+    east.add_peer(&west, "");
     (directory, west, east)
 }
 
@@ -117,18 +117,18 @@ fn a_transfer_that_ends_while_control_is_down_is_recorded() {
 
 #[test]
 fn a_running_transfer_is_listed_and_its_interruption_is_recorded() {
-    let mut scene = Scene::new();
-    let receiver = &scene.receiver;
+    let mut fixture = Fixture::new();
+    let receiver = &fixture.receiver;
     receiver.until("the transfer is listed", || {
         let transfer = document(receiver, "/api/v1/dwcp/incoming/in-1");
         (transfer["state"] == "running" && transfer["counts"]["bytes_done"] != 0).then_some(())
     });
-    assert!(succeed(&scene.directory, receiver, "$DWCP status || true").contains("0 active, 1 incoming"));
-    assert!(succeed(&scene.directory, receiver, "$DWCP top --count 1").contains("in-1  running"));
+    assert!(succeed(&fixture.directory, receiver, "$DWCP status || true").contains("0 active, 1 incoming"));
+    assert!(succeed(&fixture.directory, receiver, "$DWCP top --count 1").contains("in-1  running"));
     receiver.kill(receiver.dataplane());
     assert_eq!(ended(receiver, 1)["state"], "interrupted");
-    scene.proxy.open();
-    assert!(scene.command.wait().unwrap().success());
+    fixture.proxy.open();
+    assert!(fixture.command.wait().unwrap().success());
     let list = document(receiver, "/api/v1/dwcp/incoming");
     assert_eq!(list["transfers"][0]["peer_transfer"], 1, "{list}");
     assert_ne!(list["transfers"][0]["attempt"], 1, "{list}");

@@ -44,7 +44,7 @@ const OVERHEAD_BYTES: u64 = 2_000_000;
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// Two nodes with a `dwcp send` in progress between them.
-struct Scene {
+struct Fixture {
     directory: TempDir,
     sender: Node,
     receiver: Node,
@@ -52,7 +52,7 @@ struct Scene {
     command: Child,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let source = directory.path().join("source");
@@ -68,8 +68,8 @@ impl Scene {
         let proxy = ThrottleProxy::new(&listen, FORWARDED_BYTES);
         let sender = Node::start("west", &directory.path().join("west"), &address());
         let receiver = Node::start("east", &directory.path().join("east"), &listen);
-        sender.meet(&receiver, &proxy.address);
-        receiver.meet(&sender, "");
+        sender.add_peer(&receiver, &proxy.address);
+        receiver.add_peer(&sender, "");
         let command = sender.spawn(&["send", "--json", source.to_str().unwrap(), "east:incoming/"]);
         sender.until("data moves", || {
             let done = sender.transfer()?["counts"]["bytes_done"].as_u64();
@@ -120,11 +120,11 @@ fn assert_same(source: &Path, arrived: &Path) {
 /// Both nodes time the chunks of a running transfer, and each chunk's stages add up to its total.
 #[test]
 fn the_stages_of_live_chunks_add_up_at_both_ends() {
-    let scene = Scene::new();
-    let job = scene.sender.transfer().unwrap()["id"].to_string();
+    let fixture = Fixture::new();
+    let job = fixture.sender.transfer().unwrap()["id"].to_string();
     for (node, direction, peer, query) in [
-        (&scene.sender, "sent", "east", format!("job={job}&peer=east")),
-        (&scene.receiver, "received", "west", "peer=west".to_owned()),
+        (&fixture.sender, "sent", "east", format!("job={job}&peer=east")),
+        (&fixture.receiver, "received", "west", "peer=west".to_owned()),
     ] {
         let part = node.until("chunks are timed", || {
             let report = node.get(&format!("/api/v1/dwcp/debug/latency?{query}"))?;
@@ -145,49 +145,49 @@ fn the_stages_of_live_chunks_add_up_at_both_ends() {
             assert!(ns(&chunk["bytes"]) > 0 && stages.iter().filter(|ns| **ns > 0).count() >= 4, "{chunk}");
         }
     }
-    scene.assert_arrives();
+    fixture.assert_arrives();
 }
 
 /// Covers both a clean restart, as in an upgrade, and a crash.
 #[test]
 fn control_restarts_during_a_transfer_and_reports_its_result() {
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
-        control_comes_back_after(signal);
+        assert_control_restarts_after(signal);
     }
 }
 
-fn control_comes_back_after(signal: Signal) {
-    let scene = Scene::new();
-    let (control, dataplane) = (scene.sender.control(), scene.sender.dataplane());
+fn assert_control_restarts_after(signal: Signal) {
+    let fixture = Fixture::new();
+    let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
     let lanes = node::connections(dataplane);
     assert!(!lanes.is_empty());
-    scene.sender.signal(control, signal);
-    scene.sender.until("control is back", || {
-        let ready = scene.sender.is_ok("/ready") && scene.sender.is_ok("/health");
-        (ready && scene.sender.find("dwcp-control").is_some_and(|pid| pid != control)).then_some(())
+    fixture.sender.signal(control, signal);
+    fixture.sender.until("control is back", || {
+        let ready = fixture.sender.is_ok("/ready") && fixture.sender.is_ok("/health");
+        (ready && fixture.sender.find("dwcp-control").is_some_and(|pid| pid != control)).then_some(())
     });
-    assert_eq!(scene.sender.dataplane(), dataplane, "the dataplane was not restarted");
+    assert_eq!(fixture.sender.dataplane(), dataplane, "the dataplane was not restarted");
     // More lanes may have been dialled meanwhile.
-    scene.sender.until("the same lanes", || lanes.is_subset(&node::connections(dataplane)).then_some(()));
-    assert!(scene.sender.get("/metrics").unwrap().contains("dwcp_"));
-    let transfer = scene.assert_arrives();
+    fixture.sender.until("the same lanes", || lanes.is_subset(&node::connections(dataplane)).then_some(()));
+    assert!(fixture.sender.get("/metrics").unwrap().contains("dwcp_"));
+    let transfer = fixture.assert_arrives();
     assert_eq!(transfer["attempt"], 1, "nothing was interrupted");
 }
 
 #[test]
 fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
-    let scene = Scene::new();
-    let (control, dataplane) = (scene.sender.control(), scene.sender.dataplane());
+    let fixture = Fixture::new();
+    let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
     let begin = Instant::now();
-    scene.sender.kill(dataplane);
-    assert!(scene.sender.is_ok("/live"), "control lives without a dataplane");
-    scene.sender.until("the job is retried", || {
-        scene.sender.transfer().filter(|transfer| transfer["attempt"].as_u64() > Some(1)).map(drop)
+    fixture.sender.kill(dataplane);
+    assert!(fixture.sender.is_ok("/live"), "control lives without a dataplane");
+    fixture.sender.until("the job is retried", || {
+        fixture.sender.transfer().filter(|transfer| transfer["attempt"].as_u64() > Some(1)).map(drop)
     });
     assert!(begin.elapsed() < RECOVERY_MAX, "it took {:?}", begin.elapsed());
-    assert_eq!(scene.sender.control(), control);
-    assert_ne!(scene.sender.dataplane(), dataplane);
-    let transfer = scene.assert_arrives();
+    assert_eq!(fixture.sender.control(), control);
+    assert_ne!(fixture.sender.dataplane(), dataplane);
+    let transfer = fixture.assert_arrives();
     assert_eq!(transfer["error"], Value::Null);
     assert_resumed(&transfer);
 }
@@ -195,24 +195,24 @@ fn a_killed_sending_dataplane_restarts_and_the_transfer_resumes() {
 /// The process exists but its workers are unresponsive. Control kills it, and the supervisor starts another.
 #[test]
 fn an_unresponsive_dataplane_is_replaced_and_the_transfer_completes() {
-    let scene = Scene::new();
-    let (control, dataplane) = (scene.sender.control(), scene.sender.dataplane());
-    scene.sender.signal(dataplane, Signal::SIGSTOP);
-    scene.sender.until("there is another one", || {
-        scene.sender.find("dwcp-dataplane").filter(|pid| *pid != dataplane).map(drop)
+    let fixture = Fixture::new();
+    let (control, dataplane) = (fixture.sender.control(), fixture.sender.dataplane());
+    fixture.sender.signal(dataplane, Signal::SIGSTOP);
+    fixture.sender.until("there is another one", || {
+        fixture.sender.find("dwcp-dataplane").filter(|pid| *pid != dataplane).map(drop)
     });
-    assert_eq!(scene.sender.control(), control);
-    assert!(scene.sender.log().contains("dataplane is unresponsive"), "{}", scene.sender.log());
-    let transfer = scene.assert_arrives();
+    assert_eq!(fixture.sender.control(), control);
+    assert!(fixture.sender.log().contains("dataplane is unresponsive"), "{}", fixture.sender.log());
+    let transfer = fixture.assert_arrives();
     assert!(transfer["attempt"].as_u64() > Some(1), "{transfer}");
 }
 
 /// During the transfer, the receiver's address changes, and the old address stops responding.
 #[test]
 fn a_peer_that_moves_in_mid_transfer_is_followed() {
-    let scene = Scene::new();
-    scene.sender.meet(&scene.receiver, scene.receiver.listen());
-    let transfer = scene.assert_done();
+    let fixture = Fixture::new();
+    fixture.sender.add_peer(&fixture.receiver, fixture.receiver.listen());
+    let transfer = fixture.assert_done();
     assert_eq!(transfer["attempt"], 1, "{transfer}");
 }
 
@@ -272,23 +272,23 @@ fn a_missing_rdma_device_is_reported_and_the_node_stays_healthy() {
 
 #[test]
 fn a_killed_receiving_dataplane_restarts_and_the_transfer_resumes() {
-    let scene = Scene::new();
-    let dataplane = scene.receiver.dataplane();
-    scene.receiver.kill(dataplane);
-    scene.receiver.until("the dataplane is back", || {
-        (scene.receiver.is_ok("/ready")
-            && scene.receiver.find("dwcp-dataplane").is_some_and(|pid| pid != dataplane))
+    let fixture = Fixture::new();
+    let dataplane = fixture.receiver.dataplane();
+    fixture.receiver.kill(dataplane);
+    fixture.receiver.until("the dataplane is back", || {
+        (fixture.receiver.is_ok("/ready")
+            && fixture.receiver.find("dwcp-dataplane").is_some_and(|pid| pid != dataplane))
         .then_some(())
     });
-    let transfer = scene.assert_arrives();
+    let transfer = fixture.assert_arrives();
     assert!(transfer["attempt"].as_u64() > Some(1), "{transfer}");
     assert_resumed(&transfer);
 }
 
 #[test]
 fn a_paused_transfer_survives_restarts_of_both_daemons_and_resumes() {
-    let scene = Scene::new();
-    let sender = &scene.sender;
+    let fixture = Fixture::new();
+    let sender = &fixture.sender;
     let request =
         |what: &str| assert!(sender.spawn(&[what, "1"]).wait().unwrap().success(), "{}", sender.log());
     let is_paused = || sender.transfer().filter(|transfer| transfer["state"] == "paused").map(drop);
@@ -302,7 +302,7 @@ fn a_paused_transfer_survives_restarts_of_both_daemons_and_resumes() {
         sender.until("it is still paused", is_paused);
     }
     request("resume");
-    let transfer = scene.assert_arrives();
+    let transfer = fixture.assert_arrives();
     assert_eq!(transfer["attempt"], 2, "{transfer}");
     assert_resumed(&transfer);
 }

@@ -11,7 +11,7 @@ use crate::node::{Node, address};
 
 const FILE_BYTES: usize = 3_000_000;
 /// The `sync.convergence_timeout` of both nodes.
-const CONVERGES: Duration = Duration::from_secs(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `dwcp` against a node and returns its output.
 pub(crate) fn run(node: &Node, words: &str) -> String {
@@ -55,8 +55,8 @@ fn sent_bytes_reach_the_other_member_and_are_counted_once() {
         Node::start_with(name, &directory.path().join(name), &peers[at], "100ms", &more[at])
     };
     let (west, east) = (start(0, "west"), start(1, "east"));
-    west.meet_with(&east, &peers[1], &more[0]);
-    east.meet_with(&west, "", &more[1]);
+    west.add_peer_with(&east, &peers[1], &more[0]);
+    east.add_peer_with(&west, "", &more[1]);
     run(&west, "cluster init");
     let token = run(&west, "cluster token");
     run(&east, &format!("cluster join --peer {} --token {token}", members[0]));
@@ -69,7 +69,7 @@ fn sent_bytes_reach_the_other_member_and_are_counted_once() {
     let known = agreed([&east, &west], FILE_BYTES as u64);
     let took = begin.elapsed();
     println!("{known} bytes known at the other node {took:?} after the transfer");
-    assert!(took < CONVERGES, "{took:?}");
+    assert!(took < CONVERGENCE_TIMEOUT, "{took:?}");
 
     // The total is not stored on disk. A restarted member learns it from the other, and counts nothing twice.
     for (killed, other) in [(&west, &east), (&east, &west)] {

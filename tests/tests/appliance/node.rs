@@ -71,12 +71,12 @@ impl Node {
     }
 
     /// Adds `other` as a peer with the address `dial`, and exports the directory `incoming`.
-    pub(crate) fn meet(&self, other: &Self, dial: &str) {
-        self.meet_with(other, dial, "");
+    pub(crate) fn add_peer(&self, other: &Self, dial: &str) {
+        self.add_peer_with(other, dial, "");
     }
 
-    /// Like [`Self::meet`], with additional configuration.
-    pub(crate) fn meet_with(&self, other: &Self, dial: &str, more: &str) {
+    /// Like [`Self::add_peer`], with additional configuration.
+    pub(crate) fn add_peer_with(&self, other: &Self, dial: &str, more: &str) {
         let address = if dial.is_empty() { String::new() } else { format!("address: \"{dial}\", ") };
         let lists = format!(
             "peers:\n  - {{name: {}, {address}identity: \"{}\"}}\nexports:\n  - {{name: incoming, path: \"{}\", access: read-write}}\n{more}",

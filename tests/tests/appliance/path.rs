@@ -24,13 +24,13 @@ struct Case {
 }
 
 #[test]
-fn a_links_rate_is_named() {
-    assert_named(&Case { link: "rate=80mbit,delay=10ms", sender: "", limits: &["queue", "room"] });
+fn a_link_rate_limit_is_reported() {
+    assert_limit_reported(&Case { link: "rate=80mbit,delay=10ms", sender: "", limits: &["queue", "room"] });
 }
 
 #[test]
-fn losses_are_named_where_they_slow_lanes_down() {
-    assert_named(&Case {
+fn packet_loss_is_reported_if_it_limits_the_lanes() {
+    assert_limit_reported(&Case {
         link: "rate=500mbit,delay=25ms,loss=1%",
         sender: "transport: {congestion_algorithm: cubic}\n",
         limits: &["losses"],
@@ -38,15 +38,15 @@ fn losses_are_named_where_they_slow_lanes_down() {
 }
 
 #[test]
-fn a_configured_rate_limit_is_named() {
-    assert_named(&Case {
+fn a_configured_rate_limit_is_reported() {
+    assert_limit_reported(&Case {
         link: "rate=200mbit,delay=10ms",
         sender: "transport: {pacing_rate: 40Mbps}\n",
         limits: &["configured"],
     });
 }
 
-fn assert_named(case: &Case) {
+fn assert_limit_reported(case: &Case) {
     if let Some(reason) = unavailable() {
         return println!("skipped: {reason}");
     }
@@ -59,8 +59,8 @@ fn assert_named(case: &Case) {
     };
     let [near, far] = Emulator::ADDRESSES;
     let (sender, receiver) = (start("near", 0, near), start("far", 1, far));
-    sender.meet_with(&receiver, &format!("{far}:9000"), case.sender);
-    receiver.meet(&sender, "");
+    sender.add_peer_with(&receiver, &format!("{far}:9000"), case.sender);
+    receiver.add_peer(&sender, "");
     let source = directory.path().join("source");
     // Random, so that it cannot be compressed.
     io::copy(

@@ -15,8 +15,8 @@ const BLOCK_PORTS: u16 = 1000;
 /// using up its block.
 pub(crate) fn free_port() -> u16 {
     static BLOCK: LazyLock<Block> = LazyLock::new(Block::reserve);
-    static GIVEN: AtomicU16 = AtomicU16::new(0);
-    let next = |_| BLOCK.first + GIVEN.fetch_add(1, Ordering::Relaxed) % BLOCK_PORTS;
+    static ALLOCATED: AtomicU16 = AtomicU16::new(0);
+    let next = |_| BLOCK.first + ALLOCATED.fetch_add(1, Ordering::Relaxed) % BLOCK_PORTS;
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     (0..BLOCK_PORTS).map(next).find(is_free).expect("some port is free")
 }

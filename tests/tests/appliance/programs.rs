@@ -14,13 +14,13 @@ use tempfile::TempDir;
 use crate::node::{Node, address};
 
 /// Two nodes. The first may open tunnels to any loopback port of the second.
-struct Site {
+struct Fixture {
     directory: TempDir,
     west: Node,
     east: Node,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         // Servers that drop privileges must still reach their data.
@@ -28,8 +28,8 @@ impl Site {
         let listen = address();
         let west = Node::start("west", &directory.path().join("west"), &address());
         let east = Node::start("east", &directory.path().join("east"), &listen);
-        west.meet(&east, &listen);
-        east.meet_with(&west, "", "tunnels: {allow: ['west:127.0.0.1:*']}\n");
+        west.add_peer(&east, &listen);
+        east.add_peer_with(&west, "", "tunnels: {allow: ['west:127.0.0.1:*']}\n");
         Self { directory, west, east }
     }
 
@@ -120,10 +120,10 @@ fn a_web_server_and_git_over_http() {
     if !have(&["python3", "curl", "git"]) {
         return;
     }
-    let site = Site::new();
-    let served = site.path("served");
+    let fixture = Fixture::new();
+    let served = fixture.path("served");
     fill(&served);
-    let home = site.path("home");
+    let home = fixture.path("home");
     let git = |arguments: &[&str]| {
         let mut command = Command::new("git");
         command.args([
@@ -137,25 +137,25 @@ fn a_web_server_and_git_over_http() {
         command.args(arguments).current_dir(&home).env("HOME", &home).env("GIT_TERMINAL_PROMPT", "0");
         run(&mut command)
     };
-    let repository = site.path("repositories").join("r.git");
+    let repository = fixture.path("repositories").join("r.git");
     git(&["init", "-q", "--bare", repository.to_str().unwrap()]);
     git(&["--git-dir", repository.to_str().unwrap(), "config", "http.receivepack", "true"]);
 
     let target = address();
     let mut command = Command::new("python3");
     command.args(["-m", "http.server", "--cgi", "--bind", "127.0.0.1", port(&target)]).current_dir(&served);
-    command.env("GIT_PROJECT_ROOT", site.path("repositories")).env("GIT_HTTP_EXPORT_ALL", "1");
+    command.env("GIT_PROJECT_ROOT", fixture.path("repositories")).env("GIT_HTTP_EXPORT_ALL", "1");
     // The CGI server switches to the user `nobody`, and git refuses another user's repository unless it is marked safe.
     command
         .env("GIT_CONFIG_COUNT", "1")
         .env("GIT_CONFIG_KEY_0", "safe.directory")
         .env("GIT_CONFIG_VALUE_0", "*");
     run(Command::new("chmod").args(["-R", "a+rwX"]).arg(&repository));
-    let log = File::create(site.path("logs").join("http")).unwrap();
+    let log = File::create(fixture.path("logs").join("http")).unwrap();
     let _server = Server::start(command.stdout(log.try_clone().unwrap()).stderr(log), &target);
-    let entrance = site.tunnel(&target);
+    let entrance = fixture.tunnel(&target);
 
-    let fetched = site.path("fetched");
+    let fetched = fixture.path("fetched");
     for name in ["0.bin", "1.bin", "2.bin", "3.bin", "4.bin"] {
         let url = format!("http://{entrance}/{name}");
         run(Command::new("curl").args(["-sSf", "--max-time", "60", "-o"]).arg(fetched.join(name)).arg(url));
@@ -181,10 +181,10 @@ fn an_rsync_daemon() {
     if !have(&["rsync"]) {
         return;
     }
-    let site = Site::new();
-    let (served, fetched) = (site.path("served"), site.path("fetched"));
+    let fixture = Fixture::new();
+    let (served, fetched) = (fixture.path("served"), fixture.path("fetched"));
     fill(&served);
-    let (target, configuration) = (address(), site.path("rsync").join("conf"));
+    let (target, configuration) = (address(), fixture.path("rsync").join("conf"));
     let text = format!(
         "use chroot = no\n[data]\npath = {}\nread only = no\nuid = {1}\ngid = {1}\n",
         served.display(),
@@ -194,7 +194,7 @@ fn an_rsync_daemon() {
     let mut command = Command::new("rsync");
     command.args(["--daemon", "--no-detach", "--address", "127.0.0.1", "--port", port(&target), "--config"]);
     let _server = Server::start(command.arg(&configuration).stdout(Stdio::null()), &target);
-    let entrance = site.tunnel(&target);
+    let entrance = fixture.tunnel(&target);
     let url = format!("rsync://{entrance}/data/");
     let rsync = |from: &str, to: &str| run(Command::new("rsync").args(["-a", "--timeout", "60", from, to]));
     rsync(&url, fetched.to_str().unwrap());
@@ -210,13 +210,13 @@ fn redis() {
     if !have(&["redis-check-rdb", "redis-cli", "redis-benchmark"]) {
         return;
     }
-    let site = Site::new();
+    let fixture = Fixture::new();
     let target = address();
     let mut command = Command::new("redis-check-rdb");
     command.arg0("redis-server");
     command.args(["--bind", "127.0.0.1", "--port", port(&target), "--save", ""]);
-    let _server = Server::start(command.current_dir(site.path("redis")).stdout(Stdio::null()), &target);
-    let entrance = site.tunnel(&target);
+    let _server = Server::start(command.current_dir(fixture.path("redis")).stdout(Stdio::null()), &target);
+    let entrance = fixture.tunnel(&target);
     let redis = |arguments: &[&str]| {
         run(Command::new("redis-cli").args(["-h", "127.0.0.1", "-p", port(&entrance)]).args(arguments))
     };
@@ -228,8 +228,8 @@ fn redis() {
     let text = run(command.args(["-t", "set,get,incr"]));
     assert!(text.matches("requests per second").count() == 3, "{text}");
     // The benchmark runs three tests with 40 connections each.
-    site.west.until("the connections are counted", || {
-        let list: Value = serde_json::from_str(&site.west.get("/api/v1/dwcp/tunnels")?).ok()?;
+    fixture.west.until("the connections are counted", || {
+        let list: Value = serde_json::from_str(&fixture.west.get("/api/v1/dwcp/tunnels")?).ok()?;
         (list["tunnels"][0]["connections_total"].as_u64()? >= 120).then_some(())
     });
 }
@@ -239,8 +239,8 @@ fn postgresql_with_psql_and_pgbench() {
     let Some(programs) = postgresql() else {
         return println!("skipped: PostgreSQL's server, psql or pgbench is not installed");
     };
-    let site = Site::new();
-    let data = site.path("postgresql");
+    let fixture = Fixture::new();
+    let data = fixture.path("postgresql");
     let owner = nix::unistd::User::from_name("postgres").ok().flatten();
     let is_root = nix::unistd::getuid().is_root();
     let Some(owner) = owner.or_else(|| nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten())
@@ -266,15 +266,15 @@ fn postgresql_with_psql_and_pgbench() {
     let target = address();
     let mut server = program("postgres");
     server.arg("-D").arg(&cluster).args(["-h", "127.0.0.1", "-p", port(&target), "-c", "fsync=off", "-k"]);
-    let log = File::create(site.path("logs").join("postgresql")).unwrap();
+    let log = File::create(fixture.path("logs").join("postgresql")).unwrap();
     server.arg(&data).stdout(log.try_clone().unwrap()).stderr(log);
     let _server = Server::start(&mut server, &target);
 
-    let entrance = site.tunnel(&target);
+    let entrance = fixture.tunnel(&target);
     let client = |name: &str, arguments: &[&str]| {
         run(program(name).args(["-h", "127.0.0.1", "-p", port(&entrance)]).args(arguments))
     };
-    site.west.until("the server accepts queries", || {
+    fixture.west.until("the server accepts queries", || {
         let mut command = program("psql");
         command.args(["-h", "127.0.0.1", "-p", port(&entrance), "-tAc", "select 1"]);
         command.output().unwrap().status.success().then_some(())
@@ -300,13 +300,13 @@ fn a_tunnel_survives_restarts_of_both_daemons() {
     if !have(&["python3", "curl"]) {
         return;
     }
-    let site = Site::new();
-    let (served, target) = (site.path("served"), address());
+    let fixture = Fixture::new();
+    let (served, target) = (fixture.path("served"), address());
     fill(&served);
     let mut command = Command::new("python3");
     command.args(["-m", "http.server", "--bind", "127.0.0.1", port(&target)]).current_dir(&served);
     let _server = Server::start(command.stdout(Stdio::null()).stderr(Stdio::null()), &target);
-    let entrance = site.tunnel(&target);
+    let entrance = fixture.tunnel(&target);
     let works = |node: &Node| {
         node.until("the tunnel works", || {
             let mut command = Command::new("curl");
@@ -321,23 +321,23 @@ fn a_tunnel_survives_restarts_of_both_daemons() {
             command.stderr(Stdio::null()).status().unwrap().success().then_some(())
         });
     };
-    works(&site.west);
-    for node in [&site.west, &site.east] {
+    works(&fixture.west);
+    for node in [&fixture.west, &fixture.east] {
         let (dataplane, control) = (node.dataplane(), node.control());
         node.kill(dataplane);
         node.until("another dataplane", || node.find("dwcp-dataplane").filter(|&pid| pid != dataplane));
-        works(&site.west);
+        works(&fixture.west);
         node.kill(control);
-        works(&site.west);
+        works(&fixture.west);
         node.until("another control", || node.find("dwcp-control").filter(|&pid| pid != control));
-        works(&site.west);
+        works(&fixture.west);
     }
     let add = |target: &str| {
-        site.west.spawn(&["tunnel", "add", &entrance, &format!("east:{target}")]).wait().unwrap().success()
+        fixture.west.spawn(&["tunnel", "add", &entrance, &format!("east:{target}")]).wait().unwrap().success()
     };
     assert!(add(&target), "it is there already");
     assert!(!add(&address()), "the address is taken by the tunnel itself");
-    let removed = site.west.spawn(&["tunnel", "remove", &entrance]).wait().unwrap();
-    assert!(removed.success(), "{}", site.west.log());
-    site.west.until("it listens no more", || TcpStream::connect(&entrance).is_err().then_some(()));
+    let removed = fixture.west.spawn(&["tunnel", "remove", &entrance]).wait().unwrap();
+    assert!(removed.success(), "{}", fixture.west.log());
+    fixture.west.until("it listens no more", || TcpStream::connect(&entrance).is_err().then_some(()));
 }

@@ -32,8 +32,8 @@ impl Pair {
     fn start() -> Self {
         let space = TempDir::new().unwrap();
         let [a, b] = ["a", "b"].map(|name| Node::start(name, &space.path().join(name), &address()));
-        a.meet(&b, b.listen());
-        b.meet(&a, a.listen());
+        a.add_peer(&b, b.listen());
+        b.add_peer(&a, a.listen());
         Self { a, b, space }
     }
 
@@ -118,7 +118,7 @@ impl Drop for Mounted {
 }
 
 /// Unmounts `point` between two attempts of a mirror of `source` at `mirror`, and kills the daemons of both nodes.
-fn unmount_between_attempts(command: &str, [source, mirror, point]: [&str; 3]) {
+fn unmount_between_attempts(command: &str, source: &str, mirror: &str, point: &str) {
     let Some(pair) = Pair::start_as_root() else { return };
     let mut disk = pair.disk(point);
     pair.must(&format!(
@@ -149,27 +149,27 @@ const FETCH: &str = "dwcp fetch b:incoming/m/ to/";
 
 #[test]
 fn a_send_waits_for_its_source() {
-    unmount_between_attempts(SEND, ["from", "b/incoming/m", "from"]);
+    unmount_between_attempts(SEND, "from", "b/incoming/m", "from");
 }
 
 #[test]
 fn a_send_waits_for_a_mount_inside_its_source() {
-    unmount_between_attempts(SEND, ["from", "b/incoming/m", "from/sub"]);
+    unmount_between_attempts(SEND, "from", "b/incoming/m", "from/sub");
 }
 
 #[test]
 fn a_send_waits_for_its_destination() {
-    unmount_between_attempts(SEND, ["from", "b/incoming/m", "b/incoming"]);
+    unmount_between_attempts(SEND, "from", "b/incoming/m", "b/incoming");
 }
 
 #[test]
 fn a_fetch_waits_for_its_source() {
-    unmount_between_attempts(FETCH, ["b/incoming/m", "to", "b/incoming/m"]);
+    unmount_between_attempts(FETCH, "b/incoming/m", "to", "b/incoming/m");
 }
 
 #[test]
 fn a_fetch_waits_for_a_mount_inside_its_destination() {
-    unmount_between_attempts(FETCH, ["b/incoming/m", "to", "to/sub"]);
+    unmount_between_attempts(FETCH, "b/incoming/m", "to", "to/sub");
 }
 
 #[test]

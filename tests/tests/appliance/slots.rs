@@ -31,8 +31,8 @@ fn an_urgent_transfer_passes_slow_ones_that_fill_the_receiver() {
     let directory = TempDir::new().unwrap();
     let west = Node::start_with_workers("west", &directory.path().join("west"), &address(), 2);
     let east = Node::start("east", &directory.path().join("east"), &address());
-    west.meet(&east, east.listen());
-    east.meet(&west, "");
+    west.add_peer(&east, east.listen());
+    east.add_peer(&west, "");
     succeed(&directory, &west, SLOW);
     west.until("the receiver is full", || (count(&west, "running") == 44).then_some(()));
     succeed(&directory, &west, "echo x > urgent; $DWCP send urgent east:incoming/ --priority high");

@@ -13,20 +13,20 @@ use tempfile::TempDir;
 
 use crate::node::{Node, address};
 
-struct Site {
+struct Fixture {
     directory: TempDir,
     west: Node,
     east: Node,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let listen = address();
         let west = Node::start("west", &directory.path().join("west"), &address());
         let east = Node::start("east", &directory.path().join("east"), &listen);
-        west.meet(&east, &listen);
-        east.meet(&west, "");
+        west.add_peer(&east, &listen);
+        east.add_peer(&west, "");
         Self { directory, west, east }
     }
 
@@ -59,92 +59,93 @@ impl Site {
 
 #[test]
 fn streams_are_sent_and_fetched() {
-    let site = Site::new();
-    let data = site.data(30_000_000);
-    let (code, _, errors) = site.run(
+    let fixture = Fixture::new();
+    let data = fixture.data(30_000_000);
+    let (code, _, errors) = fixture.run(
         "mkdir tree && cp data tree/ && echo small > tree/small
         tar c tree | $DWCP send - east:incoming/tree.tar
         mkdir back && $DWCP fetch east:incoming/tree.tar - | tar x -C back && diff -r tree back/tree",
     );
-    assert_eq!(code, 0, "{errors}{}", site.west.log());
+    assert_eq!(code, 0, "{errors}{}", fixture.west.log());
     // A named pipe is sent as a stream too.
-    let (code, _, errors) = site.run("mkfifo pipe; cat data > pipe & $DWCP send pipe east:incoming/");
+    let (code, _, errors) = fixture.run("mkfifo pipe; cat data > pipe & $DWCP send pipe east:incoming/");
     assert_eq!(code, 0, "{errors}");
-    assert!(fs::read(site.east.incoming().join("pipe")).unwrap() == data);
+    assert!(fs::read(fixture.east.incoming().join("pipe")).unwrap() == data);
     // The output of a failed command must not replace the existing file.
-    let (code, _, errors) = site.run(
+    let (code, _, errors) = fixture.run(
         "$DWCP send - east:incoming/dump -- cat tree/small || exit 9
         $DWCP send - east:incoming/dump -- bash -c 'cat data; exit 3'",
     );
     assert_eq!(code, 1, "{errors}");
     assert!(errors.contains("bash: it exited with code 3"), "{errors}");
-    assert_eq!(fs::read(site.east.incoming().join("dump")).unwrap(), b"small\n");
+    assert_eq!(fs::read(fixture.east.incoming().join("dump")).unwrap(), b"small\n");
 }
 
 #[test]
 fn broken_streams_fail_and_leave_no_file() {
-    let site = Site::new();
-    site.data(200_000_000);
-    let (code, _, errors) = site.run("echo x | $DWCP send - east:incoming/");
+    let fixture = Fixture::new();
+    fixture.data(200_000_000);
+    let (code, _, errors) = fixture.run("echo x | $DWCP send - east:incoming/");
     assert_eq!(code, 2, "{errors}");
     assert!(errors.contains("standard input has no name"), "{errors}");
-    let (code, _, errors) = site.run("$DWCP fetch east:incoming/missing -");
+    let (code, _, errors) = fixture.run("$DWCP fetch east:incoming/missing -");
     assert_ne!(code, 0);
     assert!(errors.contains("missing"), "{errors}");
 
     // Ctrl-C stops both processes of a pipeline. The resulting EOF must not count as the end of the stream.
-    let mut endless = site.shell("(cat data; exec sleep 100) | $DWCP send - east:incoming/endless");
+    let mut endless = fixture.shell("(cat data; exec sleep 100) | $DWCP send - east:incoming/endless");
     let mut endless = std::os::unix::process::CommandExt::process_group(&mut endless, 0).spawn().unwrap();
-    site.west.until("data moves", || {
-        (site.west.transfer()?["counts"]["bytes_done"].as_u64() > Some(8_000_000)).then_some(())
+    fixture.west.until("data moves", || {
+        (fixture.west.transfer()?["counts"]["bytes_done"].as_u64() > Some(8_000_000)).then_some(())
     });
     killpg(Pid::from_raw(endless.id() as i32), Signal::SIGINT).unwrap();
     assert!(!endless.wait().unwrap().success());
-    site.west.until("it is cancelled", || {
-        let state = site.west.transfer()?["state"].as_str()?.to_owned();
+    fixture.west.until("it is cancelled", || {
+        let state = fixture.west.transfer()?["state"].as_str()?.to_owned();
         ["cancelled", "failed"].contains(&state.as_str()).then_some(())
     });
-    site.west.until("nothing is left", || site.arrived().is_empty().then_some(()));
+    fixture.west.until("nothing is left", || fixture.arrived().is_empty().then_some(()));
 
     // The reader closes the pipe early.
-    fs::copy(site.directory.path().join("data"), site.east.incoming().join("data")).unwrap();
-    let (code, _, errors) = site.run("$DWCP fetch east:incoming/data - | head -c 1000 > /dev/null");
+    fs::copy(fixture.directory.path().join("data"), fixture.east.incoming().join("data")).unwrap();
+    let (code, _, errors) = fixture.run("$DWCP fetch east:incoming/data - | head -c 1000 > /dev/null");
     assert_ne!(code, 0);
     assert!(errors.contains("closed its end"), "{errors}");
 }
 
 #[test]
 fn a_dataplane_that_is_killed_ends_the_stream() {
-    let site = Site::new();
-    let mut command = site.shell("cat <(head -c 20000000 /dev/urandom) - | $DWCP send - east:incoming/dump");
+    let fixture = Fixture::new();
+    let mut command =
+        fixture.shell("cat <(head -c 20000000 /dev/urandom) - | $DWCP send - east:incoming/dump");
     let mut command: Child = command.stdin(Stdio::piped()).spawn().unwrap();
-    site.west.until("data moves", || {
-        (site.west.transfer()?["counts"]["bytes_done"].as_u64() > Some(8_000_000)).then_some(())
+    fixture.west.until("data moves", || {
+        (fixture.west.transfer()?["counts"]["bytes_done"].as_u64() > Some(8_000_000)).then_some(())
     });
-    site.west.kill(site.west.dataplane());
-    site.west.until("it has failed", || (site.west.transfer()?["state"] == "failed").then_some(()));
+    fixture.west.kill(fixture.west.dataplane());
+    fixture.west.until("it has failed", || (fixture.west.transfer()?["state"] == "failed").then_some(()));
     // The writer in the pipeline may still be waiting for input.
     drop(command.stdin.take());
     let mut errors = String::new();
     command.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
     assert_eq!(command.wait().unwrap().code(), Some(1), "{errors}");
     assert!(errors.contains("can be read only once"), "{errors}");
-    site.west.until("nothing is left", || site.arrived().is_empty().then_some(()));
+    fixture.west.until("nothing is left", || fixture.arrived().is_empty().then_some(()));
 }
 
 /// Follows the example in the client's documentation.
 #[test]
 fn the_client_crate_sends_from_a_reader_and_fetches_into_a_writer() {
-    let site = Site::new();
-    let data = site.data(9_000_000);
+    let fixture = Fixture::new();
+    let data = fixture.data(9_000_000);
     let path = |text: &str| PathText::new(text).unwrap();
-    let client = Client::new(Endpoint::Unix(site.west.socket()), Duration::from_secs(60));
+    let client = Client::new(Endpoint::Unix(fixture.west.socket()), Duration::from_secs(60));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let source = File::open(site.directory.path().join("data")).unwrap();
+        let source = File::open(fixture.directory.path().join("data")).unwrap();
         let transfer = client.send_from(source, "east", path("incoming/sent")).await.unwrap();
         assert_eq!(transfer.counts.bytes_done, data.len() as u64);
-        let back = File::create(site.directory.path().join("back")).unwrap();
+        let back = File::create(fixture.directory.path().join("back")).unwrap();
         let (_, back) = client.fetch_into(back, "east", path("incoming/sent")).await.unwrap();
         assert_eq!(back.metadata().unwrap().len(), data.len() as u64);
 
@@ -153,8 +154,8 @@ fn the_client_crate_sends_from_a_reader_and_fetches_into_a_writer() {
         let failed = client.fetch_into(std::io::sink(), "east", path("incoming/missing")).await.unwrap_err();
         assert!(matches!(failed, ClientError::Ended(_)), "{failed}");
     });
-    assert!(fs::read(site.directory.path().join("back")).unwrap() == data);
-    site.east.until("only what is whole is left", || (site.arrived().len() == 1).then_some(()));
+    assert!(fs::read(fixture.directory.path().join("back")).unwrap() == data);
+    fixture.east.until("only what is whole is left", || (fixture.arrived().len() == 1).then_some(()));
 }
 
 struct Broken;

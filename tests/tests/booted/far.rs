@@ -8,9 +8,9 @@ use crate::system::{dwcp, run, signal, until};
 const HOME: &str = "/run/far";
 const LISTEN: &str = "127.0.0.1:6100";
 
-pub(crate) struct Far(Child);
+pub(crate) struct RemoteNode(Child);
 
-impl Far {
+impl RemoteNode {
     /// Starts the node with the installed node as its peer. Also returns the peer entry that the installed node needs.
     pub(crate) fn start() -> (Self, String) {
         fs::create_dir_all(Path::new(HOME).join("incoming")).unwrap();
@@ -44,7 +44,7 @@ impl Far {
     }
 }
 
-impl Drop for Far {
+impl Drop for RemoteNode {
     fn drop(&mut self) {
         // The supervisor stops both daemons.
         signal(self.0.id(), "TERM");

@@ -13,7 +13,7 @@ use std::{
     process::Command,
 };
 
-use far::Far;
+use far::RemoteNode;
 use system::{capabilities, dpkg, dwcp, main_pid, owner, run, show, signal, until};
 
 const DAEMONS: [&str; 2] = [CONTROL, DATAPLANE];
@@ -57,7 +57,7 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     step("watchdog");
     watchdog();
     step("a dataplane that fails again and again");
-    fails_often();
+    restarts_after_repeated_failures();
     step("upgrade in mid-transfer");
     upgrade_in_mid_transfer(package);
     step("upgrade to another dataplane");
@@ -184,7 +184,7 @@ fn watchdog() {
 }
 
 /// systemd keeps restarting the dataplane, however often it fails.
-fn fails_often() {
+fn restarts_after_repeated_failures() {
     let (before, aside) = (main_pid(DATAPLANE), format!("{PROGRAM}.aside"));
     fs::rename(PROGRAM, &aside).unwrap();
     signal(before, "KILL");
@@ -199,7 +199,7 @@ fn fails_often() {
 /// dpkg treats a reinstallation like an upgrade. The dataplane binary is unchanged, so only control restarts and the
 /// lanes stay open.
 fn upgrade_in_mid_transfer(package: &str) {
-    let (_far, peer) = Far::start();
+    let (_far, peer) = RemoteNode::start();
     fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{peer}")).unwrap();
     dwcp(&["config", "reload"]);
     let mut content = Vec::new();
@@ -222,7 +222,7 @@ fn upgrade_in_mid_transfer(package: &str) {
     dwcp(&["limit", id.trim(), "off"]);
     until("it has arrived", || transfer()["state"] == "done");
     assert_eq!(transfer()["attempt"], 1);
-    assert!(Far::received("content") == content);
+    assert!(RemoteNode::received("content") == content);
     fs::remove_file("/srv/content").unwrap();
 }
 
@@ -232,7 +232,7 @@ fn upgrade(package: &str) {
     run("systemctl", &["restart", DATAPLANE]);
     dwcp(&["wait", "ready", "--timeout", "60s"]);
     let before = DAEMONS.map(main_pid);
-    let handed_over = handed_over();
+    let socket_handovers = socket_handovers();
     let configuration = fs::read_to_string("/etc/dwcp/config.yaml").unwrap();
     dpkg(&["--install", package]);
     dwcp(&["wait", "ready", "--timeout", "60s"]);
@@ -240,7 +240,7 @@ fn upgrade(package: &str) {
         assert!(![0, before].contains(&main_pid(unit)), "{unit} still runs the old version");
     }
     assert_eq!(fs::read_to_string("/etc/dwcp/config.yaml").unwrap(), configuration);
-    assert_eq!(self::handed_over(), handed_over + 1);
+    assert_eq!(self::socket_handovers(), socket_handovers + 1);
 }
 
 /// Older packages kept the state in the parent directory.
@@ -252,7 +252,7 @@ fn state_is_found(package: &str) {
 }
 
 /// How many times a dataplane has inherited the listening socket from its predecessor.
-fn handed_over() -> usize {
+fn socket_handovers() -> usize {
     system::journal(&["--unit", DATAPLANE]).matches("inherited from the previous process").count()
 }
 

@@ -15,7 +15,7 @@ use crate::{both_ways, start};
 const ROUNDING: Duration = Duration::from_micros(2);
 
 #[test]
-fn no_round_trip_is_shorter_than_configured() {
+fn no_rtt_is_shorter_than_configured() {
     for round_trip_ms in [10, 50, 100, 200] {
         let one_way_us = round_trip_ms * 500;
         let Some(emulator) = start(&both_ways(&format!("rate=1gbit,delay={one_way_us}us"))) else { return };

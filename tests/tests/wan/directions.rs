@@ -9,7 +9,7 @@ use crate::{both_ways, start};
 const REQUESTS: u8 = 20;
 
 #[test]
-fn each_direction_is_its_own() {
+fn directions_are_configured_independently() {
     let link = Link { back: "duplicate=100%".parse().expect("a direction"), ..both_ways("") };
     let Some(emulator) = start(&link) else { return };
     let bind = |end: usize| UdpSocket::bind(SocketAddr::new(Emulator::ADDRESSES[end], 0));

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_a_point_within_the_picture() {
+    fn every_row_is_a_point_within_the_plot() {
         let line = |scale: f64| BTreeMap::from([(32_000, 10_000.0 * scale), (500_000, 97_000.0 * scale)]);
         let svg = draw(&Lines::from([(4, line(1.0)), (7, line(0.5))]));
         assert_eq!(svg.matches("<polyline").count(), 2);

@@ -262,14 +262,14 @@ fn run_replica(
     }
 }
 
-/// The connection simulates many clients, which take turns to send [`IN_A_ROW`] transactions. No client has more in
+/// The connection simulates many clients, which take turns to send [`CLIENT_BURST`] transactions. No client has more in
 /// flight than its deduplication window can track.
 pub(super) fn name(me: u16, number: u64) -> TransactionId {
-    let (turn, place) = (number / IN_A_ROW, number % IN_A_ROW);
+    let (turn, place) = (number / CLIENT_BURST, number % CLIENT_BURST);
     let client = (u64::from(me) << 40) | (turn % CLIENTS);
-    TransactionId { client, sequence: 1 + turn / CLIENTS * IN_A_ROW + place }
+    TransactionId { client, sequence: 1 + turn / CLIENTS * CLIENT_BURST + place }
 }
 
-const IN_A_ROW: u64 = 64;
+const CLIENT_BURST: u64 = 64;
 /// A power of two, so that the low bits of a client ID are its index.
 pub(super) const CLIENTS: u64 = 512;

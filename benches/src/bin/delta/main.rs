@@ -77,13 +77,18 @@ fn main() -> Result<()> {
         print(&measured);
         all.push(measured);
     }
-    total(&all, singles(&only, level)?, level);
+    let (plain_alone, alone) = singles(&only, level)?;
+    total(&all, plain_alone, alone, level);
     if let Some(largest) = pairs.iter().max_by_key(|pair| pair.target.len()) {
         identical::print(largest, level)?;
     }
     // Small pairs finish too quickly to measure with two threads.
     for pair in pairs.iter().filter(|pair| pair.target.len() >= LARGE_BYTES) {
-        println!("{}: two threads {:.2} times as fast as one", pair.name, ours::of_two_threads(pair, level)?);
+        println!(
+            "{}: two threads {:.2} times as fast as one",
+            pair.name,
+            ours::two_thread_speedup(pair, level)?
+        );
     }
     Ok(())
 }
@@ -123,7 +128,7 @@ fn middle(rows: &[Row]) -> Result<Row> {
         rows.windows(2).all(|pair| pair[0].bytes == pair[1].bytes),
         "the output size is not deterministic"
     );
-    let of = |figure: fn(&Row) -> f64| median(rows.iter().map(figure).collect());
+    let of = |value: fn(&Row) -> f64| median(rows.iter().map(value).collect());
     Ok(Row {
         bytes: rows[0].bytes,
         encode_s: of(|row| row.encode_s),
@@ -192,7 +197,7 @@ fn singles(only: &str, level: u8) -> Result<(usize, Row)> {
     Ok((objects.iter().map(|(_, plain)| plain.len()).sum(), Row { bytes, ..Row::default() }))
 }
 
-fn total(all: &[Measured], (plain_alone, alone): (usize, Row), level: u8) {
+fn total(all: &[Measured], plain_alone: usize, alone: Row, level: u8) {
     let plain: usize = all.iter().map(|row| row.plain).sum();
     let sum = |of: fn(&Measured) -> Row| all.iter().map(of).sum::<Row>();
     let (ours, sent) = (sum(|row| row.ours), sum(|row| row.sent));

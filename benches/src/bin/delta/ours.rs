@@ -13,9 +13,9 @@ use dwcp_benches::data::Pair;
 use dwcp_benches::measure::thread_cpu_s;
 
 /// A resolver with one baseline.
-struct One<'a>(MemoryBaseline<'a>);
+struct SingleResolver<'a>(MemoryBaseline<'a>);
 
-impl Resolver for One<'_> {
+impl Resolver for SingleResolver<'_> {
     fn baseline(&self, id: ContentId) -> Option<&dyn Baseline> {
         (self.0.id() == id).then_some(&self.0)
     }
@@ -26,7 +26,7 @@ impl Resolver for One<'_> {
 }
 
 /// The speedup of two threads over one, if they encode alternate parts of the target with separate encoders.
-pub(crate) fn of_two_threads(pair: &Pair, level: u8) -> Result<f64> {
+pub(crate) fn two_thread_speedup(pair: &Pair, level: u8) -> Result<f64> {
     let known = MemoryBaseline::new(&pair.baseline);
     let index = Index::new(&pair.baseline);
     let encode = |first: usize| -> Result<()> {
@@ -59,7 +59,7 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<(Row, String)> {
     let limits = Limits::new(BLOCK_PLAIN_MAX, 1000)?;
     let mut encoder = Encoder::new(limits);
     let mut decoder = Decoder::new(limits);
-    let known = One(MemoryBaseline::new(&pair.baseline));
+    let known = SingleResolver(MemoryBaseline::new(&pair.baseline));
     let start = thread_cpu_s()?;
     let index = Index::new(&pair.baseline);
     let index_s = thread_cpu_s()? - start;

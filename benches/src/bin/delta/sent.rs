@@ -28,7 +28,7 @@ const RATIO_MIN_THOUSANDTHS: u32 = 1100;
 /// A worker's encoding state for one object.
 struct Sender {
     encoder: Encoder,
-    chooser: CodecSelector,
+    selector: CodecSelector,
     memory: ObjectState,
     conditions: Conditions,
     ways: DeltaOptions,
@@ -64,7 +64,7 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
     let encode_s = thread_cpu_s()? - start;
     let mut plain = vec![1; pair.target.len()];
     let start = thread_cpu_s()?;
-    sent.receive((&at_receiver, &target), &mut plain)?;
+    sent.receive(&at_receiver, &target, &mut plain)?;
     let decode_s = thread_cpu_s()? - start;
     ensure!(plain == pair.target, "{} did not round-trip in chunks", pair.name);
     Ok(Row { bytes: sent.bytes(), encode_s, index_s, decode_s })
@@ -92,7 +92,7 @@ impl Sender {
         let configured = Configured::Fixed(Choice::new(BlockCodec::Zstd, level)?);
         Ok(Self {
             encoder: Encoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?),
-            chooser: CodecSelector::new(),
+            selector: CodecSelector::new(),
             memory: ObjectState::default(),
             conditions: Conditions { link_bytes_per_s: None, cores_thousandths: 1000, configured },
             ways: DeltaOptions { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
@@ -122,14 +122,14 @@ impl Sender {
     }
 
     fn compress(&mut self, plain: &[u8]) -> Option<Encoded> {
-        let decision = self.chooser.choose(plain, &self.conditions, &mut self.memory);
+        let decision = self.selector.choose(plain, &self.conditions, &mut self.memory);
         let choice = decision.choice;
         if choice == Choice::RAW {
             return None;
         }
         let encoded = self.encoder.encode(plain, choice, &mut self.scratch).ok()?;
         let outcome = Outcome::new(choice, plain.len(), encoded, std::time::Duration::ZERO);
-        self.chooser.record(&decision, &mut self.memory, &outcome);
+        self.selector.record(&decision, &mut self.memory, &outcome);
         Some(encoded)
     }
 }
@@ -141,7 +141,7 @@ impl Sent {
     }
 
     /// Repeated pages are read from `target`, as if earlier chunks had been written there.
-    fn receive(&self, (baseline, target): (&FileBaseline, &OwnedFd), plain: &mut [u8]) -> Result<()> {
+    fn receive(&self, baseline: &FileBaseline, target: &OwnedFd, plain: &mut [u8]) -> Result<()> {
         let mut decoder = Decoder::new(Limits::new(CHUNK_BYTES, RATIO_MIN_THOUSANDTHS)?);
         let mut data = &self.data[..];
         for ((chunk, plain), length) in

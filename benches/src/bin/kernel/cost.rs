@@ -9,9 +9,9 @@ use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
 use aya::{Ebpf, Pod};
 use dwcp_abi::bpf::{
     CGROUPS_MAP, Class, ClassPolicy, DSCP_MAP, Direction, FQ_MAP, FlowKey, GUARD_MAP, GUARD_PROGRAM,
-    GuardRules, KNOWN_MAP, LOCAL_MAP, MARKS_MAP, POLICY_MAP, PORT_OWN, PORT_PEER, PORTS_MAP, SWITCH_MAP,
-    TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES, fq_slot, gap_ns,
-    known_slots, local_slots, mapped, port_place,
+    GuardRules, KNOWN_MAP, LOCAL_MAP, MARKS_MAP, POLICY_MAP, POLICY_STATE_MAP, PORT_OWN, PORT_PEER,
+    PORTS_MAP, TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES, fq_slot, gap_ns,
+    known_slots, local_slots, mapped, port_position,
 };
 use dwcp_benches::measure::median;
 use dwcp_benches::report::load;
@@ -45,7 +45,7 @@ pub(crate) fn run(object: &Path) -> Result<Vec<String>> {
     let mut rows = rows();
     for _ in 0..setting("DWCP_BENCH_ROUNDS", 9) {
         for row in &mut rows {
-            set(&mut ebpf, SWITCH_MAP, 0, [row.uses, 1_u64])?;
+            set(&mut ebpf, POLICY_STATE_MAP, 0, [row.uses, 1_u64])?;
             row.times.push(measure(&ebpf, row)?);
         }
     }
@@ -95,9 +95,9 @@ fn prepared(object: &Path) -> Result<Ebpf> {
         let program: &mut SchedClassifier = ebpf.program_mut(name).context(name)?.try_into()?;
         program.load()?;
     }
-    let (word, shift) = port_place(6, PORT);
+    let (word, shift) = port_position(6, PORT);
     set(&mut ebpf, PORTS_MAP, word, u64::from(Class::Bulk.number()) << shift)?;
-    let (word, shift) = port_place(6, PEER_PORT);
+    let (word, shift) = port_position(6, PEER_PORT);
     let lane = Class::Bulk.number() as u8 | PORT_OWN | PORT_PEER;
     set(&mut ebpf, PORTS_MAP, word, u64::from(lane) << shift)?;
     selectors(&mut ebpf)?;
@@ -116,7 +116,7 @@ fn prepared(object: &Path) -> Result<Ebpf> {
         source_gap_ns: gap_ns,
         total_gap_ns: gap_ns,
         tick_ns,
-        more_known: 0,
+        known_overflow: 0,
     };
     set(&mut ebpf, GUARD_MAP, 0, rules.words())?;
     Ok(ebpf)

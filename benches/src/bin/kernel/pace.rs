@@ -55,7 +55,7 @@ pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
         let ms = followed.map_or(f64::NAN, |followed| followed.as_secs_f64() * 1000.0);
         let what = format!("{} Mbit/s", rate / 1_000_000);
         println!("{what:<14} {share:>8.3} {ms:>16.0}");
-        let is_soon = followed.is_some_and(|followed| followed < FOLLOWED_MAX);
+        let is_soon = followed.is_some_and(|followed| followed < REACTION_TIME_MAX);
         let met = (share - 1.0).abs() < 0.02 && is_soon;
         rows.push(json!({ "bits_per_s": rate, "share": (share * 1000.0).round() / 1000.0,
             "followed_ms": ms.round(), "met": met }));
@@ -72,7 +72,7 @@ pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
 }
 
 /// Target for the time until a change takes effect.
-const FOLLOWED_MAX: Duration = Duration::from_millis(250);
+const REACTION_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Returns the time until the rate over 10 ms comes within 10 % of the new rate or passes it; `None` after two seconds.
 fn follow(received: &AtomicU64, before: u64, rate: u64) -> Option<Duration> {

@@ -23,7 +23,7 @@ use dwcp_wan::Namespace;
 
 fn main() -> Result<ExitCode> {
     let options = Options::parse(std::env::args().skip(1))?;
-    if options.is_beside {
+    if options.is_competing {
         return measure_fairness(&options);
     }
     println!("{HEAD}");
@@ -46,10 +46,10 @@ fn misses(link: &Link, options: &Options) -> Result<bool> {
         let share = options.bytes as f64 * 8.0 / sent.seconds / (link.mbit_per_s * 1e6);
         // The target covers the whole transfer, including lane setup for the first.
         let target = link.target();
-        let verdict = if share < target { "MISSED" } else { "" };
+        let result = if share < target { "MISSED" } else { "" };
         is_missed |= share < target;
         println!(
-            "{:<18} {name:<6} {:>8.2} {share:>7.3} {target:>7.2} {:>7.2} % {:>6.2} {verdict}",
+            "{:<18} {name:<6} {:>8.2} {share:>7.3} {target:>7.2} {:>7.2} % {:>6.2} {result}",
             link.to_string(),
             sent.seconds,
             sent.resent * 100.0,
@@ -65,18 +65,18 @@ struct Options {
     links: Vec<Link>,
     bytes: u64,
     is_gate: bool,
-    is_beside: bool,
+    is_competing: bool,
     transfers: &'static [&'static str],
 }
 
 impl Options {
     fn parse(mut words: impl Iterator<Item = String>) -> Result<Self> {
         let (links, transfers) = (Vec::new(), &TRANSFERS[..]);
-        let mut options = Self { links, bytes: 60_000_000, is_gate: false, is_beside: false, transfers };
+        let mut options = Self { links, bytes: 60_000_000, is_gate: false, is_competing: false, transfers };
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--gate" => options.is_gate = true,
-                "--beside" => options.is_beside = true,
+                "--beside" => options.is_competing = true,
                 "--first" => options.transfers = &TRANSFERS[..1],
                 "--bytes" => options.bytes = words.next().context("--bytes needs a number")?.parse()?,
                 word => options.links.push(Link::parse(word)?),
@@ -147,7 +147,7 @@ const TRANSFERS: [&str; 2] = ["first", "next"];
 fn measure(link: &Link, options: &Options) -> Result<Vec<(&'static str, Sent)>> {
     let scratch = Scratch::new()?;
     let (sender, _router, receiver) = build_topology(link)?;
-    let mut pair = WanPair::start(&scratch, (&sender, &receiver), SECOND)?;
+    let mut pair = WanPair::start(&scratch, &sender, &receiver, SECOND)?;
     let mut send = |name: &str| -> Result<Sent> {
         let source = scratch.path().join(name);
         std::io::copy(&mut File::open("/dev/urandom")?.take(options.bytes), &mut File::create(&source)?)?;
@@ -182,7 +182,7 @@ fn measure_fairness(options: &Options) -> Result<ExitCode> {
         };
         let scratch = Scratch::new()?;
         let (sender, _router, receiver) = build_topology(link)?;
-        let mut pair = WanPair::start(&scratch, (&sender, &receiver), SECOND)?;
+        let mut pair = WanPair::start(&scratch, &sender, &receiver, SECOND)?;
         let source = scratch.path().join("large");
         let bytes = (link.mbit_per_s * 1e6 / 8.0 * (HEAD_START + MEASURED_TIME).as_secs_f64()) as u64;
         std::io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut File::create(&source)?)?;
@@ -191,9 +191,9 @@ fn measure_fairness(options: &Options) -> Result<ExitCode> {
         let before = pair.bytes_written()?;
         let ours = mbit_per_s(CompetingFlow::begin(&sender, &receiver, SECOND, MEASURED_TIME)?.end()?);
         let written = mbit_per_s((pair.bytes_written()? - before, MEASURED_TIME.as_secs_f64()));
-        let verdict = if ours < alike { "MISSED" } else { "" };
+        let result = if ours < alike { "MISSED" } else { "" };
         failed |= ours < alike;
-        println!("{:<18} {alike:>7.1} {ours:>7.1}   dwcp {written:.1} {verdict}", link.to_string());
+        println!("{:<18} {alike:>7.1} {ours:>7.1}   dwcp {written:.1} {result}", link.to_string());
     }
     Ok(if failed && options.is_gate { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -162,7 +162,7 @@ impl<'a> Side<'a> {
                     let length = DATA - start + head.length as u32;
                     let span = Span { buffer: BufferId(buffer.0), start, length };
                     let frame = self.proactor.bytes_mut(span);
-                    write_head(frame, FrameKind::Chunk, (job, flags, sequence), &head)?;
+                    write_head(frame, FrameKind::Chunk, job, flags, sequence, &head)?;
                     self.send(lane, span);
                 }
                 Output::SendPack { lane, job, flags, sequence, pack, head } => {
@@ -173,7 +173,7 @@ impl<'a> Side<'a> {
                     let span = Span { buffer: outbound, start: 0, length };
                     let frame = self.proactor.bytes_mut(span);
                     frame[head_bytes..].copy_from_slice(bytes);
-                    write_head(frame, FrameKind::Pack, (job, flags, sequence), &head)?;
+                    write_head(frame, FrameKind::Pack, job, flags, sequence, &head)?;
                     self.send(lane, span);
                 }
                 Output::Receive { lane, buffer } => {
@@ -229,8 +229,14 @@ impl<'a> Side<'a> {
     fn fill(&mut self, job: JobKey) {
         self.packs.insert(PackId(1), b"one object".to_vec());
         let extents = vec![(0, self.bytes)];
-        let object =
-            FoundObject { object: 0, file: FileId(0), size: self.bytes, extents, ahead: None, whole: false };
+        let object = FoundObject {
+            object: 0,
+            file: FileId(0),
+            size: self.bytes,
+            extents,
+            expected_baseline: None,
+            whole: false,
+        };
         let (pack, objects) = (PackId(1), vec![object]);
         self.input(Input::Filled { job, pack, entries: 1, bytes: 0, objects, failures: 0, end: true });
     }
@@ -238,7 +244,7 @@ impl<'a> Side<'a> {
     fn unpack(&mut self, task: dwcp_engine::TaskId) {
         let opened = vec![OpenedObject {
             object: 0,
-            place: TargetState::Open(FileId(0)),
+            target: TargetState::Open(FileId(0)),
             size: self.bytes,
             held: Vec::new(),
             baseline: BaselineRef::NOTHING,
@@ -341,7 +347,9 @@ fn task_span(header: &FrameHeader, buffer: Large) -> Span {
 fn write_head<'h>(
     frame: &mut [u8],
     kind: FrameKind,
-    (job, flags, sequence): (u64, u8, u64),
+    job: u64,
+    flags: u8,
+    sequence: u64,
     head: &impl Encoded<'h>,
 ) -> Result<()> {
     let (header, payload) = frame.split_at_mut(FRAME_HEADER_BYTES);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use dwcp_abi::ipc::Transport;
 use dwcp_benches::node::{BBR, defaults};
-use dwcp_benches::scratch::{Noise, Scratch};
+use dwcp_benches::scratch::{Incompressible, Scratch};
 use dwcp_benches::wan_pair::WanPair;
 use dwcp_wan::{Emulator, Link, Namespace};
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ pub(crate) fn run(scratch: &Scratch, seconds: u64) -> Result<Value> {
             row.at(0.5),
             row.at(0.99),
             row.at(1.0),
-            row.trips_ms.len(),
+            row.latencies_ms.len(),
             row.bulk_share.map_or_else(String::new, |share| format!("  bulk at {share:.2} of the link"))
         );
         rows.push((label, row));
@@ -46,7 +46,7 @@ pub(crate) fn run(scratch: &Scratch, seconds: u64) -> Result<Value> {
         .iter()
         .map(|(label, row)| {
             let value = json!({
-                "p50_ms": row.at(0.5), "p99_ms": row.at(0.99), "trips": row.trips_ms.len(),
+                "p50_ms": row.at(0.5), "p99_ms": row.at(0.99), "trips": row.latencies_ms.len(),
                 "bulk_share": row.bulk_share, "void": row.is_void,
             });
             ((*label).to_owned(), value)
@@ -72,15 +72,15 @@ enum Background {
 
 struct Row {
     /// Sorted.
-    trips_ms: Vec<f64>,
+    latencies_ms: Vec<f64>,
     bulk_share: Option<f64>,
     is_void: bool,
 }
 
 impl Row {
     fn at(&self, quantile: f64) -> f64 {
-        let last = self.trips_ms.len().saturating_sub(1);
-        self.trips_ms.get((last as f64 * quantile).round() as usize).copied().unwrap_or(f64::NAN)
+        let last = self.latencies_ms.len().saturating_sub(1);
+        self.latencies_ms.get((last as f64 * quantile).round() as usize).copied().unwrap_or(f64::NAN)
     }
 }
 
@@ -90,12 +90,13 @@ fn measure(scratch: &Scratch, route: Route, background: Background, seconds: u64
     let (near, far) = (emulator.first(), emulator.second());
     let target = serve(far)?;
     let through = format!("127.0.0.1:{}", target.port());
-    let plan = (&[listening(ENTRANCE, &through)][..], &[allowing()][..]);
+    let (near_setup, far_setup) = ([listening(LISTEN_ADDRESS, &through)], [allowing()]);
     let transport = Transport { congestion: BBR, ..defaults() };
-    let mut pair = WanPair::start_with(scratch, (near, far), Emulator::ADDRESSES[1], transport, plan)?;
+    let mut pair =
+        WanPair::start_with(scratch, near, far, Emulator::ADDRESSES[1], transport, &near_setup, &far_setup)?;
     let address = match route {
         Route::Plain => SocketAddr::new(Emulator::ADDRESSES[1], target.port()),
-        Route::Tunnel => ENTRANCE.parse()?,
+        Route::Tunnel => LISTEN_ADDRESS.parse()?,
     };
     let bulk = match background {
         Background::Nothing => None,
@@ -110,13 +111,13 @@ fn measure(scratch: &Scratch, route: Route, background: Background, seconds: u64
             Some(())
         }
         Background::TunnelledBulk => {
-            let mut stream = connect(near, ENTRANCE.parse()?)?;
+            let mut stream = connect(near, LISTEN_ADDRESS.parse()?)?;
             stream.write_all(b"B")?;
             thread::spawn(move || {
                 // Compressible data would leave the link idle.
-                let mut noise = Noise(7);
+                let mut incompressible = Incompressible(7);
                 // Runs until the tunnel closes at the end of the row.
-                while stream.write_all(&noise.bytes(64 * 1024)).is_ok() {}
+                while stream.write_all(&incompressible.bytes(64 * 1024)).is_ok() {}
             });
             Some(())
         }
@@ -133,17 +134,17 @@ fn measure(scratch: &Scratch, route: Route, background: Background, seconds: u64
             Ok(thread::spawn(move || time_requests(stream, Duration::from_secs(seconds))))
         })
         .collect::<Result<_>>()?;
-    let mut trips_ms = Vec::new();
+    let mut latencies_ms = Vec::new();
     for client in clients {
-        trips_ms.extend(client.join().map_err(|_| anyhow::anyhow!("a client panicked"))??);
+        latencies_ms.extend(client.join().map_err(|_| anyhow::anyhow!("a client panicked"))??);
     }
-    trips_ms.sort_by(f64::total_cmp);
+    latencies_ms.sort_by(f64::total_cmp);
     let elapsed = begun.elapsed().as_secs_f64();
     let carried = emulator.snapshot().there.delivered_bytes - before;
     let bulk_share = bulk.map(|()| carried as f64 / elapsed / RATE_BYTES_PER_S as f64);
     drop(pair);
     let is_void = emulator.stop()?.void().is_some();
-    Ok(Row { trips_ms, bulk_share, is_void })
+    Ok(Row { latencies_ms, bulk_share, is_void })
 }
 
 /// Sends requests sequentially and returns their latencies in milliseconds.
@@ -151,17 +152,17 @@ fn time_requests(mut stream: TcpStream, time: Duration) -> Result<Vec<f64>> {
     stream.write_all(b"E")?;
     let (request, mut reply) = ([1; REQUEST_BYTES], [0; REQUEST_BYTES]);
     let begun = Instant::now();
-    let mut trips = Vec::new();
+    let mut latencies = Vec::new();
     // The first request includes connection setup, so it is discarded.
-    while trips.len() < 2 || begun.elapsed() < time {
+    while latencies.len() < 2 || begun.elapsed() < time {
         let sent_at = Instant::now();
         stream.write_all(&request)?;
         stream.read_exact(&mut reply)?;
-        trips.push(sent_at.elapsed().as_secs_f64() * 1000.0);
+        latencies.push(sent_at.elapsed().as_secs_f64() * 1000.0);
         thread::sleep(Duration::from_millis(5));
     }
-    trips.remove(0);
-    Ok(trips)
+    latencies.remove(0);
+    Ok(latencies)
 }
 
 /// A server at the far end. It echoes connections that start with `E`, and discards data on those that start with `B`.
@@ -204,6 +205,6 @@ fn connect(end: &Namespace, address: SocketAddr) -> Result<TcpStream> {
     }
 }
 
-const ENTRANCE: &str = "127.0.0.1:7100";
+const LISTEN_ADDRESS: &str = "127.0.0.1:7100";
 const REQUEST_BYTES: usize = 100;
 const RATE_BYTES_PER_S: u64 = 12_500_000;

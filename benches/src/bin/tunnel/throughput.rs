@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dwcp_benches::measure::median;
-use dwcp_benches::node::{Cipher, Node, Shape};
+use dwcp_benches::node::{Cipher, Node, NodeConfig};
 use dwcp_benches::reference_tools::{free_port, installed};
 use dwcp_benches::scratch::Scratch;
 use serde_json::{Value, json};
@@ -17,22 +17,25 @@ use super::{allowing, listening};
 /// Measures every row and its ratio to two chained socats.
 pub(crate) fn run(scratch: &Scratch, bytes: u64, rounds: u64) -> Result<Value> {
     let target = start_sink(bytes)?;
-    let clear = Pair::start(scratch, "clear", Cipher::Clear, &target)?;
+    let clear = Pair::start(scratch, "clear", Cipher::Plaintext, &target)?;
     let sealed = Pair::start(scratch, "tls", Cipher::Tls, &target)?;
     let socats = Socats::start(&target)?;
     let mut variants = vec![("no tunnel", target.clone())];
     match &socats {
-        Some(socats) => variants.push(("two socats", socats.entrance.clone())),
+        Some(socats) => variants.push(("two socats", socats.listen_address.clone())),
         None => println!("bench tunnel: two socats: skipped: socat is not installed"),
     }
-    variants.extend([("tunnel, clear", clear.entrance.clone()), ("tunnel, TLS", sealed.entrance.clone())]);
+    variants.extend([
+        ("tunnel, clear", clear.listen_address.clone()),
+        ("tunnel, TLS", sealed.listen_address.clone()),
+    ]);
     let mut rates = vec![Vec::new(); variants.len()];
-    for (_, entrance) in &variants {
-        copy(entrance, bytes)?;
+    for (_, listen_address) in &variants {
+        copy(listen_address, bytes)?;
     }
     for _ in 0..rounds.max(1) {
-        for ((_, entrance), rates) in variants.iter().zip(&mut rates) {
-            rates.push(copy(entrance, bytes)?);
+        for ((_, listen_address), rates) in variants.iter().zip(&mut rates) {
+            rates.push(copy(listen_address, bytes)?);
         }
     }
     println!("{:<24} {:>8} {:>18}", "loopback, one connection", "Gbit/s", "against two socats");
@@ -51,9 +54,9 @@ pub(crate) fn run(scratch: &Scratch, bytes: u64, rounds: u64) -> Result<Value> {
 }
 
 /// Sends `bytes`, waits for the reply, and returns the rate in Gbit/s.
-fn copy(entrance: &str, bytes: u64) -> Result<f64> {
+fn copy(listen_address: &str, bytes: u64) -> Result<f64> {
     let piece = vec![5; 128 * 1024];
-    let mut stream = connect(entrance)?;
+    let mut stream = connect(listen_address)?;
     let begun = Instant::now();
     let mut left = bytes;
     while left > 0 {
@@ -69,10 +72,10 @@ fn copy(entrance: &str, bytes: u64) -> Result<f64> {
 }
 
 /// Retries, because a listener may take a moment to start.
-fn connect(entrance: &str) -> Result<TcpStream> {
+fn connect(listen_address: &str) -> Result<TcpStream> {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        match TcpStream::connect(entrance) {
+        match TcpStream::connect(listen_address) {
             Ok(stream) => return Ok(stream),
             Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => thread::sleep(Duration::from_millis(20)),
@@ -102,29 +105,29 @@ fn start_sink(bytes: u64) -> Result<String> {
 
 /// Two dataplanes and a tunnel between them.
 struct Pair {
-    entrance: String,
+    listen_address: String,
     _nodes: [Node; 2],
 }
 
 impl Pair {
     fn start(scratch: &Scratch, name: &str, cipher: Cipher, target: &str) -> Result<Self> {
         let root = scratch.fresh(name)?;
-        let (address, entrance) =
+        let (address, listen_address) =
             (format!("127.0.0.1:{}", free_port()?), format!("127.0.0.1:{}", free_port()?));
-        let shape = Shape { workers: 1, lanes: 1, cipher };
-        let near = Node::start(&root.join("a"), shape, 0, "")?;
-        let far = Node::start(&root.join("b"), shape, 1, &address)?;
-        near.configure_with(shape.transport(), &far, &address, &[listening(&entrance, target)])?;
-        far.configure_with(shape.transport(), &near, "", &[allowing()])?;
+        let config = NodeConfig { workers: 1, lanes: 1, cipher };
+        let near = Node::start(&root.join("a"), config, 0, "")?;
+        let far = Node::start(&root.join("b"), config, 1, &address)?;
+        near.configure_with(config.transport(), &far, &address, &[listening(&listen_address, target)])?;
+        far.configure_with(config.transport(), &near, "", &[allowing()])?;
         near.await_config()?;
         far.await_config()?;
-        Ok(Self { entrance, _nodes: [near, far] })
+        Ok(Self { listen_address, _nodes: [near, far] })
     }
 }
 
 /// Two chained relays, because a tunnel also has two hops.
 struct Socats {
-    entrance: String,
+    listen_address: String,
     children: Vec<Child>,
 }
 
@@ -133,14 +136,14 @@ impl Socats {
         if !installed("socat") {
             return Ok(None);
         }
-        let mut socats = Self { entrance: target.to_owned(), children: Vec::new() };
+        let mut socats = Self { listen_address: target.to_owned(), children: Vec::new() };
         for _ in 0..2 {
             let port = free_port()?;
             let mut command = Command::new("socat");
             command.args(["-b", "131072"]).arg(format!("TCP-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork"));
-            let child = command.arg(format!("TCP:{}", socats.entrance)).stdin(Stdio::null()).spawn()?;
+            let child = command.arg(format!("TCP:{}", socats.listen_address)).stdin(Stdio::null()).spawn()?;
             socats.children.push(child);
-            socats.entrance = format!("127.0.0.1:{port}");
+            socats.listen_address = format!("127.0.0.1:{port}");
         }
         Ok(Some(socats))
     }

@@ -12,25 +12,25 @@ use crate::ours;
 use crate::row::Outcome;
 
 /// Competes with another plain connection.
-pub(crate) fn beside_another(wan: &EmulatedLink) -> Result<Outcome> {
+pub(crate) fn against_plain(wan: &EmulatedLink) -> Result<Outcome> {
     let first =
         CompetingFlow::begin(wan.first(), wan.second(), Emulator::ADDRESSES[1], HEAD_START + MEASURED_TIME)?;
-    let outcome = latecomer(wan)?;
+    let outcome = late_flow(wan)?;
     first.end()?;
     Ok(outcome)
 }
 
 /// Competes with a DWCP transfer that lasts longer than the measurement.
-pub(crate) fn beside_ours(wan: &EmulatedLink, scratch: &Scratch, source: &Path) -> Result<Outcome> {
+pub(crate) fn against_dwcp(wan: &EmulatedLink, scratch: &Scratch, source: &Path) -> Result<Outcome> {
     let mut pair = ours::start(wan, scratch)?;
     pair.begin(source)?;
-    let outcome = latecomer(wan)?;
+    let outcome = late_flow(wan)?;
     ensure!(pair.bytes_written()? > 0, "the DWCP transfer made no progress");
     Ok(outcome)
 }
 
 /// Measures a connection that starts later.
-fn latecomer(wan: &EmulatedLink) -> Result<Outcome> {
+fn late_flow(wan: &EmulatedLink) -> Result<Outcome> {
     sleep(HEAD_START);
     let (all, counted) = wan.count(|| {
         CompetingFlow::begin(wan.first(), wan.second(), Emulator::ADDRESSES[1], MEASURED_TIME)?.end()

@@ -59,13 +59,13 @@ fn main() -> Result<()> {
         "one run, load {}; shares are of the link's rate, of which TCP can carry 0.965 x (1 - loss)",
         load()
     );
-    let (in_time, streams) = bench.risen_in_time();
+    let (in_time, streams) = bench.ramped_up_in_time();
     if streams > 0 {
         println!(
             "{in_time} of {streams} dwcp streams at 90 % of the final rate after 10 round trips + 2 s (target: all)"
         );
     }
-    let left = bench.left_to_others();
+    let left = bench.relative_share();
     if !left.is_nan() {
         println!(
             "beside dwcp a connection gets {left:.2} of what it gets beside another (target: at least 1)"
@@ -106,7 +106,7 @@ enum Tool {
     /// DWCP with default settings, between nodes that have already transferred something.
     Ours,
     /// DWCP between nodes that have never connected.
-    OursAtFirst,
+    OursCold,
     /// DWCP with one file as large as the tree.
     OursPacked,
     /// A plain connection like the measured one.
@@ -126,7 +126,7 @@ impl Planned {
         let tool = match self.tool {
             Tool::Iperf3(streams, congestion, tuning) => format!("iperf3 -P{streams}, {congestion}{tuning}"),
             Tool::Ours => "dwcp".to_owned(),
-            Tool::OursAtFirst => "dwcp at first".to_owned(),
+            Tool::OursCold => "dwcp at first".to_owned(),
             Tool::OursPacked => "dwcp, one file".to_owned(),
             Tool::Connection => "another connection".to_owned(),
             Tool::Other(copier, congestion, tuning) => format!("{copier}, {congestion}{tuning}"),
@@ -140,10 +140,10 @@ fn plan() -> Vec<Planned> {
     let mut all = Vec::new();
     for link in LINKS {
         let stream = |tool| Planned { link, kind: Kind::Stream, tool };
-        all.extend([Tool::Ours, Tool::OursAtFirst].map(stream));
+        all.extend([Tool::Ours, Tool::OursCold].map(stream));
         for congestion in [Cubic, Bbr] {
             let streams = [1, 8, 32];
-            all.extend(streams.map(|count| stream(Tool::Iperf3(count, congestion, Tuning::ByHand))));
+            all.extend(streams.map(|count| stream(Tool::Iperf3(count, congestion, Tuning::LargeBuffers))));
         }
         all.push(stream(Tool::Iperf3(1, Bbr, Tuning::None)));
         all.push(stream(Tool::Other(Copier::Rsync, Bbr, Tuning::None)));
@@ -151,7 +151,9 @@ fn plan() -> Vec<Planned> {
     for link in LINKS {
         let file = |tool| Planned { link, kind: Kind::File, tool };
         all.push(file(Tool::Ours));
-        for (congestion, tuning) in [(Bbr, Tuning::None), (Bbr, Tuning::ByHand), (Cubic, Tuning::ByHand)] {
+        for (congestion, tuning) in
+            [(Bbr, Tuning::None), (Bbr, Tuning::LargeBuffers), (Cubic, Tuning::LargeBuffers)]
+        {
             all.extend(Copier::ALL.map(|copier| file(Tool::Other(copier, congestion, tuning))));
         }
     }
@@ -206,11 +208,11 @@ impl Bench {
                 wan.prepare(congestion, tuning)?;
                 reference_tools::rsync_for(wan, &self.scratch, &self.large(wan, self.seconds)?, self.seconds)
             }
-            Tool::Ours | Tool::OursAtFirst => {
+            Tool::Ours | Tool::OursCold => {
                 let warm = self.source("warm", WARM_BYTES)?;
                 let before = matches!(tool, Tool::Ours).then_some(warm.as_path());
                 let large = self.large(wan, self.seconds)?;
-                ours::stream(wan, &self.scratch, before, (&large, self.seconds)).map(Some)
+                ours::stream(wan, &self.scratch, before, &large, self.seconds).map(Some)
             }
             Tool::OursPacked | Tool::Connection => Ok(None),
         }
@@ -221,13 +223,13 @@ impl Bench {
         match tool {
             Tool::Ours => {
                 let warm = self.source("warm", WARM_BYTES)?;
-                ours::send(wan, &self.scratch, &warm, (&source, FILE_BYTES)).map(Some)
+                ours::send(wan, &self.scratch, &warm, &source, FILE_BYTES).map(Some)
             }
             Tool::Other(copier, congestion, tuning) => {
                 wan.prepare(congestion, tuning)?;
                 copier.copy(wan, &self.scratch, &source, FILE_BYTES)
             }
-            Tool::Iperf3(..) | Tool::OursAtFirst | Tool::OursPacked | Tool::Connection => Ok(None),
+            Tool::Iperf3(..) | Tool::OursCold | Tool::OursPacked | Tool::Connection => Ok(None),
         }
     }
 
@@ -235,44 +237,44 @@ impl Bench {
         let bytes = TREE_FILES * TREE_FILE_BYTES;
         let warm = self.source("warm", WARM_BYTES)?;
         match tool {
-            Tool::Ours => ours::send(wan, &self.scratch, &warm, (tree, bytes)).map(Some),
+            Tool::Ours => ours::send(wan, &self.scratch, &warm, tree, bytes).map(Some),
             Tool::OursPacked => {
                 let file = self.source("packed", bytes)?;
-                ours::send(wan, &self.scratch, &warm, (&file, bytes)).map(Some)
+                ours::send(wan, &self.scratch, &warm, &file, bytes).map(Some)
             }
             Tool::Other(copier, congestion, tuning) => {
                 wan.prepare(congestion, tuning)?;
                 copier.copy(wan, &self.scratch, tree, bytes)
             }
-            Tool::Iperf3(..) | Tool::OursAtFirst | Tool::Connection => Ok(None),
+            Tool::Iperf3(..) | Tool::OursCold | Tool::Connection => Ok(None),
         }
     }
 
     fn fair(&self, wan: &EmulatedLink, tool: Tool) -> Result<Option<Outcome>> {
         wan.prepare(Congestion::Cubic, Tuning::None)?;
         match tool {
-            Tool::Connection => fair::beside_another(wan).map(Some),
-            Tool::Ours => fair::beside_ours(wan, &self.scratch, &self.large(wan, fair::SECONDS)?).map(Some),
-            Tool::Iperf3(..) | Tool::OursAtFirst | Tool::OursPacked | Tool::Other(..) => Ok(None),
+            Tool::Connection => fair::against_plain(wan).map(Some),
+            Tool::Ours => fair::against_dwcp(wan, &self.scratch, &self.large(wan, fair::SECONDS)?).map(Some),
+            Tool::Iperf3(..) | Tool::OursCold | Tool::OursPacked | Tool::Other(..) => Ok(None),
         }
     }
 
     /// Returns the number of DWCP streams that ramped up in time, and their total.
-    fn risen_in_time(&self) -> (usize, usize) {
+    fn ramped_up_in_time(&self) -> (usize, usize) {
         let ours = self.rows.iter().filter(|row| row.void.is_none() && row.label.contains("dwcp"));
-        let verdicts: Vec<bool> = ours.filter_map(|row| row.is_ramp_up_on_target).collect();
-        (verdicts.iter().filter(|&&is_in_time| is_in_time).count(), verdicts.len())
+        let results: Vec<bool> = ours.filter_map(|row| row.is_ramp_up_on_target).collect();
+        (results.iter().filter(|&&is_in_time| is_in_time).count(), results.len())
     }
 
     /// A connection's throughput against DWCP, relative to that against another connection in the same round; NaN if
     /// not measured.
-    fn left_to_others(&self) -> f64 {
-        let rounds = self.rows_beside(Tool::Ours).zip(self.rows_beside(Tool::Connection));
+    fn relative_share(&self) -> f64 {
+        let rounds = self.competing_rows(Tool::Ours).zip(self.competing_rows(Tool::Connection));
         let valid = rounds.filter(|(ours, another)| ours.void.is_none() && another.void.is_none());
         median(valid.map(|(ours, another)| ours.share / another.share).collect())
     }
 
-    fn rows_beside(&self, tool: Tool) -> impl Iterator<Item = &Row> {
+    fn competing_rows(&self, tool: Tool) -> impl Iterator<Item = &Row> {
         let label = beside(tool).label();
         self.rows.iter().filter(move |row| row.label == label)
     }

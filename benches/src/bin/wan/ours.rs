@@ -18,7 +18,8 @@ pub(crate) fn stream(
     wan: &EmulatedLink,
     scratch: &Scratch,
     before: Option<&Path>,
-    (source, seconds): (&Path, u64),
+    source: &Path,
+    seconds: u64,
 ) -> Result<Outcome> {
     let mut pair = start(wan, scratch)?;
     if let Some(before) = before {
@@ -51,7 +52,8 @@ pub(crate) fn send(
     wan: &EmulatedLink,
     scratch: &Scratch,
     warm: &Path,
-    (source, bytes): (&Path, u64),
+    source: &Path,
+    bytes: u64,
 ) -> Result<Outcome> {
     let mut pair = start(wan, scratch)?;
     pair.send(warm)?;
@@ -70,7 +72,7 @@ pub(crate) fn send(
 
 /// Starts both dataplanes with default settings.
 pub(crate) fn start(wan: &EmulatedLink, scratch: &Scratch) -> Result<WanPair> {
-    WanPair::start(scratch, (wan.first(), wan.second()), Emulator::ADDRESSES[1])
+    WanPair::start(scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])
 }
 
 const PAUSE: Duration = Duration::from_secs(1);

@@ -152,7 +152,7 @@ fn rsync(
         return Ok(None);
     }
     let (_daemon, to) = rsync_daemon(wan, scratch, PORT)?;
-    transfer(wan, wan.first(), rsync_client(source).args(more), (source, bytes), &to).map(Some)
+    transfer(wan, wan.first(), rsync_client(source).args(more), source, bytes, &to).map(Some)
 }
 
 fn rsync_client(source: &Path) -> Command {
@@ -168,7 +168,7 @@ fn rclone(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> R
     client.args(["copyto", "--config=/dev/null", "--multi-thread-streams=16"]);
     client.args(["--multi-thread-cutoff=1M", &format!("--http-url=http://{FIRST}:{PORT}")]);
     client.arg(format!(":http:{name}")).arg(to.join(&name));
-    transfer(wan, wan.second(), &mut client, (source, bytes), &to).map(Some)
+    transfer(wan, wan.second(), &mut client, source, bytes, &to).map(Some)
 }
 
 fn aria2(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Result<Option<Outcome>> {
@@ -180,7 +180,7 @@ fn aria2(wan: &EmulatedLink, scratch: &Scratch, source: &Path, bytes: u64) -> Re
     let mut client = Command::new("aria2c");
     client.args(["-q", "-x16", "-s16", "-k1M", "--file-allocation=none", "-d"]).arg(&to);
     client.arg(format!("http://{FIRST}:{PORT}/{name}"));
-    transfer(wan, wan.second(), &mut client, (source, bytes), &to).map(Some)
+    transfer(wan, wan.second(), &mut client, source, bytes, &to).map(Some)
 }
 
 /// rclone's HTTP server, which supports range requests.
@@ -206,7 +206,8 @@ pub(crate) fn transfer(
     wan: &EmulatedLink,
     end: &Namespace,
     client: &mut Command,
-    (source, bytes): (&Path, u64),
+    source: &Path,
+    bytes: u64,
     to: &Path,
 ) -> Result<Outcome> {
     let ((is_done, taken), counted) = wan.count(|| {

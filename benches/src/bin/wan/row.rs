@@ -51,7 +51,7 @@ impl Row {
             share_settled,
             of_possible: share_settled.map(|share| share / (PAYLOAD_SHARE * (1.0 - link.loss))),
             ramp_up_s: outcome.ramp_up_s,
-            is_ramp_up_on_target: outcome.ramp_up_s.map(|at_s| at_s <= 10.0 * link.round_trip_s() + 2.0),
+            is_ramp_up_on_target: outcome.ramp_up_s.map(|at_s| at_s <= 10.0 * link.rtt_s() + 2.0),
             resent: outcome.counted.resent,
             queue_mean_ms: ms(settled.queue.mean_ns()),
             queue_p95_ms: ms(settled.queue.quantile_ns(0.95)),

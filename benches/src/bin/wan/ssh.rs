@@ -32,7 +32,7 @@ pub(crate) fn scp(
     client.args(["-q", "-r", "-B", "-F", "/dev/null", "-P", &PORT.to_string(), "-i"]).arg(&key);
     client.args(["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]);
     client.arg(source).arg(format!("root@{SECOND}:{}/", to.display()));
-    transfer(wan, wan.first(), &mut client, (source, bytes), &to).map(Some)
+    transfer(wan, wan.first(), &mut client, source, bytes, &to).map(Some)
 }
 
 /// The same key serves as the host key and the authorised client key.

@@ -200,7 +200,7 @@ fn failed_entries_are_split_into_path_and_cause() {
         (r"d\n", false, "full"),
         (long.as_str(), false, "full"),
     ];
-    let line = |(path, is_left_out, why)| FailedEntry { path, is_left_out, why }.to_string();
+    let line = |(path, is_omitted, reason)| FailedEntry { path, is_omitted, reason }.to_string();
     bench.finish_with_text(id, 1, Outcome::Partial, 3, entries.map(line).join("\n").as_bytes());
     let transfer = bench.stored[&id].document(LiveStats::default(), 0);
     assert_eq!(transfer.error.as_deref(), Some("a: b: cannot be read"));

@@ -47,7 +47,7 @@ async fn approve(local: &LocalMember, command: &ReplicatedCommand<'_>) {
         ReplicatedCommand::Remove(_) => "remove a member",
         ReplicatedCommand::Protocol(_) => "change the protocol",
         ReplicatedCommand::Put(_) | ReplicatedCommand::Delete(_) => "change a cluster-wide setting",
-        ReplicatedCommand::Pass(_) | ReplicatedCommand::Named(_) => return,
+        ReplicatedCommand::Noop(_) | ReplicatedCommand::Identified(_) => return,
     };
     match local.submit(command, None).await {
         Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),

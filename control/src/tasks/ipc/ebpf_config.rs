@@ -4,15 +4,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
 use dwcp_abi::bpf;
-use dwcp_abi::ipc::{Class, GuardMode, Kernel, Selector, SelectorKind, Setup};
+use dwcp_abi::ipc::{Class, Ebpf, GuardMode, Selector, SelectorKind, Setup};
 use dwcp_config::{Config, Protocol};
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use super::runtime_config::congestion;
 
-/// Sends the eBPF configuration. It must come after the exports and before `PlanEnd`.
+/// Sends the eBPF configuration. It must come after the exports and before `ConfigEnd`.
 pub(super) fn send(socket: &UnixStream, config: &Config) -> Result<(), LinkError> {
-    send_message(socket, &Setup::Kernel(kernel(config)))?;
+    send_message(socket, &Setup::Ebpf(kernel(config)))?;
     // Send these first: a later selector for the same port, configured by the operator, takes precedence.
     for (class, port) in own_ports(config) {
         let port = dwcp_config::Selector::Port(Protocol::Tcp, port);
@@ -45,8 +45,8 @@ fn own_ports(config: &Config) -> impl Iterator<Item = (bpf::Class, u16)> {
     [consensus, control].into_iter().filter(|&(_, port)| port != 0)
 }
 
-fn kernel(config: &Config) -> Kernel<'_> {
-    Kernel {
+fn kernel(config: &Config) -> Ebpf<'_> {
+    Ebpf {
         enabled: config.ebpf.enabled,
         cgroup: config.ebpf.cgroup.as_os_str().as_bytes(),
         guard: match config.guard.mode {

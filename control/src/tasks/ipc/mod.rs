@@ -298,7 +298,7 @@ impl Worker {
                         app.change(|state, _| state.handle_malformed_event(index, &error.to_string()))
                     }
                 },
-                Err(error @ (RingError::Corrupt { .. } | RingError::NoRoom { .. })) => {
+                Err(error @ (RingError::Corrupt { .. } | RingError::BufferTooSmall { .. })) => {
                     self.events.reset();
                     app.change(|state, _| state.handle_malformed_event(index, &error.to_string()));
                 }

@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use dwcp_abi::ipc::{
-    self, Access, Admission, Attach, CONGESTION_AUTO, Export, LINK_VERSION, Links, Peer, PlanEnd, Rdma,
-    Setup, Transport, Tunnel, TunnelAllow,
+    self, Access, Admission, Attach, CONGESTION_AUTO, ConfigEnd, Export, IPC_VERSION, PathClassification,
+    Peer, Rdma, Setup, Transport, Tunnel, TunnelAllow,
 };
 use dwcp_config::{
     Algorithm, Backend, Config, Congestion, Cores, DeltaAlgorithm, ExportPeers, Fairness, Hugepages,
@@ -17,7 +17,7 @@ use dwcp_sys::ipc::{LinkError, send_message};
 use super::bandwidth_schedule::Limits;
 
 /// Sends the transport settings, peers, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
-/// `PlanEnd`. `tunnels` includes both configured and operator-added tunnels.
+/// `ConfigEnd`. `tunnels` includes both configured and operator-added tunnels.
 pub(super) fn send(
     socket: &UnixStream,
     config: &Config,
@@ -80,13 +80,13 @@ pub(super) fn send(
         }),
     )?;
     send_message(socket, &Setup::Admission(admission))?;
-    send_message(socket, &Setup::PlanEnd(PlanEnd { generation }))
+    send_message(socket, &Setup::ConfigEnd(ConfigEnd { generation }))
 }
 
 /// Builds the dataplane's startup configuration. `cores` and `listen` are already encoded.
 pub(super) fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> Attach<'a> {
     Attach {
-        version: LINK_VERSION,
+        version: IPC_VERSION,
         workers: match config.dataplane.workers {
             Workers::Auto => 0,
             Workers::Count(count) => count,
@@ -116,9 +116,9 @@ fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
     let compression = &config.compression;
     Transport {
         links: match config.mode {
-            Mode::Hybrid => Links::Hybrid,
-            Mode::Datacenter => Links::Datacenter,
-            Mode::Internet => Links::Internet,
+            Mode::Hybrid => PathClassification::Hybrid,
+            Mode::Datacenter => PathClassification::Datacenter,
+            Mode::Internet => PathClassification::Internet,
         },
         min_streams: transport.min_streams,
         initial_streams: transport.initial_streams,

@@ -13,8 +13,8 @@ pub struct GuardRules {
     pub total_gap_ns: u64,
     /// The length of a kernel tick, which the guard uses as its clock.
     pub tick_ns: u64,
-    /// The number of addresses in [`MORE_KNOWN_MAP`]; 0 skips the lookup.
-    pub more_known: u64,
+    /// The number of addresses in [`KNOWN_OVERFLOW_MAP`]; 0 skips the lookup.
+    pub known_overflow: u64,
 }
 
 /// The representation of [`GuardRules`] in the map.
@@ -26,7 +26,7 @@ impl GuardRules {
     /// The representation in the map.
     #[must_use]
     pub const fn words(&self) -> GuardRulesWords {
-        [self.port, self.source_gap_ns, self.total_gap_ns, self.tick_ns, self.more_known]
+        [self.port, self.source_gap_ns, self.total_gap_ns, self.tick_ns, self.known_overflow]
     }
 }
 
@@ -44,20 +44,20 @@ const NS_PER_S: u64 = 1_000_000_000;
 /// The guard's decision, used as an index into [`GUARD_COUNTS_MAP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
-pub enum Guarded {
+pub enum GuardDecision {
     /// From a known address: passed.
     Known = 0,
     /// From an unknown address, within the rate limits: passed.
-    Stranger = 1,
+    Unknown = 1,
     /// Above the rate of one address: dropped.
     SourceRate = 2,
     /// Above the rate of all unknown addresses: dropped.
     TotalRate = 3,
 }
 
-impl Guarded {
+impl GuardDecision {
     /// All decisions, in numeric order.
-    pub const ALL: [Self; 4] = [Self::Known, Self::Stranger, Self::SourceRate, Self::TotalRate];
+    pub const ALL: [Self; 4] = [Self::Known, Self::Unknown, Self::SourceRate, Self::TotalRate];
     /// The number of decisions.
     pub const COUNT: u32 = Self::ALL.len() as u32;
 
@@ -66,7 +66,7 @@ impl Guarded {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Known => "passed, known",
-            Self::Stranger => "passed, unknown",
+            Self::Unknown => "passed, unknown",
             Self::SourceRate => "dropped, rate of one source",
             Self::TotalRate => "dropped, rate of all unknown",
         }
@@ -77,7 +77,7 @@ impl Guarded {
 pub const GUARD_PROGRAM: &str = "dwcp_guard";
 /// Array of one [`GuardRules`].
 pub const GUARD_MAP: &str = "DWCP_GUARD";
-/// Per-CPU array of `u64`, by [`Guarded`].
+/// Per-CPU array of `u64`, by [`GuardDecision`].
 pub const GUARD_COUNTS_MAP: &str = "DWCP_GUARDED";
 /// Array of addresses (as in [`FlowKey`](super::FlowKey)) that are never rate-limited. Each is stored in one of its two
 /// [`known_slots`], and zero marks a free slot. A hash map lookup would cost as much as parsing the packet.
@@ -85,9 +85,9 @@ pub const KNOWN_MAP: &str = "DWCP_KNOWN";
 /// Slots of [`KNOWN_MAP`].
 pub const KNOWN_LENGTH: u32 = 8192;
 /// Hash map from address to 1, for known addresses whose two slots were both taken.
-pub const MORE_KNOWN_MAP: &str = "DWCP_MORE_KNOWN";
-/// Capacity of [`MORE_KNOWN_MAP`].
-pub const MORE_KNOWN_LENGTH_MAX: u32 = 4096;
+pub const KNOWN_OVERFLOW_MAP: &str = "DWCP_MORE_KNOWN";
+/// Capacity of [`KNOWN_OVERFLOW_MAP`].
+pub const KNOWN_OVERFLOW_LENGTH_MAX: u32 = 4096;
 
 /// The two independent candidate slots of an address in [`KNOWN_MAP`].
 #[inline(always)]

@@ -10,16 +10,16 @@ pub use flow::{
     address_words, mapped,
 };
 pub use guard::{
-    GUARD_COUNTS_MAP, GUARD_MAP, GUARD_PROGRAM, GuardRules, GuardRulesWords, Guarded, KNOWN_LENGTH,
-    KNOWN_MAP, LOCAL_LENGTH, LOCAL_MAP, MORE_KNOWN_LENGTH_MAX, MORE_KNOWN_MAP, SOURCES_LENGTH, SOURCES_MAP,
-    TOTAL_MAP, gap_ns, known_slots, local_slots, source_slot,
+    GUARD_COUNTS_MAP, GUARD_MAP, GUARD_PROGRAM, GuardDecision, GuardRules, GuardRulesWords, KNOWN_LENGTH,
+    KNOWN_MAP, KNOWN_OVERFLOW_LENGTH_MAX, KNOWN_OVERFLOW_MAP, LOCAL_LENGTH, LOCAL_MAP, SOURCES_LENGTH,
+    SOURCES_MAP, TOTAL_MAP, gap_ns, known_slots, local_slots, source_slot,
 };
 pub use policy::{
     AggregateClock, CGROUPS_MAP, ClassPolicy, ClassPolicyWords, DEPARTURE_COUNTS_MAP, DEPARTURES_LENGTH,
-    DEPARTURES_MAP, DepartureCounter, FQ_LENGTH, FQ_MAP, HELD_MAP, Held, MARKS_MAP, POLICY_LENGTH,
-    POLICY_MAP, PORT_OWN, PORT_PEER, SELECTORS_LENGTH_MAX, SWITCH_MAP, Switch, SwitchWords, TUNNEL_DSCP,
-    TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP, USES_MARKS, USES_TUPLES, aggregate, departure_slot,
-    fq_slot, port_place,
+    DEPARTURES_MAP, DepartureCounter, FQ_LENGTH, FQ_MAP, MARKS_MAP, POLICY_LENGTH, POLICY_MAP,
+    POLICY_STATE_MAP, PORT_OWN, PORT_PEER, PolicyState, PolicyStateWords, SAVED_RATES_MAP,
+    SELECTORS_LENGTH_MAX, SavedPacingRate, TUNNEL_DSCP, TUPLES_MAP, USES_CGROUPS, USES_DEPARTURE, USES_DSCP,
+    USES_MARKS, USES_TUPLES, aggregate, departure_slot, fq_slot, port_position,
 };
 
 /// The version of all maps and records here, which also names the directory of the pinned ones. Raise it on any layout
@@ -129,7 +129,8 @@ const _: () = assert!(size_of::<Counter>() == size_of::<[u64; 2]>());
 const _: () = assert!(align_of::<Counter>() == align_of::<[u64; 2]>());
 
 impl From<[u64; 2]> for Counter {
-    fn from([packets, bytes]: [u64; 2]) -> Self {
+    fn from(words: [u64; 2]) -> Self {
+        let [packets, bytes] = words;
         Self { packets, bytes }
     }
 }
@@ -146,7 +147,7 @@ pub const COUNTERS_MAP: &str = "DWCP_COUNTERS";
 /// Slots of [`COUNTERS_MAP`].
 pub const COUNTERS_LENGTH: u32 = (Direction::ALL.len() * Class::COUNT) as u32;
 /// Array with one byte per port, eight to a word. The byte is a class number, optionally with [`PORT_OWN`] and
-/// [`PORT_PEER`], or 0 if unassigned. [`port_place`] gives its position. A hash map lookup would be half of the
+/// [`PORT_PEER`], or 0 if unassigned. [`port_position`] gives its position. A hash map lookup would be half of the
 /// per-packet cost.
 pub const PORTS_MAP: &str = "DWCP_PORTS";
 /// Words of [`PORTS_MAP`]: every port of TCP, then every port of UDP.
@@ -158,11 +159,11 @@ pub const DSCP_LENGTH: u32 = 64;
 /// The program that paces flows and maintains the flow table.
 pub const SOCKET_PROGRAM: &str = "dwcp_socket";
 /// Per-CPU array of one `u64`: packets with malformed or truncated headers.
-pub const ODD_MAP: &str = "DWCP_ODD";
+pub const MALFORMED_MAP: &str = "DWCP_ODD";
 /// Per-CPU array of one `u64`: IP fragments, which have no ports and thus no class.
 pub const FRAGMENTS_MAP: &str = "DWCP_FRAGMENTS";
 /// One malformed packet in this many is logged, per CPU.
-pub const ODD_LOG_INTERVAL: u64 = 4096;
+pub const MALFORMED_LOG_INTERVAL: u64 = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -183,7 +184,7 @@ mod tests {
         let mut seen = [0_u64; PORTS_LENGTH as usize];
         for protocol in [6, 17] {
             for port in 0..=u16::MAX {
-                let (word, shift) = port_place(protocol, port);
+                let (word, shift) = port_position(protocol, port);
                 assert_eq!(seen[word as usize] >> shift & 0xff, 0);
                 seen[word as usize] |= 0xff << shift;
             }

@@ -36,18 +36,18 @@ impl ClassPolicy {
     }
 }
 
-/// The state of all tables: the only entry of [`SWITCH_MAP`].
+/// The state of all tables: the only entry of [`POLICY_STATE_MAP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
-pub struct Switch {
+pub struct PolicyState {
     /// Flags such as [`USES_MARKS`] for the tables that have entries. Empty tables are not looked up.
     pub uses: u64,
     /// Incremented after each table change, so that flows are reclassified.
     pub generation: u64,
 }
 
-/// The representation of a [`Switch`] in the map.
-pub type SwitchWords = [u64; 2];
+/// The representation of a [`PolicyState`] in the map.
+pub type PolicyStateWords = [u64; 2];
 
 /// [`TUPLES_MAP`] has entries.
 pub const USES_TUPLES: u64 = 1;
@@ -64,8 +64,8 @@ pub const USES_DEPARTURE: u64 = 16;
 pub const POLICY_MAP: &str = "DWCP_POLICY";
 /// Slots of [`POLICY_MAP`].
 pub const POLICY_LENGTH: u32 = Class::COUNT as u32;
-/// Array of one [`Switch`].
-pub const SWITCH_MAP: &str = "DWCP_SWITCH";
+/// Array of one [`PolicyState`].
+pub const POLICY_STATE_MAP: &str = "DWCP_SWITCH";
 /// Hash from [`FlowKey`](super::FlowKey) to class number: single connections.
 pub const TUPLES_MAP: &str = "DWCP_TUPLES";
 /// Hash from `skb->mark` (`u32`) to class number; 0 is no mark.
@@ -84,25 +84,25 @@ pub const PORT_PEER: u8 = 0x40;
 /// DSCP of tunnel lanes: AF21, low-latency data (RFC 4594 §4.7). They use the same ports as other lanes.
 pub const TUNNEL_DSCP: u8 = 18;
 
-/// The saved pacing rate of a socket that the policy has changed: an entry of [`HELD_MAP`]. Rates are in bytes per
-/// second, in the 32-bit form of SO_MAX_PACING_RATE.
+/// The saved pacing rate of a socket that the policy has changed: an entry of [`SAVED_RATES_MAP`]. Rates are in bytes
+/// per second, in the 32-bit form of SO_MAX_PACING_RATE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
-pub struct Held {
+pub struct SavedPacingRate {
     /// The rate that the socket's owner set.
     pub own: u32,
     /// The rate that the policy set; 0 = none yet.
     pub set: u32,
 }
 
-/// Socket-local storage of [`Held`], freed with the socket.
-pub const HELD_MAP: &str = "DWCP_HELD";
+/// Socket-local storage of [`SavedPacingRate`], freed with the socket.
+pub const SAVED_RATES_MAP: &str = "DWCP_HELD";
 
 /// The position of a TCP (6) or UDP (17) port in [`PORTS_MAP`](super::PORTS_MAP): the word index and the right shift of
 /// its byte. Other protocols map to TCP's positions, but are never looked up.
 #[inline(always)]
 #[must_use]
-pub const fn port_place(protocol: u8, port: u16) -> (u32, u32) {
+pub const fn port_position(protocol: u8, port: u16) -> (u32, u32) {
     let number = ((protocol == PROTOCOL_UDP) as u32) << 16 | port as u32;
     (number / 8, number % 8 * 8)
 }

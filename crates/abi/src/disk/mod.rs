@@ -1,5 +1,5 @@
 //! On-disk formats: the resume map of a [`partial`] file, the metadata of a stored [`version`], a job's pinned roots,
-//! and the header of a [`sealed`] file. Data on disk may be torn, foreign or forged, and is validated like a peer's
+//! and the header of an [`encrypted`] file. Data on disk may be torn, foreign or forged, and is validated like a peer's
 //! input.
 mod encrypted;
 mod partial;
@@ -14,4 +14,4 @@ pub use partial::{
     PartialHeader, PartialLayout, written_runs,
 };
 pub use pins::{PINS_MAGIC, PinRecord, PinnedLocation, PinnedMount, PinnedRoot};
-pub use version::{VERSION_NOTE_BYTES_MAX, VersionNote};
+pub use version::{VERSION_METADATA_BYTES_MAX, VersionMetadata};

@@ -176,7 +176,7 @@ mod tests {
         }
 
         #[test]
-        fn a_header_that_is_changed_in_any_place_is_refused(at in 0..PARTIAL_HEADER_BYTES, bit in 0u32..8) {
+        fn a_header_with_any_corrupted_byte_is_refused(at in 0..PARTIAL_HEADER_BYTES, bit in 0u32..8) {
             let header = PartialHeader { boot: [1; 16], path: [2; 32], size: 3, mtime_s: -4, mtime_ns: 5 };
             let mut bytes = header.to_bytes();
             prop_assert_eq!(PartialHeader::from_bytes(&bytes), Ok(header));

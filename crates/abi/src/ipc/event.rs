@@ -72,15 +72,15 @@ codes! {
         /// The path has a low RTT, so the kernel's congestion control runs without pacing.
         Short = 1,
         /// Startup: no queue has built up yet, and the lanes' congestion windows are still growing.
-        Searching = 2,
+        Startup = 2,
         /// A queue had built up at the bottleneck: the rate was lowered.
         Queue = 3,
         /// Loss far exceeded the usual rate of this path: the rate was lowered.
         Loss = 4,
         /// The path has headroom: the rate is being raised.
-        Room = 5,
+        Headroom = 5,
         /// The sender is app-limited.
-        Demand = 6,
+        AppLimited = 6,
         /// A configured rate limit.
         Configured = 7,
         /// The receiver's windows are full.
@@ -90,7 +90,7 @@ codes! {
         /// The lanes' congestion control treats packet loss as congestion.
         Losses = 10,
         /// There is data to send, but none is being delivered.
-        Silent = 11,
+        Stalled = 11,
     }
 }
 
@@ -138,7 +138,7 @@ records! {
         /// RTT of a tunnel lane in microseconds; 0 = not measured.
         pub rtt_us: u32,
         /// Open connections from local clients, including those of removed tunnels.
-        pub begun_open: u32,
+        pub initiated_open: u32,
         /// Open connections from the peer.
         pub accepted_open: u32,
         /// Total connections that the peer requested.
@@ -186,7 +186,7 @@ records! {
         /// Bytes on disk.
         pub bytes: u64,
         /// When the newest version was stored.
-        pub kept_at_s: u64,
+        pub stored_at_s: u64,
         /// When any version was last used.
         pub used_at_s: u64,
         /// The source file; empty for the total of all versions with an unknown source.
@@ -210,7 +210,7 @@ records! {
         /// Bytes per second that the peer acknowledges.
         pub delivered_bytes_per_s: u64,
         /// Total pacing rate of all lanes in bytes per second; 0 = unpaced.
-        pub ceiling_bytes_per_s: u64,
+        pub pacing_bytes_per_s: u64,
         /// Lanes with something to send.
         pub busy: u16,
         /// The number of changes between short and long path mode.
@@ -309,7 +309,7 @@ records! {
         /// 1 when its payload is encrypted.
         pub encrypted: bool,
         /// The lane's lifetime in milliseconds; 0 when it comes up.
-        pub stood_ms: u64,
+        pub lifetime_ms: u64,
         /// Why the lane went down; empty if it came up or was closed gracefully.
         pub text: &'a [u8],
     }

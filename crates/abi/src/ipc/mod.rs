@@ -26,15 +26,15 @@ pub use paths::{
 };
 pub use setup::{
     ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO, Class,
-    ENVELOPE_MAX, Export, Fairness, GuardMode, Kernel, Links, LogLevel, Peer, PlanEnd, Rdma, Selector,
-    SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
+    ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, PathClassification, Peer, Rdma,
+    Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
 };
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const LINK_VERSION: u32 = 18;
+pub const IPC_VERSION: u32 = 18;
 
 /// The DSCP, from the local-use pool (RFC 2474 §6), of connections that the dataplane makes to its own host on behalf
 /// of peers. They belong to the dataplane's fully privileged user, so control uses the DSCP to recognize them as a
 /// peer's.
-pub const FOR_PEERS_DSCP: u8 = 0b10_1011;
+pub const TUNNEL_TARGET_DSCP: u8 = 0b10_1011;

@@ -4,10 +4,10 @@
 //! control ── Attach ─────────────────────────────► dataplane
 //! control ◄─ Attached + SCM_RIGHTS ─────────────── dataplane   memfd per worker and one for the node, then per
 //!                                                              worker: command doorbell, event doorbell (eventfds)
-//!         ◄─ or Unable ───────────────────────────             the dataplane cannot start, and exits
+//!         ◄─ or AttachError ──────────────────────             the dataplane cannot start, and exits
 //! control ── Transport, Peer…, Export…, Tunnel…, TunnelAllow…,
-//!            Kernel, Class…, Selector…, Rdma, Admission,
-//!            PlanEnd ──────────────────────────► dataplane   the full configuration; applied at PlanEnd
+//!            Ebpf, Class…, Selector…, Rdma, Admission,
+//!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
 //! ```
 use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
@@ -23,13 +23,13 @@ messages! {
         /// One export.
         Export(Export<'a>) = 4,
         /// The runtime configuration is complete and takes effect.
-        PlanEnd(PlanEnd) = 5,
+        ConfigEnd(ConfigEnd) = 5,
         /// A listener whose connections go to a peer.
         Tunnel(Tunnel<'a>) = 6,
         /// Local targets that a peer's tunnels may connect to.
         TunnelAllow(TunnelAllow<'a>) = 7,
         /// The eBPF configuration. Without it, the programs only count.
-        Kernel(Kernel<'a>) = 8,
+        Ebpf(Ebpf<'a>) = 8,
         /// The policy of one traffic class.
         Class(Class) = 9,
         /// A rule that assigns traffic to a class.
@@ -83,7 +83,7 @@ codes! {
 
 codes! {
     /// How paths to peers are classified.
-    pub enum Links: u8 {
+    pub enum PathClassification: u8 {
         /// Each path is classified by its RTT.
         Hybrid = 0,
         /// All paths are short: the kernel's congestion control runs without pacing.
@@ -123,7 +123,7 @@ records! {
     /// Control's first message. The dataplane has no configuration file, and takes its startup settings from the first
     /// `Attach`. Later ones do not change them.
     pub struct Attach<'a> {
-        /// [`super::LINK_VERSION`] of control.
+        /// [`super::IPC_VERSION`] of control.
         pub version: u32,
         /// The number of workers; 0 = one per physical core, except those for control.
         pub workers: u16,
@@ -141,7 +141,7 @@ records! {
 
     /// The dataplane's reply, which carries the descriptors as ancillary data.
     pub struct Attached {
-        /// [`super::LINK_VERSION`] of the dataplane.
+        /// [`super::IPC_VERSION`] of the dataplane.
         pub version: u32,
         /// Number of workers. Descriptors: node memfd, then (memfd, command doorbell, event doorbell) per worker.
         pub workers: u16,
@@ -155,7 +155,7 @@ records! {
 
     /// Sent instead of [`Attached`] by a dataplane that cannot start. It then exits.
     pub struct AttachError<'a> {
-        /// Always 0, which is never a [`super::LINK_VERSION`] and so distinguishes this from [`Attached`].
+        /// Always 0, which is never a [`super::IPC_VERSION`] and so distinguishes this from [`Attached`].
         pub version: u32,
         /// The reason, for the user. UTF-8, at most [`ATTACH_ERROR_TEXT_MAX`] bytes.
         pub text: &'a [u8],
@@ -164,7 +164,7 @@ records! {
     /// Settings that may change while the dataplane runs.
     pub struct Transport {
         /// How paths to peers are classified.
-        pub links: Links,
+        pub links: PathClassification,
         /// Minimum active lanes on a long path, unless its bandwidth is too low for that many.
         pub min_streams: u16,
         /// The default lane count of a job.
@@ -268,7 +268,7 @@ records! {
     }
 
     /// The eBPF configuration.
-    pub struct Kernel<'a> {
+    pub struct Ebpf<'a> {
         /// 0 = unload the programs and remove all pins.
         pub enabled: bool,
         /// The cgroup whose connections are paced, relative to the cgroup2 mount point; empty = the node's own.
@@ -341,7 +341,7 @@ records! {
     }
 
     /// The end of a runtime configuration.
-    pub struct PlanEnd {
+    pub struct ConfigEnd {
         /// Increases with every configuration, and is shown in the node's statistics.
         pub generation: u64,
     }

@@ -25,7 +25,7 @@ records! {
         /// [`StreamHello::MAGIC`].
         pub magic: u32,
         /// The direction.
-        pub way: StreamDirection,
+        pub direction: StreamDirection,
         /// The job ID.
         pub job: u64,
     }

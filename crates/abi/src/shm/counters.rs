@@ -5,9 +5,9 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CounterKind {
     /// A counter, which only increases while the dataplane runs.
-    Total,
+    Counter,
     /// A gauge, which can rise and fall.
-    Level,
+    Gauge,
 }
 
 /// Declares an enumeration of counters whose discriminants are their positions in a page.

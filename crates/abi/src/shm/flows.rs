@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impossible_number_is_refused() {
+    fn an_invalid_count_is_refused() {
         let words = words();
         words[PAGE_HEADER_BYTES / 8].store(FLOWS_SHOWN_MAX as u64 + 1, Ordering::Relaxed);
         assert!(matches!(Flows::read(&words[..]), Err(PageError::Corrupt { .. })));

@@ -18,53 +18,53 @@ counters! {
     /// The node's counters.
     pub enum NodeCounter {
         /// When the dataplane started, in nanoseconds since 1970.
-        StartUnixNs = 0, "start_unix_ns", Level;
+        StartUnixNs = 0, "start_unix_ns", Gauge;
         /// Resident memory of the dataplane in bytes.
-        ResidentBytes = 1, "resident_bytes", Level;
+        ResidentBytes = 1, "resident_bytes", Gauge;
         /// Generation of the active runtime configuration; 0 = none yet.
-        PlanGeneration = 2, "plan_generation", Level;
+        ConfigGeneration = 2, "plan_generation", Gauge;
         /// Successful lane handshakes.
-        HandshakesOk = 3, "handshakes_ok", Total;
+        HandshakesOk = 3, "handshakes_ok", Counter;
         /// Handshakes that failed because of a version mismatch, invalid data or a broken connection.
-        HandshakesFailed = 4, "handshakes_failed", Total;
+        HandshakesFailed = 4, "handshakes_failed", Counter;
         /// Handshakes that timed out.
-        HandshakesTimedOut = 5, "handshakes_timed_out", Total;
+        HandshakesTimedOut = 5, "handshakes_timed_out", Counter;
         /// Handshakes refused because of an unknown identity or a connection limit.
-        HandshakesRefused = 6, "handshakes_refused", Total;
+        HandshakesRefused = 6, "handshakes_refused", Counter;
         /// Connections with a handshake in progress.
-        HalfOpen = 7, "half_open", Level;
+        HalfOpen = 7, "half_open", Gauge;
         /// Loaded eBPF programs, as a set of ProgramFlag bits.
-        Programs = 8, "programs", Level;
+        Programs = 8, "programs", Gauge;
         /// Workers of the dataplane.
-        Workers = 9, "workers", Level;
+        Workers = 9, "workers", Gauge;
         /// When the page was last published, in nanoseconds of the monotonic clock.
-        HeartbeatNs = 10, "heartbeat_ns", Level;
+        HeartbeatNs = 10, "heartbeat_ns", Gauge;
         /// Packets with malformed or truncated headers, as counted by the eBPF programs.
-        OddPackets = 11, "odd_packets", Total;
+        MalformedPackets = 11, "odd_packets", Counter;
         /// Versions of sent files that are stored as baselines.
-        BaselinesKept = 12, "baselines_kept", Level;
+        BaselinesStored = 12, "baselines_kept", Gauge;
         /// Bytes of stored baselines.
-        BaselineBytes = 13, "baseline_bytes", Level;
+        BaselineBytes = 13, "baseline_bytes", Gauge;
         /// Files for which a receiver advertised a baseline.
-        BaselinesNamed = 14, "baselines_named", Total;
+        BaselinesAdvertised = 14, "baselines_named", Counter;
         /// Advertised baselines that this node also has.
-        BaselinesFound = 15, "baselines_found", Total;
+        BaselinesFound = 15, "baselines_found", Counter;
         /// Packets to the peer port that the guard let pass.
-        GuardPassed = 16, "guard_passed", Total;
+        GuardPassed = 16, "guard_passed", Counter;
         /// Packets to the peer port that the guard dropped.
-        GuardDropped = 17, "guard_dropped", Total;
+        GuardDropped = 17, "guard_dropped", Counter;
         /// Packets delayed by the rate limit of their class.
-        DeparturesDelayed = 18, "departures_delayed", Total;
+        DeparturesDelayed = 18, "departures_delayed", Counter;
         /// Packets dropped because their class was too far over its rate limit.
-        DeparturesDropped = 19, "departures_dropped", Total;
+        DeparturesDropped = 19, "departures_dropped", Counter;
         /// IP fragments, which cannot be classified by port.
-        Fragments = 20, "fragments", Total;
+        Fragments = 20, "fragments", Counter;
         /// Bytes of memory for dictionaries of small files.
-        DictionaryBytes = 21, "dictionary_bytes", Level;
+        DictionaryBytes = 21, "dictionary_bytes", Gauge;
         /// Bytes of memory for the compression history of tunnels.
-        TunnelMemoryBytes = 22, "tunnel_memory_bytes", Level;
+        TunnelMemoryBytes = 22, "tunnel_memory_bytes", Gauge;
         /// When accept last failed for lack of descriptors or memory, on the monotonic clock; 0 = never.
-        AcceptFailedNs = 23, "accept_failed_ns", Level;
+        AcceptFailedNs = 23, "accept_failed_ns", Gauge;
     }
 }
 
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn feature_texts_come_back_as_lines() {
+    fn feature_texts_round_trip_as_lines() {
         let words = words(FEATURES_PAGE_BYTES);
         assert_eq!(Features::read(&words[..]).unwrap().lines().count(), 0);
         let mut writer = FeaturesWriter::attach(&words[..]);
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_too_long_is_cut_between_characters() {
+    fn a_long_text_is_truncated_at_a_character_boundary() {
         let words = words(FEATURES_PAGE_BYTES);
         let mut text = String::from("x");
         text.extend(core::iter::repeat_n('ä', FEATURES_BYTES_MAX));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_texts_are_refused_or_cut() {
+    fn hostile_texts_are_refused_or_truncated() {
         let words = words(FEATURES_PAGE_BYTES);
         words[8].store(FEATURES_BYTES_MAX as u64 + 1, Ordering::Relaxed);
         let corrupt = PageError::Corrupt { what: "text length", value: FEATURES_BYTES_MAX as u64 + 1 };

@@ -197,15 +197,15 @@ pub const NODE_STATS: Section = Section::after("stats", &HEADER, NODE_PAGE_BYTES
 pub const NODE_FEATURES: Section = Section::after("features", &NODE_STATS, FEATURES_PAGE_BYTES);
 
 /// The status and errors of the eBPF programs; the dataplane's main thread writes.
-pub const NODE_KERNEL: Section = Section::after("kernel", &NODE_FEATURES, FEATURES_PAGE_BYTES);
+pub const NODE_EBPF: Section = Section::after("kernel", &NODE_FEATURES, FEATURES_PAGE_BYTES);
 /// Busiest flows; the dataplane's main thread writes.
-pub const NODE_FLOWS: Section = Section::after("flows", &NODE_KERNEL, FLOWS_PAGE_BYTES);
+pub const NODE_FLOWS: Section = Section::after("flows", &NODE_EBPF, FLOWS_PAGE_BYTES);
 /// Stalled storage, one line each: the export or path, a tab, and the stall's duration in seconds. The dataplane's main
 /// thread writes.
 pub const NODE_STALLS: Section = Section::after("stalls", &NODE_FLOWS, FEATURES_PAGE_BYTES);
 
 const WORKER_SECTIONS: [Section; 4] = [WORKER_STATS, COMMAND_RING, EVENT_RING, WORKER_TRACES];
-const NODE_SECTIONS: [Section; 5] = [NODE_STATS, NODE_FEATURES, NODE_KERNEL, NODE_FLOWS, NODE_STALLS];
+const NODE_SECTIONS: [Section; 5] = [NODE_STATS, NODE_FEATURES, NODE_EBPF, NODE_FLOWS, NODE_STALLS];
 
 const _: () = assert!(RegionKind::Worker(0).region_bytes() == 425_984);
 const _: () = assert!(RegionKind::Node.region_bytes() == 73_728);

@@ -64,7 +64,7 @@ pub enum RingError {
         value: u64,
     },
     /// The caller's buffer is shorter than the record; nothing was consumed.
-    NoRoom {
+    BufferTooSmall {
         /// Length of the record in bytes.
         length: usize,
     },
@@ -85,7 +85,9 @@ impl core::fmt::Display for RingError {
         match *self {
             Self::Shape { words } => write!(f, "{words} words are not a valid ring size"),
             Self::Corrupt { what, value } => write!(f, "ring's {what} {value} is invalid"),
-            Self::NoRoom { length } => write!(f, "record of {length} bytes does not fit the reader's buffer"),
+            Self::BufferTooSmall { length } => {
+                write!(f, "record of {length} bytes does not fit the reader's buffer")
+            }
         }
     }
 }
@@ -98,7 +100,7 @@ impl<M: Memory> Producer<M> {
     /// replaces a dead one must ring the doorbell once, in case its predecessor died before doing so.
     ///
     /// # Errors
-    /// [`RingError::Shape`], or [`RingError::Corrupt`] if the indices are invalid; see [`Producer::start_over`].
+    /// [`RingError::Shape`], or [`RingError::Corrupt`] if the indices are invalid; see [`Producer::attach_reset`].
     pub fn attach(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
         // Relaxed: any previous producer is dead, and `push` loads the consumer's index again.
@@ -112,7 +114,7 @@ impl<M: Memory> Producer<M> {
     ///
     /// # Errors
     /// [`RingError::Shape`].
-    pub fn start_over(memory: M) -> Result<Self, RingError> {
+    pub fn attach_reset(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
         let tail = aligned(slots.word(HEAD).load(Ordering::Relaxed));
         // Release: pairs with the Acquire of `tail` in `Consumer::pop`, as in `push`.
@@ -165,7 +167,7 @@ impl<M: Memory> Consumer<M> {
     /// died while reading, its last record is read again.
     ///
     /// # Errors
-    /// [`RingError::Shape`], or [`RingError::Corrupt`] if the indices are invalid; see [`Consumer::start_over`].
+    /// [`RingError::Shape`], or [`RingError::Corrupt`] if the indices are invalid; see [`Consumer::attach_reset`].
     pub fn attach(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
         // Relaxed: only `pop` reads records, and it loads `tail` again.
@@ -180,7 +182,7 @@ impl<M: Memory> Consumer<M> {
     ///
     /// # Errors
     /// [`RingError::Shape`].
-    pub fn start_over(memory: M) -> Result<Self, RingError> {
+    pub fn attach_reset(memory: M) -> Result<Self, RingError> {
         let slots = Slots::new(memory)?;
         slots.word(SLEEPING).store(0, Ordering::Relaxed);
         let mut consumer = Self { slots, head: 0 };
@@ -192,7 +194,7 @@ impl<M: Memory> Consumer<M> {
     /// of [`RECORD_BYTES_MAX`] fits every record.
     ///
     /// # Errors
-    /// [`RingError::Corrupt`]: call [`Consumer::reset`]. [`RingError::NoRoom`]: the buffer is too short.
+    /// [`RingError::Corrupt`]: call [`Consumer::reset`]. [`RingError::BufferTooSmall`]: the buffer is too short.
     pub fn pop(&mut self, buffer: &mut [u8]) -> Result<Option<usize>, RingError> {
         // Acquire: pairs with the Release of `tail` in `Producer::push`, and makes the record visible.
         let tail = self.slots.word(TAIL).load(Ordering::Acquire);
@@ -203,7 +205,7 @@ impl<M: Memory> Consumer<M> {
         let header = self.slots.slot(self.head).load(Ordering::Relaxed);
         let length = self.length_checked(header, available)?;
         let Some(record) = buffer.get_mut(..length) else {
-            return Err(RingError::NoRoom { length });
+            return Err(RingError::BufferTooSmall { length });
         };
         self.slots.read(self.head, record);
         self.head = self.head.wrapping_add(stride(length));
@@ -346,7 +348,7 @@ fn aligned(position: u64) -> u64 {
     position & !(WORD_BYTES - 1)
 }
 
-/// Maximum payload of a record in bytes: one message of [`crate::link`] with its paths.
+/// Maximum payload of a record in bytes: one message of [`crate::ipc`] with its paths.
 pub const RECORD_BYTES_MAX: usize = 20 * 1024;
 
 /// Bytes before a ring's data.

@@ -78,7 +78,7 @@ mod behaviour {
     }
 
     #[test]
-    fn only_a_power_of_two_of_slots_is_a_ring() {
+    fn slot_count_must_be_a_power_of_two() {
         for slots in [0, 1, 3, 12] {
             let words = memory(slots);
             let shape = RingError::Shape { words: words.len() };
@@ -98,7 +98,7 @@ mod behaviour {
         producer.push(&[2; 17]).unwrap();
         assert_eq!(producer.push(&[]), Err(PushError::Full));
         let mut buffer = [0; 56];
-        assert_eq!(consumer.pop(&mut [0; 23]), Err(RingError::NoRoom { length: 24 }));
+        assert_eq!(consumer.pop(&mut [0; 23]), Err(RingError::BufferTooSmall { length: 24 }));
         assert_eq!(consumer.pop(&mut buffer), Ok(Some(24)));
         producer.push(&[]).unwrap();
         assert_eq!(consumer.pop(&mut buffer), Ok(Some(17)));
@@ -152,15 +152,15 @@ mod behaviour {
     }
 
     #[test]
-    fn impossible_indices_are_refused_and_started_over() {
+    fn invalid_indices_are_refused_and_reset() {
         for (tail, head) in [(3, 0), (0, 8), (72, 0), (8, 4), (u64::MAX, 0), (0, u64::MAX)] {
             let words = memory(8);
             words[TAIL].store(tail, Ordering::Relaxed);
             words[HEAD].store(head, Ordering::Relaxed);
             assert!(matches!(Producer::attach(&words[..]), Err(RingError::Corrupt { .. })));
             assert!(matches!(Consumer::attach(&words[..]), Err(RingError::Corrupt { .. })));
-            let mut consumer = Consumer::start_over(&words[..]).unwrap();
-            let mut producer = Producer::start_over(&words[..]).unwrap();
+            let mut consumer = Consumer::attach_reset(&words[..]).unwrap();
+            let mut producer = Producer::attach_reset(&words[..]).unwrap();
             producer.push(b"again").unwrap();
             assert_eq!(consumer.pop(&mut [0; 8]), Ok(Some(5)));
         }

@@ -16,7 +16,7 @@ mod interleavings {
     }
 
     #[test]
-    fn a_reader_never_sees_half_a_publication() {
+    fn a_reader_never_sees_a_torn_update() {
         loom::model(|| {
             let shared = Shared(Arc::new((0..HEADER_WORDS + 2).map(|_| AtomicU64::new(0)).collect()));
             let reader = PageReader::attach(shared.clone());

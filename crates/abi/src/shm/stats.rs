@@ -18,89 +18,89 @@ counters! {
     /// A worker's counters.
     pub enum WorkerCounter {
         /// Lanes open now.
-        Lanes = 0, "lanes", Level;
+        Lanes = 0, "lanes", Gauge;
         /// Bytes handed to sockets, frames and encryption included.
-        BytesSent = 1, "bytes_sent", Total;
+        BytesSent = 1, "bytes_sent", Counter;
         /// Bytes taken from sockets, frames and encryption included.
-        BytesReceived = 2, "bytes_received", Total;
+        BytesReceived = 2, "bytes_received", Counter;
         /// Chunks sent, including retransmissions.
-        ChunksSent = 3, "chunks_sent", Total;
+        ChunksSent = 3, "chunks_sent", Counter;
         /// Chunks received, including duplicates.
-        ChunksReceived = 4, "chunks_received", Total;
+        ChunksReceived = 4, "chunks_received", Counter;
         /// Frames of any kind sent.
-        FramesSent = 5, "frames_sent", Total;
+        FramesSent = 5, "frames_sent", Counter;
         /// Frames of any kind received.
-        FramesReceived = 6, "frames_received", Total;
+        FramesReceived = 6, "frames_received", Counter;
         /// Time spent working rather than waiting, in nanoseconds.
-        BusyNs = 7, "busy_ns", Total;
+        BusyNs = 7, "busy_ns", Counter;
         /// I/O completions reaped from the kernel.
-        Completions = 8, "completions", Total;
+        Completions = 8, "completions", Counter;
         /// Times that the kernel's submission queue was full.
-        QueueFull = 9, "queue_full", Total;
+        QueueFull = 9, "queue_full", Counter;
         /// Operations submitted to the kernel.
-        Submissions = 10, "submissions", Total;
+        Submissions = 10, "submissions", Counter;
         /// Lanes that came up.
-        LanesOpened = 11, "lanes_opened", Total;
+        LanesOpened = 11, "lanes_opened", Counter;
         /// Lanes lost because of an error.
-        LanesLost = 12, "lanes_lost", Total;
+        LanesLost = 12, "lanes_lost", Counter;
         /// Chunks whose checksum did not match.
-        CrcFailures = 13, "crc_failures", Total;
+        CrcFailures = 13, "crc_failures", Counter;
         /// Frames that violated the protocol; each closes its lane.
-        ProtocolErrors = 14, "protocol_errors", Total;
+        ProtocolErrors = 14, "protocol_errors", Counter;
         /// Chunks and packs retransmitted because their lane was lost.
-        ChunksResent = 15, "chunks_resent", Total;
+        ChunksResent = 15, "chunks_resent", Counter;
         /// Retransmitted bytes, including framing.
-        BytesResent = 16, "bytes_resent", Total;
+        BytesResent = 16, "bytes_resent", Counter;
         /// Uncompressed bytes that the receiver acknowledged.
-        PlainBytesSent = 17, "plain_bytes_sent", Total;
+        PlainBytesSent = 17, "plain_bytes_sent", Counter;
         /// Uncompressed bytes received and written.
-        PlainBytesReceived = 18, "plain_bytes_received", Total;
+        PlainBytesReceived = 18, "plain_bytes_received", Counter;
         /// Objects that are complete at the receiver.
-        ObjectsSent = 19, "objects_sent", Total;
+        ObjectsSent = 19, "objects_sent", Counter;
         /// Objects received, verified and durable.
-        ObjectsReceived = 20, "objects_received", Total;
+        ObjectsReceived = 20, "objects_received", Counter;
         /// Objects and packs whose digest did not match.
-        IntegrityFailures = 21, "integrity_failures", Total;
+        IntegrityFailures = 21, "integrity_failures", Counter;
         /// Running jobs.
-        JobsActive = 22, "jobs_active", Level;
+        JobsActive = 22, "jobs_active", Gauge;
         /// Jobs that succeeded.
-        JobsDone = 23, "jobs_done", Total;
+        JobsDone = 23, "jobs_done", Counter;
         /// Job attempts that failed fully or partly, or were interrupted other than by the operator.
-        JobsFailed = 24, "jobs_failed", Total;
+        JobsFailed = 24, "jobs_failed", Counter;
         /// Job attempts that succeeded or failed; the denominator of the failure ratio.
-        Requests = 25, "requests", Total;
+        Requests = 25, "requests", Counter;
         /// Buffers of the pool that are free now.
-        BuffersFree = 26, "buffers_free", Level;
+        BuffersFree = 26, "buffers_free", Gauge;
         /// When the worker last published, in nanoseconds of the monotonic clock.
-        HeartbeatNs = 27, "heartbeat_ns", Level;
+        HeartbeatNs = 27, "heartbeat_ns", Gauge;
         /// Iterations of the worker's event loop.
-        Turns = 28, "turns", Total;
+        LoopIterations = 28, "turns", Counter;
         /// Bytes before compression.
-        CompressBytesIn = 29, "compress_bytes_in", Total;
+        CompressBytesIn = 29, "compress_bytes_in", Counter;
         /// Bytes after compression.
-        CompressBytesOut = 30, "compress_bytes_out", Total;
+        CompressBytesOut = 30, "compress_bytes_out", Counter;
         /// Times that the command ring was corrupt and was emptied.
-        RingResets = 31, "ring_resets", Total;
+        RingResets = 31, "ring_resets", Counter;
         /// Events dropped because the event ring was full.
-        EventsDropped = 32, "events_dropped", Total;
+        EventsDropped = 32, "events_dropped", Counter;
         /// The CPU that the worker is pinned to, plus one; 0 = none.
-        Core = 33, "core", Level;
+        Core = 33, "core", Gauge;
         /// Original bytes of the chunks that were sent as deltas.
-        DeltaBytesIn = 34, "delta_bytes_in", Total;
+        DeltaBytesIn = 34, "delta_bytes_in", Counter;
         /// Bytes of the deltas that were sent.
-        DeltaBytesOut = 35, "delta_bytes_out", Total;
+        DeltaBytesOut = 35, "delta_bytes_out", Counter;
         /// Chunks whose delta could not be decoded and that were requested in full.
-        DeltaChunksUnmade = 36, "delta_chunks_unmade", Total;
+        DeltaChunksUndecodable = 36, "delta_chunks_unmade", Counter;
         /// Established lanes over RDMA queue pairs.
-        RdmaLanes = 37, "rdma_lanes", Level;
+        RdmaLanes = 37, "rdma_lanes", Gauge;
         /// Bytes of frames that were sent over queue pairs.
-        RdmaBytesSent = 38, "rdma_bytes_sent", Total;
+        RdmaBytesSent = 38, "rdma_bytes_sent", Counter;
         /// Bytes of frames that were received over queue pairs.
-        RdmaBytesReceived = 39, "rdma_bytes_received", Total;
+        RdmaBytesReceived = 39, "rdma_bytes_received", Counter;
         /// Lanes over queue pairs that were lost because of an error.
-        RdmaLanesLost = 40, "rdma_lanes_lost", Total;
+        RdmaLanesLost = 40, "rdma_lanes_lost", Counter;
         /// Running jobs that peers started.
-        JobsOfPeers = 41, "jobs_of_peers", Level;
+        JobsOfPeers = 41, "jobs_of_peers", Gauge;
     }
 }
 

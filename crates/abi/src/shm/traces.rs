@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_chunks_come_back() {
+    fn the_newest_traces_are_kept() {
         let words: Vec<_> = (0..TRACES_PAGE_BYTES / 8).map(|_| AtomicU64::new(0)).collect();
         assert_eq!(Traces::read(&words[..]).unwrap().iter().count(), 0);
         let mut traces = TraceBuffer::default();

@@ -61,18 +61,18 @@ impl BlockCodec {
     /// The kind of external data that a block of this codec references. A baseline is mandatory, and a dictionary is
     /// optional.
     #[must_use]
-    pub const fn names(self) -> Names {
+    pub const fn names(self) -> BlockReference {
         match self {
-            Self::Raw | Self::Lz4 | Self::Snappy => Names::Nothing,
-            Self::Zstd => Names::Dictionary,
-            Self::Same | Self::Delta | Self::Reference | Self::Archive => Names::Baseline,
+            Self::Raw | Self::Lz4 | Self::Snappy => BlockReference::Nothing,
+            Self::Zstd => BlockReference::Dictionary,
+            Self::Same | Self::Delta | Self::Reference | Self::Archive => BlockReference::Baseline,
         }
     }
 }
 
 /// The external data that a block needs. The values are the header's flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Names {
+pub enum BlockReference {
     /// Nothing.
     #[default]
     Nothing = 0,
@@ -82,7 +82,7 @@ pub enum Names {
     Baseline = 2,
 }
 
-impl Names {
+impl BlockReference {
     /// Bytes between the header and the payload.
     #[must_use]
     pub const fn length(self) -> usize {
@@ -141,7 +141,7 @@ pub struct BlockHeader {
     /// One of [`BlockCodec::levels`]. It is used only for statistics, not for decoding.
     pub level: u8,
     /// What the content ID after the header refers to.
-    pub names: Names,
+    pub names: BlockReference,
     /// The decoded size.
     pub plain_length: u32,
     /// The payload size. It equals `plain_length` for a raw block, and is smaller otherwise.
@@ -188,9 +188,9 @@ impl BlockHeader {
             return Err(CodecError::Checksum { what: "block header" });
         }
         let unknown = CodecError::Unknown { field: "block flags", value: u64::from(flags) };
-        let names = Names::from_flags(flags).ok_or(unknown)?;
+        let names = BlockReference::from_flags(flags).ok_or(unknown)?;
         let codec = BlockCodec::decode(&[codec])?;
-        let optional = names == Names::Nothing && codec.names() == Names::Dictionary;
+        let optional = names == BlockReference::Nothing && codec.names() == BlockReference::Dictionary;
         if names != codec.names() && !optional {
             return Err(unknown);
         }
@@ -248,7 +248,7 @@ mod tests {
     const HEADER: BlockHeader = BlockHeader {
         codec: BlockCodec::Zstd,
         level: 3,
-        names: Names::Nothing,
+        names: BlockReference::Nothing,
         plain_length: 512 * 1024,
         coded_length: 0x1_2345,
         plain_crc: 0x8899_aabb,
@@ -302,12 +302,12 @@ mod tests {
         assert!(refused(|header| header.codec = BlockCodec::Lz4));
         assert!(refused(|header| (header.codec, header.level) = (BlockCodec::Raw, 0)));
         assert!(refused(|header| header.codec = BlockCodec::Delta));
-        assert!(refused(|header| header.names = Names::Baseline));
+        assert!(refused(|header| header.names = BlockReference::Baseline));
         let delta = |header: &mut BlockHeader| {
-            (header.codec, header.names) = (BlockCodec::Delta, Names::Baseline);
+            (header.codec, header.names) = (BlockCodec::Delta, BlockReference::Baseline);
         };
         let same = |header: &mut BlockHeader| {
-            (header.codec, header.names, header.level) = (BlockCodec::Same, Names::Baseline, 0);
+            (header.codec, header.names, header.level) = (BlockCodec::Same, BlockReference::Baseline, 0);
         };
         let changed = |change: &dyn Fn(&mut BlockHeader)| {
             let mut header = HEADER;
@@ -318,9 +318,9 @@ mod tests {
         assert!(changed(&same), "an offset has eight bytes");
         assert!(changed(&|header| {
             delta(header);
-            header.names = Names::Dictionary;
+            header.names = BlockReference::Dictionary;
         }));
-        assert!(!changed(&|header| header.names = Names::Dictionary));
+        assert!(!changed(&|header| header.names = BlockReference::Dictionary));
         assert!(refused(|header| (header.plain_length, header.coded_length) = (0, 0)));
     }
 

@@ -32,7 +32,7 @@ pub struct JobChanges<'a> {
     pub metadata: u64,
     /// A sequence of [`ChangedName`]s, at most [`CHANGED_NAMES_BYTES_MAX`] bytes.
     pub names: &'a [u8],
-    /// Warnings for the operator, as lines of UTF-8, at most [`NOTES_BYTES_MAX`] bytes.
+    /// Warnings for the operator, as lines of UTF-8, at most [`WARNINGS_BYTES_MAX`] bytes.
     pub notes: &'a [u8],
 }
 
@@ -96,10 +96,10 @@ records! {
 }
 
 /// Longest [`JobChanges`] in bytes.
-pub const JOB_CHANGES_BYTES_MAX: usize = CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + NOTES_BYTES_MAX + 36;
+pub const JOB_CHANGES_BYTES_MAX: usize = CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + WARNINGS_BYTES_MAX + 36;
 
 /// Longest notes in bytes.
-pub const NOTES_BYTES_MAX: usize = 1024;
+pub const WARNINGS_BYTES_MAX: usize = 1024;
 
 /// Longest list of names: it shares a frame, and a record of the ring, with a text about failures.
 pub const CHANGED_NAMES_BYTES_MAX: usize = 8 * 1024 - 64 - NUMBER_BYTES;
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_walked_to_its_first_damage() {
+    fn iteration_stops_at_the_first_malformed_item() {
         let mut list = [0; 64];
         let one = ChangedName { change: Change::Deleted, name: b"a/b" };
         let length = one.encode(&mut list).unwrap();

@@ -84,18 +84,18 @@ records! {
         pub signing: [u8; 32],
         /// Public key of its verifiable random function, ristretto255.
         pub random: [u8; 32],
-        /// An encoded [`ClusterAbout`]. If it is empty, the request only queries the advertised address of the token's
+        /// An encoded [`MemberInfo`]. If it is empty, the request only queries the advertised address of the token's
         /// issuer.
         pub about: &'a [u8],
         /// The time of the request, in seconds since 1970.
-        pub asked_at: u64,
+        pub requested_at: u64,
         /// The node key's signature over the keys, `about` and the time, for members that do not receive the request
         /// directly.
         pub signature: [u8; 64],
     }
 
     /// A member's identity and address, in addition to its keys.
-    pub struct ClusterAbout<'a> {
+    pub struct MemberInfo<'a> {
         /// SHA-256 of the node's certificate.
         pub fingerprint: [u8; 32],
         /// Its name.

@@ -11,7 +11,7 @@ messages! {
     /// A command. Every member ignores an unknown one.
     pub enum ReplicatedCommand<'a> {
         /// A no-op, used as a read barrier: once it is applied, so is everything before it.
-        Pass(u8) = 0,
+        Noop(u8) = 0,
         /// Sets a value.
         Put(ReplicatedPut<'a>) = 1,
         /// Removes a value.
@@ -23,17 +23,17 @@ messages! {
         /// Proposes another consensus protocol.
         Protocol(ReplicatedProtocol) = 5,
         /// Any other command, with an ID for deduplication.
-        Named(ReplicatedNamed<'a>) = 6,
+        Identified(IdentifiedCommand<'a>) = 6,
     }
 }
 
 messages! {
     /// One record of a state snapshot.
-    pub enum ReplicatedFact<'a> {
+    pub enum SnapshotRecord<'a> {
         /// The selected protocol.
         Protocol(ReplicatedProtocol) = 0,
         /// A member.
-        Seat(ReplicatedSeat<'a>) = 1,
+        Member(ReplicatedMember<'a>) = 1,
         /// A value.
         Value(ReplicatedValue<'a>) = 2,
         /// A member's proposal that does not have enough approvals yet.
@@ -58,7 +58,7 @@ records! {
         pub signing: [u8; 32],
         /// Public key of its verifiable random function.
         pub random: [u8; 32],
-        /// A [`super::ClusterAbout`], encoded.
+        /// A [`super::MemberInfo`], encoded.
         pub about: &'a [u8],
     }
 
@@ -67,7 +67,7 @@ records! {
         /// The node's keys and identity.
         pub node: ReplicatedNode<'a>,
         /// The time of the request, in seconds since 1970.
-        pub asked_at: u64,
+        pub requested_at: u64,
         /// The node's certificate, whose fingerprint is in `about`.
         pub certificate: &'a [u8],
         /// The signature of the certificate's key over the fields above.
@@ -75,7 +75,7 @@ records! {
     }
 
     /// A command with an ID. Identical commands with the same ID are applied once, whichever member submits them.
-    pub struct ReplicatedNamed<'a> {
+    pub struct IdentifiedCommand<'a> {
         /// The command ID.
         pub name: [u8; 16],
         /// The command, encoded.
@@ -93,7 +93,7 @@ records! {
     }
 
     /// A member.
-    pub struct ReplicatedSeat<'a> {
+    pub struct ReplicatedMember<'a> {
         /// Its replica number.
         pub replica: u16,
         /// Its keys and identity.

@@ -5,7 +5,7 @@ use crate::codec::records;
 
 records! {
     /// A dictionary, or the confirmation of its receipt.
-    pub struct GivenDictionary<'a> {
+    pub struct DictionaryMessage<'a> {
         /// The dictionary's content ID.
         pub id: ContentId,
         /// The dictionary; empty in a confirmation.
@@ -15,4 +15,4 @@ records! {
 
 /// The number of a peer's most recent dictionaries that a node keeps. The sender relies on only half as many, because
 /// others may be in flight.
-pub const DICTIONARIES_KEPT_MAX: usize = 8;
+pub const DICTIONARIES_CACHED_MAX: usize = 8;

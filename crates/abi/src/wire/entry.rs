@@ -5,11 +5,11 @@
 //!  ┌──────┬───────┬──────────────┬──────┬──────┬──────┬──────────┬──────────┬──────┬────────┬──────┬─────────┐
 //!  │ kind │ flags │ name length  │ mode │ uid  │ gid  │ mtime ns │ mtime s  │ size │ object │ name │ content │
 //!  └──────┴───────┴──────────────┴──────┴──────┴──────┴──────────┴──────────┴──────┴────────┴──────┴─────────┘
-//!  The content has `size` bytes if the kind has content. Integers are little-endian. With `FLAG_EXTRA`, extension
-//!  records come between name and content, prefixed with a `u32` length of at most `EXTRA_BYTES_MAX`.
+//!  The content has `size` bytes if the kind has content. Integers are little-endian. With `FLAG_EXTENSIONS`, extension
+//!  records come between name and content, prefixed with a `u32` length of at most `EXTENSIONS_BYTES_MAX`.
 //! ```
 //! Names are validated here ([`check_name`]), so that no other code sees one that could escape its root.
-use super::EXTRA_BYTES_MAX;
+use super::EXTENSIONS_BYTES_MAX;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
 
 codes! {
@@ -36,11 +36,11 @@ codes! {
         /// The final size, mode and time of a stream, sent after all of its parts have been announced.
         StreamEnd = 9,
         /// A regular file that the receiver may already have. Its content follows in another pack if the receiver
-        /// requests it ([`super::Wanted`]). `object` is the offer number, which all offered entries of a pack share.
-        /// Only for peers with [`super::hello::FEATURE_OFFERS`].
+        /// requests it ([`super::OfferReply`]). `object` is the offer number, which all offered entries of a pack
+        /// share. Only for peers with [`super::hello::FEATURE_OFFERS`].
         Offered = 10,
         /// A regular file whose content is a patch ([`super::PatchHead`]) against the receiver's old version. Only for
-        /// files whose old version the receiver has described ([`super::FormerFile`]).
+        /// files whose old version the receiver has described ([`super::OldVersionSignature`]).
         Patched = 11,
     }
 }
@@ -66,7 +66,7 @@ records! {
     pub struct EntryHeader {
         /// The entry's type.
         pub kind: EntryKind,
-        /// [`FLAG_SOLE`], [`FLAG_LEFT_OUT`], [`FLAG_EXTRA`], [`FLAG_MOUNTED`].
+        /// [`FLAG_ONLY_ENTRY`], [`FLAG_OMITTED`], [`FLAG_EXTENSIONS`], [`FLAG_MOUNTED`].
         pub flags: u8,
         /// Bytes of the name, at most [`NAME_BYTES_MAX`].
         pub name_length: u16,
@@ -107,17 +107,17 @@ impl EntryHeader {
 }
 
 /// The job consists of this single non-directory entry, so the destination may be the file's own name.
-pub const FLAG_SOLE: u8 = 1;
+pub const FLAG_ONLY_ENTRY: u8 = 1;
 
 /// For [`EntryKind::Failed`]: the entry was skipped because its type is not transferred, which is not a failure.
-pub const FLAG_LEFT_OUT: u8 = 2;
+pub const FLAG_OMITTED: u8 = 2;
 
 /// The name of an [`EntryKind::Failed`] entry that carries a warning for the job's result instead of a failure. It has
 /// the form of a partial file's name, so no real entry has it.
-pub const NOTE_NAME: &[u8] = b".dwcp.0000000000000000.0.part";
+pub const WARNING_NAME: &[u8] = b".dwcp.0000000000000000.0.part";
 
-/// Extension records follow the name; see [`super::extras`]. Not valid for failed entries.
-pub const FLAG_EXTRA: u8 = 4;
+/// Extension records follow the name; see [`super::extension_records`]. Not valid for failed entries.
+pub const FLAG_EXTENSIONS: u8 = 4;
 
 /// For [`EntryKind::DirectoryFinal`]: the directory is a mount point whose contents are not sent, so a deleting
 /// receiver must spare them. Only with [`super::TreeOptions::ONE_FILE_SYSTEM`].
@@ -148,7 +148,7 @@ pub struct Entry<'a> {
     pub header: EntryHeader,
     /// Relative path below the destination; checked.
     pub name: &'a [u8],
-    /// As in [`super::extras`]; empty without [`FLAG_EXTRA`].
+    /// As in [`super::extension_records`]; empty without [`FLAG_EXTENSIONS`].
     pub extra: &'a [u8],
     /// Content of an inline file, target of a link, text of a failure.
     pub content: &'a [u8],
@@ -159,7 +159,7 @@ impl<'a> Encoded<'a> for Entry<'a> {
         let header = EntryHeader::read(reader)?;
         let name = reader.bytes(usize::from(header.name_length))?;
         check(&header, name)?;
-        let extra = if header.flags & FLAG_EXTRA == 0 { &[] } else { read_extra(reader)? };
+        let extra = if header.flags & FLAG_EXTENSIONS == 0 { &[] } else { read_extensions(reader)? };
         let length = if header.kind.has_content() { header.size } else { 0 };
         let length = usize::try_from(length).map_err(|_| CodecError::Truncated)?;
         let content = reader.bytes(length)?;
@@ -180,7 +180,7 @@ impl<'a> Encoded<'a> for Entry<'a> {
         }
         self.header.write(writer)?;
         writer.bytes(self.name)?;
-        write_extra(self.header, self.extra, writer)?;
+        write_extensions(self.header, self.extra, writer)?;
         writer.bytes(self.content)
     }
 }
@@ -215,25 +215,25 @@ pub fn check_name(name: &[u8]) -> Result<(), CodecError> {
     Ok(())
 }
 
-fn read_extra<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], CodecError> {
+fn read_extensions<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], CodecError> {
     let length = u64::from(reader.u32()?);
-    let max = EXTRA_BYTES_MAX as u64;
+    let max = EXTENSIONS_BYTES_MAX as u64;
     if length > max {
         return Err(CodecError::TooLarge { field: "records of an entry", value: length, max });
     }
     reader.bytes(length as usize)
 }
 
-pub(super) fn write_extra(
+pub(super) fn write_extensions(
     header: EntryHeader,
     extra: &[u8],
     writer: &mut Writer<'_>,
 ) -> Result<(), CodecError> {
-    if header.flags & FLAG_EXTRA == 0 {
+    if header.flags & FLAG_EXTENSIONS == 0 {
         return Ok(());
     }
-    if extra.len() > EXTRA_BYTES_MAX {
-        let (value, max) = (extra.len() as u64, EXTRA_BYTES_MAX as u64);
+    if extra.len() > EXTENSIONS_BYTES_MAX {
+        let (value, max) = (extra.len() as u64, EXTENSIONS_BYTES_MAX as u64);
         return Err(CodecError::TooLarge { field: "records of an entry", value, max });
     }
     writer.u32(extra.len() as u32)?;
@@ -242,12 +242,12 @@ pub(super) fn write_extra(
 
 /// Validates an entry's header and name.
 pub(super) fn check(header: &EntryHeader, name: &[u8]) -> Result<(), CodecError> {
-    let sole = header.flags & FLAG_SOLE != 0;
-    let known = FLAG_SOLE
+    let sole = header.flags & FLAG_ONLY_ENTRY != 0;
+    let known = FLAG_ONLY_ENTRY
         | match header.kind {
-            EntryKind::Failed => FLAG_LEFT_OUT,
-            EntryKind::DirectoryFinal => FLAG_EXTRA | FLAG_MOUNTED,
-            _ => FLAG_EXTRA,
+            EntryKind::Failed => FLAG_OMITTED,
+            EntryKind::DirectoryFinal => FLAG_EXTENSIONS | FLAG_MOUNTED,
+            _ => FLAG_EXTENSIONS,
         };
     if header.flags & !known != 0 || (sole && name.contains(&b'/')) {
         return Err(CodecError::Unknown { field: "flags of an entry", value: u64::from(header.flags) });

@@ -1,5 +1,5 @@
 //! The line `PATH: reason` for an entry that was not transferred, as used in a job's result text ([`super::JobDone`],
-//! [`crate::link::JobFinished`]). The separator after the colon is a control character, so that parsers can find the
+//! [`crate::ipc::JobFinished`]). The separator after the colon is a control character, so that parsers can find the
 //! end of the path; control characters in paths are escaped. Readers that do not know the separator show a space, as
 //! for any control character.
 use core::fmt;
@@ -9,14 +9,14 @@ use core::fmt;
 pub struct FailedEntry<'a> {
     /// The path in display form. A backslash is either part of it or starts an escaped byte.
     pub path: &'a str,
-    /// The entry was skipped rather than failed, as with [`super::FLAG_LEFT_OUT`].
-    pub is_left_out: bool,
+    /// The entry was omitted rather than failed, as with [`super::FLAG_OMITTED`].
+    pub is_omitted: bool,
     /// The cause and the fix.
-    pub why: &'a str,
+    pub reason: &'a str,
 }
 
 impl<'a> FailedEntry<'a> {
-    /// The separators of a failed entry and of a skipped entry.
+    /// The separators of a failed entry and of an omitted entry.
     pub const MARKS: [char; 2] = ['\u{1f}', '\u{1e}'];
 
     /// Parses a line. Returns `None` if it has no separator.
@@ -24,15 +24,15 @@ impl<'a> FailedEntry<'a> {
     pub fn parse(line: &'a str) -> Option<Self> {
         let (path, rest) = line.split_at(line.find(Self::MARKS)?);
         let mut rest = rest.chars();
-        let is_left_out = rest.next() == Some(Self::MARKS[1]);
-        Some(Self { path: path.strip_suffix(':')?, is_left_out, why: rest.as_str() })
+        let is_omitted = rest.next() == Some(Self::MARKS[1]);
+        Some(Self { path: path.strip_suffix(':')?, is_omitted, reason: rest.as_str() })
     }
 }
 
 impl fmt::Display for FailedEntry<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mark = Self::MARKS[usize::from(self.is_left_out)];
-        write!(f, "{}:{mark}{}", self.path, self.why)
+        let mark = Self::MARKS[usize::from(self.is_omitted)];
+        write!(f, "{}:{mark}{}", self.path, self.reason)
     }
 }
 
@@ -42,8 +42,8 @@ mod tests {
 
     #[test]
     fn path_with_colons_is_separated_from_the_reason() {
-        for is_left_out in [false, true] {
-            let entry = FailedEntry { path: "in/a: b", is_left_out, why: "cannot write it: No space left" };
+        for is_omitted in [false, true] {
+            let entry = FailedEntry { path: "in/a: b", is_omitted, reason: "cannot write it: No space left" };
             let line = entry.to_string();
             assert_eq!(FailedEntry::parse(&line), Some(entry));
             assert_eq!(line.replace(FailedEntry::MARKS, " "), "in/a: b: cannot write it: No space left");

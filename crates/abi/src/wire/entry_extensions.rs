@@ -1,5 +1,5 @@
-//! The extension records of an entry with [`super::FLAG_EXTRA`]: a list of tagged values, at most [`EXTRA_BYTES_MAX`]
-//! bytes in total. Most entries have none.
+//! The extension records of an entry with [`super::FLAG_EXTENSIONS`]: a list of tagged values, at most
+//! [`EXTENSIONS_BYTES_MAX`] bytes in total. Most entries have none.
 use super::ContentId;
 use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
@@ -18,12 +18,12 @@ messages! {
         Node(Node) = 5,
         /// Previously sent content that resembles the file, under any name; the best match comes first. It follows all
         /// records above, because a node that does not know it stops reading there.
-        Like(ContentId) = 6,
+        Similar(ContentId) = 6,
         /// The allocated size of a sparse file at the sender. It is at least the file's size if the holes are
         /// preallocated. It follows all records above, for the same reason.
         Allocated(u64) = 7,
         /// Previously sent content with parts of the file that the other `Part` records lack. Those that the receiver
-        /// has are concatenated in this order into one baseline, which [`super::Held`] identifies as defined in
+        /// has are concatenated in this order into one baseline, which [`super::BaselineRef`] identifies as defined in
         /// `crates/hde/src/concat_baseline.rs`. It comes last, for the same reason.
         Part(ContentId) = 8,
     }
@@ -84,14 +84,14 @@ impl Attribute<'_> {
     /// Replaces [`Attribute::LISTED_CAPABILITY`] if the sender has also listed all `trusted.*` attributes.
     pub const LISTED_TRUSTED: &'static [u8] = b"trusted.";
 
-    /// The `mode` of a note ([`super::NOTE_NAME`]) which says that the receiver ignored privileged attributes. Older
+    /// The `mode` of a note ([`super::WARNING_NAME`]) which says that the receiver ignored privileged attributes. Older
     /// nodes show it like any note; a node that knows these attributes drops it.
-    pub const IGNORED_NOTE_MODE: u32 = 1;
+    pub const IGNORED_WARNING_MODE: u32 = 1;
 }
 
 /// Maximum total size of an entry's records. It equals the limit of one extended attribute (linux/limits.h,
 /// `XATTR_SIZE_MAX`).
-pub const EXTRA_BYTES_MAX: usize = 64 * 1024;
+pub const EXTENSIONS_BYTES_MAX: usize = 64 * 1024;
 
 /// Longest name of an attribute (linux/limits.h, `XATTR_NAME_MAX`).
 pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 255;
@@ -103,7 +103,7 @@ pub const OWNER_NAME_BYTES_MAX: usize = 32;
 ///
 /// # Errors
 /// An item is a [`CodecError`] if the list is malformed.
-pub fn extras(list: &[u8]) -> impl Iterator<Item = Result<EntryExtension<'_>, CodecError>> {
+pub fn extension_records(list: &[u8]) -> impl Iterator<Item = Result<EntryExtension<'_>, CodecError>> {
     let mut reader = Reader::new(list);
     core::iter::from_fn(move || {
         if reader.remaining() == 0 {

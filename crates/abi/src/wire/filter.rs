@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_walked_up_to_its_bounds() {
+    fn iteration_enforces_the_limits_of_a_list() {
         assert!(filter_rules(&list(b"*.o", FILTERS_MAX)).all(|rule| rule.unwrap().pattern == b"*.o"));
         assert_eq!(filter_rules(&[]).count(), 0);
         let many = list(b"*.o", FILTERS_MAX + 1);

@@ -42,14 +42,14 @@ codes! {
         Signature = 18,
         /// The weight and rate limit of a fetch (`JobShare`).
         JobShare = 19,
-        /// The offered files that the receiver needs (`Wanted`). From the sender, it requests a retransmission.
-        Wanted = 20,
-        /// A dictionary that packs will reference (`GivenDictionary`). Without its bytes, it confirms receipt.
+        /// The offered files that the receiver needs (`OfferReply`). From the sender, it requests a retransmission.
+        OfferReply = 20,
+        /// A dictionary that packs will reference (`DictionaryMessage`). Without its bytes, it confirms receipt.
         Dictionary = 21,
         /// Returns a chunk for retransmission, because its target is not open yet, it uses the wrong baseline, or it
         /// references parts that have not arrived. The payload is its sequence number, 8 bytes little-endian. With
         /// `FEATURE_DEFERRAL`, a ninth byte of 1 defers any chunk or pack because the storage of its job is stalled.
-        TaskBack = 22,
+        TaskReturn = 22,
     }
 }
 
@@ -65,7 +65,7 @@ impl FrameKind {
 pub const FLAG_OWNER: u8 = 1;
 
 /// Marks a speculative chunk, sent before the receiver confirmed its object's target. Only for peers with
-/// [`super::hello::FEATURE_AHEAD`]. Any other chunk without a target belongs to a finished object.
+/// [`super::hello::FEATURE_SPECULATION`]. Any other chunk without a target belongs to a finished object.
 pub const FLAG_SPECULATIVE: u8 = 2;
 
 /// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots. Sent only to peers
@@ -162,7 +162,7 @@ pub fn checksum(bytes: &[u8]) -> u32 {
 ///
 /// The first CRC is multiplied by x to the power of the number of bits that follow, as in zlib's `crc32_combine`.
 #[must_use]
-pub const fn joined_checksum(first: u32, second: u32, second_length: u64) -> u32 {
+pub const fn combine_checksums(first: u32, second: u32, second_length: u64) -> u32 {
     // The lowest bit holds the highest power here, so `shift` starts as 1 and `power` as x^8.
     let (mut shift, mut power, mut bytes) = (1 << 31, 1 << 23, second_length);
     while bytes > 0 {
@@ -192,7 +192,7 @@ const fn product(first: u32, second: u32) -> u32 {
 /// Writes a complete control frame and returns its length. `sequence` is the job's attempt.
 ///
 /// # Errors
-/// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] if the payload exceeds
+/// [`CodecError::BufferTooSmall`] if `bytes` is too short, [`CodecError::TooLarge`] if the payload exceeds
 /// [`CONTROL_PAYLOAD_MAX`].
 pub fn frame<'a>(
     kind: FrameKind,
@@ -202,7 +202,7 @@ pub fn frame<'a>(
     payload: &impl Encoded<'a>,
     bytes: &mut [u8],
 ) -> Result<usize, CodecError> {
-    let (head, body) = bytes.split_at_mut_checked(FRAME_HEADER_BYTES).ok_or(CodecError::NoRoom)?;
+    let (head, body) = bytes.split_at_mut_checked(FRAME_HEADER_BYTES).ok_or(CodecError::BufferTooSmall)?;
     let mut writer = Writer::new(body);
     payload.write(&mut writer)?;
     let length = writer.written();
@@ -224,11 +224,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksums_join_wherever_the_data_is_cut() {
+    fn checksums_combine_at_any_split_point() {
         let bytes: [u8; 1000] = core::array::from_fn(|index| (index * index / 7) as u8);
         for cut in [0, 1, 32, 500, 999, 1000] {
             let (first, second) = bytes.split_at(cut);
-            let joined = joined_checksum(checksum(first), checksum(second), second.len() as u64);
+            let joined = combine_checksums(checksum(first), checksum(second), second.len() as u64);
             assert_eq!(joined, checksum(&bytes), "cut at {cut}");
         }
     }

@@ -1,12 +1,12 @@
 //! The lane handshake: the dialler sends one [`Hello`], and the acceptor replies with [`Welcome`] or [`Refuse`]. If
-//! both have [`FEATURE_RDMA`], each then sends one [`PairEnd`] or [`Unpaired`], the dialler first.
+//! both have [`FEATURE_RDMA`], each then sends one [`QueuePairInfo`] or [`RdmaDeclined`], the dialler first.
 //!
 //! ```text
 //! magic "DWCP" │ u16 length of what follows │ u8 kind │ fields …
 //! ```
 //! The dataplane's connector runs it inside TLS, before any frame. A later version may append fields to a message.
 //! Unknown trailing fields are skipped, so that any two versions can agree, or refuse with a clear reason.
-use super::rdma::{PairEnd, Unpaired};
+use super::rdma::{QueuePairInfo, RdmaDeclined};
 use crate::codec::{CodecError, Encoded, Reader, Writer, messages, records};
 
 messages! {
@@ -19,9 +19,9 @@ messages! {
         /// From the acceptor: the lane is refused.
         Refuse(Refuse<'a>) = 3,
         /// From either side: its queue pair.
-        Pair(PairEnd) = 4,
+        Pair(QueuePairInfo) = 4,
         /// From either side: there will be no queue pair.
-        Unpaired(Unpaired<'a>) = 5,
+        RdmaDeclined(RdmaDeclined<'a>) = 5,
     }
 }
 
@@ -45,7 +45,7 @@ records! {
         /// An opaque value from the requester of the dial.
         pub token: u64,
         /// 1 = continue in plaintext after the handshake, if the acceptor agrees.
-        pub clear: bool,
+        pub plaintext: bool,
         /// The maximum chunk payload that the dialler accepts.
         pub chunk_length_max: u32,
     }
@@ -59,7 +59,7 @@ records! {
         /// The random incarnation ID of the accepting dataplane.
         pub instance: u64,
         /// 1 = the bytes after this message are plaintext. It is set only if the dialler requested it.
-        pub clear: bool,
+        pub plaintext: bool,
         /// The maximum chunk payload that the acceptor accepts.
         pub chunk_length_max: u32,
     }
@@ -84,8 +84,8 @@ pub const VERSIONS: VersionRange =
 pub const FEATURE_TUNNEL: u64 = 1;
 
 /// Feature bit: this side has an RDMA device for the lane and wants to use it. After a `Welcome` with this bit, the
-/// dialler sends its [`PairEnd`] and the acceptor replies with its own. An [`Unpaired`] from either side keeps the lane
-/// on TCP.
+/// dialler sends its [`QueuePairInfo`] and the acceptor replies with its own. An [`RdmaDeclined`] from either side
+/// keeps the lane on TCP.
 pub const FEATURE_RDMA: u64 = 2;
 
 /// Feature bit of a tunnel lane: compressed frames may reference their connection's history by its BLAKE3 digest. The
@@ -93,30 +93,30 @@ pub const FEATURE_RDMA: u64 = 2;
 pub const FEATURE_HISTORY: u64 = 4;
 
 /// Feature bit: packs may offer files, and this side replies with those that it needs ([`super::EntryKind::Offered`],
-/// [`super::Wanted`]).
+/// [`super::OfferReply`]).
 pub const FEATURE_OFFERS: u64 = 8;
 
-/// Feature bit: packs may reference dictionaries that were sent to this side ([`super::GivenDictionary`]).
+/// Feature bit: packs may reference dictionaries that were sent to this side ([`super::DictionaryMessage`]).
 pub const FEATURE_DICTIONARIES: u64 = 16;
 
 /// Feature bit: this side accepts speculative chunks, and returns those that arrive too early
-/// ([`super::FrameKind::TaskBack`]).
+/// ([`super::FrameKind::TaskReturn`]).
 pub const FEATURE_SPECULATION: u64 = 32;
 
 /// Feature bit of a tunnel lane: this side answers baseline queries ([`super::TunnelKind::Seek`]), and compressed
 /// frames may reference that baseline by its content ID. It requires [`FEATURE_HISTORY`]. Only 0.1.0 announces it.
 pub const FEATURE_SEEK: u64 = 64;
 
-/// Feature bit: this side understands the signatures of old versions in replies to offers ([`super::FormerFile`]), and
-/// accepts small files as patches against them ([`super::EntryKind::Patched`]).
+/// Feature bit: this side understands the signatures of old versions in replies to offers
+/// ([`super::OldVersionSignature`]), and accepts small files as patches against them ([`super::EntryKind::Patched`]).
 pub const FEATURE_PATCHES: u64 = 128;
 
 /// Feature bit: this side confirms a stream part only once it is durable, and resumes streams from previous attempts
-/// ([`super::STREAM_THERE`]).
+/// ([`super::STREAM_CHECKPOINT`]).
 pub const FEATURE_STREAM_RESUME: u64 = 256;
 
 /// Feature bit: deltas may reference pages of their own object ([`super::PagesHead`]). Such a chunk waits for those
-/// pages, and is returned if they do not arrive ([`super::FrameKind::TaskBack`]).
+/// pages, and is returned if they do not arrive ([`super::FrameKind::TaskReturn`]).
 pub const FEATURE_REPEATS: u64 = 512;
 
 /// Feature bit: chunks may be deltas between the contents of archives ([`super::ArchiveHead`]).
@@ -129,7 +129,7 @@ pub const FEATURE_SAFEGUARDS: u64 = 1 << 11;
 pub const FEATURE_URGENT: u64 = 1 << 17;
 
 /// Feature bit: this end takes back any chunk or pack that the receiver defers because its storage is stalled, and
-/// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskBack`]).
+/// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskReturn`]).
 pub const FEATURE_DEFERRAL: u64 = 1 << 16;
 
 /// [`Refuse`] code: there is no common version.
@@ -168,9 +168,10 @@ impl<'a> HandshakeMessage<'a> {
     /// Writes the message with its header, and returns its length.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] above [`HANDSHAKE_MESSAGE_MAX`].
+    /// [`CodecError::BufferTooSmall`] if `bytes` is too short, [`CodecError::TooLarge`] above
+    /// [`HANDSHAKE_MESSAGE_MAX`].
     pub fn encode_framed(&self, bytes: &mut [u8]) -> Result<usize, CodecError> {
-        let (head, body) = bytes.split_at_mut_checked(HEAD_LENGTH).ok_or(CodecError::NoRoom)?;
+        let (head, body) = bytes.split_at_mut_checked(HEAD_LENGTH).ok_or(CodecError::BufferTooSmall)?;
         let length = self.encode(body)?;
         let framed = HEAD_LENGTH + length;
         if framed > HANDSHAKE_MESSAGE_MAX {
@@ -199,8 +200,8 @@ impl<'a> HandshakeMessage<'a> {
             return Err(too_large(framed));
         }
         let Ok(body) = reader.bytes(usize::from(length)) else { return Ok(None) };
-        let greeting = Self::read(&mut Reader::new(body))?;
-        Ok(Some((greeting, framed)))
+        let message = Self::read(&mut Reader::new(body))?;
+        Ok(Some((message, framed)))
     }
 }
 
@@ -225,13 +226,13 @@ pub(super) mod tests {
         features: 0x05,
         instance: 0x1122_3344_5566_7788,
         token: 9,
-        clear: true,
+        plaintext: true,
         chunk_length_max: 1 << 20,
     };
     const WELCOME: Welcome =
-        Welcome { version: 2, features: 1, instance: 7, clear: false, chunk_length_max: 1 << 19 };
+        Welcome { version: 2, features: 1, instance: 7, plaintext: false, chunk_length_max: 1 << 19 };
 
-    const PAIR: PairEnd = PairEnd {
+    const PAIR: QueuePairInfo = QueuePairInfo {
         queue_pair: 5,
         packet_sequence: 9,
         gid: [7; 16],
@@ -243,9 +244,9 @@ pub(super) mod tests {
         slot_bytes: 4096,
     };
 
-    fn framed(greeting: &HandshakeMessage<'_>) -> Vec<u8> {
+    fn framed(message: &HandshakeMessage<'_>) -> Vec<u8> {
         let mut bytes = [0; HANDSHAKE_MESSAGE_MAX];
-        let length = greeting.encode_framed(&mut bytes).expect("fits");
+        let length = message.encode_framed(&mut bytes).expect("fits");
         bytes[..length].to_vec()
     }
 
@@ -256,13 +257,13 @@ pub(super) mod tests {
 
     #[test]
     fn handshake_messages_round_trip() {
-        let unpaired = HandshakeMessage::Unpaired(Unpaired { text: b"no device" });
+        let unpaired = HandshakeMessage::RdmaDeclined(RdmaDeclined { text: b"no device" });
         let pair = HandshakeMessage::Pair(PAIR);
-        for greeting in
+        for message in
             [HandshakeMessage::Hello(HELLO), HandshakeMessage::Welcome(WELCOME), refuse(), pair, unpaired]
         {
-            let bytes = framed(&greeting);
-            assert_eq!(HandshakeMessage::decode_framed(&bytes), Ok(Some((greeting, bytes.len()))));
+            let bytes = framed(&message);
+            assert_eq!(HandshakeMessage::decode_framed(&bytes), Ok(Some((message, bytes.len()))));
         }
     }
 
@@ -281,7 +282,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn layout_of_the_answers_is_pinned() {
+    fn layout_of_the_replies_is_pinned() {
         let welcome = [
             b'D', b'W', b'C', b'P', 24, 0, 2, // head, kind
             2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, // version, features, instance
@@ -360,12 +361,12 @@ pub(super) mod tests {
                     _ => bytes.insert(at, next(&mut state) as u8),
                 }
             }
-            let Ok(Some((greeting, taken))) = HandshakeMessage::decode_framed(&bytes) else { continue };
+            let Ok(Some((message, taken))) = HandshakeMessage::decode_framed(&bytes) else { continue };
             assert!(taken <= bytes.len(), "seed {seed}");
-            let again = framed(&greeting);
+            let again = framed(&message);
             assert_eq!(
                 HandshakeMessage::decode_framed(&again),
-                Ok(Some((greeting, again.len()))),
+                Ok(Some((message, again.len()))),
                 "seed {seed}"
             );
         }

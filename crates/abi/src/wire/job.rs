@@ -4,7 +4,7 @@ use crate::codec::{codes, records};
 
 codes! {
     /// A machine-readable error code. The accompanying text is for the user.
-    pub enum Code: u16 {
+    pub enum ErrorCode: u16 {
         /// Success.
         Ok = 0,
         /// No export covers the path, or the peer lacks the required access.
@@ -65,7 +65,7 @@ records! {
     pub struct JobAccept {
         /// 1 = a liveness query, which is answered with 0. A job's sender also retransmits frames that may have been
         /// lost.
-        pub question: bool,
+        pub is_query: bool,
     }
 
     /// A receiver asks the peer to send.
@@ -145,9 +145,9 @@ records! {
     pub struct ObjectDone<'a> {
         /// The object.
         pub object: u64,
-        /// [`Code::Ok`] if the object is complete and verified under its final name. [`Code::NotFound`] from the sender
-        /// means that the source file has vanished, which is not a failure.
-        pub code: Code,
+        /// [`ErrorCode::Ok`] if the object is complete and verified under its final name. [`ErrorCode::NotFound`] from
+        /// the sender means that the source file has vanished, which is not a failure.
+        pub code: ErrorCode,
         /// A message for the user; empty on success.
         pub text: &'a [u8],
     }
@@ -155,10 +155,10 @@ records! {
     /// The reply to a pack that offers files.
     pub struct OfferReply<'a> {
         /// The offer number from the pack's entries.
-        pub question: u64,
+        pub offer_id: u64,
         /// One bit per offered file, in order from the lowest bit: 1 = the receiver needs the content. For peers that
-        /// support patches, a [`super::FormerHead`] and [`super::FormerFile`]s follow in the same order. It is empty in
-        /// the sender's request for a retransmission.
+        /// support patches, a [`super::OldVersionsHead`] and [`super::OldVersionSignature`]s follow in the same order.
+        /// It is empty in the sender's request for a retransmission.
         pub missing: &'a [u8],
     }
 
@@ -185,7 +185,7 @@ records! {
     /// Either side aborts a job.
     pub struct JobAbort<'a> {
         /// The error code.
-        pub code: Code,
+        pub code: ErrorCode,
         /// A message for the user that names the object and the fix.
         pub text: &'a [u8],
     }
@@ -199,7 +199,7 @@ records! {
     /// Closes a lane gracefully.
     pub struct Close<'a> {
         /// The reason code.
-        pub code: Code,
+        pub code: ErrorCode,
         /// A message for the user.
         pub text: &'a [u8],
     }

@@ -39,48 +39,48 @@ mod tunnel;
 pub use ack::{Ack, RANGES_MAX, SequenceRange};
 pub use archive::{ARCHIVE_BYTES_MAX, ArchiveHead, TOKEN_BYTES_MAX};
 pub use block::{
-    BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, CONTENT_ID_BYTES, ContentId,
-    Names, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
+    BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, BlockReference,
+    CONTENT_ID_BYTES, ContentId, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
 };
 pub use changes::{
-    CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, NOTES_BYTES_MAX,
+    CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, WARNINGS_BYTES_MAX,
     changed_names,
 };
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
     CLUSTER_ALPN, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES, CLUSTER_REASON_BYTES_MAX,
-    CLUSTER_TEXT_BYTES_MAX, ClusterAbout, ClusterAdmitted, ClusterFrameKind, ClusterJoin,
-    cluster_frame_header, read_cluster_frame_header,
+    CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterFrameKind, ClusterJoin, MemberInfo, cluster_frame_header,
+    read_cluster_frame_header,
 };
 pub use cluster_commands::{
-    REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate, ReplicatedCommand,
-    ReplicatedFact, ReplicatedNamed, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut,
-    ReplicatedSeat, ReplicatedValue,
+    IdentifiedCommand, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
+    ReplicatedCommand, ReplicatedMember, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol,
+    ReplicatedPut, ReplicatedValue, SnapshotRecord,
 };
 pub use delta::{
     DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,
     PAGES_MAX, PagesHead, PieceHead, STREAMS, Stream,
 };
-pub use dictionary::{DICTIONARIES_KEPT_MAX, GivenDictionary};
+pub use dictionary::{DICTIONARIES_CACHED_MAX, DictionaryMessage};
 pub use entry::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, FILE_BYTES_MAX,
-    FLAG_EXTRA, FLAG_LEFT_OUT, FLAG_MOUNTED, FLAG_SOLE, NAME_BYTES_MAX, NOTE_NAME, TEXT_BYTES_MAX,
-    check_name,
+    FLAG_EXTENSIONS, FLAG_MOUNTED, FLAG_OMITTED, FLAG_ONLY_ENTRY, NAME_BYTES_MAX, TEXT_BYTES_MAX,
+    WARNING_NAME, check_name,
 };
 pub use entry_error::FailedEntry;
 pub use entry_extensions::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, ContentDigest, EXTRA_BYTES_MAX, EntryExtension, Node, NodeKind,
-    OWNER_NAME_BYTES_MAX, OwnerName, extras,
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, ContentDigest, EXTENSIONS_BYTES_MAX, EntryExtension, Node, NodeKind,
+    OWNER_NAME_BYTES_MAX, OwnerName, extension_records,
 };
 pub use filter::{
     FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, FilterAction, FilterRule, filter_rules,
 };
 pub use frame::{
     CONTROL_PAYLOAD_MAX, FLAG_OWNER, FLAG_SPECULATIVE, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader,
-    FrameKind, checksum, frame, joined_checksum,
+    FrameKind, checksum, combine_checksums, frame,
 };
 pub use job::{
-    BaselineRef, Close, Code, FetchRequest, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare,
+    BaselineRef, Close, ErrorCode, FetchRequest, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare,
     ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Ping, SIGNATURE_PART_BYTES, Signature,
     SignatureRequest,
 };
@@ -95,9 +95,9 @@ pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
 pub use safeguards::{ROOT_CHANGED, Safeguards};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
 pub use tunnel::{
-    TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_CODED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX,
-    TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TUNNEL_WINDOW_FIRST, TunnelAck, TunnelFrame, TunnelHeader,
-    TunnelKind, TunnelOpen, TunnelReset, tunnel_frame, tunnel_seal,
+    TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES,
+    TUNNEL_INITIAL_WINDOW, TUNNEL_PAYLOAD_MAX, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TunnelAck, TunnelFrame,
+    TunnelHeader, TunnelKind, TunnelOpen, TunnelReset, tunnel_frame, write_tunnel_header,
 };
 
 /// Protocol versions that this build supports.
@@ -112,7 +112,7 @@ pub const CHUNK_BYTES: u32 = 512 * 1024;
 pub const PIECE_BYTES: u32 = 64 * 1024;
 
 /// The number of a job's packs that may arrive before the receiver has accepted it. The receiver holds those that
-/// overtake [`JobOpen`] until the job exists. Nodes without [`hello::FEATURE_AHEAD`] hold only the first
+/// overtake [`JobOpen`] until the job exists. Nodes without [`hello::FEATURE_SPECULATION`] hold only the first
 /// [`EARLY_PACKS_MIN`].
 pub const EARLY_PACKS_MAX: u64 = 24;
 

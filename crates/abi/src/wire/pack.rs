@@ -10,8 +10,8 @@
 //!
 //! The dataplane's scanner writes packs with [`PackWriter`], and its receiver reads them with [`open_pack`] and
 //! [`Pack`]. This module does not compute digests.
-use super::entry::{check, write_extra};
-use super::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTRA, NAME_BYTES_MAX};
+use super::entry::{check, write_extensions};
+use super::{ENTRY_HEADER_BYTES, Entry, EntryHeader, FLAG_EXTENSIONS, NAME_BYTES_MAX};
 use crate::codec::{CodecError, Encoded, Reader, Writer};
 
 /// Bytes of the digest that a pack begins with.
@@ -74,7 +74,7 @@ impl<'a> PackWriter<'a> {
     }
 
     /// Writes the `digest` of all entries in front of them. Returns the pack's length, or 0 if it has no entries.
-    pub fn seal(self, digest: impl FnOnce(&[u8]) -> [u8; PACK_DIGEST_BYTES]) -> usize {
+    pub fn finish(self, digest: impl FnOnce(&[u8]) -> [u8; PACK_DIGEST_BYTES]) -> usize {
         let written = self.bytes.get_mut(..self.at).filter(|_| self.entries > 0);
         let Some((front, entries)) = written.and_then(|bytes| bytes.split_first_chunk_mut()) else {
             return 0;
@@ -86,10 +86,10 @@ impl<'a> PackWriter<'a> {
     /// Appends an entry. `header.name_length` and, for kinds with content, `header.size` are set from the slices.
     ///
     /// # Errors
-    /// [`CodecError::NoRoom`] if the entry does not fit, or another error if [`Pack`] would reject it. The pack is then
-    /// unchanged.
+    /// [`CodecError::BufferTooSmall`] if the entry does not fit, or another error if [`Pack`] would reject it. The pack
+    /// is then unchanged.
     pub fn append(&mut self, header: EntryHeader, name: &[u8], content: &[u8]) -> Result<(), CodecError> {
-        self.append_with(header, (name, &[]), content)
+        self.append_with(header, name, &[], content)
     }
 
     /// Like [`PackWriter::append`], with optional extension records after the name.
@@ -99,11 +99,12 @@ impl<'a> PackWriter<'a> {
     pub fn append_with(
         &mut self,
         header: EntryHeader,
-        (name, extra): (&[u8], &[u8]),
+        name: &[u8],
+        extra: &[u8],
         content: &[u8],
     ) -> Result<(), CodecError> {
-        let header = with_lengths(header, (name, extra), content.len())?;
-        let rest = self.bytes.get_mut(self.at..).ok_or(CodecError::NoRoom)?;
+        let header = with_lengths(header, name, extra, content.len())?;
+        let rest = self.bytes.get_mut(self.at..).ok_or(CodecError::BufferTooSmall)?;
         self.at += Entry { header, name, extra, content }.encode(rest)?;
         self.entries += 1;
         Ok(())
@@ -112,28 +113,29 @@ impl<'a> PackWriter<'a> {
     /// The space for the content of an entry with this name and these records, so that it can be read in place. Returns
     /// `None` if not even the name fits.
     #[must_use]
-    pub fn content_room(&mut self, name: &[u8], extra: &[u8]) -> Option<&mut [u8]> {
-        self.bytes.get_mut(self.at + ENTRY_HEADER_BYTES + name.len() + extra_bytes(extra)..)
+    pub fn content_buffer(&mut self, name: &[u8], extra: &[u8]) -> Option<&mut [u8]> {
+        self.bytes.get_mut(self.at + ENTRY_HEADER_BYTES + name.len() + extensions_bytes(extra)..)
     }
 
-    /// Appends an entry whose content is already in [`PackWriter::content_room`].
+    /// Appends an entry whose content is already in [`PackWriter::content_buffer`].
     ///
     /// # Errors
     /// As [`PackWriter::append`].
-    pub fn append_placed(
+    pub fn append_in_place(
         &mut self,
         header: EntryHeader,
-        (name, extra): (&[u8], &[u8]),
+        name: &[u8],
+        extra: &[u8],
         length: usize,
     ) -> Result<(), CodecError> {
-        let header = with_lengths(header, (name, extra), length)?;
+        let header = with_lengths(header, name, extra, length)?;
         check(&header, name)?;
-        let end = self.at + ENTRY_HEADER_BYTES + name.len() + extra_bytes(extra) + length;
-        let place = self.bytes.get_mut(self.at..end).ok_or(CodecError::NoRoom)?;
-        let mut writer = Writer::new(place);
+        let end = self.at + ENTRY_HEADER_BYTES + name.len() + extensions_bytes(extra) + length;
+        let space = self.bytes.get_mut(self.at..end).ok_or(CodecError::BufferTooSmall)?;
+        let mut writer = Writer::new(space);
         header.write(&mut writer)?;
         writer.bytes(name)?;
-        write_extra(header, extra, &mut writer)?;
+        write_extensions(header, extra, &mut writer)?;
         self.at = end;
         self.entries += 1;
         Ok(())
@@ -147,13 +149,14 @@ impl<'a> PackWriter<'a> {
 }
 
 /// The size of extension records in a pack, including their length prefix.
-fn extra_bytes(extra: &[u8]) -> usize {
+fn extensions_bytes(extra: &[u8]) -> usize {
     if extra.is_empty() { 0 } else { 4 + extra.len() }
 }
 
 fn with_lengths(
     header: EntryHeader,
-    (name, extra): (&[u8], &[u8]),
+    name: &[u8],
+    extra: &[u8],
     content: usize,
 ) -> Result<EntryHeader, CodecError> {
     let name_length = u16::try_from(name.len()).map_err(|_| CodecError::TooLarge {
@@ -162,7 +165,8 @@ fn with_lengths(
         max: NAME_BYTES_MAX as u64,
     })?;
     let size = if header.kind.has_content() { content as u64 } else { header.size };
-    let flags = if extra.is_empty() { header.flags & !FLAG_EXTRA } else { header.flags | FLAG_EXTRA };
+    let flags =
+        if extra.is_empty() { header.flags & !FLAG_EXTENSIONS } else { header.flags | FLAG_EXTENSIONS };
     Ok(EntryHeader { flags, name_length, size, ..header })
 }
 
@@ -190,13 +194,13 @@ mod tests {
         writer.append(header(EntryKind::Directory), b"", b"").unwrap();
         writer.append(header(EntryKind::Directory), b"a", b"").unwrap();
         let (name, extra) = (&b"a/\xff"[..], &b"more"[..]);
-        writer.content_room(name, extra).unwrap()[..5].copy_from_slice(b"hello");
-        writer.append_placed(header(EntryKind::InlineFile), (name, extra), 5).unwrap();
+        writer.content_buffer(name, extra).unwrap()[..5].copy_from_slice(b"hello");
+        writer.append_in_place(header(EntryKind::InlineFile), name, extra, 5).unwrap();
         let object = EntryHeader { size: 1 << 40, ..header(EntryKind::Object) };
         writer.append(object, b"a/large", b"").unwrap();
         writer.append(header(EntryKind::Symlink), b"a/link", b"../../etc").unwrap();
         assert_eq!(writer.entries(), 5);
-        let length = writer.seal(|entries| [entries.len() as u8; 32]);
+        let length = writer.finish(|entries| [entries.len() as u8; 32]);
 
         let (digest, entries) = open_pack(&bytes[..length]).unwrap();
         assert_eq!(digest, Some(&[(length - PACK_DIGEST_BYTES) as u8; 32]));
@@ -205,7 +209,7 @@ mod tests {
         assert_eq!((entries[2].name, entries[2].extra, entries[2].content), (name, extra, &b"hello"[..]));
         assert_eq!(
             entries[2].header,
-            EntryHeader { flags: FLAG_EXTRA, name_length: 3, size: 5, ..header(EntryKind::InlineFile) }
+            EntryHeader { flags: FLAG_EXTENSIONS, name_length: 3, size: 5, ..header(EntryKind::InlineFile) }
         );
         assert_eq!((entries[3].header.size, entries[3].content), (1 << 40, &b""[..]));
         assert_eq!(entries[4].content, b"../../etc");
@@ -247,7 +251,7 @@ mod tests {
         let whole = |header: EntryHeader, name: &[u8], content: &[u8]| {
             let mut bytes = [0; 512];
             let flags = header.flags;
-            let header = with_lengths(header, (name, &[]), content.len()).unwrap();
+            let header = with_lengths(header, name, &[], content.len()).unwrap();
             let header = EntryHeader { flags, ..header };
             let mut writer = Writer::new(&mut bytes);
             header.write(&mut writer).unwrap();
@@ -269,10 +273,13 @@ mod tests {
         for target in [&b"../b"[..], b"/b", b"b/", b""] {
             assert!(whole(header(EntryKind::HardLink), b"a", target).is_err());
         }
-        assert!(whole(EntryHeader { flags: FLAG_EXTRA, ..header(EntryKind::Failed) }, b"a", b"").is_err());
+        assert!(
+            whole(EntryHeader { flags: FLAG_EXTENSIONS, ..header(EntryKind::Failed) }, b"a", b"").is_err()
+        );
         // Extension records with an invalid length.
         assert!(
-            whole(EntryHeader { flags: FLAG_EXTRA, ..header(EntryKind::InlineFile) }, b"a", b"").is_err()
+            whole(EntryHeader { flags: FLAG_EXTENSIONS, ..header(EntryKind::InlineFile) }, b"a", b"")
+                .is_err()
         );
     }
 
@@ -284,7 +291,7 @@ mod tests {
             writer.append(header(EntryKind::InlineFile), name, b"content").unwrap();
             writer.append(header(EntryKind::Symlink), name, b"target").unwrap();
         }
-        let length = writer.seal(|_| [0; 32]);
+        let length = writer.finish(|_| [0; 32]);
         let mut state = 1u64;
         for _ in 0..20_000 {
             let mut mutated = bytes;

@@ -2,13 +2,14 @@
 //! Only between nodes with [`super::hello::FEATURE_PATCHES`].
 //!
 //! ```text
-//!  After the bits of a reply:     ┌────────────┬────────────┬────────────┬───
-//!                                 │ FormerHead │ FormerFile │ FormerFile │ …
-//!                                 └────────────┴────────────┴────────────┴───
+//!  After the bits of a reply:   ┌─────────────────┬─────────────────────┬─────────────────────┬───
+//!                               │ OldVersionsHead │ OldVersionSignature │ OldVersionSignature │ …
+//!                               └─────────────────┴─────────────────────┴─────────────────────┴───
 //!  Content of a patched entry:  ┌───────────┬───────────┬───────────┬───┬─────────────────────────────┐
 //!                               │ PatchHead │ PatchStep │ PatchStep │ … │ literal bytes of all steps  │
 //!                               └───────────┴───────────┴───────────┴───┴─────────────────────────────┘
-//! ```\n`hde` computes and applies the checksums and patches (`crates/hde/src/rsync_delta.rs`).
+//! ```
+//! `hde` computes and applies the checksums and patches (`crates/hde/src/rsync_delta.rs`).
 use super::ContentId;
 use crate::codec::records;
 
@@ -23,8 +24,8 @@ records! {
     /// The signature of the receiver's old version of a requested file.
     pub struct OldVersionSignature<'a> {
         /// The file's index in the offer, from 0.
-        pub place: u16,
-        /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `place` on. A set bit means
+        pub index: u16,
+        /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `index` on. A set bit means
         /// that an old version may exist that did not fit the reply or has another name, so the file may be offered
         /// again with its digest ([`super::ContentDigest`]).
         pub length: u32,
@@ -53,10 +54,10 @@ records! {
     }
 }
 
-/// Bytes of a [`OldVersionsHead`].
+/// Bytes of an [`OldVersionsHead`].
 pub const OLD_VERSIONS_HEAD_BYTES: usize = 8;
 
-/// Bytes of a [`OldVersionSignature`] without its sums.
+/// Bytes of an [`OldVersionSignature`] without its sums.
 pub const OLD_VERSION_SIGNATURE_BYTES: usize = 2 + 4 + 2;
 
 /// Bytes of a block's sum.
@@ -81,8 +82,8 @@ mod tests {
         let mut bytes = [0xee; 64];
         assert_eq!(OldVersionsHead { factor: 0x0201 }.encode(&mut bytes), Ok(OLD_VERSIONS_HEAD_BYTES));
         assert_eq!(bytes[..8], [1, 2, 0, 0, 0, 0, 0, 0]);
-        let former = OldVersionSignature { place: 0x0201, length: 0x0403, sums: &[7; BLOCK_SUM_BYTES] };
-        let length = former.encode(&mut bytes).unwrap();
+        let old = OldVersionSignature { index: 0x0201, length: 0x0403, sums: &[7; BLOCK_SUM_BYTES] };
+        let length = old.encode(&mut bytes).unwrap();
         assert_eq!(bytes[..length], [1, 2, 3, 4, 0, 0, 5, 0, 7, 7, 7, 7, 7]);
         assert_eq!(length, OLD_VERSION_SIGNATURE_BYTES + BLOCK_SUM_BYTES);
         let head = PatchHead { content: ContentId([9; 16]), length: 0x0201, steps: 3 };

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_is_cut_and_a_list_out_of_order_is_refused() {
+    fn a_long_list_is_truncated_and_an_unsorted_one_is_refused() {
         let many = (0..2 * CHUNK_RANGES_MAX as u64).map(|index| (index * 2 * CHUNK, (index * 2 + 1) * CHUNK));
         let list = ChunkRanges::of_bytes(many, u64::MAX);
         let mut bytes = [0; super::super::CONTROL_PAYLOAD_MAX];

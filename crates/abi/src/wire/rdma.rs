@@ -12,8 +12,8 @@ use crate::codec::{CodecError, records};
 
 records! {
     /// One side's queue pair parameters. Each side sends them once inside TLS, if both advertised
-    /// [`super::hello::FEATURE_RDMA`]. Call [`PairEnd::check`] before use.
-    pub struct PairEnd {
+    /// [`super::hello::FEATURE_RDMA`]. Call [`QueuePairInfo::check`] before use.
+    pub struct QueuePairInfo {
         /// Number of the queue pair, 24 bits.
         pub queue_pair: u32,
         /// The random initial packet sequence number, 24 bits.
@@ -36,8 +36,8 @@ records! {
     }
 
     /// Declines RDMA, so that the lane stays on TCP.
-    pub struct Unpaired<'a> {
-        /// The reason, for the user. UTF-8, at most [`UNPAIRED_TEXT_MAX`] bytes.
+    pub struct RdmaDeclined<'a> {
+        /// The reason, for the user. UTF-8, at most [`RDMA_DECLINED_TEXT_MAX`] bytes.
         pub text: &'a [u8],
     }
 }
@@ -50,15 +50,15 @@ pub const SLOTS_MIN: u16 = 2;
 pub const SLOT_BYTES_MAX: u32 = 1 << 20;
 /// Smallest slot in bytes.
 pub const SLOT_BYTES_MIN: u32 = 4096;
-/// Longest text of an [`Unpaired`] that is sent.
-pub const UNPAIRED_TEXT_MAX: usize = 512;
+/// Longest text of an [`RdmaDeclined`] that is sent.
+pub const RDMA_DECLINED_TEXT_MAX: usize = 512;
 /// Packet sizes that a port may have, in bytes (InfiniBand Architecture Specification 1.4, 9.3.1).
 pub const MTUS: [u16; 5] = [256, 512, 1024, 2048, 4096];
 
 const NUMBER_24_MAX: u32 = (1 << 24) - 1;
 const RETURNED: u32 = 1 << 31;
 
-impl PairEnd {
+impl QueuePairInfo {
     /// Validates the parameters.
     ///
     /// # Errors
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::codec::Encoded;
 
-    const END: PairEnd = PairEnd {
+    const END: QueuePairInfo = QueuePairInfo {
         queue_pair: 17,
         packet_sequence: 0x00ab_cdef,
         gid: [0xfe; 16],
@@ -144,7 +144,7 @@ mod tests {
     };
 
     #[test]
-    fn the_layout_of_an_end_is_pinned() {
+    fn layout_of_queue_pair_info_is_pinned() {
         let mut bytes = [0; 64];
         let length = END.encode(&mut bytes).unwrap();
         let golden = [
@@ -155,24 +155,24 @@ mod tests {
         ]
         .concat();
         assert_eq!(bytes[..length], golden);
-        assert_eq!(PairEnd::decode(&golden), Ok(END));
+        assert_eq!(QueuePairInfo::decode(&golden), Ok(END));
     }
 
     #[test]
-    fn impossible_ends_are_refused_by_name() {
+    fn invalid_queue_pair_fields_are_named_in_the_error() {
         assert_eq!(END.check(), Ok(()));
         let wrong = [
-            PairEnd { queue_pair: 0, ..END },
-            PairEnd { queue_pair: 1 << 24, ..END },
-            PairEnd { packet_sequence: 1 << 24, ..END },
-            PairEnd { mtu: 1500, ..END },
-            PairEnd { slots: 1, ..END },
-            PairEnd { slots: 256, ..END },
-            PairEnd { slots: 33, ..END },
-            PairEnd { slot_bytes: 0, ..END },
-            PairEnd { slot_bytes: (1 << 20) + 1, ..END },
-            PairEnd { memory_address: 0, ..END },
-            PairEnd { memory_address: u64::MAX - 5, ..END },
+            QueuePairInfo { queue_pair: 0, ..END },
+            QueuePairInfo { queue_pair: 1 << 24, ..END },
+            QueuePairInfo { packet_sequence: 1 << 24, ..END },
+            QueuePairInfo { mtu: 1500, ..END },
+            QueuePairInfo { slots: 1, ..END },
+            QueuePairInfo { slots: 256, ..END },
+            QueuePairInfo { slots: 33, ..END },
+            QueuePairInfo { slot_bytes: 0, ..END },
+            QueuePairInfo { slot_bytes: (1 << 20) + 1, ..END },
+            QueuePairInfo { memory_address: 0, ..END },
+            QueuePairInfo { memory_address: u64::MAX - 5, ..END },
         ];
         for end in wrong {
             assert!(end.check().is_err(), "{end:?}");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn immediate_values_come_back() {
+    fn immediate_values_round_trip() {
         for immediate in [
             Immediate::Data { slot: 0, length: 1 },
             Immediate::Data { slot: 127, length: NUMBER_24_MAX },

@@ -45,8 +45,9 @@ impl<'a> Safeguards<'a> {
     }
 }
 
-/// Starts the text of a [`super::Code::Draining`] abort whose cause is that a source or destination is not the directory
-/// that the job pinned. Every version retries after that code; this prefix tells control what the job waits for.
+/// Starts the text of a [`super::ErrorCode::Draining`] abort whose cause is that a source or destination is not the
+/// directory that the job pinned. Every version retries after that code; this prefix tells control what the job waits
+/// for.
 pub const ROOT_CHANGED: &str = "waits for its original file system: ";
 
 #[cfg(test)]

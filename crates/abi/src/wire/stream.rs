@@ -8,16 +8,16 @@
 //! Lanes, acknowledgements, digests and retransmission therefore work as for any object. Each part is verified before
 //! it is delivered, and both sides buffer only the parts in flight.
 //!
-//! An interrupted stream can be resumed with peers that have [`super::hello::FEATURE_LASTING`]. They confirm a part
-//! only when it is durable, and the sender buffers it until then. The first pack of the next attempt lists all buffered
-//! parts, and one object that represents all the others:
+//! An interrupted stream can be resumed with peers that have [`super::hello::FEATURE_STREAM_RESUME`]. They confirm a
+//! part only when it is durable, and the sender buffers it until then. The first pack of the next attempt lists all
+//! buffered parts, and one object that represents all the others:
 //!
 //! ```text
-//!  Object STREAM_THERE, their bytes    Object 7, PART_BYTES    Object 9, PART_BYTES    …
+//!  Object STREAM_CHECKPOINT, their bytes    Object 7, PART_BYTES    Object 9, PART_BYTES    …
 //! ```
-//! The job fails unless the receiver has that object. Its [`super::Extra::Digest`] is the XOR, over those parts, of the
-//! BLAKE3 of the part's number (`u64`, little-endian) and its own BLAKE3. The order in which the parts arrived thus
-//! does not matter.
+//! The job fails unless the receiver has that object. Its [`super::EntryExtension::Digest`] is the XOR, over those
+//! parts, of the BLAKE3 of the part's number (`u64`, little-endian) and its own BLAKE3. The order in which the parts
+//! arrived thus does not matter.
 
 /// The size of every part but the last, a multiple of the chunk size. It is small enough to buffer a few parts, and
 /// large enough that the parts in flight hide the RTT of announcing the next.

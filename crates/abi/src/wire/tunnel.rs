@@ -11,7 +11,7 @@
 //! Each direction of a connection is a byte stream with offsets from 0, and its FIN counts as one more byte. If a lane
 //! fails, unacknowledged data is retransmitted on another lane, and the receiver recognizes duplicates by their offset.
 use super::frame::checksum;
-use super::job::Code;
+use super::job::ErrorCode;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
 
 codes! {
@@ -44,7 +44,7 @@ codes! {
 }
 
 records! {
-    /// Requests a connection. Up to [`TUNNEL_WINDOW_FIRST`] bytes of data may follow immediately.
+    /// Requests a connection. Up to [`TUNNEL_INITIAL_WINDOW`] bytes of data may follow immediately.
     pub struct TunnelOpen<'a> {
         /// Bytes that the acceptor may send before the first acknowledgement.
         pub credit: u64,
@@ -60,8 +60,8 @@ records! {
 
     /// The reason for a reset.
     pub struct TunnelReset<'a> {
-        /// The error code. [`Code::Ok`] means that the connection closed cleanly and has been removed.
-        pub code: Code,
+        /// The error code. [`ErrorCode::Ok`] means that the connection closed cleanly and has been removed.
+        pub code: ErrorCode,
         /// A message for the user.
         pub text: &'a [u8],
     }
@@ -74,7 +74,7 @@ pub const TUNNEL_FLAG_OPENER: u8 = 1;
 pub const TUNNEL_FLAG_BLOCKED: u8 = 2;
 
 /// For data: the payload is a compressed block ([`super::BlockHeader`]), and `offset` refers to its decoded bytes.
-pub const TUNNEL_FLAG_CODED: u8 = 4;
+pub const TUNNEL_FLAG_COMPRESSED: u8 = 4;
 
 /// Bytes of a [`TunnelHeader`].
 pub const TUNNEL_HEADER_BYTES: usize = 24;
@@ -83,7 +83,7 @@ pub const TUNNEL_HEADER_BYTES: usize = 24;
 pub const TUNNEL_PAYLOAD_MAX: usize = (1 << 14) - TUNNEL_HEADER_BYTES;
 
 /// Bytes that the opener may send before the acceptor's first acknowledgement.
-pub const TUNNEL_WINDOW_FIRST: u64 = 64 * 1024;
+pub const TUNNEL_INITIAL_WINDOW: u64 = 64 * 1024;
 
 /// Longest target: the longest name (RFC 1035 §2.3.4), brackets, colon and port.
 pub const TUNNEL_TARGET_MAX: usize = 262;
@@ -143,7 +143,7 @@ impl TunnelHeader {
             return Err(CodecError::Checksum { what: "tunnel frame header" });
         }
         header.kind = TunnelKind::decode(&[kind])?;
-        if flags & !(TUNNEL_FLAG_OPENER | TUNNEL_FLAG_BLOCKED | TUNNEL_FLAG_CODED) != 0 {
+        if flags & !(TUNNEL_FLAG_OPENER | TUNNEL_FLAG_BLOCKED | TUNNEL_FLAG_COMPRESSED) != 0 {
             return Err(CodecError::Unknown { field: "tunnel frame flags", value: u64::from(flags) });
         }
         if usize::from(header.length) > TUNNEL_PAYLOAD_MAX {
@@ -192,8 +192,8 @@ impl<'a> TunnelFrame<'a> {
 /// header. Returns the frame's length.
 ///
 /// # Errors
-/// [`CodecError::NoRoom`] if `bytes` is too short, [`CodecError::TooLarge`] above [`TUNNEL_PAYLOAD_MAX`].
-pub fn tunnel_seal(
+/// [`CodecError::BufferTooSmall`] if `bytes` is too short, [`CodecError::TooLarge`] above [`TUNNEL_PAYLOAD_MAX`].
+pub fn write_tunnel_header(
     kind: TunnelKind,
     flags: u8,
     connection: u32,
@@ -208,8 +208,8 @@ pub fn tunnel_seal(
             max: TUNNEL_PAYLOAD_MAX as u64,
         });
     }
-    let (head, body) = bytes.split_first_chunk_mut().ok_or(CodecError::NoRoom)?;
-    let payload_crc = checksum(body.get(..length).ok_or(CodecError::NoRoom)?);
+    let (head, body) = bytes.split_first_chunk_mut().ok_or(CodecError::BufferTooSmall)?;
+    let payload_crc = checksum(body.get(..length).ok_or(CodecError::BufferTooSmall)?);
     // The check above ensures that the length fits a `u16`.
     let header = TunnelHeader { kind, flags, length: length as u16, connection, offset, payload_crc };
     *head = header.to_bytes();
@@ -219,7 +219,7 @@ pub fn tunnel_seal(
 /// Writes a complete frame with an encoded payload, and returns its length.
 ///
 /// # Errors
-/// As [`tunnel_seal`].
+/// As [`write_tunnel_header`].
 pub fn tunnel_frame<'a>(
     kind: TunnelKind,
     flags: u8,
@@ -228,10 +228,10 @@ pub fn tunnel_frame<'a>(
     payload: &impl Encoded<'a>,
     bytes: &mut [u8],
 ) -> Result<usize, CodecError> {
-    let mut writer = Writer::new(bytes.get_mut(TUNNEL_HEADER_BYTES..).ok_or(CodecError::NoRoom)?);
+    let mut writer = Writer::new(bytes.get_mut(TUNNEL_HEADER_BYTES..).ok_or(CodecError::BufferTooSmall)?);
     payload.write(&mut writer)?;
     let length = writer.written();
-    tunnel_seal(kind, flags, connection, offset, length, bytes)
+    write_tunnel_header(kind, flags, connection, offset, length, bytes)
 }
 
 #[cfg(test)]
@@ -250,14 +250,14 @@ mod tests {
         };
         let open = TunnelOpen { credit: 65_536, target: b"127.0.0.1:5432" };
         keep(tunnel_frame(TunnelKind::Open, 1, 7, 0, &open, &mut bytes), &bytes);
-        keep(tunnel_seal(TunnelKind::Accept, 0, 7, 0, 0, &mut bytes), &bytes);
+        keep(write_tunnel_header(TunnelKind::Accept, 0, 7, 0, 0, &mut bytes), &bytes);
         bytes[TUNNEL_HEADER_BYTES..][..5].copy_from_slice(b"hello");
-        keep(tunnel_seal(TunnelKind::Data, 3, 7, 0x0102_0304_0506, 5, &mut bytes), &bytes);
-        keep(tunnel_seal(TunnelKind::Fin, 1, 7, 5, 0, &mut bytes), &bytes);
+        keep(write_tunnel_header(TunnelKind::Data, 3, 7, 0x0102_0304_0506, 5, &mut bytes), &bytes);
+        keep(write_tunnel_header(TunnelKind::Fin, 1, 7, 5, 0, &mut bytes), &bytes);
         keep(tunnel_frame(TunnelKind::Ack, 0, 7, 6, &TunnelAck { credit: 99 }, &mut bytes), &bytes);
-        let reset = TunnelReset { code: Code::Forbidden, text: b"see tunnels.allow" };
+        let reset = TunnelReset { code: ErrorCode::Forbidden, text: b"see tunnels.allow" };
         keep(tunnel_frame(TunnelKind::Reset, 0, 7, 0, &reset, &mut bytes), &bytes);
-        keep(tunnel_seal(TunnelKind::Ping, 0, 0, 42, 0, &mut bytes), &bytes);
+        keep(write_tunnel_header(TunnelKind::Ping, 0, 0, 42, 0, &mut bytes), &bytes);
         keep(tunnel_frame(TunnelKind::Seek, 0, 0, 3, &HELD, &mut bytes), &bytes);
         all
     }
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(TunnelAck::decode(payload(4)), Ok(TunnelAck { credit: 99 }));
         assert_eq!(
             TunnelReset::decode(payload(5)),
-            Ok(TunnelReset { code: Code::Forbidden, text: b"see tunnels.allow" })
+            Ok(TunnelReset { code: ErrorCode::Forbidden, text: b"see tunnels.allow" })
         );
         assert_eq!(BaselineRef::decode(payload(7)), Ok(HELD));
     }
@@ -321,7 +321,8 @@ mod tests {
         kind[20..].copy_from_slice(&crc.to_le_bytes());
         assert!(matches!(TunnelHeader::from_bytes(&kind), Err(CodecError::Unknown { .. })));
         let room = TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX + 1;
-        let sealed = tunnel_seal(TunnelKind::Data, 0, 1, 0, TUNNEL_PAYLOAD_MAX + 1, &mut vec![0; room]);
+        let sealed =
+            write_tunnel_header(TunnelKind::Data, 0, 1, 0, TUNNEL_PAYLOAD_MAX + 1, &mut vec![0; room]);
         assert!(matches!(sealed, Err(CodecError::TooLarge { .. })));
     }
 

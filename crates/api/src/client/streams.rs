@@ -140,13 +140,13 @@ impl Client {
     async fn stream(
         &self,
         request: &TransferRequest,
-        way: StreamDirection,
+        direction: StreamDirection,
         work: impl FnOnce(&UnixStream) -> Result<u64, Broken> + Send + 'static,
     ) -> Result<(Transfer, Streaming), ClientError> {
         let Endpoint::Unix(control) = &self.endpoint else { return Err(ClientError::NotLocal) };
         let socket = control.with_file_name(STREAM_SOCKET);
         let transfer = self.create_transfer(request).await?;
-        match start(&socket, transfer.id, way, work) {
+        match start(&socket, transfer.id, direction, work) {
             Ok(streaming) => Ok((transfer, streaming)),
             Err(error) => {
                 // The transfer would wait for a stream that never comes. If cancelling fails too, the dataplane times
@@ -162,11 +162,11 @@ impl Client {
 fn start(
     socket: &Path,
     id: TransferId,
-    way: StreamDirection,
+    direction: StreamDirection,
     work: impl FnOnce(&UnixStream) -> Result<u64, Broken> + Send + 'static,
 ) -> io::Result<Streaming> {
     let mut connection = UnixStream::connect(socket)?;
-    let hello = StreamHello { magic: StreamHello::MAGIC, way, job: id.0 };
+    let hello = StreamHello { magic: StreamHello::MAGIC, direction, job: id.0 };
     let mut bytes = [0; STREAM_HELLO_BYTES];
     hello.encode(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     connection.write_all(&bytes)?;

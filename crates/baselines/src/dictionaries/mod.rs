@@ -19,7 +19,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
-use dwcp_abi::wire::{ContentId, DICTIONARIES_KEPT_MAX, GivenDictionary};
+use dwcp_abi::wire::{ContentId, DICTIONARIES_CACHED_MAX, DictionaryMessage};
 use dwcp_hde::{Dictionary, DictionaryError};
 
 pub use table::TrainedDictionary;
@@ -139,7 +139,7 @@ impl Dictionaries {
     ///
     /// # Errors
     /// Returns [`RefusedDictionary`] if it is invalid or does not match its ID.
-    pub fn receive(&self, holder: Holder, given: &GivenDictionary<'_>) -> Result<(), RefusedDictionary> {
+    pub fn receive(&self, holder: Holder, given: &DictionaryMessage<'_>) -> Result<(), RefusedDictionary> {
         let dictionary = Dictionary::new(given.bytes)?;
         if dictionary.id() != given.id {
             return Err(RefusedDictionary::Name);
@@ -148,7 +148,7 @@ impl Dictionaries {
         let kept = received.entry(holder.peer).or_default();
         kept.retain(|known| known.id() != given.id);
         kept.push_back(Arc::new(dictionary));
-        if kept.len() > DICTIONARIES_KEPT_MAX {
+        if kept.len() > DICTIONARIES_CACHED_MAX {
             kept.pop_front();
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, ContentId, DICTIONARIES_KEPT_MAX, GivenDictionary};
+use dwcp_abi::wire::{CONTROL_PAYLOAD_MAX, ContentId, DICTIONARIES_CACHED_MAX, DictionaryMessage};
 use dwcp_hde::{Dictionary, PreparedDictionary};
 
 use super::key::DictionaryKey;
@@ -54,7 +54,7 @@ impl TrainedDictionary {
     pub(super) fn new(dictionary: Dictionary) -> Option<Self> {
         let prepared = PreparedDictionary::new(&dictionary, LEVEL)?;
         let mut message = vec![0; CONTROL_PAYLOAD_MAX];
-        let given = GivenDictionary { id: dictionary.id(), bytes: dictionary.bytes() };
+        let given = DictionaryMessage { id: dictionary.id(), bytes: dictionary.bytes() };
         let length = given.encode(&mut message).ok()?;
         message.truncate(length);
         message.shrink_to_fit();
@@ -67,7 +67,7 @@ impl TrainedDictionary {
         &self.prepared
     }
 
-    /// The encoded [`GivenDictionary`] message for the peer.
+    /// The encoded [`DictionaryMessage`] message for the peer.
     #[must_use]
     pub fn message(&self) -> &[u8] {
         &self.message
@@ -153,7 +153,7 @@ impl Shared {
         }
         given.latest.retain(|known| *known != id);
         given.latest.push_back(id);
-        if given.latest.len() > DICTIONARIES_KEPT_MAX / 2 {
+        if given.latest.len() > DICTIONARIES_CACHED_MAX / 2 {
             given.latest.pop_front();
         }
     }

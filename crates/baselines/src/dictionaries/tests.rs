@@ -23,7 +23,7 @@ fn pack(name: &str, content: &[u8]) -> Arc<Vec<u8>> {
     let mut bytes = vec![0; content.len() + 4096];
     let mut writer = PackWriter::new(&mut bytes);
     writer.append(EntryHeader::bare(EntryKind::InlineFile), name.as_bytes(), content).unwrap();
-    let length = writer.seal(|entries| *blake3::hash(entries).as_bytes());
+    let length = writer.finish(|entries| *blake3::hash(entries).as_bytes());
     bytes.truncate(length);
     Arc::new(bytes)
 }
@@ -102,7 +102,7 @@ fn dictionary_is_sent_when_worthwhile_and_lost_when_the_peer_restarts() {
     assert!(!dictionaries.miss(&found, cost - 1), "giving it would have cost more");
     assert!(dictionaries.miss(&found, 1));
     assert!(!dictionaries.miss(&found, cost - 1), "it is on its way");
-    let given = GivenDictionary::decode(found.learned.message()).unwrap();
+    let given = DictionaryMessage::decode(found.learned.message()).unwrap();
     assert_eq!(given.id, id);
 
     let peer = Dictionaries::open(TempDir::new().unwrap().path()).unwrap();
@@ -110,15 +110,15 @@ fn dictionary_is_sent_when_worthwhile_and_lost_when_the_peer_restarts() {
     peer.receive(berlin, &given).unwrap();
     assert!(peer.received_from(berlin, id).is_some());
     assert!(peer.received_from(paris(1), id).is_none(), "it belongs to another peer");
-    let misnamed = GivenDictionary { id: ContentId([7; 16]), ..given };
+    let misnamed = DictionaryMessage { id: ContentId([7; 16]), ..given };
     assert_eq!(peer.receive(berlin, &misnamed), Err(RefusedDictionary::Name));
-    let none = GivenDictionary { bytes: b"no dictionary", ..given };
+    let none = DictionaryMessage { bytes: b"no dictionary", ..given };
     assert!(matches!(peer.receive(berlin, &none), Err(RefusedDictionary::Invalid(_))));
 
     dictionaries.confirm(paris(1), id);
     assert!(suited(1).peer_has_it);
     assert!(!suited(2).peer_has_it, "another process of the peer");
-    for other in 0..DICTIONARIES_KEPT_MAX as u8 / 2 {
+    for other in 0..DICTIONARIES_CACHED_MAX as u8 / 2 {
         assert!(suited(1).peer_has_it);
         dictionaries.confirm(paris(1), ContentId([other; 16]));
     }

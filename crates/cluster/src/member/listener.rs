@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CLUSTER_REASON_BYTES_MAX, ClusterAbout, ClusterAdmitted, ClusterFrameKind, ClusterJoin,
-    ReplicatedCommand, cluster_frame_header,
+    CLUSTER_REASON_BYTES_MAX, ClusterAdmitted, ClusterFrameKind, ClusterJoin, MemberInfo, ReplicatedCommand,
+    cluster_frame_header,
 };
 use dwcp_consensus::{ReplicaId, Wire};
 use dwcp_sys::identity::Fingerprint;
@@ -212,7 +212,7 @@ async fn process_join(local: &LocalMember, certificate: &[u8], body: &[u8]) -> R
             "the token is unknown, used or older than an hour; create one with `dwcp cluster token`".into()
         );
     }
-    let about = ClusterAbout::decode(join.about).map_err(|error| error.to_string())?;
+    let about = MemberInfo::decode(join.about).map_err(|error| error.to_string())?;
     dial_back(local, certificate, about.address).await?;
     let keys = (join.signing, join.random);
     // A node that missed the response is already a voter, and without it there may be no quorum to readmit it.

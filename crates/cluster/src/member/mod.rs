@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{ClusterAbout, ClusterFrameKind, ClusterJoin, ReplicatedCommand, ReplicatedNamed};
+use dwcp_abi::wire::{ClusterFrameKind, ClusterJoin, IdentifiedCommand, MemberInfo, ReplicatedCommand};
 use dwcp_config::Overrides;
 use dwcp_consensus::{Anchor, EpochConfig, Member, ReplicaId, TransactionId};
 use dwcp_sys::identity::Identity;
@@ -133,7 +133,7 @@ impl LocalMember {
     pub fn address(&self) -> Option<String> {
         let epoch_config = self.view().epoch_config?;
         let own = epoch_config.members.iter().find(|member| member.replica == self.me)?;
-        let about = ClusterAbout::decode(&own.about).ok()?;
+        let about = MemberInfo::decode(&own.about).ok()?;
         Some(crate::text::clean(about.address))
     }
 
@@ -178,7 +178,7 @@ impl LocalMember {
         let Some(name) = name.filter(|_| !needs_approval(command)) else {
             return self.request(bytes, None, None).await;
         };
-        let named = encoded(&ReplicatedCommand::Named(ReplicatedNamed { name, command: &bytes }))?;
+        let named = encoded(&ReplicatedCommand::Identified(IdentifiedCommand { name, command: &bytes }))?;
         let name = command_id::of_command(&named);
         self.request(named, Some(name), None).await
     }
@@ -286,7 +286,7 @@ impl LocalMember {
 
 /// Formats the members' names for an error message.
 fn listed(members: &[&Member]) -> String {
-    let name = |member: &&Member| match ClusterAbout::decode(&member.about) {
+    let name = |member: &&Member| match MemberInfo::decode(&member.about) {
         Ok(about) => crate::text::clean(about.name),
         Err(_) => member.replica.0.to_string(),
     };

@@ -1,7 +1,7 @@
 //! Inputs of an engine: commands from control, lane events, I/O completions, worker messages and timer ticks.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{ChunkHead, Code, FrameHeader, FrameKind, JobShare, PackHead, TreeOptions};
+use dwcp_abi::wire::{ChunkHead, ErrorCode, FrameHeader, FrameKind, JobShare, PackHead, TreeOptions};
 
 use super::{
     BufferId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers, OpenedObject, PackId,
@@ -44,7 +44,7 @@ pub enum Input<'a> {
     /// product.
     PathLanes { peer: PeerId, lanes: u16, window_bytes: u64 },
     /// The total rate of all lanes to a peer, if the path or a configured limit is known to cap it.
-    PathRate { peer: PeerId, bytes_per_s: Option<u64>, round_trip: Time },
+    PathRate { peer: PeerId, bytes_per_s: Option<u64>, rtt_ns: Time },
     /// The rate limit of each lane to a peer, if the operator has configured a limit.
     LaneRate { peer: PeerId, bytes_per_s: Option<u64> },
     /// Bytes were exchanged with a peer since the last `Alive`, even if no task completed. A chunk can take minutes on
@@ -81,17 +81,23 @@ pub enum Input<'a> {
     /// A chunk is in its buffer and its checksum matches.
     Chunk { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId },
     /// A chunk was received but cannot be decoded, because data that it references is missing.
-    DecodeFailed { lane: LaneId, header: FrameHeader, head: ChunkHead, buffer: BufferId, lack: MissingInput },
+    DecodeFailed {
+        lane: LaneId,
+        header: FrameHeader,
+        head: ChunkHead,
+        buffer: BufferId,
+        missing: MissingInput,
+    },
     /// A pack is in its buffer and its checksum matches.
     Pack { lane: LaneId, header: FrameHeader, head: PackHead, buffer: BufferId },
 
     /// A chunk of a source file was read and hashed.
-    Read { task: TaskId, result: Result<Hash, Code> },
+    Read { task: TaskId, result: Result<Hash, ErrorCode> },
     /// A chunk was written and hashed.
-    Written { task: TaskId, result: Result<Hash, Code>, text: &'a str },
+    Written { task: TaskId, result: Result<Hash, ErrorCode>, text: &'a str },
 
     /// A job's scanner is ready, or failed to open.
-    ScannerOpened { job: JobKey, result: Result<(), (Code, &'a str)> },
+    ScannerOpened { job: JobKey, result: Result<(), (ErrorCode, &'a str)> },
     /// The offers of the next pack. Directly precedes that pack's `Filled`.
     Offers { job: JobKey, offers: Offers },
     /// A job's next pack is filled. The pack also reports the `failures` to the receiver, and `entries` includes them.
@@ -110,13 +116,13 @@ pub enum Input<'a> {
     /// set if so little remains to be sent that splitting chunks across lanes is not worthwhile.
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored locally, so its signature must be requested from the receiver. The signature arrives
-    /// as `HearSignature`. `Prepared` always follows, but the object may stop waiting before that.
+    /// as `OnSignature`. `Prepared` always follows, but the object may stop waiting before that.
     RequestSignature { job: JobKey, object: u64, seed: u64 },
     /// The final check of an object's source file has finished.
     SourceChecked { job: JobKey, object: u64, check: FinalCheck },
 
     /// A job's destination tree is ready, or failed to open.
-    ReceiverOpened { job: JobKey, result: Result<(), (Code, &'a str)> },
+    ReceiverOpened { job: JobKey, result: Result<(), (ErrorCode, &'a str)> },
     /// A pack is unpacked and its content is durable.
     Unpacked {
         task: TaskId,
@@ -124,32 +130,32 @@ pub enum Input<'a> {
         bytes: u64,
         opened: Vec<OpenedObject>,
         failures: u64,
-        fatal: Option<(Code, &'a str)>,
+        fatal: Option<(ErrorCode, &'a str)>,
     },
     /// The target of an object that `Unpacked` omitted is open. It was delayed because existing data had to be read
     /// first.
-    Placed { job: JobKey, placed: OpenedObject },
-    /// The reply to a pack's offers: the files that the destination needs ([`dwcp_abi::wire::Wanted`]), and the totals
-    /// of those that it already `held`.
-    Wanted { job: JobKey, question: u64, missing: Vec<u8>, held: Files },
+    TargetOpened { job: JobKey, opened: OpenedObject },
+    /// The reply to a pack's offers: the files that the destination needs ([`dwcp_abi::wire::OfferReply`]), and the
+    /// totals of those that it already `held`.
+    OffersChecked { job: JobKey, offer_id: u64, missing: Vec<u8>, held: Files },
     /// An early pack timed out while waiting for its job.
     Unclaimed { task: TaskId },
     /// An object has its final name, or the commit failed.
-    Committed { job: JobKey, object: u64, result: Result<(), (Code, &'a str)> },
+    Committed { job: JobKey, object: u64, result: Result<(), (ErrorCode, &'a str)> },
     /// The signature of the existing file at an object's destination. It is empty if none could be computed.
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
     /// All of the job's data is durable, or finishing failed. `changes` is an encoded [`dwcp_abi::wire::JobChanges`],
     /// or empty.
     Finished {
         job: JobKey,
-        result: Result<(), (Code, &'a str)>,
+        result: Result<(), (ErrorCode, &'a str)>,
         failures: u64,
         text: &'a str,
         changes: &'a [u8],
     },
 
     /// A message from another worker of this node.
-    FromWorker { worker: u16, tell: WorkerMessage },
+    FromWorker { worker: u16, message: WorkerMessage },
     /// A timer tick.
     Tick,
 }

@@ -6,7 +6,7 @@ mod worker_message;
 
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{BaselineRef, Code};
+use dwcp_abi::wire::{BaselineRef, ErrorCode};
 
 pub use input::{Input, MissingInput};
 pub use output::Output;
@@ -127,7 +127,7 @@ pub struct FoundObject {
     pub extents: Vec<(u64, u64)>,
     /// The baseline that the receiver probably has, which lets the first parts be sent speculatively. The driver sends
     /// a delta against it, or the full content if it is empty. `None` if the receiver's reply must be awaited.
-    pub ahead: Option<BaselineRef>,
+    pub expected_baseline: Option<BaselineRef>,
     /// So little will be sent that splitting chunks across lanes is not worthwhile.
     pub whole: bool,
 }
@@ -138,7 +138,7 @@ pub struct OpenedObject {
     /// The object number within the job.
     pub object: u64,
     /// The result of opening the target.
-    pub place: TargetState,
+    pub target: TargetState,
     /// Its size in bytes.
     pub size: u64,
     /// Data from a previous attempt that the open file contains, as sorted ranges of whole chunks.
@@ -164,7 +164,7 @@ pub enum TargetState {
     /// The receiver already has an up-to-date file.
     Held,
     /// It cannot be stored.
-    Refused(Code),
+    Refused(ErrorCode),
 }
 
 /// The result of checking a source file again after it was read.
@@ -199,7 +199,7 @@ impl Files {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Offers {
     /// The offer's number, or 0 if the pack offers nothing.
-    pub question: u64,
+    pub offer_id: u64,
     /// Files that the pack offers without their content.
     pub offered: Files,
     /// Previously offered files whose content is in this pack.

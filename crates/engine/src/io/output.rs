@@ -2,7 +2,7 @@
 use alloc::{string::String, vec::Vec};
 
 use dwcp_abi::ipc::{Counts, JobState, Outcome};
-use dwcp_abi::wire::{BaselineRef, ChunkHead, Code, PackHead, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, ChunkHead, ErrorCode, PackHead, TreeOptions};
 
 use super::{
     BufferId, Digest, FetchSpec, FileId, Hash, JobKey, LaneId, PackId, PartialFilePolicy, PeerId, SendSpec,
@@ -31,7 +31,7 @@ pub enum Output {
     /// Receive the announced task into the buffer. Completes with `Chunk`, `Pack` or `LaneClosing`.
     Receive { lane: LaneId, buffer: BufferId },
     /// Close the lane. Completes with `LaneDown`.
-    CloseLane { lane: LaneId, code: Code, text: &'static str },
+    CloseLane { lane: LaneId, code: ErrorCode, text: &'static str },
 
     /// Read and hash a chunk. Completes with `Read`.
     Read {
@@ -54,11 +54,11 @@ pub enum Output {
         digest: Digest,
     },
 
-    /// Open a job's scanner. `asked` is set only for a peer's fetch. Completes with `ScannerOpened`.
-    OpenScanner { job: JobKey, attempt: u32, asked: Option<FetchSpec>, options: TreeOptions },
+    /// Open a job's scanner. `spec` is set only for a peer's fetch. Completes with `ScannerOpened`.
+    OpenScanner { job: JobKey, attempt: u32, spec: Option<FetchSpec>, options: TreeOptions },
     /// Fill the next pack. Completes with `Filled`.
     Fill { job: JobKey },
-    /// Fill the next pack of final directory metadata. Completes with `FinalsFilled`.
+    /// Fill the next pack of final directory metadata. Completes with `DirMetadataFilled`.
     FillDirMetadata { job: JobKey },
     /// Free a pack that is acknowledged or no longer needed.
     DropPack { pack: PackId },
@@ -68,7 +68,7 @@ pub enum Output {
     /// Process a part of a requested signature ([`dwcp_abi::wire::Signature`]).
     OnSignature { job: JobKey, object: u64, part: Vec<u8> },
     /// Process the receiver's reply to an offer, which lists the files that it needs.
-    OnOfferReply { job: JobKey, question: u64, missing: Vec<u8> },
+    OnOfferReply { job: JobKey, offer_id: u64, missing: Vec<u8> },
     /// Stop sending deltas for this file, because the receiver cannot decode them.
     SendPlain { file: FileId },
     /// Check an object's source file again. `digest` is that of the content that was read. Completes with
@@ -80,15 +80,9 @@ pub enum Output {
     /// Close a job's scanner. The driver must not feed any further input from it.
     CloseScanner { job: JobKey },
 
-    /// Open a job's destination tree. `offered` is set only if the peer started the job. `baselines` is set if the
+    /// Open a job's destination tree. `spec` is set only if the peer started the job. `baselines` is set if the
     /// sender wants to know about existing files. Completes with `ReceiverOpened`.
-    OpenReceiver {
-        job: JobKey,
-        attempt: u32,
-        offered: Option<SendSpec>,
-        options: TreeOptions,
-        baselines: bool,
-    },
+    OpenReceiver { job: JobKey, attempt: u32, spec: Option<SendSpec>, options: TreeOptions, baselines: bool },
     /// Unpack the `length` bytes after the pack head. Completes with `Unpacked`, which is empty if the tree is closed
     /// or belongs to another attempt. An `early` pack may arrive before its job: it waits for the tree, and completes
     /// with `Unclaimed` on timeout.
@@ -98,14 +92,14 @@ pub enum Output {
     /// Make an object durable under its final name. `verify` is set if a part may have been written twice or comes from
     /// a previous attempt; the file is then removed unless it matches `digest`. Completes with `Committed`.
     Commit { job: JobKey, object: u64, digest: Hash, verify: bool },
-    /// Abandon an object and remove its data. `text` is the reason, for the user. `left_out` means that the source file
+    /// Abandon an object and remove its data. `text` is the reason, for the user. `omitted` means that the source file
     /// no longer exists, which is not a failure.
-    Discard { job: JobKey, object: u64, text: String, left_out: bool },
+    Discard { job: JobKey, object: u64, text: String, omitted: bool },
     /// Finalize and close the tree. Completes with `Finished`.
     Finish { job: JobKey },
     /// Abandon a job at the receiver. After this, the driver feeds only task completions for it. A refused job has no
     /// tree, so its early packs stop waiting and complete with an empty `Unpacked`.
-    CloseReceiver { job: JobKey, leftovers: PartialFilePolicy },
+    CloseReceiver { job: JobKey, partial_files: PartialFilePolicy },
 
     /// Progress of a job, whichever node started it.
     Progress { job: JobKey, attempt: u32, state: JobState, scanned: bool, lanes: u16, counts: Counts },
@@ -123,7 +117,7 @@ pub enum Output {
         changes: Vec<u8>,
     },
     /// Send a message to another worker of this node.
-    ToWorker { worker: u16, tell: WorkerMessage },
+    ToWorker { worker: u16, message: WorkerMessage },
 }
 
 impl Output {

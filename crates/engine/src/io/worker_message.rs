@@ -1,7 +1,7 @@
 //! Messages between the engines of one node.
 use alloc::{string::String, vec::Vec};
 
-use dwcp_abi::wire::{Code, FrameHeader, JobShare, PackHead};
+use dwcp_abi::wire::{ErrorCode, FrameHeader, JobShare, PackHead};
 
 use super::{FileId, Hash, JobKey, OpenedObject, PackId, PeerId, Source};
 
@@ -16,15 +16,15 @@ pub enum WorkerMessage {
     /// The sending worker's lane count for this incarnation of the peer. `lost` means that a lane failed and frames may
     /// be lost. `has_left` means that the peer closed the most recently closed lane.
     Lanes { peer: PeerId, instance: u64, lanes: u16, lost: bool, has_left: bool },
-    /// Repeats [`super::Input::Greeted`] to the other workers.
-    Greeted { peer: PeerId, accepts_urgent: bool },
+    /// Repeats [`super::Input::PeerFeatures`] to the other workers.
+    PeerFeatures { peer: PeerId, accepts_urgent: bool },
 
     /// From the home: the job has work for `streams` lanes across all workers. 0 means as many as the path can use.
     Work { job: JobKey, attempt: u32, streams: u16 },
     /// From the home: the job's weight and rate limit.
     Share { job: JobKey, share: JobShare },
     /// From a carrier: idle lanes request work.
-    Want { job: JobKey, attempt: u32 },
+    RequestWork { job: JobKey, attempt: u32 },
     /// From the home: send this part.
     Part {
         job: JobKey,
@@ -32,7 +32,7 @@ pub enum WorkerMessage {
         /// The part must not be split into pieces smaller than a chunk.
         whole: bool,
         /// The part is speculative: the receiver may not have opened its target yet.
-        ahead: bool,
+        speculative: bool,
         object: u64,
         file: FileId,
         size: u64,
@@ -45,7 +45,14 @@ pub enum WorkerMessage {
     /// From the home: no work is left. `Work` follows when there is more.
     NoWork { job: JobKey, attempt: u32 },
     /// From a carrier: the part was read and is being sent.
-    PartRead { job: JobKey, attempt: u32, object: u64, part: (u64, u64), result: Result<Hash, Code> },
+    PartRead {
+        job: JobKey,
+        attempt: u32,
+        object: u64,
+        offset: u64,
+        length: u64,
+        result: Result<Hash, ErrorCode>,
+    },
     /// From a carrier: the part was acknowledged. It took `wire` bytes on the wire.
     PartDone { job: JobKey, attempt: u32, object: u64, length: u64, wire: u64 },
     /// From a carrier: the pack was acknowledged. It took `wire` bytes on the wire.
@@ -53,27 +60,35 @@ pub enum WorkerMessage {
     /// From a carrier: `wire` bytes were wasted and must be retransmitted.
     Resent { job: JobKey, attempt: u32, wire: u64 },
     /// From a carrier whose lanes failed: returns a part to the home.
-    PartBack { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64, source: Source },
+    PartReturned { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64, source: Source },
     /// From a carrier whose lanes failed: returns a pack to the home.
-    PackBack { job: JobKey, attempt: u32, pack: PackId, number: u64, entries: u64, bytes: u64, weight: u64 },
+    PackReturned {
+        job: JobKey,
+        attempt: u32,
+        pack: PackId,
+        number: u64,
+        entries: u64,
+        bytes: u64,
+        weight: u64,
+    },
     /// From the home: the job has ended.
-    JobGone { job: JobKey },
+    JobEnded { job: JobKey },
 
     /// From the receiving home: write chunks of this object to this file.
     Object { job: JobKey, attempt: u32, object: u64, file: FileId, size: u64 },
     /// From the receiving home: accept no more chunks of this object.
-    ObjectGone { job: JobKey, attempt: u32, object: u64 },
+    ObjectClosed { job: JobKey, attempt: u32, object: u64 },
     /// The sending worker has no more writes of the object in flight.
-    ObjectQuiet { job: JobKey, attempt: u32, object: u64 },
+    ObjectDrained { job: JobKey, attempt: u32, object: u64 },
     /// From the worker that received a chunk: the result of writing it. It took `wire` bytes on the wire.
-    Wrote {
+    Written {
         job: JobKey,
         attempt: u32,
         object: u64,
         offset: u64,
         length: u64,
         wire: u64,
-        result: Result<Hash, (Code, String)>,
+        result: Result<Hash, (ErrorCode, String)>,
     },
     /// From the worker that received a chunk: it could not be decoded.
     DecodeFailed { job: JobKey, attempt: u32, object: u64, offset: u64, length: u64 },
@@ -86,7 +101,7 @@ pub enum WorkerMessage {
         bytes: u64,
         opened: Vec<OpenedObject>,
         failures: u64,
-        fatal: Option<(Code, String)>,
+        fatal: Option<(ErrorCode, String)>,
     },
 }
 

@@ -61,7 +61,7 @@ impl RateController {
     /// Sets the rate if cross traffic is present, and returns whether it is.
     pub(super) fn share_with_cross_traffic(
         &mut self,
-        span_ns: Time,
+        interval_ns: Time,
         delivered: f64,
         queue_delay_ns: Time,
         loss: f64,
@@ -69,7 +69,7 @@ impl RateController {
         if self.fairness != Fairness::Fair {
             return false;
         }
-        let interval = self.measure_interval(span_ns, delivered, queue_delay_ns, loss);
+        let interval = self.measure_interval(interval_ns, delivered, queue_delay_ns, loss);
         self.cross_traffic.record(self.now, &interval, self.jitter.most_sent());
         let was_present = self.cross_traffic.is_present();
         let rate = if was_present {
@@ -94,11 +94,17 @@ impl RateController {
         true
     }
 
-    fn measure_interval(&self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) -> Interval {
+    fn measure_interval(
+        &self,
+        interval_ns: Time,
+        delivered: f64,
+        queue_delay_ns: Time,
+        loss: f64,
+    ) -> Interval {
         // Ambient delay learned since the detection may be the other flow's queue, so use the earlier value.
         let ambient_delay_ns =
             if self.cross_traffic.is_present() { self.cross_traffic.ambient_delay_ns } else { 0 };
-        let Bounds { low_ns, high_ns } = Bounds::new(self.fairness, self.rtt_min_ns, (ambient_delay_ns, 0));
+        let Bounds { low_ns, high_ns } = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, 0);
         let queue = if queue_delay_ns > high_ns {
             Queue::Large
         } else if queue_delay_ns < low_ns {
@@ -106,7 +112,7 @@ impl RateController {
         } else {
             Queue::Small
         };
-        let segments = delivered * span_ns as f64 / 1e9 / SEGMENT_BYTES;
+        let segments = delivered * interval_ns as f64 / 1e9 / SEGMENT_BYTES;
         let lost = (loss - self.loss * RANDOM_LOSS_FACTOR) * segments;
         let arrived = 2.0 * delivered - self.latest;
         Interval { rate: self.rate, arrived, delivered, loss, lost, queue_delay_ns, queue }

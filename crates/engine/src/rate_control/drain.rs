@@ -25,7 +25,7 @@ impl Drain {
     /// Records an interval's pacing and delivery rates, in bytes per second. Delivery exceeds the pacing rate while our
     /// queue drains, and falls short of it while our queue grows. Only intervals in which neither happens add to the
     /// expected drop.
-    pub(super) fn advance(&mut self, span_ns: Time, rate: f64, delivered: f64) {
+    pub(super) fn advance(&mut self, interval_ns: Time, rate: f64, delivered: f64) {
         let [before, latest] = self.latest;
         self.latest = [latest, rate];
         let (least, most) = (before.min(latest).min(rate), before.max(latest).max(rate));
@@ -33,7 +33,7 @@ impl Drain {
         let is_even = most < least * 1.1 && delivered > least * 0.9 && delivered < most * 1.05;
         if is_even {
             self.expected_drop_ns +=
-                (1.0 - delivered / self.bottleneck_rate.max(1.0)).max(0.0) * span_ns as f64;
+                (1.0 - delivered / self.bottleneck_rate.max(1.0)).max(0.0) * interval_ns as f64;
         }
     }
 

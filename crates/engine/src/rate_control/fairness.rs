@@ -18,7 +18,8 @@ impl Bounds {
     pub(super) fn new(
         fairness: Fairness,
         rtt_min_ns: Time,
-        (ambient_delay_ns, ack_delay_ns): (Time, Time),
+        ambient_delay_ns: Time,
+        ack_delay_ns: Time,
     ) -> Self {
         let least = (rtt_min_ns / 16).max(QUEUE_NOISE_NS / 4);
         let width = (rtt_min_ns / 12).max(QUEUE_NOISE_NS);

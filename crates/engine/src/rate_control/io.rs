@@ -88,13 +88,13 @@ pub enum Reason {
     /// The path has a low RTT.
     Short,
     /// Startup has not found the capacity yet.
-    Searching,
+    Startup,
     /// A queue had built up.
     Queue,
     /// Loss exceeded the usual rate of this path.
     Loss,
     /// The path had headroom.
-    Room,
+    Headroom,
     /// The sender was app-limited.
-    Demand,
+    AppLimited,
 }

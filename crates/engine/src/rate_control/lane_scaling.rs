@@ -8,7 +8,7 @@ use crate::io::Time;
 pub(super) struct Scaling {
     lanes: u64,
     /// Consecutive intervals in which the lanes were the limit.
-    thin: u32,
+    lane_limited_intervals: u32,
     trial: Option<Trial>,
     /// Intervals until the next trial is allowed.
     pause: u32,
@@ -43,7 +43,7 @@ pub(super) struct Interval {
 
 impl Scaling {
     pub(super) const fn new(lanes: u64) -> Self {
-        Self { lanes, thin: 0, trial: None, pause: 0 }
+        Self { lanes, lane_limited_intervals: 0, trial: None, pause: 0 }
     }
 
     pub(super) fn lanes(&self) -> u64 {
@@ -60,7 +60,8 @@ impl Scaling {
 
     fn follow(&mut self, interval: &Interval) {
         self.pause = self.pause.saturating_sub(1);
-        self.thin = if interval.is_lane_limited { self.thin + 1 } else { 0 };
+        self.lane_limited_intervals =
+            if interval.is_lane_limited { self.lane_limited_intervals + 1 } else { 0 };
         let more = (self.lanes * interval.scaling_thousandths).div_ceil(1000).min(interval.most);
         let is_short = 2 * interval.wanted >= 3 * self.lanes;
         if let Some(trial) = &mut self.trial {
@@ -76,12 +77,15 @@ impl Scaling {
             if interval.delivered < trial.before * interval.required_gain(trial.from, self.lanes) {
                 (self.lanes, self.pause) = (trial.from, PAUSE_INTERVALS);
             }
-            (self.trial, self.thin) = (None, 0);
+            (self.trial, self.lane_limited_intervals) = (None, 0);
             return;
         }
         if is_short || interval.is_idle && 3 * interval.wanted <= 2 * self.lanes {
             self.lanes = interval.wanted;
-        } else if self.thin >= LANE_LIMITED_INTERVALS && self.pause == 0 && more > self.lanes {
+        } else if self.lane_limited_intervals >= LANE_LIMITED_INTERVALS
+            && self.pause == 0
+            && more > self.lanes
+        {
             self.trial = Some(Trial { from: self.lanes, before: interval.delivered, intervals: 0 });
             self.lanes = more;
         }
@@ -137,7 +141,8 @@ impl RateController {
             (rate * self.piece_ns() / 1e9 / PIECE) as u64
         };
         let (configured, lanes_max) = (u64::from(self.config.lanes_min), u64::from(self.config.lanes_max));
-        let few = if self.phase == Phase::Starting { configured } else { LANES_LEAST_KNOWN.min(configured) };
+        let few =
+            if self.phase == Phase::Starting { configured } else { SLOW_PATH_LANES_MIN.min(configured) };
         let most = most.clamp(few, lanes_max);
         let least = configured.min(most);
         (least, lanes.clamp(least, most))
@@ -154,7 +159,7 @@ const LANE_WINDOW_BYTES: f64 = 2_097_152.0;
 /// Eight segments per 40 ms, the time for which Linux may delay an ACK (`TCP_DELACK_MIN`).
 const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
 /// The minimum lane count if the rate is known to be low, so that a piece does not take a minute.
-const LANES_LEAST_KNOWN: u64 = 2;
+const SLOW_PATH_LANES_MIN: u64 = 2;
 const PIECE: f64 = dwcp_abi::wire::PIECE_BYTES as f64;
 const PIECE_NS: Time = 200_000_000;
 /// Intervals for which the lanes must be the limit before a trial starts.
@@ -198,14 +203,14 @@ mod tests {
     #[test]
     fn added_lanes_stay_if_throughput_rises() {
         let mut scaling = Scaling::new(16);
-        let thin = |lanes: u64, most: f64| Interval {
+        let lane_limited_intervals = |lanes: u64, most: f64| Interval {
             delivered: (lanes as f64 * 1e5).min(most),
             is_lane_limited: true,
             ..INTERVAL
         };
-        (0..100).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
+        (0..100).for_each(|_| scaling.step(&lane_limited_intervals(scaling.lanes(), 3.5e6)));
         assert_eq!(scaling.lanes(), 36, "the third step, from 36 to 54, gained nothing");
-        (0..PAUSE_INTERVALS / 2).for_each(|_| scaling.step(&thin(scaling.lanes(), 3.5e6)));
+        (0..PAUSE_INTERVALS / 2).for_each(|_| scaling.step(&lane_limited_intervals(scaling.lanes(), 3.5e6)));
         assert_eq!(scaling.lanes(), 36, "a failed trial is not repeated soon");
     }
 

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forgets_what_is_older_than_the_window() {
+    fn samples_older_than_the_window_expire() {
         let mut maximum = MaxFilter::default();
         for (now, value, expected) in
             [(1, 5.0, 5.0), (2, 3.0, 5.0), (6, 4.0, 5.0), (12, 1.0, 4.0), (17, 2.0, 2.0), (18, 9.0, 9.0)]

@@ -14,10 +14,10 @@
 //! Not all delay comes from our queue: slow lanes see delayed ACKs, other flows fill the same buffer, and radio links
 //! have jitter. Delay counts as ambient if it does not shrink when we send less than the delivery rate ([`drain`]), or
 //! if it shrinks faster than a queue can ([`jitter`]). If a small queue persists, the controller tries a higher rate
-//! and keeps it if the data arrives ([`probe`]). Loss-based cross traffic gets its share ([`company`]).
+//! and keeps it if the data arrives ([`probe`]). Loss-based cross traffic gets its share ([`cross_traffic`]).
 //!
-//! [`io`] defines the inputs and outputs, [`search`] is the startup phase, [`steering`] is the steady state, and
-//! [`scaling`] chooses the number of lanes.
+//! [`io`] defines the inputs and outputs, [`startup`] and [`steady_state`] are the two phases, and
+//! [`lane_scaling`] chooses the number of lanes.
 mod cross_traffic;
 mod drain;
 mod fairness;
@@ -136,8 +136,10 @@ impl RateController {
     #[must_use]
     pub fn interval_ns(&self) -> Time {
         match self.mode {
-            PathMode::Datacenter if self.rtt_min_ns > 0 => SPAN_MAX_NS,
-            PathMode::Datacenter | PathMode::Internet => self.rtt_min_ns.clamp(SPAN_MIN_NS, SPAN_MAX_NS),
+            PathMode::Datacenter if self.rtt_min_ns > 0 => INTERVAL_MAX_NS,
+            PathMode::Datacenter | PathMode::Internet => {
+                self.rtt_min_ns.clamp(INTERVAL_MIN_NS, INTERVAL_MAX_NS)
+            }
         }
     }
 
@@ -313,7 +315,7 @@ impl RateController {
     }
 
     fn step_startup(&mut self, arrived: f64, queue_delay_ns: Time, loss: f64) {
-        self.reason = Reason::Searching;
+        self.reason = Reason::Startup;
         self.queue_delay_ns = queue_delay_ns;
         let (rtt_min_ns, backlogged_intervals, lanes) =
             (self.rtt_min_ns, self.backlogged_intervals, self.config.lanes_min);
@@ -352,8 +354,8 @@ const LOSSY_ABOVE_NS: Time = 4_500_000;
 const DATACENTER_BELOW_NS: Time = 4_000_000;
 /// Window of the long-term maximum of the delivery rate.
 const LONG_NS: Time = 4_000_000_000;
-const SPAN_MIN_NS: Time = 40_000_000;
-const SPAN_MAX_NS: Time = 500_000_000;
+const INTERVAL_MIN_NS: Time = 40_000_000;
+const INTERVAL_MAX_NS: Time = 500_000_000;
 /// Backlogged intervals after which measurements are no longer affected by an app-limited period.
 const BACKLOGGED_INTERVALS: u32 = 3;
 /// Intervals after startup during which a spurious delay resumes it.

@@ -128,7 +128,7 @@ impl Startup {
         } else {
             0.0
         };
-        let windows = FREE_WINDOWS * f64::from(interval.lanes) * FIRST_WINDOW_BYTES;
+        let windows = FREE_WINDOWS * f64::from(interval.lanes) * INITIAL_WINDOW_BYTES;
         (self.peak * growth).max(ahead).max(windows * 1e9 / interval.rtt_min_ns.max(1) as f64)
     }
 }
@@ -150,7 +150,7 @@ const USED: f64 = 0.8;
 /// Growth per interval that shows lanes in unrestricted slow start.
 const DOUBLES: f64 = 1.6;
 /// A lane's initial window (RFC 6928).
-const FIRST_WINDOW_BYTES: f64 = 14_600.0;
+const INITIAL_WINDOW_BYTES: f64 = 14_600.0;
 /// Before any measurement, the minimum number of lanes may double twice, because feedback lags by two RTTs.
 const FREE_WINDOWS: f64 = 4.0;
 /// A retransmission ratio that only a buffer overflow explains.

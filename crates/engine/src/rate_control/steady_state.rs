@@ -9,14 +9,14 @@ use super::{BACKLOGGED_INTERVALS, DRAIN, LOSS_JUMP, RateController, Reason, USED
 use crate::io::Time;
 
 impl RateController {
-    pub(super) fn steer(&mut self, span_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
+    pub(super) fn steer(&mut self, interval_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
         if self.backlogged_intervals == 0 {
             // Start the next burst at a rate that was actually delivered. With cross traffic, this would cost short
             // jobs all that they gain.
             if !self.cross_traffic.is_present() {
                 self.rate = self.rate.min(self.delivered_long.value().max(self.bottleneck_rate * DRAIN));
             }
-            self.reason = Reason::Demand;
+            self.reason = Reason::AppLimited;
         }
         if self.backlogged_intervals < BACKLOGGED_INTERVALS {
             if let Some(carried) = self.cross_traffic.on_idle() {
@@ -34,12 +34,12 @@ impl RateController {
         // Cap the allowance for jitter, so that a real queue cannot persist forever.
         let ambient_delay_ns =
             self.ambient_delay_ns.max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2));
-        let Bounds { low_ns: low, high_ns: high } =
-            Bounds::new(self.fairness, self.rtt_min_ns, (ambient_delay_ns, ack_delay_ns));
+        let bounds = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, ack_delay_ns);
+        let Bounds { low_ns: low, high_ns: high } = bounds;
         if is_contended && queue_delay_ns > high {
             return self.yield_to_others();
         }
-        if self.share_with_cross_traffic(span_ns, delivered, queue_delay_ns, loss) {
+        if self.share_with_cross_traffic(interval_ns, delivered, queue_delay_ns, loss) {
             return;
         }
         // Data sent now meets a queue that has shrunk by another step. Until half of the queue has drained, the
@@ -48,7 +48,7 @@ impl RateController {
         let has_shrunk = self.drain.is_some_and(|drain| queue_delay_ns <= drain.queue_delay_ns / 2);
         let is_draining = self.draining && has_shrunk && next_ns <= high;
         if queue_delay_ns > high && !is_draining || self.is_lossy(loss) {
-            self.cut_rate((span_ns, delivered), (queue_delay_ns, loss), (low, high));
+            self.cut_rate(interval_ns, delivered, queue_delay_ns, loss, bounds);
             return;
         }
         self.drain = None;
@@ -61,8 +61,8 @@ impl RateController {
         } else if delivered > self.rate * USED {
             self.probe = Probe::default();
             let gain = if is_contended && self.scavenger.may_return() { GAIN_MODEST } else { self.gain() };
-            self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * AHEAD_MAX);
-            self.reason = Reason::Room;
+            self.rate = (self.rate * (1.0 + gain)).min(self.delivered.value() * LEAD_MAX);
+            self.reason = Reason::Headroom;
         }
     }
 
@@ -78,10 +78,13 @@ impl RateController {
     /// Cuts the rate below the delivery rate. If earlier cuts did not reduce the delay, treats it as ambient instead.
     fn cut_rate(
         &mut self,
-        (span_ns, delivered): (Time, f64),
-        (queue_delay_ns, loss): (Time, f64),
-        (low, high): (Time, Time),
+        interval_ns: Time,
+        delivered: f64,
+        queue_delay_ns: Time,
+        loss: f64,
+        bounds: Bounds,
     ) {
+        let Bounds { low_ns: low, high_ns: high } = bounds;
         self.probe = Probe::default();
         self.streak = 0;
         let initial = Drain {
@@ -94,13 +97,13 @@ impl RateController {
             intervals: EFFECT_INTERVALS,
         };
         let drain = self.drain.get_or_insert(initial);
-        drain.advance(span_ns, self.rate, delivered);
+        drain.advance(interval_ns, self.rate, delivered);
         drain.least_ns = drain.least_ns.min(queue_delay_ns);
         if queue_delay_ns > high && drain.has_failed(queue_delay_ns, self.rtt_min_ns) {
             self.ambient_delay_ns = drain.least_ns;
             self.rate = self.rate.max(drain.rate);
-            self.bottleneck_rate = self.rate * AHEAD_MAX;
-            self.reason = Reason::Room;
+            self.bottleneck_rate = self.rate * LEAD_MAX;
+            self.reason = Reason::Headroom;
             (self.drain, self.draining) = (None, false);
             self.resume_startup();
             return;
@@ -128,8 +131,8 @@ impl RateController {
             ProbeDecision::Try => self.rate *= 1.0 + probe::STEP,
             ProbeDecision::Delivered => {
                 // The bottleneck rate is higher than estimated.
-                self.bottleneck_rate = self.rate * AHEAD_MAX;
-                self.reason = Reason::Room;
+                self.bottleneck_rate = self.rate * LEAD_MAX;
+                self.reason = Reason::Headroom;
             }
             ProbeDecision::Full => {
                 self.ambient_delay_ns = 0;
@@ -150,9 +153,9 @@ impl RateController {
     fn gain(&mut self) -> f64 {
         if self.rate > self.bottleneck_rate * 0.94 && self.rate < self.bottleneck_rate * 1.06 {
             self.streak = 0;
-            return GAIN_FIRST;
+            return GAIN_INITIAL;
         }
-        let gain = GAIN_FIRST * f64::from(1u32 << self.streak.min(5));
+        let gain = GAIN_INITIAL * f64::from(1u32 << self.streak.min(5));
         self.streak += 1;
         gain.min(GAIN_MAX)
     }
@@ -180,9 +183,9 @@ impl RateController {
     }
 }
 
-const GAIN_FIRST: f64 = 0.01;
+const GAIN_INITIAL: f64 = 0.01;
 const GAIN_MAX: f64 = 0.25;
-const AHEAD_MAX: f64 = 1.25;
+const LEAD_MAX: f64 = 1.25;
 const CUT_MIN: f64 = 0.02;
 const CUT_MAX: f64 = 0.3;
 pub(super) const SEGMENT_BYTES: f64 = 1448.0;

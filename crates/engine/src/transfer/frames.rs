@@ -4,7 +4,7 @@ use alloc::string::String;
 
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
-    Ack, Close, Code, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone,
+    Ack, Close, ErrorCode, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone,
     JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature,
     SignatureRequest,
 };
@@ -31,12 +31,12 @@ impl Engine {
                 self.cx.handle_pong(lane, payload);
                 Ok(())
             }
-            FrameKind::TaskBack => {
-                self.send.task_back(&mut self.cx, lane, payload);
+            FrameKind::TaskReturn => {
+                self.send.task_returned(&mut self.cx, lane, payload);
                 Ok(())
             }
             FrameKind::Close => {
-                Close::decode(payload).map(|_| self.cx.close_lane(lane, Code::Ok, "closed by the peer"))
+                Close::decode(payload).map(|_| self.cx.close_lane(lane, ErrorCode::Ok, "closed by the peer"))
             }
             // The driver handles this frame.
             FrameKind::Dictionary => Ok(()),
@@ -49,7 +49,7 @@ impl Engine {
             | FrameKind::ObjectPlain
             | FrameKind::SignatureRequest
             | FrameKind::Signature
-            | FrameKind::Wanted
+            | FrameKind::OfferReply
             | FrameKind::JobEnd
             | FrameKind::JobDone
             | FrameKind::JobAbort
@@ -68,7 +68,7 @@ impl Engine {
             }
         };
         if result.is_err() {
-            self.cx.close_lane(lane, Code::Protocol, "sent a malformed frame");
+            self.cx.close_lane(lane, ErrorCode::Protocol, "sent a malformed frame");
         }
     }
 
@@ -84,10 +84,15 @@ impl Engine {
         if self.try_job_frame(job, header.kind, payload).is_err() {
             let text = "the peer sent a malformed frame for this job; compare the versions of both nodes";
             if self.cx.jobs.contains(job) {
-                self.stop(job, Code::Protocol, text);
+                self.stop(job, ErrorCode::Protocol, text);
             } else if let Ok(attempt) = u32::try_from(header.sequence) {
                 // A newer version may request an option that this version does not know.
-                self.receive.refuse_job(&mut self.cx, AttemptId { job, attempt }, Code::Protocol, UNKNOWN);
+                self.receive.refuse_job(
+                    &mut self.cx,
+                    AttemptId { job, attempt },
+                    ErrorCode::Protocol,
+                    UNKNOWN,
+                );
             }
         }
     }
@@ -99,7 +104,7 @@ impl Engine {
         let current = self.send.attempt_of(job).or_else(|| self.receive.attempt_of(job));
         let is_final = matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone);
         if current.is_none() && !is_final {
-            self.cx.answer_unknown(job, attempt);
+            self.cx.reply_to_unknown(job, attempt);
         }
         current == Some(attempt)
     }
@@ -130,7 +135,7 @@ impl Engine {
                 if send.contains(job) {
                     send.object_done(cx, job, done);
                 } else {
-                    receive.object_given_up(cx, job, done);
+                    receive.object_abandoned(cx, job, done);
                 }
             }
             FrameKind::ObjectPlain => send.object_plain(cx, job, ObjectPlain::decode(payload)?),
@@ -141,12 +146,12 @@ impl Engine {
                 let object = Signature::decode(payload)?.object;
                 send.signature_part(cx, job, object, payload);
             }
-            FrameKind::Wanted => {
+            FrameKind::OfferReply => {
                 let reply = OfferReply::decode(payload)?;
                 if send.contains(job) {
                     send.offer_answered(cx, job, &reply);
                 } else {
-                    receive.offer_queried(cx, job, reply.question);
+                    receive.offer_queried(cx, job, reply.offer_id);
                 }
             }
             FrameKind::JobEnd => receive.job_ended(cx, job, JobEnd::decode(payload)?),
@@ -166,7 +171,7 @@ impl Engine {
             | FrameKind::Ack
             | FrameKind::Ping
             | FrameKind::Pong
-            | FrameKind::TaskBack
+            | FrameKind::TaskReturn
             | FrameKind::JobShare
             | FrameKind::Dictionary
             | FrameKind::Close => {
@@ -187,7 +192,7 @@ impl Engine {
     }
 
     /// Aborts a job in either direction, and notifies the peer.
-    pub(super) fn stop(&mut self, job: JobKey, code: Code, text: &str) {
+    pub(super) fn stop(&mut self, job: JobKey, code: ErrorCode, text: &str) {
         if self.send.contains(job) {
             self.send.abort(&mut self.cx, job, code, text);
         } else {

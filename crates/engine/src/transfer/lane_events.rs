@@ -1,5 +1,5 @@
 //! Coordinates both sides when a lane comes up or closes, here or on another worker, and when a peer restarts.
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 
 use super::Engine;
 use super::lanes::{NewLane, Sending};
@@ -23,13 +23,17 @@ impl Engine {
         state.dial_error.clear();
         state.has_left = false;
         let had_multiple_lanes = state.has_multiple_lanes();
-        state.resync |= state.lanes_everywhere() == 0;
+        state.resync |= state.total_lanes() == 0;
         state.lanes.push(lane);
         let is_new = !had_multiple_lanes && state.has_multiple_lanes();
         self.send.update_standby_lanes(&mut self.cx, peer);
         self.cx.broadcast_lanes(peer, false);
         if !current {
-            return self.cx.close_lane(lane, Code::Ok, "the peer has restarted since the lane was opened");
+            return self.cx.close_lane(
+                lane,
+                ErrorCode::Ok,
+                "the peer has restarted since the lane was opened",
+            );
         }
         // The accepting side sends nothing until it has received a frame.
         self.send.send_first_ping(&mut self.cx, lane);
@@ -69,7 +73,7 @@ impl Engine {
         peer.resync = true;
         peer.has_left = lane.left;
         // A peer that is now the only one may take all buffers.
-        self.receive.feed_starving(&mut self.cx);
+        self.receive.grant_buffers(&mut self.cx);
         for task in lane.ready {
             self.send.return_task(&mut self.cx, task);
         }
@@ -102,7 +106,7 @@ impl Engine {
         state.window = 0;
         for lane in state.lanes.clone() {
             if self.cx.lanes.get_mut(lane).is_some_and(|lane| lane.instance != instance) {
-                self.cx.close_lane(lane, Code::Ok, "the peer restarted");
+                self.cx.close_lane(lane, ErrorCode::Ok, "the peer restarted");
             }
         }
         self.peer_restarted(peer);
@@ -115,7 +119,7 @@ impl Engine {
         self.peer_instance(peer, instance);
         let state = self.cx.peers.get_or_insert(peer);
         let had_multiple_lanes = state.has_multiple_lanes();
-        state.resync |= lost || state.lanes_everywhere() == 0;
+        state.resync |= lost || state.total_lanes() == 0;
         state.elsewhere.insert(worker, lanes);
         state.has_left = has_left;
         let is_new = !had_multiple_lanes && state.has_multiple_lanes();
@@ -129,15 +133,15 @@ impl Engine {
         let state = self.cx.peers.get_or_insert(peer);
         state.dial_error.clear();
         state.dial_error.push_str(text);
-        if state.lanes_everywhere() == 0 {
-            self.send.give_up_cancelled(&mut self.cx, peer);
+        if state.total_lanes() == 0 {
+            self.send.abort_cancelled(&mut self.cx, peer);
         }
     }
 
     /// Records whether a peer accepts the urgent flag. All workers are notified, because a job's home may have no lane.
     pub(super) fn set_peer_features(&mut self, peer: PeerId, accepts_urgent: bool) {
         self.cx.peers.get_or_insert(peer).accepts_urgent = accepts_urgent;
-        self.cx.outputs.broadcast(&WorkerMessage::Greeted { peer, accepts_urgent });
+        self.cx.outputs.broadcast(&WorkerMessage::PeerFeatures { peer, accepts_urgent });
     }
 
     /// Handles a peer restart. The new incarnation knows none of the jobs that the previous one accepted.

@@ -301,7 +301,7 @@ pub(super) enum Incoming {
         since: Time,
     },
     /// A task whose header arrived, and that has no buffer yet.
-    Starving,
+    AwaitingBuffer,
     Into(BufferId),
 }
 

@@ -28,7 +28,7 @@ mod worker_messages;
 
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{Code, FrameHeader};
+use dwcp_abi::wire::{ErrorCode, FrameHeader};
 
 use crate::counters::ErrorCounters;
 use crate::io::{FetchSpec, FileId, Input, JobKey, LaneId, Output, Owner, PeerId, SendSpec, Time};
@@ -77,7 +77,7 @@ impl Engine {
             Input::Cancel { job } if send.contains(job) => send.cancel(cx, job),
             Input::Cancel { job } => receive.cancel(cx, job),
             // `Again` signals that another attempt follows, so peers of every version keep their partial files.
-            Input::Pause { job } => self.stop(job, Code::Again, "paused by the operator"),
+            Input::Pause { job } => self.stop(job, ErrorCode::Again, "paused by the operator"),
             Input::Share { job, share } if send.contains(job) => send.set_share(cx, job, share),
             Input::Share { job, share } => receive.set_share(cx, job, share),
             Input::Settings { initial_streams, max_streams, timeout } => {
@@ -85,9 +85,7 @@ impl Engine {
                 send.set_lane_limits(cx, initial_streams, max_streams);
             }
             Input::PathLanes { peer, lanes, window_bytes } => send.path_lanes(cx, peer, lanes, window_bytes),
-            Input::PathRate { peer, bytes_per_s, round_trip } => {
-                send.path_rate(cx, peer, bytes_per_s, round_trip)
-            }
+            Input::PathRate { peer, bytes_per_s, rtt_ns } => send.path_rate(cx, peer, bytes_per_s, rtt_ns),
             Input::LaneRate { peer, bytes_per_s } => cx.lane_rate(peer, bytes_per_s),
             Input::Alive { peer } => cx.peers.get_or_insert(peer).alive = cx.now,
             Input::Deltas { peer, worthwhile } => cx.peers.get_or_insert(peer).deltas = worthwhile,
@@ -105,8 +103,8 @@ impl Engine {
             Input::Chunk { lane, header, head, buffer } => {
                 receive.chunk_received(cx, lane, header, head, buffer)
             }
-            Input::DecodeFailed { lane, header, head, buffer, lack } => {
-                receive.handle_undecodable(cx, lane, header, head, buffer, lack)
+            Input::DecodeFailed { lane, header, head, buffer, missing } => {
+                receive.handle_undecodable(cx, lane, header, head, buffer, missing)
             }
             Input::Pack { lane, header, head, buffer } => {
                 receive.pack_received(cx, lane, header, head, buffer)
@@ -118,8 +116,8 @@ impl Engine {
                 send.filled(cx, job, pack, PackTotals { entries, bytes, failures }, objects, end)
             }
             Input::Offers { job, offers } => send.offers(job, offers),
-            Input::Wanted { job, question, missing, held } => {
-                receive.offers_checked(cx, job, question, missing, held)
+            Input::OffersChecked { job, offer_id, missing, held } => {
+                receive.offers_checked(cx, job, offer_id, missing, held)
             }
             Input::DirMetadataFilled { job, pack, entries, end } => {
                 send.dir_metadata_filled(cx, job, pack, entries, end)
@@ -134,12 +132,12 @@ impl Engine {
                 receive.unpacked(cx, task, UnpackResult { totals, opened, fatal });
             }
             Input::Unclaimed { task } => receive.pack_unclaimed(cx, task),
-            Input::Placed { job, placed } => receive.object_placed(cx, job, placed),
+            Input::TargetOpened { job, opened } => receive.target_opened(cx, job, opened),
             Input::Committed { job, object, result } => receive.committed(cx, job, object, result),
             Input::Finished { job, result, failures, text, changes } => {
                 receive.finished(cx, job, result, failures, text, changes)
             }
-            Input::FromWorker { worker, tell } => self.handle_worker_message(worker, tell),
+            Input::FromWorker { worker, message } => self.handle_worker_message(worker, message),
             Input::Tick => self.tick(),
         }
     }
@@ -152,7 +150,7 @@ impl Engine {
     /// Whether the driver may feed more frames (backpressure). Peers can send thousands of small frames at once, and
     /// each can cause an output per worker. Further input must wait until those outputs are executed.
     #[must_use]
-    pub fn takes_more(&self) -> bool {
+    pub fn accepts_input(&self) -> bool {
         self.cx.outputs.has_capacity()
     }
 
@@ -294,7 +292,7 @@ impl Engine {
         self.watch_lanes();
         self.send.watch_jobs(&mut self.cx);
         self.receive.watch_jobs(&mut self.cx);
-        self.send.hash_known(&mut self.cx);
+        self.send.hash_resumed(&mut self.cx);
         self.send.pump_all(&mut self.cx);
     }
 

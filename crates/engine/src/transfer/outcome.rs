@@ -1,25 +1,25 @@
 //! The rules for ending a job that both sides share: outcomes, messages, timeouts and limits.
 use dwcp_abi::ipc::Outcome;
-use dwcp_abi::wire::{Code, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, TreeOptions};
 
 use crate::io::Time;
 
 pub(super) const PEER_RESTARTED: &str = "the peer restarted";
 
 /// The outcome of a job that either side aborts with this code.
-pub(super) fn outcome_of(code: Code) -> Outcome {
+pub(super) fn outcome_of(code: ErrorCode) -> Outcome {
     match code {
-        Code::Busy | Code::Timeout | Code::Again => Outcome::Interrupted,
-        Code::Draining => Outcome::Postponed,
-        Code::NoSpace => Outcome::NoSpace,
-        Code::Cancelled => Outcome::Cancelled,
-        Code::Ok
-        | Code::Forbidden
-        | Code::NotFound
-        | Code::Integrity
-        | Code::Changed
-        | Code::Io
-        | Code::Protocol => Outcome::Failed,
+        ErrorCode::Busy | ErrorCode::Timeout | ErrorCode::Again => Outcome::Interrupted,
+        ErrorCode::Draining => Outcome::Postponed,
+        ErrorCode::NoSpace => Outcome::NoSpace,
+        ErrorCode::Cancelled => Outcome::Cancelled,
+        ErrorCode::Ok
+        | ErrorCode::Forbidden
+        | ErrorCode::NotFound
+        | ErrorCode::Integrity
+        | ErrorCode::Changed
+        | ErrorCode::Io
+        | ErrorCode::Protocol => Outcome::Failed,
     }
 }
 

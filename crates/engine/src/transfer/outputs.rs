@@ -35,7 +35,7 @@ impl Outputs {
     }
 
     pub(super) fn send_to(&mut self, worker: u16, message: WorkerMessage) {
-        self.push(Output::ToWorker { worker, tell: message });
+        self.push(Output::ToWorker { worker, message });
     }
 
     /// Sends a message to a job's home worker.

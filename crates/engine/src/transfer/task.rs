@@ -1,7 +1,7 @@
 //! Tasks in flight, and the parts of objects and the packs that they carry.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{CHUNK_BYTES, Code, PIECE_BYTES, PackHead};
+use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, PIECE_BYTES, PackHead};
 
 use super::lanes::LaneRef;
 use crate::io::{BufferId, FileId, FileRange, JobKey, OpenedObject, PackId, Source};
@@ -27,7 +27,7 @@ pub(super) struct UnpackResult<'a> {
     pub(super) totals: PackTotals,
     pub(super) opened: Vec<OpenedObject>,
     /// An error that ends the job.
-    pub(super) fatal: Option<(Code, &'a str)>,
+    pub(super) fatal: Option<(ErrorCode, &'a str)>,
 }
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(super) enum Task {
         wire: u64,
     },
     /// A part that the receiver already has. It is read for the digest but not sent.
-    Known {
+    Resumed {
         job: JobKey,
         attempt: u32,
         piece: Piece,
@@ -83,7 +83,7 @@ impl Task {
         match self {
             Self::Chunk { job, piece, .. } => (*job, piece.bytes()),
             Self::Pack { job, pack, .. } => (*job, pack.weight),
-            Self::Known { job, .. } | Self::Write { job, .. } | Self::Unpack { job, .. } => (*job, 0),
+            Self::Resumed { job, .. } | Self::Write { job, .. } | Self::Unpack { job, .. } => (*job, 0),
         }
     }
 
@@ -91,7 +91,7 @@ impl Task {
     pub(super) fn origin(&self) -> Option<Origin> {
         match self {
             Self::Write { from, .. } | Self::Unpack { from, .. } => Some(*from),
-            Self::Chunk { .. } | Self::Known { .. } | Self::Pack { .. } => None,
+            Self::Chunk { .. } | Self::Resumed { .. } | Self::Pack { .. } => None,
         }
     }
 
@@ -116,7 +116,7 @@ impl Task {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) whole: bool,
-    pub(super) ahead: bool,
+    pub(super) speculative: bool,
     pub(super) object: u64,
     pub(super) file: FileId,
     pub(super) size: u64,
@@ -143,7 +143,7 @@ impl Extent {
         let end = self.start + length;
         let piece = Piece {
             whole: self.whole,
-            ahead: self.ahead,
+            speculative: self.speculative,
             object: self.object,
             file: self.file,
             size: self.size,
@@ -162,7 +162,7 @@ pub(super) struct Piece {
     /// The object is not split into pieces smaller than a chunk.
     pub(super) whole: bool,
     /// The piece is speculative: the receiver may not have opened its target yet.
-    pub(super) ahead: bool,
+    pub(super) speculative: bool,
     pub(super) object: u64,
     pub(super) file: FileId,
     pub(super) size: u64,
@@ -187,8 +187,8 @@ impl Piece {
 
 impl From<Piece> for Extent {
     fn from(piece: Piece) -> Self {
-        let Piece { whole, ahead, object, file, size, offset: start, length, source } = piece;
-        Self { whole, ahead, object, file, size, start, end: start + length, source }
+        let Piece { whole, speculative, object, file, size, offset: start, length, source } = piece;
+        Self { whole, speculative, object, file, size, start, end: start + length, source }
     }
 }
 

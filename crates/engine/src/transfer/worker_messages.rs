@@ -17,29 +17,33 @@ impl Engine {
             WorkerMessage::Lanes { peer, instance, lanes, lost, has_left } => {
                 self.lanes_elsewhere(worker, LaneReport { peer, instance, lanes, lost, has_left });
             }
-            WorkerMessage::Greeted { peer, accepts_urgent } => {
+            WorkerMessage::PeerFeatures { peer, accepts_urgent } => {
                 cx.peers.get_or_insert(peer).accepts_urgent = accepts_urgent;
             }
             WorkerMessage::Work { job, attempt, streams } => send.work_announced(cx, job, attempt, streams),
             WorkerMessage::Share { job, share } => send.apply_home_share(cx, job, share),
-            WorkerMessage::Want { job, attempt } => send.delegate(cx, worker, job, attempt),
-            WorkerMessage::Part { job, attempt, whole, ahead, object, file, size, start, end, source } => {
-                let extent = Extent { whole, ahead, object, file, size, start, end, source };
-                send.part_given(cx, job, attempt, extent);
+            WorkerMessage::RequestWork { job, attempt } => send.delegate(cx, worker, job, attempt),
+            WorkerMessage::Part {
+                job,
+                attempt,
+                whole,
+                speculative,
+                object,
+                file,
+                size,
+                start,
+                end,
+                source,
+            } => {
+                let extent = Extent { whole, speculative, object, file, size, start, end, source };
+                send.part_delegated(cx, job, attempt, extent);
             }
             WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight } => {
-                send.pack_given(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
+                send.pack_delegated(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
             }
-            WorkerMessage::NoWork { job, attempt } => send.no_work_given(job, attempt),
-            WorkerMessage::PartRead { job, attempt, object, part, result } => {
-                send.part_read(
-                    cx,
-                    job,
-                    attempt,
-                    object,
-                    FileRange { offset: part.0, length: part.1 },
-                    result,
-                );
+            WorkerMessage::NoWork { job, attempt } => send.no_work_left(job, attempt),
+            WorkerMessage::PartRead { job, attempt, object, offset, length, result } => {
+                send.part_read(cx, job, attempt, object, FileRange { offset, length }, result);
             }
             WorkerMessage::PartDone { job, attempt, object, length, wire } => {
                 send.part_done(cx, job, attempt, object, length, wire);
@@ -48,29 +52,29 @@ impl Engine {
                 send.pack_counted(cx, AttemptId { job, attempt }, entries, bytes, wire);
             }
             WorkerMessage::Resent { job, attempt, wire } => send.count_resent(job, attempt, wire),
-            WorkerMessage::PartBack { job, attempt, object, offset, length, source } => {
-                send.part_back(cx, job, attempt, object, FileRange { offset, length }, source);
+            WorkerMessage::PartReturned { job, attempt, object, offset, length, source } => {
+                send.part_returned(cx, job, attempt, object, FileRange { offset, length }, source);
             }
-            WorkerMessage::PackBack { job, attempt, pack, number, entries, bytes, weight } => {
+            WorkerMessage::PackReturned { job, attempt, pack, number, entries, bytes, weight } => {
                 send.return_pack(cx, job, attempt, FullPack { pack, number, entries, bytes, weight });
             }
-            WorkerMessage::JobGone { job } => {
+            WorkerMessage::JobEnded { job } => {
                 send.drop_delegated(cx, job);
-                receive.job_gone(cx, job);
+                receive.forget_job(cx, job);
             }
             WorkerMessage::Object { job, attempt, object, file, size } => {
                 receive.open_target(job, object, Target::new(attempt, file, size));
                 receive.resume_lanes(cx, job);
             }
-            WorkerMessage::ObjectGone { job, attempt, object } => {
+            WorkerMessage::ObjectClosed { job, attempt, object } => {
                 receive.close_target(cx, job, attempt, object);
                 receive.resume_lanes(cx, job);
             }
-            WorkerMessage::ObjectQuiet { job, attempt, object } => {
-                receive.object_quiet(cx, job, attempt, object)
+            WorkerMessage::ObjectDrained { job, attempt, object } => {
+                receive.object_drained(cx, job, attempt, object)
             }
-            WorkerMessage::Wrote { job, attempt, object, offset, length, wire, result } => match result {
-                Ok(hash) => receive.wrote(
+            WorkerMessage::Written { job, attempt, object, offset, length, wire, result } => match result {
+                Ok(hash) => receive.chunk_written(
                     cx,
                     AttemptId { job, attempt },
                     object,

@@ -3,10 +3,10 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{TUNNEL_PAYLOAD_MAX, TUNNEL_WINDOW_FIRST};
+use dwcp_abi::wire::{TUNNEL_INITIAL_WINDOW, TUNNEL_PAYLOAD_MAX};
 
 use super::TunnelLane;
-use crate::Time;
+use crate::io::Time;
 
 /// A tunnelled connection.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) enum Opening {
     /// This side sent `Open`, and the peer has not replied.
     Requesting { target: Vec<u8>, since: Time },
     /// The peer sent `Open`, and the driver is connecting to the target.
-    Asked,
+    Connecting,
     /// The target is connected.
     Done,
 }
@@ -100,12 +100,12 @@ impl Connection {
     }
 
     /// Whether both directions have finished and both FINs are acknowledged.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         self.out.end_acked && self.incoming.end_taken && self.incoming.end_acked
     }
 
     /// Whether both sides have finished their streams, so that at most the acknowledgement of our FIN is missing.
-    pub(super) fn is_nearly_over(&self) -> bool {
+    pub(super) fn is_closing(&self) -> bool {
         self.incoming.end.is_some() && self.out.end.is_some()
     }
 
@@ -121,7 +121,9 @@ impl Connection {
 
     /// Whether the peer's request is pending, and the peer has sent nothing that it could not safely resend.
     pub(super) fn is_unanswered(&self) -> bool {
-        matches!(self.opening, Opening::Asked) && self.incoming.received == 0 && self.incoming.end.is_none()
+        matches!(self.opening, Opening::Connecting)
+            && self.incoming.received == 0
+            && self.incoming.end.is_none()
     }
 
     pub(super) fn has_open_timed_out(&self, now: Time, answer_max: Time) -> bool {
@@ -131,7 +133,8 @@ impl Connection {
     /// Whether the connection belongs in the data queue.
     pub(super) fn has_data(&self) -> bool {
         // The acceptor sends no data before it has accepted.
-        !matches!(self.opening, Opening::Asked) && (self.out.may_send() || self.out.must_signal_blocked())
+        !matches!(self.opening, Opening::Connecting)
+            && (self.out.may_send() || self.out.must_signal_blocked())
     }
 
     pub(super) fn has_control_frames(&self) -> bool {
@@ -142,7 +145,7 @@ impl Connection {
 impl Outgoing {
     /// Free space in the send buffer. The buffer may exceed the credit by one frame, so that the sender notices that it
     /// is blocked.
-    pub(super) fn room(&self, window_max: u64) -> usize {
+    pub(super) fn free_space(&self, window_max: u64) -> usize {
         if self.end.is_some() {
             return 0;
         }
@@ -192,10 +195,10 @@ impl Incoming {
             buffer: VecDeque::new(),
             received: 0,
             consumed: 0,
-            window: TUNNEL_WINDOW_FIRST,
+            window: TUNNEL_INITIAL_WINDOW,
             grown_until: 0,
             acked_sent: 0,
-            credit_sent: TUNNEL_WINDOW_FIRST,
+            credit_sent: TUNNEL_INITIAL_WINDOW,
             end: None,
             end_taken: false,
             end_acked: false,
@@ -208,12 +211,12 @@ impl Incoming {
     }
 
     /// Whether a window update is due, because the peer is blocked or soon will be.
-    pub(super) fn owes_credit(&self) -> bool {
+    pub(super) fn needs_window_update(&self) -> bool {
         self.end.is_none() && self.credit() - self.credit_sent >= self.window / 4
     }
 
     /// Whether received data or a FIN is unacknowledged.
-    pub(super) fn owes_ack(&self) -> bool {
+    pub(super) fn needs_ack(&self) -> bool {
         self.received > self.acked_sent || (self.end.is_some() && !self.end_acked)
     }
 

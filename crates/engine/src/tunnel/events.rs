@@ -3,9 +3,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::wire::{Code, TUNNEL_WINDOW_FIRST};
+use dwcp_abi::wire::{ErrorCode, TUNNEL_INITIAL_WINDOW};
 
-use crate::Time;
+use crate::io::Time;
 
 /// A lane ID, assigned by the driver and never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,19 +39,19 @@ pub enum TunnelEvent {
     /// The peer has connected to the target.
     Opened { key: ConnectionKey },
     /// The peer did not connect to the target, or never received the request.
-    Refused { key: ConnectionKey, code: Code, text: String },
+    Refused { key: ConnectionKey, code: ErrorCode, text: String },
     /// Data or the end of the stream is ready to be read.
     Readable { key: ConnectionKey },
     /// The send buffer has free space again.
     Writable { key: ConnectionKey },
     /// The connection was aborted. The driver must abort the local socket too.
-    Reset { key: ConnectionKey, code: Code, text: String },
+    Reset { key: ConnectionKey, code: ErrorCode, text: String },
     /// Both directions have finished and are acknowledged.
     Closed { key: ConnectionKey },
     /// The reply to a `probe`, with its number and the RTT in nanoseconds.
     Probed { number: u64, rtt_ns: Time },
     /// The lane timed out. It is already marked down, and the driver must close it.
-    Silent { lane: TunnelLane },
+    LaneTimedOut { lane: TunnelLane },
     /// The lane belongs to a previous incarnation of the peer. It is already marked down, and the driver must close it.
     Stale { lane: TunnelLane },
 }
@@ -108,7 +108,7 @@ impl Default for TunnelLimits {
         Self {
             connections_max: 1024,
             window_max: 8 << 20,
-            windows_total_max: 2 * 1024 * TUNNEL_WINDOW_FIRST,
+            windows_total_max: 2 * 1024 * TUNNEL_INITIAL_WINDOW,
             ping_after: 5 * SECOND,
             silence_max: 10 * SECOND,
             no_lane_timeout: 30 * SECOND,

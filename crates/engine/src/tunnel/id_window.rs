@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_counts_once_in_any_order() {
+    fn duplicate_numbers_are_rejected_in_any_order() {
         let mut seen = IdWindow::default();
         for number in [1, 5, 3, 2, 9_000, 4, 20_000, 19_999] {
             assert!(seen.insert(number), "{number}");

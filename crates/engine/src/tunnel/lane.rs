@@ -3,7 +3,7 @@ use alloc::collections::VecDeque;
 
 use super::connection::{Connection, Opening};
 use super::{ConnectionKey, Mux, Opener, Reset, TunnelLane};
-use crate::{LaneEnd, Time};
+use crate::io::{LaneEnd, Time};
 
 /// An established lane.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Lane {
 impl Mux {
     /// Assigns a connection to the least loaded lane and retransmits its unacknowledged frames there. If there is no
     /// lane, the connection waits.
-    pub(super) fn move_to_some_lane(&mut self, key: ConnectionKey) {
+    pub(super) fn reassign_lane(&mut self, key: ConnectionKey) {
         let load = |lane: &Lane| (lane.fresh.len() + lane.busy.len(), lane.pinned);
         let lane: Option<TunnelLane> =
             self.usable_lanes().min_by_key(|(_, lane)| load(lane)).map(|(lane, _)| *lane);
@@ -105,7 +105,7 @@ impl Mux {
     pub(super) fn adopt_orphans(&mut self) {
         self.no_lane_since = None;
         for key in self.keys(|connection| connection.lane.is_none()) {
-            self.move_to_some_lane(key);
+            self.reassign_lane(key);
         }
     }
 
@@ -134,7 +134,7 @@ fn resend_control_frames(connection: &mut Connection, opener: Opener) {
     match (&connection.opening, opener) {
         (Opening::Requesting { .. }, _) => connection.pending.open = true,
         (Opening::Done, Opener::Peer) => connection.pending.accept = true,
-        (Opening::Done, Opener::Local) | (Opening::Asked, _) => {}
+        (Opening::Done, Opener::Local) | (Opening::Connecting, _) => {}
     }
     // There is nothing to acknowledge before the peer has accepted the connection.
     connection.pending.ack = !matches!(connection.opening, Opening::Requesting { .. });

@@ -19,9 +19,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{Code, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TUNNEL_WINDOW_FIRST};
+use dwcp_abi::wire::{ErrorCode, TUNNEL_INITIAL_WINDOW, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX};
 
-use crate::{LaneEnd, Time};
+use crate::io::{LaneEnd, Time};
 use connection::{Connection, Opening};
 pub use events::{ConnectionKey, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
 use id_window::IdWindow;
@@ -61,7 +61,7 @@ pub struct Mux {
 #[derive(Debug, Clone)]
 struct Reset {
     key: ConnectionKey,
-    code: Code,
+    code: ErrorCode,
     text: String,
 }
 
@@ -103,7 +103,7 @@ impl Mux {
     /// Handles a restart of the peer. Connections that have only sent `Open` repeat it, with their remaining timeout.
     fn handle_peer_restart(&mut self, now: Time) {
         for key in self.keys(|connection| !connection.may_reopen()) {
-            self.end(key, Code::Again, "the peer's dataplane restarted");
+            self.end(key, ErrorCode::Again, "the peer's dataplane restarted");
         }
         let stale: Vec<TunnelLane> = self.lanes.keys().copied().collect();
         for lane in stale {
@@ -123,7 +123,7 @@ impl Mux {
             self.queue_reset(reset.key, reset.code, &reset.text);
         }
         for key in self.keys(|connection| connection.lane == Some(lane)) {
-            self.move_to_some_lane(key);
+            self.reassign_lane(key);
         }
         // The peer's reset of any connection may have been lost, regardless of the lane that we send on. An
         // acknowledgement makes the peer repeat the reset if it no longer knows the connection.
@@ -138,22 +138,22 @@ impl Mux {
     /// Opens a connection to `target`, a `host:port` that the peer resolves. Data may be written immediately.
     ///
     /// # Errors
-    /// Returns [`Code::Busy`] at the connection limit, and [`Code::Protocol`] if the target is too long.
-    pub fn open(&mut self, target: &[u8], now: Time) -> Result<ConnectionKey, Code> {
+    /// Returns [`ErrorCode::Busy`] at the connection limit, and [`ErrorCode::Protocol`] if the target is too long.
+    pub fn open(&mut self, target: &[u8], now: Time) -> Result<ConnectionKey, ErrorCode> {
         if target.len() > TUNNEL_TARGET_MAX {
-            return Err(Code::Protocol);
+            return Err(ErrorCode::Protocol);
         }
         if self.count(Opener::Local) >= self.limits.connections_max {
-            return Err(Code::Busy);
+            return Err(ErrorCode::Busy);
         }
         let key = ConnectionKey { opener: Opener::Local, number: self.next_number };
         self.next_number = self.next_number.checked_add(1).unwrap_or(1);
         if self.connections.contains_key(&key) {
-            return Err(Code::Busy);
+            return Err(ErrorCode::Busy);
         }
         // The peer's credit is sent in the `Open` frame. Our initial credit is the window that every acceptor grants.
         let mut connection = Connection::new(Opening::Requesting { target: target.to_vec(), since: now });
-        connection.out.credit = TUNNEL_WINDOW_FIRST;
+        connection.out.credit = TUNNEL_INITIAL_WINDOW;
         connection.pending.open = true;
         self.insert(key, connection);
         // Without a lane, start the timeout now, so that the connection does not wait forever for the peer.
@@ -173,7 +173,7 @@ impl Mux {
     }
 
     /// Aborts a connection in both directions, and sends the reason to the peer.
-    pub fn reset(&mut self, key: ConnectionKey, code: Code, text: &str) {
+    pub fn reset(&mut self, key: ConnectionKey, code: ErrorCode, text: &str) {
         if self.remove(key).is_some() {
             self.queue_reset(key, code, text);
         }
@@ -190,10 +190,10 @@ impl Mux {
     #[must_use]
     pub fn send_capacity(&self, key: ConnectionKey) -> usize {
         let Some(connection) = self.connections.get(&key) else { return 0 };
-        let own = connection.out.room(self.limits.window_max);
+        let own = connection.out.free_space(self.limits.window_max);
         // If the total limit is reached, each connection may still buffer one initial window.
         let crowded = self.buffered_total >= self.limits.windows_total_max;
-        let least = (TUNNEL_WINDOW_FIRST as usize).saturating_sub(connection.out.buffer.len());
+        let least = (TUNNEL_INITIAL_WINDOW as usize).saturating_sub(connection.out.buffer.len());
         if crowded { own.min(least) } else { own }
     }
 
@@ -233,7 +233,7 @@ impl Mux {
         let count = count.min(incoming.buffer.len());
         incoming.buffer.drain(..count);
         incoming.consumed += count as u64;
-        if incoming.owes_credit() {
+        if incoming.needs_window_update() {
             self.queue_control(key, |connection| connection.pending.ack = true);
         }
     }
@@ -247,7 +247,7 @@ impl Mux {
             return false;
         }
         incoming.end_taken = true;
-        self.close_if_over(key);
+        self.close_if_finished(key);
         true
     }
 
@@ -276,7 +276,7 @@ impl Mux {
     /// Runs the timers: delayed acknowledgements, pings, and timeouts of lanes and connections.
     pub fn handle_time(&mut self, now: Time) {
         if core::mem::take(&mut self.delayed_acks) {
-            for key in self.keys(|connection| connection.incoming.owes_ack()) {
+            for key in self.keys(|connection| connection.incoming.needs_ack()) {
                 self.queue_control(key, |connection| connection.pending.ack = true);
             }
         }
@@ -290,20 +290,20 @@ impl Mux {
         }
         for lane in silent {
             self.handle_lane_down(lane, now);
-            self.events.push_back(TunnelEvent::Silent { lane });
+            self.events.push_back(TunnelEvent::LaneTimedOut { lane });
         }
         if let Some(alone) = self.no_lane_since {
             // A connection that is opened during an outage gets the full timeout too.
             let alone_max = self.limits.no_lane_timeout;
             let since = |connection: &Connection| connection.requested_at().max(alone);
             for key in self.keys(|connection| now.saturating_sub(since(connection)) > alone_max) {
-                self.end(key, Code::Timeout, "timed out with no lane to the peer");
+                self.end(key, ErrorCode::Timeout, "timed out with no lane to the peer");
             }
         }
         let late = self.keys(|connection| connection.has_open_timed_out(now, self.limits.open_timeout));
         for key in late {
-            self.end(key, Code::Timeout, "timed out waiting for the peer to connect to the target");
-            self.queue_reset(key, Code::Timeout, "timed out waiting for the reply");
+            self.end(key, ErrorCode::Timeout, "timed out waiting for the peer to connect to the target");
+            self.queue_reset(key, ErrorCode::Timeout, "timed out waiting for the reply");
         }
     }
 
@@ -341,7 +341,7 @@ impl Mux {
     fn insert(&mut self, key: ConnectionKey, connection: Connection) {
         self.windows_total += connection.incoming.window;
         self.connections.insert(key, connection);
-        self.move_to_some_lane(key);
+        self.reassign_lane(key);
     }
 
     /// Removes a connection and releases its buffers.
@@ -356,16 +356,16 @@ impl Mux {
     }
 
     /// Removes a connection and notifies the driver.
-    fn end(&mut self, key: ConnectionKey, code: Code, text: &str) {
+    fn end(&mut self, key: ConnectionKey, code: ErrorCode, text: &str) {
         let Some(connection) = self.remove(key) else { return };
         let text = String::from(text);
         self.events.push_back(match connection.opening {
             Opening::Requesting { .. } => TunnelEvent::Refused { key, code, text },
-            Opening::Asked | Opening::Done => TunnelEvent::Reset { key, code, text },
+            Opening::Connecting | Opening::Done => TunnelEvent::Reset { key, code, text },
         });
     }
 
-    fn queue_reset(&mut self, key: ConnectionKey, code: Code, text: &str) {
+    fn queue_reset(&mut self, key: ConnectionKey, code: ErrorCode, text: &str) {
         if self.resets.iter().any(|reset| reset.key == key) {
             return;
         }
@@ -378,8 +378,8 @@ impl Mux {
     }
 
     /// Removes the connection if both directions have finished and are acknowledged.
-    fn close_if_over(&mut self, key: ConnectionKey) {
-        if !self.connections.get(&key).is_some_and(Connection::is_over) {
+    fn close_if_finished(&mut self, key: ConnectionKey) {
+        if !self.connections.get(&key).is_some_and(Connection::is_finished) {
             return;
         }
         self.remove(key);

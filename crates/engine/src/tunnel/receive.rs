@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Code, TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_CODED, TUNNEL_FLAG_OPENER, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX,
-    TunnelAck, TunnelFrame, TunnelHeader, TunnelKind, TunnelOpen, TunnelReset,
+    ErrorCode, TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER, TUNNEL_TARGET_MAX,
+    TUNNEL_TEXT_MAX, TunnelAck, TunnelFrame, TunnelHeader, TunnelKind, TunnelOpen, TunnelReset,
 };
 
 use super::connection::{Connection, Opening};
 use super::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, Violation};
-use crate::Time;
+use crate::io::Time;
 
 impl Mux {
     /// Processes a frame received on a lane.
@@ -28,7 +28,7 @@ impl Mux {
         state.last_received = now;
         let is_first = core::mem::take(&mut state.awaits_first_frame);
         let header = &frame.header;
-        if header.flags & TUNNEL_FLAG_CODED != 0 {
+        if header.flags & TUNNEL_FLAG_COMPRESSED != 0 {
             return Err(Violation::Order("unexpected compressed frame"));
         }
         if is_first {
@@ -78,13 +78,13 @@ impl Mux {
             return Ok(());
         }
         if !self.seen.insert(key.number) {
-            self.answer_unknown(key);
+            self.reply_to_unknown(key);
         } else if self.count(Opener::Peer) >= self.limits.connections_max {
             let limit = self.limits.connections_max;
             let text = alloc::format!("the peer has reached its limit of {limit} tunnelled connections");
-            self.queue_reset(key, Code::Busy, &text);
+            self.queue_reset(key, ErrorCode::Busy, &text);
         } else {
-            let mut connection = Connection::new(Opening::Asked);
+            let mut connection = Connection::new(Opening::Connecting);
             connection.out.credit = open.credit;
             self.insert(key, connection);
             self.events.push_back(TunnelEvent::Requested { key, target: open.target.to_vec() });
@@ -93,7 +93,7 @@ impl Mux {
     }
 
     fn handle_accept(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
+        let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         if matches!(connection.opening, Opening::Requesting { .. }) {
             connection.opening = Opening::Done;
             self.events.push_back(TunnelEvent::Opened { key });
@@ -101,7 +101,7 @@ impl Mux {
     }
 
     fn handle_data(&mut self, key: ConnectionKey, header: &TunnelHeader, payload: &[u8]) {
-        let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
+        let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let incoming = &mut connection.incoming;
         let end = header.offset.saturating_add(payload.len() as u64);
         if header.offset > incoming.received
@@ -130,7 +130,7 @@ impl Mux {
 
     /// Grows the window of a blocked peer, provided that the local reader keeps up.
     fn grow_window(&mut self, key: ConnectionKey) {
-        let first = dwcp_abi::wire::TUNNEL_WINDOW_FIRST;
+        let first = dwcp_abi::wire::TUNNEL_INITIAL_WINDOW;
         let beyond = self.windows_total - self.connections.len() as u64 * first;
         let Some(connection) = self.connections.get_mut(&key) else { return };
         let incoming = &mut connection.incoming;
@@ -146,7 +146,7 @@ impl Mux {
     }
 
     fn handle_end(&mut self, key: ConnectionKey, offset: u64) {
-        let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
+        let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let incoming = &mut connection.incoming;
         if offset != incoming.received || incoming.end.is_some_and(|end| end != offset) {
             return self.abort(key, "the end of the stream does not follow its last byte");
@@ -159,7 +159,7 @@ impl Mux {
     }
 
     fn handle_ack(&mut self, key: ConnectionKey, offset: u64, credit: u64) {
-        let Some(connection) = self.connections.get_mut(&key) else { return self.answer_unknown(key) };
+        let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let out = &mut connection.out;
         let acks_end = out.end.is_some_and(|end| offset == end + 1);
         let offset = offset - u64::from(acks_end);
@@ -178,7 +178,7 @@ impl Mux {
             self.notify_writable(key);
         }
         self.queue_data(key);
-        self.close_if_over(key);
+        self.close_if_finished(key);
     }
 
     fn handle_reset(&mut self, key: ConnectionKey, reset: TunnelReset<'_>) {
@@ -189,7 +189,7 @@ impl Mux {
             }
             return;
         };
-        if reset.code == Code::Ok && connection.is_nearly_over() {
+        if reset.code == ErrorCode::Ok && connection.is_closing() {
             // The peer acknowledged our FIN and removed the connection, but the acknowledgement was lost.
             let out = &mut connection.out;
             self.buffered_total -= out.buffer.len() as u64;
@@ -197,24 +197,24 @@ impl Mux {
             out.acked = out.end.unwrap_or(out.acked);
             (out.sent, out.end_sent, out.end_acked) = (out.acked, true, true);
             connection.incoming.end_acked = true;
-            return self.close_if_over(key);
+            return self.close_if_finished(key);
         }
         let text: String = String::from_utf8_lossy(reset.text).chars().filter(|c| !c.is_control()).collect();
         self.end(key, reset.code, &text[..text.floor_char_boundary(TUNNEL_TEXT_MAX)]);
     }
 
     /// Replies to a frame for an unknown connection, so that the peer does not wait for it.
-    fn answer_unknown(&mut self, key: ConnectionKey) {
+    fn reply_to_unknown(&mut self, key: ConnectionKey) {
         if self.closed.contains(&key) {
-            self.queue_reset(key, Code::Ok, "");
+            self.queue_reset(key, ErrorCode::Ok, "");
         } else {
-            self.queue_reset(key, Code::Again, "the peer no longer knows this connection");
+            self.queue_reset(key, ErrorCode::Again, "the peer no longer knows this connection");
         }
     }
 
     fn abort(&mut self, key: ConnectionKey, why: &'static str) {
-        self.end(key, Code::Protocol, why);
-        self.queue_reset(key, Code::Protocol, why);
+        self.end(key, ErrorCode::Protocol, why);
+        self.queue_reset(key, ErrorCode::Protocol, why);
     }
 
     /// The keys of all open connections, for the driver's shutdown.

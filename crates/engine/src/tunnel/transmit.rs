@@ -3,12 +3,12 @@
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{
     TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelAck, TunnelKind,
-    TunnelOpen, TunnelReset, tunnel_frame, tunnel_seal,
+    TunnelOpen, TunnelReset, tunnel_frame, write_tunnel_header,
 };
 
 use super::connection::{Connection, Opening, Outgoing};
 use super::{ConnectionKey, Mux, Opener, TunnelLane};
-use crate::Time;
+use crate::io::Time;
 
 impl Mux {
     /// Writes a lane's next frame into `bytes`, which must fit the largest frame, and returns its length. Returns
@@ -29,17 +29,17 @@ impl Mux {
             lane.pings += 1;
             lane.ping = Some((lane.pings, now));
             lane.unconfirmed_before_ping = lane.unconfirmed.len();
-            return Some(tunnel_seal(TunnelKind::Ping, 0, 0, lane.pings, 0, bytes));
+            return Some(write_tunnel_header(TunnelKind::Ping, 0, 0, lane.pings, 0, bytes));
         }
         if let Some(number) = lane.pongs.pop_front() {
-            return Some(tunnel_seal(TunnelKind::Pong, 0, 0, number, 0, bytes));
+            return Some(write_tunnel_header(TunnelKind::Pong, 0, 0, number, 0, bytes));
         }
         if let Some(number) = self.probes.pop_front() {
             self.probes_sent.insert(number, now);
             if self.probes_sent.len() > super::PROBES_MAX {
                 self.probes_sent.pop_first();
             }
-            return Some(tunnel_seal(TunnelKind::Ping, 0, 0, super::PROBE | number, 0, bytes));
+            return Some(write_tunnel_header(TunnelKind::Ping, 0, 0, super::PROBE | number, 0, bytes));
         }
         if let Some(reset) = self.resets.pop_front() {
             let payload = TunnelReset { code: reset.code, text: reset.text.as_bytes() };
@@ -62,7 +62,7 @@ impl Mux {
             match frame {
                 // The connection stays queued, because it may have more control frames.
                 Some(frame) => {
-                    self.close_if_over(key);
+                    self.close_if_finished(key);
                     return Some(frame);
                 }
                 None => {
@@ -112,7 +112,7 @@ fn control_frame(
         return Some(tunnel_frame(TunnelKind::Open, flag(key), key.number, 0, &open, bytes));
     }
     if core::mem::take(&mut pending.accept) {
-        return Some(tunnel_seal(TunnelKind::Accept, flag(key), key.number, 0, 0, bytes));
+        return Some(write_tunnel_header(TunnelKind::Accept, flag(key), key.number, 0, 0, bytes));
     }
     if core::mem::take(&mut pending.ack) {
         let incoming = &mut connection.incoming;
@@ -135,11 +135,11 @@ fn control_frame(
 fn data(out: &mut Outgoing, key: ConnectionKey, bytes: &mut [u8]) -> Option<Result<usize, CodecError>> {
     if out.may_end() {
         out.end_sent = true;
-        return Some(tunnel_seal(TunnelKind::Fin, flag(key), key.number, out.sent, 0, bytes));
+        return Some(write_tunnel_header(TunnelKind::Fin, flag(key), key.number, out.sent, 0, bytes));
     }
-    let room = bytes.get_mut(TUNNEL_HEADER_BYTES..)?;
-    let count = (out.sendable() as usize).min(TUNNEL_PAYLOAD_MAX).min(room.len());
-    copy(out, count, room);
+    let free_space = bytes.get_mut(TUNNEL_HEADER_BYTES..)?;
+    let count = (out.sendable() as usize).min(TUNNEL_PAYLOAD_MAX).min(free_space.len());
+    copy(out, count, free_space);
     let offset = out.sent;
     out.sent += count as u64;
     out.sent_max = out.sent_max.max(out.sent);
@@ -148,7 +148,7 @@ fn data(out: &mut Outgoing, key: ConnectionKey, bytes: &mut [u8]) -> Option<Resu
         out.blocked_sent_at = Some(out.credit);
         flags |= TUNNEL_FLAG_BLOCKED;
     }
-    Some(tunnel_seal(TunnelKind::Data, flags, key.number, offset, count, bytes))
+    Some(write_tunnel_header(TunnelKind::Data, flags, key.number, offset, count, bytes))
 }
 
 /// Copies `count` bytes, starting at the first unsent byte.

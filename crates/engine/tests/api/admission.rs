@@ -11,7 +11,7 @@ enum Priority {
 }
 
 fn engine() -> Engine {
-    Engine::new(Config { jobs_max: 64, ..config(4, (0, 1)) })
+    Engine::new(Config { jobs_max: 64, ..config(4, 0, 1) })
 }
 
 /// Starts a send; the error is the reason for its refusal.
@@ -75,8 +75,7 @@ fn peer_outage_frees_slots_and_reconnect_spares_the_reserve() {
 #[test]
 fn the_receiver_reserves_slots_if_the_sender_can_flag_urgent_jobs() {
     for (accepts_urgent, admitted) in [(true, 45), (false, 44)] {
-        let (mut sender, mut receiver) =
-            (Engine::new(Config { jobs_max: 128, ..config(4, (0, 1)) }), engine());
+        let (mut sender, mut receiver) = (Engine::new(Config { jobs_max: 128, ..config(4, 0, 1) }), engine());
         sender.handle(1, Input::PeerFeatures { peer: PEER, accepts_urgent });
         up(&mut sender, 0, 7);
         up(&mut receiver, 0, 7);
@@ -93,18 +92,18 @@ fn the_receiver_reserves_slots_if_the_sender_can_flag_urgent_jobs() {
 
 #[test]
 fn a_home_without_lanes_flags_an_urgent_fetch() {
-    let mut workers = [0, 1].map(|worker| Engine::new(config(4, (worker, 2))));
+    let mut workers = [0, 1].map(|worker| Engine::new(config(4, worker, 2)));
     workers[0].handle(1, Input::PeerFeatures { peer: PEER, accepts_urgent: true });
     for output in up(&mut workers[0], 0, 7) {
-        if let Output::ToWorker { tell, .. } = output {
-            workers[1].handle(1, Input::FromWorker { worker: 0, tell });
+        if let Output::ToWorker { message, .. } = output {
+            workers[1].handle(1, Input::FromWorker { worker: 0, message });
         }
     }
     let (job, options) = (JobKey { peer: PEER, owner: Owner::Local, id: 1 }, TreeOptions::NONE);
     workers[1].handle(1, Input::Priority { job, is_urgent: true });
     workers[1].handle(1, Input::Fetch { job, attempt: 1, sources: b"", filters: b"", streams: 1, options });
     let flags = outputs(&mut workers[1]).into_iter().find_map(|output| match output {
-        Output::ToWorker { tell: WorkerMessage::Send { frame, .. }, .. } => Some(frame[1]),
+        Output::ToWorker { message: WorkerMessage::Send { frame, .. }, .. } => Some(frame[1]),
         _ => None,
     });
     assert_eq!(flags.map(|flags| flags & FLAG_URGENT), Some(FLAG_URGENT));

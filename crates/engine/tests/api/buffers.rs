@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use dwcp_abi::wire::{Code, FrameKind, JobAccept, PACK_HEAD_BYTES, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, FrameKind, JobAccept, PACK_HEAD_BYTES, TreeOptions};
 use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, PeerId};
 
 use crate::driver::{JOB, SECOND, down, engine_with, inject, outputs, sent_kinds, task_header};
@@ -14,7 +14,7 @@ const BUFFERS: u32 = 8;
 
 #[test]
 fn a_peer_that_sends_nothing_leaves_a_quarter_of_the_buffers_to_others() {
-    let mut engine = engine_with(BUFFERS, (0, 1));
+    let mut engine = engine_with(BUFFERS);
     join(&mut engine, BUFFERS, OTHER);
     let first: Vec<LaneId> =
         (0..BUFFERS).flat_map(|lane| join_and_announce(&mut engine, lane, SLOW)).collect();
@@ -26,13 +26,13 @@ fn a_peer_that_sends_nothing_leaves_a_quarter_of_the_buffers_to_others() {
 
 #[test]
 fn peer_holding_all_buffers_loses_a_lane_if_another_starves() {
-    let mut engine = engine_with(BUFFERS, (0, 1));
+    let mut engine = engine_with(BUFFERS);
     let first: Vec<LaneId> =
         (0..BUFFERS).flat_map(|lane| join_and_announce(&mut engine, lane, SLOW)).collect();
     assert_eq!(first.len(), BUFFERS as usize);
     assert!(join_and_announce(&mut engine, BUFFERS, OTHER).is_empty());
     assert!(closed(&mut engine, 2 * SECOND).is_empty(), "the peer gets a grace period");
-    assert_eq!(closed(&mut engine, 4 * SECOND), [(LaneId(0), Code::Timeout)]);
+    assert_eq!(closed(&mut engine, 4 * SECOND), [(LaneId(0), ErrorCode::Timeout)]);
     assert_eq!(granted(&down(&mut engine, 0)), [LaneId(BUFFERS)]);
     assert!(closed(&mut engine, 8 * SECOND).is_empty(), "no lane is waiting");
 }
@@ -40,7 +40,7 @@ fn peer_holding_all_buffers_loses_a_lane_if_another_starves() {
 /// This holds however many lanes each peer has, even if none of them sends anything.
 #[test]
 fn as_many_peers_as_there_are_buffers_have_one_each() {
-    let mut engine = engine_with(BUFFERS, (0, 1));
+    let mut engine = engine_with(BUFFERS);
     let lanes = 0..BUFFERS * BUFFERS;
     lanes.clone().for_each(|lane| join(&mut engine, lane, PeerId((lane / BUFFERS) as u16)));
     let mut kept: BTreeSet<LaneId> = lanes.flat_map(|lane| announce(&mut engine, lane)).collect();
@@ -56,8 +56,8 @@ fn as_many_peers_as_there_are_buffers_have_one_each() {
 
 #[test]
 fn non_reading_peer_loses_a_lane_if_another_lacks_send_buffers() {
-    let mut engine = reading_nothing(2);
-    assert_eq!(closed(&mut engine, 4 * SECOND), [(LaneId(0), Code::Timeout)]);
+    let mut engine = with_non_reading_peer(2);
+    assert_eq!(closed(&mut engine, 4 * SECOND), [(LaneId(0), ErrorCode::Timeout)]);
     let actions = down(&mut engine, 0);
     assert!(other_is_sent_a_pack(&mut engine, actions));
 }
@@ -65,7 +65,7 @@ fn non_reading_peer_loses_a_lane_if_another_lacks_send_buffers() {
 /// The peer may be honest and merely have a bad link.
 #[test]
 fn peer_keeps_its_only_lane_but_releases_unstarted_tasks() {
-    let mut engine = reading_nothing(1);
+    let mut engine = with_non_reading_peer(1);
     engine.handle(4 * SECOND, Input::Tick);
     let actions = outputs(&mut engine);
     assert!(!actions.iter().any(|output| matches!(output, Output::CloseLane { .. })), "{actions:?}");
@@ -73,30 +73,30 @@ fn peer_keeps_its_only_lane_but_releases_unstarted_tasks() {
 }
 
 /// Both send buffers are held by a peer with `lanes` lanes, while another peer waits for a pack on lane 2.
-fn reading_nothing(lanes: u32) -> Engine {
-    let mut engine = engine_with(2, (0, 1));
+fn with_non_reading_peer(lanes: u32) -> Engine {
+    let mut engine = engine_with(2);
     for lane in 0..lanes {
         join(&mut engine, lane, SLOW);
         sent_kinds(&mut engine, lane);
     }
-    send_packs(&mut engine, (SLOW, 0), 0..2);
+    send_packs(&mut engine, SLOW, 0, 0..2);
     assert_eq!(engine.buffers_free().0, 0, "a sole peer may use all buffers");
     join(&mut engine, 2, OTHER);
     sent_kinds(&mut engine, 2);
-    send_packs(&mut engine, (OTHER, 2), 2..3);
+    send_packs(&mut engine, OTHER, 2, 2..3);
     assert!(closed(&mut engine, 2 * SECOND).is_empty(), "the peer gets a grace period");
     engine
 }
 
 /// Starts a job for a peer whose first lane is `lane`, and fills its packs.
-fn send_packs(engine: &mut Engine, (peer, lane): (PeerId, u32), packs: Range<u64>) {
+fn send_packs(engine: &mut Engine, peer: PeerId, lane: u32, packs: Range<u64>) {
     let job = JobKey { peer, ..JOB };
     let (destination, options) = (&b"there"[..], TreeOptions::NONE);
     engine.handle(1, Input::Send { job, attempt: 1, destination, filters: b"", streams: 2, options });
     engine.handle(1, Input::ScannerOpened { job, result: Ok(()) });
     outputs(engine);
     sent_kinds(engine, lane);
-    inject(engine, lane, (FrameKind::JobAccept, job, 1), &JobAccept { question: false });
+    inject(engine, lane, FrameKind::JobAccept, job, 1, &JobAccept { is_query: false });
     for pack in packs.clone() {
         let (pack, end) = (PackId(pack), pack + 1 == packs.end);
         let (entries, bytes, objects, failures) = (1, 5, Vec::new(), 0);
@@ -113,7 +113,7 @@ fn other_is_sent_a_pack(engine: &mut Engine, mut actions: Vec<Output>) -> bool {
 }
 
 /// The lanes that the engine closes on a tick at `now`.
-fn closed(engine: &mut Engine, now: u64) -> Vec<(LaneId, Code)> {
+fn closed(engine: &mut Engine, now: u64) -> Vec<(LaneId, ErrorCode)> {
     engine.handle(now, Input::Tick);
     let closed = outputs(engine).into_iter().filter_map(|output| match output {
         Output::CloseLane { lane, code, .. } => Some((lane, code)),

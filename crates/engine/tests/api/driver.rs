@@ -12,20 +12,21 @@ use dwcp_engine::{
 
 pub(crate) const PEER: PeerId = PeerId(3);
 pub(crate) const JOB: JobKey = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
-pub(crate) const THEIR_JOB: JobKey = JobKey { peer: PEER, owner: Owner::Remote, id: 5 };
+pub(crate) const REMOTE_JOB: JobKey = JobKey { peer: PEER, owner: Owner::Remote, id: 5 };
 pub(crate) const CHUNK: u64 = CHUNK_BYTES as u64;
 pub(crate) const BUFFERS: usize = 4;
 pub(crate) const SECOND: u64 = 1_000_000_000;
 
 pub(crate) fn engine_of(worker: u16, workers: u16) -> Engine {
-    engine_with(BUFFERS as u32, (worker, workers))
+    Engine::new(config(BUFFERS as u32, worker, workers))
 }
 
-pub(crate) fn engine_with(buffers: u32, place: (u16, u16)) -> Engine {
-    Engine::new(config(buffers, place))
+/// A single worker with this many buffers in each direction.
+pub(crate) fn engine_with(buffers: u32) -> Engine {
+    Engine::new(config(buffers, 0, 1))
 }
 
-pub(crate) fn config(buffers: u32, (worker, workers): (u16, u16)) -> Config {
+pub(crate) fn config(buffers: u32, worker: u16, workers: u16) -> Config {
     Config {
         worker,
         workers,
@@ -60,7 +61,9 @@ pub(crate) fn down(engine: &mut Engine, lane: u32) -> Vec<Output> {
 pub(crate) fn inject<'a>(
     engine: &mut Engine,
     lane: u32,
-    (kind, job, attempt): (FrameKind, JobKey, u64),
+    kind: FrameKind,
+    job: JobKey,
+    attempt: u64,
     payload: &impl Encoded<'a>,
 ) -> Vec<Output> {
     let mut bytes = vec![0; 4096];
@@ -97,7 +100,7 @@ pub(crate) fn frames(engine: &mut Engine, lane: u32) -> Vec<(FrameHeader, Vec<u8
 pub(crate) fn ack(engine: &mut Engine, lane: u32, credit: u64, sequences: &[u64]) -> Vec<Output> {
     let mut ack = Ack::new(credit);
     assert!(sequences.iter().all(|&sequence| ack.add(sequence)), "few ranges");
-    inject(engine, lane, (FrameKind::Ack, JobKey { id: 0, ..JOB }, 0), &ack)
+    inject(engine, lane, FrameKind::Ack, JobKey { id: 0, ..JOB }, 0, &ack)
 }
 
 /// Runs a job with one object of `chunks` chunks until its first reads are requested.
@@ -123,10 +126,10 @@ pub(crate) fn sending_as(
     engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
     outputs(engine);
     sent_kinds(engine, 0);
-    inject(engine, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false });
+    inject(engine, 0, FrameKind::JobAccept, JOB, 1, &JobAccept { is_query: false });
     find_object(engine, chunks, None);
     ack(engine, 0, 65, &[0]);
-    inject(engine, 0, (FrameKind::ObjectOpened, JOB, 1), opened)
+    inject(engine, 0, FrameKind::ObjectOpened, JOB, 1, opened)
 }
 
 /// Reports an object from the scanner, sends its pack, and starts any speculative reads.
@@ -143,7 +146,8 @@ pub(crate) fn fill_pack(engine: &mut Engine, chunks: u64, ahead: Option<Baseline
     // If the receiver has another version, very little remains to be sent.
     let (size, whole) = (chunks * CHUNK, ahead.is_some_and(|previous| previous.length > 0));
     let extents = vec![(0, size)];
-    let objects = vec![FoundObject { object: 1, file: FileId(9), size, extents, ahead, whole }];
+    let objects =
+        vec![FoundObject { object: 1, file: FileId(9), size, extents, expected_baseline: ahead, whole }];
     let (pack, entries, bytes, failures, end) = (PackId(1), 1, 0, 0, true);
     engine.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end });
     outputs(engine)
@@ -192,8 +196,8 @@ pub(crate) fn receiving_as(engine: &mut Engine, options: TreeOptions) -> TaskId 
     sent_kinds(engine, 0);
     let open =
         JobOpen { attempt: 1, options, baselines: false, packs: 0, destination: b"here", filters: b"" };
-    inject(engine, 0, (FrameKind::JobOpen, THEIR_JOB, 1), &open);
-    engine.handle(1, Input::ReceiverOpened { job: THEIR_JOB, result: Ok(()) });
+    inject(engine, 0, FrameKind::JobOpen, REMOTE_JOB, 1, &open);
+    engine.handle(1, Input::ReceiverOpened { job: REMOTE_JOB, result: Ok(()) });
     let header = task_header(FrameKind::Pack, 0, PACK_HEAD_BYTES as u32);
     let buffer = announce(engine, header);
     let head = PackHead { number: 0, attempt: 1, plain_length: 0 };
@@ -203,14 +207,14 @@ pub(crate) fn receiving_as(engine: &mut Engine, options: TreeOptions) -> TaskId 
         _ => None,
     });
     let (place, size, baseline) = (TargetState::Open(FileId(4)), 2 * CHUNK, BaselineRef::NOTHING);
-    let opened = vec![OpenedObject { object: 1, place, size, held: Vec::new(), baseline }];
+    let opened = vec![OpenedObject { object: 1, target: place, size, held: Vec::new(), baseline }];
     let (task, entries, bytes, failures, fatal) = (task.expect("it is unpacked"), 1, 0, 0, None);
     engine.handle(1, Input::Unpacked { task, entries, bytes, opened, failures, fatal });
     chunk(engine, 1)
 }
 
 pub(crate) fn task_header(kind: FrameKind, sequence: u64, length: u32) -> FrameHeader {
-    FrameHeader { kind, flags: FLAG_OWNER, length, job: THEIR_JOB.id, sequence, payload_crc: 0 }
+    FrameHeader { kind, flags: FLAG_OWNER, length, job: REMOTE_JOB.id, sequence, payload_crc: 0 }
 }
 
 pub(crate) fn announce(engine: &mut Engine, header: FrameHeader) -> BufferId {

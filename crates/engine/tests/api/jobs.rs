@@ -2,7 +2,7 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{
-    BaselineRef, ChunkRanges, Code, FetchRequest, FrameKind, JobAbort, JobAccept, JobOpen, ObjectOpened,
+    BaselineRef, ChunkRanges, ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobOpen, ObjectOpened,
     TreeOptions,
 };
 use dwcp_engine::{
@@ -10,7 +10,7 @@ use dwcp_engine::{
 };
 
 use crate::driver::{
-    JOB, PEER, SECOND, THEIR_JOB, ack, config, down, engine_of, frames, inject, outputs, receiving,
+    JOB, PEER, REMOTE_JOB, SECOND, ack, config, down, engine_of, frames, inject, outputs, receiving,
     receiving_as, sending, sending_as, sent_kinds, up,
 };
 
@@ -26,15 +26,15 @@ fn late_frame_of_a_previous_attempt_is_ignored() {
         destination: b"here",
         filters: b"",
     };
-    let opened = inject(&mut engine, 0, (FrameKind::JobOpen, THEIR_JOB, 2), &open);
+    let opened = inject(&mut engine, 0, FrameKind::JobOpen, REMOTE_JOB, 2, &open);
     assert!(
-        opened.contains(&Output::CloseReceiver { job: THEIR_JOB, leftovers: PartialFilePolicy::Keep }),
+        opened.contains(&Output::CloseReceiver { job: REMOTE_JOB, partial_files: PartialFilePolicy::Keep }),
         "{opened:?}"
     );
-    let abort = JobAbort { code: Code::Cancelled, text: b"late" };
-    inject(&mut engine, 0, (FrameKind::JobAbort, THEIR_JOB, 1), &abort);
+    let abort = JobAbort { code: ErrorCode::Cancelled, text: b"late" };
+    inject(&mut engine, 0, FrameKind::JobAbort, REMOTE_JOB, 1, &abort);
     assert_eq!(engine.jobs(), 1);
-    inject(&mut engine, 0, (FrameKind::JobAbort, THEIR_JOB, 2), &abort);
+    inject(&mut engine, 0, FrameKind::JobAbort, REMOTE_JOB, 2, &abort);
     assert_eq!(engine.jobs(), 0);
 }
 
@@ -43,7 +43,7 @@ fn frame_for_an_unknown_job_gets_an_abort() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
     sent_kinds(&mut engine, 0);
-    inject(&mut engine, 0, (FrameKind::JobAccept, THEIR_JOB, 4), &JobAccept { question: true });
+    inject(&mut engine, 0, FrameKind::JobAccept, REMOTE_JOB, 4, &JobAccept { is_query: true });
     assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::JobAbort, 4)]);
 }
 
@@ -55,11 +55,11 @@ fn job_with_unknown_options_is_refused() {
     sent_kinds(&mut engine, 0);
     for kind in [FrameKind::JobOpen, FrameKind::Fetch] {
         // An attempt number, with every option bit set.
-        inject(&mut engine, 0, (kind, THEIR_JOB, 1), &(u64::MAX << 32 | 1));
+        inject(&mut engine, 0, kind, REMOTE_JOB, 1, &(u64::MAX << 32 | 1));
         let actions = frames(&mut engine, 0);
         let [(_, payload)] = &actions[..] else { panic!("{actions:?}") };
         let abort = JobAbort::decode(payload).unwrap();
-        assert_eq!((abort.code, engine.jobs()), (Code::Protocol, 0));
+        assert_eq!((abort.code, engine.jobs()), (ErrorCode::Protocol, 0));
     }
 }
 
@@ -71,8 +71,8 @@ fn refused_job_ends_immediately_and_stays_refused() {
     let (options, destination, filters) = (TreeOptions::NONE, &b"here"[..], &b""[..]);
     for packs in [1, 0] {
         let open = JobOpen { attempt: 1, options, baselines: false, packs, destination, filters };
-        let actions = inject(&mut engine, 0, (FrameKind::JobOpen, THEIR_JOB, 1), &open);
-        let closed = Output::CloseReceiver { job: THEIR_JOB, leftovers: PartialFilePolicy::Keep };
+        let actions = inject(&mut engine, 0, FrameKind::JobOpen, REMOTE_JOB, 1, &open);
+        let closed = Output::CloseReceiver { job: REMOTE_JOB, partial_files: PartialFilePolicy::Keep };
         assert_eq!(actions.contains(&closed), packs > 0, "{actions:?}");
         assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::JobAbort, 1)]);
     }
@@ -82,20 +82,23 @@ fn refused_job_ends_immediately_and_stays_refused() {
 fn fetch_refused_locally_for_lack_of_capacity_is_retryable() {
     let (options, sources, filters) = (TreeOptions::NONE, &b"there"[..], &b""[..]);
     for (code, outcome, leftovers) in [
-        (Code::Busy, Outcome::Interrupted, PartialFilePolicy::Keep),
-        (Code::Timeout, Outcome::Interrupted, PartialFilePolicy::Keep),
-        (Code::Draining, Outcome::Postponed, PartialFilePolicy::Keep),
-        (Code::NoSpace, Outcome::NoSpace, PartialFilePolicy::Keep),
-        (Code::Io, Outcome::Failed, PartialFilePolicy::Remove),
+        (ErrorCode::Busy, Outcome::Interrupted, PartialFilePolicy::Keep),
+        (ErrorCode::Timeout, Outcome::Interrupted, PartialFilePolicy::Keep),
+        (ErrorCode::Draining, Outcome::Postponed, PartialFilePolicy::Keep),
+        (ErrorCode::NoSpace, Outcome::NoSpace, PartialFilePolicy::Keep),
+        (ErrorCode::Io, Outcome::Failed, PartialFilePolicy::Remove),
     ] {
         let mut engine = engine_of(0, 1);
         up(&mut engine, 0, 7);
         engine.handle(1, Input::Fetch { job: JOB, attempt: 1, sources, filters, streams: 1, options });
         let open = JobOpen { attempt: 1, options, baselines: false, packs: 0, destination: b"", filters };
-        inject(&mut engine, 0, (FrameKind::JobOpen, JOB, 1), &open);
+        inject(&mut engine, 0, FrameKind::JobOpen, JOB, 1, &open);
         engine.handle(1, Input::ReceiverOpened { job: JOB, result: Err((code, "why")) });
         let actions = outputs(&mut engine);
-        assert!(actions.contains(&Output::CloseReceiver { job: JOB, leftovers }), "{code:?}: {actions:?}");
+        assert!(
+            actions.contains(&Output::CloseReceiver { job: JOB, partial_files: leftovers }),
+            "{code:?}: {actions:?}"
+        );
         let ended = actions.iter().find_map(|output| match output {
             Output::Ended { outcome, .. } => Some(*outcome),
             _ => None,
@@ -111,13 +114,13 @@ fn partial_files_are_kept_if_the_disk_is_full() {
         let task = receiving(&mut engine);
         let text = "no room";
         if is_whole {
-            let result = Err((Code::NoSpace, text));
-            engine.handle(1, Input::Committed { job: THEIR_JOB, object: 1, result });
+            let result = Err((ErrorCode::NoSpace, text));
+            engine.handle(1, Input::Committed { job: REMOTE_JOB, object: 1, result });
         } else {
-            engine.handle(1, Input::Written { task, result: Err(Code::NoSpace), text });
+            engine.handle(1, Input::Written { task, result: Err(ErrorCode::NoSpace), text });
         }
         let actions = outputs(&mut engine);
-        let closed = Output::CloseReceiver { job: THEIR_JOB, leftovers: PartialFilePolicy::Keep };
+        let closed = Output::CloseReceiver { job: REMOTE_JOB, partial_files: PartialFilePolicy::Keep };
         assert!(actions.contains(&closed), "{is_whole}: {actions:?}");
     }
 }
@@ -132,9 +135,9 @@ fn peers_cannot_take_all_job_slots() {
     let open = JobOpen { attempt: 1, options, baselines: false, packs: 0, destination, filters };
     let fetch = FetchRequest { attempt: 1, options, sources: b"/srv", filters };
     for id in 10..17 {
-        inject(&mut engine, 0, (FrameKind::JobOpen, JobKey { id, ..THEIR_JOB }, 1), &open);
+        inject(&mut engine, 0, FrameKind::JobOpen, JobKey { id, ..REMOTE_JOB }, 1, &open);
     }
-    inject(&mut engine, 0, (FrameKind::Fetch, JobKey { id: 17, ..THEIR_JOB }, 1), &fetch);
+    inject(&mut engine, 0, FrameKind::Fetch, JobKey { id: 17, ..REMOTE_JOB }, 1, &fetch);
     let actions = frames(&mut engine, 0);
     let refused: Vec<_> = actions
         .iter()
@@ -143,13 +146,13 @@ fn peers_cannot_take_all_job_slots() {
         .collect();
     assert_eq!(
         refused,
-        [(16, Code::Draining), (17, Code::Draining)],
+        [(16, ErrorCode::Draining), (17, ErrorCode::Draining)],
         "the code makes the peer wait and retry"
     );
     let (lane, peer, end) = (LaneId(1), PeerId(4), LaneEnd::Dialled);
     engine.handle(1, Input::LaneUp { lane, peer, instance: 7, end });
     for id in 10..12 {
-        inject(&mut engine, 1, (FrameKind::JobOpen, JobKey { id, ..THEIR_JOB }, 1), &open);
+        inject(&mut engine, 1, FrameKind::JobOpen, JobKey { id, ..REMOTE_JOB }, 1, &open);
     }
     engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters, streams: 1, options });
     assert_eq!((engine.jobs(), engine.jobs_of_peers()), (8, 7));
@@ -174,7 +177,7 @@ fn local_jobs_leave_a_slot_for_peers() {
     assert_eq!(ended.collect::<Vec<_>>(), [(17, Outcome::Interrupted)]);
     up(&mut engine, 0, 7);
     let open = JobOpen { attempt: 1, options, baselines: false, packs: 0, destination, filters };
-    inject(&mut engine, 0, (FrameKind::JobOpen, THEIR_JOB, 1), &open);
+    inject(&mut engine, 0, FrameKind::JobOpen, REMOTE_JOB, 1, &open);
     assert_eq!((engine.jobs(), engine.jobs_of_peers()), (8, 1));
 }
 
@@ -183,7 +186,7 @@ fn peer_cannot_start_a_locally_owned_job() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
     let fetch = FetchRequest { attempt: 1, options: TreeOptions::NONE, sources: b"/etc", filters: b"" };
-    let ordered = inject(&mut engine, 0, (FrameKind::Fetch, JOB, 1), &fetch);
+    let ordered = inject(&mut engine, 0, FrameKind::Fetch, JOB, 1, &fetch);
     assert_eq!((ordered, engine.jobs()), (Vec::new(), 0));
 }
 
@@ -227,7 +230,7 @@ fn stream_times_out_early_only_if_the_peer_closed_the_last_lane() {
         let end = |minute: u64| {
             engine.handle(1 + minute * 60 * SECOND, Input::Tick);
             outputs(&mut engine).into_iter().find_map(|output| match output {
-                Output::CloseReceiver { leftovers, .. } => Some((minute, leftovers)),
+                Output::CloseReceiver { partial_files: leftovers, .. } => Some((minute, leftovers)),
                 _ => None,
             })
         };
@@ -244,7 +247,10 @@ fn sender_restart_keeps_partial_files_but_not_streams() {
         let mut engine = engine_of(0, 1);
         receiving_as(&mut engine, options);
         let actions = up(&mut engine, 1, 8);
-        assert!(actions.contains(&Output::CloseReceiver { job: THEIR_JOB, leftovers }), "{actions:?}");
+        assert!(
+            actions.contains(&Output::CloseReceiver { job: REMOTE_JOB, partial_files: leftovers }),
+            "{actions:?}"
+        );
     }
 }
 
@@ -260,7 +266,7 @@ fn later_attempt_is_opened_before_it_is_cancelled() {
         let mut engine = engine_of(0, 1);
         engine.handle(1, Input::Send { job: JOB, attempt: 2, destination, filters, streams: 1, options });
         engine.handle(1, Input::Cancel { job: JOB });
-        engine.handle(1, Input::ScannerOpened { job: JOB, result: Err((Code::NotFound, "it is gone")) });
+        engine.handle(1, Input::ScannerOpened { job: JOB, result: Err((ErrorCode::NotFound, "it is gone")) });
         assert!(!is_cancelled(&outputs(&mut engine)));
         if !is_reached {
             engine.handle(1, Input::DialFailed { peer: PEER, text: "refused" });
@@ -269,7 +275,7 @@ fn later_attempt_is_opened_before_it_is_cancelled() {
         }
         up(&mut engine, 0, 7);
         assert!(sent_kinds(&mut engine, 0).contains(&(FrameKind::JobOpen, 2)));
-        let actions = inject(&mut engine, 0, (FrameKind::JobAccept, JOB, 2), &JobAccept { question: false });
+        let actions = inject(&mut engine, 0, FrameKind::JobAccept, JOB, 2, &JobAccept { is_query: false });
         assert!(is_cancelled(&actions) && !actions.contains(&Output::Fill { job: JOB }), "{actions:?}");
         assert_eq!(sent_kinds(&mut engine, 0), [(FrameKind::JobAbort, 2)]);
     }
@@ -338,7 +344,7 @@ fn pack_counts_against_a_slow_path_by_its_wire_size() {
             up(&mut engine, lane, 7);
             sent_kinds(&mut engine, lane);
         }
-        engine.handle(1, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), round_trip: 0 });
+        engine.handle(1, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), rtt_ns: 0 });
         let (options, destination, filters) = (TreeOptions::NONE, &b"there"[..], &b""[..]);
         engine.handle(1, Input::Send { job: JOB, attempt: 1, destination, filters, streams: 2, options });
         engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
@@ -380,7 +386,7 @@ fn final_directory_metadata_does_not_count_as_an_entry() {
     engine.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
     outputs(&mut engine);
     sent_kinds(&mut engine, 0);
-    inject(&mut engine, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false });
+    inject(&mut engine, 0, FrameKind::JobAccept, JOB, 1, &JobAccept { is_query: false });
     let (pack, entries, bytes, failures, end) = (PackId(1), 3, 0, 0, true);
     let objects = Vec::new();
     engine.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end });
@@ -405,22 +411,22 @@ fn cancelled_fetch_removes_partial_files_without_its_peer() {
     engine.handle(1, Input::Cancel { job: JOB });
     let actions = outputs(&mut engine);
     let opened = actions.iter().position(|output| matches!(output, Output::OpenReceiver { .. }));
-    let closed = Output::CloseReceiver { job: JOB, leftovers: PartialFilePolicy::Remove };
+    let closed = Output::CloseReceiver { job: JOB, partial_files: PartialFilePolicy::Remove };
     let closed = actions.iter().position(|output| *output == closed);
     assert!(opened.is_some() && opened < closed && is_cancelled(&actions), "{actions:?}");
 }
 
 /// A single tree gets enough packs for a long path, but many trees do not each use that much memory.
 #[test]
-fn jobs_share_the_packs_of_a_worker_and_each_has_a_few() {
-    let mut engine = Engine::new(Config { packs_max: 10, ..config(4, (0, 1)) });
+fn jobs_share_the_pack_limit_and_each_has_a_reserve() {
+    let mut engine = Engine::new(Config { packs_max: 10, ..config(4, 0, 1) });
     up(&mut engine, 0, 7);
     let mut fill_all = |id: u64| {
         let (job, destination, options) = (JobKey { id, ..JOB }, &b"there"[..], TreeOptions::NONE);
         engine.handle(1, Input::Send { job, attempt: 1, destination, filters: b"", streams: 1, options });
         engine.handle(1, Input::ScannerOpened { job, result: Ok(()) });
         let mut requested =
-            inject(&mut engine, 0, (FrameKind::JobAccept, job, 1), &JobAccept { question: false });
+            inject(&mut engine, 0, FrameKind::JobAccept, job, 1, &JobAccept { is_query: false });
         let mut filled = 0;
         while requested.contains(&Output::Fill { job }) {
             let (pack, objects) = (PackId(100 * id + filled), Vec::new());

@@ -1,7 +1,7 @@
 //! Credit and acknowledgements, lane failures, and peer restarts.
 use dwcp_abi::ipc::Outcome;
 use dwcp_abi::wire::{
-    BaselineRef, Code, FLAG_OWNER, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead, TreeOptions,
+    BaselineRef, ErrorCode, FLAG_OWNER, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead, TreeOptions,
 };
 use dwcp_engine::{Engine, Input, LaneId, Output};
 
@@ -24,7 +24,7 @@ fn sender_stops_at_its_credit_and_resumes_with_more() {
 #[test]
 fn a_peer_that_sends_more_than_its_credit_loses_the_lane() {
     // With fewer buffers, the engine would stop reading before the peer could exceed its credit.
-    let mut engine = engine_with(100, (0, 1));
+    let mut engine = engine_with(100);
     up(&mut engine, 0, 7);
     // Every pack waits to be unpacked, so none is acknowledged and no more credit is granted.
     for sequence in 0..64 {
@@ -37,7 +37,7 @@ fn a_peer_that_sends_more_than_its_credit_loses_the_lane() {
     }
     let refused = send_pack(&mut engine, 64);
     let text = "sent more tasks than its credit";
-    assert_eq!(refused, [Output::CloseLane { lane: LaneId(0), code: Code::Protocol, text }]);
+    assert_eq!(refused, [Output::CloseLane { lane: LaneId(0), code: ErrorCode::Protocol, text }]);
     assert_eq!(engine.buffers_free().1, 100 - 64, "it costs no further memory");
 }
 
@@ -80,14 +80,14 @@ fn acknowledging_unsent_tasks_closes_the_lane() {
         up(&mut engine, 0, 7);
         let closed = ack(&mut engine, 0, credit, &[start]);
         assert!(
-            closed.iter().any(|output| matches!(output, Output::CloseLane { code: Code::Protocol, .. })),
+            closed.iter().any(|output| matches!(output, Output::CloseLane { code: ErrorCode::Protocol, .. })),
             "{closed:?}"
         );
     }
 }
 
 #[test]
-fn a_write_that_outlives_its_lane_is_not_acknowledged_on_the_next_one() {
+fn a_write_from_a_closed_lane_is_not_acknowledged_on_its_successor() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
     down(&mut engine, 0);
@@ -139,7 +139,7 @@ fn job_survives_a_peer_restart_if_nothing_was_sent() {
 }
 
 #[test]
-fn the_drivers_own_frames_leave_on_their_lane() {
+fn driver_frames_are_sent_on_their_lane() {
     let mut engine = engine_of(0, 1);
     up(&mut engine, 0, 7);
     sent_kinds(&mut engine, 0);

@@ -1,12 +1,12 @@
 //! Tests the engine through its public interface, with one worker, one peer and a driver that completes operations
 //! immediately.
 mod admission;
-mod ahead;
 mod buffers;
 mod driver;
 mod jobs;
 mod lanes;
 mod objects;
 mod signatures;
+mod speculation;
 mod stalls;
 mod workers;

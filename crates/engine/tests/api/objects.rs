@@ -1,13 +1,13 @@
 //! Objects: their targets at the receiver, chunks that cannot be decoded, and baselines to store.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FrameKind,
-    JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, PIECE_BYTES,
+    BaselineRef, CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, ChunkRanges, Codec, ContentId, ErrorCode,
+    FrameKind, JobDone, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, PIECE_BYTES,
 };
 use dwcp_engine::{FileId, FinalCheck, Input, LaneId, MissingInput, OpenedObject, Output, TargetState};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, PEER, THEIR_JOB, ack, announce, engine_of, frames, inject, outputs, reads,
+    BUFFERS, CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, engine_of, frames, inject, outputs, reads,
     receiving, send_all, sending, sending_to, sent_kinds, task_header,
 };
 
@@ -16,9 +16,9 @@ fn object_target_can_open_after_its_pack() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
     let (place, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BaselineRef::NOTHING);
-    let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
+    let placed = OpenedObject { object: 2, target: place, size, held: Vec::new(), baseline };
     sent_kinds(&mut engine, 0);
-    engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: placed });
     outputs(&mut engine);
     let emitted = sent_kinds(&mut engine, 0);
     assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectOpened), "{emitted:?}");
@@ -32,8 +32,8 @@ fn excessive_fragmentation_fails_the_job() {
     let write = receiving(&mut engine);
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
     let (place, size, baseline) = (TargetState::Open(FileId(5)), 100_000 * CHUNK, BaselineRef::NOTHING);
-    let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
-    engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
+    let placed = OpenedObject { object: 2, target: place, size, held: Vec::new(), baseline };
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: placed });
     let mut ends_job = |part: u64| {
         engine.outbox(LaneId(0), &mut [0; 4096]);
         engine.handle(1, Input::Sent { lane: LaneId(0), bytes: 1 });
@@ -67,15 +67,15 @@ fn chunk_is_resent_in_full_if_its_delta_fails() {
     let sent = send_all(&mut engine, first);
     ack(&mut engine, 0, 65, &sent);
     let plain = ObjectPlain { object: 1, chunks: ChunkRanges::of_bytes([(CHUNK, 2 * CHUNK)], 2 * CHUNK) };
-    let again = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
+    let again = inject(&mut engine, 0, FrameKind::ObjectPlain, JOB, 1, &plain);
     assert!(again.contains(&Output::SendPlain { file: FileId(9) }), "{again:?}");
     assert_eq!(reads(&again).iter().map(|read| read.1).collect::<Vec<_>>(), [CHUNK]);
     // The receiver repeats its request until the chunk arrives.
-    let more = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
+    let more = inject(&mut engine, 0, FrameKind::ObjectPlain, JOB, 1, &plain);
     assert!(reads(&more).is_empty(), "it is being read: {more:?}");
     assert_eq!(send_all(&mut engine, again).len(), 1);
     let plain = ObjectPlain { object: 1, chunks: ChunkRanges::of_bytes([(0, 2 * CHUNK)], 2 * CHUNK) };
-    let rest = inject(&mut engine, 0, (FrameKind::ObjectPlain, JOB, 1), &plain);
+    let rest = inject(&mut engine, 0, FrameKind::ObjectPlain, JOB, 1, &plain);
     assert_eq!(
         reads(&rest).iter().map(|read| read.1).collect::<Vec<_>>(),
         [0],
@@ -95,14 +95,14 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     assert_eq!(engine.target_file(LaneId(0), &header, 1), Some(FileId(4)));
     engine.handle(
         1,
-        Input::DecodeFailed { lane: LaneId(0), header, head, buffer, lack: MissingInput::Changed },
+        Input::DecodeFailed { lane: LaneId(0), header, head, buffer, missing: MissingInput::Changed },
     );
     outputs(&mut engine);
     let emitted = sent_kinds(&mut engine, 0);
     assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain), "{emitted:?}");
     assert_eq!(engine.buffers_free().1, BUFFERS);
     let end = ObjectEnd { object: 1, size: 2 * CHUNK, digest: [1; 32] };
-    inject(&mut engine, 0, (FrameKind::ObjectEnd, THEIR_JOB, 1), &end);
+    inject(&mut engine, 0, FrameKind::ObjectEnd, REMOTE_JOB, 1, &end);
     let emitted = sent_kinds(&mut engine, 0);
     assert!(
         emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectPlain),
@@ -114,7 +114,7 @@ fn undecodable_chunk_is_requested_until_it_arrives() {
     let head = ChunkHead { length: u64::from(PIECE_BYTES), ..head };
     engine.handle(
         1,
-        Input::DecodeFailed { lane: LaneId(0), header, head, buffer, lack: MissingInput::Changed },
+        Input::DecodeFailed { lane: LaneId(0), header, head, buffer, missing: MissingInput::Changed },
     );
     outputs(&mut engine);
     let emitted = frames(&mut engine, 0);
@@ -135,12 +135,8 @@ fn baseline_is_stored_if_job_done_overtakes_object_done() {
     ack(&mut engine, 0, 65, &sent);
     engine.handle(1, Input::SourceChecked { job: JOB, object: 1, check: FinalCheck::Unchanged });
     outputs(&mut engine);
-    let done = inject(
-        &mut engine,
-        0,
-        (FrameKind::JobDone, JOB, 1),
-        &JobDone { failures: 0, text: b"", changes: b"" },
-    );
+    let done =
+        inject(&mut engine, 0, FrameKind::JobDone, JOB, 1, &JobDone { failures: 0, text: b"", changes: b"" });
     let kept = done.iter().find_map(|output| match output {
         Output::CloseFile { object: 1, keep, .. } => *keep,
         _ => None,
@@ -151,13 +147,13 @@ fn baseline_is_stored_if_job_done_overtakes_object_done() {
 /// Otherwise one such file would prevent the receiver from deleting anything.
 #[test]
 fn vanished_source_file_is_not_a_failure() {
-    for (code, is_left_out) in [(Code::NotFound, true), (Code::Changed, false)] {
+    for (code, is_omitted) in [(ErrorCode::NotFound, true), (ErrorCode::Changed, false)] {
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         let done = ObjectDone { object: 1, code, text: b"why" };
-        let actions = inject(&mut engine, 0, (FrameKind::ObjectDone, THEIR_JOB, 1), &done);
-        let (text, left_out) = ("why".to_owned(), is_left_out);
-        let discarded = Output::Discard { job: THEIR_JOB, object: 1, text, left_out };
+        let actions = inject(&mut engine, 0, FrameKind::ObjectDone, REMOTE_JOB, 1, &done);
+        let (text, omitted) = ("why".to_owned(), is_omitted);
+        let discarded = Output::Discard { job: REMOTE_JOB, object: 1, text, omitted };
         assert!(actions.contains(&discarded), "{actions:?}");
     }
 }

@@ -3,7 +3,7 @@ use dwcp_abi::wire::{BaselineRef, ChunkRanges, ContentId, FrameKind, ObjectOpene
 use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, TargetState};
 
 use crate::driver::{
-    CHUNK, JOB, SECOND, THEIR_JOB, engine_of, inject, outputs, reads, receiving, sending_to, sent_kinds,
+    CHUNK, JOB, REMOTE_JOB, SECOND, engine_of, inject, outputs, reads, receiving, sending_to, sent_kinds,
 };
 
 const BASELINE: BaselineRef = BaselineRef { content: ContentId([4; 16]), length: 5 };
@@ -46,14 +46,14 @@ fn repeated_request_shares_the_pending_signature() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
     let (place, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BASELINE);
-    let placed = OpenedObject { object: 2, place, size, held: Vec::new(), baseline };
-    engine.handle(1, Input::Placed { job: THEIR_JOB, placed });
+    let placed = OpenedObject { object: 2, target: place, size, held: Vec::new(), baseline };
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: placed });
     outputs(&mut engine);
     sent_kinds(&mut engine, 0);
-    let (job, object, seed) = (THEIR_JOB, 2, 6);
+    let (job, object, seed) = (REMOTE_JOB, 2, 6);
     let signs = |engine: &mut Engine| {
         let request = SignatureRequest { object, seed };
-        let requested = inject(engine, 0, (FrameKind::SignatureRequest, job, 1), &request);
+        let requested = inject(engine, 0, FrameKind::SignatureRequest, job, 1, &request);
         requested.contains(&Output::Sign { job, object, seed })
     };
     assert!(signs(&mut engine));

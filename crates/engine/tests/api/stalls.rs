@@ -1,12 +1,12 @@
 //! Storage that stops answering: the stalled job leaves buffers and lanes to the others, and resumes afterwards.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Ack, CHUNK_BYTES, ChunkHead, Code, Codec, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead,
+    Ack, CHUNK_BYTES, ChunkHead, Codec, ErrorCode, FrameHeader, FrameKind, PACK_HEAD_BYTES, PackHead,
 };
 use dwcp_engine::{Engine, Input, LaneEnd, LaneId, Output, PeerId, TaskId};
 
 use crate::driver::{
-    BUFFERS, CHUNK, JOB, SECOND, THEIR_JOB, ack, announce, engine_of, engine_with, frames, outputs, reads,
+    BUFFERS, CHUNK, JOB, REMOTE_JOB, SECOND, ack, announce, engine_of, engine_with, frames, outputs, reads,
     receiving, send_all, sending, sent_kinds, task_header,
 };
 
@@ -19,12 +19,12 @@ fn waiting_and_later_tasks_of_a_stalled_job_are_deferred_and_other_jobs_proceed(
     assert!(tick(&mut engine, 2 * SECOND).is_empty() && deferred(&mut engine).is_empty());
     tick(&mut engine, 4 * SECOND);
     assert_eq!(deferred(&mut engine), [3]);
-    assert!(pack(&mut engine, THEIR_JOB.id, 4).is_none());
+    assert!(pack(&mut engine, REMOTE_JOB.id, 4).is_none());
     assert_eq!(deferred(&mut engine), [4]);
-    let other = pack(&mut engine, THEIR_JOB.id + 1, 5).expect("another job's pack is unpacked");
+    let other = pack(&mut engine, REMOTE_JOB.id + 1, 5).expect("another job's pack is unpacked");
     unpacked(&mut engine, other);
     unpacked(&mut engine, started[0]);
-    assert!(pack(&mut engine, THEIR_JOB.id, 6).is_some(), "the stall is over");
+    assert!(pack(&mut engine, REMOTE_JOB.id, 6).is_some(), "the stall is over");
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn a_peer_without_deferrals_loses_a_lane_only_if_another_peer_needs_the_buffer()
             actions[..],
             [
                 Output::Receive { lane: LaneId(1), .. },
-                Output::CloseLane { lane: LANE, code: Code::Timeout, .. }
+                Output::CloseLane { lane: LANE, code: ErrorCode::Timeout, .. }
             ]
         ),
         "{actions:?}"
@@ -51,16 +51,16 @@ fn a_peer_without_deferrals_loses_a_lane_only_if_another_peer_needs_the_buffer()
 /// The sender will not retransmit a chunk whose duplicate was acknowledged.
 #[test]
 fn a_waiting_chunk_is_kept_once_its_duplicate_is_acknowledged() {
-    let mut engine = engine_with(8, (0, 1));
+    let mut engine = engine_with(8);
     let first = receiving(&mut engine);
     engine.handle(1, Input::TakesDeferrals { lane: LANE });
-    assert!((2..7).all(|sequence| pack(&mut engine, THEIR_JOB.id, sequence).is_some()));
+    assert!((2..7).all(|sequence| pack(&mut engine, REMOTE_JOB.id, sequence).is_some()));
     for sequence in [7, 8] {
         let buffer = announce(&mut engine, chunk_header(sequence));
         second_chunk(&mut engine, sequence, buffer);
     }
     tick(&mut engine, 4 * SECOND);
-    assert_eq!(engine.stalled_jobs().collect::<Vec<_>>(), [THEIR_JOB]);
+    assert_eq!(engine.stalled_jobs().collect::<Vec<_>>(), [REMOTE_JOB]);
     assert!(deferred(&mut engine).is_empty());
     engine.handle(1, Input::Written { task: first, result: Ok([1; 32]), text: "" });
     assert!(outputs(&mut engine).iter().any(|output| matches!(output, Output::Write { offset: CHUNK, .. })));
@@ -74,7 +74,7 @@ fn a_deferred_job_sends_single_probes_until_one_is_acknowledged() {
     assert_eq!(send_all(&mut engine, first), [1, 2, 3]);
     for sequence in 1..=3_u64 {
         let payload = [&sequence.to_le_bytes()[..], &[1]].concat();
-        let header = FrameHeader { flags: 0, job: 0, ..task_header(FrameKind::TaskBack, 0, 9) };
+        let header = FrameHeader { flags: 0, job: 0, ..task_header(FrameKind::TaskReturn, 0, 9) };
         engine.handle(1, Input::Frame { lane: LANE, header, payload: &payload });
     }
     let actions = outputs(&mut engine);
@@ -125,7 +125,7 @@ fn a_retiring_lane_acknowledges_what_it_stored_and_stores_nothing_else() {
     sent_kinds(&mut engine, 0);
     engine.handle(1, Input::RetireLane { lane: LANE });
     outputs(&mut engine);
-    assert!(pack(&mut engine, THEIR_JOB.id, 2).is_none() && !engine.is_retired(LANE));
+    assert!(pack(&mut engine, REMOTE_JOB.id, 2).is_none() && !engine.is_retired(LANE));
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
     outputs(&mut engine);
     let emitted = frames(&mut engine, 0);
@@ -141,7 +141,7 @@ fn with_all_buffers_taken() -> (Engine, Vec<TaskId>) {
     let mut engine = engine_of(0, 1);
     crate::driver::up(&mut engine, 0, 7);
     let started: Vec<TaskId> =
-        (0..4).filter_map(|sequence| pack(&mut engine, THEIR_JOB.id, sequence)).collect();
+        (0..4).filter_map(|sequence| pack(&mut engine, REMOTE_JOB.id, sequence)).collect();
     assert_eq!((started.len(), engine.buffers_free().1), (3, 0));
     (engine, started)
 }
@@ -183,6 +183,6 @@ fn tick(engine: &mut Engine, now: u64) -> Vec<Output> {
 
 /// Sequence numbers of the tasks that were deferred since the last call.
 fn deferred(engine: &mut Engine) -> Vec<u8> {
-    let emitted = frames(engine, 0).into_iter().filter(|(header, _)| header.kind == FrameKind::TaskBack);
+    let emitted = frames(engine, 0).into_iter().filter(|(header, _)| header.kind == FrameKind::TaskReturn);
     emitted.filter(|(_, payload)| payload.get(8) == Some(&1)).map(|(_, payload)| payload[0]).collect()
 }

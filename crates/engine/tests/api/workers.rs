@@ -14,7 +14,7 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
     carrier.handle(1, Input::LaneUp { lane: LaneId(0), peer: PEER, instance: 7, end });
     let mut sent = exchange(&mut home, &mut carrier);
     sent_kinds(&mut carrier, 0);
-    inject(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &JobAccept { question: false })
+    inject(&mut carrier, 0, FrameKind::JobAccept, JOB, 1, &JobAccept { is_query: false })
         .into_iter()
         .for_each(|output| pass(output, 0, &mut home, &mut sent));
     let (pack, entries, bytes, objects, failures) = (PackId(1), 1, 5, Vec::new(), 0);
@@ -27,7 +27,7 @@ fn a_home_without_lanes_hands_its_packs_to_workers_that_have_some() {
     let mut ack = Ack::new(65);
     assert!(ack.add(0));
     let mut done = Vec::new();
-    inject(&mut carrier, 0, (FrameKind::Ack, JobKey { id: 0, ..JOB }, 0), &ack)
+    inject(&mut carrier, 0, FrameKind::Ack, JobKey { id: 0, ..JOB }, 0, &ack)
         .into_iter()
         .for_each(|output| pass(output, 0, &mut home, &mut done));
     done.extend(exchange(&mut home, &mut carrier));
@@ -46,8 +46,9 @@ fn job_requests_its_full_lane_count_if_lanes_are_on_another_worker() {
         home.handle(1, Input::ScannerOpened { job: JOB, result: Ok(()) });
         let mut emitted = fill_pack(&mut home, 200, None);
         for lanes in [first, second] {
-            let tell = WorkerMessage::Lanes { peer: PEER, instance: 7, lanes, lost: false, has_left: false };
-            home.handle(1, Input::FromWorker { worker: 0, tell });
+            let message =
+                WorkerMessage::Lanes { peer: PEER, instance: 7, lanes, lost: false, has_left: false };
+            home.handle(1, Input::FromWorker { worker: 0, message });
             emitted.extend(outputs(&mut home));
         }
         let wanted = emitted.iter().filter_map(|output| match output {
@@ -60,15 +61,15 @@ fn job_requests_its_full_lane_count_if_lanes_are_on_another_worker() {
 
 /// Both workers count the same size, so that the driver can bound a peer's queued frames.
 #[test]
-fn frames_that_go_to_another_worker_are_counted() {
+fn forwarded_frames_are_counted() {
     let mut carrier = engine_of(0, 2);
     up(&mut carrier, 0, 7);
-    let accept = JobAccept { question: false };
-    inject(&mut carrier, 0, (FrameKind::JobAccept, JobKey { id: 4, ..JOB }, 1), &accept);
+    let accept = JobAccept { is_query: false };
+    inject(&mut carrier, 0, FrameKind::JobAccept, JobKey { id: 4, ..JOB }, 1, &accept);
     assert_eq!(carrier.forwarded_bytes(), 0, "its home is here");
-    let actions = inject(&mut carrier, 0, (FrameKind::JobAccept, JOB, 1), &accept);
+    let actions = inject(&mut carrier, 0, FrameKind::JobAccept, JOB, 1, &accept);
     let of = actions.iter().find_map(|output| match output {
-        Output::ToWorker { tell, .. } => tell.frame_of(),
+        Output::ToWorker { message, .. } => message.frame_of(),
         _ => None,
     });
     assert!(carrier.forwarded_bytes() > 0);
@@ -82,11 +83,11 @@ fn worker_applies_backpressure_to_frames() {
     let header = task_header(FrameKind::JobDone, 1, 0);
     let taken = (0..100_000).take_while(|_| {
         engine.handle(1, Input::Frame { lane: LaneId(0), header, payload: b"" });
-        engine.takes_more()
+        engine.accepts_input()
     });
     assert!((1000..50_000).contains(&taken.count()));
     outputs(&mut engine);
-    assert!(engine.takes_more());
+    assert!(engine.accepts_input());
 }
 
 /// Exchanges messages between two workers until both are idle, and returns their other outputs.
@@ -104,7 +105,7 @@ fn exchange(home: &mut Engine, carrier: &mut Engine) -> Vec<Output> {
 
 fn pass(output: Output, from: u16, to: &mut Engine, others: &mut Vec<Output>) {
     match output {
-        Output::ToWorker { tell, .. } => to.handle(1, Input::FromWorker { worker: from, tell }),
+        Output::ToWorker { message, .. } => to.handle(1, Input::FromWorker { worker: from, message }),
         output => others.push(output),
     }
 }

@@ -1,8 +1,8 @@
 //! A peer that violates the protocol loses its own connections or lanes, occupies no more memory than its window, and
 //! does not affect others.
 use dwcp_abi::wire::{
-    Code, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TUNNEL_WINDOW_FIRST, TunnelAck,
-    TunnelFrame, TunnelKind, TunnelOpen, tunnel_frame, tunnel_seal,
+    ErrorCode, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_INITIAL_WINDOW, TUNNEL_PAYLOAD_MAX, TunnelAck,
+    TunnelFrame, TunnelKind, TunnelOpen, tunnel_frame, write_tunnel_header,
 };
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
 
@@ -24,7 +24,7 @@ fn receive(mux: &mut Mux, bytes: &[u8]) -> Result<(), Violation> {
 
 fn open(mux: &mut Mux, number: u32) -> Result<(), Violation> {
     let mut bytes = [0; 128];
-    let open = TunnelOpen { credit: TUNNEL_WINDOW_FIRST, target: b"t:1" };
+    let open = TunnelOpen { credit: TUNNEL_INITIAL_WINDOW, target: b"t:1" };
     let length = tunnel_frame(TunnelKind::Open, TUNNEL_FLAG_OPENER, number, 0, &open, &mut bytes).unwrap();
     receive(mux, &bytes[..length])
 }
@@ -32,7 +32,7 @@ fn open(mux: &mut Mux, number: u32) -> Result<(), Violation> {
 fn data(mux: &mut Mux, number: u32, offset: u64, length: usize) -> Result<(), Violation> {
     let mut bytes = vec![0; TUNNEL_HEADER_BYTES + length];
     let flags = TUNNEL_FLAG_OPENER;
-    tunnel_seal(TunnelKind::Data, flags, number, offset, length, &mut bytes).unwrap();
+    write_tunnel_header(TunnelKind::Data, flags, number, offset, length, &mut bytes).unwrap();
     receive(mux, &bytes)
 }
 
@@ -50,35 +50,35 @@ fn sent_kinds(mux: &mut Mux) -> Vec<TunnelKind> {
     kinds
 }
 
-fn is_reset(mux: &mut Mux, number: u32, code: Code) -> bool {
+fn is_reset(mux: &mut Mux, number: u32, code: ErrorCode) -> bool {
     std::iter::from_fn(|| mux.poll_event()).any(
         |event| matches!(event, TunnelEvent::Reset { key: reset, code: found, .. } if reset == key(number) && found == code),
     )
 }
 
 #[test]
-fn bytes_beyond_the_window_or_behind_a_gap_end_the_connection() {
-    for (offset, length) in [(1, 5), (TUNNEL_WINDOW_FIRST - 2, 5), (u64::MAX, 5)] {
+fn data_beyond_the_window_or_after_a_gap_resets_the_connection() {
+    for (offset, length) in [(1, 5), (TUNNEL_INITIAL_WINDOW - 2, 5), (u64::MAX, 5)] {
         let mut mux = mux();
         open(&mut mux, 1).unwrap();
         open(&mut mux, 2).unwrap();
         data(&mut mux, 1, offset, length).unwrap();
-        assert!(is_reset(&mut mux, 1, Code::Protocol), "{offset}");
+        assert!(is_reset(&mut mux, 1, ErrorCode::Protocol), "{offset}");
         assert_eq!(mux.connections(), [key(2)]);
         assert!(sent_kinds(&mut mux).contains(&TunnelKind::Reset));
     }
     let mut mux = mux();
     open(&mut mux, 1).unwrap();
-    for offset in (0..TUNNEL_WINDOW_FIRST).step_by(16_000).take(4) {
+    for offset in (0..TUNNEL_INITIAL_WINDOW).step_by(16_000).take(4) {
         data(&mut mux, 1, offset, 16_000).unwrap();
     }
     data(&mut mux, 1, 64_000, 16_000).unwrap();
-    assert!(is_reset(&mut mux, 1, Code::Protocol), "the window is full because nothing was consumed");
+    assert!(is_reset(&mut mux, 1, ErrorCode::Protocol), "the window is full because nothing was consumed");
     assert_eq!(mux.held_bytes(), 0);
 }
 
 #[test]
-fn acknowledgements_of_what_was_not_sent_end_the_connection() {
+fn acknowledging_unsent_data_resets_the_connection() {
     let mut mux = mux();
     open(&mut mux, 1).unwrap();
     mux.accept(key(1));
@@ -103,7 +103,7 @@ fn excess_connections_and_reused_numbers_are_refused() {
         open(&mut mux, number).unwrap();
     }
     assert_eq!(mux.connections().len(), 4);
-    mux.reset(key(1), Code::Io, "refused");
+    mux.reset(key(1), ErrorCode::Io, "refused");
     open(&mut mux, 1).unwrap();
     assert_eq!(mux.connections().len(), 3, "a closed connection is not reopened");
     assert_eq!(sent_kinds(&mut mux).iter().filter(|kind| **kind == TunnelKind::Reset).count(), 3);
@@ -113,7 +113,7 @@ fn excess_connections_and_reused_numbers_are_refused() {
 fn ping_flood_closes_the_lane() {
     let mut mux = mux();
     let mut bytes = [0; TUNNEL_HEADER_BYTES];
-    tunnel_seal(TunnelKind::Ping, 0, 0, 1, 0, &mut bytes).unwrap();
+    write_tunnel_header(TunnelKind::Ping, 0, 0, 1, 0, &mut bytes).unwrap();
     assert!((0..100).any(|_| receive(&mut mux, &bytes).is_err()));
 }
 
@@ -128,7 +128,7 @@ fn long_outage_aborts_all_connections_with_a_reason() {
     mux.handle_time(32 * SECOND);
     let events: Vec<TunnelEvent> = std::iter::from_fn(|| mux.poll_event()).collect();
     assert!(events.iter().any(
-        |event| matches!(event, TunnelEvent::Refused { key, code: Code::Timeout, text } if *key == own && text.contains("no lane"))
+        |event| matches!(event, TunnelEvent::Refused { key, code: ErrorCode::Timeout, text } if *key == own && text.contains("no lane"))
     ));
     assert!(mux.connections().is_empty());
 }
@@ -146,7 +146,7 @@ fn accepted_lane_is_unused_until_its_first_frame() {
     assert_eq!((frame.header.kind, frame.header.connection), (TunnelKind::Open, own.number));
     mux.handle_lane_down(TunnelLane(2), 3);
     mux.handle_time(11 * SECOND);
-    assert_eq!(mux.poll_event(), Some(TunnelEvent::Silent { lane: LANE }));
+    assert_eq!(mux.poll_event(), Some(TunnelEvent::LaneTimedOut { lane: LANE }));
     mux.handle_time(40 * SECOND);
     assert!(mux.connections().is_empty(), "it waits no longer than for a peer without lanes");
 }
@@ -157,12 +157,12 @@ fn silent_lane_times_out() {
     sent_kinds(&mut mux);
     mux.handle_time(6 * SECOND);
     mux.handle_time(12 * SECOND);
-    assert_eq!(mux.poll_event(), Some(TunnelEvent::Silent { lane: LANE }));
+    assert_eq!(mux.poll_event(), Some(TunnelEvent::LaneTimedOut { lane: LANE }));
     assert_eq!(mux.lanes(), 0);
 }
 
 #[test]
-fn frames_of_any_kind_in_any_order_never_panic_and_hold_little() {
+fn random_frames_never_panic_and_use_bounded_memory() {
     for seed in 1..=2000 {
         let (mut rng, mut mux) = (Rng::new(seed), mux());
         for _ in 0..200 {
@@ -179,7 +179,7 @@ fn frames_of_any_kind_in_any_order_never_panic_and_hold_little() {
                     let ack = TunnelAck { credit: rng.next() };
                     tunnel_frame(kind, flags, number, offset, &ack, &mut bytes)
                 }
-                _ => tunnel_seal(kind, flags, number, offset, rng.below(100) as usize, &mut bytes),
+                _ => write_tunnel_header(kind, flags, number, offset, rng.below(100) as usize, &mut bytes),
             };
             // A violation would normally close the lane, but this test continues.
             let _ = receive(&mut mux, &bytes[..length.unwrap()]);

@@ -8,7 +8,7 @@ mod world;
 
 use std::panic::{catch_unwind, resume_unwind};
 
-use world::{Ended, Plan, World};
+use world::{Scenario, Summary, World};
 
 /// xorshift64 (Marsaglia 2003).
 pub(crate) struct Rng(u64);
@@ -36,17 +36,27 @@ impl Rng {
 }
 
 /// Lanes fail at random, and no application aborts.
-fn dying(seed: u64) -> Plan {
-    Plan { connections: 1 + seed % 12, deaths: u64::MAX, resets: false, slow: seed.is_multiple_of(3) }
+fn with_lane_failures(seed: u64) -> Scenario {
+    Scenario {
+        connections: 1 + seed % 12,
+        lane_failures: u64::MAX,
+        resets: false,
+        slow: seed.is_multiple_of(3),
+    }
 }
 
 /// Applications abort too.
-fn breaking(seed: u64) -> Plan {
-    Plan { connections: 1 + seed % 12, deaths: seed % 8, resets: true, slow: seed.is_multiple_of(3) }
+fn with_resets(seed: u64) -> Scenario {
+    Scenario {
+        connections: 1 + seed % 12,
+        lane_failures: seed % 8,
+        resets: true,
+        slow: seed.is_multiple_of(3),
+    }
 }
 
-fn run(seed: u64, plan: Plan) -> Ended {
-    catch_unwind(|| World::new(seed, plan).run()).unwrap_or_else(|panic| {
+fn run(seed: u64, scenario: Scenario) -> Summary {
+    catch_unwind(|| World::new(seed, scenario).run()).unwrap_or_else(|panic| {
         println!("DWCP_TUNNEL_SEED={seed} cargo test -p dwcp-engine --test tunnel replay -- --nocapture");
         resume_unwind(panic)
     })
@@ -55,20 +65,20 @@ fn run(seed: u64, plan: Plan) -> Ended {
 #[test]
 fn replay() {
     let seed = std::env::var("DWCP_TUNNEL_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
-    for plan in [dying(seed), breaking(seed)] {
-        let first = run(seed, plan);
-        println!("{plan:?}: {first:?}");
-        assert_eq!(first, run(seed, plan), "a seed replays exactly");
+    for scenario in [with_lane_failures(seed), with_resets(seed)] {
+        let first = run(seed, scenario);
+        println!("{scenario:?}: {first:?}");
+        assert_eq!(first, run(seed, scenario), "a seed replays exactly");
     }
 }
 
 #[test]
-fn everything_arrives_while_lanes_die() {
+fn all_data_arrives_despite_lane_failures() {
     let mut died = 0;
     for seed in 1..=SEEDS {
-        let ended = run(seed, dying(seed));
+        let ended = run(seed, with_lane_failures(seed));
         assert_eq!(ended.broken, 0, "seed {seed}: lanes died, connections must not");
-        died += ended.lanes_died;
+        died += ended.lanes_failed;
     }
     assert!(died > SEEDS, "{died}: the lanes have to die for this to mean anything");
 }
@@ -77,15 +87,15 @@ fn everything_arrives_while_lanes_die() {
 fn resets_reach_the_other_end_and_touch_no_other_connection() {
     let mut broken = 0;
     for seed in 1..=SEEDS {
-        broken += run(seed, breaking(seed)).broken;
+        broken += run(seed, with_resets(seed)).broken;
     }
     assert!(broken > SEEDS / 2, "{broken}");
 }
 
 #[test]
 fn windows_grow_if_the_reader_keeps_up() {
-    let plan = Plan { connections: 1, deaths: 0, resets: false, slow: false };
-    let mut world = World::new(7, plan);
+    let scenario = Scenario { connections: 1, lane_failures: 0, resets: false, slow: false };
+    let mut world = World::new(7, scenario);
     world.length = Some(8 << 20);
     let ended = world.run();
     assert!(ended.held_max > 256 * 1024, "{}: the window never grew", ended.held_max);

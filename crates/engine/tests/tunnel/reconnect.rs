@@ -1,6 +1,6 @@
 //! A peer returns after an outage or a restart. After a restart, connections whose data may have reached a target are
 //! aborted, and those that only await a reply are requested again.
-use dwcp_abi::wire::{Code, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelKind};
+use dwcp_abi::wire::{ErrorCode, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame, TunnelKind};
 use dwcp_engine::{LaneEnd, Mux, TunnelEvent, TunnelLane, TunnelLimits};
 
 const BEFORE: TunnelLane = TunnelLane(1);
@@ -77,7 +77,7 @@ fn data_sent_to_a_previous_incarnation_is_not_resent() {
     assert_eq!(sent_kinds(&mut mux, BEFORE), [TunnelKind::Open, TunnelKind::Data]);
     mux.handle_lane_up(AFTER, LaneEnd::Dialled, 2, SECOND);
     let actions = events(&mut mux);
-    assert!(actions.iter().any(|event| matches!(event, TunnelEvent::Refused { code: Code::Again, .. })));
+    assert!(actions.iter().any(|event| matches!(event, TunnelEvent::Refused { code: ErrorCode::Again, .. })));
     assert!(mux.connections().is_empty());
 }
 
@@ -89,5 +89,5 @@ fn connection_opened_during_an_outage_gets_the_full_timeout() {
     mux.handle_time(59 * SECOND);
     assert_eq!(mux.connections().len(), 1, "the timeout starts when the connection is opened");
     mux.handle_time(61 * SECOND);
-    assert!(matches!(events(&mut mux)[..], [TunnelEvent::Refused { code: Code::Timeout, .. }]));
+    assert!(matches!(events(&mut mux)[..], [TunnelEvent::Refused { code: ErrorCode::Timeout, .. }]));
 }

@@ -1,25 +1,25 @@
 //! The simulated world: both tunnel endpoints, the lanes between them, and the applications on each side.
 use std::collections::{BTreeMap, VecDeque};
 
-use dwcp_abi::wire::{Code, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame};
+use dwcp_abi::wire::{ErrorCode, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame};
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
 use crate::Rng;
 
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct Scenario {
     pub(crate) connections: u64,
     /// Maximum number of lane failures. After the last one, no further failure can mask a missed retransmission.
-    pub(crate) deaths: u64,
+    pub(crate) lane_failures: u64,
     pub(crate) resets: bool,
     pub(crate) slow: bool,
 }
 
 /// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ended {
-    pub(crate) lanes_died: u64,
+pub(crate) struct Summary {
+    pub(crate) lanes_failed: u64,
     /// Connections that were aborted.
     pub(crate) broken: u64,
     pub(crate) held_max: u64,
@@ -27,16 +27,16 @@ pub(crate) struct Ended {
 
 pub(crate) struct World {
     seed: u64,
-    plan: Plan,
+    scenario: Scenario,
     rng: Rng,
     now: u64,
     ends: [Mux; 2],
     lanes: BTreeMap<TunnelLane, Wire>,
     next_lane: u64,
     /// Keyed by the opener's side and the connection number.
-    programs: BTreeMap<(usize, u32), Pair>,
+    applications: BTreeMap<(usize, u32), Pair>,
     begun: u64,
-    ended: Ended,
+    ended: Summary,
     /// A fixed length for every stream, or `None` for random lengths.
     pub(crate) length: Option<u64>,
 }
@@ -49,13 +49,13 @@ struct Wire {
 
 /// The two applications of a connection: the client and the target.
 struct Pair {
-    programs: [Program; 2],
-    is_over: [bool; 2],
+    applications: [Application; 2],
+    is_finished: [bool; 2],
     is_reset: bool,
 }
 
 #[derive(Default)]
-struct Program {
+struct Application {
     is_connected: bool,
     to_write: u64,
     written: u64,
@@ -68,20 +68,20 @@ const STEP: u64 = 1_000_000;
 const STEPS_MAX: u64 = 100_000;
 
 impl World {
-    pub(crate) fn new(seed: u64, plan: Plan) -> Self {
+    pub(crate) fn new(seed: u64, scenario: Scenario) -> Self {
         let limits = TunnelLimits { connections_max: 16, ..TunnelLimits::default() };
         let ends = [Mux::new(limits, 1), Mux::new(limits, 1)];
         let mut world = Self {
             seed,
-            plan,
+            scenario,
             rng: Rng::new(seed),
             now: 1,
             ends,
             lanes: BTreeMap::new(),
             next_lane: 0,
-            programs: BTreeMap::new(),
+            applications: BTreeMap::new(),
             begun: 0,
-            ended: Ended::default(),
+            ended: Summary::default(),
             length: None,
         };
         world.lane_up();
@@ -89,11 +89,11 @@ impl World {
         world
     }
 
-    pub(crate) fn run(mut self) -> Ended {
+    pub(crate) fn run(mut self) -> Summary {
         for _ in 0..STEPS_MAX {
             self.now += STEP;
             self.begin();
-            self.disturb();
+            self.inject_faults();
             for end in 0..2 {
                 self.ends[end].handle_time(self.now);
                 self.deliver(end);
@@ -103,10 +103,13 @@ impl World {
                 self.transmit(end);
             }
             self.check();
-            let all_begun = self.begun == self.plan.connections;
+            let all_begun = self.begun == self.scenario.connections;
             // The final frames may still be in flight.
             let left = self.ends.iter().map(|end| end.connections().len()).sum::<usize>();
-            if all_begun && left == 0 && self.programs.values().all(|pair| pair.is_over == [true, true]) {
+            if all_begun
+                && left == 0
+                && self.applications.values().all(|pair| pair.is_finished == [true, true])
+            {
                 assert_eq!(self.ends[0].held_bytes() + self.ends[1].held_bytes(), 0, "seed {}", self.seed);
                 return self.ended;
             }
@@ -117,7 +120,7 @@ impl World {
 
     /// Opens the connections one at a time, from either side.
     fn begin(&mut self) {
-        if self.begun == self.plan.connections || !self.rng.one_in(3) {
+        if self.begun == self.scenario.connections || !self.rng.one_in(3) {
             return;
         }
         self.begun += 1;
@@ -125,22 +128,26 @@ impl World {
         let Ok(key) = self.ends[end].open(b"target:1", self.now) else {
             panic!("seed {}: open failed below the connection limit", self.seed)
         };
-        let mut program = || {
+        let mut application = || {
             let random = if self.rng.one_in(4) { self.rng.below(400_000) } else { self.rng.below(2000) };
-            Program { to_write: self.length.unwrap_or(random), ..Program::default() }
+            Application { to_write: self.length.unwrap_or(random), ..Application::default() }
         };
-        let mut programs = [program(), program()];
-        programs[0].is_connected = true;
-        self.programs.insert((end, key.number), Pair { programs, is_over: [false; 2], is_reset: false });
+        let mut applications = [application(), application()];
+        applications[0].is_connected = true;
+        self.applications
+            .insert((end, key.number), Pair { applications, is_finished: [false; 2], is_reset: false });
     }
 
     /// Randomly adds lanes, fails lanes and aborts connections.
-    fn disturb(&mut self) {
+    fn inject_faults(&mut self) {
         if self.lanes.values().filter(|lane| lane.believed == [true, true]).count() < 2 && self.rng.one_in(40)
         {
             self.lane_up();
         }
-        if self.ended.lanes_died < self.plan.deaths && self.rng.one_in(60) && !self.lanes.is_empty() {
+        if self.ended.lanes_failed < self.scenario.lane_failures
+            && self.rng.one_in(60)
+            && !self.lanes.is_empty()
+        {
             let at = self.rng.below(self.lanes.len() as u64) as usize;
             let lane = *self.lanes.keys().nth(at).expect("the index is in range");
             let end = self.rng.below(2) as usize;
@@ -156,15 +163,16 @@ impl World {
                 self.lanes.remove(&lane);
             }
         }
-        if self.plan.resets && self.rng.one_in(30) && !self.programs.is_empty() {
-            let at = self.rng.below(self.programs.len() as u64) as usize;
-            let (&(opener, number), pair) = self.programs.iter_mut().nth(at).expect("the index is in range");
+        if self.scenario.resets && self.rng.one_in(30) && !self.applications.is_empty() {
+            let at = self.rng.below(self.applications.len() as u64) as usize;
+            let (&(opener, number), pair) =
+                self.applications.iter_mut().nth(at).expect("the index is in range");
             let side = self.rng.below(2) as usize;
-            if pair.programs[side].is_connected && !pair.is_over[side] {
-                (pair.is_reset, pair.is_over[side]) = (true, true);
+            if pair.applications[side].is_connected && !pair.is_finished[side] {
+                (pair.is_reset, pair.is_finished[side]) = (true, true);
                 let end = if side == 0 { opener } else { 1 - opener };
                 let key = ConnectionKey { opener: side_opener(side), number };
-                self.ends[end].reset(key, Code::Cancelled, "the program broke off");
+                self.ends[end].reset(key, ErrorCode::Cancelled, "the program broke off");
                 self.ended.broken += 1;
             }
         }
@@ -189,7 +197,7 @@ impl World {
         let kept = self.rng.below(wire.towards[1 - end].len() as u64 + 1) as usize;
         wire.towards[1 - end].truncate(kept);
         self.ends[end].handle_lane_down(lane, self.now);
-        self.ended.lanes_died += 1;
+        self.ended.lanes_failed += 1;
     }
 
     /// Delivers the frames that have arrived at one side.
@@ -235,28 +243,28 @@ impl World {
                 TunnelEvent::Requested { key, target } => {
                     assert_eq!(target, b"target:1");
                     let pair =
-                        self.programs.get_mut(&(1 - end, key.number)).expect("the connection was opened");
-                    assert!(!pair.programs[1].is_connected, "seed {}: connected twice", self.seed);
-                    pair.programs[1].is_connected = true;
+                        self.applications.get_mut(&(1 - end, key.number)).expect("the connection was opened");
+                    assert!(!pair.applications[1].is_connected, "seed {}: connected twice", self.seed);
+                    pair.applications[1].is_connected = true;
                     self.ends[end].accept(key);
                 }
                 TunnelEvent::Closed { key } => {
                     let (side, pair) = self.pair(end, key);
-                    let program = &pair.programs[side];
-                    assert!(program.is_finished && program.has_read_end);
-                    pair.is_over[side] = true;
+                    let application = &pair.applications[side];
+                    assert!(application.is_finished && application.has_read_end);
+                    pair.is_finished[side] = true;
                 }
                 TunnelEvent::Reset { key, code, .. } | TunnelEvent::Refused { key, code, .. } => {
                     let seed = self.seed;
                     let (side, pair) = self.pair(end, key);
                     assert!(pair.is_reset, "seed {seed}: {key:?} at {end} broke off: {code:?}");
-                    pair.is_over[side] = true;
-                    if !pair.programs[1].is_connected {
+                    pair.is_finished[side] = true;
+                    if !pair.applications[1].is_connected {
                         // The connection ended before it reached the target.
-                        pair.is_over[1] = true;
+                        pair.is_finished[1] = true;
                     }
                 }
-                TunnelEvent::Silent { lane } => {
+                TunnelEvent::LaneTimedOut { lane } => {
                     if let Some(wire) = self.lanes.get_mut(&lane) {
                         wire.believed[end] = false;
                         wire.towards[end].clear();
@@ -271,33 +279,33 @@ impl World {
 
     fn pair(&mut self, end: usize, key: ConnectionKey) -> (usize, &mut Pair) {
         let (opener, side) = if key.opener == Opener::Local { (end, 0) } else { (1 - end, 1) };
-        (side, self.programs.get_mut(&(opener, key.number)).expect("known"))
+        (side, self.applications.get_mut(&(opener, key.number)).expect("known"))
     }
 
     /// Lets the applications on one side write, read and finish.
     fn work(&mut self, end: usize) {
-        for (&(opener, number), pair) in &mut self.programs {
+        for (&(opener, number), pair) in &mut self.applications {
             let side = usize::from(opener != end);
-            if pair.is_reset && side == 1 && !pair.programs[1].is_connected && pair.is_over[0] {
-                pair.is_over[1] = true;
+            if pair.is_reset && side == 1 && !pair.applications[1].is_connected && pair.is_finished[0] {
+                pair.is_finished[1] = true;
             }
-            if pair.is_over[side] || !pair.programs[side].is_connected {
+            if pair.is_finished[side] || !pair.applications[side].is_connected {
                 continue;
             }
             let key = ConnectionKey { opener: side_opener(side), number };
-            let (mux, program) = (&mut self.ends[end], &mut pair.programs[side]);
+            let (mux, application) = (&mut self.ends[end], &mut pair.applications[side]);
             let write_size_max = if self.rng.one_in(3) { 100_000 } else { 50 };
             let write_size = 1 + self.rng.below(write_size_max);
-            let count = write_size.min(program.to_write - program.written);
-            let bytes: Vec<u8> = (program.written..program.written + count)
+            let count = write_size.min(application.to_write - application.written);
+            let bytes: Vec<u8> = (application.written..application.written + count)
                 .map(|at| content(opener, number, side, at))
                 .collect();
-            program.written += mux.write(key, &bytes) as u64;
-            if program.written == program.to_write && !program.is_finished && self.rng.one_in(4) {
-                program.is_finished = true;
+            application.written += mux.write(key, &bytes) as u64;
+            if application.written == application.to_write && !application.is_finished && self.rng.one_in(4) {
+                application.is_finished = true;
                 mux.finish(key);
             }
-            if self.plan.slow && !self.rng.one_in(12) {
+            if self.scenario.slow && !self.rng.one_in(12) {
                 continue;
             }
             loop {
@@ -306,17 +314,17 @@ impl World {
                     break;
                 }
                 let count = readable.len().min(1 + self.rng.below(90_000) as usize);
-                for (&byte, at) in readable[..count].iter().zip(program.read..) {
+                for (&byte, at) in readable[..count].iter().zip(application.read..) {
                     let expected = content(opener, number, 1 - side, at);
                     assert_eq!(byte, expected, "seed {}: byte {at} of {key:?} at {end}", self.seed);
                 }
-                program.read += count as u64;
+                application.read += count as u64;
                 mux.consume(key, count);
             }
             if mux.take_end(key) {
-                program.has_read_end = true;
-                let other = pair.programs[1 - side].to_write;
-                assert_eq!(pair.programs[side].read, other, "seed {}: the end came early", self.seed);
+                application.has_read_end = true;
+                let other = pair.applications[1 - side].to_write;
+                assert_eq!(pair.applications[side].read, other, "seed {}: the end came early", self.seed);
             }
         }
     }
@@ -324,7 +332,7 @@ impl World {
     fn check(&mut self) {
         for end in &self.ends {
             // Each connection may hold one receive window and one send buffer.
-            let most = self.programs.len() as u64 * 2 * (TunnelLimits::default().window_max + 100_000);
+            let most = self.applications.len() as u64 * 2 * (TunnelLimits::default().window_max + 100_000);
             assert!(end.held_bytes() <= most, "seed {}: {} bytes", self.seed, end.held_bytes());
             self.ended.held_max = self.ended.held_max.max(end.held_bytes());
         }

@@ -6,7 +6,7 @@ use crate::error::EntryError;
 use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory, open_drop_box};
 use crate::volume_index::VolumeIndex;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_sys::xattr::folds_case;
 use nix::errno::Errno;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat};
@@ -209,7 +209,7 @@ fn entry_error(errno: Errno, path: &[u8], volume: VolumeIndex) -> EntryError {
             let text =
                 "a file or link is in the way of this directory; remove it or choose another destination";
             // The directory itself does not exist.
-            EntryError::new(Code::NotFound, path, text)
+            EntryError::new(ErrorCode::NotFound, path, text)
         }
         errno => EntryError::storage(errno, "open or create the directory", path, volume),
     }

@@ -5,7 +5,7 @@ use crate::metadata::{change_mode, kind_of, mode, open_up};
 use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::temp_name::is_temporary;
-use dwcp_abi::wire::{Code, EntryKind};
+use dwcp_abi::wire::{EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, readlinkat};
@@ -83,11 +83,11 @@ impl Destination {
         let links = if export.is_some() { Links::Refuse } else { Links::Follow };
         let Some(components) = beneath::components(&destination, links) else {
             let text = "a destination below an export may not contain `..`";
-            return Err(unusable(EntryError::new(Code::Forbidden, &destination, text)));
+            return Err(unusable(EntryError::new(ErrorCode::Forbidden, &destination, text)));
         };
         if components.iter().any(|component| is_temporary(component)) {
             let text = "this name is reserved for incomplete files";
-            return Err(unusable(EntryError::new(Code::Forbidden, &destination, text)));
+            return Err(unusable(EntryError::new(ErrorCode::Forbidden, &destination, text)));
         }
         let names_directory = components.is_empty() || beneath::names_directory(&destination);
         let cursor = || Cursor::new(export.as_ref());
@@ -149,7 +149,7 @@ impl Destination {
             Occupant::LinkOutOfExport if is_link => false,
             Occupant::LinkOutOfExport => {
                 return Err(unusable(EntryError::new(
-                    Code::Forbidden,
+                    ErrorCode::Forbidden,
                     &self.destination,
                     LINK_OUT_OF_EXPORT,
                 )));
@@ -159,7 +159,7 @@ impl Destination {
             return Ok(());
         }
         let text = if self.export.is_some() { NODE_AT_PEER } else { NODE_HERE };
-        Err(unusable(EntryError::new(Code::Forbidden, &self.destination, text)))
+        Err(unusable(EntryError::new(ErrorCode::Forbidden, &self.destination, text)))
     }
 
     /// The target of an entry with this name. Creates the destination if necessary.

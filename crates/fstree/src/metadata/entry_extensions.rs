@@ -1,8 +1,8 @@
 //! Builds the list of optional records that follows an entry's name.
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
-use dwcp_abi::wire::{EXTRA_BYTES_MAX, EntryExtension};
+use dwcp_abi::wire::{EXTENSIONS_BYTES_MAX, EntryExtension};
 
-/// A list in the format that [`dwcp_abi::wire::extras`] parses.
+/// A list in the format that [`dwcp_abi::wire::extension_records`] parses.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraList(Vec<u8>);
 
@@ -11,8 +11,8 @@ impl ExtraList {
     pub(crate) fn push(&mut self, extra: &EntryExtension<'_>) -> bool {
         let start = self.0.len();
         self.0.resize(start + RECORD_BYTES_MAX, 0);
-        let length = extra.encode(&mut self.0[start..]).unwrap_or(EXTRA_BYTES_MAX);
-        let fits = start + length <= EXTRA_BYTES_MAX;
+        let length = extra.encode(&mut self.0[start..]).unwrap_or(EXTENSIONS_BYTES_MAX);
+        let fits = start + length <= EXTENSIONS_BYTES_MAX;
         self.0.truncate(if fits { start + length } else { start });
         fits
     }

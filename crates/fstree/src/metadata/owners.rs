@@ -2,7 +2,7 @@
 //! 0.
 use super::entry_extensions::ExtraList;
 use dwcp_abi::wire::{
-    Entry, EntryExtension, EntryHeader, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extras,
+    Entry, EntryExtension, EntryHeader, OWNER_NAME_BYTES_MAX, OwnerName, TreeOptions, extension_records,
 };
 use nix::sys::stat::FileStat;
 use nix::unistd::{Gid, Group, Uid, User};
@@ -52,7 +52,7 @@ impl OwnerIds {
     /// An entry's header with local IDs. If a name is unknown here, the sender's ID stays.
     pub(crate) fn header(&mut self, entry: &Entry<'_>) -> EntryHeader {
         let mut header = entry.header;
-        for extra in extras(entry.extra).map_while(Result::ok) {
+        for extra in extension_records(entry.extra).map_while(Result::ok) {
             match extra {
                 EntryExtension::User(OwnerName { name }) => {
                     let found = self.user(name);
@@ -65,7 +65,7 @@ impl OwnerIds {
                 EntryExtension::Digest(_)
                 | EntryExtension::Attribute(_)
                 | EntryExtension::Node(_)
-                | EntryExtension::Like(_)
+                | EntryExtension::Similar(_)
                 | EntryExtension::Allocated(_)
                 | EntryExtension::Part(_) => {}
             }

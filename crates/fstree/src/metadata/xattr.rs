@@ -12,7 +12,8 @@ use crate::paths::temp_name::Escaped;
 use crate::warnings::Notes;
 use dwcp_abi::codec::SHORT_BYTES_MAX;
 use dwcp_abi::wire::{
-    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Code, Entry, EntryExtension, EntryKind, TreeOptions, extras,
+    ATTRIBUTE_NAME_BYTES_MAX, Attribute, Entry, EntryExtension, EntryKind, ErrorCode, TreeOptions,
+    extension_records,
 };
 use dwcp_sys::xattr;
 use nix::errno::Errno;
@@ -64,7 +65,7 @@ impl AttributeReader {
         let Err(errno) = self.read_all(file, list) else { return Ok(()) };
         list.truncate(start);
         Err(match errno {
-            Errno::ERANGE => EntryError::new(Code::Io, path, TOO_LARGE),
+            Errno::ERANGE => EntryError::new(ErrorCode::Io, path, TOO_LARGE),
             errno => EntryError::system(errno, "read its extended attributes", path),
         })
     }
@@ -232,7 +233,7 @@ impl Attributes {
                 "{} entries lack some of their extended attributes; the first:  {}",
                 lacking.0, lacking.1
             );
-            failures.push(EntryError::new(Code::Io, b"destination", &text).of(b"", None));
+            failures.push(EntryError::new(ErrorCode::Io, b"destination", &text).of(b"", None));
         }
     }
 
@@ -285,13 +286,13 @@ impl Kinds {
 }
 
 fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
-    extras(extra).map_while(Result::ok).filter_map(|extra| match extra {
+    extension_records(extra).map_while(Result::ok).filter_map(|extra| match extra {
         EntryExtension::Attribute(attribute) => Some(attribute),
         EntryExtension::Digest(_)
         | EntryExtension::User(_)
         | EntryExtension::Group(_)
         | EntryExtension::Node(_)
-        | EntryExtension::Like(_)
+        | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
         | EntryExtension::Part(_) => None,
     })

@@ -3,7 +3,7 @@ use super::receiver::{Receiver, Totals, error, stop};
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::error::{EntryError, Failures, TreeError};
 use crate::metadata::{Policy, may_finish};
-use dwcp_abi::wire::{Code, EntryHeader};
+use dwcp_abi::wire::{EntryHeader, ErrorCode};
 use nix::sys::stat::fstat;
 
 impl Receiver {
@@ -49,7 +49,7 @@ impl Receiver {
                 "{dropped} directories keep a provisional mode: their metadata exceeds the limit of 1 GiB, or the free \
                  space, in the receiver's state directory"
             );
-            failures.push(EntryError::new(Code::Busy, b"tree", &text).of(b"", None));
+            failures.push(EntryError::new(ErrorCode::Busy, b"tree", &text).of(b"", None));
             self.totals.failed += self.dir_metadata_list.dropped;
         }
         self.note_refused_metadata();

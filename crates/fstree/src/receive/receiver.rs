@@ -28,7 +28,7 @@ use crate::metadata::{Policy, may_chown};
 use crate::options::Options;
 use crate::paths::fetch_scope::FetchScope;
 use crate::paths::temp_name::TemporaryNames;
-use dwcp_abi::wire::{Code, EntryHeader, open_pack};
+use dwcp_abi::wire::{EntryHeader, ErrorCode, open_pack};
 use dwcp_engine::Files;
 use std::path::Path;
 
@@ -48,7 +48,7 @@ pub struct Unpacked {
     /// Entries that failed here or at the sender.
     pub failures: Vec<Failure>,
     /// The number of `failures` that the sender skipped on purpose. They are reported but are not errors.
-    pub left_out: u64,
+    pub omitted: u64,
     /// Failed entries that are in neither `entries` nor `skipped`. A later failure of a counted entry is not included.
     pub lost: u64,
     /// The reply to the pack's offers.
@@ -246,13 +246,13 @@ impl Receiver {
         let mut unpacked = Unpacked::default();
         let is_gone = self.destination.reset_if_removed(&mut self.directories);
         if is_gone && self.totals.entries + self.totals.objects + self.totals.skipped > 0 {
-            unpacked.failures.push(EntryError::new(Code::Changed, b"destination", GONE).of(b"", None));
+            unpacked.failures.push(EntryError::new(ErrorCode::Changed, b"destination", GONE).of(b"", None));
         }
         let result = self.stage_entries(entries, &mut unpacked);
         self.totals.failed += unpacked.failures.len() as u64;
-        self.errors += unpacked.failures.len() as u64 - unpacked.left_out;
+        self.errors += unpacked.failures.len() as u64 - unpacked.omitted;
         self.note_no_space(&unpacked.failures);
-        if result.as_ref().is_err_and(|error| error.code() != Code::NoSpace) {
+        if result.as_ref().is_err_and(|error| error.code() != ErrorCode::NoSpace) {
             self.staged.discard(&self.names);
             self.tally.discard_staged();
         }
@@ -287,8 +287,8 @@ impl Receiver {
                 return Ok(());
             }
             let text = format!("object {object} was never announced");
-            let (path, code) = (Vec::new(), Code::Protocol);
-            let failure = Failure { path, object: Some(object), code, text, left_out: false };
+            let (path, code) = (Vec::new(), ErrorCode::Protocol);
+            let failure = Failure { path, object: Some(object), code, text, omitted: false };
             return Err(TreeError::Entry(failure));
         };
         let pending = self.tally.take_object(object);
@@ -331,7 +331,7 @@ impl Receiver {
             Err(entry_error) => {
                 self.totals.failed += 1;
                 self.errors += 1;
-                if entry_error.code == Code::NoSpace {
+                if entry_error.code == ErrorCode::NoSpace {
                     open.leave_whole(&self.names);
                 } else {
                     open.discard(&self.names);
@@ -394,7 +394,7 @@ impl Receiver {
 
     fn note_no_space(&mut self, failures: &[Failure]) {
         if self.no_space.is_none() {
-            self.no_space = failures.iter().find(|failure| failure.code == Code::NoSpace).cloned();
+            self.no_space = failures.iter().find(|failure| failure.code == ErrorCode::NoSpace).cloned();
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct OfferState {
     /// The directory that is being walked, and the length of its path.
     root: Option<(Arc<OwnedFd>, usize)>,
     /// The number of the latest offer. Offers are numbered from 1.
-    question: u64,
+    offer_id: u64,
     filling: Vec<Offer>,
     /// Offers that await a reply.
     open: BTreeMap<u64, Vec<Offer>>,
@@ -100,8 +100,8 @@ impl OfferState {
     }
 
     /// The offer number for the pack that is being filled.
-    pub(crate) fn question(&self) -> u64 {
-        self.question + 1
+    pub(crate) fn offer_id(&self) -> u64 {
+        self.offer_id + 1
     }
 
     /// Records a file that was added to the pack as an offer.
@@ -126,17 +126,17 @@ impl OfferState {
     /// Ends the current pack and returns its counts for the engine.
     pub(crate) fn close(&mut self) -> Offers {
         if !self.filling.is_empty() {
-            self.question += 1;
-            self.counts.question = self.question;
-            self.open.insert(self.question, std::mem::take(&mut self.filling));
+            self.offer_id += 1;
+            self.counts.offer_id = self.offer_id;
+            self.open.insert(self.offer_id, std::mem::take(&mut self.filling));
         }
         self.signature_bytes = 0;
         std::mem::take(&mut self.counts)
     }
 
     /// Handles a reply: one bit per offered file, set if it is wanted, followed by the signatures of old versions.
-    pub(crate) fn on_reply(&mut self, question: u64, missing: &[u8]) {
-        let offers = self.open.remove(&question).unwrap_or_default();
+    pub(crate) fn on_reply(&mut self, offer_id: u64, missing: &[u8]) {
+        let offers = self.open.remove(&offer_id).unwrap_or_default();
         let signatures =
             missing.get(offers.len().div_ceil(8)..).filter(|_| !self.is_fast).unwrap_or_default();
         let mut old_versions = parse_signatures(signatures, offers.len());

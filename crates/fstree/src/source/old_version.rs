@@ -28,7 +28,8 @@ impl OldVersion {
 pub(crate) fn parse_signatures(signatures: &[u8], files: usize) -> HashMap<usize, OldVersion> {
     let (mut reader, mut found) = (Reader::new(signatures), HashMap::new());
     let Ok(OldVersionsHead { factor }) = OldVersionsHead::read(&mut reader) else { return found };
-    while let Ok(OldVersionSignature { place, length, sums }) = OldVersionSignature::read(&mut reader) {
+    while let Ok(OldVersionSignature { index: place, length, sums }) = OldVersionSignature::read(&mut reader)
+    {
         let place = usize::from(place);
         if length > 0 {
             found.insert(place, OldVersion::Signature { length, sums: sums.to_vec(), factor });

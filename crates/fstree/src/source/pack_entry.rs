@@ -11,8 +11,9 @@ use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{header, kind_of};
 use crate::storage::extents::allocated;
 use dwcp_abi::wire::{
-    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, Code, ContentDigest, EntryExtension, EntryHeader,
-    EntryKind, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
+    COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
+    EntryKind, ErrorCode, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions,
+    check_name,
 };
 use dwcp_hde::PARTS_MAX;
 use nix::dir::Type;
@@ -53,7 +54,7 @@ impl Scanner {
                 "the path exceeds a limit: {COMPONENTS_MAX} directory levels, {NAME_BYTES_MAX} bytes, or \
                  {COMPONENT_BYTES_MAX} bytes per name"
             );
-            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
+            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
         }
         let kind = match kind {
             Some(kind) => Some(kind),
@@ -162,7 +163,7 @@ impl Scanner {
             Read::Packed(bytes) => Ok(Visited::Packed(bytes)),
             Read::PackFull => Ok(Visited::PackFull),
             Read::Changed => Err(self.changed()),
-            Read::Unsized => Err(EntryError::new(Code::Io, &self.walk.path, SIZELESS)),
+            Read::Unsized => Err(EntryError::new(ErrorCode::Io, &self.walk.path, SIZELESS)),
             Read::Large => {
                 extra.truncate(base_length);
                 self.announce(file, stat, extra, pack)
@@ -189,9 +190,9 @@ impl Scanner {
             extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
         push_allocated(file, stat, extra);
-        let object = self.offering.question();
+        let object = self.offering.offer_id();
         let header = EntryHeader { size, object, ..header(EntryKind::Offered, stat) };
-        if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
+        if pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]).is_err() {
             return Some(Visited::PackFull);
         }
         let is_linked = stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS);
@@ -202,7 +203,7 @@ impl Scanner {
     /// Whether the current item fits with the largest possible content records. Checking first avoids a wasted read.
     fn fits(&self, extra: &ExtraList, pack: &mut PackWriter<'_>) -> bool {
         let records = [extra.as_bytes(), &[0; CONTENT_RECORDS_BYTES_MAX]].concat();
-        pack.content_room(&self.walk.path, &records).is_some()
+        pack.content_buffer(&self.walk.path, &records).is_some()
     }
 
     /// Announces a file whose content is sent separately, or not at all in a dry run.
@@ -226,7 +227,7 @@ impl Scanner {
         let SimilarFiles { previous_version, like, parts } =
             sent.map_or(SimilarFiles::NOTHING, |sent| sent.similar_files(&file, size));
         for content in like {
-            extra.push(&EntryExtension::Like(content));
+            extra.push(&EntryExtension::Similar(content));
         }
         push_allocated(&file, stat, &mut extra);
         for part in &parts {
@@ -234,7 +235,7 @@ impl Scanner {
         }
         let flags = self.walk.sole_flag();
         let header = EntryHeader { flags, size, object, ..header(EntryKind::Object, stat) };
-        if pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]).is_err() {
+        if pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]).is_err() {
             return Ok(Visited::PackFull);
         }
         self.objects = object;
@@ -268,7 +269,7 @@ impl Scanner {
 
     fn changed(&self) -> EntryError {
         let text = "changed while it was read; send it again when nothing writes to it";
-        EntryError::new(Code::Changed, &self.walk.path, text)
+        EntryError::new(ErrorCode::Changed, &self.walk.path, text)
     }
 
     fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
@@ -277,12 +278,12 @@ impl Scanner {
             readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.entry_error(errno))?;
         if target.len() > TEXT_BYTES_MAX {
             let text = format!("the symbolic link's target exceeds the limit of {TEXT_BYTES_MAX} bytes");
-            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
+            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
         }
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Symlink, &stat) };
         let mut extra = ExtraList::default();
         self.owners.push(&stat, self.tree, &mut extra);
-        match pack.append_with(header, (&self.walk.path, extra.as_bytes()), target.as_bytes()) {
+        match pack.append_with(header, &self.walk.path, extra.as_bytes(), target.as_bytes()) {
             Ok(()) => Ok(Visited::Packed(0)),
             Err(_) => Ok(Visited::PackFull),
         }
@@ -296,7 +297,7 @@ impl Scanner {
         if self.walk.depth() >= self.limits.depth_max {
             let text =
                 format!("directories are nested deeper than the limit of {} levels", self.limits.depth_max);
-            return Err(EntryError::new(Code::Io, &self.walk.path, &text));
+            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
         }
         let stat = fstat(&directory).map_err(|errno| self.walk.entry_error(errno))?;
         if self.walk.path.is_empty() {
@@ -315,7 +316,7 @@ impl Scanner {
         if self.root_header.is_none() {
             let extra = self.extra(&directory, &stat);
             let header = header(EntryKind::Directory, &stat);
-            if pack.append_with(header, (b"", extra.as_bytes()), &[]).is_err() {
+            if pack.append_with(header, b"", extra.as_bytes(), &[]).is_err() {
                 return Visited::PackFull;
             }
             self.root_header = Some(header);
@@ -337,7 +338,7 @@ impl Scanner {
         if self.tree.has(TreeOptions::SKIP_UNCHANGED) && !self.tree.has(TreeOptions::CHECKSUM) {
             let text = "the modification time of a device does not show whether its content has changed: use \
                 --checksum instead of --skip-unchanged";
-            return Err(EntryError::new(Code::Io, &self.walk.path, text));
+            return Err(EntryError::new(ErrorCode::Io, &self.walk.path, text));
         }
         let file = source_file::open_device(self.walk.parent(), self.walk.leaf())
             .map_err(|errno| self.walk.entry_error(errno))?;
@@ -346,7 +347,11 @@ impl Scanner {
             return Err(self.changed());
         }
         if stat.st_size == 0 {
-            return Err(EntryError::new(Code::Io, &self.walk.path, "the device is empty, or has no medium"));
+            return Err(EntryError::new(
+                ErrorCode::Io,
+                &self.walk.path,
+                "the device is empty, or has no medium",
+            ));
         }
         self.announce(file, &stat, ExtraList::default(), pack)
     }
@@ -375,7 +380,7 @@ impl Scanner {
         extra.push(&EntryExtension::Node(Node { kind, major, minor }));
         self.owners.push(&stat, self.tree, &mut extra);
         let header = EntryHeader { flags: self.walk.sole_flag(), ..header(EntryKind::Special, &stat) };
-        match pack.append_with(header, (&self.walk.path, extra.as_bytes()), &[]) {
+        match pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]) {
             Ok(()) => Ok(Visited::Packed(0)),
             Err(_) => Ok(Visited::PackFull),
         }
@@ -394,7 +399,7 @@ impl Scanner {
     fn special(&self) -> EntryError {
         let text = "not a regular file, directory or symbolic link; it is left out unless --specials or --devices \
             is given";
-        EntryError { left_out: true, ..EntryError::new(Code::Io, &self.walk.path, text) }
+        EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, &self.walk.path, text) }
     }
 }
 

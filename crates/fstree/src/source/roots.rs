@@ -6,7 +6,7 @@ use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{Escaped, split};
-use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
@@ -63,7 +63,7 @@ impl Source {
         let from = from.map_err(|errno| self.entry_error(errno))?;
         let Some(components) = beneath::components(&self.path, links) else {
             return Err(EntryError::new(
-                Code::Forbidden,
+                ErrorCode::Forbidden,
                 self.shown(),
                 "a path below an export may not contain `..`",
             ));
@@ -86,11 +86,11 @@ impl Source {
     ///
     /// # Errors
     /// The code and message for the requester.
-    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), (Code, String)> {
+    pub fn open_file(&self) -> Result<(OwnedFd, EntryHeader, FileStamp), (ErrorCode, String)> {
         let refuse = |entry_error: EntryError| (entry_error.code, entry_error.text);
         let not_a_file = || {
             let text = "is not a regular file: only one file at a time can be written to a stream";
-            refuse(EntryError::new(Code::Forbidden, self.shown(), text))
+            refuse(EntryError::new(ErrorCode::Forbidden, self.shown(), text))
         };
         let (parent, name) = match self.open().map_err(refuse)? {
             OpenedSource::Entry(parent, name) => (parent, name),
@@ -108,7 +108,7 @@ impl Source {
         // Read the last byte, or verify that an empty file has none, because the size determines the parts of a stream.
         let last = pread(&file, &mut [0], (stat.st_size - 1).max(0)).map_err(failed)?;
         if (last > 0) != (stat.st_size > 0) {
-            return Err(refuse(EntryError::new(Code::Io, self.shown(), SIZELESS)));
+            return Err(refuse(EntryError::new(ErrorCode::Io, self.shown(), SIZELESS)));
         }
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         let header = EntryHeader { size, ..header(EntryKind::StreamEnd, &stat) };
@@ -169,7 +169,7 @@ mod tests {
         let directory = OwnedFd::from(std::fs::File::open(export.path()).unwrap());
         let source = Source { base: Base::Export(Arc::new(directory.into())), path: Vec::new() };
         let (code, text) = source.open_file().unwrap_err();
-        assert_eq!(code, Code::Forbidden);
+        assert_eq!(code, ErrorCode::Forbidden);
         assert!(text.starts_with("the export: is not a regular file"), "{text}");
     }
 
@@ -177,7 +177,7 @@ mod tests {
     fn file_with_a_false_size_is_not_streamed_as_empty() {
         let open = |path: &[u8]| Source { base: Base::Local, path: path.to_vec() }.open_file();
         let (code, text) = open(b"/proc/version").unwrap_err();
-        assert_eq!(code, Code::Io);
+        assert_eq!(code, ErrorCode::Io);
         assert!(text.starts_with("/proc/version: its reported size does not match its content"), "{text}");
         let directory = tempfile::tempdir().unwrap();
         for content in ["", "x"] {

@@ -26,8 +26,8 @@ use crate::metadata::owners::OwnerNames;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
 use dwcp_abi::wire::{
-    Attribute, COMPONENTS_MAX, Code, EXTRA_BYTES_MAX, EntryHeader, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED,
-    NAME_BYTES_MAX, NOTE_NAME, PackWriter, TEXT_BYTES_MAX, TreeOptions, check_name,
+    Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, EntryKind, ErrorCode, FLAG_MOUNTED,
+    FLAG_OMITTED, NAME_BYTES_MAX, PackWriter, TEXT_BYTES_MAX, TreeOptions, WARNING_NAME, check_name,
 };
 use dwcp_engine::Offers;
 use nix::sys::stat::FileStat;
@@ -113,7 +113,7 @@ pub struct Scanner {
 }
 
 /// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
-pub const PACK_BYTES_MIN: usize = (16 << 10) + EXTRA_BYTES_MAX;
+pub const PACK_BYTES_MIN: usize = (16 << 10) + EXTENSIONS_BYTES_MAX;
 
 /// The limit on tracked hard-linked files: the capacity of a hash table with 2²¹ buckets.
 const SEEN_FILES_MAX: usize = 7 << 18;
@@ -213,8 +213,8 @@ impl Scanner {
     }
 
     /// Handles the receiver's reply to an offer, in the format of [`dwcp_abi::wire::Wanted`].
-    pub fn on_offer_reply(&mut self, question: u64, missing: &[u8]) {
-        self.offering.on_reply(question, missing);
+    pub fn on_offer_reply(&mut self, offer_id: u64, missing: &[u8]) {
+        self.offering.on_reply(offer_id, missing);
     }
 
     /// Whether [`Scanner::fill`] has nothing to do until the next reply arrives.
@@ -262,7 +262,7 @@ impl Scanner {
             }
         }
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
+        filled.length = pack.finish(|entries| DigestKind::of(self.tree).of_pack(entries));
         filled.offers = self.offering.close();
         if filled.offers != Offers::default() {
             filled.offers.pack_bytes = filled.length as u64;
@@ -283,13 +283,13 @@ impl Scanner {
             let Some((header, path, extra)) = self.dir_metadata_list.last() else {
                 break self.report_dropped(&mut pack, &mut filled) && self.append_notes(&mut pack);
             };
-            if pack.append_with(header, (path, extra), &[]).is_err() {
+            if pack.append_with(header, path, extra, &[]).is_err() {
                 break false;
             }
             self.dir_metadata_list.pop();
         };
         filled.entries = pack.entries() - repeated;
-        filled.length = pack.seal(|entries| DigestKind::of(self.tree).of_pack(entries));
+        filled.length = pack.finish(|entries| DigestKind::of(self.tree).of_pack(entries));
         filled
     }
 
@@ -302,7 +302,7 @@ impl Scanner {
         let text =
             format!("mode and time of {dropped} directories are not kept: the state directory is full");
         self.walk.path.clear();
-        let visited = self.fail(&EntryError::new(Code::Busy, b"tree", &text), pack, filled);
+        let visited = self.fail(&EntryError::new(ErrorCode::Busy, b"tree", &text), pack, filled);
         let is_reported = !matches!(visited, Ok(Visited::PackFull));
         if is_reported {
             self.dir_metadata_list.dropped = 0;
@@ -316,12 +316,12 @@ impl Scanner {
         let count = self.walk.incomplete;
         let incomplete = format!("incomplete files of transfers (.dwcp.*.part) were left out: {count}");
         let mut append = |note: Option<&str>, mode| {
-            let header = EntryHeader { flags: FLAG_LEFT_OUT, mode, ..EntryHeader::bare(EntryKind::Failed) };
-            note.is_none_or(|note| pack.append(header, NOTE_NAME, note.as_bytes()).is_ok())
+            let header = EntryHeader { flags: FLAG_OMITTED, mode, ..EntryHeader::bare(EntryKind::Failed) };
+            note.is_none_or(|note| pack.append(header, WARNING_NAME, note.as_bytes()).is_ok())
         };
         append((count > 0).then_some(&incomplete), 0)
             && append(self.attributes.note(), 0)
-            && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_NOTE_MODE)
+            && append(self.attributes.note_for_old_receiver(), Attribute::IGNORED_WARNING_MODE)
     }
 
     /// Starts a pack, and returns it with the number of repeated entries in it. Every pack starts with the source
@@ -354,14 +354,14 @@ impl Scanner {
             self.offering.enter(&directory, path.len());
             self.device = stat.st_dev;
         }
-        let is_left_out = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
+        let is_omitted = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
         // A directory that several sources have gets the metadata of the first.
         if !path.is_empty() && !self.walk.is_merged {
-            let flags = if is_left_out { FLAG_MOUNTED } else { 0 };
+            let flags = if is_omitted { FLAG_MOUNTED } else { 0 };
             let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
             self.dir_metadata_list.push(&header, path, extra.as_bytes());
         }
-        if is_left_out {
+        if is_omitted {
             return;
         }
         self.held = self.walk.enter(directory).err().map(Item::Broken);
@@ -384,7 +384,7 @@ impl Scanner {
         }
         let text = entry_error.text.as_bytes();
         let text = &text[..text.len().min(TEXT_BYTES_MAX)];
-        let flags = if entry_error.left_out { FLAG_LEFT_OUT } else { 0 };
+        let flags = if entry_error.omitted { FLAG_OMITTED } else { 0 };
         if pack.append(EntryHeader { flags, ..EntryHeader::bare(EntryKind::Failed) }, name, text).is_err() {
             return Ok(Visited::PackFull);
         }
@@ -453,7 +453,7 @@ mod tests {
     #[test]
     fn a_file_that_keeps_changing_is_reported() {
         let (filled, bytes) = scan_while(|call, file| file.set_len(u64::from(call)).unwrap());
-        assert_eq!((filled.failures.len(), filled.failures[0].code), (1, Code::Changed));
+        assert_eq!((filled.failures.len(), filled.failures[0].code), (1, ErrorCode::Changed));
         assert_eq!(
             Pack::new(open_pack(&bytes).unwrap().1).next().unwrap().unwrap().header.kind,
             EntryKind::Failed

@@ -151,7 +151,7 @@ pub(crate) fn read_whole(
         // A pack with one entry counts as empty, because every pack may start with the source directory's entry.
         let empty = pack.entries() <= 1;
         // Reading one extra byte reveals whether the file has grown.
-        let buffer = pack.content_room(name, extra).and_then(|buffer| buffer.get_mut(..size as usize + 1));
+        let buffer = pack.content_buffer(name, extra).and_then(|buffer| buffer.get_mut(..size as usize + 1));
         let Some(buffer) = buffer else {
             return Ok(if empty { Read::Large } else { Read::PackFull });
         };
@@ -174,8 +174,8 @@ pub(crate) fn read_whole(
             let kind = if patch.is_some() { EntryKind::Patched } else { EntryKind::InlineFile };
             let header = EntryHeader { flags, ..metadata::header(kind, before) };
             let appended = match patch {
-                Some(patch) => pack.append_with(header, (name, extra), &patch),
-                None => pack.append_placed(header, (name, extra), length),
+                Some(patch) => pack.append_with(header, name, extra, &patch),
+                None => pack.append_in_place(header, name, extra, length),
             };
             return appended.map(|()| Read::Packed(size)).map_err(|_| Errno::EINVAL);
         }

@@ -9,7 +9,7 @@ use crate::filters::Filters;
 use crate::metadata::kind_of;
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::{is_temporary, split};
-use dwcp_abi::wire::{Code, EntryHeader, FLAG_SOLE};
+use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY};
 use nix::dir::{Dir, Type};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -137,12 +137,15 @@ impl Walk {
         }
         // The visit reports a name that cannot be inspected.
         let Ok(stat) = self.stat() else { return Some(item) };
-        let left_out = |text| {
-            Some(Item::Broken(EntryError { left_out: true, ..EntryError::new(Code::Io, &self.path, text) }))
+        let omitted = |text| {
+            Some(Item::Broken(EntryError {
+                omitted: true,
+                ..EntryError::new(ErrorCode::Io, &self.path, text)
+            }))
         };
         let directory = rivals.iter().find(|rival| is_directory(&rival.stat));
         if !is_directory(&stat) && directory.is_some() {
-            return left_out(TYPE_CONFLICT);
+            return omitted(TYPE_CONFLICT);
         }
         let winner = if is_directory(&stat) { directory } else { rivals.first() };
         let Some(winner) = winner.filter(|winner| winner.is_earlier) else { return Some(item) };
@@ -152,7 +155,7 @@ impl Walk {
             return None;
         }
         if !is_directory(&stat) {
-            return left_out(DUPLICATE_NAME);
+            return omitted(DUPLICATE_NAME);
         }
         self.is_merged = true;
         Some(item)
@@ -265,7 +268,7 @@ impl Walk {
     }
 
     pub(crate) fn sole_flag(&self) -> u8 {
-        if self.one_name && self.stack.is_empty() && self.again.is_none() { FLAG_SOLE } else { 0 }
+        if self.one_name && self.stack.is_empty() && self.again.is_none() { FLAG_ONLY_ENTRY } else { 0 }
     }
 
     pub(crate) fn stat(&self) -> Result<FileStat, EntryError> {
@@ -284,8 +287,8 @@ impl Walk {
             // The source no longer has the entry, so the receiver lacks nothing. The name is not deleted there in this
             // job.
             let entry_error =
-                EntryError::new(Code::Changed, &self.path, "vanished while its directory was read");
-            return EntryError { left_out: true, ..entry_error };
+                EntryError::new(ErrorCode::Changed, &self.path, "vanished while its directory was read");
+            return EntryError { omitted: true, ..entry_error };
         }
         // For a source, report the full path as it was specified.
         match self.sources.current().filter(|_| is_source) {

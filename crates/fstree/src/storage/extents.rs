@@ -1,6 +1,6 @@
 //! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
 use super::free_space::CHECKED_BYTES_MIN;
-use dwcp_abi::wire::{EntryExtension, extras};
+use dwcp_abi::wire::{EntryExtension, extension_records};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{FileStat, fstat};
@@ -62,7 +62,11 @@ impl Zeros {
     pub(crate) fn of(size: u64, extra: &[u8]) -> Self {
         let is_sparse =
             |extra: EntryExtension<'_>| matches!(extra, EntryExtension::Allocated(bytes) if bytes < size);
-        if extras(extra).map_while(Result::ok).any(is_sparse) { Self::Skipped } else { Self::Written }
+        if extension_records(extra).map_while(Result::ok).any(is_sparse) {
+            Self::Skipped
+        } else {
+            Self::Written
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks that a disk has space for a large file, or for the rest of it, so that an attempt fails before its first byte
 //! and not hours later. The check runs only if its result is reliable: a file system that compresses or shares blocks
 //! can hold more than it reports.
-use dwcp_abi::wire::{EntryExtension, extras};
+use dwcp_abi::wire::{EntryExtension, extension_records};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 use nix::sys::statvfs::fstatvfs;
 use std::os::fd::OwnedFd;
@@ -67,7 +67,7 @@ impl FreeSpaceCheck {
 /// The bytes that the file will occupy. `None` if that is unknown, because the source has preallocated holes that take
 /// no space here.
 pub(crate) fn needed(size: u64, extra: &[u8]) -> Option<u64> {
-    let allocated = extras(extra).map_while(Result::ok).find_map(|extra| match extra {
+    let allocated = extension_records(extra).map_while(Result::ok).find_map(|extra| match extra {
         EntryExtension::Allocated(bytes) => Some(bytes),
         _ => None,
     });

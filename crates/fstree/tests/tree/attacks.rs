@@ -3,7 +3,7 @@ use crate::support::{
     Random, exported, header, inline, link, names, object, pack, receiver_with, seal, state,
 };
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{Code, EntryHeader, EntryKind, FLAG_SOLE};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
 use dwcp_fstree::{Base, Filters, Limits, Opening, Options, Receiver, Scanner, Source, TreeError};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -177,9 +177,9 @@ fn reserved_names_and_the_root_itself_are_refused() {
     let inside = [&reserved[..], b"/x"].concat();
     let unpacked = receiver.unpack(&pack(&[inline(reserved, b"x"), inline(&inside, b"x")])).unwrap();
     assert_eq!(unpacked.failures.len(), 2);
-    assert_eq!(unpacked.failures[0].code, Code::Forbidden);
+    assert_eq!(unpacked.failures[0].code, ErrorCode::Forbidden);
     let (sole, name, content) = inline(b"whole", b"root");
-    let replaced = pack(&[(EntryHeader { flags: FLAG_SOLE, ..sole }, name, content)]);
+    let replaced = pack(&[(EntryHeader { flags: FLAG_ONLY_ENTRY, ..sole }, name, content)]);
     assert_eq!(receiver.unpack(&replaced).unwrap().failures, []);
     receiver.finish().unwrap();
     assert_eq!(names(&arena.export), ["in", "in/whole"]);
@@ -192,7 +192,7 @@ fn an_export_is_never_replaced_by_a_file() {
     let (sole, name, content) = inline(b"whole", b"root");
     for destination in [&b""[..], b"/", b"."] {
         let mut receiver = exported(&arena.export.join("in"), destination).unwrap();
-        receiver.unpack(&pack(&[(EntryHeader { flags: FLAG_SOLE, ..sole }, name, content)])).unwrap();
+        receiver.unpack(&pack(&[(EntryHeader { flags: FLAG_ONLY_ENTRY, ..sole }, name, content)])).unwrap();
         receiver.finish().unwrap();
         assert_eq!(names(&arena.export), ["in", "in/whole"]);
     }
@@ -207,7 +207,7 @@ fn open_objects_are_limited_and_their_numbers_unique() {
     let unpacked = receiver.unpack(&many).unwrap();
     assert_eq!(unpacked.opened.len(), 2);
     let codes: Vec<_> = unpacked.failures.iter().map(|failure| (failure.object, failure.code)).collect();
-    assert_eq!(codes, [(Some(3), Code::Busy), (Some(1), Code::Protocol)]);
+    assert_eq!(codes, [(Some(3), ErrorCode::Busy), (Some(1), ErrorCode::Protocol)]);
     // A size that the file system does not allow fails only this entry and leaves no file.
     receiver.discard(1);
     let unpacked = receiver.unpack(&pack(&[object(9, b"huge", i64::MAX as u64)])).unwrap();
@@ -254,7 +254,7 @@ fn mutated_packs_stay_inside_and_never_panic() {
         if round % 3 == 0 {
             // Sizes are mutated, too.
             let refused = receiver.finish().err().map(|error| error.code());
-            assert!(refused.is_none_or(|code| code == Code::NoSpace), "{refused:?}");
+            assert!(refused.is_none_or(|code| code == ErrorCode::NoSpace), "{refused:?}");
         }
     }
     assert_eq!(state(&arena.canary), before);
@@ -308,7 +308,7 @@ fn only_a_link_replaces_a_link_to_a_directory_outside_the_export() {
     symlink("../canary", arena.export.join("current")).unwrap();
     symlink("nowhere", arena.export.join("loose")).unwrap();
     let sole = |(header, name, content): (EntryHeader, &'static [u8], &'static [u8])| {
-        pack(&[(EntryHeader { flags: FLAG_SOLE, ..header }, name, content)])
+        pack(&[(EntryHeader { flags: FLAG_ONLY_ENTRY, ..header }, name, content)])
     };
     let (file, pointer) = (sole(inline(b"file", b"new")), sole(link(b"link", b"elsewhere")));
     for refused in [&file, &pack(&[inline(b"file", b"new"), inline(b"other", b"new")])] {

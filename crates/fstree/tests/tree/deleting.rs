@@ -5,7 +5,7 @@ use crate::support::{
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    EntryHeader, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED, JobChanges, TreeOptions, changed_names,
+    EntryHeader, EntryKind, FLAG_MOUNTED, FLAG_OMITTED, JobChanges, TreeOptions, changed_names,
 };
 use dwcp_fstree::{Changes, Filters, Limits, Options, Receiver, Root, Scanner, Source};
 use std::fs::{self, File, Permissions};
@@ -169,12 +169,12 @@ fn nothing_is_deleted_after_any_failure() {
     assert_eq!((totals.changes.deleted, names(&to)), (0, vec!["old".to_owned()]));
 
     // A skipped socket is reported, but is not an error.
-    let left_out = dwcp_abi::wire::EntryHeader { flags: FLAG_LEFT_OUT, ..header(EntryKind::Failed) };
+    let omitted = dwcp_abi::wire::EntryHeader { flags: FLAG_OMITTED, ..header(EntryKind::Failed) };
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
-    receiver.unpack(&pack(&[root, (left_out, b"old", b"a socket")])).unwrap();
+    receiver.unpack(&pack(&[root, (omitted, b"old", b"a socket")])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 0);
     let mut receiver = receiver_with(&to, Options::of(DELETE)).unwrap();
-    receiver.unpack(&pack(&[root, (left_out, b"other", b"a socket")])).unwrap();
+    receiver.unpack(&pack(&[root, (omitted, b"other", b"a socket")])).unwrap();
     assert_eq!(receiver.finish().unwrap().changes.deleted, 1);
 
     // The set of names overflows; then an object never arrives.

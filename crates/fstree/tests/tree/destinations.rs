@@ -3,7 +3,7 @@
 use crate::support::{
     TAG, exported, inline, is_root, names, pack, receiver, receiver_with, scan, send_with, source, transfer,
 };
-use dwcp_abi::wire::{Code, EntryHeader, FLAG_SOLE, TreeOptions};
+use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, TreeOptions};
 use dwcp_fstree::{Limits, Options, Receiver, Root};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
@@ -112,7 +112,7 @@ fn archive_leaves_another_users_destination_unchanged() {
 #[test]
 fn error_of_a_sole_file_names_its_destination() {
     let (header, name, content) = inline(b"key", b"secret");
-    let pack = pack(&[(EntryHeader { flags: FLAG_SOLE, ..header }, name, content)]);
+    let pack = pack(&[(EntryHeader { flags: FLAG_ONLY_ENTRY, ..header }, name, content)]);
     // Not even root can create files in /proc.
     let failures = receiver("/proc/new").unpack(&pack).unwrap().failures;
     assert!(failures.len() == 1 && failures[0].text.starts_with("/proc/new: key: cannot "), "{failures:?}");
@@ -162,14 +162,14 @@ fn file_does_not_replace_a_pipe_named_as_destination() {
     for to in [&pipe, &link, &output] {
         let before = fs::symlink_metadata(to).unwrap().ino();
         let error = receiver(to).unpack(&packs[0].0).unwrap_err();
-        assert_eq!(error.code(), Code::Forbidden);
+        assert_eq!(error.code(), ErrorCode::Forbidden);
         assert!(error.to_string().contains("- > DEST"), "{error}");
         assert_eq!(fs::symlink_metadata(to).unwrap().ino(), before);
     }
     let error = exported(space.path(), b"pipe").unwrap().unpack(&packs[0].0).unwrap_err();
     assert!(error.to_string().contains("choose another name"), "{error}");
     let (packs, _) = scan(source(&link), Limits::default());
-    assert_eq!(receiver(&pipe).unpack(&packs[0].0).unwrap_err().code(), Code::Forbidden);
+    assert_eq!(receiver(&pipe).unpack(&packs[0].0).unwrap_err().code(), ErrorCode::Forbidden);
 }
 
 /// The second transfer may be a retry of the same job.

@@ -13,7 +13,7 @@ fn send(sources: &[PathBuf], rules: &[&str], to: &Path) -> Report {
 }
 
 /// Names that were left out, sorted.
-fn left_out(report: &Report) -> Vec<String> {
+fn omitted(report: &Report) -> Vec<String> {
     assert!(report.failures.iter().all(|failure| failure.text.contains("left out, because")));
     let name = |path: &[u8]| String::from_utf8(path.to_vec()).unwrap();
     let mut names: Vec<_> = report.failures.iter().map(|failure| name(&failure.path)).collect();
@@ -36,7 +36,7 @@ fn the_first_source_wins_however_large_each_is() {
         let contents = |path: &PathBuf| path.parent().unwrap().join("");
         for sources in [[first.clone(), second.clone()], [contents(first), contents(second)]] {
             let to = tempfile::tempdir().unwrap();
-            assert_eq!(left_out(&send(&sources, &[], to.path())), ["r"]);
+            assert_eq!(omitted(&send(&sources, &[], to.path())), ["r"]);
             assert!(fs::read(to.path().join("r")).unwrap() == fs::read(first).unwrap());
         }
     }
@@ -55,7 +55,7 @@ fn directories_merge_and_nothing_else_does() {
     fs::set_permissions(one.join("both"), Permissions::from_mode(0o750)).unwrap();
     fs::set_permissions(two.join("both"), Permissions::from_mode(0o700)).unwrap();
     let report = send(&[one.join(""), two.join("")], &["- skipped/"], &to);
-    assert_eq!(left_out(&report), ["both/x", "file"]);
+    assert_eq!(omitted(&report), ["both/x", "file"]);
     assert_eq!(names(&to), ["both", "both/x", "both/y", "file", "file/deep", "file/deep/x", "skipped"]);
     let read = |name: &str| fs::read_to_string(to.join(name)).unwrap();
     assert_eq!(["both/x", "both/y", "file/deep/x", "skipped"].map(read), ["one", "two", "two", "two"]);
@@ -74,7 +74,7 @@ fn a_directory_wins_over_other_types_in_any_order() {
     for _ in 0..sources.len() {
         let to = tempfile::tempdir().unwrap();
         let report = send(&sources, &[], to.path());
-        assert_eq!(left_out(&report), ["x", "x"]);
+        assert_eq!(omitted(&report), ["x", "x"]);
         assert!(report.failures.iter().all(|failure| failure.text.contains("has a directory")));
         assert_eq!(names(to.path()), ["x", "x/one", "x/two"]);
         sources.rotate_left(1);
@@ -92,7 +92,7 @@ fn names_below_a_symlink_target_do_not_conflict() {
     symlink("../behind", two.join("d")).unwrap();
     write(&three.join("d/z"), b"three");
     let report = send(&[one.join("d"), two.join("d"), three.join("d")], &[], &to);
-    assert_eq!(left_out(&report), ["d"]);
+    assert_eq!(omitted(&report), ["d"]);
     assert_eq!(fs::read(to.join("d/z")).unwrap(), b"three");
 }
 

@@ -5,7 +5,7 @@ use crate::support::{
     TAG, handle, header, inline, is_root, names, object, pack, receiver, receiver_with, send_with, source,
     transfer,
 };
-use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind, TreeOptions};
+use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{Limits, OpenPartial, Opening, Options, Receiver, Root, StreamFile, StreamOptions};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
@@ -118,7 +118,7 @@ fn a_small_file_with_a_late_write_error_does_not_replace_the_old_one() {
             (0..count).map(|at| inline(files[at].as_bytes(), sent(at).as_bytes())).collect();
         let mut receiver = site.receiver();
         let failures = receiver.unpack(&pack(&entries)).unwrap().failures;
-        assert_eq!((failures.len(), failures[0].code), (count.div_ceil(2), Code::Io), "{quirks:?}");
+        assert_eq!((failures.len(), failures[0].code), (count.div_ceil(2), ErrorCode::Io), "{quirks:?}");
         assert_eq!(receiver.finish().unwrap().failed, failures.len() as u64);
         assert_eq!(names(&site.to), files);
         for (at, name) in files.iter().enumerate() {
@@ -135,7 +135,7 @@ fn a_quota_that_is_reported_late_stops_the_job() {
         let Some(_mock) = Mock::mount(&site.to, quirks) else { return };
         fs::write(site.to.join("a"), "old").unwrap();
         let entries = [inline(b"a", b"!"), inline(b"b", b"!"), inline(b"c", b"!")];
-        assert_eq!(site.receiver().unpack(&pack(&entries)).unwrap_err().code(), Code::NoSpace);
+        assert_eq!(site.receiver().unpack(&pack(&entries)).unwrap_err().code(), ErrorCode::NoSpace);
         assert_eq!(
             (names(&site.to), fs::read(site.to.join("a")).unwrap()),
             (vec!["a".into()], b"old".into())
@@ -151,11 +151,11 @@ fn a_large_file_or_stream_with_a_late_write_error_does_not_replace_the_old_one()
         ["large", "stream"].iter().for_each(|name| fs::write(site.to.join(name), "old").unwrap());
         let mut receiver = site.receiver();
         handle(&open(&mut receiver, 5)).write_all_at(b"!lost", 0).unwrap();
-        assert_eq!(receiver.commit(1).unwrap_err().code(), Code::Io, "{quirks:?}");
+        assert_eq!(receiver.commit(1).unwrap_err().code(), ErrorCode::Io, "{quirks:?}");
         assert_eq!(receiver.finish().unwrap().failed, 1);
         let joined = site.stream(1);
         write(&joined, b"!lost", 0);
-        assert_eq!(joined.finish(&stream_end(5)).unwrap_err().code(), Code::Io, "{quirks:?}");
+        assert_eq!(joined.finish(&stream_end(5)).unwrap_err().code(), ErrorCode::Io, "{quirks:?}");
         assert_eq!((names(&site.to), site.spooled()), (vec!["large".into(), "stream".into()], 0));
         ["large", "stream"].iter().for_each(|name| assert_eq!(fs::read(site.to.join(name)).unwrap(), b"old"));
     }

@@ -1,6 +1,6 @@
 //! Small files that the receiver may have are offered before they are sent.
 use crate::support::{entries, names, offering_scanner, receiver_with, state};
-use dwcp_abi::wire::{Code, EntryKind, TreeOptions};
+use dwcp_abi::wire::{EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{Limits, Options, Receiver};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -26,9 +26,9 @@ fn treated(tree: TreeOptions, from: &Path, to: &Path, is_answered: bool) -> Vec<
         kinds.extend(entries(pack).iter().map(|entry| entry.header.kind));
         let unpacked = receiver.unpack(pack).unwrap();
         assert!(unpacked.failures.is_empty(), "{:?}", unpacked.failures);
-        assert_eq!(unpacked.offered.question, filled.offers.question);
-        if filled.offers.question != 0 {
-            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
+        assert_eq!(unpacked.offered.offer_id, filled.offers.offer_id);
+        if filled.offers.offer_id != 0 {
+            scanner.on_offer_reply(unpacked.offered.offer_id, &unpacked.offered.missing);
         }
         end = filled.end;
     }
@@ -123,7 +123,7 @@ fn a_linked_file_that_is_written_to_before_it_is_sent_keeps_its_names() {
             break;
         }
         write(&from.join("one"), seconds);
-        scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
+        scanner.on_offer_reply(unpacked.offered.offer_id, &unpacked.offered.missing);
     }
     assert_eq!(receiver.finish().unwrap().failures, []);
     let arrived = to.join("from");
@@ -148,7 +148,7 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
             let filled = scanner.fill(&mut bytes);
             let pack = &bytes[..filled.length];
             let unpacked = receiver.unpack(pack).unwrap();
-            assert_eq!(unpacked.failures.len() as u64, unpacked.left_out, "{:?}", unpacked.failures);
+            assert_eq!(unpacked.failures.len() as u64, unpacked.omitted, "{:?}", unpacked.failures);
             if filled.end {
                 break;
             }
@@ -163,10 +163,10 @@ fn a_linked_file_that_is_replaced_or_gone_before_it_is_sent_is_a_failure() {
                     fs::remove_file(first).unwrap();
                 }
             }
-            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
+            scanner.on_offer_reply(unpacked.offered.offer_id, &unpacked.offered.missing);
         }
         let failures = receiver.finish().unwrap().failures;
-        assert_eq!((failures.len(), failures[0].code), (1, Code::Changed), "{failures:?}");
+        assert_eq!((failures.len(), failures[0].code), (1, ErrorCode::Changed), "{failures:?}");
         assert_eq!(fs::metadata(arrived.join("one")).unwrap().nlink(), 1);
     }
 }
@@ -181,14 +181,14 @@ fn repeated_offers_are_pipelined() {
         fs::hard_link(from.join(name), space.path().join(name)).unwrap();
     }
     let mut scanner = offering_scanner(&from, TREE, Limits { offered_bytes_max: 1000, ..Limits::default() });
-    let (mut bytes, mut questions) = (vec![0; 512 << 10], Vec::new());
+    let (mut bytes, mut open_offers) = (vec![0; 512 << 10], Vec::new());
     while !scanner.must_wait() {
-        questions.push(scanner.fill(&mut bytes).offers.question);
+        open_offers.push(scanner.fill(&mut bytes).offers.offer_id);
     }
-    questions.retain(|question| *question != 0);
-    assert_eq!(questions, [1, 2]);
-    questions.iter().for_each(|question| scanner.on_offer_reply(*question, &[1]));
-    assert_eq!(scanner.fill(&mut bytes).offers.question, 3);
+    open_offers.retain(|offer_id| *offer_id != 0);
+    assert_eq!(open_offers, [1, 2]);
+    open_offers.iter().for_each(|offer_id| scanner.on_offer_reply(*offer_id, &[1]));
+    assert_eq!(scanner.fill(&mut bytes).offers.offer_id, 3);
     assert!(!scanner.must_wait(), "the second file is offered without waiting for a reply");
 }
 

@@ -1,6 +1,6 @@
 //! Small files are sent as deltas if the receiver has an old version.
 use crate::support::{entries, header, offering_scanner, pack, receiver, receiver_with};
-use dwcp_abi::wire::{Code, EntryHeader, EntryKind, TreeOptions};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode, TreeOptions};
 use dwcp_fstree::{Limits, Options, Scanner, TreeError};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -62,9 +62,9 @@ fn deliver(
             "the pack's own size is reported"
         );
         assert!(receiver.unpack(pack)?.failures.is_empty());
-        if unpacked.offered.question != 0 {
+        if unpacked.offered.offer_id != 0 {
             assert!(unpacked.offered.missing.len() < 16_000, "it fits a frame");
-            scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
+            scanner.on_offer_reply(unpacked.offered.offer_id, &unpacked.offered.missing);
             act();
         }
         end = filled.end;
@@ -166,7 +166,7 @@ fn file_is_resent_whole_if_its_old_version_changes() {
     write_versions(&arrived.join("other"), &from.join("other"), &text(20_000, 2));
     let since = changed_after(&arrived.join("other"), &space.path().join("clock"));
     let error = send(&from, &to, with_patches(), || fs::write(&ours, &theirs).unwrap()).unwrap_err();
-    assert_eq!(error.code(), Code::Again, "{error}");
+    assert_eq!(error.code(), ErrorCode::Again, "{error}");
     assert!(fs::read(&ours).unwrap() == theirs, "the changed file was not replaced");
     let options = Options { placed_since: Some(since), ..with_patches() };
     assert_eq!(send(&from, &to, options, || ()).unwrap(), [2, 1, 1]);
@@ -234,6 +234,6 @@ fn write_only_peer_gets_no_signatures_and_cannot_guess() {
         fs::write(to.join("pin"), existing).unwrap();
         let guess = pack(&[(header(EntryKind::Patched), b"pin", &guess)]);
         let unpacked = receiver(to.join("")).unpack(&guess).unwrap();
-        assert_eq!(unpacked.failures[0].code, Code::Protocol);
+        assert_eq!(unpacked.failures[0].code, ErrorCode::Protocol);
     }
 }

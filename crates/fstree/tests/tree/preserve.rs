@@ -7,8 +7,8 @@ use crate::support::{
 };
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Attribute, EntryExtension, EntryHeader, EntryKind, FLAG_SOLE, Node, NodeKind, OwnerName, PackWriter,
-    TreeOptions,
+    Attribute, EntryExtension, EntryHeader, EntryKind, FLAG_ONLY_ENTRY, Node, NodeKind, OwnerName,
+    PackWriter, TreeOptions,
 };
 use dwcp_fstree::{Filters, Limits, Opening, Options, Receiver, Root, Scanner};
 use dwcp_sys::xattr;
@@ -43,8 +43,8 @@ fn pack_with_records(header: EntryHeader, name: &[u8], extra: &[EntryExtension<'
     let mut bytes = vec![0; 64 << 10];
     let mut writer = PackWriter::new(&mut bytes);
     let content: &[u8] = if header.kind == EntryKind::InlineFile { b"content" } else { b"" };
-    writer.append_with(header, (name, &records), content).unwrap();
-    let length = writer.seal(|entries| *blake3::hash(entries).as_bytes());
+    writer.append_with(header, name, &records, content).unwrap();
+    let length = writer.finish(|entries| *blake3::hash(entries).as_bytes());
     bytes.truncate(length);
     bytes
 }
@@ -144,7 +144,7 @@ fn hostile_hard_links_are_refused() {
     let mut receiver = receiver_with(&to, Options::default()).unwrap();
     assert_eq!(receiver.unpack(&pack(&entries)).unwrap().failures.len(), 5);
     let mut receiver = receiver_with(&to, options).unwrap();
-    let sole = EntryHeader { flags: FLAG_SOLE, ..header(EntryKind::HardLink) };
+    let sole = EntryHeader { flags: FLAG_ONLY_ENTRY, ..header(EntryKind::HardLink) };
     assert_eq!(receiver.unpack(&pack(&[(sole, b"a", b"b")])).unwrap().failures.len(), 1);
 }
 

@@ -1,6 +1,6 @@
 //! The receiver on failing file systems and in jobs that end early.
 use crate::support::{handle, header, inline, link, names, object, pack, receiver, receiver_with, seal};
-use dwcp_abi::wire::{CHUNK_BYTES, Code, EntryHeader, EntryKind};
+use dwcp_abi::wire::{CHUNK_BYTES, EntryHeader, EntryKind, ErrorCode};
 use dwcp_fstree::{BYTES_PER_FLUSH_MAX, OpenPartial, Opening, Options, TreeError, Unpacked};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
@@ -175,7 +175,7 @@ fn full_disk_stops_the_job_and_keeps_complete_files() {
     fs::write(space.path().join("to/b"), "old").unwrap();
     let full = pack(&[inline(b"small", b"x"), inline(b"b", &content), inline(b"c", &content)]);
     let Err(TreeError::Destination(failure)) = receiver.unpack(&full) else { panic!("the disk is full") };
-    assert_eq!(failure.code, Code::NoSpace);
+    assert_eq!(failure.code, ErrorCode::NoSpace);
     assert!(failure.text.starts_with("c: ") && failure.text.contains("free space"), "{}", failure.text);
     assert_eq!(receiver.publish().unwrap(), []);
     drop(receiver);
@@ -196,7 +196,7 @@ fn partial_file_is_kept_while_the_disk_is_full() {
         small.resize(size);
         let mut next = receiver(space.path());
         let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
-        assert_eq!(failure.code, Code::NoSpace);
+        assert_eq!(failure.code, ErrorCode::NoSpace);
         assert!(failure.text.contains(reason), "{}", failure.text);
     }
     small.resize("size=9g");
@@ -218,7 +218,7 @@ fn complete_file_is_not_resent_and_needs_no_space_for_its_map() {
     small.resize("size=4k");
     let mut next = receiver(space.path());
     let Err(TreeError::Destination(failure)) = next.unpack(&sent) else { panic!("the disk is full") };
-    assert_eq!(failure.code, Code::NoSpace);
+    assert_eq!(failure.code, ErrorCode::NoSpace);
     small.resize("size=9g");
     let mut last = receiver(space.path());
     let found = partly(last.unpack(&sent).unwrap());
@@ -260,7 +260,7 @@ fn oversized_file_fails_alone_before_it_is_sent() {
     let sent = pack(&[object(1, b"image", 1 << 44), object(2, b"fits", 1 << 20), inline(b"small", b"x")]);
     let unpacked = receiver.unpack(&sent).unwrap();
     let [failure] = &unpacked.failures[..] else { panic!("{:?}", unpacked.failures) };
-    assert_eq!((failure.code, failure.object), (Code::NoSpace, Some(1)));
+    assert_eq!((failure.code, failure.object), (ErrorCode::NoSpace, Some(1)));
     assert!(failure.text.starts_with("image: needs 17.5 TB, and "), "{}", failure.text);
     assert_eq!(unpacked.opened.iter().map(|opened| opened.object).collect::<Vec<_>>(), [2]);
     drop(receiver);
@@ -289,9 +289,9 @@ fn full_nested_mount_blocks_no_other_file_but_fails_the_attempt() {
     let sent = [inline(b"below/a", &content), object(1, b"below/large", 1 << 20), inline(b"b", &content)];
     let unpacked = receiver.unpack(&pack(&sent)).unwrap();
     assert_eq!((unpacked.failures.len(), unpacked.opened.len()), (2, 0));
-    assert!(unpacked.failures.iter().all(|failure| failure.code == Code::NoSpace));
+    assert!(unpacked.failures.iter().all(|failure| failure.code == ErrorCode::NoSpace));
     let Err(TreeError::Destination(failure)) = receiver.finish() else { panic!("a file is missing") };
-    assert_eq!((failure.code, failure.path.as_slice()), (Code::NoSpace, &b"below/a"[..]));
+    assert_eq!((failure.code, failure.path.as_slice()), (ErrorCode::NoSpace, &b"below/a"[..]));
     assert_eq!(names(space.path()), ["b", "below"]);
 }
 

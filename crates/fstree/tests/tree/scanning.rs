@@ -1,7 +1,7 @@
 //! The scanner on trees that are partly or entirely unreadable.
 use crate::filtering::list;
 use crate::support::{drain, entries, scan, source};
-use dwcp_abi::wire::{Code, EntryKind, FLAG_LEFT_OUT, FLAG_MOUNTED, TreeOptions};
+use dwcp_abi::wire::{EntryKind, ErrorCode, FLAG_MOUNTED, FLAG_OMITTED, TreeOptions};
 use dwcp_fstree::{Filters, Limits, Scanner, verify_unchanged};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
@@ -39,7 +39,7 @@ fn missing_source_is_named_in_the_error() {
     ] {
         let (packs, _) = scan(source(path), Limits::default());
         let failure = &packs[0].1.failures[0];
-        assert_eq!((failure.path.as_slice(), failure.code), (&b"place"[..], Code::NotFound));
+        assert_eq!((failure.path.as_slice(), failure.code), (&b"place"[..], ErrorCode::NotFound));
         assert!(failure.text.starts_with(prefix), "{}", failure.text);
         assert!(!failure.text.contains("wildcards"), "{}", failure.text);
     }
@@ -58,7 +58,7 @@ fn wildcard_source_gets_a_hint_about_filters() {
 fn proc_file_gets_a_hint_to_send_it_as_a_stream() {
     let (packs, _) = scan(source("/proc/version"), Limits::default());
     let failure = &packs[0].1.failures[0];
-    assert_eq!((failure.path.as_slice(), failure.code), (&b"version"[..], Code::Io));
+    assert_eq!((failure.path.as_slice(), failure.code), (&b"version"[..], ErrorCode::Io));
     assert!(failure.text.contains("`dwcp send - PEER:PATH < FILE`"), "{}", failure.text);
 }
 
@@ -80,10 +80,10 @@ fn files_that_vanish_during_the_walk_are_reported() {
     assert!(rest.end);
     // They include the name that did not fit into the first pack.
     assert_eq!(rest.failures.len() as u32, 20 - sent);
-    assert!(rest.failures.iter().all(|failure| failure.code == Code::Changed));
+    assert!(rest.failures.iter().all(|failure| failure.code == ErrorCode::Changed));
     // Vanished files do not prevent deletion at the receiver.
     let packed = entries(&bytes[..rest.length]);
-    assert!(packed.iter().all(|entry| entry.header.flags & FLAG_LEFT_OUT != 0));
+    assert!(packed.iter().all(|entry| entry.header.flags & FLAG_OMITTED != 0));
 }
 
 /// As in rsync, a mount point is sent as an empty directory unless it is also a source.
@@ -196,6 +196,6 @@ fn unreadable_files_are_reported_and_the_rest_is_sent() {
     fs::set_permissions(space.path().join("secret"), Permissions::from_mode(0o000)).unwrap();
     let (packs, _) = scan(source(space.path()), Limits::default());
     assert_eq!(packs[0].1.failures.len(), 1);
-    assert_eq!(packs[0].1.failures[0].code, Code::Forbidden);
+    assert_eq!(packs[0].1.failures[0].code, ErrorCode::Forbidden);
     assert_eq!(packs[0].1.entries, 3);
 }

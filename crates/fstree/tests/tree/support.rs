@@ -134,7 +134,7 @@ pub(crate) fn deliver_with_replies(mut scanner: Scanner, mut receiver: Receiver)
                 other => other.unwrap(),
             }
         }
-        scanner.on_offer_reply(unpacked.offered.question, &unpacked.offered.missing);
+        scanner.on_offer_reply(unpacked.offered.offer_id, &unpacked.offered.missing);
         end = filled.end;
     }
     let dir_metadata_list = scanner.fill_dir_metadata(&mut space);
@@ -199,7 +199,7 @@ pub(crate) fn pack(entries: &[(EntryHeader, &[u8], &[u8])]) -> Vec<u8> {
     for (header, name, content) in entries {
         writer.append(*header, name, content).unwrap();
     }
-    let length = writer.seal(|entries| *blake3::hash(entries).as_bytes());
+    let length = writer.finish(|entries| *blake3::hash(entries).as_bytes());
     bytes.truncate(length);
     bytes
 }

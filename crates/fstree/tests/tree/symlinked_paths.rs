@@ -1,6 +1,6 @@
 //! Symlinks in a peer's source or destination path are followed if they stay inside the export.
 use crate::support::{TAG, deliver, inline, link, names, pack, receiver, source};
-use dwcp_abi::wire::{Code, EntryHeader, FLAG_SOLE, TreeOptions};
+use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, TreeOptions};
 use dwcp_fstree::{
     Base, ExportDirectory, Filters, Limits, Options, Receiver, Root, Scanner, Source, TreeError,
 };
@@ -62,7 +62,7 @@ impl Site {
         entry: (EntryHeader, &[u8], &[u8]),
     ) -> Result<(), TreeError> {
         let mut receiver = self.receiver(destination, options)?;
-        let entry = (EntryHeader { flags: FLAG_SOLE, ..entry.0 }, entry.1, entry.2);
+        let entry = (EntryHeader { flags: FLAG_ONLY_ENTRY, ..entry.0 }, entry.1, entry.2);
         assert_eq!(receiver.unpack(&pack(&[entry]))?.failures, []);
         Ok(())
     }
@@ -109,7 +109,10 @@ fn a_write_only_peer_gets_the_same_answer_whatever_is_outside() {
     let answers = targets.chain(["/dev/null", "/proc/self/root"].map(PathBuf::from)).map(|target| {
         site.point(&target);
         let (code, text) = site.source("current/secret").open_file().unwrap_err();
-        assert!(code == Code::Forbidden && text.contains("leads out of the export"), "{target:?}: {text}");
+        assert!(
+            code == ErrorCode::Forbidden && text.contains("leads out of the export"),
+            "{target:?}: {text}"
+        );
         ["current", "current/", "current/new/file"].map(|destination| {
             let error = site.send(destination, options, inline(b"a", b"sent")).unwrap_err();
             assert!(error.to_string().contains("leads out of the export"), "{target:?}: {error}");

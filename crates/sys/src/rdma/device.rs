@@ -8,7 +8,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Device {
 #[derive(Debug)]
 pub struct Prepared {
     raw: Raw,
-    end: PairEnd,
+    end: QueuePairInfo,
 }
 
 impl Device {
@@ -143,7 +143,7 @@ impl Device {
     pub fn prepare(
         self: &Arc<Self>,
         near: IpAddr,
-        theirs: Option<&PairEnd>,
+        theirs: Option<&QueuePairInfo>,
         receives: Option<Arc<SharedReceives>>,
     ) -> Result<Prepared, RdmaError> {
         // The table may have changed since the device was opened.
@@ -233,7 +233,7 @@ impl Drop for Device {
 impl Prepared {
     /// The connection parameters to send to the peer.
     #[must_use]
-    pub fn end(&self) -> &PairEnd {
+    pub fn end(&self) -> &QueuePairInfo {
         &self.end
     }
 
@@ -241,7 +241,7 @@ impl Prepared {
     ///
     /// # Errors
     /// [`RdmaError`]: the peer's parameters are invalid or the peer is unreachable from this port.
-    pub fn connect(mut self, theirs: &PairEnd) -> Result<QueuePair, RdmaError> {
+    pub fn connect(mut self, theirs: &QueuePairInfo) -> Result<QueuePair, RdmaError> {
         theirs.check().map_err(|error| RdmaError::End(error.to_string()))?;
         self.raw.connect(&self.end, theirs)?;
         Ok(QueuePair(Box::new(Connected::new(self.raw, *theirs))))

@@ -25,7 +25,7 @@ use std::fmt;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
 
 pub use device::{Device, Prepared};
@@ -156,6 +156,6 @@ pub(crate) const fn mtu_bytes(code: i32) -> Option<u16> {
 }
 
 /// The MTU of a queue pair as an `enum ibv_mtu`.
-pub(crate) fn mtu_code(end: &PairEnd) -> i32 {
+pub(crate) fn mtu_code(end: &QueuePairInfo) -> i32 {
     1 + dwcp_abi::wire::rdma::MTUS.iter().position(|&mtu| mtu == end.mtu).unwrap_or(0) as i32
 }

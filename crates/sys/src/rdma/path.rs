@@ -1,5 +1,5 @@
 //! Builds the address vector (`struct ibv_ah_attr`) that leads a queue pair to its peer. It makes no library calls.
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 
 use super::ffi;
 
@@ -25,7 +25,7 @@ pub(super) struct Source {
 }
 
 /// Returns the address vector from `source` to `theirs`.
-pub(super) fn address(source: Source, theirs: &PairEnd) -> ffi::Address {
+pub(super) fn address(source: Source, theirs: &QueuePairInfo) -> ffi::Address {
     let Source { port, gid_index, requires_grh, options } = source;
     let (prefix, interface) = theirs.gid.split_at(8);
     let half = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_ne_bytes);
@@ -56,7 +56,7 @@ mod tests {
         requires_grh: false,
         options: PathOptions { traffic_class: 0, service_level: 0, pkey_index: 0 },
     };
-    const INFINIBAND: PairEnd = PairEnd {
+    const INFINIBAND: QueuePairInfo = QueuePairInfo {
         queue_pair: 1,
         packet_sequence: 0,
         gid: [9; 16],
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn infiniband_uses_a_global_route_header_only_if_it_is_needed() {
         assert_eq!(address(SOURCE, &INFINIBAND).is_global, 0);
-        assert_eq!(address(SOURCE, &PairEnd { lid: 0, ..INFINIBAND }).is_global, 1);
+        assert_eq!(address(SOURCE, &QueuePairInfo { lid: 0, ..INFINIBAND }).is_global, 1);
         let required = address(Source { requires_grh: true, ..SOURCE }, &INFINIBAND);
         assert_eq!((required.is_global, required.lid, required.gid_index, required.port), (1, 7, 3, 2));
         assert_eq!(required.gid, [u64::from_ne_bytes([9; 8]); 2]);

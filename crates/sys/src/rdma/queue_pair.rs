@@ -7,7 +7,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::ptr;
 use std::sync::Arc;
 
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
 
 use super::ffi;
@@ -18,14 +18,14 @@ use crate::buffers::Mapping;
 /// A pair that is connected.
 pub(super) struct Connected {
     raw: Raw,
-    theirs: PairEnd,
+    theirs: QueuePairInfo,
     lent: Option<Arc<Registration>>,
     completions: [ffi::Completion; BATCH],
 }
 
 impl Connected {
     /// Wraps a queue pair that is connected to `theirs`.
-    pub(super) fn new(raw: Raw, theirs: PairEnd) -> Self {
+    pub(super) fn new(raw: Raw, theirs: QueuePairInfo) -> Self {
         Self { raw, theirs, lent: None, completions: [ffi::Completion::default(); BATCH] }
     }
 }

@@ -8,7 +8,7 @@ use std::os::fd::BorrowedFd;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 use nix::errno::Errno;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -143,12 +143,12 @@ impl Raw {
     }
 
     /// The connection parameters to send to the peer.
-    pub(super) fn end(&self, gid: [u8; 16], lid: u16, mtu: u16) -> Result<PairEnd, RdmaError> {
+    pub(super) fn end(&self, gid: [u8; 16], lid: u16, mtu: u16) -> Result<QueuePairInfo, RdmaError> {
         let mut random = [0; 4];
         SystemRandom::new()
             .fill(&mut random)
             .map_err(|_| RdmaError::Call { call: "no random number for a queue pair", errno: Errno::EIO })?;
-        Ok(PairEnd {
+        Ok(QueuePairInfo {
             queue_pair: self.number(),
             packet_sequence: u32::from_le_bytes(random) >> 8,
             gid,
@@ -163,7 +163,7 @@ impl Raw {
 
     /// Moves the pair to ready-to-receive and then ready-to-send. On RoCE this blocks while the kernel resolves the
     /// neighbour, for up to a second.
-    pub(super) fn connect(&mut self, ours: &PairEnd, theirs: &PairEnd) -> Result<(), RdmaError> {
+    pub(super) fn connect(&mut self, ours: &QueuePairInfo, theirs: &QueuePairInfo) -> Result<(), RdmaError> {
         let mut receive = ffi::PairAttributes {
             state: ffi::READY_TO_RECEIVE,
             path_mtu: mtu_code(if theirs.mtu < ours.mtu { theirs } else { ours }),

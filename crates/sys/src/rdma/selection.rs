@@ -2,7 +2,7 @@
 use std::cmp::Reverse;
 use std::net::IpAddr;
 
-use dwcp_abi::wire::rdma::PairEnd;
+use dwcp_abi::wire::rdma::QueuePairInfo;
 
 use super::dlopen::library;
 use super::{PortInfo, RdmaError, sysfs};
@@ -19,7 +19,7 @@ pub struct PortRequest<'a> {
     /// This node's address of the TCP connection to the peer, which shows the port that routing chose for it.
     pub local: Option<IpAddr>,
     /// The peer's queue pair, if it is already known.
-    pub theirs: Option<&'a PairEnd>,
+    pub theirs: Option<&'a QueuePairInfo>,
 }
 
 impl PortRequest<'_> {
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn the_acceptor_uses_the_link_layer_of_the_dialler() {
         for (lid, expected) in [(0, "c"), (9, "e")] {
-            let theirs = PairEnd {
+            let theirs = QueuePairInfo {
                 queue_pair: 1,
                 packet_sequence: 0,
                 gid: [0; 16],

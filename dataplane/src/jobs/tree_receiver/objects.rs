@@ -36,10 +36,10 @@ impl PendingRead {
 
 impl Store {
     /// Handles an announced object. Returns `None` if the reply is deferred until a baseline is hashed.
-    pub(super) fn place(&mut self, opened: dwcp_fstree::OpenedObject) -> Option<OpenedObject> {
+    pub(super) fn open_target(&mut self, opened: dwcp_fstree::OpenedObject) -> Option<OpenedObject> {
         let dwcp_fstree::OpenedObject { object, size, opening } = opened;
         let reply =
-            |place| OpenedObject { object, place, size, held: Vec::new(), baseline: BaselineRef::NOTHING };
+            |target| OpenedObject { object, target, size, held: Vec::new(), baseline: BaselineRef::NOTHING };
         let mut partly = match opening {
             Opening::Unchanged | Opening::Committed => return Some(reply(TargetState::Held)),
             Opening::Write(partly) => partly,
@@ -116,7 +116,7 @@ impl Store {
             baseline_file.map(Arc::new),
         );
         self.files.insert(object, (id, file, size));
-        OpenedObject { object, place: TargetState::Open(id), size, held, baseline }
+        OpenedObject { object, target: TargetState::Open(id), size, held, baseline }
     }
 
     /// Signs the file that an object will replace.
@@ -138,11 +138,11 @@ impl Store {
     /// Advances the read with the fewest bytes left, so that a large file cannot delay the others.
     pub(super) fn advance_reads(&mut self) {
         let shortest = self.readings.iter().enumerate().min_by_key(|(_, reading)| reading.left());
-        let Some((place, _)) = shortest else { return };
-        match self.readings.swap_remove(place) {
+        let Some((index, _)) = shortest else { return };
+        match self.readings.swap_remove(index) {
             PendingRead::Hash { object, size, partly, baseline_parts: choose_baseline } => {
-                if let Some(placed) = self.hash_baseline(object, size, partly, choose_baseline) {
-                    self.reply(self.worker, TreeReply::Placed { job: self.job, placed });
+                if let Some(opened) = self.hash_baseline(object, size, partly, choose_baseline) {
+                    self.reply(self.worker, TreeReply::TargetOpened { job: self.job, opened });
                 }
             }
             PendingRead::Sign { object, mut signing } => match signing.advance() {
@@ -235,8 +235,9 @@ mod tests {
         let mut store = store(space.path());
         for _ in 0..2 {
             let opening = Opening::Write(OpenPartial { held: vec![(0, 5)], ..partly() });
-            let opened = store.place(dwcp_fstree::OpenedObject { object: 1, size: 5, opening }).unwrap();
-            assert!(matches!(opened.place, TargetState::Open(_)));
+            let opened =
+                store.open_target(dwcp_fstree::OpenedObject { object: 1, size: 5, opening }).unwrap();
+            assert!(matches!(opened.target, TargetState::Open(_)));
             assert_eq!((opened.size, opened.held), (5, vec![(0, 5)]));
         }
     }

@@ -70,7 +70,7 @@ impl EventLoop {
         let Some(target) = self.targets.get_mut(&id) else { return };
         let started = target.connect_next(Instant::now()).and_then(|stream| {
             self.poller.add(stream, Source::Target(id)).map_err(|error| {
-                (dwcp_abi::wire::Code::Io, format!("the node cannot register another socket: {error}"))
+                (dwcp_abi::wire::ErrorCode::Io, format!("the node cannot register another socket: {error}"))
             })
         });
         match started {

@@ -1,7 +1,7 @@
 //! Attaches, pumps and detaches the local sockets of a peer's connections, and counts their bytes.
 use std::net::TcpStream;
 
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::ConnectionKey;
 
 use super::Peer;
@@ -33,7 +33,7 @@ impl Peer {
             Ok(number) => socket.number = number,
             Err(error) => {
                 tracing::error!(%error, "cannot poll a tunnelled connection");
-                self.mux.reset(key, Code::Io, "the node cannot register another socket");
+                self.mux.reset(key, ErrorCode::Io, "the node cannot register another socket");
                 return drop(socket);
             }
         }

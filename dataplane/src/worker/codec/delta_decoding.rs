@@ -173,7 +173,7 @@ impl DeltaDecoding {
     fn defer(&mut self, cx: &mut Context, request: Request<IncomingChunk>) -> bool {
         let Some(file) = self.files.get_mut(&request.file) else { return false };
         file.must_not_wait = file.must_not_wait || !self.deferred.admit(request, cx.now);
-        cx.stats.add(Counter::DeltaChunksUnmade, u64::from(file.must_not_wait));
+        cx.stats.add(Counter::DeltaChunksUndecodable, u64::from(file.must_not_wait));
         !file.must_not_wait
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::shm::Algorithm;
-use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, FrameKind, GivenDictionary};
+use dwcp_abi::wire::{CONTENT_ID_BYTES, ContentId, DictionaryMessage, FrameKind};
 use dwcp_engine::Input;
 use dwcp_hde::{Baseline, Dictionary, Encoder, Resolver};
 use dwcp_sys::proactor::Span;
@@ -59,13 +59,14 @@ pub(in crate::worker) fn receive_dictionary(
     payload: Span,
 ) -> Result<(), String> {
     let Some(holder) = lane.holder else { return Ok(()) };
-    let received = GivenDictionary::decode(cx.proactor.bytes(payload)).map_err(|error| error.to_string())?;
+    let received =
+        DictionaryMessage::decode(cx.proactor.bytes(payload)).map_err(|error| error.to_string())?;
     if received.bytes.is_empty() {
         cx.node.dictionaries.confirm(holder, received.id);
         return Ok(());
     }
     cx.node.dictionaries.receive(holder, &received).map_err(|error| error.to_string())?;
-    let confirmation = GivenDictionary { id: received.id, bytes: b"" };
+    let confirmation = DictionaryMessage { id: received.id, bytes: b"" };
     let mut payload = [0; CONTENT_ID_BYTES + 2];
     let written = confirmation.encode(&mut payload);
     debug_assert!(written.is_ok(), "the buffer fits an ID and a length");

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
-use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, CHUNK_BYTES, Names};
+use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
 use dwcp_engine::{BufferId, FileId, JobKey, LaneId, MissingInput, PeerId};
 use dwcp_hde::{DecodeError, Decoder, Encoded, Encoder, Limits, Resolver};
 
@@ -333,7 +333,7 @@ fn count_block(cx: &mut Context, bytes_in: u64, block: Option<Block>, took: Dura
 
 /// Counts a delta whose baseline is missing or has changed, and returns which of the two it is.
 fn count_failed_delta(cx: &mut Context, error: &DecodeError) -> MissingInput {
-    cx.stats.add(Counter::DeltaChunksUnmade, 1);
+    cx.stats.add(Counter::DeltaChunksUndecodable, 1);
     if matches!(error, DecodeError::BaselineMissing(_)) {
         MissingInput::Baseline
     } else {
@@ -343,7 +343,8 @@ fn count_failed_delta(cx: &mut Context, error: &DecodeError) -> MissingInput {
 
 fn is_delta(block: &[u8]) -> bool {
     let head = block.first_chunk::<BLOCK_HEADER_BYTES>();
-    head.and_then(|head| BlockHeader::from_bytes(head).ok()).is_some_and(|head| head.names == Names::Baseline)
+    head.and_then(|head| BlockHeader::from_bytes(head).ok())
+        .is_some_and(|head| head.names == BlockReference::Baseline)
 }
 
 /// A baseline takes memory and a descriptor, so it is released after this much idle time.

@@ -2,7 +2,7 @@
 use std::collections::HashMap;
 
 use dwcp_abi::ipc::Access;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{Input, JobKey, PeerId};
 
 use crate::jobs::Refusal;
@@ -56,10 +56,15 @@ impl Grants {
             let name = cx.node.peer_name(job.peer);
             if config.peer(&name).is_none() {
                 // The peer may be added again, so keep the received data, as for an unreachable peer.
-                return Some((Code::Again, "this node was removed from the peer's configuration".to_owned()));
+                return Some((
+                    ErrorCode::Again,
+                    "this node was removed from the peer's configuration".to_owned(),
+                ));
             }
             match config.directories(&name, &grant.paths, grant.access) {
-                Ok(now) => changed(&grant.directories, &now).map(|text| (Code::Forbidden, text.to_owned())),
+                Ok(now) => {
+                    changed(&grant.directories, &now).map(|text| (ErrorCode::Forbidden, text.to_owned()))
+                }
                 Err(refusal) => Some(refusal),
             }
         };

@@ -80,12 +80,12 @@ impl IncomingJobs {
     /// Follows the engine's outputs about jobs that peers started.
     pub(super) fn track(&mut self, cx: &mut Context, output: &Output) {
         match *output {
-            Output::OpenScanner { job, attempt, asked: Some(ref fetch), options } => {
+            Output::OpenScanner { job, attempt, spec: Some(ref fetch), options } => {
                 let paths: Vec<&[u8]> = strings(&fetch.sources).map_while(Result::ok).collect();
                 let request = Request::new(cx, AttemptId { job, attempt }, options, &paths);
                 self.start_unless_draining(cx, job, Request { is_fetch: true, ..request });
             }
-            Output::OpenReceiver { job, attempt, offered: Some(ref send), options, .. } => {
+            Output::OpenReceiver { job, attempt, spec: Some(ref send), options, .. } => {
                 let request = Request::new(cx, AttemptId { job, attempt }, options, &[&send.destination]);
                 self.start_unless_draining(cx, job, request);
             }

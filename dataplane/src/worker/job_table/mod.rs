@@ -14,7 +14,7 @@ use std::collections::HashMap;
 
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
@@ -102,7 +102,7 @@ impl JobTable {
     pub(super) fn refuse_unsupported(&self, cx: &mut Context, peer: PeerId) {
         for &job in self.local.keys().filter(|job| job.peer == peer) {
             if self.is_unsupported(cx, job) {
-                cx.input(Input::ScannerOpened { job, result: Err((Code::Forbidden, NO_SAFEGUARDS)) });
+                cx.input(Input::ScannerOpened { job, result: Err((ErrorCode::Forbidden, NO_SAFEGUARDS)) });
             }
         }
     }
@@ -198,7 +198,7 @@ fn summary(mut names: impl Iterator<Item = String>) -> String {
 }
 
 fn no_thread(error: std::io::Error) -> Refusal {
-    (Code::Busy, format!("cannot start a thread for the job: {error}"))
+    (ErrorCode::Busy, format!("cannot start a thread for the job: {error}"))
 }
 
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \

@@ -1,6 +1,6 @@
 //! Starts the thread of a receiving job, and passes packs and the engine's requests to it.
 use dwcp_abi::ipc::Access;
-use dwcp_abi::wire::{Code, Safeguards, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, PartialFilePolicy, SendSpec, TaskId};
 use dwcp_sys::proactor::Span;
 
@@ -55,7 +55,7 @@ impl JobTable {
         let (destination, scope, safeguards, filters) = match (send, self.local.get(&job)) {
             (Some(send), _) => {
                 let (safeguards, filters) = Safeguards::split(tree, &send.filters).map_err(|error| {
-                    (Code::Protocol, format!("the job's safeguards cannot be read: {error}"))
+                    (ErrorCode::Protocol, format!("the job's safeguards cannot be read: {error}"))
                 })?;
                 (Destination::Exported(send.destination.clone()), FetchScope::default(), safeguards, filters)
             }
@@ -64,16 +64,16 @@ impl JobTable {
                 let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
                 (destination, FetchScope::of(&local.sources), safeguards, &local.filters[..])
             }
-            (None, None) => return Err((Code::NotFound, "the job's destination is gone".to_owned())),
+            (None, None) => return Err((ErrorCode::NotFound, "the job's destination is gone".to_owned())),
         };
         if options.stream && safeguards != Safeguards::NONE {
-            return Err((Code::Protocol, "safeguards do not apply to a stream".to_owned()));
+            return Err((ErrorCode::Protocol, "safeguards do not apply to a stream".to_owned()));
         }
         if options.stream {
             return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, options.baselines)
                 .map_err(no_thread);
         }
-        let filters = Filters::parse(filters).map_err(|text| (Code::Protocol, text))?;
+        let filters = Filters::parse(filters).map_err(|text| (ErrorCode::Protocol, text))?;
         let options = Options { max_delete: safeguards.limit(), ..options };
         let backup_dir = safeguards.backup_dir.to_vec();
         let tree = ReceiveTree { job, attempt, destination, scope, filters, backup_dir, options };

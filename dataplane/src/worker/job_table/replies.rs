@@ -1,6 +1,6 @@
 //! Passes the replies of job threads to the engine.
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{Input, PartialFilePolicy};
 
 use super::JobTable;
@@ -30,8 +30,8 @@ impl JobTable {
             | TreeReply::Unknown { job, .. }
             | TreeReply::Checked { job, .. } => self.scanners.get(job).map(|tree| tree.serial),
             TreeReply::ReceiverOpened { job, .. }
-            | TreeReply::Placed { job, .. }
-            | TreeReply::Wanted { job, .. }
+            | TreeReply::TargetOpened { job, .. }
+            | TreeReply::OffersChecked { job, .. }
             | TreeReply::Committed { job, .. }
             | TreeReply::Signed { job, .. }
             | TreeReply::Finished { job, .. } => cx.node.receive_trees.serial(*job),
@@ -62,8 +62,8 @@ impl JobTable {
                 cx.input(Input::Filled { job, pack, entries, bytes, objects, failures: count, end });
             }
             TreeReply::Offers { job, offers } => cx.input(Input::Offers { job, offers }),
-            TreeReply::Wanted { job, question, missing, held } => {
-                cx.input(Input::Wanted { job, question, missing, held });
+            TreeReply::OffersChecked { job, offer_id, missing, held } => {
+                cx.input(Input::OffersChecked { job, offer_id, missing, held });
             }
             TreeReply::DirMetadataFilled { job, pack, entries, end } => {
                 let pack = cx.node.packs.insert(pack);
@@ -93,7 +93,7 @@ impl JobTable {
                 cx.input(Input::Unpacked { task, entries, bytes, opened, failures, fatal });
             }
             TreeReply::Unclaimed { task } => cx.input(Input::Unclaimed { task }),
-            TreeReply::Placed { job, placed } => cx.input(Input::Placed { job, placed }),
+            TreeReply::TargetOpened { job, opened } => cx.input(Input::TargetOpened { job, opened }),
             TreeReply::Committed { job, object, result } => {
                 cx.stats.add(Counter::ObjectsReceived, u64::from(result.is_ok()));
                 cx.input(Input::Committed { job, object, result: borrowed(&result) });
@@ -112,7 +112,7 @@ impl JobTable {
     }
 }
 
-fn borrowed(result: &Result<(), Refusal>) -> Result<(), (Code, &str)> {
+fn borrowed(result: &Result<(), Refusal>) -> Result<(), (ErrorCode, &str)> {
     result.as_ref().copied().map_err(|(code, text)| (*code, text.as_str()))
 }
 

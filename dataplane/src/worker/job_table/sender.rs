@@ -1,6 +1,6 @@
 //! Starts the thread of a sending job, and passes the engine's requests to it.
 use dwcp_abi::ipc::{Access, strings};
-use dwcp_abi::wire::{Code, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_engine::{FetchSpec, Input, JobKey, Owner, PackId};
 
 use super::{AttemptId, JobTable, no_thread};
@@ -41,12 +41,12 @@ impl JobTable {
         let (sources, filters) = match (fetch, self.local.get(&id.job)) {
             (Some(fetch), _) => (SourcePaths::Exported(fetch.sources), fetch.filters),
             (None, Some(local)) => (SourcePaths::Local(local.sources.clone()), local.filters.clone()),
-            (None, None) => return Err((Code::NotFound, "the job's sources are gone".to_owned())),
+            (None, None) => return Err((ErrorCode::NotFound, "the job's sources are gone".to_owned())),
         };
         if tree.has(TreeOptions::STREAM) {
             return start_stream_sender(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
         }
-        let filters = Filters::parse(&filters).map_err(|text| (Code::Protocol, text))?;
+        let filters = Filters::parse(&filters).map_err(|text| (ErrorCode::Protocol, text))?;
         start_scanner(&cx.node, cx.worker, id.job, sources, filters, tree, id.attempt).map_err(no_thread)
     }
 

@@ -3,7 +3,7 @@ use std::borrow::Cow;
 use std::time::Instant;
 
 use dwcp_abi::wire::hello::FEATURE_DICTIONARIES;
-use dwcp_abi::wire::{Code, checksum};
+use dwcp_abi::wire::{ErrorCode, checksum};
 use dwcp_engine::{LaneEnd, LaneId, PeerId};
 use dwcp_sys::proactor::BufferId;
 
@@ -80,26 +80,26 @@ pub(super) type LaneResult = Result<(), CloseReason>;
 
 /// Why a lane is closed.
 pub(super) struct CloseReason {
-    /// `Code::Ok` for a clean close.
-    pub(super) code: Code,
+    /// `ErrorCode::Ok` for a clean close.
+    pub(super) code: ErrorCode,
     pub(super) text: Cow<'static, str>,
     /// The peer has closed or reset the connection.
     pub(super) is_by_peer: bool,
 }
 
 impl CloseReason {
-    pub(super) fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
+    pub(super) fn new(code: ErrorCode, text: impl Into<Cow<'static, str>>) -> Self {
         Self { code, text: text.into(), is_by_peer: false }
     }
 
-    pub(super) fn by_peer(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
+    pub(super) fn by_peer(code: ErrorCode, text: impl Into<Cow<'static, str>>) -> Self {
         Self { is_by_peer: true, ..Self::new(code, text) }
     }
 }
 
 impl From<RecordError> for CloseReason {
     fn from(error: RecordError) -> Self {
-        Self::new(Code::Protocol, error.to_string())
+        Self::new(ErrorCode::Protocol, error.to_string())
     }
 }
 

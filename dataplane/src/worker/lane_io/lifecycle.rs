@@ -2,7 +2,7 @@
 use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use dwcp_abi::wire::hello::{FEATURE_DEFERRAL, FEATURE_URGENT};
 use dwcp_engine::{Input, LaneId};
 
@@ -105,7 +105,7 @@ impl LaneIo {
         if reason.is_by_peer && cx.engine.is_retired(id) {
             // This side has asked the peer to close the lane.
             tracing::debug!(lane = id.0, "lane retired");
-            reason = CloseReason::new(Code::Ok, "");
+            reason = CloseReason::new(ErrorCode::Ok, "");
         } else if reason.is_by_peer {
             if is_new && lane.dialled.is_some() {
                 let name = cx.node.peer_name(lane.info.peer);
@@ -116,10 +116,10 @@ impl LaneIo {
         if !std::mem::replace(&mut lane.is_closing, true) {
             let (code, why, rdma) = (reason.code, &*reason.text, lane.socket.is_rdma());
             // A clean close is not reported as a problem, unless the lane had just opened.
-            if code != Code::Ok || is_new {
+            if code != ErrorCode::Ok || is_new {
                 lane.close_reason.push_str(why);
             }
-            if code != Code::Ok {
+            if code != ErrorCode::Ok {
                 cx.stats.add(Counter::LanesLost, 1);
                 tracing::warn!(lane = id.0, code = ?code, why, rdma, "lane lost");
             }
@@ -154,7 +154,7 @@ impl LaneIo {
     pub(in crate::worker) fn close_all(&mut self, cx: &mut Context, codec: &mut Codec) {
         let ids: Vec<LaneId> = self.lanes.all().map(|lane| lane.info.id).collect();
         for id in ids {
-            self.close(cx, codec, id, CloseReason::new(Code::Ok, "the dataplane is stopping"));
+            self.close(cx, codec, id, CloseReason::new(ErrorCode::Ok, "the dataplane is stopping"));
         }
     }
 
@@ -172,13 +172,15 @@ impl LaneIo {
     /// Closes the lanes of peers that were removed, or whose identity or address has changed.
     fn close_outdated(&mut self, cx: &mut Context, codec: &mut Codec, config: &RuntimeConfig) {
         let reason = |lane: &Lane| match config.peer(&cx.node.peer_name(lane.info.peer)) {
-            None => Some(CloseReason::new(Code::Forbidden, "the peer was removed from the configuration")),
+            None => {
+                Some(CloseReason::new(ErrorCode::Forbidden, "the peer was removed from the configuration"))
+            }
             Some(peer) if peer.fingerprint != lane.fingerprint => {
-                Some(CloseReason::new(Code::Forbidden, "the peer's identity has changed"))
+                Some(CloseReason::new(ErrorCode::Forbidden, "the peer's identity has changed"))
             }
             // The old address may be dead, and TCP takes half a minute to detect that.
             Some(peer) if lane.dialled.as_ref().is_some_and(|address| *address != peer.address) => {
-                Some(CloseReason::new(Code::Ok, "the peer's address has changed"))
+                Some(CloseReason::new(ErrorCode::Ok, "the peer's address has changed"))
             }
             Some(_) => None,
         };
@@ -197,7 +199,7 @@ impl LaneIo {
         let expired = self.lanes.open().filter_map(|lane| Some((lane.info.id, expiry(cx, &config, lane)?)));
         for (id, reason) in expired.collect::<Vec<_>>() {
             // Idle lanes stay open while the worker has a job.
-            if reason.code != Code::Ok || cx.engine.jobs() == 0 {
+            if reason.code != ErrorCode::Ok || cx.engine.jobs() == 0 {
                 self.close(cx, codec, id, reason);
             }
         }
@@ -233,11 +235,11 @@ fn expiry(cx: &Context, config: &RuntimeConfig, lane: &Lane) -> Option<CloseReas
     let read_timeout = Duration::from_millis(u64::from(config.transport.read_timeout_ms));
     let write_timeout = Duration::from_millis(u64::from(config.transport.write_timeout_ms));
     if lane.receive_state.is_mid_frame() && since(lane.last_received) > read_timeout {
-        Some(CloseReason::new(Code::Timeout, "the peer stopped in the middle of a frame"))
+        Some(CloseReason::new(ErrorCode::Timeout, "the peer stopped in the middle of a frame"))
     } else if lane.sending.is_some_and(|sending| since(sending.last_progress) > write_timeout) {
-        Some(CloseReason::new(Code::Timeout, "the peer is not reading"))
+        Some(CloseReason::new(ErrorCode::Timeout, "the peer is not reading"))
     } else if since(lane.last_used) > idle_max(cx, lane, peer) && lane.sending.is_none() {
-        Some(CloseReason::new(Code::Ok, "nothing to do"))
+        Some(CloseReason::new(ErrorCode::Ok, "nothing to do"))
     } else {
         None
     }
@@ -257,9 +259,9 @@ fn record_rdma_result(cx: &mut Context, lane: &Lane, reason: &CloseReason) {
     let name = cx.node.peer_name(lane.info.peer);
     match cx.proactor.pair_error(lane.socket.handle()) {
         Some(error) => cx.node.rdma.record_failure(&name, error, cx.now),
-        None if reason.code == Code::Ok => return cx.node.rdma.record_success(&name),
+        None if reason.code == ErrorCode::Ok => return cx.node.rdma.record_success(&name),
         // The peer became unreachable, which is not a failure of RDMA.
-        None if reason.code == Code::Io => return,
+        None if reason.code == ErrorCode::Io => return,
         None => cx.node.rdma.record_failure(&name, &reason.text, cx.now),
     }
     cx.stats.add(Counter::RdmaLanesLost, 1);

@@ -14,7 +14,7 @@ mod transmit;
 use std::time::Instant;
 
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
-use dwcp_abi::wire::{Code, Codec as ChunkCodec};
+use dwcp_abi::wire::{Codec as ChunkCodec, ErrorCode};
 use dwcp_engine::{BufferId as Large, FileId, LaneId};
 use dwcp_sys::proactor::{BufferId, Errno};
 
@@ -194,10 +194,10 @@ impl LaneIo {
         cx: &mut Context,
         codec: &mut Codec,
         id: LaneId,
-        code: Code,
+        code: ErrorCode,
         text: &'static str,
     ) {
-        if code == Code::Protocol {
+        if code == ErrorCode::Protocol {
             cx.stats.add(Counter::ProtocolErrors, 1);
         }
         self.close(cx, codec, id, CloseReason::new(code, text));

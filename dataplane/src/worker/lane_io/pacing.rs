@@ -185,7 +185,7 @@ fn report_path_rate(
     // With a per-lane limit, a few lanes cannot reach the total.
     let bytes_per_s =
         capped(bottleneck, limits).filter(|&total| limits.lane.is_none_or(|lane| lane >= total));
-    cx.input(Input::PathRate { peer, bytes_per_s, round_trip: rtt_ns });
+    cx.input(Input::PathRate { peer, bytes_per_s, rtt_ns });
 }
 
 /// The lowest of a measured rate and the configured limits for the node and the peer.

@@ -7,8 +7,8 @@ use std::time::Instant;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, ChunkHead, Code, Codec as ChunkCodec, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
-    PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
+    CHUNK_BYTES, ChunkHead, Codec as ChunkCodec, ErrorCode, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
+    PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
 };
 use dwcp_engine::{BufferId as Large, Input, MissingInput};
 use dwcp_sys::proactor::{BufferId, Errno, Span};
@@ -98,9 +98,9 @@ impl Lane {
             Ok(0) => return Err(closed_by_peer()),
             Ok(count) => count,
             Err(errno @ Errno::ECONNRESET) => {
-                return Err(CloseReason::by_peer(Code::Io, format!("receiving failed: {errno}")));
+                return Err(CloseReason::by_peer(ErrorCode::Io, format!("receiving failed: {errno}")));
             }
-            Err(errno) => return Err(CloseReason::new(Code::Io, format!("receiving failed: {errno}"))),
+            Err(errno) => return Err(CloseReason::new(ErrorCode::Io, format!("receiving failed: {errno}"))),
         };
         (self.last_received, self.last_used) = (cx.now, cx.now);
         cx.stats.add(Counter::BytesReceived, u64::from(count));
@@ -114,7 +114,7 @@ impl Lane {
         let expected = self.receive_state.destination(self.inbound).map_or(0, |span| span.length);
         self.receive_state.advance(count);
         if count < expected {
-            return Err(CloseReason::by_peer(Code::Io, "the connection ended in the middle of a frame"));
+            return Err(CloseReason::by_peer(ErrorCode::Io, "the connection ended in the middle of a frame"));
         }
         self.on_destination_full(cx, codec)?;
         self.receive_more(cx);
@@ -148,8 +148,8 @@ impl Lane {
     ) {
         let (lane, IncomingChunk { header, head, buffer }) = (self.info.id, *chunk);
         self.receive_state = ReceiveState::START;
-        if let Err(lack) = result {
-            return cx.input(Input::DecodeFailed { lane, header, head, buffer, lack });
+        if let Err(missing) = result {
+            return cx.input(Input::DecodeFailed { lane, header, head, buffer, missing });
         }
         cx.tracer.end_stage(buffer, Stage::Decode);
         let FrameHeader { kind, job, flags, sequence, .. } = header;
@@ -227,7 +227,7 @@ impl Lane {
         // The frame is still delivered, but a peer that sends faster than other workers consume loses the lane.
         if !has_capacity {
             let text = "the peer sends frames faster than the workers can process them";
-            return Err(CloseReason::new(Code::Busy, text));
+            return Err(CloseReason::new(ErrorCode::Busy, text));
         }
         Ok(())
     }
@@ -248,7 +248,7 @@ impl Lane {
         cx.checksums.invalidate(buffer);
         if !self.is_encrypted() {
             let of_data = cx.checksums.of(buffer_layout::data(buffer, data.len() as u32), data);
-            if joined_checksum(checksum(head), of_data, data.len() as u64) != header.payload_crc {
+            if combine_checksums(checksum(head), of_data, data.len() as u64) != header.payload_crc {
                 return Err(integrity_error(
                     cx,
                     "a chunk's checksum does not match; it will be retransmitted",
@@ -304,19 +304,19 @@ impl Lane {
 }
 
 pub(super) fn closed_by_peer() -> CloseReason {
-    CloseReason::by_peer(Code::Ok, "the peer closed the connection")
+    CloseReason::by_peer(ErrorCode::Ok, "the peer closed the connection")
 }
 
 /// Counts a protocol violation. After the lane has closed, the peer retransmits its unacknowledged tasks.
 fn protocol_error(cx: &mut Context, error: impl ToString) -> CloseReason {
     cx.stats.add(Counter::ProtocolErrors, 1);
-    CloseReason::new(Code::Protocol, error.to_string())
+    CloseReason::new(ErrorCode::Protocol, error.to_string())
 }
 
 /// Counts corrupted data.
 pub(super) fn integrity_error(cx: &mut Context, error: impl ToString) -> CloseReason {
     cx.stats.add(Counter::CrcFailures, 1);
-    CloseReason::new(Code::Integrity, error.to_string())
+    CloseReason::new(ErrorCode::Integrity, error.to_string())
 }
 
 const HEADER: u32 = FRAME_HEADER_BYTES as u32;

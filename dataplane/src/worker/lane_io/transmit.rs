@@ -4,8 +4,8 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::{
-    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Code, Codec as ChunkCodec, FrameKind, PACK_DIGEST_BYTES,
-    PACK_HEAD_BYTES, PackHead, checksum, joined_checksum,
+    CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Codec as ChunkCodec, ErrorCode, FrameKind, PACK_DIGEST_BYTES,
+    PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
 };
 use dwcp_engine::Input;
 use dwcp_sys::checksum::crc32c;
@@ -64,7 +64,7 @@ impl Lane {
         let Some(keys) = &mut self.keys else {
             let of_data = cx.checksums.of(data, cx.proactor.bytes(data));
             chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |payload| {
-                joined_checksum(checksum(&payload[..CHUNK_HEAD_BYTES]), of_data, u64::from(data.length))
+                combine_checksums(checksum(&payload[..CHUNK_HEAD_BYTES]), of_data, u64::from(data.length))
             });
             self.start_send(cx, frame, None);
             return Ok(());
@@ -85,7 +85,7 @@ impl Lane {
         pack: &OutgoingPack,
     ) -> LaneResult {
         let Some((bytes, is_retransmission)) = cx.node.packs.to_send(pack.id) else {
-            return Err(CloseReason::new(Code::Io, "a pack was dropped before it was acknowledged"));
+            return Err(CloseReason::new(ErrorCode::Io, "a pack was dropped before it was acknowledged"));
         };
         let contents = PackContents { bytes: &bytes, is_retransmission };
         if let Some(length) = codec.compress_pack(cx, &self.info, pack.meta.job, contents) {
@@ -106,7 +106,7 @@ impl Lane {
         pack.meta.write(frame, &pack.head, |payload| {
             let Some(of_entries) = of_entries else { return crc32c(payload) };
             let (front, entries) = payload.split_at(PACK_HEAD_BYTES + PACK_DIGEST_BYTES);
-            joined_checksum(checksum(front), of_entries, entries.len() as u64)
+            combine_checksums(checksum(front), of_entries, entries.len() as u64)
         });
         self.start_send(cx, span, staging.pop());
         Ok(())
@@ -121,11 +121,13 @@ impl Lane {
     ) -> LaneResult {
         let bytes = match result {
             Ok(count) if count == sending.bytes => u64::from(count),
-            Ok(_) => return Err(CloseReason::new(Code::Io, "the connection accepted only part of a frame")),
-            Err(errno @ (Errno::ECONNRESET | Errno::EPIPE)) => {
-                return Err(CloseReason::by_peer(Code::Io, format!("sending failed: {errno}")));
+            Ok(_) => {
+                return Err(CloseReason::new(ErrorCode::Io, "the connection accepted only part of a frame"));
             }
-            Err(errno) => return Err(CloseReason::new(Code::Io, format!("sending failed: {errno}"))),
+            Err(errno @ (Errno::ECONNRESET | Errno::EPIPE)) => {
+                return Err(CloseReason::by_peer(ErrorCode::Io, format!("sending failed: {errno}")));
+            }
+            Err(errno) => return Err(CloseReason::new(ErrorCode::Io, format!("sending failed: {errno}"))),
         };
         let lane = self.info.id;
         cx.stats.add(Counter::BytesSent, bytes);

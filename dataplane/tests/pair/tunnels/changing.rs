@@ -98,7 +98,7 @@ fn bytes_count_as_sent_once_their_target_is_connected() {
 
 /// Matches the event that reports this many open local client connections.
 pub(super) fn begun(count: u32) -> impl Fn(&ObservedEvent) -> bool {
-    move |observed| matches!(observed, ObservedEvent::TunnelPeer { begun_open, .. } if *begun_open == count)
+    move |observed| matches!(observed, ObservedEvent::TunnelPeer { initiated_open, .. } if *initiated_open == count)
 }
 
 /// Sends a word and returns the target's reply, or `None` if the connection fails.

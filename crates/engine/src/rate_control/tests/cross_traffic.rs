@@ -57,13 +57,21 @@ struct Link {
 
 impl Link {
     /// The RTT including the current queueing delay.
-    fn round_trip(&self) -> f64 {
+    fn current_rtt(&self) -> f64 {
         self.rtt + (self.ours + self.theirs) / self.capacity
     }
 }
 
-/// Capacity in bytes per second, RTT in seconds, and buffer size in bandwidth-delay products.
-type Scenario = (f64, f64, f64);
+/// A bottleneck link.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Scenario {
+    /// In bytes per second.
+    capacity: f64,
+    /// In seconds.
+    rtt: f64,
+    /// The buffer size in bandwidth-delay products.
+    buffer_bdps: f64,
+}
 
 struct World {
     link: Link,
@@ -76,17 +84,18 @@ struct World {
 }
 
 impl World {
-    fn new((capacity, rtt, products): Scenario, fairness: Fairness) -> Self {
+    fn new(scenario: Scenario, fairness: Fairness) -> Self {
+        let Scenario { capacity, rtt, buffer_bdps } = scenario;
         let mut control = RateController::default();
         control.set_fairness(fairness);
-        let link = Link { capacity, rtt, buffer: capacity * rtt * products, ours: 0.0, theirs: 0.0 };
+        let link = Link { capacity, rtt, buffer: capacity * rtt * buffer_bdps, ours: 0.0, theirs: 0.0 };
         Self { link, control, own: 400_000.0 / rtt, smoothed: 0.0, competitor: None, arrived: [0.0; 2] }
     }
 
     /// Simulates one sample interval in small steps.
     fn interval(&mut self) -> f64 {
-        let span_ns = self.control.interval_ns().max(1_000_000);
-        let seconds = span_ns as f64 / 1e9;
+        let interval_ns = self.control.interval_ns().max(1_000_000);
+        let seconds = interval_ns as f64 / 1e9;
         let cap = self.control.decision().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
         let rate = self.own.min(cap);
         let (mut delivered, mut resent) = (0.0, 0.0);
@@ -102,7 +111,7 @@ impl World {
         self.own = (self.own * (1.0 + seconds / self.link.rtt)).min(20.0 * self.link.capacity);
         let rtt_min_ns = (self.link.rtt * 1e9) as Time;
         self.control.handle(&PathSample {
-            interval_ns: span_ns,
+            interval_ns,
             delivered_bytes: delivered as u64,
             sent_bytes: (rate * seconds) as u64,
             resent_bytes: resent as u64,
@@ -115,7 +124,7 @@ impl World {
 
     fn step(&mut self, rate: f64) -> (f64, f64) {
         let link = &mut self.link;
-        let rtt = link.round_trip();
+        let rtt = link.current_rtt();
         let window = self.competitor.as_ref().map_or(0.0, |competitor| competitor.window);
         let (ours, sent) = (rate * STEP_S, window * SEGMENT / rtt * STEP_S);
         link.ours += ours;
@@ -165,16 +174,20 @@ fn share_against_cubic(scenario: Scenario) -> f64 {
     for (seconds, competitor) in [(3.0, None), (20.0, Some(CubicFlow::new()))] {
         (world.competitor, world.arrived) = (competitor, [0.0; 2]);
         for _ in 0..(seconds / STEP_S) as u32 {
-            let round_trip = world.link.round_trip();
-            let (_, lost) = world.step(first.window * SEGMENT / round_trip);
-            first.advance(round_trip, lost > 0.0);
+            let current_rtt = world.link.current_rtt();
+            let (_, lost) = world.step(first.window * SEGMENT / current_rtt);
+            first.advance(current_rtt, lost > 0.0);
         }
     }
-    world.arrived[1] / 20.0 / scenario.0
+    world.arrived[1] / 20.0 / scenario.capacity
 }
 
-const SCENARIOS: [Scenario; 4] =
-    [(12.5e6, 0.08, 1.0), (12.5e6, 0.03, 1.0), (125e6, 0.04, 1.0), (2.5e6, 0.15, 1.0)];
+const SCENARIOS: [Scenario; 4] = [
+    Scenario { capacity: 12.5e6, rtt: 0.08, buffer_bdps: 1.0 },
+    Scenario { capacity: 12.5e6, rtt: 0.03, buffer_bdps: 1.0 },
+    Scenario { capacity: 125e6, rtt: 0.04, buffer_bdps: 1.0 },
+    Scenario { capacity: 2.5e6, rtt: 0.15, buffer_bdps: 1.0 },
+];
 
 #[test]
 fn cross_traffic_share_follows_the_fairness_policy() {
@@ -196,16 +209,17 @@ fn cross_traffic_share_follows_the_fairness_policy() {
 /// A later CUBIC flow gets what it would get against another CUBIC flow, and we still get about half.
 #[test]
 fn fair_mode_is_as_friendly_as_cubic() {
-    for products in [0.5, 1.0, 2.0] {
+    for buffer_bdps in [0.5, 1.0, 2.0] {
         for capacity in [1.25e6, 12.5e6, 125e6] {
             for rtt in [0.01, 0.015, 0.02, 0.03, 0.04, 0.05, 0.08, 0.1, 0.15, 0.2] {
-                let scenario = (capacity, rtt, products);
-                let alike = share_against_cubic(scenario);
+                let scenario = Scenario { capacity, rtt, buffer_bdps };
+                let against_cubic = share_against_cubic(scenario);
                 let [ours, theirs] = shares(scenario, Fairness::Fair);
-                let name =
-                    format!("{scenario:?}: {alike} against CUBIC, {theirs} against us; our share is {ours}");
+                let name = format!(
+                    "{scenario:?}: {against_cubic} against CUBIC, {theirs} against us; our share is {ours}"
+                );
                 assert!(ours > 0.45, "{name}");
-                assert!(theirs > alike * 0.9 || KNOWN_EXCEPTIONS.contains(&scenario), "{name}");
+                assert!(theirs > against_cubic * 0.9 || KNOWN_EXCEPTIONS.contains(&scenario), "{name}");
             }
         }
     }
@@ -213,7 +227,10 @@ fn fair_mode_is_as_friendly_as_cubic() {
 
 /// Known exceptions. A 5 ms buffer fills before a queue can be distinguished from ambient delay. And a flow that starts
 /// within a few RTTs of the end of our startup can trigger a second startup, which takes nearly all of its share.
-const KNOWN_EXCEPTIONS: [Scenario; 2] = [(125e6, 0.01, 0.5), (125e6, 0.2, 0.5)];
+const KNOWN_EXCEPTIONS: [Scenario; 2] = [
+    Scenario { capacity: 125e6, rtt: 0.01, buffer_bdps: 0.5 },
+    Scenario { capacity: 125e6, rtt: 0.2, buffer_bdps: 0.5 },
+];
 
 /// The link is shared for as long as the other flow runs, and is fully used again once it stops.
 #[test]
@@ -223,8 +240,8 @@ fn fair_mode_yields_only_while_cross_traffic_lasts() {
         world.run(3.0);
         world.competitor = Some(CubicFlow::new());
         world.run(20.0);
-        let beside = world.run(100.0);
-        assert!(beside.iter().all(|share| *share > 0.45), "{scenario:?}: {beside:?}");
+        let contended = world.run(100.0);
+        assert!(contended.iter().all(|share| *share > 0.45), "{scenario:?}: {contended:?}");
         world.competitor = None;
         world.run(10.0);
         let alone = world.run(10.0);

@@ -115,8 +115,8 @@ impl Run {
 
     /// Simulates one sample interval.
     fn advance(&mut self) {
-        let span_ns = self.control.interval_ns().max(1_000_000);
-        let end = self.now + span_ns as f64 / 1e9;
+        let interval_ns = self.control.interval_ns().max(1_000_000);
+        let end = self.now + interval_ns as f64 / 1e9;
         let allowed = self.control.decision().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
         let (mut delivered, mut sent, mut lost) = (0.0, 0.0, 0.0);
         while self.now < end {
@@ -127,9 +127,10 @@ impl Run {
         }
         self.delivered += delivered;
         (self.sent, self.resent) = (self.sent + sent, self.resent + lost);
-        self.own = (self.own * (1.0 + span_ns as f64 / 1e9 / self.link.rtt)).min(20.0 * self.link.capacity);
+        self.own =
+            (self.own * (1.0 + interval_ns as f64 / 1e9 / self.link.rtt)).min(20.0 * self.link.capacity);
         self.control.handle(&PathSample {
-            interval_ns: span_ns,
+            interval_ns,
             delivered_bytes: delivered as u64,
             sent_bytes: sent as u64,
             resent_bytes: lost as u64,

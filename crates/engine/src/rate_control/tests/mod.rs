@@ -82,8 +82,8 @@ impl Run {
 
     /// Simulates one interval. Data that the bottleneck cannot carry is queued or dropped.
     fn advance(&mut self, demand: f64) -> f64 {
-        let span_ns = self.control.interval_ns();
-        let seconds = span_ns as f64 / 1e9;
+        let interval_ns = self.control.interval_ns();
+        let seconds = interval_ns as f64 / 1e9;
         let cap = self.control.decision().rate_bytes_per_s.map_or(f64::MAX, |rate| rate as f64);
         let rate = self.own.min(cap).min(demand);
         let sent = rate * seconds;
@@ -105,10 +105,10 @@ impl Run {
         self.queue_most_ns = self.queue_most_ns.max(queue_delay_ns);
         self.queue_sum_ns += queue_delay_ns;
         self.intervals += 1.0;
-        let doublings = span_ns as f64 / self.link.rtt_ns as f64;
+        let doublings = interval_ns as f64 / self.link.rtt_ns as f64;
         self.own = (self.own * (1.0 + doublings)).min(20.0 * self.link.capacity);
         self.control.handle(&PathSample {
-            interval_ns: span_ns,
+            interval_ns,
             delivered_bytes: carried as u64,
             sent_bytes: sent as u64,
             resent_bytes: (lost + dropped) as u64,
@@ -172,7 +172,7 @@ fn delayed_acks_are_not_mistaken_for_a_queue() {
 
 /// A random drop in delay must not be mistaken for a draining queue, or each cut would lower the rate further.
 #[test]
-fn jitter_does_not_wear_the_rate_down() {
+fn jitter_does_not_lower_the_rate() {
     let (mut random, mut shares) = (1u64, 0.0);
     for _ in 0..40 {
         let (mut run, mut seconds) = (Run::new(12.5e6, 30, 0.0), 0.0);
@@ -231,7 +231,7 @@ fn every_policy_fills_an_uncontended_link() {
 }
 
 #[test]
-fn very_slow_links_are_left_to_the_lanes() {
+fn very_slow_links_rely_on_tcp_congestion_control() {
     let mut run = Run::new(125e3, 80, 0.0);
     (run.link.lanes, run.link.is_late) = (4.0, true);
     run.run(30.0, f64::MAX);
@@ -271,7 +271,7 @@ fn follows_a_link_that_changes() {
 }
 
 #[test]
-fn a_job_after_a_pause_begins_where_the_last_one_ended() {
+fn a_job_after_an_idle_period_starts_at_the_previous_rate() {
     // The first job ends either after the path is full, or earlier, in which case startup continues.
     for (before, resent_max) in [(1.0, 0.01), (0.7, 0.01), (0.4, 0.03)] {
         let mut run = Run::new(125e6, 100, 0.0);
@@ -307,7 +307,7 @@ fn app_limited_sender_is_not_slowed_down() {
 }
 
 #[test]
-fn short_paths_are_left_alone_with_hysteresis() {
+fn short_paths_are_unpaced_with_hysteresis() {
     let mut control = RateController::default();
     let mut sample = PathSample {
         interval_ns: 50_000_000,
@@ -334,7 +334,7 @@ fn short_paths_are_left_alone_with_hysteresis() {
 }
 
 #[test]
-fn absurd_samples_change_nothing() {
+fn invalid_samples_change_nothing() {
     let mut control = RateController::default();
     let nothing = PathSample {
         interval_ns: 0,
@@ -414,8 +414,8 @@ fn configured_mode_overrides_the_rtt() {
         let mut run = Run::new(12.5e6, rtt_ms, 0.0);
         run.control.configure(PathConfig { mode: Some(mode), ..PathConfig::default() });
         run.run(5.0, f64::MAX);
-        let guidance = run.control.decision();
-        assert_eq!((guidance.mode, guidance.rate_bytes_per_s.is_some()), (mode, paced), "{rtt_ms} ms");
+        let decision = run.control.decision();
+        assert_eq!((decision.mode, decision.rate_bytes_per_s.is_some()), (mode, paced), "{rtt_ms} ms");
         assert!(!paced || run.share(5.0) > 0.8, "{rtt_ms} ms: {}", run.share(5.0));
         run.control.configure(PathConfig::default());
         let by_rtt = if rtt_ms > 6 { PathMode::Internet } else { PathMode::Datacenter };

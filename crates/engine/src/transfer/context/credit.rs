@@ -1,6 +1,6 @@
 //! Acknowledgements and credit-based flow control of the tasks on a lane.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{Ack, Code, FrameHeader, FrameKind};
+use dwcp_abi::wire::{Ack, ErrorCode, FrameHeader, FrameKind};
 
 use super::Context;
 use crate::io::{LaneId, TaskId};
@@ -45,28 +45,28 @@ impl Context {
             lane.expected_sequence += 1;
             return true;
         };
-        self.close_lane(id, Code::Protocol, violation);
+        self.close_lane(id, ErrorCode::Protocol, violation);
         false
     }
 
     /// Returns a chunk that cannot be used yet. The sender retransmits it once it knows the receiver's state.
-    pub(crate) fn give_back(&mut self, lane: LaneRef, sequence: u64) {
-        self.send_task_back(lane, &sequence.to_le_bytes());
+    pub(crate) fn return_chunk(&mut self, lane: LaneRef, sequence: u64) {
+        self.send_task_return(lane, &sequence.to_le_bytes());
     }
 
     /// Returns a task whose storage is stalled. The lane must take deferrals.
     pub(crate) fn defer(&mut self, lane: LaneRef, sequence: u64) {
         let mut payload = [DEFERRED; 9];
         payload[..8].copy_from_slice(&sequence.to_le_bytes());
-        self.send_task_back(lane, &payload);
+        self.send_task_return(lane, &payload);
     }
 
-    fn send_task_back(&mut self, lane: LaneRef, payload: &[u8]) {
+    fn send_task_return(&mut self, lane: LaneRef, payload: &[u8]) {
         let Some(state) = self.lanes.resolve(lane) else { return };
         state.granted += 1;
         let granted = state.granted;
         state.ack.get_or_insert_with(|| Ack::new(granted)).credit = granted;
-        self.append_frame(lane.id, FrameKind::TaskBack, 0, 0, payload);
+        self.append_frame(lane.id, FrameKind::TaskReturn, 0, 0, payload);
     }
 
     pub(crate) fn can_defer(&self, task: TaskId) -> bool {
@@ -78,5 +78,5 @@ impl Context {
     }
 }
 
-/// The ninth byte of a `TaskBack` frame that defers a task.
+/// The ninth byte of a `TaskReturn` frame that defers a task.
 pub(crate) const DEFERRED: u8 = 1;

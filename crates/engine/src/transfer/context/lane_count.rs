@@ -14,7 +14,7 @@ impl Context {
 
     pub(crate) fn want_lanes(&mut self, job: JobKey, lanes: u16) {
         let peer = self.peers.get_or_insert(job.peer);
-        if lanes > peer.wanted || peer.lanes_everywhere() < lanes.min(peer.wanted) {
+        if lanes > peer.wanted || peer.total_lanes() < lanes.min(peer.wanted) {
             peer.wanted = peer.wanted.max(lanes);
             self.outputs.push(Output::WantLanes { peer: job.peer, lanes: peer.wanted });
         }
@@ -48,7 +48,7 @@ impl Context {
     /// established. The other lanes are on standby and carry only small frames.
     pub(crate) fn limit_active_lanes(&mut self, peer: PeerId, most: usize) {
         let Some(state) = self.peers.get(peer) else { return };
-        let (here, everywhere) = (state.lanes.len(), usize::from(state.lanes_everywhere()).max(1));
+        let (here, everywhere) = (state.lanes.len(), usize::from(state.total_lanes()).max(1));
         let used = (most * here).div_ceil(everywhere).max(1);
         let lanes = state.lanes.clone();
         let is_late = |&id: &LaneId| self.lanes.get(id).is_some_and(|lane| lane.late);

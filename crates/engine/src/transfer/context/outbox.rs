@@ -1,8 +1,8 @@
 //! Sends small frames: chooses their lane and queues them in its outbox. `frames` handles the received ones.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CONTROL_PAYLOAD_MAX, Code, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind, JobAbort,
-    JobAccept, checksum,
+    CONTROL_PAYLOAD_MAX, ErrorCode, FLAG_OWNER, FLAG_URGENT, FRAME_HEADER_BYTES, FrameHeader, FrameKind,
+    JobAbort, JobAccept, checksum,
 };
 
 use super::Context;
@@ -117,7 +117,7 @@ impl Context {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.outbox.extend_from_slice(bytes);
         if lane.outbox.len() > OUTBOX_BYTES_MAX {
-            return self.close_lane(id, Code::Timeout, "the peer is not reading from the lane");
+            return self.close_lane(id, ErrorCode::Timeout, "the peer is not reading from the lane");
         }
         self.send_next(id);
     }
@@ -146,7 +146,7 @@ impl Context {
     }
 
     /// Replies to a frame for an unknown job with the job's final frame, or else with an abort.
-    pub(crate) fn answer_unknown(&mut self, job: JobKey, attempt: u32) {
+    pub(crate) fn reply_to_unknown(&mut self, job: JobKey, attempt: u32) {
         self.resend_count = self.resend_count.wrapping_add(1);
         if let Some(frame) = self.jobs.final_frame(AttemptId { job, attempt }) {
             let frame = frame.to_vec();
@@ -157,12 +157,12 @@ impl Context {
         self.send_frame(
             AttemptId { job, attempt },
             FrameKind::JobAbort,
-            &JobAbort { code: Code::Timeout, text },
+            &JobAbort { code: ErrorCode::Timeout, text },
         );
     }
 
     pub(crate) fn query_liveness(&mut self, id: AttemptId) {
-        self.send_frame(id, FrameKind::JobAccept, &JobAccept { question: true });
+        self.send_frame(id, FrameKind::JobAccept, &JobAccept { is_query: true });
     }
 }
 

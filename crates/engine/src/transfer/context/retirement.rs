@@ -4,7 +4,7 @@
 //! tasks, acknowledges those it has stored, and sends `Close`; the peer closes the connection. The peer retransmits
 //! only tasks that were never written, so no file has to be verified by a second read.
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{Close, Code, FrameKind};
+use dwcp_abi::wire::{Close, ErrorCode, FrameKind};
 
 use super::Context;
 use crate::io::LaneId;
@@ -24,7 +24,7 @@ impl Context {
         match lane.retirement {
             Some(Retirement::Storing) => self.send_close_once_stored(id),
             Some(Retirement::CloseSent(since)) if now.saturating_sub(since) > timeout => {
-                self.close_lane(id, Code::Timeout, "the peer did not close a retired lane");
+                self.close_lane(id, ErrorCode::Timeout, "the peer did not close a retired lane");
             }
             Some(Retirement::Draining | Retirement::CloseSent(_)) | None => {}
         }
@@ -37,7 +37,7 @@ impl Context {
         }
         self.send_ack(id);
         let mut payload = [0; 64];
-        let close = Close { code: Code::Ok, text: b"its key is retired" };
+        let close = Close { code: ErrorCode::Ok, text: b"its key is retired" };
         let Ok(length) = close.encode(&mut payload) else { return };
         self.append_frame(id, FrameKind::Close, 0, 0, &payload[..length]);
         if let Some(lane) = self.lanes.get_mut(id) {

@@ -1,5 +1,5 @@
 //! Chooses a lane for a task, starts each lane's next transmission, and checks lanes with pings.
-use dwcp_abi::wire::{ChunkHead, Code, Codec, FLAG_SPECULATIVE, PackHead};
+use dwcp_abi::wire::{ChunkHead, Codec, ErrorCode, FLAG_SPECULATIVE, PackHead};
 
 use super::Context;
 use super::outbox::flags_of;
@@ -8,7 +8,7 @@ use crate::transfer::lanes::{Lane, LaneRef, Sending, TAIL_PINGS, UnackedTask};
 use crate::transfer::task::Task;
 
 impl Context {
-    pub(crate) fn close_lane(&mut self, lane: LaneId, code: Code, text: &'static str) {
+    pub(crate) fn close_lane(&mut self, lane: LaneId, code: ErrorCode, text: &'static str) {
         if let Some(state) = self.lanes.get_mut(lane)
             && !state.closing
         {
@@ -78,8 +78,8 @@ impl Context {
                     attempt,
                 };
                 let buffer = buffer.unwrap_or(BufferId(u32::MAX));
-                let ahead = if piece.ahead { FLAG_SPECULATIVE } else { 0 };
-                let (flags, file) = (flags_of(job) | ahead, piece.file);
+                let speculative = if piece.speculative { FLAG_SPECULATIVE } else { 0 };
+                let (flags, file) = (flags_of(job) | speculative, piece.file);
                 Output::SendChunk { lane, job: job.id, flags, sequence, buffer, file, head }
             }
             Some(&Task::Pack { job, attempt, pack, .. }) => Output::SendPack {
@@ -90,7 +90,7 @@ impl Context {
                 pack: pack.pack,
                 head: PackHead { number: pack.number, attempt, plain_length: 0 },
             },
-            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {
+            Some(Task::Resumed { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {
                 debug_assert!(false, "only chunks and packs are queued on lanes");
                 return;
             }

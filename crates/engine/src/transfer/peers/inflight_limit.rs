@@ -21,9 +21,9 @@ pub(crate) struct InflightLimit {
 }
 
 impl InflightLimit {
-    pub(crate) fn new(bytes_per_s: u64, round_trip: Time, lanes: u16) -> Self {
+    pub(crate) fn new(bytes_per_s: u64, rtt_ns: Time, lanes: u16) -> Self {
         let bytes_per_s = bytes_per_s.max(1);
-        let duration = round_trip.saturating_add(round_trip.max(DRAIN_TIME));
+        let duration = rtt_ns.saturating_add(rtt_ns.max(DRAIN_TIME));
         let bytes_max = (bytes_per_s.saturating_mul(duration) / NS_PER_S).max(PIECE);
         let piece = floor_power_of_two(bytes_max / u64::from(lanes.max(2))).clamp(PIECE, CHUNK);
         Self { bytes_per_s, bytes_max, piece }
@@ -58,8 +58,8 @@ mod tests {
 
     #[test]
     fn limit_follows_rate_and_rtt_and_leaves_each_lane_a_piece() {
-        let inflight_limit = |bytes_per_s, round_trip, lanes| {
-            let InflightLimit { bytes_max, piece, .. } = InflightLimit::new(bytes_per_s, round_trip, lanes);
+        let inflight_limit = |bytes_per_s, rtt_ns, lanes| {
+            let InflightLimit { bytes_max, piece, .. } = InflightLimit::new(bytes_per_s, rtt_ns, lanes);
             (bytes_max, piece)
         };
         assert_eq!(inflight_limit(250_000, 50 * MS, 16), (137_500, PIECE));

@@ -55,7 +55,7 @@ impl PeerTable {
 
     /// A peer's lane count across all workers.
     pub(super) fn lanes_of(&self, peer: PeerId) -> u16 {
-        self.get(peer).map_or(0, Peer::lanes_everywhere)
+        self.get(peer).map_or(0, Peer::total_lanes)
     }
 
     pub(super) fn needs_resync(&self, peer: PeerId) -> bool {
@@ -97,14 +97,14 @@ impl PeerTable {
     /// Whether there is no lane because the peer closed them. It will then reconnect soon, or has restarted and lost
     /// its jobs.
     pub(super) fn has_left(&self, peer: PeerId) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.has_left && peer.lanes_everywhere() == 0)
+        self.peers.get(&peer).is_some_and(|peer| peer.has_left && peer.total_lanes() == 0)
     }
 
     /// The number of lanes among which the last work is divided. It is 0 on a short path, since an extra round trip is
     /// free there.
     pub(super) fn lanes_that_share(&self, peer: PeerId) -> u64 {
         let Some(state) = self.peers.get(&peer) else { return 0 };
-        state.target_lanes.map_or(0, |target_lanes| u64::from(target_lanes.min(state.lanes_everywhere())))
+        state.target_lanes.map_or(0, |target_lanes| u64::from(target_lanes.min(state.total_lanes())))
     }
 
     /// The number of a job's packs to send before the receiver replies: as many as the path carries in that time.
@@ -147,7 +147,7 @@ pub(super) struct Peer {
     /// The same for a full pack, which is acknowledged only once it is durable.
     pub(super) pack_latency: LatencyEstimator,
     /// The send time of the most recently sent task that has been acknowledged.
-    pub(super) youngest: Time,
+    pub(super) newest_acked_at: Time,
     /// Computing deltas for this peer is worthwhile.
     pub(super) deltas: bool,
     /// Its latest handshake offered the urgent flag.
@@ -167,14 +167,14 @@ impl Peer {
         elsewhere as u16 + u16::from(!self.lanes.is_empty())
     }
 
-    pub(super) fn lanes_everywhere(&self) -> u16 {
+    pub(super) fn total_lanes(&self) -> u16 {
         let elsewhere = self.elsewhere.values().fold(0u16, |sum, &lanes| sum.saturating_add(lanes));
         elsewhere.saturating_add(self.lanes.len() as u16)
     }
 
     /// Whether there are at least two lanes. Lanes that came up together may all belong to other workers.
     pub(super) fn has_multiple_lanes(&self) -> bool {
-        self.lanes_everywhere() > 1
+        self.total_lanes() > 1
     }
 }
 

@@ -2,7 +2,7 @@
 //! workers, and each reports when its last write has finished.
 use alloc::string::String;
 
-use dwcp_abi::wire::{CHUNK_HEAD_BYTES, ChunkHead, Code, Codec, FLAG_SPECULATIVE, FrameHeader};
+use dwcp_abi::wire::{CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_SPECULATIVE, FrameHeader};
 
 use super::ReceiveSide;
 use super::packs::wire_bytes;
@@ -74,13 +74,13 @@ impl ReceiveSide {
         let expected_coded = if source == Source::Hole { 0 } else { head.length };
         if !is_piece(head.offset, head.length, size) {
             self.release_buffer(cx, job.peer, buffer);
-            return cx.close_lane(lane, Code::Protocol, "sent a chunk that does not fit its object");
+            return cx.close_lane(lane, ErrorCode::Protocol, "sent a chunk that does not fit its object");
         }
         if head.codec == Codec::Raw && u64::from(coded) != expected_coded
             || source == Source::Hole && coded != 0
         {
             self.release_buffer(cx, job.peer, buffer);
-            return cx.close_lane(lane, Code::Protocol, "sent a chunk whose length is wrong");
+            return cx.close_lane(lane, ErrorCode::Protocol, "sent a chunk whose length is wrong");
         }
         let (object, offset, length) = (head.object, head.offset, head.length);
         if let Some(target) = self.targets.get_mut(&(job, object)) {
@@ -131,7 +131,7 @@ impl ReceiveSide {
             || missing == MissingInput::Baseline && header.flags & FLAG_SPECULATIVE != 0
         {
             // The sender retransmits it as a delta against the actual baseline.
-            return cx.give_back(from, header.sequence);
+            return cx.return_chunk(from, header.sequence);
         }
         cx.acknowledge(Origin { lane: from, sequence: header.sequence });
         if cx.config.is_home(job) {
@@ -141,7 +141,13 @@ impl ReceiveSide {
         }
     }
 
-    pub(crate) fn written(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, Code>, text: &str) {
+    pub(crate) fn written(
+        &mut self,
+        cx: &mut Context,
+        task: TaskId,
+        result: Result<Hash, ErrorCode>,
+        text: &str,
+    ) {
         let Some(Task::Write { job, attempt, object, offset, length, from, buffer, wire }) =
             cx.tasks.remove(task.0)
         else {
@@ -153,11 +159,13 @@ impl ReceiveSide {
         cx.acknowledge(from);
         if !cx.config.is_home(job) {
             let result = result.map_err(|code| (code, String::from(text)));
-            cx.outputs
-                .send_home(job, WorkerMessage::Wrote { job, attempt, object, offset, length, wire, result });
+            cx.outputs.send_home(
+                job,
+                WorkerMessage::Written { job, attempt, object, offset, length, wire, result },
+            );
         } else {
             match result {
-                Ok(hash) => self.wrote(
+                Ok(hash) => self.chunk_written(
                     cx,
                     AttemptId { job, attempt },
                     object,
@@ -205,7 +213,7 @@ impl ReceiveSide {
         let Some(target) = target else { return };
         target.closed = true;
         if target.writes == 0 {
-            self.target_quiet(cx, job, attempt, object);
+            self.target_drained(cx, job, attempt, object);
         }
     }
 
@@ -215,16 +223,16 @@ impl ReceiveSide {
         let Some(target) = target else { return };
         target.writes = target.writes.saturating_sub(1);
         if target.closed && target.writes == 0 {
-            self.target_quiet(cx, job, attempt, object);
+            self.target_drained(cx, job, attempt, object);
         }
     }
 
-    fn target_quiet(&mut self, cx: &mut Context, job: JobKey, attempt: u32, object: u64) {
+    fn target_drained(&mut self, cx: &mut Context, job: JobKey, attempt: u32, object: u64) {
         self.targets.remove(&(job, object));
         if cx.config.is_home(job) {
-            self.object_quiet(cx, job, attempt, object);
+            self.object_drained(cx, job, attempt, object);
         } else {
-            cx.outputs.send_home(job, WorkerMessage::ObjectQuiet { job, attempt, object });
+            cx.outputs.send_home(job, WorkerMessage::ObjectDrained { job, attempt, object });
         }
     }
 }

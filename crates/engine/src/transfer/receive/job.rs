@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::{
-    Code, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd,
+    ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectEnd,
     TreeOptions,
 };
 
@@ -32,12 +32,12 @@ pub(super) struct ReceiveJob {
     /// The weight and rate limit that the sender must apply.
     pub(super) share: Option<JobShare>,
     /// The parameters of a local fetch. They are empty if the peer started the job.
-    wanted: FetchSpec,
+    fetch_spec: FetchSpec,
     pub(super) packs: RangeSet,
     /// The most recent replies to offers.
-    pub(super) answers: VecDeque<(u64, Vec<u8>)>,
+    pub(super) offer_replies: VecDeque<(u64, Vec<u8>)>,
     /// The numbers of the answered offers.
-    pub(super) answered: RangeSet,
+    pub(super) answered_offers: RangeSet,
     pub(super) objects: BTreeMap<u64, ReceiveObject>,
     /// `ObjectEnd` frames that arrived before their object's target was open.
     pub(super) ends: BTreeMap<u64, ObjectEnd>,
@@ -49,7 +49,7 @@ pub(super) struct ReceiveJob {
     pub(super) first_error: String,
     pub(super) end: Option<JobEnd>,
     pub(super) counts: Counts,
-    pub(super) lanes_most: u16,
+    pub(super) lanes_peak: u16,
 }
 
 impl ReceiveJob {
@@ -100,7 +100,7 @@ impl ReceiveSide {
 
     pub(super) fn send_fetch(&mut self, cx: &mut Context, job: JobKey) {
         let Some(receive) = self.jobs.get(&job) else { return };
-        let FetchSpec { sources, filters } = receive.wanted.clone();
+        let FetchSpec { sources, filters } = receive.fetch_spec.clone();
         let (attempt, options) = (receive.attempt, receive.options);
         let fetch = FetchRequest { attempt, options, sources: &sources, filters: &filters };
         cx.send_frame(AttemptId { job, attempt }, FrameKind::Fetch, &fetch);
@@ -113,7 +113,7 @@ impl ReceiveSide {
         attempt: u32,
         stage: Stage,
         options: TreeOptions,
-        wanted: FetchSpec,
+        fetch_spec: FetchSpec,
     ) {
         let receive = ReceiveJob {
             attempt,
@@ -123,10 +123,10 @@ impl ReceiveSide {
             last_query: cx.now,
             options,
             share: None,
-            wanted,
+            fetch_spec,
             packs: RangeSet::new(),
-            answers: VecDeque::new(),
-            answered: RangeSet::new(),
+            offer_replies: VecDeque::new(),
+            answered_offers: RangeSet::new(),
             ends: BTreeMap::new(),
             objects: BTreeMap::new(),
             finished_objects: RangeSet::new(),
@@ -134,7 +134,7 @@ impl ReceiveSide {
             first_error: String::new(),
             end: None,
             counts: Counts::NOTHING,
-            lanes_most: 0,
+            lanes_peak: 0,
         };
         self.jobs.insert(job, receive);
         cx.jobs.insert(job);
@@ -153,7 +153,7 @@ impl ReceiveSide {
             None => {}
         }
         if job.owner == Owner::Local || cx.jobs.finished_attempt(job).is_some_and(|past| past >= attempt) {
-            return cx.answer_unknown(job, attempt);
+            return cx.reply_to_unknown(job, attempt);
         }
         if cx.jobs.contains(job) {
             // This node sends the job.
@@ -161,17 +161,17 @@ impl ReceiveSide {
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
             // `Draining` lets the job wait; after several `Busy` it would fail.
-            return self.refuse_job(cx, AttemptId { job, attempt }, Code::Draining, &limit);
+            return self.refuse_job(cx, AttemptId { job, attempt }, ErrorCode::Draining, &limit);
         }
         if open.packs > 0 {
-            return self.refuse_job(cx, AttemptId { job, attempt }, Code::Again, PACKS_LOST);
+            return self.refuse_job(cx, AttemptId { job, attempt }, ErrorCode::Again, PACKS_LOST);
         }
         cx.jobs.forget_finished(|finished| finished == job);
         self.insert(cx, job, attempt, Stage::Opening, open.options, FetchSpec::default());
         let (destination, filters) = (open.destination.to_vec(), open.filters.to_vec());
-        let (offered, options) = (Some(SendSpec { destination, filters }), open.options);
+        let (spec, options) = (Some(SendSpec { destination, filters }), open.options);
         let baselines = open.baselines;
-        cx.outputs.push(Output::OpenReceiver { job, attempt, offered, options, baselines });
+        cx.outputs.push(Output::OpenReceiver { job, attempt, spec, options, baselines });
     }
 
     /// Handles a `JobOpen` that answers a fetch or is a retransmission.
@@ -180,11 +180,11 @@ impl ReceiveSide {
         receive.last_seen = cx.now;
         let (attempt, options) = (receive.attempt, receive.options);
         match receive.stage {
-            Stage::Requesting if open.packs > 0 => self.abort(cx, job, Code::Again, PACKS_LOST),
+            Stage::Requesting if open.packs > 0 => self.abort(cx, job, ErrorCode::Again, PACKS_LOST),
             Stage::Requesting => {
                 receive.stage = Stage::Opening;
-                let (offered, baselines) = (None, open.baselines);
-                cx.outputs.push(Output::OpenReceiver { job, attempt, offered, options, baselines });
+                let (spec, baselines) = (None, open.baselines);
+                cx.outputs.push(Output::OpenReceiver { job, attempt, spec, options, baselines });
                 self.send_share(cx, job);
             }
             Stage::Opening => {}
@@ -192,7 +192,7 @@ impl ReceiveSide {
                 cx.send_frame(
                     AttemptId { job, attempt },
                     FrameKind::JobAccept,
-                    &JobAccept { question: false },
+                    &JobAccept { is_query: false },
                 );
             }
         }
@@ -200,11 +200,11 @@ impl ReceiveSide {
 
     /// Refuses a job and releases the lanes that wait for it. Its speculative packs are dropped, so a retransmitted
     /// `JobOpen` must not start this attempt.
-    pub(crate) fn refuse_job(&mut self, cx: &mut Context, id: AttemptId, code: Code, text: &str) {
+    pub(crate) fn refuse_job(&mut self, cx: &mut Context, id: AttemptId, code: ErrorCode, text: &str) {
         let job = id.job;
-        self.job_gone(cx, job);
-        cx.outputs.broadcast(&WorkerMessage::JobGone { job });
-        cx.outputs.push(Output::CloseReceiver { job, leftovers: PartialFilePolicy::Keep });
+        self.forget_job(cx, job);
+        cx.outputs.broadcast(&WorkerMessage::JobEnded { job });
+        cx.outputs.push(Output::CloseReceiver { job, partial_files: PartialFilePolicy::Keep });
         cx.send_final(id, FrameKind::JobAbort, &JobAbort { code, text: text.as_bytes() });
     }
 
@@ -212,7 +212,7 @@ impl ReceiveSide {
         &mut self,
         cx: &mut Context,
         job: JobKey,
-        result: Result<(), (Code, &str)>,
+        result: Result<(), (ErrorCode, &str)>,
     ) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         match result {
@@ -222,7 +222,7 @@ impl ReceiveSide {
                 cx.send_frame(
                     AttemptId { job, attempt },
                     FrameKind::JobAccept,
-                    &JobAccept { question: false },
+                    &JobAccept { is_query: false },
                 );
                 self.maybe_finish(cx, job);
             }
@@ -238,11 +238,11 @@ impl ReceiveSide {
         match receive.stage {
             Stage::Requesting | Stage::Opening => {}
             Stage::Running | Stage::Finishing => {
-                if accept.question {
+                if accept.is_query {
                     cx.send_frame(
                         AttemptId { job, attempt },
                         FrameKind::JobAccept,
-                        &JobAccept { question: false },
+                        &JobAccept { is_query: false },
                     );
                 }
             }
@@ -274,7 +274,7 @@ impl ReceiveSide {
         &mut self,
         cx: &mut Context,
         job: JobKey,
-        result: Result<(), (Code, &str)>,
+        result: Result<(), (ErrorCode, &str)>,
         failures: u64,
         text: &str,
         changes: &[u8],
@@ -300,7 +300,7 @@ impl ReceiveSide {
         self.end_with(cx, job, outcome, String::from(text), changes.to_vec());
     }
 
-    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: Code, text: &str) {
+    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
         let Some(attempt) = self.jobs.get(&job).map(|receive| receive.attempt) else { return };
         cx.send_final(
             AttemptId { job, attempt },
@@ -314,14 +314,14 @@ impl ReceiveSide {
 
     /// Closes the destination tree. Partial files are kept if there will be another attempt.
     pub(super) fn close_receiver(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome) {
-        let leftovers = match outcome {
+        let partial_files = match outcome {
             Outcome::Interrupted | Outcome::Postponed | Outcome::NoSpace => PartialFilePolicy::Keep,
             Outcome::Done | Outcome::Partial | Outcome::Failed | Outcome::Cancelled => {
                 PartialFilePolicy::Remove
             }
         };
         if self.jobs.get(&job).is_some_and(|receive| receive.stage != Stage::Requesting) {
-            cx.outputs.push(Output::CloseReceiver { job, leftovers });
+            cx.outputs.push(Output::CloseReceiver { job, partial_files });
         }
     }
 
@@ -338,9 +338,9 @@ impl ReceiveSide {
     fn end_with(&mut self, cx: &mut Context, job: JobKey, outcome: Outcome, text: String, changes: Vec<u8>) {
         let Some(receive) = self.jobs.remove(&job) else { return };
         cx.jobs.remove(job);
-        self.job_gone(cx, job);
-        cx.outputs.broadcast(&WorkerMessage::JobGone { job });
-        let lanes = receive.lanes_most.max(cx.peers.lanes_of(job.peer));
+        self.forget_job(cx, job);
+        cx.outputs.broadcast(&WorkerMessage::JobEnded { job });
+        let lanes = receive.lanes_peak.max(cx.peers.lanes_of(job.peer));
         let (attempt, counts, elapsed_ns) =
             (receive.attempt, receive.reported(job), cx.now - receive.started);
         cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
@@ -362,10 +362,10 @@ impl ReceiveSide {
             // A fetch's partial files are local, so removing them does not need the peer.
             fetch.stage = Stage::Opening;
             let (attempt, options) = (fetch.attempt, fetch.options);
-            let (offered, baselines) = (None, false);
-            cx.outputs.push(Output::OpenReceiver { job, attempt, offered, options, baselines });
+            let (spec, baselines) = (None, false);
+            cx.outputs.push(Output::OpenReceiver { job, attempt, spec, options, baselines });
         }
-        self.abort(cx, job, Code::Cancelled, CANCELLED);
+        self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);
     }
 
     /// Sets the weight and rate limit of a fetch, and forwards them to the peer.

@@ -28,11 +28,11 @@ pub(super) struct ReceiveSide {
     ended: VecDeque<JobKey>,
     buffers: BufferPool,
     /// Lanes whose task waits for a buffer.
-    starving: VecDeque<LaneId>,
+    awaiting_buffer: VecDeque<LaneId>,
     /// Writes and unpacking.
     stores: StorageQueue,
     /// Signatures that wait for space on the lanes.
-    answers: VecDeque<SignatureReply>,
+    signature_replies: VecDeque<SignatureReply>,
 }
 
 impl ReceiveSide {
@@ -42,9 +42,9 @@ impl ReceiveSide {
             targets: BTreeMap::new(),
             ended: VecDeque::new(),
             buffers: BufferPool::new(buffers),
-            starving: VecDeque::new(),
+            awaiting_buffer: VecDeque::new(),
             stores: StorageQueue::new(buffers.len()),
-            answers: VecDeque::new(),
+            signature_replies: VecDeque::new(),
         }
     }
 
@@ -62,6 +62,6 @@ impl ReceiveSide {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.active_jobs().next().is_none() && self.starving.is_empty()
+        self.active_jobs().next().is_none() && self.awaiting_buffer.is_empty()
     }
 }

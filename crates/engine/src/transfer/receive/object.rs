@@ -2,7 +2,8 @@
 use alloc::string::String;
 
 use dwcp_abi::wire::{
-    BaselineRef, CHUNK_BYTES, ChunkRanges, Code, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain,
+    BaselineRef, CHUNK_BYTES, ChunkRanges, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened,
+    ObjectPlain,
 };
 
 use super::ReceiveSide;
@@ -30,7 +31,7 @@ pub(super) struct ReceiveObject {
     end: Option<Hash>,
     committing: bool,
     /// During the commit: the number of workers that have no more writes in flight.
-    quiet: u16,
+    drained_workers: u16,
     /// A part was written twice or comes from a previous attempt, so the file may differ from what was hashed.
     needs_verification: bool,
     /// A part comes from a previous attempt or arrived in overlapping pieces, so the digest is not known here.
@@ -54,7 +55,7 @@ impl ReceiveObject {
             digests: SubtreeDigests::new(size),
             end: None,
             committing: false,
-            quiet: 0,
+            drained_workers: 0,
             needs_verification: resumed,
             resumed,
         }
@@ -78,7 +79,7 @@ impl ReceiveSide {
         }
         state.undecoded.insert(start, end);
         if state.undecoded.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, Code::Protocol, TOO_FRAGMENTED);
+            return self.abort(cx, job, ErrorCode::Protocol, TOO_FRAGMENTED);
         }
         // Only whole chunks can be requested. Partly received chunks are requested after `ObjectEnd`.
         let chunk = u64::from(CHUNK_BYTES);
@@ -123,18 +124,18 @@ impl ReceiveSide {
 
     /// One more worker has finished its writes of the object. The commit waits for all workers, so that a late
     /// duplicate chunk cannot be written into a verified file.
-    pub(crate) fn object_quiet(&mut self, cx: &mut Context, job: JobKey, attempt: u32, object: u64) {
+    pub(crate) fn object_drained(&mut self, cx: &mut Context, job: JobKey, attempt: u32, object: u64) {
         let workers = cx.config.workers;
         let state = self.receive_of(job, attempt).and_then(|receive| receive.objects.get_mut(&object));
         let Some(state) = state else { return };
-        state.quiet += 1;
-        if let Some(digest) = state.end.filter(|_| state.quiet == workers && state.committing) {
+        state.drained_workers += 1;
+        if let Some(digest) = state.end.filter(|_| state.drained_workers == workers && state.committing) {
             let verify = state.needs_verification;
             cx.outputs.push(Output::Commit { job, object, digest, verify });
         }
     }
 
-    pub(crate) fn wrote(
+    pub(crate) fn chunk_written(
         &mut self,
         cx: &mut Context,
         id: AttemptId,
@@ -150,7 +151,7 @@ impl ReceiveSide {
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let new = state.written.insert(offset, offset + length);
         if state.written.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, Code::Protocol, TOO_FRAGMENTED);
+            return self.abort(cx, job, ErrorCode::Protocol, TOO_FRAGMENTED);
         }
         receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(new);
         receive.counts.bytes_wire = receive.counts.bytes_wire.saturating_add(wire);
@@ -169,13 +170,13 @@ impl ReceiveSide {
         job: JobKey,
         attempt: u32,
         object: u64,
-        code: Code,
+        code: ErrorCode,
         text: &str,
     ) {
         if self.receive_of(job, attempt).is_none() {
             return;
         }
-        if code == Code::NoSpace {
+        if code == ErrorCode::NoSpace {
             return self.abort(cx, job, code, text);
         }
         self.refuse_object(cx, job, object, code, text.as_bytes());
@@ -204,7 +205,7 @@ impl ReceiveSide {
                 cx,
                 job,
                 end.object,
-                Code::Changed,
+                ErrorCode::Changed,
                 b"its size changed while it was sent",
             );
         }
@@ -214,14 +215,14 @@ impl ReceiveSide {
     }
 
     /// The sender has abandoned an object.
-    pub(crate) fn object_given_up(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
+    pub(crate) fn object_abandoned(&mut self, cx: &mut Context, job: JobKey, done: ObjectDone<'_>) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         receive.last_seen = cx.now;
         match receive.objects.get(&done.object) {
             // The object is complete and about to be committed.
             Some(state) if state.committing => {}
             Some(_) => {
-                let code = if done.code == Code::Ok { Code::Io } else { done.code };
+                let code = if done.code == ErrorCode::Ok { ErrorCode::Io } else { done.code };
                 self.refuse_object(cx, job, done.object, code, done.text);
             }
             None if receive.finished_objects.contains(done.object) => {
@@ -261,9 +262,9 @@ impl ReceiveSide {
     fn resend_object_done(&mut self, cx: &mut Context, job: JobKey, object: u64) {
         let Some(receive) = self.jobs.get(&job) else { return };
         let done = if receive.failed.contains(object) {
-            ObjectDone { object, code: Code::Io, text: b"it could not be stored; see the job's result" }
+            ObjectDone { object, code: ErrorCode::Io, text: b"it could not be stored; see the job's result" }
         } else {
-            ObjectDone { object, code: Code::Ok, text: b"" }
+            ObjectDone { object, code: ErrorCode::Ok, text: b"" }
         };
         let attempt = receive.attempt;
         cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectDone, &done);
@@ -282,10 +283,10 @@ impl ReceiveSide {
         if !state.resumed && state.digests.root() != Some(expected) {
             cx.error_counters.refused += 1;
             let text = b"the received data differs from the source; send it again, and check for faulty memory or a changing source";
-            return self.refuse_object(cx, job, object, Code::Integrity, text);
+            return self.refuse_object(cx, job, object, ErrorCode::Integrity, text);
         }
         state.committing = true;
-        cx.outputs.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
+        cx.outputs.broadcast(&WorkerMessage::ObjectClosed { job, attempt, object });
         self.close_target(cx, job, attempt, object);
     }
 
@@ -294,49 +295,49 @@ impl ReceiveSide {
         cx: &mut Context,
         job: JobKey,
         object: u64,
-        result: Result<(), (Code, &str)>,
+        result: Result<(), (ErrorCode, &str)>,
     ) {
         let (code, text) = match result {
-            Ok(()) => (Code::Ok, ""),
+            Ok(()) => (ErrorCode::Ok, ""),
             Err((code, text)) => (code, text),
         };
-        cx.error_counters.refused += u64::from(code == Code::Integrity);
-        if code == Code::NoSpace {
+        cx.error_counters.refused += u64::from(code == ErrorCode::Integrity);
+        if code == ErrorCode::NoSpace {
             // The complete file keeps its temporary name, and the next attempt resumes from it.
             return self.abort(cx, job, code, text);
         }
         let receive = self.jobs.get(&job);
         let resumed =
             receive.and_then(|receive| receive.objects.get(&object)).is_some_and(|state| state.resumed);
-        if code == Code::Integrity && resumed {
+        if code == ErrorCode::Integrity && resumed {
             // The partial file came from a different source and has been removed. The next attempt starts from the
             // beginning.
             let text =
                 alloc::format!("{text}: the partial file was discarded and will be sent from the start");
-            return self.abort(cx, job, Code::Again, &text);
+            return self.abort(cx, job, ErrorCode::Again, &text);
         }
         self.finish_object(cx, job, object, code, text.as_bytes());
     }
 
-    fn refuse_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: Code, text: &[u8]) {
+    fn refuse_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode, text: &[u8]) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         if receive.objects.contains_key(&object) {
             let text = String::from_utf8_lossy(&text[..text.len().min(OBJECT_TEXT_MAX)]).into_owned();
             // Only the sender reports `NotFound`.
-            let left_out = code == Code::NotFound;
-            cx.outputs.push(Output::Discard { job, object, text, left_out });
+            let omitted = code == ErrorCode::NotFound;
+            cx.outputs.push(Output::Discard { job, object, text, omitted });
         }
         self.finish_object(cx, job, object, code, text);
     }
 
-    fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: Code, text: &[u8]) {
+    fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode, text: &[u8]) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         let (attempt, end) = (receive.attempt, object.saturating_add(1));
         let text = &text[..text.len().min(OBJECT_TEXT_MAX)];
-        if receive.objects.remove(&object).is_some() && code != Code::Ok {
+        if receive.objects.remove(&object).is_some() && code != ErrorCode::Ok {
             receive.counts.failures = receive.counts.failures.saturating_add(1);
         }
-        if code != Code::Ok {
+        if code != ErrorCode::Ok {
             receive.failed.insert(object, end);
             if receive.first_error.is_empty() {
                 receive.first_error = String::from_utf8_lossy(text).into_owned();
@@ -344,28 +345,33 @@ impl ReceiveSide {
         }
         receive.finished_objects.insert(object, end);
         if receive.finished_objects.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, Code::Protocol, "the object numbers of this job have too many gaps");
+            return self.abort(
+                cx,
+                job,
+                ErrorCode::Protocol,
+                "the object numbers of this job have too many gaps",
+            );
         }
         self.targets.remove(&(job, object));
-        cx.outputs.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
+        cx.outputs.broadcast(&WorkerMessage::ObjectClosed { job, attempt, object });
         cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectDone, &ObjectDone { object, code, text });
         self.maybe_finish(cx, job);
     }
 
-    pub(crate) fn object_placed(&mut self, cx: &mut Context, job: JobKey, placed: OpenedObject) {
-        let OpenedObject { object, place, size, held, baseline } = placed;
+    pub(crate) fn target_opened(&mut self, cx: &mut Context, job: JobKey, opened: OpenedObject) {
+        let OpenedObject { object, target, size, held, baseline } = opened;
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         if receive.finished_objects.contains(object) {
             return;
         }
         let attempt = receive.attempt;
-        match place {
+        match target {
             TargetState::Held => {
                 receive.finished_objects.insert(object, object.saturating_add(1));
                 receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
                 receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(size);
                 receive.counts.bytes_resumed = receive.counts.bytes_resumed.saturating_add(size);
-                cx.outputs.broadcast(&WorkerMessage::ObjectGone { job, attempt, object });
+                cx.outputs.broadcast(&WorkerMessage::ObjectClosed { job, attempt, object });
                 send_already_present(cx, AttemptId { job, attempt }, object);
             }
             TargetState::Refused(code) => {
@@ -375,7 +381,7 @@ impl ReceiveSide {
                 if !receive.objects.contains_key(&object) {
                     if receive.objects.len() >= OBJECTS_OPEN_MAX {
                         let text = "the peer announces too many objects at once";
-                        return self.abort(cx, job, Code::Busy, text);
+                        return self.abort(cx, job, ErrorCode::Busy, text);
                     }
                     receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
                     let state = ReceiveObject::new(size, &held, baseline);
@@ -390,7 +396,7 @@ impl ReceiveSide {
             }
         }
         let end = self.jobs.get_mut(&job).and_then(|receive| receive.ends.remove(&object));
-        if let Some(end) = end.filter(|_| matches!(place, TargetState::Open(_))) {
+        if let Some(end) = end.filter(|_| matches!(target, TargetState::Open(_))) {
             self.object_ended(cx, job, end);
         }
     }

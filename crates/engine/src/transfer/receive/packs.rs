@@ -3,7 +3,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{
-    Code, EARLY_PACKS_MAX, FRAME_HEADER_BYTES, FrameHeader, FrameKind, OfferReply, PACK_HEAD_BYTES, PackHead,
+    EARLY_PACKS_MAX, ErrorCode, FRAME_HEADER_BYTES, FrameHeader, FrameKind, OfferReply, PACK_HEAD_BYTES,
+    PackHead,
 };
 
 use super::ReceiveSide;
@@ -49,7 +50,7 @@ impl ReceiveSide {
         self.start_stores(cx);
         self.release_buffer(cx, job.peer, buffer);
         cx.acknowledge(from);
-        cx.error_counters.refused += u64::from(matches!(result.fatal, Some((Code::Integrity, _))));
+        cx.error_counters.refused += u64::from(matches!(result.fatal, Some((ErrorCode::Integrity, _))));
         if cx.config.is_home(job) {
             return self.pack_unpacked(cx, job, head, wire, result);
         }
@@ -66,7 +67,7 @@ impl ReceiveSide {
         self.start_stores(cx);
         self.release_buffer(cx, job.peer, buffer);
         if cx.lanes.resolve(from.lane).is_some_and(|lane| !lane.closing) {
-            cx.close_lane(from.lane.id, Code::Again, "timed out waiting for the job of an early pack");
+            cx.close_lane(from.lane.id, ErrorCode::Again, "timed out waiting for the job of an early pack");
         }
     }
 
@@ -82,7 +83,7 @@ impl ReceiveSide {
         let Some(receive) = self.jobs.get_mut(&job) else {
             // An early pack may belong to a refused job, whose sender gets the reason separately.
             if head.number >= EARLY_PACKS_MAX {
-                cx.answer_unknown(job, head.attempt);
+                cx.reply_to_unknown(job, head.attempt);
             }
             return;
         };
@@ -99,23 +100,28 @@ impl ReceiveSide {
             counts.failures = counts.failures.saturating_add(failures);
         }
         if receive.packs.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, Code::Protocol, "the received packs of this job have too many gaps");
+            return self.abort(
+                cx,
+                job,
+                ErrorCode::Protocol,
+                "the received packs of this job have too many gaps",
+            );
         }
         if let Some((code, text)) = fatal {
             return self.abort(cx, job, code, text);
         }
         for object in opened {
-            self.object_placed(cx, job, object);
+            self.target_opened(cx, job, object);
         }
         self.resume_lanes(cx, job);
         self.maybe_finish(cx, job);
     }
 
     /// Handles the sender's repeated request for the reply to an offer.
-    pub(crate) fn offer_queried(&mut self, cx: &mut Context, job: JobKey, question: u64) {
+    pub(crate) fn offer_queried(&mut self, cx: &mut Context, job: JobKey, offer_id: u64) {
         if let Some(receive) = self.jobs.get_mut(&job) {
             receive.last_seen = cx.now;
-            self.send_offer_reply(cx, job, question);
+            self.send_offer_reply(cx, job, offer_id);
         }
     }
 
@@ -124,40 +130,45 @@ impl ReceiveSide {
         &mut self,
         cx: &mut Context,
         job: JobKey,
-        question: u64,
+        offer_id: u64,
         missing: Vec<u8>,
         held: Files,
     ) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
-        if receive.answered.insert(question, question.saturating_add(1)) > 0 {
+        if receive.answered_offers.insert(offer_id, offer_id.saturating_add(1)) > 0 {
             let counts = &mut receive.counts;
             counts.entries_total = counts.entries_total.saturating_add(held.files);
             counts.bytes_total = counts.bytes_total.saturating_add(held.bytes);
             counts.bytes_done = counts.bytes_done.saturating_add(held.bytes);
             counts.bytes_resumed = counts.bytes_resumed.saturating_add(held.bytes);
         }
-        if receive.answered.fragments() > FRAGMENTS_MAX {
-            return self.abort(cx, job, Code::Protocol, "the offer numbers of this job have too many gaps");
+        if receive.answered_offers.fragments() > FRAGMENTS_MAX {
+            return self.abort(
+                cx,
+                job,
+                ErrorCode::Protocol,
+                "the offer numbers of this job have too many gaps",
+            );
         }
         // A duplicate pack is answered twice, and the later reply is equally valid.
-        receive.answers.retain(|(answered, _)| *answered != question);
-        if receive.answers.len() == ANSWERS_MAX {
-            receive.answers.pop_front();
+        receive.offer_replies.retain(|(answered_offers, _)| *answered_offers != offer_id);
+        if receive.offer_replies.len() == OFFER_REPLIES_MAX {
+            receive.offer_replies.pop_front();
         }
-        receive.answers.push_back((question, missing));
-        self.send_offer_reply(cx, job, question);
+        receive.offer_replies.push_back((offer_id, missing));
+        self.send_offer_reply(cx, job, offer_id);
     }
 
-    fn send_offer_reply(&mut self, cx: &mut Context, job: JobKey, question: u64) {
+    fn send_offer_reply(&mut self, cx: &mut Context, job: JobKey, offer_id: u64) {
         let Some(receive) = self.jobs.get(&job) else { return };
-        let answer = receive.answers.iter().find(|(answered, _)| *answered == question);
+        let reply = receive.offer_replies.iter().find(|(answered_offers, _)| *answered_offers == offer_id);
         // The pack has not arrived yet, and will be answered when it does.
-        let Some((_, missing)) = answer.cloned() else { return };
+        let Some((_, missing)) = reply.cloned() else { return };
         let attempt = receive.attempt;
         cx.send_frame(
             AttemptId { job, attempt },
-            FrameKind::Wanted,
-            &OfferReply { question, missing: &missing },
+            FrameKind::OfferReply,
+            &OfferReply { offer_id, missing: &missing },
         );
     }
 }
@@ -168,4 +179,4 @@ pub(super) fn wire_bytes(header: &FrameHeader) -> u64 {
 }
 
 /// Number of replies to remember. It exceeds the number of a scanner's open offers.
-const ANSWERS_MAX: usize = 64;
+const OFFER_REPLIES_MAX: usize = 64;

@@ -65,7 +65,7 @@ impl ReceiveSide {
             let (now, timeout) = (cx.now, cx.config.timeout);
             let (alive, has_left) = (cx.peers.last_activity(job.peer), cx.peers.has_left(job.peer));
             let Some(receive) = self.jobs.get_mut(&job) else { continue };
-            receive.lanes_most = receive.lanes_most.max(lanes);
+            receive.lanes_peak = receive.lanes_peak.max(lanes);
             // The job is waiting for local storage, not for the peer.
             if receive.stage == Stage::Opening || receive.can_finish_alone(job) {
                 receive.last_seen = now;

@@ -38,21 +38,28 @@ impl ReceiveSide {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         let Some(state) = receive.objects.get_mut(&object) else { return };
         state.signing = false;
-        let waiting: usize = self.answers.iter().map(|reply| reply.signature.len()).sum();
-        if waiting + signature.len() > ANSWERS_BYTES_MAX {
+        let waiting: usize = self.signature_replies.iter().map(|reply| reply.signature.len()).sum();
+        if waiting + signature.len() > SIGNATURE_REPLY_BYTES_MAX {
             signature.clear();
         }
         let (attempt, baseline) = (receive.attempt, state.baseline);
-        self.answers.push_back(SignatureReply { job, attempt, object, baseline, signature, sent: 0 });
+        self.signature_replies.push_back(SignatureReply {
+            job,
+            attempt,
+            object,
+            baseline,
+            signature,
+            sent: 0,
+        });
     }
 
     /// Sends as much of the queued signatures as the lanes accept now.
     pub(crate) fn send_signatures(&mut self, cx: &mut Context) {
-        for _ in 0..self.answers.len() {
-            let Some(mut reply) = self.answers.pop_front() else { return };
+        for _ in 0..self.signature_replies.len() {
+            let Some(mut reply) = self.signature_replies.pop_front() else { return };
             let current = self.jobs.get(&reply.job).map(|receive| receive.attempt);
             if current == Some(reply.attempt) && !send_signature(cx, &mut reply) {
-                self.answers.push_back(reply);
+                self.signature_replies.push_back(reply);
             }
         }
     }
@@ -84,4 +91,4 @@ fn send_signature(cx: &mut Context, reply: &mut SignatureReply) -> bool {
 /// Maximum number of times that an object's signature is computed. A lost one may be requested again.
 const SIGNED_MAX: u8 = 3;
 /// Maximum bytes of signatures that wait for lanes. Beyond that, peers get an empty signature.
-const ANSWERS_BYTES_MAX: usize = 32 << 20;
+const SIGNATURE_REPLY_BYTES_MAX: usize = 32 << 20;

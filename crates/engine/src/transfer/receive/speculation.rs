@@ -36,13 +36,13 @@ impl ReceiveSide {
             if let Incoming::Early { job, since } = lane.incoming
                 && is_due(job, since)
             {
-                lane.incoming = Incoming::Starving;
+                lane.incoming = Incoming::AwaitingBuffer;
                 due.push(id);
             }
         }
         if !due.is_empty() {
-            self.starving.extend(due);
-            self.feed_starving(cx);
+            self.awaiting_buffer.extend(due);
+            self.grant_buffers(cx);
         }
     }
 
@@ -60,7 +60,7 @@ impl ReceiveSide {
         if header.flags & FLAG_SPECULATIVE == 0 || !self.is_awaited(cx, job, head) {
             return cx.acknowledge(Origin { lane, sequence });
         }
-        cx.give_back(lane, sequence);
+        cx.return_chunk(lane, sequence);
     }
 
     fn is_awaited(&self, cx: &Context, job: JobKey, head: &ChunkHead) -> bool {
@@ -82,7 +82,7 @@ impl ReceiveSide {
     }
 
     /// Stops accepting a job's chunks, and resumes the lanes that wait for it.
-    pub(crate) fn job_gone(&mut self, cx: &mut Context, job: JobKey) {
+    pub(crate) fn forget_job(&mut self, cx: &mut Context, job: JobKey) {
         self.targets.retain(|&(other, _), _| other != job);
         if self.ended.len() == ENDED_MAX {
             self.ended.pop_front();

@@ -1,6 +1,6 @@
 //! The receiving side's buffers and writes. `buffers` explains how peers share the buffers, and `storage_queue` how
 //! stalled storage is handled.
-use dwcp_abi::wire::{Code, FrameHeader};
+use dwcp_abi::wire::{ErrorCode, FrameHeader};
 
 use super::ReceiveSide;
 use crate::io::{BufferId, JobKey, LaneId, Output, PeerId, TaskId};
@@ -17,24 +17,24 @@ impl ReceiveSide {
             return;
         }
         let Some(lane) = cx.lanes.get_mut(id) else { return };
-        lane.incoming = Incoming::Starving;
-        self.starving.push_back(id);
-        self.feed_starving(cx);
+        lane.incoming = Incoming::AwaitingBuffer;
+        self.awaiting_buffer.push_back(id);
+        self.grant_buffers(cx);
     }
 
     /// Frees a receive buffer.
     pub(super) fn release_buffer(&mut self, cx: &mut Context, peer: PeerId, buffer: BufferId) {
         self.buffers.release(peer, buffer);
-        self.feed_starving(cx);
+        self.grant_buffers(cx);
     }
 
     /// Gives free buffers to the lanes that wait for one.
-    pub(crate) fn feed_starving(&mut self, cx: &mut Context) {
+    pub(crate) fn grant_buffers(&mut self, cx: &mut Context) {
         let now = cx.now;
         while !self.buffers.is_exhausted() {
-            let Some(id) = self.next_starving(cx) else { return };
+            let Some(id) = self.next_awaiting_buffer(cx) else { return };
             let Some(lane) = cx.lanes.get_mut(id) else { continue };
-            if lane.closing || lane.incoming != Incoming::Starving {
+            if lane.closing || lane.incoming != Incoming::AwaitingBuffer {
                 continue;
             }
             let Some(buffer) = self.buffers.take(lane.peer) else { return };
@@ -45,8 +45,8 @@ impl ReceiveSide {
     }
 
     /// Dequeues the next lane to get a buffer: the longest-waiting lane of the peer with the fewest buffers.
-    fn next_starving(&mut self, cx: &Context) -> Option<LaneId> {
-        let waiting = self.starving.iter().enumerate().filter_map(|(position, &id)| {
+    fn next_awaiting_buffer(&mut self, cx: &Context) -> Option<LaneId> {
+        let waiting = self.awaiting_buffer.iter().enumerate().filter_map(|(position, &id)| {
             let peer = cx.lanes.get(id)?.peer;
             let stalled = self.stores.stalled_operations(|of| of == peer);
             Some((self.buffers.held_by(peer).saturating_sub(stalled), position, peer))
@@ -55,7 +55,7 @@ impl ReceiveSide {
         if !self.buffers.may_take(peer, has, &cx.peers) {
             return None;
         }
-        self.starving.remove(position)
+        self.awaiting_buffer.remove(position)
     }
 
     /// Whether all receive buffers are taken while a peer that has none needs one.
@@ -64,7 +64,7 @@ impl ReceiveSide {
             let lane = cx.lanes.get(id).filter(|lane| !lane.closing);
             lane.is_some_and(|lane| self.buffers.held_by(lane.peer) == 0)
         };
-        self.buffers.is_exhausted() && self.starving.iter().any(has_none)
+        self.buffers.is_exhausted() && self.awaiting_buffer.iter().any(has_none)
     }
 
     /// Frees a buffer for a peer that has none, at the expense of a slow lane.
@@ -76,13 +76,13 @@ impl ReceiveSide {
         // Buffers that wait for storage do not count against a lane.
         let held = |peer| cx.lanes.iter().filter(|lane| lane.peer == peer && since(lane).is_some()).count();
         if let Some(id) = cx.lanes.slowest(cx.now, since, held) {
-            cx.close_lane(id, Code::Timeout, BUFFER_HOGGED);
+            cx.close_lane(id, ErrorCode::Timeout, BUFFER_HOGGED);
         }
     }
 
     /// Frees the buffer of a closed lane, and stops it from waiting for one.
     pub(crate) fn remove_lane(&mut self, cx: &mut Context, id: LaneId, lane: &Lane) {
-        self.starving.retain(|&starving| starving != id);
+        self.awaiting_buffer.retain(|&awaiting_buffer| awaiting_buffer != id);
         if let Incoming::Into(buffer) = lane.incoming {
             self.release_buffer(cx, lane.peer, buffer);
         }
@@ -149,7 +149,11 @@ impl ReceiveSide {
         if let Some(Origin { lane, .. }) = self.discard_store(cx, task)
             && cx.lanes.resolve(lane).is_some()
         {
-            cx.close_lane(lane.id, Code::Timeout, "storage is stalled and another peer needs the buffer");
+            cx.close_lane(
+                lane.id,
+                ErrorCode::Timeout,
+                "storage is stalled and another peer needs the buffer",
+            );
         }
     }
 
@@ -166,7 +170,7 @@ impl ReceiveSide {
                 self.release_buffer(cx, job.peer, buffer);
                 Some(from)
             }
-            Task::Chunk { .. } | Task::Known { .. } | Task::Pack { .. } => None,
+            Task::Chunk { .. } | Task::Resumed { .. } | Task::Pack { .. } => None,
         }
     }
 }

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::ipc::Outcome;
-use dwcp_abi::wire::{Code, FrameKind, JobAbort};
+use dwcp_abi::wire::{ErrorCode, FrameKind, JobAbort};
 
 use super::SendSide;
 use crate::io::{AttemptId, JobKey, PeerId};
@@ -21,35 +21,35 @@ impl SendSide {
             send.is_cancelled = true;
             return;
         }
-        let is_cut_off = cx.peers.get(job.peer).is_none_or(|peer| peer.lanes_everywhere() == 0);
+        let is_cut_off = cx.peers.get(job.peer).is_none_or(|peer| peer.total_lanes() == 0);
         if let Some(send) = self.jobs.get(&job).filter(|send| send.accepted && is_cut_off) {
             let (attempt, text) = (send.attempt, CANCELLED.as_bytes());
             // Store the abort for a receiver that reconnects and asks about the job.
             cx.send_final(
                 AttemptId { job, attempt },
                 FrameKind::JobAbort,
-                &JobAbort { code: Code::Cancelled, text },
+                &JobAbort { code: ErrorCode::Cancelled, text },
             );
             return self.end(cx, job, Outcome::Interrupted, String::from(CANCELLED));
         }
-        self.abort(cx, job, Code::Cancelled, CANCELLED);
+        self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);
     }
 
     /// Ends a cancelled job that the peer has not answered in time, even if the peer is otherwise active.
-    pub(super) fn give_up_unanswered(&mut self, cx: &mut Context, job: JobKey) {
+    pub(super) fn abort_unanswered(&mut self, cx: &mut Context, job: JobKey) {
         let (now, timeout) = (cx.now, cx.config.timeout);
         let Some(send) = self.jobs.get(&job) else { return };
         if send.is_cancelled && now.saturating_sub(send.last_seen) > timeout {
-            self.abort(cx, job, Code::Cancelled, CANCELLED);
+            self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);
         }
     }
 
     /// Ends the cancelled jobs of an unreachable peer. Their partial files at the peer expire by age.
-    pub(crate) fn give_up_cancelled(&mut self, cx: &mut Context, peer: PeerId) {
+    pub(crate) fn abort_cancelled(&mut self, cx: &mut Context, peer: PeerId) {
         let sends = self.jobs.iter().filter(|(job, send)| job.peer == peer && send.is_cancelled);
         let cancelled: Vec<JobKey> = sends.map(|(&job, _)| job).collect();
         for job in cancelled {
-            self.abort(cx, job, Code::Cancelled, CANCELLED);
+            self.abort(cx, job, ErrorCode::Cancelled, CANCELLED);
         }
     }
 }

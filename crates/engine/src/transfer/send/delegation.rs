@@ -77,7 +77,7 @@ impl SendSide {
         if !delegated.requested {
             delegated.requested = true;
             let attempt = delegated.attempt;
-            cx.outputs.send_home(job, WorkerMessage::Want { job, attempt });
+            cx.outputs.send_home(job, WorkerMessage::RequestWork { job, attempt });
         }
     }
 
@@ -92,7 +92,7 @@ impl SendSide {
                 (false, true) => send.work.split().map(|part| (DelegatedWork::Part(part), 0)),
                 (false, false) => send.work.take().map(|given| (given, 0)),
             };
-            send.work.is_begun |= given.is_some();
+            send.work.is_started |= given.is_some();
             given
         });
         let given = given.map(|(given, bytes)| {
@@ -102,9 +102,27 @@ impl SendSide {
             given
         });
         let message = match given {
-            Some(DelegatedWork::Part(Extent { whole, ahead, object, file, size, start, end, source })) => {
-                WorkerMessage::Part { job, attempt, whole, ahead, object, file, size, start, end, source }
-            }
+            Some(DelegatedWork::Part(Extent {
+                whole,
+                speculative,
+                object,
+                file,
+                size,
+                start,
+                end,
+                source,
+            })) => WorkerMessage::Part {
+                job,
+                attempt,
+                whole,
+                speculative,
+                object,
+                file,
+                size,
+                start,
+                end,
+                source,
+            },
             Some(DelegatedWork::Pack(FullPack { pack, number, entries, bytes, weight })) => {
                 WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight }
             }
@@ -113,7 +131,7 @@ impl SendSide {
         cx.outputs.send_to(worker, message);
     }
 
-    pub(crate) fn part_given(&mut self, cx: &mut Context, job: JobKey, attempt: u32, extent: Extent) {
+    pub(crate) fn part_delegated(&mut self, cx: &mut Context, job: JobKey, attempt: u32, extent: Extent) {
         // If the job is unknown, it has already ended and the part is not needed.
         let Some(delegated) = self.delegated.get_mut(&job).filter(|delegated| delegated.attempt == attempt)
         else {
@@ -124,7 +142,7 @@ impl SendSide {
         self.schedule(cx, job);
     }
 
-    pub(crate) fn pack_given(&mut self, cx: &mut Context, job: JobKey, attempt: u32, pack: FullPack) {
+    pub(crate) fn pack_delegated(&mut self, cx: &mut Context, job: JobKey, attempt: u32, pack: FullPack) {
         match self.delegated.get_mut(&job).filter(|delegated| delegated.attempt == attempt) {
             Some(delegated) => {
                 delegated.requested = false;
@@ -135,14 +153,14 @@ impl SendSide {
         }
     }
 
-    pub(crate) fn no_work_given(&mut self, job: JobKey, attempt: u32) {
+    pub(crate) fn no_work_left(&mut self, job: JobKey, attempt: u32) {
         if let Some(delegated) = self.delegated.get_mut(&job).filter(|delegated| delegated.attempt == attempt)
         {
             delegated.requested = false;
         }
     }
 
-    pub(crate) fn part_back(
+    pub(crate) fn part_returned(
         &mut self,
         cx: &mut Context,
         job: JobKey,
@@ -155,7 +173,7 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         let Some(known) = send.objects.get_mut(&object) else { return };
         let (whole, file, size, end) = (known.whole, known.file, known.size, start + length);
-        let extent = Extent { whole, ahead: false, object, file, size, start, end, source };
+        let extent = Extent { whole, speculative: false, object, file, size, start, end, source };
         if !known.opened || known.preparing {
             // A returned speculative part waits until the object is open and prepared.
             return known.waiting.push(extent);
@@ -178,17 +196,17 @@ impl SendSide {
         let (attempt, work) = (delegated.attempt, core::mem::take(&mut delegated.work));
         for Piece { object, offset, length, source, .. } in work.returned.into_iter().chain(work.hedged) {
             cx.outputs
-                .send_home(job, WorkerMessage::PartBack { job, attempt, object, offset, length, source });
+                .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
         }
         for Extent { object, start, end, source, .. } in work.extents {
             let (offset, length) = (start, end - start);
             cx.outputs
-                .send_home(job, WorkerMessage::PartBack { job, attempt, object, offset, length, source });
+                .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
         }
         for FullPack { pack, number, entries, bytes, weight } in work.packs {
             cx.outputs.send_home(
                 job,
-                WorkerMessage::PackBack { job, attempt, pack, number, entries, bytes, weight },
+                WorkerMessage::PackReturned { job, attempt, pack, number, entries, bytes, weight },
             );
         }
     }

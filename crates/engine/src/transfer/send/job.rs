@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::ipc::{Counts, Outcome};
 use dwcp_abi::wire::{
-    Code, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions,
+    ErrorCode, FetchRequest, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, TreeOptions,
 };
 
 use super::SendSide;
@@ -27,7 +27,7 @@ use crate::transfer::task::{Extent, Task};
 #[derive(Debug)]
 pub(super) struct SendJob {
     pub(super) attempt: u32,
-    offered: SendSpec,
+    spec: SendSpec,
     pub(super) options: TreeOptions,
     pub(super) streams: u16,
     started: Time,
@@ -45,10 +45,10 @@ pub(super) struct SendJob {
     /// The lane that carried `JobOpen`.
     pub(super) opening: Option<LaneRef>,
     /// Bytes of objects that were queued speculatively.
-    pub(super) ahead: u64,
+    pub(super) speculative_bytes: u64,
     pub(super) work: SendQueue,
     /// Parts that the receiver already has and that remain to be hashed.
-    pub(super) known: VecDeque<Extent>,
+    pub(super) resumed_extents: VecDeque<Extent>,
     pub(super) filling: bool,
     pub(super) scanned: bool,
     pub(super) packs_filled: u64,
@@ -56,21 +56,21 @@ pub(super) struct SendJob {
     pub(super) entries_sent: u64,
     pub(super) objects_found: u64,
     /// The numbers of the unanswered offers.
-    pub(super) questions: BTreeSet<u64>,
+    pub(super) open_offers: BTreeSet<u64>,
     /// The number of files that the next pack offers without content.
     pub(super) only_offered: u64,
     /// The size of the next pack, or 0 if it equals the size of its files.
     pub(super) pack_bytes: u64,
     pub(super) objects: BTreeMap<u64, SendObject>,
     pub(super) counts: Counts,
-    pub(super) lanes_most: u16,
+    pub(super) lanes_peak: u16,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Opening,
     Running,
-    Finals,
+    DirMetadata,
     Ending,
 }
 
@@ -80,16 +80,16 @@ impl SendSide {
         cx: &mut Context,
         job: JobKey,
         attempt: u32,
-        offered: SendSpec,
+        spec: SendSpec,
         streams: u16,
         options: TreeOptions,
     ) {
-        if cx.refuse_start(job, attempt, offered.destination.len() + offered.filters.len()) {
+        if cx.refuse_start(job, attempt, spec.destination.len() + spec.filters.len()) {
             return;
         }
-        self.insert(cx, job, attempt, offered, streams, options);
-        cx.outputs.push(Output::OpenScanner { job, attempt, asked: None, options });
-        let want = self.streams_of(cx, job).min(LANES_AT_FIRST);
+        self.insert(cx, job, attempt, spec, streams, options);
+        cx.outputs.push(Output::OpenScanner { job, attempt, spec: None, options });
+        let want = self.streams_of(cx, job).min(INITIAL_LANES);
         cx.want_lanes(job, want);
         self.send_job_open(cx, job);
     }
@@ -109,18 +109,18 @@ impl SendSide {
             None if cx.jobs.contains(job) => return,
             // This is a late retransmission for a finished attempt, or the peer has missed the abort.
             None if cx.jobs.finished_attempt(job).is_some_and(|past| past >= attempt) => {
-                return cx.answer_unknown(job, attempt);
+                return cx.reply_to_unknown(job, attempt);
             }
             None => {}
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
             // `Draining` lets the job wait; after several `Busy` it would fail.
-            let refusal = JobAbort { code: Code::Draining, text: limit.as_bytes() };
+            let refusal = JobAbort { code: ErrorCode::Draining, text: limit.as_bytes() };
             return cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAbort, &refusal);
         }
         self.insert(cx, job, attempt, SendSpec::default(), 0, fetch.options);
-        let asked = Some(FetchSpec { sources: fetch.sources.to_vec(), filters: fetch.filters.to_vec() });
-        cx.outputs.push(Output::OpenScanner { job, attempt, asked, options: fetch.options });
+        let spec = Some(FetchSpec { sources: fetch.sources.to_vec(), filters: fetch.filters.to_vec() });
+        cx.outputs.push(Output::OpenScanner { job, attempt, spec, options: fetch.options });
     }
 
     fn insert(
@@ -128,13 +128,13 @@ impl SendSide {
         cx: &mut Context,
         job: JobKey,
         attempt: u32,
-        offered: SendSpec,
+        spec: SendSpec,
         streams: u16,
         options: TreeOptions,
     ) {
         let send = SendJob {
             attempt,
-            offered,
+            spec,
             options,
             streams,
             started: cx.now,
@@ -145,21 +145,21 @@ impl SendSide {
             accepted: false,
             is_cancelled: false,
             opening: None,
-            ahead: 0,
+            speculative_bytes: 0,
             work: SendQueue::default(),
-            known: VecDeque::new(),
+            resumed_extents: VecDeque::new(),
             filling: false,
             scanned: false,
             packs_filled: 0,
             packs_open: 0,
             entries_sent: 0,
             objects_found: 0,
-            questions: BTreeSet::new(),
+            open_offers: BTreeSet::new(),
             only_offered: 0,
             pack_bytes: 0,
             objects: BTreeMap::new(),
             counts: Counts::NOTHING,
-            lanes_most: 0,
+            lanes_peak: 0,
         };
         self.jobs.insert(job, send);
         cx.jobs.insert(job);
@@ -168,7 +168,7 @@ impl SendSide {
 
     pub(super) fn send_job_open(&mut self, cx: &mut Context, job: JobKey) {
         let Some(send) = self.jobs.get(&job) else { return };
-        let SendSpec { destination, filters } = send.offered.clone();
+        let SendSpec { destination, filters } = send.spec.clone();
         let (attempt, options) = (send.attempt, send.options);
         let baselines = cx.peers.deltas_are_worthwhile(job.peer);
         // An acknowledged chunk implies that the pack which announced it has arrived.
@@ -181,7 +181,12 @@ impl SendSide {
         }
     }
 
-    pub(crate) fn scanner_opened(&mut self, cx: &mut Context, job: JobKey, result: Result<(), (Code, &str)>) {
+    pub(crate) fn scanner_opened(
+        &mut self,
+        cx: &mut Context,
+        job: JobKey,
+        result: Result<(), (ErrorCode, &str)>,
+    ) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         if send.is_cancelled {
             // The source of a cancelled job is irrelevant.
@@ -203,10 +208,10 @@ impl SendSide {
     pub(crate) fn job_accepted(&mut self, cx: &mut Context, job: JobKey, accept: JobAccept) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         send.last_seen = cx.now;
-        if accept.question {
+        if accept.is_query {
             send.needs_resync = true;
             let attempt = send.attempt;
-            cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAccept, &JobAccept { question: false });
+            cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAccept, &JobAccept { is_query: false });
         }
         self.mark_accepted(cx, job);
         if self.jobs.get(&job).is_some_and(|send| send.is_cancelled) {
@@ -263,7 +268,7 @@ impl SendSide {
     }
 
     /// Aborts a job and notifies the peer.
-    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: Code, text: &str) {
+    pub(crate) fn abort(&mut self, cx: &mut Context, job: JobKey, code: ErrorCode, text: &str) {
         let Some(attempt) = self.jobs.get(&job).map(|send| send.attempt) else { return };
         cx.send_final(
             AttemptId { job, attempt },
@@ -299,10 +304,10 @@ impl SendSide {
             // Frames may still be in flight, and a late `Fetch` must not restart this attempt.
             cx.jobs.remember(AttemptId { job, attempt: send.attempt }, Vec::new());
         }
-        cx.outputs.broadcast(&WorkerMessage::JobGone { job });
+        cx.outputs.broadcast(&WorkerMessage::JobEnded { job });
         self.fair_queue.remove(job);
         let elapsed_ns = cx.now - send.started;
-        let lanes = send.lanes_most.max(cx.lanes_for(job.peer, send.streams));
+        let lanes = send.lanes_peak.max(cx.lanes_for(job.peer, send.streams));
         let (attempt, counts) = (send.attempt, send.counts);
         cx.outputs.push(Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes });
         self.update_standby_lanes(cx, job.peer);
@@ -311,7 +316,7 @@ impl SendSide {
 }
 
 /// Lanes to open before the size of a job is known.
-const LANES_AT_FIRST: u16 = 4;
+const INITIAL_LANES: u16 = 4;
 
 #[cfg(test)]
 mod tests {

@@ -64,7 +64,7 @@ impl SendSide {
 
     /// The maximum number of lanes that carry tasks to a peer, across all workers. It is the jobs' request, or else
     /// what the path or the rate limit can use.
-    pub(super) fn most_lanes(&self, cx: &Context, peer: PeerId) -> u16 {
+    pub(super) fn active_lanes_max(&self, cx: &Context, peer: PeerId) -> u16 {
         let target_lanes =
             cx.peers.get(peer).and_then(|peer| peer.target_lanes.or(peer.useful_lanes)).unwrap_or(u16::MAX);
         let sent = self.jobs.iter().map(|(job, send)| (job.peer, send.streams));
@@ -76,7 +76,7 @@ impl SendSide {
 
     /// Puts the lanes that the jobs and the path do not need on standby.
     pub(crate) fn update_standby_lanes(&mut self, cx: &mut Context, peer: PeerId) {
-        cx.limit_active_lanes(peer, usize::from(self.most_lanes(cx, peer)));
+        cx.limit_active_lanes(peer, usize::from(self.active_lanes_max(cx, peer)));
     }
 
     /// Sends the first frame on a lane. A new connection may send ten segments, doubling each RTT (RFC 6928, RFC 5681).
@@ -160,15 +160,15 @@ mod tests {
     }
 
     #[test]
-    fn a_job_of_another_worker_uses_no_more_lanes_here_than_it_asks_for() {
+    fn a_delegated_job_uses_no_more_lanes_than_it_requests() {
         let mut engine = engine();
         let job = JobKey { peer: PEER, owner: Owner::Local, id: 5 };
         engine.handle(
             1,
-            Input::FromWorker { worker: 1, tell: WorkerMessage::Work { job, attempt: 1, streams: 2 } },
+            Input::FromWorker { worker: 1, message: WorkerMessage::Work { job, attempt: 1, streams: 2 } },
         );
         assert_eq!(used(&engine), 2);
-        engine.handle(1, Input::FromWorker { worker: 1, tell: WorkerMessage::JobGone { job } });
+        engine.handle(1, Input::FromWorker { worker: 1, message: WorkerMessage::JobEnded { job } });
         assert_eq!(used(&engine), 4);
     }
 }

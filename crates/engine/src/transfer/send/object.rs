@@ -3,7 +3,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{
-    BaselineRef, Code, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
+    BaselineRef, ErrorCode, FrameKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, TreeOptions,
 };
 
 use super::SendSide;
@@ -24,9 +24,9 @@ pub(super) struct SendObject {
     /// The size of the receiver's baseline, which it must read to compute a signature.
     pub(super) baseline_bytes: u64,
     /// The receiver's probable baseline, if the object may be sent speculatively.
-    pub(super) ahead: Option<BaselineRef>,
+    pub(super) expected_baseline: Option<BaselineRef>,
     /// The offset up to which the object was queued speculatively.
-    pub(super) begun: u64,
+    pub(super) speculated_to: u64,
     /// The object is not split into pieces smaller than a chunk.
     pub(super) whole: bool,
     /// Parts that wait until it is known whether they can be sent as deltas.
@@ -34,7 +34,7 @@ pub(super) struct SendObject {
     /// The baseline is being looked up.
     pub(super) preparing: bool,
     /// The pending signature request, if any.
-    pub(super) question: Option<PendingSignature>,
+    pub(super) pending_signature: Option<PendingSignature>,
     pub(super) digests: SubtreeDigests,
     pub(super) read: RangeSet,
     /// Parts whose delta failed and that are being resent in full. The receiver repeats its request until they arrive.
@@ -48,20 +48,20 @@ pub(super) struct SendObject {
 impl SendObject {
     /// Creates the state of an object that the scanner found.
     pub(super) fn new(found: FoundObject, options: TreeOptions) -> Self {
-        let FoundObject { file, size, extents, ahead, whole, .. } = found;
+        let FoundObject { file, size, extents, expected_baseline, whole, .. } = found;
         Self {
             file,
             size,
             extents,
             opened: false,
             baseline_bytes: 0,
-            ahead,
-            begun: 0,
+            expected_baseline,
+            speculated_to: 0,
             // A checksum-based digest is defined over whole chunks.
             whole: whole || options.has(TreeOptions::CRC32C),
             waiting: Vec::new(),
             preparing: false,
-            question: None,
+            pending_signature: None,
             digests: SubtreeDigests::new(size),
             read: RangeSet::new(),
             plain: RangeSet::new(),
@@ -75,7 +75,7 @@ impl SendObject {
 pub(super) enum End {
     Checking,
     Sent(Hash),
-    GivenUp(Code),
+    Abandoned(ErrorCode),
 }
 
 impl SendSide {
@@ -103,33 +103,35 @@ impl SendSide {
             send.counts.bytes_resumed += held;
             return self.finish_object(cx, job, opened.object, None);
         }
-        if matches!(object.end, Some(End::GivenUp(_))) {
+        if matches!(object.end, Some(End::Abandoned(_))) {
             // A speculative read failed, so nothing more is read.
             return self.send_object_end(cx, job, opened.object);
         }
-        let (whole, file, size, begun) = (object.whole, object.file, object.size, object.begun);
-        let (number, ahead, expected) = (opened.object, false, object.ahead);
+        let (whole, file, size, speculated_to) =
+            (object.whole, object.file, object.size, object.speculated_to);
+        let (number, speculative, expected) = (opened.object, false, object.expected_baseline);
         let extents = core::mem::take(&mut object.extents);
         let mut held = RangeSet::new();
-        for (start, end) in opened.chunks.bytes(size).filter(|&(_, end)| end > begun) {
-            held.insert(start.max(begun), end);
+        for (start, end) in opened.chunks.bytes(size).filter(|&(_, end)| end > speculated_to) {
+            held.insert(start.max(speculated_to), end);
         }
         // A speculative chunk that was sent on two lanes has been counted twice.
         let resumed = held.covered().min(size - object.done);
         object.done += resumed;
         send.counts.bytes_done += resumed;
         send.counts.bytes_resumed += resumed;
-        let behind = with_holes(&extents, size).into_iter().filter(|&(_, end, _)| end > begun);
-        for (start, end, source) in behind.map(|(start, end, source)| (start.max(begun), end, source)) {
+        let behind = with_holes(&extents, size).into_iter().filter(|&(_, end, _)| end > speculated_to);
+        for (start, end, source) in behind.map(|(start, end, source)| (start.max(speculated_to), end, source))
+        {
             for (start, end, is_held) in cut(start, end, &held) {
-                let extent = Extent { whole, ahead, object: number, file, size, start, end, source };
-                if is_held { send.known.push_back(extent) } else { object.waiting.push(extent) }
+                let extent = Extent { whole, speculative, object: number, file, size, start, end, source };
+                if is_held { send.resumed_extents.push_back(extent) } else { object.waiting.push(extent) }
             }
         }
         if size == 0 {
             return self.all_read(cx, job, opened.object);
         }
-        self.hash_known(cx);
+        self.hash_resumed(cx);
         let (object, baseline) = (opened.object, opened.baseline);
         // A speculative `ObjectEnd` may have been lost.
         self.send_object_end(cx, job, object);
@@ -138,7 +140,7 @@ impl SendSide {
             cx.outputs.push(Output::SendPlain { file });
         }
         if baseline.length > 0 && expected != Some(baseline) {
-            self.take_back_object(job, object);
+            self.hold_object(job, object);
             return cx.outputs.push(Output::Prepare { job, object, file, baseline });
         }
         self.object_prepared(cx, job, object, false);
@@ -148,9 +150,9 @@ impl SendSide {
     pub(crate) fn object_prepared(&mut self, cx: &mut Context, job: JobKey, object: u64, whole: bool) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
-        (state.question, state.preparing) = (None, false);
+        (state.pending_signature, state.preparing) = (None, false);
         let extents = core::mem::take(&mut state.waiting).into_iter();
-        let plan = |extent: Extent| Extent { whole: extent.whole || whole, ahead: false, ..extent };
+        let plan = |extent: Extent| Extent { whole: extent.whole || whole, speculative: false, ..extent };
         send.work.extents.extend(extents.map(plan));
         self.schedule(cx, job);
         self.announce_work(cx, job);
@@ -161,25 +163,34 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         send.last_seen = cx.now;
         let Some(state) = send.objects.get_mut(&plain.object) else { return };
-        if !state.opened || matches!(state.end, Some(End::GivenUp(_))) {
+        if !state.opened || matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
         let (object, file, size, source) = (plain.object, state.file, state.size, Source::File);
-        let (whole, ahead) = (true, false);
+        let (whole, speculative) = (true, false);
         cx.outputs.push(Output::SendPlain { file });
         let SendObject { read, plain: again, done, .. } = state;
         // Skip chunks that are not fully read yet or that exceed the queue's capacity. The receiver requests them again
         // at the end.
-        let room = FRAGMENTS_MAX.saturating_sub(send.work.extents.len().max(again.fragments()));
+        let capacity = FRAGMENTS_MAX.saturating_sub(send.work.extents.len().max(again.fragments()));
         let wanted = plain.chunks.bytes(size).filter(|&(start, end)| read.covers(start, end));
         let parts = wanted.flat_map(|(start, end)| cut(start, end, again));
-        let new: Vec<_> = parts.filter(|&(_, _, is_in_flight)| !is_in_flight).take(room).collect();
+        let new: Vec<_> = parts.filter(|&(_, _, is_in_flight)| !is_in_flight).take(capacity).collect();
         for (start, end, _) in new {
             again.insert(start, end);
             let wasted = (end - start).min(*done);
             *done -= wasted;
             send.counts.bytes_done = send.counts.bytes_done.saturating_sub(wasted);
-            send.work.extents.push_front(Extent { whole, ahead, object, file, size, start, end, source });
+            send.work.extents.push_front(Extent {
+                whole,
+                speculative,
+                object,
+                file,
+                size,
+                start,
+                end,
+                source,
+            });
         }
         self.schedule(cx, job);
         self.announce_work(cx, job);
@@ -193,7 +204,7 @@ impl SendSide {
         attempt: u32,
         object: u64,
         range: FileRange,
-        result: Result<Hash, Code>,
+        result: Result<Hash, ErrorCode>,
     ) {
         let FileRange { offset, length } = range;
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
@@ -204,7 +215,7 @@ impl SendSide {
                 if new > 0 && new < length {
                     // A repeated read never covers more than the first one, unless the peer requested data that it does
                     // not need.
-                    return self.give_up_object(cx, job, object, Code::Protocol);
+                    return self.abandon_object(cx, job, object, ErrorCode::Protocol);
                 }
                 if new > 0 {
                     state.digests.insert(offset, length, hash);
@@ -213,7 +224,7 @@ impl SendSide {
                     }
                 }
             }
-            Err(code) => self.give_up_object(cx, job, object, code),
+            Err(code) => self.abandon_object(cx, job, object, code),
         }
     }
 
@@ -237,22 +248,22 @@ impl SendSide {
                 self.send_object_end(cx, job, object);
             }
             (FinalCheck::Changed, _) | (FinalCheck::Unchanged, None) => {
-                self.give_up_object(cx, job, object, Code::Changed)
+                self.abandon_object(cx, job, object, ErrorCode::Changed)
             }
-            (FinalCheck::Removed, _) => self.give_up_object(cx, job, object, Code::NotFound),
+            (FinalCheck::Removed, _) => self.abandon_object(cx, job, object, ErrorCode::NotFound),
         }
     }
 
     /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
-    fn give_up_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: Code) {
+    fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
-        if matches!(state.end, Some(End::GivenUp(_))) {
+        if matches!(state.end, Some(End::Abandoned(_))) {
             return;
         }
-        state.end = Some(End::GivenUp(code));
+        state.end = Some(End::Abandoned(code));
         state.waiting.clear();
-        send.known.retain(|extent| extent.object != object);
+        send.resumed_extents.retain(|extent| extent.object != object);
         send.work.remove_object(object);
         self.send_object_end(cx, job, object);
     }
@@ -267,11 +278,13 @@ impl SendSide {
                 self.send_after_open(cx, job, FrameKind::ObjectEnd, &end);
             }
             // The failure is sent once the receiver has opened the object.
-            Some(End::GivenUp(_)) if !state.opened => {}
-            Some(End::GivenUp(code)) => {
+            Some(End::Abandoned(_)) if !state.opened => {}
+            Some(End::Abandoned(code)) => {
                 let text: &[u8] = match code {
-                    Code::Changed => b"it changed while it was read; send it again when nothing writes to it",
-                    Code::NotFound => b"it was removed while it was read",
+                    ErrorCode::Changed => {
+                        b"it changed while it was read; send it again when nothing writes to it"
+                    }
+                    ErrorCode::NotFound => b"it was removed while it was read",
                     _ => b"it could not be read at the sender",
                 };
                 cx.send_frame(
@@ -317,11 +330,11 @@ impl SendSide {
         send.last_seen = cx.now;
         let Some(object) = send.objects.get(&done.object) else { return };
         let end = object.end;
-        if done.code != Code::Ok && send.options.has(TreeOptions::STREAM) {
+        if done.code != ErrorCode::Ok && send.options.has(TreeOptions::STREAM) {
             // A stream is useless without one of its parts.
             return self.abort(cx, job, done.code, &String::from_utf8_lossy(done.text));
         }
-        if done.code == Code::Ok {
+        if done.code == ErrorCode::Ok {
             // The acknowledgements of its last chunks may still be in flight on other lanes.
             send.counts.bytes_done += object.size - object.done;
             send.counts.entries_done += 1;
@@ -331,7 +344,7 @@ impl SendSide {
         // A stream's delivered parts are always reported, because another attempt may resume from them.
         let is_kept = send.options.has(TreeOptions::STREAM) || cx.peers.deltas_are_worthwhile(job.peer);
         let keep = match end {
-            Some(End::Sent(digest)) if done.code == Code::Ok && is_kept => Some(digest),
+            Some(End::Sent(digest)) if done.code == ErrorCode::Ok && is_kept => Some(digest),
             _ => None,
         };
         self.finish_object(cx, job, done.object, keep);
@@ -340,7 +353,7 @@ impl SendSide {
     fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, keep: Option<Hash>) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(state) = send.objects.remove(&object) else { return };
-        send.known.retain(|extent| extent.object != object);
+        send.resumed_extents.retain(|extent| extent.object != object);
         send.work.remove_object(object);
         cx.outputs.push(Output::CloseFile { job, object, file: state.file, keep });
         self.fill(cx, job);

@@ -1,7 +1,7 @@
 //! The packs of a sending job: requests them from the scanner, counts their entries and objects, and queues them for a
 //! lane.
 //!
-//! A pack can also offer files that the receiver may already have, under an offer number (`question`). The
+//! A pack can also offer files that the receiver may already have, under an offer number (`offer_id`). The
 //! receiver replies with one bit per file that it needs, and the scanner sends those. The engine keeps the counts and
 //! retransmits lost requests and replies.
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ impl SendSide {
     /// Requests the next pack from the scanner, if the limits allow it.
     pub(super) fn fill(&mut self, cx: &mut Context, job: JobKey) {
         let is_full = self.jobs.values().map(|send| send.packs_open).sum::<u32>() >= cx.config.packs_max;
-        let packs_max = if is_full { PACKS_OWN.min(cx.config.packs_max) } else { cx.config.packs_max };
+        let packs_max = if is_full { PACKS_RESERVED.min(cx.config.packs_max) } else { cx.config.packs_max };
         let limits = (packs_max, cx.config.objects_max as usize);
         let speculative_packs_max = cx.peers.speculative_packs_max(job.peer);
         let Some(send) = self.jobs.get_mut(&job) else { return };
@@ -38,7 +38,7 @@ impl SendSide {
         // Whether the peer supports offers is known only after the handshake.
         let may_offer =
             send.options.has(TreeOptions::SKIP_UNCHANGED) || send.options.has(TreeOptions::CHECKSUM);
-        let is_connected = cx.peers.get(job.peer).is_some_and(|peer| peer.lanes_everywhere() > 0);
+        let is_connected = cx.peers.get(job.peer).is_some_and(|peer| peer.total_lanes() > 0);
         let early = first && send.packs_filled < speculative_packs_max && (is_connected || !may_offer);
         let has_capacity =
             send.packs_open < limits.0 && send.objects.len() < limits.1 && (send.accepted || early);
@@ -48,10 +48,10 @@ impl SendSide {
         match send.stage {
             Stage::Running if !send.scanned => cx.outputs.push(Output::Fill { job }),
             Stage::Running if send.accepted || early => {
-                send.stage = Stage::Finals;
+                send.stage = Stage::DirMetadata;
                 cx.outputs.push(Output::FillDirMetadata { job });
             }
-            Stage::Finals => cx.outputs.push(Output::FillDirMetadata { job }),
+            Stage::DirMetadata => cx.outputs.push(Output::FillDirMetadata { job }),
             Stage::Running | Stage::Opening | Stage::Ending => return,
         }
         if let Some(send) = self.jobs.get_mut(&job) {
@@ -165,7 +165,7 @@ impl SendSide {
     /// Records the next pack's offers and the results of earlier ones.
     pub(crate) fn offers(&mut self, job: JobKey, offers: Offers) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
-        let Offers { question, offered, wanted, held, pack_bytes } = offers;
+        let Offers { offer_id, offered, wanted, held, pack_bytes } = offers;
         let counts = &mut send.counts;
         // Files that the receiver needs are counted again with their pack.
         counts.entries_total = counts.entries_total.saturating_sub(wanted.files);
@@ -175,19 +175,19 @@ impl SendSide {
         counts.bytes_resumed += held.bytes;
         send.only_offered = offered.files;
         send.pack_bytes = pack_bytes;
-        if question > 0 {
-            send.questions.insert(question);
+        if offer_id > 0 {
+            send.open_offers.insert(offer_id);
         }
     }
 
     /// Handles the receiver's reply to an offer.
     pub(crate) fn offer_answered(&mut self, cx: &mut Context, job: JobKey, wanted: &OfferReply<'_>) {
-        let question = wanted.question;
+        let offer_id = wanted.offer_id;
         if let Some(send) = self.jobs.get_mut(&job) {
             send.last_seen = cx.now;
-            if send.questions.remove(&question) {
+            if send.open_offers.remove(&offer_id) {
                 let missing = wanted.missing.to_vec();
-                cx.outputs.push(Output::OnOfferReply { job, question, missing });
+                cx.outputs.push(Output::OnOfferReply { job, offer_id, missing });
             }
         }
     }
@@ -195,16 +195,16 @@ impl SendSide {
     /// Repeats the requests for all unanswered offers.
     pub(super) fn resend_offer_queries(&mut self, cx: &mut Context, job: JobKey) {
         let Some(send) = self.jobs.get(&job) else { return };
-        let (attempt, questions) = (send.attempt, send.questions.iter().copied().collect::<Vec<u64>>());
-        for question in questions {
+        let (attempt, open_offers) = (send.attempt, send.open_offers.iter().copied().collect::<Vec<u64>>());
+        for offer_id in open_offers {
             cx.send_frame(
                 AttemptId { job, attempt },
-                FrameKind::Wanted,
-                &OfferReply { question, missing: &[] },
+                FrameKind::OfferReply,
+                &OfferReply { offer_id, missing: &[] },
             );
         }
     }
 }
 
 /// Packs that a job may have regardless of the other jobs. Each acknowledgement lets it try to fill another.
-const PACKS_OWN: u32 = 4;
+const PACKS_RESERVED: u32 = 4;

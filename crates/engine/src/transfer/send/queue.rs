@@ -17,7 +17,7 @@ pub(super) struct SendQueue {
     pub(super) packs: VecDeque<FullPack>,
     pub(super) extents: VecDeque<Extent>,
     /// A lane has taken some of the work, here or on a carrier.
-    pub(super) is_begun: bool,
+    pub(super) is_started: bool,
 }
 
 impl SendQueue {

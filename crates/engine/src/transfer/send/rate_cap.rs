@@ -67,25 +67,25 @@ impl SendSide {
         cx: &mut Context,
         peer: PeerId,
         bytes_per_s: Option<u64>,
-        round_trip: Time,
+        rtt_ns: Time,
     ) {
-        self.fit_lanes(cx, peer, bytes_per_s, round_trip);
-        let (most, lanes) = (self.most_lanes(cx, peer), cx.peers.lanes_of(peer));
+        self.fit_lanes(cx, peer, bytes_per_s, rtt_ns);
+        let (most, lanes) = (self.active_lanes_max(cx, peer), cx.peers.lanes_of(peer));
         // Each worker uses at least one lane, however few the path needs.
         let workers = cx.peers.get(peer).map_or(0, Peer::workers);
         // The rate may be known before all lanes are up.
         let expected = lanes.max(cx.config.initial_streams).min(most).max(workers);
         cx.peers.get_or_insert(peer).inflight_limit = bytes_per_s
             .filter(|&rate| is_slow(rate, expected))
-            .map(|rate| InflightLimit::new(rate, round_trip, lanes.min(most)));
+            .map(|rate| InflightLimit::new(rate, rtt_ns, lanes.min(most)));
         self.pump(cx, peer);
     }
 
     /// Computes how many lanes a rate limit can keep busy. Long paths have no such bursts, and rate control sets their
     /// lane count.
-    fn fit_lanes(&mut self, cx: &mut Context, peer: PeerId, bytes_per_s: Option<u64>, round_trip: Time) {
+    fn fit_lanes(&mut self, cx: &mut Context, peer: PeerId, bytes_per_s: Option<u64>, rtt_ns: Time) {
         let state = cx.peers.get_or_insert(peer);
-        let is_short = state.target_lanes.is_none() && (1..LONG_RTT_NS).contains(&round_trip);
+        let is_short = state.target_lanes.is_none() && (1..LONG_RTT_NS).contains(&rtt_ns);
         let useful_lanes = bytes_per_s.filter(|_| is_short).map(lanes_for_rate);
         if core::mem::replace(&mut state.useful_lanes, useful_lanes) != useful_lanes {
             self.update_standby_lanes(cx, peer);
@@ -143,10 +143,10 @@ mod tests {
             (None, MS / 20, 20),
         ];
         let mut engine = engine(1);
-        for (bytes_per_s, round_trip, expected) in cases {
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip });
+        for (bytes_per_s, rtt_ns, expected) in cases {
+            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns });
             let used = engine.cx.lanes.iter().filter(|lane| !lane.standby).count();
-            assert_eq!(used, expected, "{bytes_per_s:?} bytes a second, {round_trip} ns");
+            assert_eq!(used, expected, "{bytes_per_s:?} bytes a second, {rtt_ns} ns");
         }
     }
 
@@ -159,9 +159,10 @@ mod tests {
         let pack = FullPack { pack: PackId(1), number: 0, entries: 1, bytes: 1, weight: 1 };
         engine.send.jobs.get_mut(&job).unwrap().work.packs.push_back(pack);
         for (bytes_per_s, expected) in [(Some(1_000_000), 0), (None, 1), (Some(4_000_000), 1)] {
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: MS / 20 });
-            let is_work =
-                |output: &Output| matches!(output, Output::ToWorker { tell: WorkerMessage::Work { .. }, .. });
+            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: MS / 20 });
+            let is_work = |output: &Output| {
+                matches!(output, Output::ToWorker { message: WorkerMessage::Work { .. }, .. })
+            };
             let announcements = core::iter::from_fn(|| engine.poll_output()).filter(is_work).count();
             assert_eq!(announcements, expected, "{bytes_per_s:?} bytes a second");
         }

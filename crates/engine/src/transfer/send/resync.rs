@@ -42,7 +42,9 @@ impl SendSide {
                 self.resend_unanswered(cx, job);
             }
             Stage::Opening if job.owner == Owner::Remote => {}
-            Stage::Opening | Stage::Running | Stage::Finals | Stage::Ending => self.send_job_open(cx, job),
+            Stage::Opening | Stage::Running | Stage::DirMetadata | Stage::Ending => {
+                self.send_job_open(cx, job)
+            }
         }
     }
 
@@ -63,8 +65,8 @@ impl SendSide {
                 self.send_object_end(cx, job, object);
             } else {
                 let (chunks, baseline) = (ChunkRanges::NONE, BaselineRef::NOTHING);
-                let question = ObjectOpened { object, held: false, chunks, baseline };
-                cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectOpened, &question);
+                let query = ObjectOpened { object, held: false, chunks, baseline };
+                cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectOpened, &query);
             }
         }
         self.resend_offer_queries(cx, job);
@@ -79,7 +81,7 @@ impl SendSide {
         let sends: Vec<JobKey> = (self.jobs.iter())
             .filter(|(job, send)| {
                 // Speculatively sent data is lost with the previous incarnation.
-                let waits = !send.accepted && !send.work.is_begun;
+                let waits = !send.accepted && !send.work.is_started;
                 job.peer == peer && !(waits && job.owner == Owner::Local)
             })
             .map(|(&job, _)| job)
@@ -92,7 +94,7 @@ impl SendSide {
     pub(crate) fn watch_jobs(&mut self, cx: &mut Context) {
         let jobs: Vec<JobKey> = self.jobs.keys().copied().collect();
         for job in jobs {
-            self.give_up_unanswered(cx, job);
+            self.abort_unanswered(cx, job);
             self.expire_signature_requests(cx, job);
             let lanes = cx.peers.lanes_of(job.peer);
             let (now, timeout) = (cx.now, cx.config.timeout);
@@ -100,7 +102,7 @@ impl SendSide {
             let streams = self.jobs.get(&job).map_or(0, |send| send.streams);
             let carrying = cx.lanes_for(job.peer, streams);
             let Some(send) = self.jobs.get_mut(&job) else { continue };
-            send.lanes_most = send.lanes_most.max(carrying);
+            send.lanes_peak = send.lanes_peak.max(carrying);
             let is_running = send.accepted && !has_left;
             if now.saturating_sub(send.last_seen.max(alive)) > job_timeout(timeout, is_running, send.options)
             {
@@ -116,7 +118,7 @@ impl SendSide {
             let is_sent = send.objects.is_empty() && send.packs_open == 0;
             let state = match send.stage {
                 _ if !send.accepted => JobState::Connecting,
-                Stage::Finals | Stage::Ending if is_sent => JobState::Finishing,
+                Stage::DirMetadata | Stage::Ending if is_sent => JobState::Finishing,
                 _ => JobState::Running,
             };
             let (attempt, scanned, counts) = (send.attempt, send.scanned, send.counts);

@@ -60,7 +60,7 @@ impl SendSide {
         }
         let piece = inflight_limit.map_or(share, |inflight_limit| share.min(inflight_limit.piece));
         let Some(next) = work.next(piece) else { return false };
-        work.is_begun = true;
+        work.is_started = true;
         self.take_lane(cx, job, lane, next.bytes());
         self.served = Some(peer);
         match next {
@@ -210,7 +210,7 @@ mod tests {
         for (lanes, mbit, is_bounded) in cases {
             let mut engine = engine(lanes);
             let bytes_per_s = Some(mbit * 125_000);
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: 80 * MS });
+            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: 80 * MS });
             assert_eq!(
                 engine.cx.peers.get(PEER).unwrap().inflight_limit.is_some(),
                 is_bounded,
@@ -227,10 +227,10 @@ mod tests {
             for worker in 1..workers {
                 let message =
                     WorkerMessage::Lanes { peer: PEER, instance: 7, lanes: 1, lost: false, has_left: false };
-                engine.handle(MS, Input::FromWorker { worker, tell: message });
+                engine.handle(MS, Input::FromWorker { worker, message });
             }
             let bytes_per_s = Some(1_000_000);
-            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, round_trip: 80 * MS });
+            engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s, rtt_ns: 80 * MS });
             assert_eq!(
                 engine.cx.peers.get(PEER).unwrap().inflight_limit.is_some(),
                 is_bounded,
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn packs_flow_while_the_peer_stores_earlier_ones() {
         let mut engine = engine(4);
-        engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), round_trip: 50 * MS });
+        engine.handle(MS, Input::PathRate { peer: PEER, bytes_per_s: Some(1_000_000), rtt_ns: 50 * MS });
         let (entries, bytes, weight) = (1, CHUNK, CHUNK);
         let packs = (0..6).map(|number| FullPack { pack: PackId(number), number, entries, bytes, weight });
         let work = SendQueue { packs: packs.collect(), ..SendQueue::default() };

@@ -22,7 +22,7 @@ impl SendSide {
         let since = cx.now;
         let state = self.jobs.get_mut(&job).and_then(|send| send.objects.get_mut(&object));
         if let Some(state) = state {
-            state.question = Some(PendingSignature { seed, since });
+            state.pending_signature = Some(PendingSignature { seed, since });
             self.send_signature_request(cx, job, object);
         }
     }
@@ -30,8 +30,8 @@ impl SendSide {
     /// Sends or repeats an object's pending signature request.
     pub(super) fn send_signature_request(&mut self, cx: &mut Context, job: JobKey, object: u64) {
         let Some(send) = self.jobs.get(&job) else { return };
-        let question = send.objects.get(&object).and_then(|state| state.question);
-        if let Some(PendingSignature { seed, .. }) = question {
+        let pending_signature = send.objects.get(&object).and_then(|state| state.pending_signature);
+        if let Some(PendingSignature { seed, .. }) = pending_signature {
             let request = SignatureRequest { object, seed };
             cx.send_frame(AttemptId { job, attempt: send.attempt }, FrameKind::SignatureRequest, &request);
         }
@@ -41,7 +41,7 @@ impl SendSide {
     pub(crate) fn signature_part(&mut self, cx: &mut Context, job: JobKey, object: u64, part: &[u8]) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         send.last_seen = cx.now;
-        if send.objects.get(&object).is_some_and(|state| state.question.is_some()) {
+        if send.objects.get(&object).is_some_and(|state| state.pending_signature.is_some()) {
             cx.outputs.push(Output::OnSignature { job, object, part: part.to_vec() });
         }
     }
@@ -53,7 +53,9 @@ impl SendSide {
         let objects = send.objects.iter().filter(|(_, state)| {
             let read = state.baseline_bytes.clamp(state.size, state.size.saturating_mul(BASELINE_RATIO_MAX));
             let timeout = timeout.saturating_add(read.saturating_mul(READ_NS));
-            state.question.is_some_and(|question| now.saturating_sub(question.since) > timeout)
+            state
+                .pending_signature
+                .is_some_and(|pending_signature| now.saturating_sub(pending_signature.since) > timeout)
         });
         let late: Vec<u64> = objects.map(|(&object, _)| object).collect();
         for object in late {

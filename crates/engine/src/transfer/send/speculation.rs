@@ -23,29 +23,31 @@ impl SendSide {
     /// out to be unnecessary, so it is limited to what the path carries in one RTT. On a short path, waiting for the
     /// reply costs nothing.
     pub(super) fn speculate(&mut self, cx: &mut Context, job: JobKey, number: u64) {
-        let is_far = cx.peers.get(job.peer).is_some_and(|peer| peer.target_lanes.is_some());
+        let is_long_path = cx.peers.get(job.peer).is_some_and(|peer| peer.target_lanes.is_some());
         let window = cx.peers.speculative_window(job.peer);
         let Some(send) = self.jobs.get_mut(&job) else { return };
-        if !is_far || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {
+        if !is_long_path || send.attempt > 1 || job.owner == Owner::Remote || send.accepted {
             return;
         }
-        let Some(object) = send.objects.get_mut(&number).filter(|object| object.begun == 0) else { return };
-        let Some(guess) = object.ahead.filter(|_| window > 0) else { return };
+        let Some(object) = send.objects.get_mut(&number).filter(|object| object.speculated_to == 0) else {
+            return;
+        };
+        let Some(guess) = object.expected_baseline.filter(|_| window > 0) else { return };
         let allowed = match guess.length {
             0 => window,
             // The driver expects a very small delta.
             _ if object.whole => SPECULATIVE_DELTA_BYTES_MAX,
             _ => SPECULATIVE_BYTES_MAX,
         };
-        let left = allowed.saturating_sub(send.ahead);
+        let left = allowed.saturating_sub(send.speculative_bytes);
         let (whole, file, size) = (object.whole, object.file, object.size);
         let chunk = u64::from(CHUNK_BYTES);
         let most = if size <= left { size } else { left / chunk * chunk };
-        (object.begun, send.ahead) = (most, send.ahead + most);
+        (object.speculated_to, send.speculative_bytes) = (most, send.speculative_bytes + most);
         for (start, end, source) in with_holes(&object.extents, size) {
-            let (ahead, end) = (true, end.min(most));
+            let (speculative, end) = (true, end.min(most));
             if start < end {
-                let extent = Extent { whole, ahead, object: number, file, size, start, end, source };
+                let extent = Extent { whole, speculative, object: number, file, size, start, end, source };
                 send.work.extents.push_back(extent);
             }
         }
@@ -70,8 +72,8 @@ impl SendSide {
         let to_peer = self.jobs.iter_mut().filter(|(job, send)| job.peer == peer && !send.accepted);
         for (_, send) in to_peer {
             send.work.extents.clear();
-            send.ahead = 0;
-            send.objects.values_mut().for_each(|object| object.begun = 0);
+            send.speculative_bytes = 0;
+            send.objects.values_mut().for_each(|object| object.speculated_to = 0);
         }
     }
 
@@ -106,7 +108,7 @@ impl SendSide {
 
     /// Holds back an object whose guessed baseline was wrong, while the actual baseline is looked up. This applies to
     /// its queued parts and to those that the receiver returns.
-    pub(super) fn take_back_object(&mut self, job: JobKey, number: u64) {
+    pub(super) fn hold_object(&mut self, job: JobKey, number: u64) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(object) = send.objects.get_mut(&number) else { return };
         object.preparing = true;

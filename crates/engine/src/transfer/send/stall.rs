@@ -9,7 +9,7 @@
 //! minutes.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{CHUNK_BYTES, Code, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, PIECE_BYTES};
 
 use super::SendSide;
 use super::queue::SendQueue;
@@ -56,7 +56,7 @@ impl SendSide {
             }
             _ => return,
         }
-        state.youngest = state.youngest.max(since);
+        state.newest_acked_at = state.newest_acked_at.max(since);
     }
 
     /// Clears a lane's late flag after an acknowledgement.
@@ -111,22 +111,24 @@ impl SendSide {
 
     fn check_lanes(&mut self, cx: &mut Context, peer: PeerId, limits: Limits, tail: bool) {
         let Some(state) = cx.peers.get(peer) else { return };
-        let (now, youngest, lanes, mut changed) = (cx.now, state.youngest, state.lanes.clone(), false);
+        let (now, newest_acked_at, lanes, mut changed) =
+            (cx.now, state.newest_acked_at, state.lanes.clone(), false);
         // If one lane carries everything, no later task can overtake it. On a long path it may just be slow.
         let is_short = state.target_lanes.is_none();
         let carrying = lanes.iter().filter(|&&id| cx.lanes.is_active(id)).count();
         let tail = tail || lanes.len() == 1 || (is_short && carrying == 1);
         for id in lanes {
-            let late = awaited(cx, id, limits)
-                .filter(|&(since, limit)| now.saturating_sub(since) > limit && (tail || youngest > since));
+            let late = awaited(cx, id, limits).filter(|&(since, limit)| {
+                now.saturating_sub(since) > limit && (tail || newest_acked_at > since)
+            });
             let Some(lane) = cx.lanes.get_mut(id).filter(|lane| !lane.unacknowledged.is_empty()) else {
                 continue;
             };
             changed |= core::mem::replace(&mut lane.late, late.is_some()) != late.is_some();
             let Some((since, limit)) = late else { continue };
             self.withdraw_ready(cx, id);
-            if youngest.saturating_sub(since) > (limit * BEHIND_TIMES).max(BEHIND_MIN) {
-                cx.close_lane(id, Code::Timeout, "the lane stalled while other lanes made progress");
+            if newest_acked_at.saturating_sub(since) > (limit * BEHIND_TIMES).max(BEHIND_MIN) {
+                cx.close_lane(id, ErrorCode::Timeout, "the lane stalled while other lanes made progress");
             }
         }
         if changed {
@@ -246,7 +248,7 @@ mod tests {
         lane.unacknowledged.push_back(UnackedTask { sequence: 0, task, since: MS });
         let peer = engine.cx.peers.get_mut(PEER).unwrap();
         (0..SEEN_MIN).for_each(|_| peer.pack_latency.add(MS));
-        peer.youngest = 10_000 * MS;
+        peer.newest_acked_at = 10_000 * MS;
         engine.cx.now = 10_000 * MS;
         while engine.poll_output().is_some() {}
         (engine, task)

@@ -3,7 +3,7 @@
 //!
 //! The parts of an object that the receiver has from a previous attempt are also read, because the digest covers the
 //! whole object. The home worker hashes them while the lanes send the rest.
-use dwcp_abi::wire::{CHUNK_BYTES, Code};
+use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode};
 
 use super::SendSide;
 use crate::io::{BufferId, Hash, JobKey, LaneId, PeerId, Source, TaskId};
@@ -25,7 +25,7 @@ impl SendSide {
     pub(super) fn release_buffer(&mut self, cx: &mut Context, peer: PeerId, buffer: Option<BufferId>) {
         let Some(buffer) = buffer else { return };
         self.buffers.release(peer, buffer);
-        self.hash_known(cx);
+        self.hash_resumed(cx);
     }
 
     /// Reclaims a send buffer. Unstarted tasks are withdrawn before a lane is closed, because they only need to be read
@@ -42,7 +42,7 @@ impl SendSide {
         if self.buffers.is_exhausted()
             && let Some(id) = self.slowest_sender(cx, is_sending)
         {
-            cx.close_lane(id, Code::Timeout, BUFFER_HOGGED);
+            cx.close_lane(id, ErrorCode::Timeout, BUFFER_HOGGED);
         }
     }
 
@@ -68,7 +68,7 @@ impl SendSide {
         while let Some(task) = self.reads.find_stalled(|_| true) {
             self.reads.withdraw(task);
             match cx.tasks.get(task.0) {
-                Some(Task::Known { .. }) => self.return_known(cx, task),
+                Some(Task::Resumed { .. }) => self.return_resumed(cx, task),
                 _ => self.return_task(cx, task),
             }
         }
@@ -97,7 +97,7 @@ impl SendSide {
 
     /// Starts reads of resumed parts, up to the limit. They get free buffers first, because busy lanes would otherwise
     /// starve them.
-    pub(crate) fn hash_known(&mut self, cx: &mut Context) {
+    pub(crate) fn hash_resumed(&mut self, cx: &mut Context) {
         let most = (cx.config.send_buffers.len() as u32 / 2).clamp(1, HASHING_MAX);
         // Stalled reads must not keep the other jobs from hashing.
         let stalled = (self.reads.stalled_operations(|_| true) as u32).min(most);
@@ -105,11 +105,13 @@ impl SendSide {
             let free = !self.buffers.is_exhausted();
             let next = self.jobs.iter_mut().filter(|(job, _)| !self.reads.is_stalled(**job)).find_map(
                 |(&job, send)| {
-                    let extent =
-                        send.known.front_mut().filter(|extent| free || extent.source == Source::Hole)?;
+                    let extent = send
+                        .resumed_extents
+                        .front_mut()
+                        .filter(|extent| free || extent.source == Source::Hole)?;
                     let piece = extent.cut(u64::from(CHUNK_BYTES));
                     if extent.start >= extent.end {
-                        send.known.pop_front();
+                        send.resumed_extents.pop_front();
                     }
                     Some((job, send.attempt, piece))
                 },
@@ -123,28 +125,28 @@ impl SendSide {
         // The buffer is not charged to a peer, because its release depends only on the disk.
         let buffer = if piece.source == Source::File { self.buffers.take_uncharged() } else { None };
         self.hashing += 1;
-        let task = cx.tasks.insert(Task::Known { job, attempt, piece, buffer });
+        let task = cx.tasks.insert(Task::Resumed { job, attempt, piece, buffer });
         self.read_piece(cx, job, TaskId(task), &piece, buffer);
     }
 
     /// Schedules a withdrawn read again.
-    fn return_known(&mut self, cx: &mut Context, task: TaskId) {
-        let Some(Task::Known { job, attempt, piece, buffer }) = cx.tasks.remove(task.0) else { return };
+    fn return_resumed(&mut self, cx: &mut Context, task: TaskId) {
+        let Some(Task::Resumed { job, attempt, piece, buffer }) = cx.tasks.remove(task.0) else { return };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
         let send = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt);
         if let Some(send) = send.filter(|send| send.objects.contains_key(&piece.object)) {
-            send.known.push_front(piece.into());
+            send.resumed_extents.push_front(piece.into());
         }
     }
 
     /// A resumed part was read and hashed.
-    pub(super) fn known_read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, Code>) {
-        let Some(Task::Known { job, attempt, piece, buffer }) = cx.tasks.remove(task.0) else { return };
+    pub(super) fn resumed_read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ErrorCode>) {
+        let Some(Task::Resumed { job, attempt, piece, buffer }) = cx.tasks.remove(task.0) else { return };
         self.hashing -= 1;
         self.buffers.release_uncharged(buffer);
         self.part_read(cx, job, attempt, piece.object, piece.range(), result);
-        self.hash_known(cx);
+        self.hash_resumed(cx);
         self.pump_all(cx);
     }
 }

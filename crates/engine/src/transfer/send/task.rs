@@ -1,5 +1,5 @@
 //! Outgoing chunks and packs, from their assignment to a lane until the peer acknowledges or returns them.
-use dwcp_abi::wire::{Ack, Code};
+use dwcp_abi::wire::{Ack, ErrorCode};
 
 use super::SendSide;
 use crate::io::{
@@ -98,17 +98,17 @@ impl SendSide {
     }
 
     /// A chunk was read and hashed.
-    pub(crate) fn read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, Code>) {
+    pub(crate) fn read(&mut self, cx: &mut Context, task: TaskId, result: Result<Hash, ErrorCode>) {
         if let Some(
-            &Task::Known { job, buffer: Some(_), .. }
+            &Task::Resumed { job, buffer: Some(_), .. }
             | &Task::Chunk { job, buffer: Some(_), read: false, .. },
         ) = cx.tasks.get(task.0)
         {
             self.reads.completed(job, cx.now);
             self.start_reads(cx);
         }
-        if let Some(Task::Known { .. }) = cx.tasks.get(task.0) {
-            return self.known_read(cx, task, result);
+        if let Some(Task::Resumed { .. }) = cx.tasks.get(task.0) {
+            return self.resumed_read(cx, task, result);
         }
         let Some(Task::Chunk { job, attempt, piece, lane, buffer, read, .. }) = cx.tasks.get_mut(task.0)
         else {
@@ -147,7 +147,7 @@ impl SendSide {
             Task::Chunk { buffer, wire, .. } | Task::Pack { buffer, wire, .. } => {
                 (*wire, freed) = (bytes, buffer.take());
             }
-            Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. } => {}
+            Task::Resumed { .. } | Task::Write { .. } | Task::Unpack { .. } => {}
         }
         let (_, now) = task.queued_bytes();
         self.fair_queue.update_queued_bytes(job, before, now);
@@ -186,7 +186,7 @@ impl SendSide {
                     cx.outputs.send_home(job, WorkerMessage::PackDone { job, attempt, entries, bytes, wire });
                 }
             }
-            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
+            Some(Task::Resumed { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
         }
     }
 
@@ -208,7 +208,7 @@ impl SendSide {
                     Some(true) => cx.outputs.push(Output::DropPack { pack: pack.pack }),
                 }
             }
-            Some(Task::Known { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
+            Some(Task::Resumed { .. } | Task::Write { .. } | Task::Unpack { .. }) | None => {}
         }
     }
 
@@ -255,7 +255,7 @@ impl SendSide {
         for range in ack.ranges() {
             let end = range.start.saturating_add(u64::from(range.count));
             if end > sent {
-                return cx.close_lane(id, Code::Protocol, "acknowledged a task that was never sent");
+                return cx.close_lane(id, ErrorCode::Protocol, "acknowledged a task that was never sent");
             }
             // Iterate over our sorted list of unacknowledged tasks, never over the peer's untrusted range.
             let Some(lane) = cx.lanes.get_mut(id) else { return };
@@ -284,7 +284,7 @@ impl SendSide {
 
     /// The peer returns a task: it has no file yet for a speculative chunk, lacks the pages that a delta repeats, or
     /// defers the task because its storage is stalled.
-    pub(crate) fn task_back(&mut self, cx: &mut Context, id: LaneId, payload: &[u8]) {
+    pub(crate) fn task_returned(&mut self, cx: &mut Context, id: LaneId, payload: &[u8]) {
         let sequence = payload.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let Some(lane) = cx.lanes.get_mut(id) else { return };
         let index = lane.unacknowledged.binary_search_by_key(&sequence, |unacked| unacked.sequence);
@@ -292,16 +292,16 @@ impl SendSide {
         let task = lane.unacknowledged[index].task;
         if lane.sending == Sending::Task(task) {
             // The peer has received the task, but the send has not completed, so its buffer is still in use.
-            return cx.close_lane(id, Code::Again, "the peer returned a task that was still being sent");
+            return cx.close_lane(id, ErrorCode::Again, "the peer returned a task that was still being sent");
         }
         let known = cx.tasks.get(task.0);
         let deferred = known.filter(|_| payload.get(8) == Some(&DEFERRED)).map(|task| task.bytes().0);
         if deferred.is_none()
-            && !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.ahead || *wire < piece.bytes())
+            && !matches!(known, Some(Task::Chunk { piece, wire, .. }) if piece.speculative || *wire < piece.bytes())
         {
             return cx.close_lane(
                 id,
-                Code::Protocol,
+                ErrorCode::Protocol,
                 "the peer returned a task that was neither speculative nor a delta",
             );
         }
@@ -313,13 +313,13 @@ impl SendSide {
                 self.fair_queue.start_probing(job, cx.now);
                 self.return_task(cx, task);
             }
-            None => self.given_back(cx, task),
+            None => self.chunk_returned(cx, task),
         }
         cx.mark_idle(id);
         self.pump_all(cx);
     }
 
-    fn given_back(&mut self, cx: &mut Context, task: TaskId) {
+    fn chunk_returned(&mut self, cx: &mut Context, task: TaskId) {
         let Some(Task::Chunk { job, attempt, piece, buffer, wire, .. }) = self.remove_task(cx, task) else {
             return;
         };
@@ -327,10 +327,10 @@ impl SendSide {
         self.report_resent(cx, job, attempt, wire);
         let (object, offset, length, source) = (piece.object, piece.offset, piece.length, piece.source);
         if cx.config.is_home(job) {
-            self.part_back(cx, job, attempt, object, piece.range(), source);
+            self.part_returned(cx, job, attempt, object, piece.range(), source);
         } else {
             cx.outputs
-                .send_home(job, WorkerMessage::PartBack { job, attempt, object, offset, length, source });
+                .send_home(job, WorkerMessage::PartReturned { job, attempt, object, offset, length, source });
         }
     }
 
@@ -341,13 +341,14 @@ impl SendSide {
         attempt: u32,
         object: u64,
         range: FileRange,
-        result: Result<Hash, Code>,
+        result: Result<Hash, ErrorCode>,
     ) {
         if cx.config.is_home(job) {
             self.part_read(cx, job, attempt, object, range, result);
         } else {
-            let part = (range.offset, range.length);
-            cx.outputs.send_home(job, WorkerMessage::PartRead { job, attempt, object, part, result });
+            let FileRange { offset, length } = range;
+            cx.outputs
+                .send_home(job, WorkerMessage::PartRead { job, attempt, object, offset, length, result });
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use crate::error::EntryError;
 use crate::paths::temp_name::Escaped;
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 
 /// The received paths, keyed by their case-folded form.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl CaseCollisions {
                     "on this file system it is the same name as {}, which stays: rename one of them at the source",
                     Escaped(first)
                 );
-                Err(EntryError::new(Code::Io, path, &text))
+                Err(EntryError::new(ErrorCode::Io, path, &text))
             }
             None => {
                 self.bytes += folded.len() + path.len();

@@ -15,7 +15,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 #[derive(Debug, Default)]
 pub struct Offered {
     /// The number of the offer, or 0 if the pack offered nothing.
-    pub question: u64,
+    pub offer_id: u64,
     /// One bit per file, followed by the signatures of old versions, as in [`dwcp_abi::wire::Wanted`].
     pub missing: Vec<u8>,
     /// Files that the receiver already has.
@@ -32,9 +32,9 @@ pub struct Offered {
 
 impl Offered {
     /// Adds the result for the next offered file. `place` is its index in the pack.
-    pub(crate) fn answer(&mut self, question: u64, place: usize, done: Option<&EntryOutcome>) {
+    pub(crate) fn answer(&mut self, offer_id: u64, place: usize, done: Option<&EntryOutcome>) {
         let is_wanted = matches!(done, Some(EntryOutcome::Wanted(_) | EntryOutcome::NeedsDigest));
-        self.question = question;
+        self.offer_id = offer_id;
         self.missing.resize(place / 8 + 1, 0);
         self.missing[place / 8] |= u8::from(is_wanted) << (place % 8);
         match done {
@@ -91,7 +91,7 @@ impl Offered {
 
     fn push_file(&mut self, place: usize, length: u32, sums: &[u8]) {
         self.push(
-            &OldVersionSignature { place: place as u16, length, sums },
+            &OldVersionSignature { index: place as u16, length, sums },
             OLD_VERSION_SIGNATURE_BYTES + sums.len(),
         );
     }

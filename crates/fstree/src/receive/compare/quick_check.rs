@@ -10,7 +10,7 @@ use crate::paths::regular::{is_regular, open_leaf, open_regular};
 use crate::paths::temp_name::Escaped;
 use crate::receive::preview::forecast::Existing;
 use crate::source::source_file::read_from_start;
-use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extras};
+use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records};
 use dwcp_sys::xattr;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -201,13 +201,13 @@ fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Own
 
 /// The content digest in an entry's records, if there is one.
 pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
-    extras(entry.extra).map_while(Result::ok).find_map(|extra| match extra {
+    extension_records(entry.extra).map_while(Result::ok).find_map(|extra| match extra {
         EntryExtension::Digest(digest) => Some(digest.digest),
         EntryExtension::Attribute(_)
         | EntryExtension::User(_)
         | EntryExtension::Group(_)
         | EntryExtension::Node(_)
-        | EntryExtension::Like(_)
+        | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
         | EntryExtension::Part(_) => None,
     })

@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
@@ -93,7 +93,10 @@ impl Receiver {
         let place = Destination::find(root, &mut directories)
             .map_err(|error| unusable(error.code(), error.to_string()))?;
         let journal = Journal::open(&journal).map_err(|error| {
-            unusable(Code::Io, format!("cannot open its journal in the receiver's state directory: {error}"))
+            unusable(
+                ErrorCode::Io,
+                format!("cannot open its journal in the receiver's state directory: {error}"),
+            )
         })?;
         let (temporary, compares) = (temporary_name(&self.names), !self.options.write_only);
         self.backups.tree = Some(BackupTree {
@@ -242,7 +245,7 @@ impl BackupTree {
             let link = format!("/proc/self/fd/{}", root.descriptor.as_raw_fd());
             if !std::fs::read_link(link).is_ok_and(|found| found == *expected) {
                 return Err(failed(
-                    Code::Forbidden,
+                    ErrorCode::Forbidden,
                     "the path of --backup-dir has changed since the transfer began",
                 ));
             }
@@ -289,7 +292,7 @@ impl BackupTree {
         }
         self.broken.as_ref().map_or(Ok(()), |why| {
             Err(EntryError::new(
-                Code::Io,
+                ErrorCode::Io,
                 path,
                 &format!("cannot flush the backups or their journal to disk: {why}"),
             ))
@@ -312,7 +315,7 @@ impl Existing<'_> {
         let mut entry_error = EntryError::system(errno, BACK_UP, self.path);
         if errno == Errno::ENOSPC {
             // Other failures for lack of space resend the entry, which would not help here.
-            entry_error.code = Code::Io;
+            entry_error.code = ErrorCode::Io;
             entry_error.text =
                 format!("{}: cannot {BACK_UP}: its disk is full; free space there", shortened(self.path));
         }

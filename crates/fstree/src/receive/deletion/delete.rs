@@ -14,7 +14,7 @@ use crate::filters::Filters;
 use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory};
 use crate::paths::temp_name::{TemporaryNames, is_temporary};
-use dwcp_abi::wire::{COMPONENTS_MAX, Change, Code};
+use dwcp_abi::wire::{COMPONENTS_MAX, Change, ErrorCode};
 use dwcp_sys::xattr::folds_case;
 use nix::dir::Dir;
 use nix::errno::Errno;
@@ -160,7 +160,9 @@ impl Deleter<'_> {
         }
         let removed = match is_directory {
             true => self.remove_directory(&parent, name, &stat, device, path, depth),
-            false if has_case_alias(&parent, name, &stat) => Err(EntryError::new(Code::Io, path, FOLDED)),
+            false if has_case_alias(&parent, name, &stat) => {
+                Err(EntryError::new(ErrorCode::Io, path, FOLDED))
+            }
             false => self
                 .before_delete(Existing { directory: parent.as_fd(), leaf: name, path }, &stat)
                 .and_then(|()| self.unlink(&parent, name, path, UnlinkatFlags::NoRemoveDir))
@@ -188,7 +190,7 @@ impl Deleter<'_> {
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
         if let Some(limit) = self.max_delete.filter(|limit| !is_directory && self.changes.deleted >= *limit) {
             return Err(EntryError::new(
-                Code::Forbidden,
+                ErrorCode::Forbidden,
                 old.path,
                 &format!("not deleted: --max-delete={limit} is reached"),
             ));
@@ -208,11 +210,11 @@ impl Deleter<'_> {
         depth: usize,
     ) -> Result<bool, EntryError> {
         if stat.st_dev != device {
-            return Err(EntryError::new(Code::Io, path, MOUNTED));
+            return Err(EntryError::new(ErrorCode::Io, path, MOUNTED));
         }
         if depth >= COMPONENTS_MAX {
             return Err(EntryError::new(
-                Code::Io,
+                ErrorCode::Io,
                 path,
                 &format!(
                     "cannot delete it: directories are nested deeper than the limit of {COMPONENTS_MAX} levels"
@@ -220,7 +222,7 @@ impl Deleter<'_> {
             ));
         }
         if has_case_alias(&parent, name, stat) {
-            return Err(EntryError::new(Code::Io, path, FOLDED));
+            return Err(EntryError::new(ErrorCode::Io, path, FOLDED));
         }
         let failed = |errno, path: &[u8]| EntryError::system(errno, "delete it", path);
         if self.backups.protects(path) {
@@ -232,7 +234,7 @@ impl Deleter<'_> {
             // entries.
             match unlinkat(&parent, name, UnlinkatFlags::RemoveDir) {
                 Ok(()) => return Ok(true),
-                Err(Errno::EBUSY) => return Err(EntryError::new(Code::Io, path, MOUNTED)),
+                Err(Errno::EBUSY) => return Err(EntryError::new(ErrorCode::Io, path, MOUNTED)),
                 Err(_) => {}
             }
         }

@@ -10,7 +10,7 @@ use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures, TreeError};
 use crate::receive::finalize::Pass;
 use crate::receive::receiver::Receiver;
-use dwcp_abi::wire::{Code, FLAG_MOUNTED};
+use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED};
 
 impl Receiver {
     /// Runs the checks that precede any deletion. Each failure counts in `errors`, which forbids deletions. Returns
@@ -27,7 +27,7 @@ impl Receiver {
             self.attributes.report_failures(failures);
         }
         if !self.sent.close() {
-            failures.push(EntryError::new(Code::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
+            failures.push(EntryError::new(ErrorCode::Io, b"destination", TOO_MANY_NAMES).of(b"", None));
         }
         if failures.count == before {
             let replaced = self.replacing().check_deferred(failures);
@@ -55,7 +55,7 @@ impl Receiver {
             _ => format!("{count} entries would be deleted, which exceeds"),
         };
         let text = format!("{what} --max-delete={limit}, so none is; check the source, or raise the limit");
-        failures.push(EntryError::new(Code::Forbidden, b"destination", &text).of(b"", None));
+        failures.push(EntryError::new(ErrorCode::Forbidden, b"destination", &text).of(b"", None));
         if self.options.dry_run {
             // The user needs the names to decide.
             self.totals.changes = planned;

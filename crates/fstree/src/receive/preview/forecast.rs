@@ -10,7 +10,7 @@ use crate::receive::compare::quick_check::needs_metadata;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::receiver::Receiver;
 use crate::receive::write::special;
-use dwcp_abi::wire::{Change, Code, Entry, EntryHeader, EntryKind};
+use dwcp_abi::wire::{Change, Entry, EntryHeader, EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, readlinkat};
@@ -240,8 +240,8 @@ impl Receiver {
         let (parent, leaf) = split(target.path);
         let parent = match self.directories.open(&target.root, parent, MkdirPolicy::Refuse) {
             Ok(parent) => parent,
-            Err(entry_error) if entry_error.code == Code::NotFound => return Ok(Ok(Lookup::Missing)),
-            Err(entry_error) if entry_error.code == Code::Forbidden => return Ok(Ok(Lookup::Denied)),
+            Err(entry_error) if entry_error.code == ErrorCode::NotFound => return Ok(Ok(Lookup::Missing)),
+            Err(entry_error) if entry_error.code == ErrorCode::Forbidden => return Ok(Ok(Lookup::Denied)),
             Err(entry_error) => return Ok(Err(entry_error)),
         };
         Ok(match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {

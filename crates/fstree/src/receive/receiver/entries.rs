@@ -1,6 +1,7 @@
 //! Checks each entry of a pack and dispatches it by kind.
 use dwcp_abi::wire::{
-    Attribute, Change, Code, Entry, EntryKind, FLAG_LEFT_OUT, FLAG_SOLE, NOTE_NAME, Pack, ROOT_CHANGED,
+    Attribute, Change, Entry, EntryKind, ErrorCode, FLAG_OMITTED, FLAG_ONLY_ENTRY, Pack, ROOT_CHANGED,
+    WARNING_NAME,
 };
 
 use super::{Receiver, Unpacked, error};
@@ -46,7 +47,7 @@ impl Receiver {
                 }
                 Ok(EntryOutcome::SenderFailure(failure)) => {
                     unpacked.lost += 1;
-                    unpacked.left_out += u64::from(failure.left_out);
+                    unpacked.omitted += u64::from(failure.omitted);
                     unpacked.failures.push(failure);
                 }
                 Err(entry_error) => {
@@ -60,7 +61,7 @@ impl Receiver {
                 }
             }
             if self.staged.is_full() {
-                let before = unpacked.failures.len() as u64 - unpacked.left_out;
+                let before = unpacked.failures.len() as u64 - unpacked.omitted;
                 self.publish_staged(before, &mut unpacked.failures)?;
             }
         }
@@ -78,14 +79,14 @@ impl Receiver {
              cancel the transfer and start a new one",
             Escaped(point)
         );
-        let (path, code) = (Vec::new(), Code::Draining);
-        Err(TreeError::Destination(Failure { path, object: None, code, text, left_out: false }))
+        let (path, code) = (Vec::new(), ErrorCode::Draining);
+        Err(TreeError::Destination(Failure { path, object: None, code, text, omitted: false }))
     }
 
     /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
-        if entry.header.kind == EntryKind::Failed && entry.name == NOTE_NAME {
-            if entry.header.mode != Attribute::IGNORED_NOTE_MODE {
+        if entry.header.kind == EntryKind::Failed && entry.name == WARNING_NAME {
+            if entry.header.mode != Attribute::IGNORED_WARNING_MODE {
                 self.note(&Escaped(entry.content).to_string());
             }
             return Ok(Ok(EntryOutcome::Duplicate));
@@ -94,32 +95,32 @@ impl Receiver {
         let is_requested = self.scope.covers(entry.name) && (!is_link || self.scope.covers(entry.content));
         if entry.header.kind != EntryKind::Failed && !is_requested {
             let text = "the peer sent a name that was not requested";
-            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
         }
         self.refuse_missing_mount(entry.name)?;
         self.sent.insert(entry.name, SeenAs::of(entry.header.kind));
         self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
         if entry.header.kind == EntryKind::Failed {
             let text = format!("{} (at the sender)", Escaped(entry.content));
-            let (path, left_out) = (entry.name.to_vec(), entry.header.flags & FLAG_LEFT_OUT != 0);
+            let (path, omitted) = (entry.name.to_vec(), entry.header.flags & FLAG_OMITTED != 0);
             return Ok(Ok(EntryOutcome::SenderFailure(Failure {
                 path,
                 object: None,
-                code: Code::Io,
+                code: ErrorCode::Io,
                 text,
-                left_out,
+                omitted,
             })));
         }
         if has_temporary(entry.name) || is_link && has_temporary(entry.content) {
             let text = "this name is reserved for incomplete files";
-            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
         }
         if entry.header.kind == EntryKind::Symlink && self.backups.leads_through(entry.name) {
             let text =
                 "this symbolic link would redirect --backup-dir; exclude it or choose another directory";
-            return Ok(Err(EntryError::new(Code::Forbidden, entry.name, text)));
+            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
         }
-        let sole = if entry.header.flags & FLAG_SOLE == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
+        let sole = if entry.header.flags & FLAG_ONLY_ENTRY == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
         self.destination.admit(entry.header.kind, sole)?;
         let entry = &if self.policy.owns() {
             Entry { header: self.owner_ids.header(entry), ..*entry }
@@ -182,7 +183,7 @@ impl Receiver {
             }
             EntryKind::HardLink => self.defer_link(entry, sole),
             EntryKind::StreamEnd => {
-                Err(EntryError::new(Code::Protocol, entry.name, "unexpected end-of-stream entry"))
+                Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected end-of-stream entry"))
             }
             EntryKind::InlineFile
             | EntryKind::Patched

@@ -4,7 +4,7 @@ use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::files::remove;
 use crate::error::EntryError;
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use nix::fcntl::renameat;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl DeferredRenames {
     ) -> Result<(), EntryError> {
         let cost = path.len() + FILE_BYTES;
         if self.bytes + cost > BYTES_MAX {
-            return Err(EntryError::new(Code::Busy, path, TOO_MANY));
+            return Err(EntryError::new(ErrorCode::Busy, path, TOO_MANY));
         }
         let mut space = NameBuffer::new();
         let mut kept = temporary;

@@ -15,7 +15,7 @@ use crate::receive::compare::quick_check::find_unchanged;
 use crate::receive::preview::tally::Pending;
 use crate::receive::receiver::Receiver;
 use crate::spill::Spill;
-use dwcp_abi::wire::{Code, Entry, PATCHED_BYTES_MAX};
+use dwcp_abi::wire::{Entry, ErrorCode, PATCHED_BYTES_MAX};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, SFlag, fstatat};
@@ -103,10 +103,10 @@ impl Receiver {
         sole: IsOnlyEntry,
     ) -> Result<EntryOutcome, EntryError> {
         if !self.options.hard_links || sole == IsOnlyEntry::Yes {
-            return Err(EntryError::new(Code::Protocol, entry.name, "unexpected hard link entry"));
+            return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected hard link entry"));
         }
         if !self.links.push(entry.name, entry.content, entry.header.mtime_s) {
-            return Err(EntryError::new(Code::Busy, entry.name, TOO_MANY_LINKS));
+            return Err(EntryError::new(ErrorCode::Busy, entry.name, TOO_MANY_LINKS));
         }
         Ok(EntryOutcome::Stored(0))
     }
@@ -121,7 +121,7 @@ impl Receiver {
                 Ok(end) => next = end,
                 Err(error) => {
                     let text = format!("hard links are missing: their names cannot be read back: {error}");
-                    failures.push(EntryError::new(Code::Io, b"tree", &text).of(b"", None));
+                    failures.push(EntryError::new(ErrorCode::Io, b"tree", &text).of(b"", None));
                     break;
                 }
             }
@@ -177,7 +177,7 @@ impl Receiver {
         is_meant: impl Fn(i64) -> bool,
     ) -> Result<(), EntryError> {
         let Some(root) = self.destination.opened().cloned() else {
-            return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
+            return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
         };
         LinkContext { root: &root, names, replacing: self.replacing() }.make(name, target, is_meant)
     }
@@ -200,7 +200,7 @@ impl LinkContext<'_> {
         }
         // The target may be an old version, or another file that took its name at the sender.
         if !is_meant(found.st_mtime) {
-            return Err(EntryError::new(Code::Changed, name, TARGET_CHANGED));
+            return Err(EntryError::new(ErrorCode::Changed, name, TARGET_CHANGED));
         }
         if stat_entry(&at, leaf).is_ok_and(|there| is_same(&there, &found)) {
             return Ok(());

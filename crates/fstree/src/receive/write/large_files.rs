@@ -13,7 +13,7 @@ use crate::storage::durable::sync_shared;
 use crate::storage::extents::{Zeros, clear_outside};
 use crate::storage::free_space::FreeSpaceCheck;
 use crate::storage::resume_map::{self, Partial, ResumeRejected, Resumed};
-use dwcp_abi::wire::{Code, Entry, EntryHeader};
+use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, fstat};
@@ -32,7 +32,7 @@ pub struct IncomingFile<'a> {
     pub size: u64,
     /// Its mtime, in seconds and nanoseconds since the Unix epoch.
     pub modified: (i64, i64),
-    /// The entry's extension records; see [`dwcp_abi::wire::extras`].
+    /// The entry's extension records; see [`dwcp_abi::wire::extension_records`].
     pub extra: &'a [u8],
 }
 
@@ -156,7 +156,11 @@ impl Objects {
         }
         let Some(open) = self.open.get(&header.object) else { return Ok(None) };
         if open.path != path || open.header.size != header.size {
-            return Err(EntryError::new(Code::Protocol, path, "another file has the same object number"));
+            return Err(EntryError::new(
+                ErrorCode::Protocol,
+                path,
+                "another file has the same object number",
+            ));
         }
         // `held` is not updated: the workers know what they have written since.
         Ok(Some(Opening::Write(open.open_partial.clone())))

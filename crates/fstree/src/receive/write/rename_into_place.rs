@@ -17,7 +17,7 @@ use crate::paths::temp_name::{TemporaryNames, split};
 use crate::receive::deletion::backups::{Backups, Existing};
 use crate::receive::deletion::delete::{DeleteMode, Deleter};
 use crate::receive::deletion::seen_names::{SeenAs, SeenNames};
-use dwcp_abi::wire::Code;
+use dwcp_abi::wire::ErrorCode;
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
@@ -168,7 +168,7 @@ impl RenameContext<'_> {
     }
 
     fn in_the_way(&self, path: &[u8]) -> EntryError {
-        EntryError::new(Code::Io, path, if self.options.delete { HELD } else { FULL })
+        EntryError::new(ErrorCode::Io, path, if self.options.delete { HELD } else { FULL })
     }
 
     /// Removes the directory `leaf`, or simulates that. Returns whether it is or would be gone.

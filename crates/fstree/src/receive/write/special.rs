@@ -4,19 +4,19 @@ use crate::error::EntryError;
 use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::{self, Policy};
 use crate::options::Options;
-use dwcp_abi::wire::{Code, Entry, EntryExtension, EntryHeader, Node, NodeKind, extras};
+use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, ErrorCode, Node, NodeKind, extension_records};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag, makedev, mknodat};
 
 /// The node type and device number in an entry's records.
 pub(crate) fn node(extra: &[u8]) -> Option<Node> {
-    extras(extra).map_while(Result::ok).find_map(|extra| match extra {
+    extension_records(extra).map_while(Result::ok).find_map(|extra| match extra {
         EntryExtension::Node(node) => Some(node),
         EntryExtension::Digest(_)
         | EntryExtension::Attribute(_)
         | EntryExtension::User(_)
         | EntryExtension::Group(_)
-        | EntryExtension::Like(_)
+        | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
         | EntryExtension::Part(_) => None,
     })
@@ -26,13 +26,13 @@ pub(crate) fn node(extra: &[u8]) -> Option<Node> {
 pub(crate) fn admit(options: &Options, entry: &Entry<'_>) -> Result<Node, EntryError> {
     let Some(node) = node(entry.extra) else {
         return Err(EntryError::new(
-            Code::Protocol,
+            ErrorCode::Protocol,
             entry.name,
             "the entry does not specify the type of the special file",
         ));
     };
     let is_allowed = if is_device(node) { options.devices } else { options.specials };
-    if is_allowed { Ok(node) } else { Err(EntryError::new(Code::Forbidden, entry.name, NOT_CREATED)) }
+    if is_allowed { Ok(node) } else { Err(EntryError::new(ErrorCode::Forbidden, entry.name, NOT_CREATED)) }
 }
 
 fn is_device(node: Node) -> bool {

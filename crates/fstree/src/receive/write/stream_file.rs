@@ -13,7 +13,7 @@ use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::receiver::{error, stop};
 use crate::storage::durable::sync_shared;
 use crate::warnings::Notes;
-use dwcp_abi::wire::{Code, EntryHeader, EntryKind};
+use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise, renameat};
 use nix::sys::stat::{Mode, fstat};
@@ -76,7 +76,7 @@ impl StreamFile {
         let refuse = |entry_error| error(stop(entry_error), destination, None);
         if place.is_directory() {
             let text = "is a directory: add the name of the file to write the stream to";
-            return Err(refuse(EntryError::new(Code::Forbidden, destination, text)));
+            return Err(refuse(EntryError::new(ErrorCode::Forbidden, destination, text)));
         }
         place.admit(EntryKind::InlineFile, IsOnlyEntry::Yes)?;
         let target = place.target(&mut directories, b"stream", IsOnlyEntry::Yes)?;

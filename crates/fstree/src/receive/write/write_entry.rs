@@ -19,7 +19,7 @@ use crate::receive::compare::shared_inodes::SharedInodes;
 use crate::storage::extents::Zeros;
 use crate::storage::free_space::{self, CHECKED_BYTES_MIN};
 use crate::storage::zero_pages::next_data;
-use dwcp_abi::wire::{Code, Entry, EntryHeader, EntryKind, FLAG_SOLE};
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
 use dwcp_hde::apply_patch;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
@@ -148,7 +148,7 @@ impl Store<'_> {
     fn find_renamed(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Candidate> {
         let is_searched = self.options.takes_patches()
             && !self.options.hard_links
-            && entry.header.flags & FLAG_SOLE == 0
+            && entry.header.flags & FLAG_ONLY_ENTRY == 0
             && (self.renames.has_budget() || !self.options.checksum && digest(entry).is_some());
         if !is_searched {
             return None;
@@ -181,13 +181,17 @@ impl Store<'_> {
         entry: &Entry<'_>,
     ) -> Result<EntryOutcome, EntryError> {
         if !self.options.takes_patches() {
-            return Err(EntryError::new(Code::Protocol, entry.name, "unexpected delta entry"));
+            return Err(EntryError::new(ErrorCode::Protocol, entry.name, "unexpected delta entry"));
         }
         let old = SmallFile::open(&*parent, leaf).and_then(|old| old.read()).unwrap_or_default();
         let made = apply_patch(entry.content, &old);
-        let made = made.map_err(|error| EntryError::new(Code::Protocol, entry.name, &error.to_string()))?;
+        let made =
+            made.map_err(|error| EntryError::new(ErrorCode::Protocol, entry.name, &error.to_string()))?;
         let Some(content) = made else {
-            return Err(EntryError { stops_job: true, ..EntryError::new(Code::Again, entry.name, CHANGED) });
+            return Err(EntryError {
+                stops_job: true,
+                ..EntryError::new(ErrorCode::Again, entry.name, CHANGED)
+            });
         };
         let header = EntryHeader { kind: EntryKind::InlineFile, size: content.len() as u64, ..entry.header };
         let whole = Entry { header, name: entry.name, extra: entry.extra, content: &content };
@@ -317,7 +321,7 @@ impl Store<'_> {
         if self.objects.count() >= self.options.objects_max {
             let text =
                 format!("the limit of {} open large files per transfer is reached", self.options.objects_max);
-            return Err(EntryError::new(Code::Busy, entry.name, &text));
+            return Err(EntryError::new(ErrorCode::Busy, entry.name, &text));
         }
         let volume = parent.volume;
         let spool = self.objects.spool.for_destination(&parent, self.volumes);
@@ -352,7 +356,7 @@ impl Store<'_> {
                 if let Some(open) = self.objects.take(object) {
                     open.leave(self.names);
                 }
-                let entry_error = EntryError::new(Code::NoSpace, entry.name, &lack);
+                let entry_error = EntryError::new(ErrorCode::NoSpace, entry.name, &lack);
                 // A resumed file stops the job, or new files would use up the space that is freed for it. A file on
                 // another disk does not compete with them.
                 return Err(EntryError { stops_job: held > 0 && volume.is_root(), ..entry_error });

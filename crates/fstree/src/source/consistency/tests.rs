@@ -127,7 +127,7 @@ fn a_small_file_is_never_packed_torn() {
             let entry = SmallEntry { name: b"file", extra: b"", flags: 0, old_version: None };
             let read = read_whole(&mut pack, &file, &mut stat, entry, 1 << 20, &|| ()).unwrap();
             assert!(matches!(read, Read::Packed(_) | Read::Changed));
-            let length = pack.seal(|_| [0; 32]);
+            let length = pack.finish(|_| [0; 32]);
             let content = Pack::new(open_pack(&space[..length]).ok()?.1).next()?.unwrap().content;
             Some(u64::from_ne_bytes(*content.last_chunk()?) > u64::from_ne_bytes(*content.first_chunk()?))
         };

@@ -1,6 +1,6 @@
 //! `security.capability` and `trusted.*` arrive if the receiver allows them; otherwise a note says that they did not.
 use crate::support::{deliver_with_replies, drain, entries, inline, is_root, pack, receiver_with, source};
-use dwcp_abi::wire::{Entry, NOTE_NAME, TreeOptions};
+use dwcp_abi::wire::{Entry, TreeOptions, WARNING_NAME};
 use dwcp_fstree::{Base, Filters, Limits, Options, Receiver, Scanner, Source};
 use dwcp_sys::xattr;
 use std::ffi::CStr;
@@ -123,7 +123,7 @@ fn older_peers_and_security_labels_get_a_note() {
     // An older receiver shows every note that it gets.
     let dir_metadata_list = drain(trees.scanner(TREE)).1;
     let is_the_note = |entry: &Entry<'_>| {
-        entry.name == NOTE_NAME && entry.content.ends_with(b"upgrade the receiver to keep them")
+        entry.name == WARNING_NAME && entry.content.ends_with(b"upgrade the receiver to keep them")
     };
     assert!(entries(&dir_metadata_list[0]).iter().any(is_the_note));
     let mut receiver = trees.privileged(TREE);

@@ -1,13 +1,13 @@
 //! Speculative sends: data that is sent before the receiver has replied.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    BaselineRef, CHUNK_BYTES, ChunkHead, ChunkRanges, Code, Codec, ContentId, FLAG_OWNER, FLAG_SPECULATIVE,
-    FrameHeader, FrameKind, JobAbort, JobOpen, ObjectOpened, TreeOptions, checksum,
+    BaselineRef, CHUNK_BYTES, ChunkHead, ChunkRanges, Codec, ContentId, ErrorCode, FLAG_OWNER,
+    FLAG_SPECULATIVE, FrameHeader, FrameKind, JobAbort, JobOpen, ObjectOpened, TreeOptions, checksum,
 };
 use dwcp_engine::{Engine, FileId, Input, LaneId, MissingInput, Output, WorkerMessage};
 
 use crate::driver::{
-    CHUNK, JOB, PEER, THEIR_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
+    CHUNK, JOB, PEER, REMOTE_JOB, ack, announce, down, engine_of, fill_pack, find_object, frames, inject,
     outputs, reads, receiving, send_all, send_chunks, sent_kinds, task_header, up,
 };
 
@@ -25,14 +25,14 @@ fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
     };
     assert_eq!(bytes(&ahead, FLAG_OWNER | FLAG_SPECULATIVE), 2 * CHUNK);
     for (sequence, ..) in ahead {
-        assert!(reads(&give_back(&mut engine, sequence)).is_empty(), "the target is not open yet");
+        assert!(reads(&return_chunk(&mut engine, sequence)).is_empty(), "the target is not open yet");
     }
-    let rest = inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &OPENED);
+    let rest = inject(&mut engine, 0, FrameKind::ObjectOpened, JOB, 1, &OPENED);
     let sent = send_chunks(&mut engine, rest);
     assert_eq!(bytes(&sent, FLAG_OWNER), 4 * CHUNK);
-    let again = give_back(&mut engine, sent[0].0);
+    let again = return_chunk(&mut engine, sent[0].0);
     let text = "the peer returned a task that was neither speculative nor a delta";
-    assert_eq!(again, [Output::CloseLane { lane: LaneId(0), code: Code::Protocol, text }]);
+    assert_eq!(again, [Output::CloseLane { lane: LaneId(0), code: ErrorCode::Protocol, text }]);
 }
 
 #[test]
@@ -43,11 +43,11 @@ fn chunks_for_a_wrong_baseline_wait_until_the_right_one_is_prepared() {
     let ahead = send_chunks(&mut engine, first);
     let (job, object, file, baseline) = (JOB, 1, FileId(9), held(5));
     let requested =
-        inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &ObjectOpened { baseline, ..OPENED });
+        inject(&mut engine, 0, FrameKind::ObjectOpened, JOB, 1, &ObjectOpened { baseline, ..OPENED });
     assert!(requested.contains(&Output::Prepare { job, object, file, baseline }), "{requested:?}");
     for (sequence, ..) in &ahead {
         assert!(
-            reads(&give_back(&mut engine, *sequence)).is_empty(),
+            reads(&return_chunk(&mut engine, *sequence)).is_empty(),
             "the chunk would be sent without a delta"
         );
     }
@@ -72,12 +72,12 @@ fn deltas_of_a_large_file_are_sent_speculatively() {
 /// baseline has changed, another delta would fail too, so the chunk is requested in full.
 #[test]
 fn undecodable_chunk_is_returned_or_requested_in_full() {
-    for (lack, ahead) in [
+    for (missing, ahead) in [
         (MissingInput::Baseline, FLAG_SPECULATIVE),
         (MissingInput::Changed, FLAG_SPECULATIVE),
         (MissingInput::Parts, 0),
     ] {
-        let changed = lack == MissingInput::Changed;
+        let changed = missing == MissingInput::Changed;
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         sent_kinds(&mut engine, 0);
@@ -86,13 +86,13 @@ fn undecodable_chunk_is_returned_or_requested_in_full() {
         let buffer = announce(&mut engine, header);
         let (offset, codec) = (CHUNK, Codec::Block);
         let head = ChunkHead { object: 1, offset, length: CHUNK, codec, reserved: [0; 3], attempt: 1 };
-        engine.handle(1, Input::DecodeFailed { lane: LaneId(0), header, head, buffer, lack });
+        engine.handle(1, Input::DecodeFailed { lane: LaneId(0), header, head, buffer, missing });
         outputs(&mut engine);
         let emitted = sent_kinds(&mut engine, 0);
         let was_sent = |kind| emitted.iter().any(|emitted| emitted.0 == kind);
         let expected = (!changed, changed);
         assert_eq!(
-            (was_sent(FrameKind::TaskBack), was_sent(FrameKind::ObjectPlain)),
+            (was_sent(FrameKind::TaskReturn), was_sent(FrameKind::ObjectPlain)),
             expected,
             "{emitted:?}"
         );
@@ -124,20 +124,23 @@ fn peer_restart_disables_speculation() {
     up(&mut home, 0, 7);
     home.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes: 2 * CHUNK });
     down(&mut home, 0);
-    let tell = WorkerMessage::Lanes { peer: PEER, instance: 8, lanes: 1, lost: false, has_left: false };
-    home.handle(1, Input::FromWorker { worker: 0, tell });
+    let message = WorkerMessage::Lanes { peer: PEER, instance: 8, lanes: 1, lost: false, has_left: false };
+    home.handle(1, Input::FromWorker { worker: 0, message });
     begin(&mut home);
     fill_pack(&mut home, 4, Some(BaselineRef::NOTHING));
     let mut given = || {
-        home.handle(1, Input::FromWorker { worker: 0, tell: WorkerMessage::Want { job: JOB, attempt: 1 } });
+        home.handle(
+            1,
+            Input::FromWorker { worker: 0, message: WorkerMessage::RequestWork { job: JOB, attempt: 1 } },
+        );
         outputs(&mut home)
     };
     let is_pack =
-        |output: &Output| matches!(output, Output::ToWorker { tell: WorkerMessage::Pack { .. }, .. });
+        |output: &Output| matches!(output, Output::ToWorker { message: WorkerMessage::Pack { .. }, .. });
     assert!(given().iter().any(is_pack));
     assert_eq!(
         given(),
-        [Output::ToWorker { worker: 0, tell: WorkerMessage::NoWork { job: JOB, attempt: 1 } }]
+        [Output::ToWorker { worker: 0, message: WorkerMessage::NoWork { job: JOB, attempt: 1 } }]
     );
 }
 
@@ -145,9 +148,9 @@ fn peer_restart_disables_speculation() {
 fn failed_speculative_read_stops_the_object() {
     let mut engine = engine_of(0, 1);
     let first = reads(&start_speculation(&mut engine));
-    engine.handle(1, Input::Read { task: first[0].0, result: Err(Code::Io) });
+    engine.handle(1, Input::Read { task: first[0].0, result: Err(ErrorCode::Io) });
     assert!(reads(&outputs(&mut engine)).is_empty());
-    let opened = inject(&mut engine, 0, (FrameKind::ObjectOpened, JOB, 1), &OPENED);
+    let opened = inject(&mut engine, 0, FrameKind::ObjectOpened, JOB, 1, &OPENED);
     assert!(reads(&opened).is_empty(), "{opened:?}");
     let emitted = sent_kinds(&mut engine, 0);
     assert!(emitted.contains(&(FrameKind::ObjectDone, 1)), "{emitted:?}");
@@ -172,11 +175,11 @@ fn repeated_job_open_reports_an_acknowledged_chunk() {
 fn in_flight_chunks_of_a_cancelled_job_do_not_block_the_lane() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
-    let abort = JobAbort { code: Code::Cancelled, text: b"not any more" };
-    inject(&mut engine, 0, (FrameKind::JobAbort, THEIR_JOB, 1), &abort);
+    let abort = JobAbort { code: ErrorCode::Cancelled, text: b"not any more" };
+    inject(&mut engine, 0, FrameKind::JobAbort, REMOTE_JOB, 1, &abort);
     assert_eq!(replies_to_chunk(&mut engine, 2, FLAG_OWNER), [FrameKind::Ack]);
     let actions = replies_to_chunk(&mut engine, 3, FLAG_OWNER | FLAG_SPECULATIVE);
-    assert_eq!(actions, [FrameKind::TaskBack, FrameKind::Ack]);
+    assert_eq!(actions, [FrameKind::TaskReturn, FrameKind::Ack]);
 }
 
 /// The home worker may have restarted the job, and only it knows which chunks are unneeded.
@@ -184,10 +187,10 @@ fn in_flight_chunks_of_a_cancelled_job_do_not_block_the_lane() {
 fn only_the_home_worker_drops_speculative_chunks() {
     let mut engine = engine_of(0, 2);
     up(&mut engine, 0, 7);
-    engine.handle(1, Input::FromWorker { worker: 1, tell: WorkerMessage::JobGone { job: THEIR_JOB } });
+    engine.handle(1, Input::FromWorker { worker: 1, message: WorkerMessage::JobEnded { job: REMOTE_JOB } });
     outputs(&mut engine);
     let actions = replies_to_chunk(&mut engine, 0, FLAG_OWNER | FLAG_SPECULATIVE);
-    assert_eq!(actions, [FrameKind::TaskBack, FrameKind::Ack]);
+    assert_eq!(actions, [FrameKind::TaskReturn, FrameKind::Ack]);
 }
 
 /// Starts an unanswered job on a long path. Two of its object's four chunks may be sent speculatively.
@@ -206,9 +209,9 @@ fn start_speculation_against(engine: &mut Engine, previous: BaselineRef, chunks:
 }
 
 /// The peer returns a chunk that it could not use.
-fn give_back(engine: &mut Engine, sequence: u64) -> Vec<Output> {
+fn return_chunk(engine: &mut Engine, sequence: u64) -> Vec<Output> {
     let payload = &sequence.to_le_bytes()[..];
-    let (kind, payload_crc) = (FrameKind::TaskBack, checksum(payload));
+    let (kind, payload_crc) = (FrameKind::TaskReturn, checksum(payload));
     let header = FrameHeader { kind, flags: 0, length: 8, job: 0, sequence: 0, payload_crc };
     engine.handle(1, Input::Frame { lane: LaneId(0), header, payload });
     outputs(engine)
