@@ -4,6 +4,8 @@ use super::timestamps::{Timestamp, resolve};
 use super::{Arrival, Content, Matrices, Quantity, Sample, Series, Unreadable};
 
 const TIME_COLUMNS: &[&str] = &["timestamp", "epoch", "time", "seconds", "time_s", "t", "date", "datetime"];
+/// The years 2000 to 2099 as a spreadsheet counts days.
+const SPREADSHEET_DAYS: std::ops::Range<f64> = 36_526.0..73_051.0;
 /// Larger values are treated as missing, so that sums and squares stay finite.
 const VALUE_MAX: f64 = 1e30;
 
@@ -90,6 +92,14 @@ fn series(table: &Table, layout: &Layout) -> Result<Content, Unreadable> {
     samples.sort_by(|a, b| a.time_s.total_cmp(&b.time_s));
     if samples[0].time_s == samples[samples.len() - 1].time_s {
         return Err(Unreadable::NoDuration);
+    }
+    let is_date = |name: &String| ["timestamp", "date", "datetime"].contains(&name.as_str());
+    let (first_s, last_s) = (samples[0].time_s, samples[samples.len() - 1].time_s);
+    if layout.time.and_then(|column| table.header.get(column)).is_some_and(is_date)
+        && SPREADSHEET_DAYS.contains(&first_s)
+        && last_s - first_s < samples.len() as f64 / 20.0
+    {
+        return Err(Unreadable::SpreadsheetDates);
     }
     Ok(Content::Series(Series { quantity: layout.quantity, samples, is_labelled: layout.label.is_some() }))
 }

@@ -140,6 +140,11 @@ pub enum Unreadable {
     /// Some dates have the day first, and others the month.
     #[error("the dates mix day-first and month-first order; write them as YYYY-MM-DD")]
     MixedDates,
+    /// The dates are numbers that could be days or seconds.
+    #[error(
+        "the dates look like a spreadsheet's day numbers; write them as YYYY-MM-DD HH:MM:SS, or name the column `seconds`"
+    )]
+    SpreadsheetDates,
     /// All samples have the same time.
     #[error("all rows have the same time")]
     NoDuration,

@@ -3,9 +3,11 @@ use std::borrow::Cow;
 
 use super::Unreadable;
 
+const HEADER_LINES_MAX: usize = 10;
+
 /// The rows of a text file, without comments and blank lines.
 pub(super) struct Table {
-    /// The column names in lower case. Empty if the first row is data.
+    /// The column names in lower case, with `_` between words. Empty if the first row is data.
     pub(super) header: Vec<String>,
     /// The number of fields in the first data row.
     pub(super) width: usize,
@@ -23,14 +25,15 @@ impl Table {
     pub(super) fn new(bytes: &[u8]) -> Result<Self, Unreadable> {
         let text = decode(bytes)?;
         let mut lines = text.split(['\n', '\r']).filter_map(content).peekable();
-        let first = fields_of(lines.peek().ok_or(Unreadable::Empty)?);
+        lines.peek().ok_or(Unreadable::Empty)?;
+        let is_data =
+            |field: &String| field.starts_with(|c: char| c.is_ascii_digit()) || number(field).is_some();
         let mut header = Vec::new();
-        if !first
-            .iter()
-            .any(|field| field.starts_with(|c: char| c.is_ascii_digit()) || number(field).is_some())
-        {
-            header = first.iter().map(|name| name.to_lowercase()).collect();
-            lines.next();
+        // Titles may precede the header, which is the last line before the data.
+        for _ in 0..HEADER_LINES_MAX {
+            let Some(line) = lines.next_if(|line| !fields_of(line).iter().any(is_data)) else { break };
+            header =
+                fields_of(line).iter().map(|name| name.to_lowercase().replace([' ', '-'], "_")).collect();
         }
         let first_row = *lines.peek().ok_or(Unreadable::UnknownFormat)?;
         let (separator, width) = (Separator::of(first_row), fields_of(first_row).len());
@@ -92,13 +95,24 @@ impl Separator {
     }
 }
 
-/// A finite number, with a decimal point or a decimal comma.
+/// A finite number, with a decimal point or a decimal comma, and optionally with separators between thousands.
 pub(super) fn number(field: &str) -> Option<f64> {
     let parsed = field.parse().ok().or_else(|| {
         let (whole, fraction) = field.split_once(',').filter(|(_, fraction)| !fraction.is_empty())?;
         format!("{whole}.{fraction}").parse().ok()
     });
-    parsed.filter(|value: &f64| value.is_finite())
+    parsed.or_else(|| grouped(field)).filter(|value: &f64| value.is_finite())
+}
+
+/// Reads `1 234`, `1,234.5` and `1.234,5`.
+fn grouped(field: &str) -> Option<f64> {
+    let separator =
+        field.chars().find(|c| !c.is_ascii_digit()).filter(|c| c.is_whitespace() || ".,'".contains(*c))?;
+    let (whole, fraction) = field.split_once(|c| ".,".contains(c) && c != separator).unwrap_or((field, "0"));
+    let mut groups = whole.split(separator);
+    let is_grouped = groups.next().is_some_and(|first| (1..=3).contains(&first.len()))
+        && groups.all(|group| group.len() == 3);
+    is_grouped.then(|| format!("{}.{fraction}", whole.replace(separator, "")).parse().ok()).flatten()
 }
 
 /// Splits at whitespace, but keeps a leading date and its time of day together.

@@ -31,6 +31,7 @@ fn every_spelling_of_a_rate_trace_gives_the_same_series() {
         "\"0 1.5\"\n\"2.5 3\"\n\"4 0\"\n",
         "0\t1,5\n2,5\t3\n4\t0\n",
         "2.5 3\n0 1.5\n3 NaN\n3.5 -1\n4 0\n5",
+        "Link report,\n,\nTime,Rate\n0,1.5\n2.5,3\n4,0\n",
         "peer,seconds,mbps\na,0,1.5\na,2.5,3\na,4,0\n",
     ] {
         assert_eq!(series(text), clean, "{text:?}");
@@ -63,6 +64,10 @@ fn a_downlink_bitrate_is_converted_from_kilobits() {
     let found =
         series("Timestamp,Mode,DL_bitrate\n2020.02.14_09.38.22,LTE,2000\n2020.02.14_09.38.25,5G,500\n");
     assert_eq!((found.quantity, points(&found)), (Quantity::Capacity, vec![(0.0, 2.0), (3.0, 0.5)]));
+    for rate in ["2 000", "2,000.0", "2.000,0"] {
+        let text = format!("Timestamp;DL Bitrate\n2020.02.14_09.38.22;{rate}\n2020.02.14_09.38.25;500\n");
+        assert_eq!(series(text), found, "{rate}");
+    }
 }
 
 #[test]
@@ -90,6 +95,7 @@ fn other_files_are_refused_with_their_reason() {
         (b"Read me\nfirst, please\nthank you\n", Unreadable::UnknownFormat),
         (b"1\n2\n3\n", Unreadable::UnknownFormat),
         (b"0 1\n1 2\na\nb\nc\n", Unreadable::TooFewRows { usable: 2, rows: 5 }),
+        (b"timestamp,value\n45365.9583,1\n45365.9618,2\n", Unreadable::SpreadsheetDates),
         (b"5 1\n5 2\n", Unreadable::NoDuration),
         (b"timestamp,value\n13/01/2016,1\n01/14/2016,1\n", Unreadable::MixedDates),
     ] {
