@@ -2,6 +2,7 @@
 //!
 //! `dwcp ml retrain`, the control daemon and `cargo xtask train` start this program. It is the only one that links the
 //! training framework.
+mod predictor;
 mod request;
 mod selector;
 
@@ -81,7 +82,7 @@ fn train(component: Component, request: &Request) -> Result<Trained> {
     match component {
         Component::Compression => selector::train(request),
 
-        Component::Predictor => bail!("this build cannot train {component} with seed {}", request.seed),
+        Component::Predictor => predictor::train(request),
 
         Component::Allocator => bail!("this build cannot train {component} in {:?}", request.budget),
     }

@@ -14,7 +14,7 @@ const ERRORS_MAX: usize = 300;
 /// With fewer errors, only the shipped factor is used.
 const ERRORS_MIN: usize = 30;
 /// The number of independent errors that weigh as much as the shipped factor.
-const SHIPPED_WEIGHT: f64 = 15.0;
+const SHIPPED_WEIGHT: f64 = 40.0;
 /// The step of the correction's logarithm for one independent outcome.
 const STEP: f64 = 0.1;
 const CORRECTION_MAX: f64 = 2.5;

@@ -16,12 +16,24 @@ use super::{
 /// At most this many forecasts wait for their outcome, so a long horizon scores only some of its forecasts.
 const PENDING_MAX: usize = 16;
 /// The LSTM's weight against the heuristic before any forecast was scored.
-const LSTM_PRIOR: f64 = 0.8;
-/// The shipped factors of the 95 % intervals, fitted on the training traces.
-const HEURISTIC_FACTOR: f64 = 2.4;
-const LEARNED_FACTOR: f64 = 1.05;
+const LSTM_PRIOR: f64 = 0.6;
+/// The shipped factors of the 95 % intervals. They and the constants below were fitted on the training traces, for the
+/// interval score of Gneiting and Raftery (2007).
+const HEURISTIC_FACTOR: f64 = 1.75;
+const LEARNED_FACTOR: f64 = 0.92;
 /// A rate falls further than it rises, so the heuristic's interval reaches this much further down.
-const DOWNWARD_SKEW: f64 = 1.2;
+const DOWNWARD_SKEW: f64 = 1.35;
+/// The heuristic's factor is that of 10 bins, times the ratio of the horizons to this power, up to 60 bins.
+const HORIZON_EXPONENT: f64 = -0.22;
+/// The weight of the last few bins in the volatility.
+const RECENT_SHARE: f64 = 0.15;
+const NOISE_MIN: f64 = 0.003;
+/// The uncalibrated width approaches this logarithm, because most of the noise of an erratic path averages out.
+const WIDTH_MAX: f64 = 0.5;
+/// Intervals use a larger offset than the features, so that an outage does not count as a huge relative error.
+const OFFSET_FACTOR: f64 = 16.0;
+/// An interval ends at this multiple of the highest stored bin.
+const CEILING_PEAKS: f64 = 2.5;
 /// Outcomes that overlap `n` others are each worth `n` to this power.
 const OVERLAP_EXPONENT: f64 = -0.5;
 /// After `n` bins, the heuristic's interval is wider by a share of `1 / (1 + n / YOUTH_BINS)`.
@@ -49,6 +61,8 @@ pub(super) struct Basis<'a> {
     /// The LSTM's three quantiles as rates.
     pub(super) lstm: Option<[f64; 3]>,
     pub(super) features: &'a Features,
+    /// The highest stored bin.
+    pub(super) peak: f64,
     pub(super) confidence: f64,
 }
 
@@ -68,6 +82,8 @@ pub(super) struct Issued {
 pub(super) struct Calibrated {
     raw: Estimate,
     factor: f64,
+    /// The highest rate that the interval may reach.
+    ceiling: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -114,6 +130,7 @@ impl Horizon {
         let target = self.target(basis.confidence);
         let calibrated = |raw, conformal: &Conformal, shipped: f64| Calibrated {
             raw,
+            ceiling: (CEILING_PEAKS * basis.peak).min(VALUE_MAX),
             factor: conformal.factor(shipped * relative_width(basis.confidence), target),
         };
         let heuristic = self.heuristic_estimate(basis);
@@ -121,7 +138,7 @@ impl Horizon {
         let issued = Issued {
             experts: basis.experts,
             level: basis.features.long_average().mean,
-            heuristic: calibrated(heuristic, &self.heuristic, HEURISTIC_FACTOR),
+            heuristic: calibrated(heuristic, &self.heuristic, self.heuristic_factor()),
             learned: learned.map(|raw| calibrated(raw, &self.learned, LEARNED_FACTOR)),
             lstm: basis.lstm.map(|[_, median, _]| median),
         };
@@ -148,19 +165,22 @@ impl Horizon {
         let median = self.experts.mix(&basis.experts, &priors(self.bins)).min(VALUE_MAX);
         let distances = basis.experts.iter().map(|&expert| log_ratio(expert, median, scale.offset).abs());
         let disagreement = distances.sum::<f64>() / EXPERTS as f64;
-        let volatility = scale.volatility.midpoint(basis.features.recent_volatility());
+        let volatility =
+            scale.volatility * (1.0 - RECENT_SHARE) + RECENT_SHARE * basis.features.recent_volatility();
         let youth = 1.0 + 1.0 / (1.0 + basis.features.long_average().weight / YOUTH_BINS);
-        let width = (volatility + disagreement) * youth;
-        Estimate { median, offset: scale.offset, below: DOWNWARD_SKEW * width, above: width }.scaled(1.0)
+        let noise = volatility + disagreement / 2.0 + NOISE_MIN;
+        let width = youth * noise / (1.0 + noise / WIDTH_MAX);
+        Estimate { median, offset: scale.offset * OFFSET_FACTOR, below: DOWNWARD_SKEW * width, above: width }
+            .scaled(1.0)
     }
 
-    /// The LSTM's quantiles give the uncalibrated width, but never less than a tenth of the heuristic's.
+    /// The uncalibrated width is the mean of the LSTM's and the heuristic's, which scores better than either.
     fn learned_estimate(&self, heuristic: Estimate, [low, lstm, high]: [f64; 3]) -> Estimate {
         let median =
             self.blend.mix(&[heuristic.median, lstm], &[1.0 - LSTM_PRIOR, LSTM_PRIOR]).min(VALUE_MAX);
         let log = |rate, reference| log_ratio(rate, reference, heuristic.offset);
-        let floor = 0.1 * heuristic.above;
-        let (below, above) = (log(lstm, low).max(floor), log(high, lstm).max(floor));
+        let own = heuristic.scaled(self.heuristic_factor());
+        let (below, above) = (log(lstm, low).midpoint(own.below), log(high, lstm).midpoint(own.above));
         Estimate { median, below, above, ..heuristic }.widened(log(median, lstm))
     }
 
@@ -182,6 +202,10 @@ impl Horizon {
         }
     }
 
+    fn heuristic_factor(&self) -> f64 {
+        HEURISTIC_FACTOR * (self.bins.min(60) as f64 / 10.0).powf(HORIZON_EXPONENT)
+    }
+
     /// The number of bins between two forecasts that are scored.
     fn stride(&self) -> usize {
         self.bins.div_ceil(PENDING_MAX)
@@ -194,7 +218,9 @@ impl Horizon {
 
 impl Issued {
     fn is_valid(&self) -> bool {
-        let is_valid = |calibrated: &Calibrated| calibrated.raw.is_valid() && is_amount(calibrated.factor);
+        let is_valid = |calibrated: &Calibrated| {
+            calibrated.raw.is_valid() && is_amount(calibrated.factor) && is_amount(calibrated.ceiling)
+        };
         self.experts.into_iter().chain([self.level]).chain(self.lstm).all(is_amount)
             && self.learned.iter().chain([&self.heuristic]).all(is_valid)
     }
@@ -202,11 +228,12 @@ impl Issued {
 
 impl Calibrated {
     pub(super) fn estimate(&self) -> Estimate {
-        self.raw.scaled(self.factor)
+        let estimate = self.raw.scaled(self.factor);
+        let above_max = log_ratio(self.ceiling, estimate.median, estimate.offset).max(0.0);
+        Estimate { above: estimate.above.min(above_max), ..estimate }
     }
 
     fn teach(&self, conformal: &mut Conformal, actual: f64, target: Target) {
-        let error = self.raw.error(actual);
-        conformal.record(error, error <= self.factor, target);
+        conformal.record(self.raw.error(actual), self.estimate().error(actual) <= 1.0, target);
     }
 }

@@ -166,6 +166,7 @@ impl Tracker {
         };
         self.fallback = outputs.err();
         let scale = self.features.scale();
+        let peak = self.bins.iter().map(|bin| bin.rate).fold(0.0, f64::max);
         let start_s = (bin as f64 + 1.0) * settings.bin_s;
         for horizon in &mut self.horizons {
             let quantiles = outputs.and_then(|outputs| outputs.quantiles(horizon.bins));
@@ -174,6 +175,7 @@ impl Tracker {
                 experts: self.experts.forecasts(start_s, horizon.bins as f64 * settings.bin_s),
                 lstm: quantiles.ok().map(|quantiles| quantiles.map(|encoded| scale.decode(encoded))),
                 features: &self.features,
+                peak,
                 confidence: settings.confidence,
             });
         }
