@@ -52,6 +52,11 @@ pub(crate) fn elapsed(count: f64) -> String {
     seconds(count as u64)
 }
 
+/// `95 %`, `99.9 %`.
+pub(crate) fn confidence(level: f64) -> String {
+    format!("{} %", (level * 1000.0).round() / 10.0)
+}
+
 /// `2.31`, or `-` when not known.
 pub(crate) fn ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))

@@ -163,6 +163,31 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: '{alertname="DWCPModelUnusable", component="predictor"}', value: 1}
+  - name: forecasts that are poor, poorly calibrated, good, and poor but idle
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_pba_prediction_skill{job="dwcp-manager",instance="a"}', values: '-0.2+0x80'}
+      - {series: 'dwcp_pba_prediction_coverage{job="dwcp-manager",instance="a"}', values: '0.95+0x80'}
+      - {series: 'dwcp_pba_internet_predictions_total{job="dwcp-manager",instance="a"}', values: '0+1x80'}
+      - {series: 'dwcp_pba_datacenter_predictions_total{job="dwcp-manager",instance="a"}', values: '0x80'}
+      - {series: 'dwcp_pba_prediction_skill{job="dwcp-manager",instance="b"}', values: '0.3+0x80'}
+      - {series: 'dwcp_pba_prediction_coverage{job="dwcp-manager",instance="b"}', values: '0.7+0x80'}
+      - {series: 'dwcp_pba_internet_predictions_total{job="dwcp-manager",instance="b"}', values: '0+1x80'}
+      - {series: 'dwcp_pba_datacenter_predictions_total{job="dwcp-manager",instance="b"}', values: '0x80'}
+      - {series: 'dwcp_pba_prediction_skill{job="dwcp-manager",instance="c"}', values: '0.3+0x80'}
+      - {series: 'dwcp_pba_prediction_coverage{job="dwcp-manager",instance="c"}', values: '0.95+0x80'}
+      - {series: 'dwcp_pba_internet_predictions_total{job="dwcp-manager",instance="c"}', values: '0+1x80'}
+      - {series: 'dwcp_pba_datacenter_predictions_total{job="dwcp-manager",instance="c"}', values: '0x80'}
+      - {series: 'dwcp_pba_prediction_skill{job="dwcp-manager",instance="d"}', values: '-0.2+0x80'}
+      - {series: 'dwcp_pba_prediction_coverage{job="dwcp-manager",instance="d"}', values: '0.7+0x80'}
+      - {series: 'dwcp_pba_internet_predictions_total{job="dwcp-manager",instance="d"}', values: '500x80'}
+      - {series: 'dwcp_pba_datacenter_predictions_total{job="dwcp-manager",instance="d"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="DWCPLowPredictionAccuracy", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPLowPredictionAccuracy", instance="b"}', value: 1}
   - name: transfers that do not move
     interval: 30s
     input_series:

@@ -237,6 +237,16 @@ groups:
         annotations:
           summary: "The last state backup of {{ $labels.instance }} is older than a day"
           runbook_url: docs/runbook.md#dwcpbackupstale
+      - alert: DWCPLowPredictionAccuracy
+        # Accuracy depends more on the link than on the predictor, so the rule compares with the last value instead.
+        expr: >-
+          (dwcp_pba_prediction_skill < -0.05 or dwcp_pba_prediction_coverage < 0.85)
+          and increase(dwcp_pba_internet_predictions_total[15m]) + increase(dwcp_pba_datacenter_predictions_total[15m]) > 0
+        for: 15m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "The bandwidth forecasts of {{ $labels.instance }} are worse than the last value, or miss their intervals"
+          runbook_url: docs/runbook.md#dwcplowpredictionaccuracy
       - alert: DWCPDataCorruption
         expr: increase(dwcp_integrity_failures_total[5m]) > 0
         labels: {severity: critical, priority: P0}

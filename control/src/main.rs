@@ -19,6 +19,7 @@ mod nic_speed;
 mod offline_backup;
 mod path_status;
 mod peers;
+mod prediction;
 mod recovery;
 mod roots;
 mod settings;
@@ -140,6 +141,7 @@ fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) 
         app.files.drain_mark.set(false);
     }
     app.ipc.stop();
+    tasks::prediction::save(&app);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if ipc_thread.join().is_err() {
         tracing::error!(component = "link", "IPC thread panicked");

@@ -132,6 +132,11 @@ impl Peers {
         (now.unix_ms.saturating_sub(*unix_ms) < ERROR_AGE_MS_MAX).then_some(text)
     }
 
+    /// The last measurement of each path.
+    pub(crate) fn paths(&self) -> BTreeMap<String, PeerPath> {
+        self.by_name.iter().filter_map(|(name, status)| Some((name.clone(), status.path.clone()?))).collect()
+    }
+
     /// Mode changes of all paths since the dataplane started.
     pub(crate) fn mode_transitions(&self) -> u64 {
         let paths = self.by_name.values().filter_map(|status| status.path.as_ref());
@@ -224,6 +229,7 @@ impl PeerStatus {
             last_error: last_error.map(|(text, _)| text.clone()),
             last_error_at: last_error.map(|(_, unix_ms)| Timestamp::from_unix_ms(*unix_ms)),
             path: self.path.clone(),
+            forecast: None,
         }
     }
 }

@@ -63,6 +63,7 @@ fn page_loads_its_data_and_escapes_names() {
     text("/srv/a and 1 more<");
     text("/srv/a and 1 more (dry run)<");
     text(">paris<");
+    text(">forecast<");
     text(">in-1<");
     text("in/&lt;u id=y&gt;");
     text("transfer");

@@ -37,6 +37,8 @@ pub(crate) enum StatsSubject {
     Transport,
     /// Codecs and deltas
     Compression,
+    /// Bandwidth forecasts and their scores
+    Prediction,
     /// Gossip between cluster members
     Sync,
     /// Cluster consensus

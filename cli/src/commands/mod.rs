@@ -22,6 +22,7 @@ mod offline_backup;
 mod path;
 mod peers;
 mod ping;
+mod prediction;
 mod producer;
 mod report;
 mod send_fetch;

@@ -1,4 +1,4 @@
-//! `dwcp path PEER`: measurements of the network path to a peer, and its bottleneck.
+//! `dwcp path PEER`: measurements of the network path to a peer, its forecast and its bottleneck.
 use dwcp_api::{LatencyQuery, LatencyReport, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Status};
 
 use crate::context::Context;
@@ -66,8 +66,13 @@ fn render(peer: &PeerStats) -> String {
         None => format!("{} up", peer.lanes),
     };
     let mut text = format!("peer      {} ({})\nlanes     {lanes}\n", plain(&peer.name), peer.state.name());
+    let forecast = super::prediction::describe(peer.forecast.as_ref());
     let Some(path) = &peer.path else {
         text.push_str(&format!("limit     {}\n", limit(peer, PathLimit::Unknown)));
+        // Forecasts survive a restart of control, and the last measurement does not.
+        if peer.forecast.is_some() {
+            text.push_str(&format!("forecast  {forecast}\n"));
+        }
         return text;
     };
     let milliseconds = |us: u32| f64::from(us) / 1000.0;
@@ -85,6 +90,7 @@ fn render(peer: &PeerStats) -> String {
          rtt       {:.1} ms at least, {:.1} ms of queue\n\
          resent    {:.2} %\n\
          rate      {} delivered, ceiling {ceiling}, configured {configured}\n\
+         forecast  {forecast}\n\
          limit     {}\n\
          measured  {}\n",
         plain(congestion),

@@ -13,6 +13,7 @@ use crate::units;
 pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code, CliError> {
     match arguments.subject {
         Some(StatsSubject::Compression) => return compression(context, arguments.detailed).await,
+        Some(StatsSubject::Prediction) => return super::prediction::run(context).await,
         Some(StatsSubject::Sync) => return super::cluster_state::exchange(context).await,
         Some(StatsSubject::Consensus) => return super::cluster::stats(context).await,
         Some(StatsSubject::Transport) | None => {}

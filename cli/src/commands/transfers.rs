@@ -1,9 +1,7 @@
 //! `dwcp transfers`: list, show, cancel, follow; and `dwcp pause`, `resume`, `priority`, `limit`.
 use std::collections::HashSet;
 
-use dwcp_api::{
-    Direction, Filter, IncomingId, Transfer, TransferChange, TransferId, TransferQuery, TransferState,
-};
+use dwcp_api::{Direction, Filter, IncomingId, Transfer, TransferChange, TransferId, TransferQuery};
 
 use crate::arguments::{AnyTransferId, Transfers, TransfersCommand, TransfersList};
 use crate::context::Context;
@@ -173,6 +171,7 @@ fn table(transfers: &[Transfer]) -> String {
         ("DONE", Align::Right),
         ("OF", Align::Right),
         ("RATE", Align::Right),
+        ("LEFT", Align::Left),
         ("PRIORITY", Align::Left),
         ("CREATED", Align::Left),
         ("WHAT", Align::Left),
@@ -186,6 +185,7 @@ fn table(transfers: &[Transfer]) -> String {
             units::bytes(transfer.counts.bytes_done),
             units::bytes(transfer.counts.bytes_total),
             rate(transfer),
+            progress::time_left(transfer, "").unwrap_or_else(|| "-".to_owned()),
             transfer.options.priority.name().to_owned(),
             transfer.created_at.to_string(),
             what(transfer),
@@ -290,8 +290,10 @@ fn details(transfer: &Transfer) -> String {
         line("Finished", &finished.to_string());
     }
     line("Elapsed", &units::elapsed(transfer.elapsed_seconds));
-    if let Some(eta) = transfer.eta_seconds.filter(|_| transfer.state == TransferState::Running) {
-        line("Time left", &units::seconds(eta));
+    if let Some(left) = progress::time_left(transfer, "") {
+        let confidence =
+            transfer.eta.map(|eta| format!(" with {} confidence", units::confidence(eta.confidence)));
+        line("Time left", &(left + &confidence.unwrap_or_default()));
     }
     if let Some(error) = &transfer.error {
         line("Error", &plain(error));
@@ -313,6 +315,8 @@ fn details(transfer: &Transfer) -> String {
 #[cfg(test)]
 mod tests {
     use dwcp_api::PathText;
+
+    use dwcp_api::TransferState;
 
     use super::*;
 

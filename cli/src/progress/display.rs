@@ -133,10 +133,7 @@ fn bar_text(transfer: &Transfer) -> String {
     if let Some(reason) = waits_for(transfer) {
         return format!("{}: {reason}", transfer.state.name());
     }
-    let left = match (transfer.state, transfer.eta_seconds) {
-        (TransferState::Running, Some(eta)) => format!("{} left", units::seconds(eta)),
-        (state, _) => state.name().to_owned(),
-    };
+    let left = time_left(transfer, " left").unwrap_or_else(|| transfer.state.name().to_owned());
     let done = units::bytes(transfer.counts.bytes_done);
     let rate = units::rate(transfer.rate_bytes_per_s);
     format!("{done} of {}  {rate}  ratio {}  {left}", total(transfer), units::ratio(transfer.ratio))
@@ -156,8 +153,8 @@ fn line(transfer: &Transfer) -> String {
         counts.entries_total,
         pace(transfer),
     );
-    if let (TransferState::Running, Some(eta)) = (transfer.state, transfer.eta_seconds) {
-        text.push_str(&format!(", {} left", units::seconds(eta)));
+    if let Some(left) = time_left(transfer, " left") {
+        text.push_str(&format!(", {left}"));
     }
     text.push_str(&format!(", {} lanes", transfer.lanes));
     if transfer.attempt > 1 {
@@ -167,6 +164,19 @@ fn line(transfer: &Transfer) -> String {
         text.push_str(&format!(" ({reason})"));
     }
     text
+}
+
+/// `12 s left (9 s to 20 s)`, if `suffix` is ` left`. Until the transfer has an ETA, its current rate gives the time.
+pub(crate) fn time_left(transfer: &Transfer, suffix: &str) -> Option<String> {
+    let text = match transfer.eta {
+        Some(eta) => {
+            let [median, low, high] = [eta.seconds.round(), eta.low_seconds.floor(), eta.high_seconds.ceil()]
+                .map(|seconds| units::seconds(seconds as u64));
+            format!("{median}{suffix} ({low} to {high})")
+        }
+        None => format!("{}{suffix}", units::seconds(transfer.eta_seconds?)),
+    };
+    (transfer.state == TransferState::Running).then_some(text)
 }
 
 /// Why the transfer is waiting, if it is.
@@ -233,6 +243,22 @@ mod tests {
         stream.state = TransferState::Done;
         let text = line(&stream);
         assert!(text.starts_with("transfer 7 done: 100 %, 2.7 GiB of 2.7 GiB, "), "{text}");
+    }
+
+    #[test]
+    fn an_eta_is_shown_with_its_interval() {
+        let mut transfer = transfer();
+        assert!(bar_text(&transfer).ends_with("  12 s left"));
+        let basis = dwcp_api::EtaBasis::Forecast;
+        transfer.eta = Some(dwcp_api::TransferEta {
+            seconds: 44.6,
+            low_seconds: 30.9,
+            high_seconds: 64.1,
+            confidence: 0.95,
+            basis,
+        });
+        assert!(bar_text(&transfer).ends_with("  45 s left (30 s to 1 min 05 s)"));
+        assert!(line(&transfer).contains(", 45 s left (30 s to 1 min 05 s), "));
     }
 
     #[test]

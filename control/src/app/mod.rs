@@ -32,6 +32,7 @@ use crate::health::HealthCache;
 use crate::log_buffer::LogBuffer;
 use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
+use crate::prediction::Predictions;
 use crate::roots::Roots;
 use crate::settings::ActiveConfig;
 use crate::state::NodeState;
@@ -61,6 +62,7 @@ pub(crate) struct App {
     pub(crate) listeners: ListenerStatus,
     pub(crate) models: Models,
     pub(crate) nic_speeds: NicSpeeds,
+    pub(crate) predictions: Predictions,
     pub(crate) log_buffer: Arc<LogBuffer>,
     /// This node's cluster membership, if any.
     pub(crate) cluster: Cluster,
@@ -118,6 +120,7 @@ impl App {
             listeners: ListenerStatus::default(),
             models: Models::open(&files.state_dir, &settings.config),
             nic_speeds: NicSpeeds::default(),
+            predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             log_buffer,
             cluster: Cluster::new(&files.state_dir),
             gossip: Gossip::default(),

@@ -24,6 +24,7 @@ mod node;
 mod openapi;
 mod peers_exports;
 mod ping;
+mod prediction;
 mod probes;
 mod problem;
 mod rdma;
@@ -160,6 +161,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(node::components))
         .routes(routes!(node::compression))
         .routes(routes!(node::stats_of))
+        .routes(routes!(prediction::traces))
         .routes(routes!(baselines::list, baselines::prune))
         .routes(routes!(models::list, models::import))
         .routes(routes!(models::export))

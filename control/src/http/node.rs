@@ -98,7 +98,7 @@ fn algorithms(stats: &DataplaneStats) -> BTreeMap<String, AlgorithmStats> {
 
 /// Returns one component's statistics, in the same format as its own route.
 #[utoipa::path(get, path = paths::STATS_PATTERN, tag = "node",
-    params(("component" = String, Path, description = "`transport`, `compression`, `sync` or `consensus`")),
+    params(("component" = String, Path, description = "`transport`, `compression`, `prediction`, `sync` or `consensus`")),
     responses((status = 200, content_type = "application/json"), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn stats_of(
     app: State<Arc<App>>,
@@ -107,10 +107,11 @@ pub(super) async fn stats_of(
     match component.as_str() {
         "transport" => Ok(super::status::stats(app).await),
         "compression" => Ok(compression(app).await),
+        "prediction" => Ok(super::prediction::stats(&app)),
         "sync" => super::cluster::state(app).await,
         "consensus" => super::cluster::consensus(app, Path(super::cluster::GROUP.into())).await,
         _ => {
-            let detail = "statistics exist only for transport, compression, sync and consensus";
+            let detail = "statistics exist only for transport, compression, prediction, sync and consensus";
             Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown component", detail))
         }
     }

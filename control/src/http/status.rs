@@ -15,6 +15,7 @@ use dwcp_api::{
 use serde::Serialize;
 
 use crate::app::App;
+use crate::prediction::Link;
 use crate::state::NodeState;
 use crate::stats::pinned;
 
@@ -172,8 +173,12 @@ pub(super) async fn peers(State(app): State<Arc<App>>) -> Response {
     let now = app.now();
     let mut state = app.lock();
     let breakers = state.jobs.breakers.peer_stats(now);
-    let peers = state.peers.stats(&breakers);
+    let mut peers = state.peers.stats(&breakers);
     drop(state);
+    let horizon = app.settings().config.prediction.prediction_horizon;
+    for peer in &mut peers {
+        peer.forecast = app.predictions.forecast(&Link::ToPeer(peer.name.clone()), horizon, now);
+    }
     json(StatusCode::OK, &PeerList { schema: PeerList::SCHEMA, peers })
 }
 

@@ -6,6 +6,7 @@ use dwcp_abi::wire::JobShare;
 use dwcp_api::{Counts, TransferState};
 use tokio::sync::watch;
 
+use super::eta::DatedEta;
 use super::persist::AfterCommit;
 use super::slots::FullSide;
 use super::{JobRecord, LiveStats, RateMeter};
@@ -14,6 +15,7 @@ pub(super) struct ActiveJob {
     pub(super) record: JobRecord,
     pub(super) phase: Phase,
     pub(super) rate: RateMeter,
+    pub(super) eta: Option<DatedEta>,
     pub(super) changed: watch::Sender<()>,
     /// The counters of the current attempt.
     pub(super) counted: ipc::Counts,
@@ -76,6 +78,7 @@ impl ActiveJob {
             record,
             phase,
             rate: RateMeter::new(RATE_WINDOW),
+            eta: None,
             changed: watch::Sender::new(()),
             counted: ipc::Counts::NOTHING,
             unstored: Vec::new(),
@@ -113,7 +116,7 @@ impl ActiveJob {
         if let Some(reason) = self.waits_for() {
             record.error = Some(reason);
         }
-        (record, LiveStats { rate_bytes_per_s: rate as u64 })
+        (record, LiveStats { rate_bytes_per_s: rate as u64, eta: self.eta })
     }
 
     /// Whether the job has only ever been refused a slot.

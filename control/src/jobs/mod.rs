@@ -14,6 +14,7 @@ mod active_job;
 mod breakers;
 mod changed_root;
 mod encode;
+mod eta;
 mod no_space;
 mod operations;
 mod persist;
@@ -39,6 +40,7 @@ pub(crate) use breakers::{BreakerStats, CircuitBreakers};
 pub(crate) use encode::{
     fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
+pub(crate) use eta::{Completion, RunningJob};
 pub(crate) use operations::CommandResult;
 pub(crate) use persist::{AfterCommit, Effect};
 pub(crate) use progress::api_counts;
@@ -76,6 +78,8 @@ pub(crate) struct Jobs {
     finished: FinishedCounts,
     /// Failed jobs whose request was at fault.
     request_errors: u64,
+    /// The successes that the predictor has not seen yet.
+    completions: Vec<Completion>,
 }
 
 impl Jobs {
@@ -96,6 +100,7 @@ impl Jobs {
             unavailable_reason: None,
             finished: FinishedCounts::default(),
             request_errors: 0,
+            completions: Vec::new(),
         }
     }
 

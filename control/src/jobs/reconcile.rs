@@ -274,7 +274,10 @@ impl Jobs {
             self.handle_peer_signal(id, PeerSignal::Completed, now);
         }
         match finished.outcome {
-            Outcome::Done => self.end(id, TransferState::Done, None, now),
+            Outcome::Done => {
+                self.note_completion(id, now);
+                self.end(id, TransferState::Done, None, now);
+            }
             Outcome::Partial if is_nothing_done => self.end(id, TransferState::Failed, error, now),
             Outcome::Partial => self.end(id, TransferState::Partial, error, now),
             Outcome::Failed => self.end(id, TransferState::Failed, error, now),

@@ -7,6 +7,8 @@ use dwcp_api::{
     TransferOptions, TransferState,
 };
 
+use super::eta::DatedEta;
+
 /// One job.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JobRecord {
@@ -52,6 +54,7 @@ pub(crate) struct JobRequest {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct LiveStats {
     pub(crate) rate_bytes_per_s: u64,
+    pub(crate) eta: Option<DatedEta>,
 }
 
 impl From<SafeguardedRequest> for JobRequest {
@@ -158,6 +161,7 @@ impl JobRecord {
             rate_bytes_per_s: rate,
             ratio: ratio(moved, self.counts.bytes_wire),
             eta_seconds: has_end.then(|| left.div_ceil(rate.max(1))),
+            eta: live.eta.filter(|_| self.state == TransferState::Running).map(|eta| eta.at(now_ms)),
             created_at: timestamp(self.created_ms),
             started_at: self.started_ms.map(timestamp),
             finished_at: self.finished_ms.map(timestamp),

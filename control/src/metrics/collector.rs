@@ -8,7 +8,7 @@ use prometheus::{Registry, TextEncoder};
 
 use super::families::{FAMILIES, Family, Kind};
 use super::page::Page;
-use super::{cluster, dataplane, gossip, incoming, node};
+use super::{cluster, dataplane, gossip, incoming, node, prediction};
 use crate::app::App;
 
 /// Renders all metrics in text format 0.0.4.
@@ -61,6 +61,7 @@ impl Collector for NodeCollector {
         node::requests(&mut page, app);
         node::process(&mut page, now.uptime, settings.dialect());
         cluster::cluster(&mut page, &app.cluster);
+        prediction::prediction(&mut page, &app.predictions, now);
         gossip::gossip(&mut page, &app.gossip);
         super::models::models(&mut page, &app.models);
         page.finish()

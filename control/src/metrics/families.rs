@@ -159,6 +159,16 @@ families! {
     "dwcp_ml_gain_ratio" Gauge "Fraction of the heuristic's loss that the model saved over the last 1000 scored decisions; absent before 100.";
     "dwcp_ml_decisions_total" Counter "Decisions of each learned component, by the rule that made them.";
     "dwcp_ml_fallbacks_total" Counter "Decisions that the model could not make, by reason.";
+    "dwcp_pba_prediction_latency_seconds" Histogram "Time to update the forecasts of one link after a bin, including the LSTM.";
+    "dwcp_pba_prediction_accuracy" Gauge "1 minus the mean relative error of the last 1,000 forecasts, with each error capped at 1; absent until 100 were scored.";
+    "dwcp_pba_prediction_skill" Gauge "Fraction of the last value's error that those forecasts avoided, from -1 to 1; absent until 100 were scored.";
+    "dwcp_pba_prediction_coverage" Gauge "Fraction of those forecasts whose interval contained the outcome; absent until 100 were scored.";
+    "dwcp_pba_datacenter_predictions_total" Counter "Forecasts for paths in datacenter mode: one per link and measured bin.";
+    "dwcp_pba_internet_predictions_total" Counter "Forecasts for all other links: one per link and measured bin.";
+    "dwcp_pba_drifts_total" Counter "Lasting shifts of a link's capacity or RTT.";
+    "dwcp_pba_etas_total" Counter "Successful transfers, by whether they ended inside the interval of one of their ETAs.";
+    "dwcp_pba_forecast_bytes_per_second" Gauge "Forecast of a link's capacity over the prediction horizon: the median and the ends of its interval.";
+    "dwcp_pba_measured_bytes_per_second" Gauge "Rate of a busy link on the wire, over about 20 seconds.";
     "dwcp_ass_sync_latency_seconds" Summary "Time from a gossip request to its complete response, over the last 512 exchanges.";
     "dwcp_ass_sync_duration_seconds" Histogram "Time from a gossip request to its complete response, as a histogram for aggregation across nodes.";
     "dwcp_ass_exchanges_total" Counter "Gossip requests, by whether the response arrived before the next request.";
@@ -194,6 +204,11 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_transport_active_streams",
     "dwcp_link_capacity_bytes_per_second",
     "dwcp_ml_gain_ratio",
+    "dwcp_pba_prediction_accuracy",
+    "dwcp_pba_prediction_skill",
+    "dwcp_pba_prediction_coverage",
+    "dwcp_pba_forecast_bytes_per_second",
+    "dwcp_pba_measured_bytes_per_second",
     "dwcp_ass_sync_latency_seconds",
     "dwcp_ass_sync_duration_seconds",
     "dwcp_ass_exchanges_total",

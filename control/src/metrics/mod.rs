@@ -9,5 +9,6 @@ mod incoming;
 mod models;
 mod node;
 mod page;
+mod prediction;
 
 pub(crate) use collector::render;

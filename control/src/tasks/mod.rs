@@ -5,6 +5,7 @@ mod gossip;
 pub(crate) mod ipc;
 mod models;
 pub(crate) mod monitor;
+pub(crate) mod prediction;
 pub(crate) mod training;
 
 use std::sync::Arc;
@@ -21,5 +22,6 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(models::run(Arc::clone(app)));
+    tokio::spawn(prediction::run(Arc::clone(app)));
     tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(notifier)));
 }

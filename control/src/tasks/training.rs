@@ -83,12 +83,12 @@ fn run(app: &Arc<App>, request: &Request) -> anyhow::Result<TrainingResult> {
 }
 
 /// Writes the records that a component keeps in memory or in the store to `directory`.
-fn write_training_data(_app: &App, component: Component, _directory: &Path) -> io::Result<()> {
+fn write_training_data(app: &App, component: Component, directory: &Path) -> io::Result<()> {
     match component {
         // The selector's log is already there.
         Component::Compression => Ok(()),
 
-        Component::Predictor => Ok(()),
+        Component::Predictor => app.predictions.write_traces(directory).map(drop),
 
         Component::Allocator => Ok(()),
     }

@@ -61,6 +61,7 @@ mod path_text;
 pub mod paths;
 mod peers;
 mod ping;
+mod prediction;
 mod problem;
 mod safeguards;
 mod schema;
@@ -114,6 +115,10 @@ pub use node::{
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH};
 pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats};
 pub use ping::PingResponse;
+pub use prediction::{
+    EtaBasis, ForecastScores, LinkForecast, PredictionStats, RateForecast, RateTrace, RateTraceList,
+    TransferEta,
+};
 pub use problem::Problem;
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};

@@ -19,8 +19,10 @@ pub const METRICS: &str = "/metrics";
 pub const STATUS: &str = "/api/v1/dwcp/status";
 /// The [`crate::Stats`] document.
 pub const STATS: &str = "/api/v1/dwcp/stats";
-/// Route pattern of one subsystem's statistics: transport, compression, sync or consensus.
+/// Route pattern of one subsystem's statistics: transport, compression, prediction, sync or consensus.
 pub const STATS_PATTERN: &str = "/api/v1/dwcp/stats/{component}";
+/// The [`crate::RateTraceList`] document.
+pub const PREDICTION_TRACES: &str = "/api/v1/dwcp/prediction/traces";
 /// The [`crate::FlowList`] document.
 pub const FLOWS: &str = "/api/v1/dwcp/flows";
 /// The [`crate::KernelReport`] document.
@@ -187,7 +189,7 @@ pub const ALL: [&str; 42] = [
     CLUSTER_STATE,
 ];
 
-const NEWER: &[&str] = &[MODELS, RETRAIN];
+const NEWER: &[&str] = &[PREDICTION_TRACES, MODELS, RETRAIN];
 
 /// All routes without parameters.
 pub fn fixed() -> impl Iterator<Item = &'static str> {

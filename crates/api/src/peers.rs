@@ -45,6 +45,9 @@ pub struct PeerStats {
     /// Measurements of the network path; null if nothing has been sent yet.
     #[serde(default)]
     pub path: Option<PeerPath>,
+    /// The forecast of the path's capacity towards the peer; absent if it is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forecast: Option<crate::RateForecast>,
 }
 
 /// The latest measurements of the network path to a peer, taken at this node.

@@ -238,6 +238,9 @@ pub struct Transfer {
     pub ratio: Option<f64>,
     /// Seconds left at this rate; null until known.
     pub eta_seconds: Option<u64>,
+    /// The predicted time left, with its interval; absent unless the transfer is running and its size is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eta: Option<crate::TransferEta>,
     /// When it was accepted.
     pub created_at: Timestamp,
     /// When the dataplane first started it.

@@ -9,6 +9,7 @@ mod members;
 mod node;
 mod path;
 mod ports;
+mod prediction;
 mod programs;
 mod safeguards;
 mod signals;

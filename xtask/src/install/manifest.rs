@@ -151,6 +151,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/delta.md",
     "docs/design/ebpf.md",
     "docs/design/engine.md",
+    "docs/design/predictor.md",
     "docs/design/rate-control.md",
     "docs/design/rdma.md",
     "docs/design/resume.md",
@@ -166,6 +167,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/bandwidth.md",
     "docs/guide/cluster.md",
     "docs/guide/compression.md",
+    "docs/guide/forecasts.md",
     "docs/guide/install.md",
     "docs/guide/learning.md",
     "docs/guide/migration.md",
@@ -179,6 +181,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/tunnels.md",
     "docs/limits.md",
     "docs/openapi.json",
+    "docs/models/predictor.md",
     "docs/runbook.md",
     "docs/testing.md",
 ];

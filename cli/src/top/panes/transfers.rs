@@ -32,7 +32,12 @@ pub(super) fn table(transfers: &[Transfer], incoming: &[IncomingTransfer]) -> St
             plain(&transfer.peer),
             if has_share { gauge(share) } else { units::bytes(counts.bytes_done) },
             if is_active { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() },
-            transfer.eta_seconds.filter(|_| is_active).map_or_else(|| "-".to_owned(), units::seconds),
+            transfer
+                .eta
+                .map(|eta| eta.seconds.round() as u64)
+                .or(transfer.eta_seconds)
+                .filter(|_| is_active)
+                .map_or_else(|| "-".to_owned(), units::seconds),
             transfer.title().to_string(),
         ]);
     }

@@ -196,7 +196,7 @@ fn paused_job_has_no_rate_or_eta() {
         (TransferState::Interrupted, 0, None),
     ] {
         record.state = state;
-        let document = record.document(LiveStats { rate_bytes_per_s: 10 }, 0);
+        let document = record.document(LiveStats { rate_bytes_per_s: 10, ..LiveStats::default() }, 0);
         assert_eq!((document.rate_bytes_per_s, document.eta_seconds), (rate, eta), "{state:?}");
     }
 }

@@ -8,6 +8,7 @@ mod https;
 mod incoming;
 mod models;
 mod node;
+mod prediction;
 mod reports;
 mod streams;
 #[cfg(test)]

@@ -1,0 +1,152 @@
+//! The links that have a forecast, and the stored state of one link.
+use std::collections::VecDeque;
+use std::fmt::{self, Write};
+
+use dwcp_api::Direction;
+use dwcp_learn::predictor::{Event, Model, Sample, Series, Settings};
+use serde::{Deserialize, Serialize};
+
+/// One direction of the path to a peer, or of this site's own connection.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Link {
+    Uplink,
+    Downlink,
+    ToPeer(String),
+    FromPeer(String),
+}
+
+/// The measurements and the forecasting state of a link.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct LinkHistory {
+    pub(super) series: Series,
+    pub(super) is_datacenter: bool,
+    /// The measured bins, for export and retraining. It reaches further back than `prediction.history_window`.
+    trace: VecDeque<TracePoint>,
+    /// Whether the last update exceeded its time limit.
+    #[serde(skip)]
+    pub(super) is_overrun: bool,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct TracePoint {
+    /// The start of the bin in Unix time.
+    #[serde(rename = "t")]
+    time_s: f64,
+    #[serde(rename = "r")]
+    bytes_per_s: u64,
+}
+
+/// The result of one tick of a link.
+pub(super) struct Update {
+    pub(super) events: Vec<Event>,
+    /// Whether a measured bin was completed, and so a new forecast was made.
+    pub(super) has_new_bin: bool,
+}
+
+impl Link {
+    /// The path that a job's payload takes.
+    pub(super) fn of_job(direction: Direction, peer: &str) -> Self {
+        match direction {
+            Direction::Send => Self::ToPeer(peer.to_owned()),
+            Direction::Fetch => Self::FromPeer(peer.to_owned()),
+        }
+    }
+
+    /// The inverse of `to_string`.
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        match name.split_once('-') {
+            Some(("to", peer)) => Some(Self::ToPeer(peer.to_owned())),
+            Some(("from", peer)) => Some(Self::FromPeer(peer.to_owned())),
+            None if name == "uplink" => Some(Self::Uplink),
+            None if name == "downlink" => Some(Self::Downlink),
+            Some(_) | None => None,
+        }
+    }
+
+    pub(super) fn peer(&self) -> Option<&str> {
+        match self {
+            Self::ToPeer(peer) | Self::FromPeer(peer) => Some(peer),
+            Self::Uplink | Self::Downlink => None,
+        }
+    }
+
+    /// The site's link in the same direction.
+    pub(super) fn site(&self) -> Self {
+        match self {
+            Self::Uplink | Self::ToPeer(_) => Self::Uplink,
+            Self::Downlink | Self::FromPeer(_) => Self::Downlink,
+        }
+    }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Uplink => formatter.write_str("uplink"),
+            Self::Downlink => formatter.write_str("downlink"),
+            Self::ToPeer(peer) => write!(formatter, "to-{peer}"),
+            Self::FromPeer(peer) => write!(formatter, "from-{peer}"),
+        }
+    }
+}
+
+impl LinkHistory {
+    pub(super) fn new() -> Self {
+        let series = Series::new(Settings::default()).expect("the default settings are valid");
+        Self { series, is_datacenter: false, trace: VecDeque::new(), is_overrun: false }
+    }
+
+    /// Applies `prediction.*`. Returns whether the settings changed.
+    pub(super) fn configure(&mut self, config: &dwcp_config::Prediction, model: Option<&Model>) -> bool {
+        let settings = Settings {
+            bin_s: config.update_interval.as_secs_f64(),
+            history_s: config.history_window.as_secs_f64(),
+            horizon_s: config.prediction_horizon.as_secs_f64(),
+            confidence: config.confidence_level.0,
+            sequence_length: config.sequence_length(self.is_datacenter).into(),
+            ..Settings::default()
+        };
+        if settings == *self.series.settings() {
+            return false;
+        }
+        // The configuration has narrower limits than a series, so its values are always accepted.
+        let Ok(series) = self.series.with_settings(settings, model) else { return false };
+        self.series = series;
+        true
+    }
+
+    /// Completes the open bin if it is over, and adds `samples`.
+    pub(super) fn update(&mut self, now_s: f64, samples: &[Sample], model: Option<&Model>) -> Update {
+        let before = self.series.bins().next_back();
+        let mut events = self.series.advance(now_s, model);
+        for &sample in samples {
+            events.extend(self.series.observe(now_s, sample, model));
+        }
+        let new_bin = self.series.bins().next_back().filter(|&bin| Some(bin) != before);
+        if let Some(bin) = new_bin {
+            let time_s = bin.number as f64 * self.series.settings().bin_s;
+            self.trace.drain(..(self.trace.len() + 1).saturating_sub(TRACE_BINS_MAX));
+            // A change of settings can complete a bin for the second time.
+            self.trace.pop_back_if(|last| last.time_s == time_s);
+            self.trace.push_back(TracePoint { time_s, bytes_per_s: bin.rate as u64 });
+        }
+        Update { events, has_new_bin: new_bin.is_some() }
+    }
+
+    pub(super) fn trace_bins(&self) -> usize {
+        self.trace.len()
+    }
+
+    /// The last `bins_max` bins as lines of `seconds Mbit/s`.
+    pub(super) fn trace_text(&self, bins_max: usize) -> String {
+        let mut text = String::from("# seconds Mbit/s\n");
+        for point in self.trace.iter().skip(self.trace.len().saturating_sub(bins_max)) {
+            let megabits = point.bytes_per_s as f64 * 8.0 / 1e6;
+            writeln!(text, "{} {megabits}", point.time_s).expect("writing to a string cannot fail");
+        }
+        text
+    }
+}
+
+/// With the default bins, this is 83 hours of a full link.
+const TRACE_BINS_MAX: usize = 10_000;

@@ -1,0 +1,101 @@
+//! Turns the counters of running transfers into rates.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_api::{Counts, IncomingDirection, IncomingTransfer};
+use dwcp_learn::predictor::RecentRate;
+
+use super::link::Link;
+use super::sampling::{Load, Traffic};
+use crate::jobs::RunningJob;
+
+/// The running jobs as of the last tick.
+#[derive(Default)]
+pub(super) struct Progress {
+    jobs: BTreeMap<u64, JobProgress>,
+    uptime: Duration,
+}
+
+pub(super) struct JobProgress {
+    pub(super) job: RunningJob,
+    pub(super) link: Link,
+    /// Bytes per second before compression. It restarts with each attempt and each change of the job's options.
+    pub(super) rate: RecentRate,
+}
+
+/// A transfer that a peer has started.
+#[derive(Debug, Clone)]
+pub(crate) struct IncomingFlow {
+    pub(super) link: Link,
+    pub(super) bytes_per_s: f64,
+    pub(super) wire_ratio: f64,
+}
+
+impl Progress {
+    /// Replaces the jobs, and returns the traffic of those that also ran at the previous tick.
+    pub(super) fn update(&mut self, jobs: Vec<RunningJob>, uptime: Duration) -> Vec<Traffic> {
+        let elapsed_s = uptime.saturating_sub(std::mem::replace(&mut self.uptime, uptime)).as_secs_f64();
+        let mut previous = std::mem::take(&mut self.jobs);
+        let mut traffic = Vec::new();
+        for job in jobs {
+            let link = Link::of_job(job.request.direction, &job.request.peer);
+            let before = previous.remove(&job.id).filter(|before| {
+                before.job.attempt == job.attempt && Arc::ptr_eq(&before.job.request, &job.request)
+            });
+            let mut rate = before.as_ref().map(|before| before.rate).unwrap_or_default();
+            if let Some(before) = before.filter(|_| elapsed_s > 0.0 && !job.is_finishing) {
+                let per_second = |now: u64, before: u64| now.saturating_sub(before) as f64 / elapsed_s;
+                let plain = per_second(job.counts.bytes_moved, before.job.counts.bytes_moved);
+                let wire = per_second(job.counts.bytes_wire, before.job.counts.bytes_wire);
+                let is_greedy = rate.samples() >= STARTUP_SAMPLES
+                    && !job.request.is_stream()
+                    && plain > 0.0
+                    && wire >= GREEDY_WIRE_RATIO_MIN * plain;
+                let load = match job.is_capped {
+                    false if is_greedy => Load::Full,
+                    true if job.request.options.bandwidth_limit.is_empty() => Load::SiteCapped,
+                    false | true => Load::Partial,
+                };
+                rate.push(plain);
+                traffic.push(Traffic { link: link.clone(), plain, wire, load });
+            }
+            self.jobs.insert(job.id, JobProgress { job, link, rate });
+        }
+        traffic
+    }
+
+    pub(super) fn jobs(&self) -> impl Iterator<Item = &JobProgress> {
+        self.jobs.values()
+    }
+}
+
+impl IncomingFlow {
+    pub(crate) fn new(transfer: &IncomingTransfer) -> Self {
+        let link = match transfer.direction {
+            IncomingDirection::Receive => Link::FromPeer(transfer.peer.clone()),
+            IncomingDirection::Serve => Link::ToPeer(transfer.peer.clone()),
+        };
+        Self { link, bytes_per_s: transfer.rate_bytes_per_s as f64, wire_ratio: wire_ratio(&transfer.counts) }
+    }
+
+    /// The peer may have set a rate limit, so the flow is never taken for greedy.
+    pub(super) fn traffic(&self) -> Traffic {
+        let (plain, wire) = (self.bytes_per_s, self.bytes_per_s * self.wire_ratio);
+        Traffic { link: self.link.clone(), plain, wire, load: Load::Partial }
+    }
+}
+
+/// Bytes on the wire per byte of payload. Bytes in flight are counted only on the wire, hence the upper limit.
+pub(super) fn wire_ratio(counts: &Counts) -> f64 {
+    if counts.bytes_moved == 0 {
+        1.0
+    } else {
+        (counts.bytes_wire as f64 / counts.bytes_moved as f64).min(1.01)
+    }
+}
+
+/// A job is taken to be in slow start for this many seconds.
+pub(super) const STARTUP_SAMPLES: u32 = 2;
+/// A job that compresses better than this is probably limited by a disk or a CPU.
+const GREEDY_WIRE_RATIO_MIN: f64 = 1.0 / 8.0;

@@ -1,0 +1,152 @@
+//! Decides what one second of traffic shows about each link.
+//!
+//! Only a full path shows its capacity. Any other rate is a lower bound, so that a configured limit or a slow disk
+//! cannot make a link look slow. Paths that hold each other back measure the site's link instead of their own.
+use std::collections::BTreeMap;
+
+use dwcp_api::{PathLimit, PathMode, PeerPath};
+use dwcp_config::{Config, Schedule};
+use dwcp_learn::predictor::Sample;
+
+use super::link::Link;
+use crate::util::{Now, week_time};
+
+/// The traffic of one transfer in the last second, in bytes per second.
+#[derive(Debug, Clone)]
+pub(super) struct Traffic {
+    pub(super) link: Link,
+    pub(super) plain: f64,
+    pub(super) wire: f64,
+    /// `Full` if the transfer is greedy, which means that this node knows of no limit but the network.
+    pub(super) load: Load,
+}
+
+/// The state of one busy link in the last second.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct Reading {
+    /// Bytes per second before compression.
+    pub(super) plain: f64,
+    pub(super) wire: f64,
+    pub(super) load: Load,
+    /// The mode in the dataplane's last report on the path, if there is one.
+    pub(super) is_datacenter: Option<bool>,
+    rtt_min_us: Option<u32>,
+}
+
+/// The limit of a link's rate, ordered from the most to the least informative.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Load {
+    /// The link's own capacity.
+    Full,
+    /// The capacity of the site's link, which the path shares with others.
+    SiteFull,
+    /// A rate limit of the node or of its jobs, whose bandwidth other paths can take over.
+    SiteCapped,
+    /// Anything else, such as a disk, the peer's rate limit or slow start.
+    #[default]
+    Partial,
+}
+
+/// The inputs besides the traffic.
+pub(super) struct Context<'a> {
+    pub(super) paths: &'a BTreeMap<String, PeerPath>,
+    pub(super) config: &'a Config,
+    pub(super) now: Now,
+    /// The expected capacity of a link, if it was ever measured.
+    pub(super) capacity: &'a dyn Fn(&Link) -> Option<f64>,
+}
+
+/// The readings of all links that have a running transfer.
+pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link, Reading> {
+    let mut readings: BTreeMap<Link, Reading> = BTreeMap::new();
+    for transfer in traffic {
+        let reading = readings.entry(transfer.link.clone()).or_default();
+        reading.plain += transfer.plain;
+        reading.wire += transfer.wire;
+        reading.load = reading.load.min(transfer.load);
+    }
+    for (link, reading) in &mut readings {
+        let path = link.peer().and_then(|peer| context.paths.get(peer));
+        reading.is_datacenter = path.map(|path| path.mode == PathMode::Datacenter);
+        if let Link::ToPeer(peer) = link {
+            reading.apply_report(path, peer, context);
+        }
+    }
+    for site in [Link::Uplink, Link::Downlink] {
+        let reading = read_site(&site, &mut readings, context);
+        readings.extend(reading.map(|reading| (site, reading)));
+    }
+    readings
+}
+
+/// Sums the paths of one direction. A full path that is neither alone nor at its own capacity is limited by the site.
+fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context<'_>) -> Option<Reading> {
+    let mut paths: Vec<_> = paths.iter_mut().filter(|(link, _)| link.site() == *site).collect();
+    let mut total = Reading {
+        plain: paths.iter().map(|(_, path)| path.plain).sum(),
+        wire: paths.iter().map(|(_, path)| path.wire).sum(),
+        is_datacenter: Some(paths.iter().all(|(_, path)| path.is_datacenter == Some(true))),
+        ..Reading::default()
+    };
+    for (link, path) in paths.iter_mut().filter(|(_, path)| path.load == Load::Full) {
+        let is_alone = path.wire >= ALONE_SHARE * total.wire;
+        if !is_alone && (context.capacity)(link).is_none_or(|own| path.wire < REACHED_SHARE * own) {
+            (path.load, total.load) = (Load::SiteFull, Load::Full);
+        }
+    }
+    (!paths.is_empty()).then_some(total)
+}
+
+impl Reading {
+    /// The samples for the link's series.
+    pub(super) fn samples(&self) -> Vec<Sample> {
+        let rate = match self.load {
+            Load::Full => Some(Sample::Capacity(self.wire)),
+            Load::SiteFull | Load::SiteCapped | Load::Partial => {
+                (self.wire > 0.0).then_some(Sample::LowerBound(self.wire))
+            }
+        };
+        rate.into_iter().chain(self.rtt_min_us.map(|rtt_us| Sample::Rtt(rtt_us.into()))).collect()
+    }
+
+    /// Replaces the transfers' own view with the rate controller's, which knows whether the path is full. Short paths
+    /// and RDMA have no such verdict, so they count as full while a transfer is greedy.
+    fn apply_report(&mut self, path: Option<&PeerPath>, peer: &str, context: &Context<'_>) {
+        let (config, now) = (context.config, context.now);
+        let is_set = |schedule: &Schedule| schedule.limit_at(week_time(now.unix_ms / 1000)).is_some();
+        let is_peer_capped =
+            config.peers.iter().any(|other| other.name == peer && is_set(&other.bandwidth_limit));
+        let is_recent =
+            |path: &&PeerPath| now.unix_ms.abs_diff(path.measured_at.unix_ms()) <= REPORT_AGE_MS_MAX;
+        let Some(path) = path.filter(is_recent).filter(|path| path.limit != PathLimit::Unknown) else {
+            let transport = &config.transport;
+            if is_peer_capped || is_set(&transport.bandwidth_limit) || transport.pacing_rate.bytes_per_s() > 0
+            {
+                self.load = if is_peer_capped { Load::Partial } else { Load::SiteCapped };
+            }
+            return;
+        };
+        self.wire = path.delivered_bytes_per_s as f64;
+        self.rtt_min_us = (path.mode == PathMode::Internet).then_some(path.rtt_min_us);
+        self.load = match path.limit {
+            PathLimit::Queue | PathLimit::Loss | PathLimit::Room | PathLimit::Losses => Load::Full,
+            PathLimit::Short | PathLimit::Unknown => self.load,
+            PathLimit::Configured if !is_peer_capped => Load::SiteCapped,
+            PathLimit::Demand if self.load == Load::SiteCapped => Load::SiteCapped,
+            // A silent path may be a stalled peer, so it does not show a capacity of 0.
+            PathLimit::Configured
+            | PathLimit::Searching
+            | PathLimit::Demand
+            | PathLimit::Receiver
+            | PathLimit::Buffer
+            | PathLimit::Silent => Load::Partial,
+        };
+    }
+}
+
+/// A path with this share of the site's traffic counts as the only busy one.
+const ALONE_SHARE: f64 = 0.9;
+/// A path with this share of its expected capacity is not held back by the others.
+const REACHED_SHARE: f64 = 0.85;
+/// The dataplane reports a busy path about once a second, and a silent one every two seconds.
+const REPORT_AGE_MS_MAX: u64 = 5000;

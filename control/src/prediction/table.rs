@@ -1,0 +1,288 @@
+//! The histories of all links: it feeds them once a second, and answers with the forecasts that the gate has chosen.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use dwcp_api::{
+    ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, RateTrace, TransferEta,
+};
+use dwcp_config::Config;
+use dwcp_learn::gate::{Fallback, Losses, Source};
+use dwcp_learn::predictor::{Event, Evidence, Forecast, Model, Prediction, Scores, Signal, Summary};
+
+use super::eta::{self, Calibrations, Etas};
+use super::link::{Link, LinkHistory};
+use super::progress::{IncomingFlow, Progress};
+use super::sampling::{self, Reading};
+use crate::jobs::{Completion, RunningJob};
+use crate::util::{Histogram, Now};
+
+/// The node's traffic at one tick.
+pub(crate) struct Observation<'a> {
+    pub(crate) now: Now,
+    pub(crate) config: &'a Config,
+    pub(crate) jobs: Vec<RunningJob>,
+    pub(crate) completions: Vec<Completion>,
+    pub(crate) incoming: Vec<IncomingFlow>,
+    /// The dataplane's last report for each peer.
+    pub(crate) paths: BTreeMap<String, PeerPath>,
+}
+
+/// The model that runs, and the gate's choice.
+#[derive(Clone, Copy)]
+pub(crate) struct ActiveModel<'a> {
+    pub(crate) model: &'a Model,
+    pub(crate) id: &'a str,
+    pub(crate) source: Source,
+}
+
+/// The outputs of one tick, for the job table and the gate.
+#[derive(Debug, Default)]
+pub(crate) struct TickResult {
+    pub(crate) etas: BTreeMap<u64, TransferEta>,
+    /// The source of each new forecast, or the reason why the heuristic took the model's place.
+    pub(crate) decisions: Vec<Result<Source, Fallback>>,
+    pub(crate) losses: Vec<Losses>,
+    /// Whether a link has changed so much that the gate's evidence no longer holds.
+    pub(crate) has_drifted: bool,
+}
+
+/// The state that differs from the files.
+#[derive(Default)]
+pub(super) struct Unsaved {
+    pub(super) links: BTreeSet<Link>,
+    pub(super) calibrations: bool,
+}
+
+pub(super) struct Table {
+    pub(super) unsaved: Unsaved,
+    config: dwcp_config::Prediction,
+    links: Links,
+    model_id: Option<String>,
+    progress: Progress,
+    etas: Etas,
+    scores: Scores,
+    datacenter_predictions: u64,
+    internet_predictions: u64,
+    drifts: u64,
+    latency: Histogram,
+}
+
+/// The histories, and the rule whose forecasts are used.
+struct Links {
+    histories: BTreeMap<Link, LinkHistory>,
+    source: Source,
+}
+
+impl Table {
+    pub(super) fn new(
+        config: &dwcp_config::Prediction,
+        histories: BTreeMap<Link, LinkHistory>,
+        calibrations: Calibrations,
+        latency: Histogram,
+    ) -> Self {
+        Self {
+            unsaved: Unsaved::default(),
+            config: config.clone(),
+            links: Links { histories, source: Source::Heuristic },
+            model_id: None,
+            progress: Progress::default(),
+            etas: Etas::new(calibrations),
+            scores: Scores::default(),
+            datacenter_predictions: 0,
+            internet_predictions: 0,
+            drifts: 0,
+            latency,
+        }
+    }
+
+    pub(super) fn handle_tick(
+        &mut self,
+        observation: Observation<'_>,
+        active: Option<ActiveModel<'_>>,
+    ) -> TickResult {
+        let Observation { now, config, jobs, completions, incoming, paths } = observation;
+        self.config.clone_from(&config.prediction);
+        self.links.source = active.map_or(Source::Heuristic, |active| active.source);
+        self.model_id = active.map(|active| active.id.to_owned());
+        for completion in completions {
+            self.unsaved.calibrations |= self.etas.handle_completion(completion);
+        }
+        let mut traffic = self.progress.update(jobs, now.uptime);
+        traffic.extend(incoming.iter().map(IncomingFlow::traffic));
+        let capacity = |link: &Link| Some(self.links.capacity(link, 0.0, now)?.median);
+        let readings =
+            sampling::read(&traffic, &sampling::Context { paths: &paths, config, now, capacity: &capacity });
+        self.etas.handle_readings(&readings);
+        self.add_and_remove_links(&readings, config);
+        let mut result = TickResult::default();
+        for link in self.links.histories.keys().cloned().collect::<Vec<_>>() {
+            self.update_link(&link, readings.get(&link), now, active.map(|active| active.model), &mut result);
+        }
+        let links = &self.links;
+        let capacity = |link: &Link, horizon_s| {
+            links.histories.get(link).filter(|history| history.trace_bins() >= ETA_BINS_MIN)?;
+            links.capacity(link, horizon_s, now)
+        };
+        result.etas = self.etas.issue(&eta::Context {
+            progress: &self.progress,
+            incoming: &incoming,
+            uptime: now.uptime,
+            confidence: self.config.confidence_level.0,
+            capacity: &capacity,
+        });
+        result
+    }
+
+    /// A link begins with its first traffic, and ends when its peer is removed from the configuration.
+    fn add_and_remove_links(&mut self, readings: &BTreeMap<Link, Reading>, config: &Config) {
+        for link in readings.keys() {
+            self.links.histories.entry(link.clone()).or_insert_with(LinkHistory::new);
+        }
+        let peers: BTreeSet<&str> = config.peers.iter().map(|peer| peer.name.as_str()).collect();
+        let is_removed =
+            |link: &Link, _: &mut LinkHistory| link.peer().is_some_and(|peer| !peers.contains(peer));
+        self.unsaved.links.extend(self.links.histories.extract_if(.., is_removed).map(|(link, _)| link));
+    }
+
+    fn update_link(
+        &mut self,
+        link: &Link,
+        reading: Option<&Reading>,
+        now: Now,
+        model: Option<&Model>,
+        result: &mut TickResult,
+    ) {
+        let Some(history) = self.links.histories.get_mut(link) else { return };
+        history.is_datacenter =
+            reading.and_then(|reading| reading.is_datacenter).unwrap_or(history.is_datacenter);
+        let is_reconfigured = history.configure(&self.config, model);
+        let started = Instant::now();
+        let update = history.update(seconds(now), &reading.map(Reading::samples).unwrap_or_default(), model);
+        if is_reconfigured || reading.is_some() || update.has_new_bin {
+            self.unsaved.links.insert(link.clone());
+        }
+        if update.has_new_bin {
+            self.latency.observe(started.elapsed());
+            history.is_overrun = started.elapsed() > UPDATE_TIME_MAX;
+            *if history.is_datacenter {
+                &mut self.datacenter_predictions
+            } else {
+                &mut self.internet_predictions
+            } += 1;
+            let prediction = self.links.predict(link, self.config.prediction_horizon.as_secs_f64(), now);
+            result.decisions.extend(prediction.map(|prediction| self.links.decide(&prediction)));
+        }
+        for event in update.events {
+            match event {
+                Event::Scored(outcome) => {
+                    self.scores.record(outcome);
+                    result.losses.extend(outcome.losses());
+                }
+                Event::Drift(shift) => {
+                    self.drifts += 1;
+                    result.has_drifted |= shift.is_severe();
+                    let signal = if shift.signal == Signal::Rate { "capacity" } else { "rtt" };
+                    let (link, ratio) = (link.to_string(), (shift.ratio * 1000.0).round() / 1000.0);
+                    tracing::info!(component = "prediction", link, signal, ratio, "Link has shifted");
+                }
+            }
+        }
+    }
+
+    pub(super) fn forecast(&self, link: &Link, horizon: Duration, now: Now) -> Option<RateForecast> {
+        let prediction = self.links.predict(link, horizon.as_secs_f64(), now)?;
+        let decision = self.links.decide(&prediction);
+        let source = decision.unwrap_or(Source::Heuristic);
+        let Forecast { median, low, high } = prediction.select(source);
+        Some(RateForecast {
+            bytes_per_s: median.round() as u64,
+            low_bytes_per_s: low as u64,
+            high_bytes_per_s: high.ceil() as u64,
+            confidence: self.config.confidence_level.0,
+            horizon_seconds: horizon.as_secs(),
+            lower_bound: prediction.evidence == Evidence::LowerBound,
+            age_seconds: prediction.age_s as u64,
+            source: source.name().to_owned(),
+            model: self.model_id.clone().filter(|_| source == Source::Model),
+            fallback: decision.err().map(|reason| reason.name().to_owned()),
+        })
+    }
+
+    pub(super) fn stats(&self, now: Now) -> PredictionStats {
+        let scores = |source| {
+            let Summary { accuracy, skill, coverage, outcomes } = self.scores.summary(source)?;
+            Some(ForecastScores { accuracy, skill, coverage, forecasts: outcomes as u64 })
+        };
+        let link = |(link, history): (&Link, &LinkHistory)| LinkForecast {
+            name: link.to_string(),
+            measured_bytes_per_s: self.etas.measured(link).map(|rate| rate as u64),
+            bins: history.trace_bins() as u64,
+            forecast: self.forecast(link, self.config.prediction_horizon, now),
+        };
+        PredictionStats {
+            schema: PredictionStats::SCHEMA,
+            source: self.links.source.name().to_owned(),
+            model: self.model_id.clone(),
+            datacenter_predictions: self.datacenter_predictions,
+            internet_predictions: self.internet_predictions,
+            drifts: self.drifts,
+            heuristic_scores: scores(Source::Heuristic),
+            model_scores: self.model_id.as_ref().and_then(|_| scores(Source::Model)),
+            etas_scored: self.etas.scored,
+            etas_covered: self.etas.covered,
+            links: self.links.histories.iter().map(link).collect(),
+        }
+    }
+
+    pub(super) fn traces(&self) -> Vec<RateTrace> {
+        let measured = || self.links.histories.iter().filter(|(_, history)| history.trace_bins() >= 2);
+        let bins_max = EXPORT_BINS_MAX / measured().count().max(1);
+        measured()
+            .map(|(link, history)| RateTrace { name: link.to_string(), text: history.trace_text(bins_max) })
+            .collect()
+    }
+
+    pub(super) fn history(&self, link: &Link) -> Option<&LinkHistory> {
+        self.links.histories.get(link)
+    }
+
+    pub(super) fn calibrations(&self) -> &Calibrations {
+        &self.etas.calibrations
+    }
+}
+
+impl Links {
+    fn predict(&self, link: &Link, horizon_s: f64, now: Now) -> Option<Prediction> {
+        let history = self.histories.get(link)?;
+        let prediction = history.series.forecast(seconds(now), horizon_s)?;
+        Some(if history.is_overrun {
+            Prediction { learned: Err(Fallback::Overrun), ..prediction }
+        } else {
+            prediction
+        })
+    }
+
+    /// The chosen forecast, unless it is only a lower bound.
+    fn capacity(&self, link: &Link, horizon_s: f64, now: Now) -> Option<Forecast> {
+        let prediction = self.predict(link, horizon_s, now)?;
+        (prediction.evidence == Evidence::Capacity).then(|| prediction.select(self.source))
+    }
+
+    fn decide(&self, prediction: &Prediction) -> Result<Source, Fallback> {
+        match self.source {
+            Source::Heuristic => Ok(Source::Heuristic),
+            Source::Model => prediction.learned.map(|_| Source::Model),
+        }
+    }
+}
+
+fn seconds(now: Now) -> f64 {
+    now.unix_ms as f64 / 1000.0
+}
+
+/// With fewer bins, a link's interval is wider than that of its recent rate, so ETAs do not use it.
+const ETA_BINS_MIN: usize = 4;
+/// After a slower update, the heuristic forecasts that link until its next bin.
+const UPDATE_TIME_MAX: Duration = Duration::from_millis(100);
+/// This keeps a response with all traces below the client's limit of 64 MiB.
+const EXPORT_BINS_MAX: usize = 1_000_000;

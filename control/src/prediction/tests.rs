@@ -1,0 +1,317 @@
+//! Tests of forecasts and ETAs on a simulated node, in virtual time.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dwcp_api::{
+    Counts, Direction, EtaBasis, PathLimit, PathMode, PathText, PeerPath, Timestamp, TransferEta,
+};
+use dwcp_config::Config;
+use dwcp_learn::gate::Source;
+use dwcp_learn::model::ModelFile;
+use dwcp_learn::predictor::{Model, SHIPPED};
+use tempfile::TempDir;
+
+use super::*;
+use crate::jobs::{Completion, JobRequest, RunningJob};
+
+const MB: f64 = 1e6;
+
+/// A node whose running jobs share one bottleneck equally.
+struct Node {
+    directory: TempDir,
+    predictions: Predictions,
+    config: Config,
+    model: Option<(Model, Source)>,
+    second: u64,
+    jobs: Vec<RunningJob>,
+    /// The verdict on every busy path.
+    limit: PathLimit,
+    wire_ratio: f64,
+}
+
+impl Node {
+    fn new() -> Self {
+        let peer = |name: &str| dwcp_config::Peer { name: name.into(), ..dwcp_config::Peer::default() };
+        let mut config = Config { peers: vec![peer("paris"), peer("rome")], ..Config::default() };
+        config.prediction.update_interval = Duration::from_secs(2);
+        config.prediction.prediction_horizon = Duration::from_secs(10);
+        let directory = TempDir::new().unwrap();
+        let predictions = Predictions::open(directory.path(), &config.prediction);
+        Self {
+            directory,
+            predictions,
+            config,
+            model: None,
+            second: 0,
+            jobs: Vec::new(),
+            limit: PathLimit::Queue,
+            wire_ratio: 1.0,
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now { uptime: Duration::from_secs(self.second), unix_ms: 1_800_000_000_000 + 1000 * self.second }
+    }
+
+    fn start(&mut self, direction: Direction, peer: &str, bytes: f64) -> u64 {
+        let request = JobRequest::from(
+            dwcp_api::TransferRequest {
+                direction,
+                peer: peer.to_owned(),
+                sources: vec![PathText::new("/a").unwrap()],
+                destination: PathText::new("/b").unwrap(),
+                options: dwcp_api::TransferOptions::default(),
+            }
+            .with_safeguards(dwcp_api::Safeguards::default()),
+        );
+        let id = 10 * self.second + self.jobs.len() as u64;
+        let counts = Counts { bytes_total: bytes as u64, ..Counts::default() };
+        let request = Arc::new(request);
+        self.jobs.push(RunningJob {
+            id,
+            attempt: 1,
+            request,
+            counts,
+            is_scanned: true,
+            is_finishing: false,
+            is_capped: false,
+        });
+        id
+    }
+
+    /// Runs one second at a wire rate.
+    fn tick(&mut self, rate: f64) -> TickResult {
+        self.second += 1;
+        let (now, each) = (self.now(), rate / self.jobs.len() as f64);
+        let mut paths: BTreeMap<String, PeerPath> = BTreeMap::new();
+        for job in &mut self.jobs {
+            job.counts.bytes_wire += each as u64;
+            job.counts.bytes_done += (each / self.wire_ratio) as u64;
+            job.counts.bytes_moved = job.counts.bytes_done;
+            if job.request.direction == Direction::Send {
+                let path = paths.entry(job.request.peer.clone()).or_insert_with(|| report(self.limit, now));
+                path.delivered_bytes_per_s += each as u64;
+            }
+        }
+        let done = self.jobs.extract_if(.., |job| job.counts.bytes_done >= job.counts.bytes_total);
+        let completions = done.map(|job| Completion { id: job.id, attempt: 1, uptime: now.uptime }).collect();
+        let (jobs, config) = (self.jobs.clone(), &self.config);
+        let model =
+            self.model.as_ref().map(|(model, source)| ActiveModel { model, id: "0123", source: *source });
+        self.predictions
+            .handle_tick(Observation { now, config, jobs, completions, incoming: Vec::new(), paths }, model)
+    }
+
+    /// Runs at a constant rate, and returns the last ETAs.
+    fn run(&mut self, seconds: usize, rate: f64) -> BTreeMap<u64, TransferEta> {
+        (0..seconds).map(|_| self.tick(rate).etas).last().unwrap()
+    }
+
+    fn forecast(&self, link: &str) -> Option<RateForecast> {
+        self.predictions.forecast(&Link::parse(link).unwrap(), Duration::from_secs(10), self.now())
+    }
+
+    #[track_caller]
+    fn assert_forecast(&self, link: &str, rate: f64, is_lower_bound: bool) {
+        let forecast = self.forecast(link).unwrap();
+        assert!((forecast.bytes_per_s as f64 / rate - 1.0).abs() < 0.05, "{forecast:?}");
+        assert_eq!(forecast.lower_bound, is_lower_bound, "{forecast:?}");
+    }
+}
+
+fn report(limit: PathLimit, now: Now) -> PeerPath {
+    PeerPath {
+        mode: PathMode::Internet,
+        limit,
+        rtt_us: 60_000,
+        rtt_min_us: 50_000,
+        resent_share: 0.0,
+        delivered_bytes_per_s: 0,
+        ceiling_bytes_per_s: None,
+        configured_bytes_per_s: None,
+        congestion: None,
+        busy_lanes: 8,
+        mode_transitions: 0,
+        measured_at: Timestamp::from_unix_ms(now.unix_ms),
+    }
+}
+
+#[track_caller]
+fn assert_eta(eta: TransferEta, seconds: f64, basis: EtaBasis) {
+    assert!((eta.seconds / seconds - 1.0).abs() < 0.1 && eta.basis == basis, "{eta:?}, not {seconds} s");
+    assert!(
+        eta.low_seconds < seconds && seconds < eta.high_seconds && eta.high_seconds < 3.0 * seconds,
+        "{eta:?}"
+    );
+}
+
+#[test]
+fn only_a_full_path_shows_its_capacity() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    node.limit = PathLimit::Configured;
+    node.run(10, MB);
+    node.assert_forecast("to-paris", MB, true);
+    node.limit = PathLimit::Room;
+    node.run(30, 10.0 * MB);
+    for limit in [
+        PathLimit::Configured,
+        PathLimit::Demand,
+        PathLimit::Receiver,
+        PathLimit::Searching,
+        PathLimit::Silent,
+    ] {
+        node.limit = limit;
+        node.run(10, MB);
+        node.assert_forecast("to-paris", 10.0 * MB, false);
+    }
+    node.assert_forecast("uplink", 10.0 * MB, true);
+    assert_eq!((node.forecast("to-rome"), node.forecast("downlink")), (None, None));
+}
+
+#[test]
+fn paths_that_are_full_together_measure_the_uplink() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    node.run(30, 10.0 * MB);
+    node.start(Direction::Send, "rome", 1e6 * MB);
+    node.run(30, 12.0 * MB);
+    node.assert_forecast("uplink", 12.0 * MB, false);
+    node.assert_forecast("to-paris", 10.0 * MB, false);
+    node.assert_forecast("to-rome", 6.0 * MB, true);
+}
+
+#[test]
+fn without_a_verdict_only_a_job_without_a_cap_shows_the_capacity() {
+    for (direction, link, limit) in [
+        (Direction::Fetch, "from-paris", PathLimit::Unknown),
+        (Direction::Send, "to-paris", PathLimit::Unknown),
+        (Direction::Send, "to-paris", PathLimit::Short),
+    ] {
+        let mut node = Node::new();
+        node.limit = limit;
+        node.start(direction, "paris", 1e6 * MB);
+        node.run(20, 10.0 * MB);
+        node.jobs[0].is_capped = true;
+        node.run(20, MB);
+        node.assert_forecast(link, 10.0 * MB, false);
+    }
+}
+
+#[test]
+fn an_eta_counts_compression_and_the_jobs_that_finish_first() {
+    for peer in ["paris", "rome"] {
+        let mut node = Node::new();
+        node.wire_ratio = 0.5;
+        let (short, long) = (
+            node.start(Direction::Send, "paris", 600.0 * MB),
+            node.start(Direction::Send, peer, 2600.0 * MB),
+        );
+        // Each job moves 10 MB of payload a second, and the long one twice that after the short one has ended.
+        let etas = node.run(20, 10.0 * MB);
+        assert_eta(etas[&short], 40.0, EtaBasis::Forecast);
+        assert_eta(etas[&long], 140.0, EtaBasis::Forecast);
+    }
+}
+
+#[test]
+fn a_new_job_starts_from_the_forecast_and_follows_its_rate_if_the_link_is_not_the_limit() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 300.0 * MB);
+    node.run(40, 10.0 * MB);
+    let id = node.start(Direction::Send, "paris", 1000.0 * MB);
+    node.limit = PathLimit::Receiver;
+    assert_eta(node.run(1, MB)[&id], 100.0, EtaBasis::Forecast);
+    assert_eta(node.run(19, MB)[&id], 980.0, EtaBasis::RecentRate);
+    node.jobs[0].is_scanned = false;
+    assert_eq!(node.run(1, MB), BTreeMap::new());
+}
+
+#[test]
+fn etas_on_a_varying_link_contain_the_outcome_and_are_scored() {
+    let mut node = Node::new();
+    let rate = |second: u64| {
+        let time = second as f64;
+        10.0 * MB * (0.4 * (time / 7.0).sin() + 0.4 * (time / 23.0).sin() + 0.3 * (time * time).sin()).exp()
+    };
+    let (mut issued, mut covered) = (0, 0);
+    for size in (0..40).map(|index| f64::from(100 + index % 5 * 100) * MB) {
+        let id = node.start(Direction::Send, "paris", size);
+        let mut etas = Vec::new();
+        while !node.jobs.is_empty() {
+            let eta = node.tick(rate(node.second)).etas.remove(&id);
+            etas.extend(eta.map(|eta| (node.second, eta)));
+        }
+        issued += etas.len();
+        let contains = |(second, eta): &&(u64, TransferEta)| {
+            (eta.low_seconds..=eta.high_seconds).contains(&((node.second - second) as f64))
+        };
+        covered += etas.iter().filter(contains).count();
+    }
+    assert!(issued as u64 > node.second * 9 / 10 && covered > issued * 9 / 10, "{covered} of {issued}");
+    let stats = node.predictions.stats(node.now());
+    assert!(stats.etas_scored == 40 && stats.etas_covered >= 34, "{stats:?}");
+    assert!(stats.heuristic_scores.unwrap().coverage > 0.85 && stats.model_scores.is_none(), "{stats:?}");
+}
+
+#[test]
+fn the_gate_chooses_the_source_and_receives_losses_and_drift() {
+    let mut node = Node::new();
+    node.model = Some((Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap(), Source::Heuristic));
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    let results: Vec<TickResult> = (0..60).map(|second| node.tick(f64::from(10 + second % 3) * MB)).collect();
+    assert!(results.iter().flat_map(|result| &result.losses).count() >= 20);
+    assert!(
+        results
+            .iter()
+            .flat_map(|result| &result.decisions)
+            .all(|decision| *decision == Ok(Source::Heuristic))
+    );
+    assert!(!results.iter().any(|result| result.has_drifted));
+    assert_eq!(node.forecast("to-paris").unwrap().source, "heuristic");
+    node.model.as_mut().unwrap().1 = Source::Model;
+    node.tick(10.0 * MB);
+    // An overloaded machine may exceed the time limit.
+    let forecast = node.forecast("to-paris").unwrap();
+    assert!(
+        forecast.model.as_deref() == Some("0123") || forecast.fallback.as_deref() == Some("overrun"),
+        "{forecast:?}"
+    );
+    assert!((0..20).any(|_| node.tick(MB).has_drifted));
+}
+
+#[test]
+fn measurements_survive_a_restart_unless_their_file_is_damaged_or_their_peer_removed() {
+    let mut node = Node::new();
+    for peer in ["paris", "rome"] {
+        node.start(Direction::Send, peer, 200.0 * MB);
+        node.run(25, 10.0 * MB);
+    }
+    let restart = |node: &mut Node| {
+        node.predictions.save().unwrap();
+        node.predictions = Predictions::open(node.directory.path(), &node.config.prediction);
+    };
+    let traces = node.predictions.traces();
+    restart(&mut node);
+    node.assert_forecast("to-paris", 10.0 * MB, false);
+    assert_eq!(node.predictions.traces(), traces);
+    let files = node.directory.path().join("prediction");
+    assert!(files.join("eta.json").exists());
+    std::fs::write(files.join("to-paris.json"), "{\"series\":").unwrap();
+    node.config.peers.pop();
+    node.tick(0.0);
+    restart(&mut node);
+    assert_eq!((node.forecast("to-paris"), node.forecast("to-rome")), (None, None));
+    assert!(node.forecast("uplink").is_some() && !files.join("to-rome.json").exists());
+}
+
+#[test]
+fn traces_have_one_line_for_each_bin_of_the_configured_length() {
+    let mut node = Node::new();
+    node.start(Direction::Send, "paris", 1e6 * MB);
+    node.run(6, MB);
+    let directory = node.directory.path().join("traces");
+    assert_eq!(node.predictions.write_traces(&directory).unwrap(), 1);
+    let text = std::fs::read_to_string(directory.join("to-paris.txt")).unwrap();
+    assert_eq!(text, "# seconds Mbit/s\n1800000002 8\n1800000004 8\n");
+}

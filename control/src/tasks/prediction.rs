@@ -1,0 +1,83 @@
+//! The prediction task. Once a second it passes the node's traffic to the predictor, and the results to the job table and
+//! the gate. It also stores the predictor's state.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_learn::gate::Source;
+use dwcp_learn::model::Component;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::app::App;
+use crate::prediction::{ActiveModel, IncomingFlow, Observation, TickResult};
+
+/// Runs until the process ends.
+pub(crate) async fn run(app: Arc<App>) {
+    // Storing has its own loop, so that a stalled disk cannot delay the ETAs.
+    tokio::join!(repeat(&app, TICK, tick), repeat(&app, SAVE_INTERVAL, save));
+}
+
+async fn repeat(app: &Arc<App>, period: Duration, work: fn(&App)) {
+    let mut interval = tokio::time::interval_at(Instant::now() + period, period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        interval.tick().await;
+        let app = Arc::clone(app);
+        // The runtime is shutting down, or the work has panicked and the panic hook has logged it.
+        if tokio::task::spawn_blocking(move || work(&app)).await.is_err_and(|error| error.is_cancelled()) {
+            return;
+        }
+    }
+}
+
+fn tick(app: &App) {
+    let (settings, choice) = (app.settings(), app.models.predictor());
+    let mut state = app.lock();
+    let now = app.now();
+    let observation = Observation {
+        now,
+        config: &settings.config,
+        jobs: state.jobs.running(),
+        completions: state.jobs.take_completions(),
+        incoming: state.incoming.running().map(IncomingFlow::new).collect(),
+        paths: state.peers.paths(),
+    };
+    drop(state);
+    let id = choice.loaded.as_ref().map(|loaded| loaded.file.id()).unwrap_or_default();
+    let model = choice.loaded.as_ref().map(|loaded| ActiveModel {
+        model: &loaded.model,
+        id: &id,
+        source: choice.source,
+    });
+    let result = app.predictions.handle_tick(observation, model);
+    app.lock().jobs.set_etas(&result.etas, now);
+    inform_gate(app, &id, result);
+}
+
+fn inform_gate(app: &App, model_id: &str, result: TickResult) {
+    for decision in result.decisions {
+        app.models.count_decisions(Component::Predictor, decision.unwrap_or(Source::Heuristic), 1);
+        if let Err(reason) = decision {
+            app.models.count_fallbacks(Component::Predictor, reason, 1);
+        }
+    }
+    for losses in result.losses {
+        app.models.record(Component::Predictor, model_id, losses);
+    }
+    if result.has_drifted {
+        app.models.record_drift(Component::Predictor);
+    }
+}
+
+/// Stores the predictor's state. A failure is only reported, because transfers do not depend on it.
+pub(crate) fn save(app: &App) {
+    if let Err(error) = app.predictions.save() {
+        let directory = app.files.state_dir.display();
+        let message = format!("cannot store the bandwidth measurements in {directory}: {error}");
+        tracing::warn!(component = "prediction", "{message}");
+        app.note_error("pba", "store", &message);
+    }
+}
+
+const TICK: Duration = Duration::from_secs(1);
+/// A crash loses the measurements of at most this period. A clean shutdown loses none.
+const SAVE_INTERVAL: Duration = Duration::from_secs(300);

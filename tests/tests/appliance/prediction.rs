@@ -1,0 +1,59 @@
+//! Checks that real daemons give a transfer an ETA and its path a forecast, and that the measurements are kept.
+use std::fs::File;
+use std::io;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::node::{Node, address};
+use crate::valve::Valve;
+
+const BYTES: u64 = 24_000_000;
+/// The proxy passes this much between two polls, until the test has seen enough.
+const STEP_BYTES: u64 = 10_000;
+
+#[test]
+fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
+    let directory = TempDir::new().unwrap();
+    let source = directory.path().join("source");
+    let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), BYTES);
+    io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
+    let listen = address();
+    let valve = Valve::new(&listen, 1_000_000);
+    let sender = Node::start("west", &directory.path().join("west"), &address());
+    let receiver = Node::start("east", &directory.path().join("east"), &listen);
+    sender.meet_with(&receiver, &valve.address, "prediction: {update_interval: 1s, confidence_level: 0.9}\n");
+    receiver.meet(&sender, "");
+    let get =
+        |route: &str| serde_json::from_str::<Value>(&sender.get(&format!("/api/v1/dwcp/{route}"))?).ok();
+    let prints = |arguments: &[&str], text: &str| {
+        assert!(sender.spawn(arguments).wait().unwrap().success(), "{}", sender.log());
+        assert!(sender.log().contains(text), "{text:?} is not in {}", sender.log());
+    };
+    let number = |value: &Value| value.as_f64().unwrap();
+    assert_eq!(get("peers").unwrap()["peers"][0]["forecast"], Value::Null);
+
+    prints(&["send", "--detach", source.to_str().unwrap(), "east:incoming/"], "1");
+    let eta = sender.until("the transfer has an ETA and the path a forecast", || {
+        valve.allow(STEP_BYTES);
+        let eta = sender.transfer()?.get("eta")?.clone();
+        get("peers")?["peers"][0]["forecast"].is_object().then_some(eta)
+    });
+    let [low, median, high] = ["low_seconds", "seconds", "high_seconds"].map(|name| number(&eta[name]));
+    assert!(low <= median && median < high && eta["confidence"] == 0.9, "{eta}");
+    prints(&["transfers", "show", "1"], " with 90 % confidence");
+    valve.open();
+    sender.until("the ETA is scored", || (get("stats/prediction")?["etas_scored"] == 1).then_some(()));
+    assert_eq!(sender.transfer().unwrap().get("eta"), None);
+    assert!(sender.get("/metrics").unwrap().contains("\ndwcp_pba_etas_total{result=\"inside\"} "));
+
+    let control = sender.control();
+    sender.signal(control, Signal::SIGTERM);
+    sender.until("control has restarted", || sender.find("dwcp-control").filter(|&pid| pid != control));
+    let forecast = &sender.until("control answers", || get("peers"))["peers"][0]["forecast"];
+    assert!(number(&forecast["bytes_per_s"]) > 0.0 && forecast["horizon_seconds"] == 300, "{forecast}");
+    prints(&["path", "east"], "\nforecast  ");
+    prints(&["stats", "prediction"], "\nto-east ");
+    assert!(get("prediction/traces").unwrap()["traces"].is_array());
+}
