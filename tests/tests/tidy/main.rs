@@ -1,10 +1,13 @@
 //! Repository rules, checked over every file that git tracks. Each rule is a function from files to violations, and has
 //! a test that shows that it can fail.
+mod cycles;
 mod documents;
 mod edges;
 mod layout;
+mod parameters;
 mod source;
 mod tokens;
+mod vocabulary;
 
 use std::{
     path::{Path, PathBuf},

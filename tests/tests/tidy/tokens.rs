@@ -1,28 +1,68 @@
-//! A minimal Rust lexer that finds the words outside comments and literals. Used by the rules for source files.
+//! A minimal Rust lexer that skips comments and literals. Used by the rules for source files.
+
+/// An identifier, keyword, number or punctuation mark. `::` and `->` are one token each.
+#[derive(Clone, Copy)]
+pub(crate) struct Token<'a> {
+    /// Counted from 1.
+    pub(crate) line: usize,
+    pub(crate) text: &'a str,
+}
 
 /// Every identifier and keyword, with its line (from 1).
 pub(crate) fn words(source: &str) -> Vec<(usize, &str)> {
+    let words = tokens(source).into_iter().filter(|token| token.text.bytes().all(is_word));
+    words.map(|token| (token.line, token.text)).collect()
+}
+
+pub(crate) fn tokens(source: &str) -> Vec<Token<'_>> {
     let mut scanner = Scanner { source, at: 0, line: 1 };
-    let mut words = Vec::new();
+    let mut tokens = Vec::new();
     while let Some(byte) = scanner.peek(0) {
+        let line = scanner.line;
         match (byte, scanner.peek(1)) {
             (b'/', Some(b'/')) => scanner.skip_until(b'\n'),
             (b'/', Some(b'*')) => scanner.skip_block_comment(),
             (b'"', _) => scanner.skip_string(),
             (b'\'', _) => scanner.skip_character_or_lifetime(),
+            (b':', Some(b':')) | (b'-', Some(b'>')) => tokens.push(Token { line, text: scanner.take(2) }),
             _ if is_word(byte) => {
-                let line = scanner.line;
-                let word = scanner.take_word();
-                if scanner.starts_raw_string(word) {
+                let text = scanner.take_word();
+                if scanner.starts_raw_string(text) {
                     scanner.skip_raw_string();
                 } else {
-                    words.push((line, word));
+                    tokens.push(Token { line, text });
                 }
             }
-            _ => scanner.advance(1),
+            _ if byte.is_ascii_whitespace() => scanner.advance(1),
+            _ => tokens.push(Token { line, text: scanner.take(1) }),
         }
     }
-    words
+    tokens
+}
+
+/// The text of the token at `index`, or an empty string past the end.
+pub(crate) fn text_at<'a>(tokens: &[Token<'a>], index: usize) -> &'a str {
+    tokens.get(index).map_or("", |token| token.text)
+}
+
+/// The index after the bracket that closes the one at `start`. If that token is no bracket, the next index.
+pub(crate) fn skip_group(tokens: &[Token<'_>], start: usize) -> usize {
+    let open = text_at(tokens, start);
+    let close = match open {
+        "(" => ")",
+        "[" => "]",
+        "{" => "}",
+        "<" => ">",
+        _ => return start + 1,
+    };
+    let mut depth = 0;
+    for (index, token) in tokens.iter().enumerate().skip(start) {
+        depth += i32::from(token.text == open) - i32::from(token.text == close);
+        if depth == 0 {
+            return index + 1;
+        }
+    }
+    tokens.len()
 }
 
 struct Scanner<'a> {
@@ -94,6 +134,11 @@ impl<'a> Scanner<'a> {
             Some((end, '\'')) => self.advance(end + 2),
             _ => self.advance(1),
         }
+    }
+
+    fn take(&mut self, count: usize) -> &'a str {
+        self.advance(count);
+        &self.source[self.at - count..self.at]
     }
 
     fn take_word(&mut self) -> &'a str {
