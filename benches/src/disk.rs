@@ -43,9 +43,9 @@ fn make(data_dir: &Path, before: &Path, after: &Path) -> Result<()> {
     let roots = ["a", "b"].map(|version| data_dir.join("disk").join(version));
     for (root, version) in roots.iter().zip(["a", "b"]) {
         for name in INSTALLED {
-            let place = root.join(name);
-            fs::create_dir_all(&place)?;
-            run(Command::new("tar").arg("-C").arg(&place).arg("-xf").arg(tar(data_dir, name, version)))?;
+            let location = root.join(name);
+            fs::create_dir_all(&location)?;
+            run(Command::new("tar").arg("-C").arg(&location).arg("-xf").arg(tar(data_dir, name, version)))?;
         }
     }
     let mut format = Command::new("mke2fs");

@@ -412,7 +412,10 @@ fn packs() {
             assert!(is_root || check_name(entry.name).is_ok(), "a pack hands out a name that escapes");
             let leads = entry.header.kind != EntryKind::HardLink || check_name(entry.content).is_ok();
             assert!(leads, "a pack hands out a hard link that escapes");
-            assert!(extension_records(entry.extra).count() <= entry.extra.len(), "records that take no room");
+            assert!(
+                extension_records(entry.extra).count() <= entry.extra.len(),
+                "zero-length extension records"
+            );
             assert_eq!(Entry::decode(&encoded(&entry)).expect("what was written can be read"), entry);
         }
     }

@@ -178,13 +178,13 @@ impl Node {
         for _ in 0..self.rng.below(3) {
             let object = self.rng.between(1, 9);
             let (file, size) = (FileId(self.number()), self.rng.pick(&[0, 1, 1 << 19, 3 << 19]));
-            let ahead = self.rng.pick(&[
+            let expected_baseline = self.rng.pick(&[
                 None,
                 Some(BaselineRef::NOTHING),
                 Some(BaselineRef { length: 7, ..BaselineRef::NOTHING }),
             ]);
             let extents = vec![(0, size.min(1 << 19))];
-            objects.push(FoundObject { object, file, size, extents, expected_baseline: ahead, whole: false });
+            objects.push(FoundObject { object, file, size, extents, expected_baseline, whole: false });
         }
         let (pack, end) = (PackId(self.number()), self.rng.chance(200));
         let (entries, bytes, failures) = (objects.len() as u64 + self.rng.below(3), 10, 0);
@@ -196,18 +196,12 @@ impl Node {
         for _ in 0..self.rng.below(4) {
             let file = FileId(self.number());
             let open = TargetState::Open(file);
-            let place =
+            let target =
                 self.rng.pick(&[open, open, TargetState::Held, TargetState::Refused(ErrorCode::Forbidden)]);
             let size = self.rng.pick(&[0, 1, 1 << 19, 3 << 19, u64::MAX]);
             let held = if self.rng.chance(300) { vec![(0, size.min(1 << 19))] } else { Vec::new() };
             let baseline = BaselineRef { content: ContentId([3; 16]), length: self.rng.below(2) };
-            opened.push(OpenedObject {
-                object: random_number(&mut self.rng),
-                target: place,
-                size,
-                held,
-                baseline,
-            });
+            opened.push(OpenedObject { object: random_number(&mut self.rng), target, size, held, baseline });
         }
         let fatal = self.rng.chance(20).then_some((ErrorCode::NoSpace, ERROR_TEXT));
         let (entries, bytes) = (random_number(&mut self.rng), random_number(&mut self.rng));

@@ -28,13 +28,13 @@ fn main() -> Result<()> {
     let source = scratch.file("source", bytes)?;
     // Our output and the latest output of another tool exist at the same time.
     scratch.keep_free(2 * bytes + (512 << 20))?;
-    let room = || scratch.fresh("to").and_then(|to| scratch.warm_free(bytes).map(|()| to));
+    let destination = || scratch.fresh("to").and_then(|to| scratch.warm_free(bytes).map(|()| to));
     let mut variants: Vec<Variant<'_>> = vec![
         ("iperf3 -P 1".to_owned(), Box::new(|| reference_tools::iperf3(1, bytes))),
-        ("cp".to_owned(), Box::new(|| reference_tools::copy(&source, &room()?, bytes))),
-        ("plain program".to_owned(), Box::new(|| blocking_copy::copy(&source, &room()?, bytes))),
-        ("spliced".to_owned(), Box::new(|| blocking_copy::splice_copy(&source, &room()?, bytes))),
-        ("rsync daemon".to_owned(), Box::new(|| reference_tools::rsync(&source, &room()?, bytes))),
+        ("cp".to_owned(), Box::new(|| reference_tools::copy(&source, &destination()?, bytes))),
+        ("plain program".to_owned(), Box::new(|| blocking_copy::copy(&source, &destination()?, bytes))),
+        ("spliced".to_owned(), Box::new(|| blocking_copy::splice_copy(&source, &destination()?, bytes))),
+        ("rsync daemon".to_owned(), Box::new(|| reference_tools::rsync(&source, &destination()?, bytes))),
     ];
     let only = std::env::args().nth(1).unwrap_or_default();
     for &(label, config) in CONFIGS.iter().filter(|(label, _)| label.contains(&only)) {

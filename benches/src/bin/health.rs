@@ -118,7 +118,7 @@ fn floor() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
     std::thread::spawn(move || -> Result<()> {
-        let answer =
+        let response =
             format!("HTTP/1.1 200 OK\r\ncontent-length: {FLOOR_BYTES}\r\n\r\n{}", " ".repeat(FLOOR_BYTES));
         loop {
             let (mut stream, _) = listener.accept()?;
@@ -126,7 +126,7 @@ fn floor() -> Result<String> {
             let mut request = [0; 1024];
             // Each request is one segment. At EOF, accept the next connection.
             while stream.read(&mut request).is_ok_and(|length| length > 0) {
-                stream.write_all(answer.as_bytes())?;
+                stream.write_all(response.as_bytes())?;
             }
         }
     });
@@ -179,17 +179,17 @@ fn send_requests(site: &FullNode, floor: &str, time: Duration) -> Result<Latenci
         plain.time("/")?;
         let start = Instant::now();
         let mut answers = Latencies::default();
-        for turn in 0.. {
-            let due = start + Duration::from_secs(1) / (2 * PER_S) * turn;
+        for request_number in 0.. {
+            let due = start + Duration::from_secs(1) / (2 * PER_S) * request_number;
             if due >= start + time {
                 break;
             }
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             // Latency is measured from the actual send, so a slow response does not inflate the other server's next
             // one.
-            if turn % 2 == 0 {
+            if request_number % 2 == 0 {
                 // Health probes are constant; operator requests are occasional.
-                let route = match turn / 2 % 10 {
+                let route = match request_number / 2 % 10 {
                     3 => 1,
                     7 => 2,
                     _ => 0,

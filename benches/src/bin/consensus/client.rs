@@ -64,7 +64,7 @@ pub(super) fn drive(
     all.iter().for_each(|progress| progress.latencies.lock().unwrap_or_else(PoisonError::into_inner).clear());
     // Count only voters: non-voting replicas fetch and apply later.
     let voters: Vec<_> =
-        row.plan()?.committee.iter().map(|voter| Arc::clone(&all[usize::from(voter.0)])).collect();
+        row.epoch_config()?.committee.iter().map(|voter| Arc::clone(&all[usize::from(voter.0)])).collect();
     let slowest =
         || voters.iter().map(|progress| progress.applied.load(Ordering::Relaxed)).min().unwrap_or(0);
     let batches = || voters[0].batches.load(Ordering::Relaxed);

@@ -38,8 +38,8 @@ fn draw(lines: &Lines) -> String {
     let step = step(rates().fold(1.0, f64::max));
     let steps = (rates().fold(1.0, f64::max) / step).ceil();
     let x = |size: usize| {
-        let place = sizes.iter().position(|known| *known == size).unwrap_or(0) as f64;
-        LEFT + WIDTH * (place + 0.5) / sizes.len().max(1) as f64
+        let index = sizes.iter().position(|known| *known == size).unwrap_or(0) as f64;
+        LEFT + WIDTH * (index + 0.5) / sizes.len().max(1) as f64
     };
     let y = |rate: f64| TOP + HEIGHT * (1.0 - rate / (step * steps));
 

@@ -36,8 +36,8 @@ struct Keys {
 }
 
 impl ReplicaFactory for Keys {
-    fn config(&self, plan: &EpochConfig, binding: Digest) -> Option<Config> {
-        let config = Config::for_epoch(ReplicaId(self.me), plan, binding, Digest([1; 32]))?;
+    fn config(&self, epoch_config: &EpochConfig, binding: Digest) -> Option<Config> {
+        let config = Config::for_epoch(ReplicaId(self.me), epoch_config, binding, Digest([1; 32]))?;
         let Row { batch_bytes, block_batches, .. } = self.row;
         Some(Config {
             batch_bytes_max: batch_bytes,
@@ -49,13 +49,13 @@ impl ReplicaFactory for Keys {
         })
     }
 
-    fn crypto(&self, plan: &EpochConfig) -> Box<dyn Crypto> {
+    fn crypto(&self, epoch_config: &EpochConfig) -> Box<dyn Crypto> {
         let admission = match self.row.signed {
             Signed::Nothing => |_: &Batch| true,
             Signed::Frames => signatures::admits_frames,
             Signed::Each => signatures::admits,
         };
-        let keys = Ed25519::new(&signing(self.me), &random(self.me), &plan.members, admission);
+        let keys = Ed25519::new(&signing(self.me), &random(self.me), &epoch_config.members, admission);
         Box::new(keys.expect("keys of the bench"))
     }
 }
@@ -179,7 +179,7 @@ fn run_replica(
     let start = Instant::now();
     let now = || start.elapsed().as_nanos() as u64 + 1;
     let me = keys.me;
-    let anchor = Anchor { epoch_config: keys.row.plan()?, position: 0, origin: Digest::default() };
+    let anchor = Anchor { epoch_config: keys.row.epoch_config()?, position: 0, origin: Digest::default() };
     let parts = EpochParts { me: ReplicaId(me), maker: Box::new(keys), anchor, start: Start::Fresh };
     let Ok(mut replica) = Epochs::start(parts, now()) else { bail!("cannot start a fresh replica") };
     let mut counts = [0_u64; 4];
@@ -265,9 +265,9 @@ fn run_replica(
 /// The connection simulates many clients, which take turns to send [`CLIENT_BURST`] transactions. No client has more in
 /// flight than its deduplication window can track.
 pub(super) fn name(me: u16, number: u64) -> TransactionId {
-    let (turn, place) = (number / CLIENT_BURST, number % CLIENT_BURST);
-    let client = (u64::from(me) << 40) | (turn % CLIENTS);
-    TransactionId { client, sequence: 1 + turn / CLIENTS * CLIENT_BURST + place }
+    let (round, index) = (number / CLIENT_BURST, number % CLIENT_BURST);
+    let client = (u64::from(me) << 40) | (round % CLIENTS);
+    TransactionId { client, sequence: 1 + round / CLIENTS * CLIENT_BURST + index }
 }
 
 const CLIENT_BURST: u64 = 64;

@@ -174,14 +174,14 @@ impl Row {
     }
 
     /// The epoch of all replicas. A fixed PBFT committee is the control experiment for one that is selected by trust.
-    pub(super) fn plan(&self) -> Result<EpochConfig> {
+    pub(super) fn epoch_config(&self) -> Result<EpochConfig> {
         let rotation = self.seats.map(|seats| Rotation { positions: 1 << 40, seats });
-        let mut plan =
-            EpochConfig::new(0, self.protocol, members(self.replicas), rotation).context("plan")?;
-        if plan.rotation.is_none() {
-            plan.committee.truncate(self.seats.unwrap_or(self.replicas).into());
+        let mut epoch_config = EpochConfig::new(0, self.protocol, members(self.replicas), rotation)
+            .context("invalid epoch configuration")?;
+        if epoch_config.rotation.is_none() {
+            epoch_config.committee.truncate(self.seats.unwrap_or(self.replicas).into());
         }
-        Ok(plan)
+        Ok(epoch_config)
     }
 }
 

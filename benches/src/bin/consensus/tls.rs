@@ -96,8 +96,8 @@ impl Read for TlsReader {
         }
         let record = self.next_record()?;
         let fits = Opener::output_length(record.len()) <= bytes.len();
-        let room = if fits { &mut *bytes } else { &mut self.plain[..] };
-        let opened = self.opener.open(&mut self.sealed[record], room).map_err(io::Error::other)?;
+        let space = if fits { &mut *bytes } else { &mut self.plain[..] };
+        let opened = self.opener.open(&mut self.sealed[record], space).map_err(io::Error::other)?;
         match opened {
             Opened::CloseNotify => Ok(0),
             Opened::Data(count) if fits => Ok(count),

@@ -31,7 +31,7 @@ struct Sender {
     selector: CodecSelector,
     memory: ObjectState,
     conditions: Conditions,
-    ways: DeltaOptions,
+    options: DeltaOptions,
     baseline: Option<(Arc<PreparedBaseline>, Search)>,
     scratch: Vec<u8>,
 }
@@ -95,7 +95,7 @@ impl Sender {
             selector: CodecSelector::new(),
             memory: ObjectState::default(),
             conditions: Conditions { link_bytes_per_s: None, cores_thousandths: 1000, configured },
-            ways: DeltaOptions { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
+            options: DeltaOptions { level, repeats: true, archives: setting("DWCP_BENCH_ARCHIVES", 1) > 0 },
             baseline,
             scratch: vec![1; encoded_length_max(CHUNK)],
         })
@@ -115,7 +115,7 @@ impl Sender {
     /// Encodes a chunk into `scratch`. Returns `None` if it is sent raw.
     fn code(&mut self, offset: u64, plain: &[u8]) -> Option<usize> {
         let delta = self.baseline.as_mut().and_then(|(against, search)| {
-            search.encode(against, &mut self.encoder, offset, plain, self.ways, &mut self.scratch)
+            search.encode(against, &mut self.encoder, offset, plain, self.options, &mut self.scratch)
         });
         let encoded = delta.or_else(|| self.compress(plain))?;
         (encoded.codec != BlockCodec::Raw).then_some(encoded.length)

@@ -275,8 +275,8 @@ const DISCARD: u16 = 9;
 /// Moves a device to another namespace, identified by a descriptor of this process.
 fn move_to(from: &Namespace, device: &str, to: &Namespace) -> Result<()> {
     use std::os::fd::{AsFd as _, AsRawFd as _};
-    let place = format!("/proc/{}/fd/{}", std::process::id(), to.as_fd().as_raw_fd());
-    Ok(from.ip(&format!("link set {device} netns {place}"))?)
+    let location = format!("/proc/{}/fd/{}", std::process::id(), to.as_fd().as_raw_fd());
+    Ok(from.ip(&format!("link set {device} netns {location}"))?)
 }
 
 fn netem(router: &Namespace, device: &str, how: &str) -> Result<()> {

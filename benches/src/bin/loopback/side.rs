@@ -265,8 +265,8 @@ impl<'a> Side<'a> {
 
     fn send_outbox(&mut self, lane: LaneId) {
         let buffer = self.lanes[lane.0 as usize].outbound;
-        let room = self.proactor.bytes_mut(Span { buffer, start: 0, length: SMALL_BYTES });
-        let length = self.engine.outbox(lane, room) as u32;
+        let space = self.proactor.bytes_mut(Span { buffer, start: 0, length: SMALL_BYTES });
+        let length = self.engine.outbox(lane, space) as u32;
         self.send(lane, Span { buffer, start: 0, length });
     }
 

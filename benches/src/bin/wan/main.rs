@@ -40,20 +40,20 @@ fn main() -> Result<()> {
     let scratch = Scratch::new()?;
     let mut bench =
         Bench { seconds: setting("DWCP_BENCH_SECONDS", 10).clamp(3, 600), scratch, rows: Vec::new() };
-    let all = plan();
+    let all = all_rows();
     let selected: Vec<_> =
-        all.iter().filter(|planned| words.iter().all(|word| planned.label().contains(word))).collect();
+        all.iter().filter(|spec| words.iter().all(|word| spec.label().contains(word))).collect();
     if selected.is_empty() {
-        let labels: Vec<String> = all.iter().map(Planned::label).collect();
+        let labels: Vec<String> = all.iter().map(RowSpec::label).collect();
         bail!("no row matches {words:?}; the rows are:\n{}", labels.join("\n"));
     }
     // Reserve memory for both the source and the received copy.
-    let is_long = |planned: &&Planned| matches!(planned.kind, Kind::Stream);
+    let is_long = |spec: &&RowSpec| matches!(spec.kind, Kind::Stream);
     let most = if selected.iter().any(is_long) { GBIT_BYTES_PER_S * (bench.seconds + 1) } else { FILE_BYTES };
     bench.scratch.keep_free(2 * (most + WARM_BYTES))?;
     print_header();
-    for planned in selected {
-        bench.run(planned)?;
+    for spec in selected {
+        bench.run(spec)?;
     }
     println!(
         "one run, load {}; shares are of the link's rate, of which TCP can carry 0.965 x (1 - loss)",
@@ -84,7 +84,7 @@ struct Bench {
 
 /// A row before it is measured.
 #[derive(Debug, Clone, Copy)]
-struct Planned {
+struct RowSpec {
     link: &'static LinkProfile,
     kind: Kind,
     tool: Tool,
@@ -114,7 +114,7 @@ enum Tool {
     Other(Copier, Congestion, Tuning),
 }
 
-impl Planned {
+impl RowSpec {
     fn label(&self) -> String {
         let kind = match self.kind {
             Kind::Stream => "stream",
@@ -135,11 +135,11 @@ impl Planned {
     }
 }
 
-fn plan() -> Vec<Planned> {
+fn all_rows() -> Vec<RowSpec> {
     use Congestion::{Bbr, Cubic};
     let mut all = Vec::new();
     for link in LINKS {
-        let stream = |tool| Planned { link, kind: Kind::Stream, tool };
+        let stream = |tool| RowSpec { link, kind: Kind::Stream, tool };
         all.extend([Tool::Ours, Tool::OursCold].map(stream));
         for congestion in [Cubic, Bbr] {
             let streams = [1, 8, 32];
@@ -149,7 +149,7 @@ fn plan() -> Vec<Planned> {
         all.push(stream(Tool::Other(Copier::Rsync, Bbr, Tuning::None)));
     }
     for link in LINKS {
-        let file = |tool| Planned { link, kind: Kind::File, tool };
+        let file = |tool| RowSpec { link, kind: Kind::File, tool };
         all.push(file(Tool::Ours));
         for (congestion, tuning) in
             [(Bbr, Tuning::None), (Bbr, Tuning::LargeBuffers), (Cubic, Tuning::LargeBuffers)]
@@ -158,41 +158,41 @@ fn plan() -> Vec<Planned> {
         }
     }
     let tools = [Tool::Ours, Tool::OursPacked, Tool::Other(Copier::Rsync, Bbr, Tuning::None)];
-    all.extend(tools.map(|tool| Planned { link: LINK_FOR_TREES, kind: Kind::Tree, tool }));
+    all.extend(tools.map(|tool| RowSpec { link: LINK_FOR_TREES, kind: Kind::Tree, tool }));
     let tools = [
         Tool::Ours,
         Tool::Other(Copier::Rsync, Bbr, Tuning::None),
         Tool::Other(Copier::RsyncCompressing, Bbr, Tuning::None),
     ];
-    all.extend(tools.map(|tool| Planned { link: LINK_FOR_TREES, kind: Kind::RealTree, tool }));
+    all.extend(tools.map(|tool| RowSpec { link: LINK_FOR_TREES, kind: Kind::RealTree, tool }));
     for _ in 0..setting("DWCP_BENCH_ROUNDS", 3) {
-        all.extend([Tool::Connection, Tool::Ours].map(beside));
+        all.extend([Tool::Connection, Tool::Ours].map(fairness_row));
     }
     all
 }
 
 /// A fairness row, in which a plain connection competes with `tool`.
-fn beside(tool: Tool) -> Planned {
-    Planned { link: &SHARED_LINK, kind: Kind::Fair, tool }
+fn fairness_row(tool: Tool) -> RowSpec {
+    RowSpec { link: &SHARED_LINK, kind: Kind::Fair, tool }
 }
 
 impl Bench {
     /// Measures a row on a new link, so that no state carries over.
-    fn run(&mut self, planned: &Planned) -> Result<()> {
-        let wan = EmulatedLink::create(planned.link)?;
-        let outcome = match planned.kind {
-            Kind::Stream => self.stream(&wan, planned.tool),
-            Kind::File => self.file(&wan, planned.tool),
-            Kind::Tree => self.tree(&wan, planned.tool, &self.small_files()?),
-            Kind::RealTree => self.tree(&wan, planned.tool, &self.texts()?),
-            Kind::Fair => self.fair(&wan, planned.tool),
+    fn run(&mut self, spec: &RowSpec) -> Result<()> {
+        let wan = EmulatedLink::create(spec.link)?;
+        let outcome = match spec.kind {
+            Kind::Stream => self.stream(&wan, spec.tool),
+            Kind::File => self.file(&wan, spec.tool),
+            Kind::Tree => self.tree(&wan, spec.tool, &self.small_files()?),
+            Kind::RealTree => self.tree(&wan, spec.tool, &self.texts()?),
+            Kind::Fair => self.fair(&wan, spec.tool),
         };
-        let label = planned.label();
+        let label = spec.label();
         let Some(outcome) = outcome? else {
             println!("{label}: skipped: its program is not installed");
             return Ok(());
         };
-        let row = Row::new(label, planned.link, outcome, &wan.close()?);
+        let row = Row::new(label, spec.link, outcome, &wan.close()?);
         row.print();
         self.rows.push(row);
         Ok(())
@@ -275,7 +275,7 @@ impl Bench {
     }
 
     fn competing_rows(&self, tool: Tool) -> impl Iterator<Item = &Row> {
-        let label = beside(tool).label();
+        let label = fairness_row(tool).label();
         self.rows.iter().filter(move |row| row.label == label)
     }
 

@@ -133,8 +133,12 @@ pub(crate) fn sending_as(
 }
 
 /// Reports an object from the scanner, sends its pack, and starts any speculative reads.
-pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<BaselineRef>) -> Vec<Output> {
-    let mut sent = fill_pack(engine, chunks, ahead);
+pub(crate) fn find_object(
+    engine: &mut Engine,
+    chunks: u64,
+    expected_baseline: Option<BaselineRef>,
+) -> Vec<Output> {
+    let mut sent = fill_pack(engine, chunks, expected_baseline);
     assert!(sent.iter().any(|output| matches!(output, Output::SendPack { sequence: 0, .. })), "{sent:?}");
     engine.handle(1, Input::Sent { lane: LaneId(0), bytes: 100 });
     sent.extend(outputs(engine));
@@ -142,12 +146,15 @@ pub(crate) fn find_object(engine: &mut Engine, chunks: u64, ahead: Option<Baseli
 }
 
 /// Reports an object from the scanner. No lane is required.
-pub(crate) fn fill_pack(engine: &mut Engine, chunks: u64, ahead: Option<BaselineRef>) -> Vec<Output> {
+pub(crate) fn fill_pack(
+    engine: &mut Engine,
+    chunks: u64,
+    expected_baseline: Option<BaselineRef>,
+) -> Vec<Output> {
     // If the receiver has another version, very little remains to be sent.
-    let (size, whole) = (chunks * CHUNK, ahead.is_some_and(|previous| previous.length > 0));
+    let (size, whole) = (chunks * CHUNK, expected_baseline.is_some_and(|previous| previous.length > 0));
     let extents = vec![(0, size)];
-    let objects =
-        vec![FoundObject { object: 1, file: FileId(9), size, extents, expected_baseline: ahead, whole }];
+    let objects = vec![FoundObject { object: 1, file: FileId(9), size, extents, expected_baseline, whole }];
     let (pack, entries, bytes, failures, end) = (PackId(1), 1, 0, 0, true);
     engine.handle(1, Input::Filled { job: JOB, pack, entries, bytes, objects, failures, end });
     outputs(engine)
@@ -206,8 +213,8 @@ pub(crate) fn receiving_as(engine: &mut Engine, options: TreeOptions) -> TaskId 
         Output::Unpack { task, .. } => Some(task),
         _ => None,
     });
-    let (place, size, baseline) = (TargetState::Open(FileId(4)), 2 * CHUNK, BaselineRef::NOTHING);
-    let opened = vec![OpenedObject { object: 1, target: place, size, held: Vec::new(), baseline }];
+    let (target, size, baseline) = (TargetState::Open(FileId(4)), 2 * CHUNK, BaselineRef::NOTHING);
+    let opened = vec![OpenedObject { object: 1, target, size, held: Vec::new(), baseline }];
     let (task, entries, bytes, failures, fatal) = (task.expect("it is unpacked"), 1, 0, 0, None);
     engine.handle(1, Input::Unpacked { task, entries, bytes, opened, failures, fatal });
     chunk(engine, 1)

@@ -15,10 +15,10 @@ use crate::driver::{
 fn object_target_can_open_after_its_pack() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
-    let (place, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BaselineRef::NOTHING);
-    let placed = OpenedObject { object: 2, target: place, size, held: Vec::new(), baseline };
+    let (target, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BaselineRef::NOTHING);
+    let announced = OpenedObject { object: 2, target, size, held: Vec::new(), baseline };
     sent_kinds(&mut engine, 0);
-    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: placed });
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: announced });
     outputs(&mut engine);
     let emitted = sent_kinds(&mut engine, 0);
     assert!(emitted.iter().any(|&(kind, _)| kind == FrameKind::ObjectOpened), "{emitted:?}");
@@ -31,9 +31,9 @@ fn excessive_fragmentation_fails_the_job() {
     let mut engine = engine_of(0, 1);
     let write = receiving(&mut engine);
     engine.handle(1, Input::Written { task: write, result: Ok([1; 32]), text: "" });
-    let (place, size, baseline) = (TargetState::Open(FileId(5)), 100_000 * CHUNK, BaselineRef::NOTHING);
-    let placed = OpenedObject { object: 2, target: place, size, held: Vec::new(), baseline };
-    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: placed });
+    let (target, size, baseline) = (TargetState::Open(FileId(5)), 100_000 * CHUNK, BaselineRef::NOTHING);
+    let announced = OpenedObject { object: 2, target, size, held: Vec::new(), baseline };
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: announced });
     let mut ends_job = |part: u64| {
         engine.outbox(LaneId(0), &mut [0; 4096]);
         engine.handle(1, Input::Sent { lane: LaneId(0), bytes: 1 });

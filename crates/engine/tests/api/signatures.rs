@@ -45,9 +45,9 @@ fn a_large_object_waits_longer_for_its_signature_than_a_small_one() {
 fn repeated_request_shares_the_pending_signature() {
     let mut engine = engine_of(0, 1);
     receiving(&mut engine);
-    let (place, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BASELINE);
-    let placed = OpenedObject { object: 2, target: place, size, held: Vec::new(), baseline };
-    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: placed });
+    let (target, size, baseline) = (TargetState::Open(FileId(5)), CHUNK, BASELINE);
+    let announced = OpenedObject { object: 2, target, size, held: Vec::new(), baseline };
+    engine.handle(1, Input::TargetOpened { job: REMOTE_JOB, opened: announced });
     outputs(&mut engine);
     sent_kinds(&mut engine, 0);
     let (job, object, seed) = (REMOTE_JOB, 2, 6);

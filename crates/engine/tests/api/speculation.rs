@@ -18,13 +18,13 @@ const OPENED: ObjectOpened =
 fn speculative_chunks_are_flagged_and_returned_ones_wait_for_the_target() {
     let mut engine = engine_of(0, 1);
     let first = start_speculation(&mut engine);
-    let ahead = send_chunks(&mut engine, first);
+    let speculative = send_chunks(&mut engine, first);
     let bytes = |chunks: &[(u64, u8, u64)], flags: u8| {
         assert!(chunks.iter().all(|chunk| chunk.1 == flags), "{chunks:?}");
         chunks.iter().map(|chunk| chunk.2).sum::<u64>()
     };
-    assert_eq!(bytes(&ahead, FLAG_OWNER | FLAG_SPECULATIVE), 2 * CHUNK);
-    for (sequence, ..) in ahead {
+    assert_eq!(bytes(&speculative, FLAG_OWNER | FLAG_SPECULATIVE), 2 * CHUNK);
+    for (sequence, ..) in speculative {
         assert!(reads(&return_chunk(&mut engine, sequence)).is_empty(), "the target is not open yet");
     }
     let rest = inject(&mut engine, 0, FrameKind::ObjectOpened, JOB, 1, &OPENED);
@@ -40,12 +40,12 @@ fn chunks_for_a_wrong_baseline_wait_until_the_right_one_is_prepared() {
     let mut engine = engine_of(0, 1);
     let held = |byte| BaselineRef { content: ContentId([byte; 16]), length: 5 };
     let first = start_speculation_against(&mut engine, held(4), 4);
-    let ahead = send_chunks(&mut engine, first);
+    let speculative = send_chunks(&mut engine, first);
     let (job, object, file, baseline) = (JOB, 1, FileId(9), held(5));
     let requested =
         inject(&mut engine, 0, FrameKind::ObjectOpened, JOB, 1, &ObjectOpened { baseline, ..OPENED });
     assert!(requested.contains(&Output::Prepare { job, object, file, baseline }), "{requested:?}");
-    for (sequence, ..) in &ahead {
+    for (sequence, ..) in &speculative {
         assert!(
             reads(&return_chunk(&mut engine, *sequence)).is_empty(),
             "the chunk would be sent without a delta"
@@ -64,15 +64,15 @@ fn deltas_of_a_large_file_are_sent_speculatively() {
     let mut engine = engine_of(0, 1);
     let previous = BaselineRef { content: ContentId([4; 16]), length: 5 };
     let first = start_speculation_against(&mut engine, previous, 50);
-    let ahead = send_chunks(&mut engine, first);
-    assert_eq!(ahead.iter().map(|chunk| chunk.2).sum::<u64>(), 50 * CHUNK);
+    let speculative = send_chunks(&mut engine, first);
+    assert_eq!(speculative.iter().map(|chunk| chunk.2).sum::<u64>(), 50 * CHUNK);
 }
 
 /// A chunk is returned if the sender guessed the wrong baseline, or if parts that it references are late. If the
 /// baseline has changed, another delta would fail too, so the chunk is requested in full.
 #[test]
 fn undecodable_chunk_is_returned_or_requested_in_full() {
-    for (missing, ahead) in [
+    for (missing, speculative) in [
         (MissingInput::Baseline, FLAG_SPECULATIVE),
         (MissingInput::Changed, FLAG_SPECULATIVE),
         (MissingInput::Parts, 0),
@@ -81,7 +81,7 @@ fn undecodable_chunk_is_returned_or_requested_in_full() {
         let mut engine = engine_of(0, 1);
         receiving(&mut engine);
         sent_kinds(&mut engine, 0);
-        let flags = FLAG_OWNER | ahead;
+        let flags = FLAG_OWNER | speculative;
         let header = FrameHeader { flags, ..task_header(FrameKind::Chunk, 2, 100) };
         let buffer = announce(&mut engine, header);
         let (offset, codec) = (CHUNK, Codec::Block);
@@ -111,9 +111,9 @@ fn speculation_starts_once_the_window_is_known() {
         assert!(reads(&find_object(&mut engine, 4, Some(BaselineRef::NOTHING))).is_empty());
         engine.handle(1, Input::PathLanes { peer: PEER, lanes: 1, window_bytes });
         let first = outputs(&mut engine);
-        let ahead = send_chunks(&mut engine, first);
-        assert!(ahead.iter().all(|chunk| chunk.1 == FLAG_OWNER | FLAG_SPECULATIVE), "{ahead:?}");
-        assert_eq!(ahead.iter().map(|chunk| chunk.2).sum::<u64>(), window_bytes);
+        let speculative = send_chunks(&mut engine, first);
+        assert!(speculative.iter().all(|chunk| chunk.1 == FLAG_OWNER | FLAG_SPECULATIVE), "{speculative:?}");
+        assert_eq!(speculative.iter().map(|chunk| chunk.2).sum::<u64>(), window_bytes);
     }
 }
 
