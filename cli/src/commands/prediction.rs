@@ -20,7 +20,7 @@ pub(super) async fn run(context: &Context) -> Result<Code, CliError> {
 /// `11 MiB/s over the next 5 min 00 s (95 %: 9.5 MiB/s to 12 MiB/s), by the heuristic`
 pub(super) fn describe(forecast: Option<&RateForecast>) -> String {
     let Some(forecast) = forecast else {
-        return "unknown: the path has not been measured in the last four weeks".to_owned();
+        return "unknown: the path has too few recent measurements".to_owned();
     };
     if forecast.lower_bound {
         return format!("{}; the path was never full, so its capacity is unknown", rate(forecast));
