@@ -7,7 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::node::{Node, address};
-use crate::valve::Valve;
+use crate::throttle_proxy::ThrottleProxy;
 
 const BYTES: u64 = 24_000_000;
 /// The proxy passes this much between two polls, until the test has seen enough.
@@ -20,10 +20,10 @@ fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
     let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), BYTES);
     io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
     let listen = address();
-    let valve = Valve::new(&listen, 1_000_000);
+    let proxy = ThrottleProxy::new(&listen, 1_000_000);
     let sender = Node::start("west", &directory.path().join("west"), &address());
     let receiver = Node::start("east", &directory.path().join("east"), &listen);
-    sender.meet_with(&receiver, &valve.address, "prediction: {update_interval: 1s, confidence_level: 0.9}\n");
+    sender.meet_with(&receiver, &proxy.address, "prediction: {update_interval: 1s, confidence_level: 0.9}\n");
     receiver.meet(&sender, "");
     let get =
         |route: &str| serde_json::from_str::<Value>(&sender.get(&format!("/api/v1/dwcp/{route}"))?).ok();
@@ -36,14 +36,14 @@ fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
 
     prints(&["send", "--detach", source.to_str().unwrap(), "east:incoming/"], "1");
     let eta = sender.until("the transfer has an ETA and the path a forecast", || {
-        valve.allow(STEP_BYTES);
+        proxy.allow(STEP_BYTES);
         let eta = sender.transfer()?.get("eta")?.clone();
         get("peers")?["peers"][0]["forecast"].is_object().then_some(eta)
     });
     let [low, median, high] = ["low_seconds", "seconds", "high_seconds"].map(|name| number(&eta[name]));
     assert!(low <= median && median < high && eta["confidence"] == 0.9, "{eta}");
     prints(&["transfers", "show", "1"], " with 90 % confidence");
-    valve.open();
+    proxy.open();
     sender.until("the ETA is scored", || (get("stats/prediction")?["etas_scored"] == 1).then_some(()));
     assert_eq!(sender.transfer().unwrap().get("eta"), None);
     assert!(sender.get("/metrics").unwrap().contains("\ndwcp_pba_etas_total{result=\"inside\"} "));
