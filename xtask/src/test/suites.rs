@@ -106,7 +106,7 @@ struct Measuring {
 
 const MEASURING: [Measuring; 2] = [
     Measuring { suite: "tests/wan", modules: &[] },
-    Measuring { suite: "tests/appliance", modules: &["classes::", "path::"] },
+    Measuring { suite: "tests/appliance", modules: &["classes::", "deadlines::", "path::"] },
 ];
 
 /// Prefixes of the names of suites that run in virtual time or use no time at all.
@@ -171,11 +171,11 @@ mod tests {
     fn every_test_is_in_one_queue_and_long_suites_come_first() {
         let suites = ["cli/admin", "crates/hde/delta", "tests/appliance", "tests/wan", "dataplane/pair"];
         let queues = Queues::new(suites.map(suite).into());
-        assert_eq!(names(&queues.measuring), ["tests/appliance classes:: path::", "tests/wan"]);
+        assert_eq!(names(&queues.measuring), ["tests/appliance classes:: deadlines:: path::", "tests/wan"]);
         assert_eq!(names(&queues.waiting), ["dataplane/pair", "tests/appliance", "cli/admin"]);
         assert_eq!(names(&queues.simulations), ["crates/hde/delta"]);
-        assert_eq!(queues.measuring[0].arguments, ["classes::", "path::"]);
-        assert_eq!(queues.waiting[1].arguments, ["--skip=classes::", "--skip=path::"]);
+        assert_eq!(queues.measuring[0].arguments, ["classes::", "deadlines::", "path::"]);
+        assert_eq!(queues.waiting[1].arguments, ["--skip=classes::", "--skip=deadlines::", "--skip=path::"]);
     }
 
     #[test]
