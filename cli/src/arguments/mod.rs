@@ -6,6 +6,7 @@ mod baseline;
 mod cluster;
 mod config;
 mod host;
+mod ml;
 mod node;
 mod peers;
 mod transfers;
@@ -26,6 +27,7 @@ pub(crate) use baseline::{Baseline, Prune};
 pub(crate) use cluster::{Cluster, ClusterSelf};
 pub(crate) use config::Config;
 pub(crate) use host::{Analyze, Bench, Compress, Tune, TuneKind};
+pub(crate) use ml::{AnyComponent, Eval, Export, Ml, Retrain};
 pub(crate) use node::{
     CircuitBreaker, Debug, DebugLatency, Doctor, Events, Flows, History, HistorySubject, HostRole, Level,
     Report, Stats, StatsSubject, StatusArguments, Top, TransportMode, WaitFor,
@@ -146,6 +148,9 @@ pub(crate) enum Command {
     /// Estimate the effect of compression
     #[command(subcommand)]
     Compress(Compress),
+    /// Inspect, evaluate, train and replace the models for compression, prediction and allocation
+    #[command(subcommand)]
+    Ml(Ml),
     /// Show, explain, check and change the configuration
     #[command(subcommand)]
     Config(Config),

@@ -18,6 +18,7 @@ mod flows;
 mod generate;
 mod history;
 mod identity;
+mod ml;
 mod offline_backup;
 mod path;
 mod peers;
@@ -72,6 +73,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Doctor(arguments) => doctor::run(&context, &arguments).await,
         Command::Bench(command) => bench::run(&context, &command),
         Command::Compress(command) => compress::run(&context, &command),
+        Command::Ml(command) => ml::run(&context, command).await,
         Command::Config(command) => config::run(&context, command).await,
         Command::CircuitBreaker(command) => breaker::run(&context, command).await,
         Command::Cluster(command) => cluster::run(&context, command).await,
