@@ -3,6 +3,9 @@
 //! keep working.
 //!
 //! The targets compute valid checksums, because a checksum would stop a fuzzer but not an attacker.
+#[path = "learning_targets.rs"]
+mod learning;
+
 use std::sync::LazyLock;
 
 use dwcp_abi::codec::Encoded;
@@ -41,6 +44,9 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "patch", run: patch, seeds: patch_seeds },
     Target { name: "consensus", run: consensus, seeds: consensus_seeds },
     Target { name: "state", run: state, seeds: state_seeds },
+    Target { name: "model", run: learning::model_file, seeds: learning::model_file_seeds },
+    Target { name: "weights", run: learning::model_edits, seeds: learning::model_edit_seeds },
+    Target { name: "trace", run: learning::trace, seeds: learning::trace_seeds },
 ];
 
 type Check = fn(&[u8]);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use crate::{Outcome, shell, suggest};
 
 /// Must match `fuzz/src/targets.rs`.
-const TARGETS: [&str; 11] = [
+const TARGETS: [&str; 14] = [
     "wire",
     "link",
     "head",
@@ -19,6 +19,9 @@ const TARGETS: [&str; 11] = [
     "patch",
     "consensus",
     "state",
+    "model",
+    "weights",
+    "trace",
 ];
 
 /// Default duration of each target.
