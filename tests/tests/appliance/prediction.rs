@@ -23,8 +23,12 @@ fn a_transfer_gets_an_eta_and_its_path_a_forecast_that_survives_a_restart() {
     let proxy = ThrottleProxy::new(&listen, 1_000_000);
     let sender = Node::start("west", &directory.path().join("west"), &address());
     let receiver = Node::start("east", &directory.path().join("east"), &listen);
-    sender.meet_with(&receiver, &proxy.address, "prediction: {update_interval: 1s, confidence_level: 0.9}\n");
-    receiver.meet(&sender, "");
+    sender.add_peer_with(
+        &receiver,
+        &proxy.address,
+        "prediction: {update_interval: 1s, confidence_level: 0.9}\n",
+    );
+    receiver.add_peer(&sender, "");
     let get =
         |route: &str| serde_json::from_str::<Value>(&sender.get(&format!("/api/v1/dwcp/{route}"))?).ok();
     let prints = |arguments: &[&str], text: &str| {
