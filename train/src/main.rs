@@ -2,13 +2,14 @@
 //!
 //! `dwcp ml retrain`, the control daemon and `cargo xtask train` start this program. It is the only one that links the
 //! training framework.
+mod allocator;
 mod predictor;
 mod request;
 mod selector;
 
 use std::{fs, io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Parser;
 use dwcp_learn::model::{Component, DataSource, ModelFile};
 use request::{Request, Trained};
@@ -81,10 +82,8 @@ fn run(arguments: Arguments) -> Result<()> {
 fn train(component: Component, request: &Request) -> Result<Trained> {
     match component {
         Component::Compression => selector::train(request),
-
         Component::Predictor => predictor::train(request),
-
-        Component::Allocator => bail!("this build cannot train {component} in {:?}", request.budget),
+        Component::Allocator => allocator::train(request),
     }
 }
 

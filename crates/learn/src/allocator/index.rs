@@ -14,7 +14,7 @@ pub struct Weights(pub [f32; FEATURES]);
 
 impl Weights {
     /// The result of the cross-entropy search in `dwcp-train`; see docs/models/allocator.md.
-    pub const HEURISTIC: Self = Self([1.519, -1.851, -0.134, 0.663, -0.514, -0.931, -1.177, -0.544]);
+    pub const HEURISTIC: Self = Self([1.471, -1.537, -0.246, 1.031, -0.457, -1.459, -1.0, -0.116]);
 
     /// The index of a job that is due in `due_in_s`.
     pub(super) fn index(&self, queue: &Queue, job: &Job, due_in_s: f64) -> f64 {
