@@ -109,7 +109,7 @@ fn a_configured_limit_needs_no_probe() {
     let mut network = Network::new(100.0, &[1e3; 2], vec![job(0, High, LARGE), job(1, Low, LARGE)]);
     network.queue.uplink.rate = 100.0;
     network.run(4);
-    assert!(network.run(1)[0] > 90.0);
+    assert!(network.run(1)[0] > 80.0);
 }
 
 #[test]

@@ -330,7 +330,7 @@ const BASELINE_S: f64 = 0.9;
 const STARTUP_MAX_S: f64 = 10.0;
 /// Caps are lifted after this time, so that the rates without them are measured again.
 const CAPPING_MAX_S: f64 = 60.0;
-const SHORTFALL_S: f64 = 0.9;
+const SHORTFALL_S: f64 = 1.9;
 const PAUSE_DOUBLINGS_MAX: i32 = 4;
 /// The share of its rate that a probe takes from a donor.
 const PROBE_CUT: f64 = 0.4;

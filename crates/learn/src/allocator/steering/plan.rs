@@ -110,9 +110,10 @@ fn with_margins(mut queue: Queue) -> Queue {
     queue
 }
 
-/// The most that is set aside for a path that now carries `rate`. It bounds the waste if the path cannot grow.
+/// The most that is set aside for a path that now carries `rate`. It bounds the waste while rate control
+/// speeds the path up, and if the path cannot grow.
 pub(super) fn within_reach(rate: f64, total: f64) -> f64 {
-    3.0 * rate + 0.1 * total
+    1.5 * rate + 0.1 * total
 }
 
 /// The rate that is assumed until a path is measured: 100 Mbit/s. It affects only weights.
