@@ -6,6 +6,7 @@ mod commands;
 mod configuration;
 mod context;
 mod cores;
+mod deadline;
 mod doctor;
 mod endpoint;
 mod exit;

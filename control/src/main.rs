@@ -1,6 +1,7 @@
 //! `dwcp-control`, the control daemon. It serves the HTTP API, manages jobs, and configures and monitors the dataplane;
 //! payload never passes through it. This file starts and stops its threads and tasks.
 mod affinity;
+mod allocator;
 mod app;
 mod arguments;
 mod auth;

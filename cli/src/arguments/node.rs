@@ -43,6 +43,8 @@ pub(crate) enum StatsSubject {
     Sync,
     /// Cluster consensus
     Consensus,
+    /// Deadlines, and how the uplink is shared
+    Placement,
 }
 
 /// Arguments of `status`.

@@ -26,6 +26,10 @@ pub(crate) struct Send {
     /// were complete
     #[arg(last = true, value_name = "PROGRAM", value_hint = clap::ValueHint::CommandWithArguments)]
     rest: Vec<OsString>,
+    /// Deadline, in local time: 06:00, 'tomorrow 6am', '2026-12-27 06:00', or a duration such as 90m. Reports whether
+    /// it is feasible, and gives the transfer the bandwidth that it needs. A late transfer continues
+    #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
+    pub(crate) by: Option<dwcp_api::Timestamp>,
     #[command(flatten)]
     pub(crate) job: Job,
 }
@@ -98,7 +102,7 @@ pub(crate) struct Job {
     /// Do not cross file system boundaries; mount points arrive as empty directories
     #[arg(long, short = 'x')]
     pub(crate) one_file_system: bool,
-    /// Priority relative to other transfers with the same peer; `dwcp priority` changes it
+    /// Priority relative to the other transfers that share a link; `dwcp priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
     /// Bandwidth limit: a rate such as 10Mbps, or a schedule such as '08:00,10Mbps 18:00,off'. A number without a unit

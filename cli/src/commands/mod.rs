@@ -23,6 +23,7 @@ mod offline_backup;
 mod path;
 mod peers;
 mod ping;
+mod placement;
 mod prediction;
 mod producer;
 mod report;

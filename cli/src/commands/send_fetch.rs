@@ -4,7 +4,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{
-    Direction, FILTERS_MAX, PathText, SOURCES_MAX, STREAM_PATH, Safeguards, TransferOptions, TransferRequest,
+    Direction, FILTERS_MAX, PathText, SOURCES_MAX, STREAM_PATH, SafeguardedRequest, Safeguards,
+    TransferOptions, TransferRequest,
 };
 
 use super::stream::{self, Source};
@@ -13,14 +14,23 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
 use crate::view::DataplaneView;
-use crate::{bwlimit, output, progress};
+use crate::{bwlimit, deadline, output, progress};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
     let request = send_request(arguments)?;
     let safeguards = safeguards(&request, &arguments.job)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
     if !request.is_stream() {
-        return start(context, request, safeguards, &arguments.job).await;
+        let mut request = request.with_safeguards(safeguards);
+        if let Some(at) = arguments.by {
+            request.deadline = Some(at.to_string());
+            request.expected_bytes = deadline::expected_bytes(&request.sources, &request.options);
+        }
+        return start(context, request, &arguments.job).await;
+    }
+    if arguments.by.is_some() {
+        return Err(CliError::usage("--by does not apply to a stream, because its size is not known")
+            .with_hint("use --priority high, or write the data to a file first"));
     }
     let places = arguments.places();
     let source = match arguments.program().split_first() {
@@ -37,7 +47,7 @@ pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, 
     if request.is_stream() {
         return stream::run(context, &request, &arguments.job, None).await;
     }
-    start(context, request, safeguards, &arguments.job).await
+    start(context, request.with_safeguards(safeguards), &arguments.job).await
 }
 
 fn send_request(arguments: &Send) -> Result<TransferRequest, CliError> {
@@ -159,17 +169,15 @@ fn safeguards(request: &TransferRequest, job: &Job) -> Result<Safeguards, CliErr
     Ok(safeguards)
 }
 
-async fn start(
-    context: &Context,
-    request: TransferRequest,
-    safeguards: Safeguards,
-    job: &Job,
-) -> Result<Code, CliError> {
+async fn start(context: &Context, request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
     let client = context.client()?;
-    DataplaneView::open(context).check(&request, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
-    let request = request.with_safeguards(safeguards);
+    let (paths, safeguards) = request.clone().into_parts();
+    DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
     let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
     let transfer = created.map_err(uncertain)?;
+    if let Some(deadline) = &transfer.deadline {
+        context.note(&format!("deadline {}", deadline::describe(deadline)));
+    }
     if !job.detach {
         return progress::run(context, client, transfer.id, job.following, progress::Owner::Daemon).await;
     }

@@ -16,6 +16,7 @@ pub(super) async fn run(context: &Context, arguments: &Arguments) -> Result<Code
         Some(StatsSubject::Prediction) => return super::prediction::run(context).await,
         Some(StatsSubject::Sync) => return super::cluster_state::exchange(context).await,
         Some(StatsSubject::Consensus) => return super::cluster::stats(context).await,
+        Some(StatsSubject::Placement) => return super::placement::run(context).await,
         Some(StatsSubject::Transport) | None => {}
     }
     let stats = context.client()?.stats().await?;

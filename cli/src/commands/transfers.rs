@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
-use crate::{bwlimit, incoming, progress, units};
+use crate::{bwlimit, deadline, incoming, progress, units};
 
 pub(super) async fn run(context: &Context, arguments: Transfers) -> Result<Code, CliError> {
     // Checked here because clap's check would also reject global options before a subcommand.
@@ -207,9 +207,12 @@ fn rate(transfer: &Transfer) -> String {
     if progress::has_pace(transfer) { units::rate(transfer.rate_bytes_per_s) } else { "-".to_owned() }
 }
 
-/// The first source and the number of others. Dry runs are marked, because they otherwise look like real transfers.
+/// The first source, the number of others, and any deadline. Dry runs are marked, because they otherwise look like real transfers.
 fn what(transfer: &Transfer) -> String {
-    let marker = if transfer.options.dry_run { " (dry run)" } else { "" };
+    let mut marker = String::from(if transfer.options.dry_run { " (dry run)" } else { "" });
+    if let Some(deadline) = &transfer.deadline {
+        marker.push_str(&format!(" (deadline {}: {})", deadline.at, deadline::state(deadline)));
+    }
     match transfer.sources.len() {
         0 | 1 => format!("{}{marker}", transfer.title()),
         count => format!("{} and {} more{marker}", transfer.title(), count - 1),
@@ -256,6 +259,9 @@ fn details(transfer: &Transfer) -> String {
         line("Options", &texts.join(", "));
     }
     line("Share", &share(transfer));
+    if let Some(deadline) = &transfer.deadline {
+        line("Deadline", &deadline::describe(deadline));
+    }
     for filter in &transfer.options.filters {
         match filter {
             Filter::Include(pattern) => line("Include", &pattern.to_string()),

@@ -136,7 +136,8 @@ fn bar_text(transfer: &Transfer) -> String {
     let left = time_left(transfer, " left").unwrap_or_else(|| transfer.state.name().to_owned());
     let done = units::bytes(transfer.counts.bytes_done);
     let rate = units::rate(transfer.rate_bytes_per_s);
-    format!("{done} of {}  {rate}  ratio {}  {left}", total(transfer), units::ratio(transfer.ratio))
+    let (ratio, deadline) = (units::ratio(transfer.ratio), deadline_text(transfer));
+    format!("{done} of {}  {rate}  ratio {ratio}  {left}{deadline}", total(transfer))
 }
 
 /// `transfer 7 running: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries, 120 MiB/s, ratio 2.31, 12 s left, 32 lanes`
@@ -156,7 +157,7 @@ fn line(transfer: &Transfer) -> String {
     if let Some(left) = time_left(transfer, " left") {
         text.push_str(&format!(", {left}"));
     }
-    text.push_str(&format!(", {} lanes", transfer.lanes));
+    text.push_str(&format!("{}, {} lanes", deadline_text(transfer), transfer.lanes));
     if transfer.attempt > 1 {
         text.push_str(&format!(", attempt {}", transfer.attempt));
     }
@@ -177,6 +178,12 @@ pub(crate) fn time_left(transfer: &Transfer, suffix: &str) -> Option<String> {
         None => format!("{}{suffix}", units::seconds(transfer.eta_seconds?)),
     };
     (transfer.state == TransferState::Running).then_some(text)
+}
+
+/// `, deadline at risk`, or nothing without a deadline.
+fn deadline_text(transfer: &Transfer) -> String {
+    let state = transfer.deadline.as_ref().map(crate::deadline::state);
+    state.map_or_else(String::new, |state| format!(", deadline {state}"))
 }
 
 /// Why the transfer is waiting, if it is.

@@ -6,7 +6,7 @@ mod display;
 use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError, TransferEvent};
-use dwcp_api::{Direction, Problem, Transfer, TransferFailure, TransferId, TransferState};
+use dwcp_api::{DeadlineState, Direction, Problem, Transfer, TransferFailure, TransferId, TransferState};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -156,6 +156,9 @@ impl Follower<'_> {
     fn print_end(&self, transfer: &Transfer) -> Result<(), CliError> {
         for note in &transfer.notes {
             output::error(&format!("dwcp: note: {}", plain(note)));
+        }
+        if let Some(deadline) = transfer.deadline.as_ref().filter(|it| it.state == DeadlineState::Missed) {
+            output::error(&format!("dwcp: deadline {}", crate::deadline::describe(deadline)));
         }
         for (outcome, entry) in failures(transfer) {
             output::error(&format!("dwcp: {}: {entry}", outcome.word()));

@@ -16,6 +16,7 @@ mod ipc_signals;
 mod listeners;
 mod persist;
 mod pings;
+mod placement;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,6 +26,7 @@ use dwcp_cluster::Cluster;
 use dwcp_config::Config;
 use dwcp_sys::doorbell::Doorbell;
 
+use crate::allocator::Allocator;
 use crate::auth::tokens::Keyring;
 use crate::draining::DrainMark;
 use crate::gossip::Gossip;
@@ -58,6 +60,7 @@ pub(crate) struct App {
     pub(crate) health: HealthCache,
     /// Wakes the monitor before its next tick.
     pub(crate) monitor_wake: tokio::sync::Notify,
+    pub(crate) allocator: Allocator,
     pub(crate) http: HttpStats,
     pub(crate) listeners: ListenerStatus,
     pub(crate) models: Models,
@@ -116,6 +119,7 @@ impl App {
             baseline_lists: PendingBaselineLists::default(),
             health: HealthCache::default(),
             monitor_wake: tokio::sync::Notify::new(),
+            allocator: Allocator::default(),
             http: HttpStats::default(),
             listeners: ListenerStatus::default(),
             models: Models::open(&files.state_dir, &settings.config),
@@ -170,6 +174,8 @@ impl App {
         let mut state = self.lock();
         let result = change(&mut state, now);
         while let Some(effect) = state.jobs.poll_effect() {
+            // A job is stored whenever it begins, changes or ends.
+            self.allocator.wake.notify_one();
             self.write_job(effect.record, effect.then);
         }
         if let Some(batch) = state.incoming.poll_batch() {

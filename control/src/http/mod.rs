@@ -12,6 +12,7 @@ mod cluster;
 mod config;
 mod connection;
 mod connection_limits;
+mod deadlines;
 mod ebpf;
 mod events;
 mod history;
@@ -160,6 +161,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(history::allocations))
         .routes(routes!(node::components))
         .routes(routes!(node::compression))
+        .routes(routes!(deadlines::stats))
         .routes(routes!(node::stats_of))
         .routes(routes!(prediction::traces))
         .routes(routes!(baselines::list, baselines::prune))

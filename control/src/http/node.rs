@@ -111,7 +111,8 @@ pub(super) async fn stats_of(
         "sync" => super::cluster::state(app).await,
         "consensus" => super::cluster::consensus(app, Path(super::cluster::GROUP.into())).await,
         _ => {
-            let detail = "statistics exist only for transport, compression, prediction, sync and consensus";
+            let detail =
+                "statistics exist only for transport, compression, prediction, sync, consensus and placement";
             Err(ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_ENDPOINT, "Unknown component", detail))
         }
     }

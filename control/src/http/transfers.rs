@@ -38,6 +38,7 @@ pub(super) async fn create(
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedRequest = read_json(&headers, body, "a transfer request").await?;
+    let deadline = super::deadlines::parse(&request, app.now().unix_ms)?;
     let (request, safeguards) = request.into_parts();
     check_options(&request)?;
     check_safeguards(&request, &safeguards)?;
@@ -47,7 +48,7 @@ pub(super) async fn create(
         check_paths(&request)?;
     }
     check_peer(&app, &request.peer)?;
-    let request = Arc::new(JobRequest::from(request.with_safeguards(safeguards)));
+    let request = Arc::new(JobRequest { deadline, ..request.with_safeguards(safeguards).into() });
     if !fits_the_ring(&request) {
         return Err(ApiError::unprocessable(
             "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
@@ -80,6 +81,9 @@ pub(super) async fn create(
             // The job has ended before it was pinned.
             roots.release(id);
         }
+    }
+    if let Some(deadline) = deadline {
+        super::deadlines::await_outlook(&app, id, deadline).await;
     }
     created(&app, id).await
 }
@@ -141,6 +145,8 @@ async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Res
     let mut first = JobRequest::clone(&record.request);
     first.options.priority = request.options.priority;
     first.options.bandwidth_limit.clone_from(&request.options.bandwidth_limit);
+    // A relative deadline means another time in each request.
+    first.deadline = request.deadline;
     if first != *request {
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));
     }

@@ -47,6 +47,8 @@ pub(super) struct ActiveJob {
     pub(super) held_by: String,
     /// The bandwidth share that was last sent to the dataplane.
     pub(super) sent_share: JobShare,
+    /// The share from the allocator that overrides `sent_share`.
+    pub(super) lease: Option<super::deadline::Lease>,
     /// Control stopped this attempt, so its interruption counts against neither the job nor the peer.
     pub(super) is_halted: bool,
     /// This attempt only makes the receiver delete the partial files of earlier attempts.
@@ -93,6 +95,7 @@ impl ActiveJob {
             held_since: None,
             held_by: String::new(),
             sent_share: JobShare::default(),
+            lease: None,
             is_halted: false,
             is_clearing: false,
         }

@@ -13,6 +13,7 @@
 mod active_job;
 mod breakers;
 mod changed_root;
+mod deadline;
 mod encode;
 mod eta;
 mod no_space;
@@ -37,6 +38,7 @@ use tokio::sync::{oneshot, watch};
 
 use active_job::{ActiveJob, Phase};
 pub(crate) use breakers::{BreakerStats, CircuitBreakers};
+pub(crate) use deadline::{Deadline, Outgoing, Outlook};
 pub(crate) use encode::{
     fits_the_ring, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
 };
@@ -80,6 +82,7 @@ pub(crate) struct Jobs {
     request_errors: u64,
     /// The successes that the predictor has not seen yet.
     completions: Vec<Completion>,
+    deadlines: dwcp_api::DeadlineCounts,
 }
 
 impl Jobs {
@@ -101,6 +104,7 @@ impl Jobs {
             finished: FinishedCounts::default(),
             request_errors: 0,
             completions: Vec::new(),
+            deadlines: dwcp_api::DeadlineCounts::default(),
         }
     }
 

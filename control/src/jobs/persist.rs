@@ -91,6 +91,9 @@ impl Jobs {
             AfterCommit::Forget => self.command_forget(id),
             AfterCommit::End => {
                 let ended = self.active.remove(&id);
+                if let Some(job) = &ended {
+                    self.count_deadline(&job.record, now);
+                }
                 if ended.is_some_and(|job| job.record.request.is_outgoing_stream()) {
                     // Between attempts, only this makes the dataplane release the stream's buffered data.
                     self.command_cancel(id);

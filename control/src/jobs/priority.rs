@@ -37,7 +37,7 @@ impl Jobs {
     /// Sends the share for a new attempt, which starts with the default share.
     pub(super) fn begin_share(&mut self, id: u64) {
         if let Some(job) = self.active.get_mut(&id) {
-            job.sent_share = JobShare::default();
+            (job.sent_share, job.lease) = (JobShare::default(), None);
         }
         self.send_share(id);
     }
@@ -51,6 +51,7 @@ impl Jobs {
         let Some(job) = self.active.get_mut(&id).filter(|job| job.phase == Phase::Submitted) else { return };
         let share = share_at(&job.record.request.options, unix_seconds);
         if std::mem::replace(&mut job.sent_share, share) != share {
+            job.lease = None;
             self.command_share(id, share);
         }
     }
@@ -66,7 +67,7 @@ impl Jobs {
     }
 }
 
-fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
+pub(super) fn share_at(options: &TransferOptions, unix_seconds: u64) -> JobShare {
     let weight = match options.priority {
         Priority::High => JobShare::WEIGHT_MAX,
         Priority::Normal => JobShare::default().weight,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dwcp_abi::ipc::{
     BaselinesQuery, CancelJob, Command, Event, ForgetIncoming, ForgetJob, JobFinished, JobProgress, JobState,
-    Outcome, PauseJob, Ping, ShareJob, Snapshot,
+    LeaseShare, Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
 use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
 use dwcp_api::TransferState;
@@ -387,6 +387,10 @@ impl Jobs {
 
     pub(super) fn command_share(&mut self, id: u64, share: JobShare) {
         self.command(self.home_of(id), &Command::Share(ShareJob { job: id, share }));
+    }
+
+    pub(super) fn command_lease(&mut self, lease: LeaseShare) {
+        self.command(self.home_of(lease.job), &Command::Lease(lease));
     }
 
     pub(super) fn command_forget(&mut self, id: u64) {

@@ -7,6 +7,7 @@ use dwcp_api::{
     TransferOptions, TransferState,
 };
 
+use super::deadline::{Deadline, Outlook};
 use super::eta::DatedEta;
 
 /// One job.
@@ -37,6 +38,9 @@ pub(crate) struct JobRecord {
     pub(crate) error: Option<String>,
     /// The change report from the dataplane's final event, or empty.
     pub(crate) changes: Box<[u8]>,
+    /// The allocator reserves bandwidth for the job's deadline.
+    pub(crate) is_promised: bool,
+    pub(crate) outlook: Option<Outlook>,
 }
 
 /// The parameters of a job.
@@ -48,6 +52,7 @@ pub(crate) struct JobRequest {
     pub(crate) destination: PathText,
     pub(crate) options: TransferOptions,
     pub(crate) safeguards: Safeguards,
+    pub(crate) deadline: Option<Deadline>,
 }
 
 /// Statistics of a running job, which are not stored.
@@ -60,7 +65,7 @@ pub(crate) struct LiveStats {
 impl From<SafeguardedRequest> for JobRequest {
     fn from(request: SafeguardedRequest) -> Self {
         let SafeguardedRequest { direction, peer, sources, destination, options, safeguards, .. } = request;
-        Self { direction, peer, sources, destination, options, safeguards }
+        Self { direction, peer, sources, destination, options, safeguards, deadline: None }
     }
 }
 
@@ -97,6 +102,8 @@ impl JobRecord {
             finished_ms: None,
             error: None,
             changes: Box::default(),
+            is_promised: false,
+            outlook: None,
         }
     }
 
@@ -153,6 +160,7 @@ impl JobRecord {
             destination: self.request.destination.clone(),
             options: self.request.options.clone(),
             safeguards: self.request.safeguards.clone(),
+            deadline: self.deadline_status(now_ms),
             state: self.state,
             attempt: self.attempt.max(1),
             scanned: self.is_scanned,

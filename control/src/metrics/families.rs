@@ -177,6 +177,14 @@ families! {
     "dwcp_ass_staleness_seconds" Gauge "Time since the last update from a member.";
     "dwcp_ass_entries" Gauge "Keys and tombstones in the gossiped state.";
     "dwcp_ass_bytes" Gauge "Size of the keys and values in the gossiped state.";
+    "dwcp_itp_allocation_seconds" Histogram "Time to divide the uplink among the running transfers.";
+    "dwcp_itp_inference_seconds" Histogram "Time of one decision of the allocator's model.";
+    "dwcp_itp_deadlines_total" Counter "Deadlines of ended transfers, by whether they were met.";
+    "dwcp_itp_promises_total" Counter "Promised deadlines of ended transfers, by whether they were kept.";
+    "dwcp_itp_deadlines_at_risk" Gauge "Unfinished transfers whose deadline is at risk or infeasible.";
+    "dwcp_itp_capped_transfers" Gauge "Transfers that the allocator holds back in favour of others.";
+    "dwcp_itp_optimization_ratio" Gauge "Relative gain in deadlines met over fair sharing, in hourly replays; absent until 100 deadlines were replayed.";
+    "dwcp_itp_sla_compliance_ratio" Gauge "Share of promised deadlines that were met; absent until 100 were decided.";
     "dwcp_backup_last_success_timestamp_seconds" Gauge "Unix time of the last state backup; absent before the first.";
     "dwcp_backup_size_bytes" Gauge "Size of the last state backup.";
     "dwcp_http_requests_total" Counter "Requests to control by route, method and status.";
@@ -217,6 +225,8 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_ass_staleness_seconds",
     "dwcp_ass_entries",
     "dwcp_ass_bytes",
+    "dwcp_itp_optimization_ratio",
+    "dwcp_itp_sla_compliance_ratio",
     "dwcp_acp_consensus_latency_seconds",
     "dwcp_acp_fault_recovery_seconds",
     "dwcp_acp_quorum_formation_seconds",

@@ -9,7 +9,8 @@ use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, Transf
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
 use crate::jobs::{
-    JobRecord, JobRequest, join_filters, join_paths, join_safeguards, transfer_options, tree_options,
+    Deadline, JobRecord, JobRequest, join_filters, join_paths, join_safeguards, transfer_options,
+    tree_options,
 };
 
 /// Loads the unfinished jobs and the other state that control keeps in memory.
@@ -37,7 +38,8 @@ pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<u64, 
 
 /// Writes a new job.
 pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<(), Fault> {
-    let JobRequest { direction, peer, sources, destination, options, safeguards } = &*record.request;
+    let JobRequest { direction, peer, sources, destination, options, safeguards, deadline } =
+        &*record.request;
     let values = [
         record.id.into(),
         direction.name().into(),
@@ -50,6 +52,8 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
         record.created_ms.into(),
         record.key.as_ref().into(),
         join_safeguards(safeguards).into(),
+        deadline.map(|deadline| deadline.at_ms).into(),
+        deadline.and_then(|deadline| deadline.expected_bytes).into(),
     ];
     database.execute(INSERT, &values)?;
     update(database, record)
@@ -82,6 +86,7 @@ pub(super) fn update(database: &mut dyn Database, record: &JobRecord) -> Result<
         record.request.options.bandwidth_limit.as_str().into(),
         record.held_hours.into(),
         counts.bytes_moved.into(),
+        record.is_promised.into(),
         record.id.into(),
     ];
     database.execute(UPDATE, &values)?;
@@ -130,6 +135,8 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         TreeOptions::from_bits(row.small("tree")?).map_err(|error| Fault::Damaged(error.to_string()))?,
         split_filters(&row.bytes("filters")?)?,
     );
+    let expected_bytes = row.optional_integer("expected_bytes")?.map(i64::cast_unsigned);
+    let deadline_ms = row.optional_integer("deadline_ms")?.map(i64::cast_unsigned);
     let request = JobRequest {
         direction: match direction.as_str() {
             "send" => Direction::Send,
@@ -141,6 +148,7 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         destination: path(&row.bytes("destination")?)?,
         options: TransferOptions { priority, bandwidth_limit, ..options },
         safeguards: safeguards(&row.bytes("safeguards")?)?,
+        deadline: deadline_ms.map(|at_ms| Deadline { at_ms, expected_bytes }),
     };
     let known = TransferState::ALL.into_iter().find(|known| known.name() == state);
     Ok(JobRecord {
@@ -161,6 +169,8 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         finished_ms: row.optional_integer("finished_ms")?.map(i64::cast_unsigned),
         error: row.optional_text("error")?,
         changes: row.bytes("changes")?.into(),
+        is_promised: row.flag("is_promised")?,
+        outlook: None,
     })
 }
 
@@ -210,12 +220,13 @@ fn path(bytes: &[u8]) -> Result<PathText, Fault> {
 
 const INSERT: &str =
     "INSERT INTO jobs (id, direction, peer, sources, destination, streams, tree, filters, created_ms,
-    key, safeguards) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+    key, safeguards, deadline_ms, expected_bytes) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
 const UPDATE: &str =
     "UPDATE jobs SET state = $1, attempt = $2, instance = $3, is_cancelled = $4, is_paused = $5, is_scanned = $6,
     lanes = $7, entries_done = $8, entries_total = $9, bytes_done = $10, bytes_total = $11, bytes_wire = $12,
     bytes_resent = $13, bytes_resumed = $14, failures = $15, started_ms = $16, finished_ms = $17, error = $18,
-    changes = $19, priority = $20, bandwidth_limit = $21, held_hours = $22, bytes_moved = $23 WHERE id = $24";
+    changes = $19, priority = $20, bandwidth_limit = $21, held_hours = $22, bytes_moved = $23, is_promised = $24
+    WHERE id = $25";
 const PRUNE_OLD: &str = "DELETE FROM jobs WHERE finished_ms < $1 AND id < (SELECT max(id) FROM jobs)";
 const PRUNE_MANY: &str = "DELETE FROM jobs WHERE finished_ms IS NOT NULL AND id <= (SELECT id FROM jobs
     WHERE finished_ms IS NOT NULL ORDER BY id DESC LIMIT 1 OFFSET $1)";

@@ -41,7 +41,7 @@ pub(super) fn for_postgres(sql: &str) -> String {
 pub(super) const TABLES: [&str; 7] =
     ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming"];
 
-const MIGRATIONS: [&str; 17] = [
+const MIGRATIONS: [&str; 18] = [
     JOBS,
     KEYS,
     RESUMED,
@@ -59,7 +59,12 @@ const MIGRATIONS: [&str; 17] = [
     MOVED,
     super::incoming::TABLE,
     SAFEGUARDS,
+    DEADLINE,
 ];
+
+const DEADLINE: &str = "ALTER TABLE jobs ADD COLUMN deadline_ms INTEGER;
+ALTER TABLE jobs ADD COLUMN expected_bytes INTEGER;
+ALTER TABLE jobs ADD COLUMN is_promised INTEGER NOT NULL DEFAULT 0";
 
 /// The `Safeguards` record of the wire format; empty if a job has none.
 const SAFEGUARDS: &str = "ALTER TABLE jobs ADD COLUMN safeguards BLOB NOT NULL DEFAULT x''";

@@ -1,5 +1,6 @@
 //! Control's background work. Each task takes the `App` and drives state that is defined below it. No task calls the
 //! HTTP layer.
+mod allocator;
 mod cluster;
 mod gossip;
 pub(crate) mod ipc;
@@ -20,6 +21,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::protocol_switch::run(Arc::clone(app)));
     tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
+    tokio::spawn(allocator::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(models::run(Arc::clone(app)));
     tokio::spawn(prediction::run(Arc::clone(app)));

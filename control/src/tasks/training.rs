@@ -90,6 +90,6 @@ fn write_training_data(app: &App, component: Component, directory: &Path) -> io:
 
         Component::Predictor => app.predictions.write_traces(directory).map(drop),
 
-        Component::Allocator => Ok(()),
+        Component::Allocator => super::allocator::write_training_data(app, directory),
     }
 }

@@ -51,6 +51,7 @@ mod certificate;
 pub mod client;
 mod cluster;
 mod config;
+mod deadline;
 mod health;
 mod history;
 mod incoming;
@@ -93,6 +94,7 @@ pub use config::{
     ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     KeyChange,
 };
+pub use deadline::{DeadlineCounts, DeadlineState, PlacementStats, TransferAllocation, TransferDeadline};
 pub use dwcp_abi::wire::FILTERS_MAX;
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,

@@ -23,6 +23,8 @@ pub const STATS: &str = "/api/v1/dwcp/stats";
 pub const STATS_PATTERN: &str = "/api/v1/dwcp/stats/{component}";
 /// The [`crate::RateTraceList`] document.
 pub const PREDICTION_TRACES: &str = "/api/v1/dwcp/prediction/traces";
+/// The [`crate::PlacementStats`] document.
+pub const PLACEMENT_STATS: &str = "/api/v1/dwcp/stats/placement";
 /// The [`crate::FlowList`] document.
 pub const FLOWS: &str = "/api/v1/dwcp/flows";
 /// The [`crate::KernelReport`] document.
@@ -189,7 +191,7 @@ pub const ALL: [&str; 42] = [
     CLUSTER_STATE,
 ];
 
-const NEWER: &[&str] = &[PREDICTION_TRACES, MODELS, RETRAIN];
+const NEWER: &[&str] = &[PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN];
 
 /// All routes without parameters.
 pub fn fixed() -> impl Iterator<Item = &'static str> {

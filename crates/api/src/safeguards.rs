@@ -49,6 +49,13 @@ pub struct SafeguardedRequest {
     /// Safeguards.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
+    /// When a send of files should have ended: an RFC 3339 time, a time in the node's time zone such as `06:00` or
+    /// `2026-12-27 06:00`, or a duration such as `90m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<String>,
+    /// With `deadline`: the size of the sources, which is used until the node has scanned them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_bytes: Option<u64>,
 }
 
 impl TransferRequest {
@@ -56,15 +63,25 @@ impl TransferRequest {
     #[must_use]
     pub fn with_safeguards(self, safeguards: Safeguards) -> SafeguardedRequest {
         let Self { direction, peer, sources, destination, options } = self;
-        SafeguardedRequest { direction, peer, sources, destination, options, safeguards }
+        let (deadline, expected_bytes) = (None, None);
+        SafeguardedRequest {
+            direction,
+            peer,
+            sources,
+            destination,
+            options,
+            safeguards,
+            deadline,
+            expected_bytes,
+        }
     }
 }
 
 impl SafeguardedRequest {
-    /// The request and its safeguards.
+    /// The request and its safeguards, without the deadline.
     #[must_use]
     pub fn into_parts(self) -> (TransferRequest, Safeguards) {
-        let Self { direction, peer, sources, destination, options, safeguards } = self;
+        let Self { direction, peer, sources, destination, options, safeguards, .. } = self;
         (TransferRequest { direction, peer, sources, destination, options }, safeguards)
     }
 }

@@ -222,6 +222,9 @@ pub struct Transfer {
     /// As requested; absent if there are none.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
+    /// The deadline and its outlook; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<crate::TransferDeadline>,
     /// Current state.
     pub state: TransferState,
     /// Attempt number, starting at 1.

@@ -113,7 +113,7 @@ pub struct TransferOptions {
     /// Do not cross file system boundaries; mount points arrive as empty directories.
     #[serde(skip_serializing_if = "Not::not")]
     pub one_file_system: bool,
-    /// Priority relative to other transfers with the same peer.
+    /// Priority relative to the other transfers that share a link.
     #[serde(skip_serializing_if = "Priority::is_normal")]
     pub priority: Priority,
     /// Rate limit in bits per second, such as `10Mbps`, or a schedule as in `transport.bandwidth_limit`. Empty means

@@ -3,6 +3,7 @@
 //!
 //! The binaries come from the target directory, so run `cargo build` first.
 mod classes;
+mod deadlines;
 mod dual_stack;
 mod incoming;
 mod members;

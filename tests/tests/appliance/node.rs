@@ -77,11 +77,19 @@ impl Node {
 
     /// Like [`Self::add_peer`], with additional configuration.
     pub(crate) fn add_peer_with(&self, other: &Self, dial: &str, more: &str) {
-        let address = if dial.is_empty() { String::new() } else { format!("address: \"{dial}\", ") };
+        self.add_peers(&[(other, dial)], more);
+    }
+
+    /// Like [`Self::add_peer_with`], with several peers and their addresses.
+    pub(crate) fn add_peers(&self, others: &[(&Self, &str)], more: &str) {
+        let mut peers = String::new();
+        for (other, dial) in others {
+            let address = if dial.is_empty() { String::new() } else { format!("address: \"{dial}\", ") };
+            let identity = other.fingerprint().unwrap();
+            peers.push_str(&format!("  - {{name: {}, {address}identity: \"{identity}\"}}\n", other.name));
+        }
         let lists = format!(
-            "peers:\n  - {{name: {}, {address}identity: \"{}\"}}\nexports:\n  - {{name: incoming, path: \"{}\", access: read-write}}\n{more}",
-            other.name,
-            other.fingerprint().unwrap(),
+            "peers:\n{peers}exports:\n  - {{name: incoming, path: \"{}\", access: read-write}}\n{more}",
             self.incoming().display(),
         );
         let generation = || {

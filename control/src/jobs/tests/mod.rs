@@ -1,5 +1,6 @@
 //! A harness that runs the job table in virtual time, with a scripted store and dataplane.
 mod breakers;
+mod deadlines;
 mod no_space;
 mod operations;
 mod persist;
@@ -71,6 +72,7 @@ impl Fixture {
             destination: PathText::new("in/a").unwrap(),
             options: TransferOptions::default(),
             safeguards: dwcp_api::Safeguards::default(),
+            deadline: None,
         };
         let (id, _durable) = self.jobs.create(Arc::new(request), None, self.now);
         self.settle();

@@ -6,6 +6,7 @@ use super::*;
 fn submit(bench: &mut Fixture, peer: &str, options: TransferOptions) -> u64 {
     let request = JobRequest {
         safeguards: dwcp_api::Safeguards::default(),
+        deadline: None,
         direction: Direction::Send,
         peer: peer.into(),
         sources: vec![PathText::new("/srv/a").unwrap()],

@@ -130,6 +130,14 @@ impl Client {
         self.document(paths::HDE_STATS).await
     }
 
+    /// `GET /api/v1/dwcp/stats/placement`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn placement_stats(&self) -> Result<crate::PlacementStats, ClientError> {
+        self.document(paths::PLACEMENT_STATS).await
+    }
+
     /// `GET /api/v1/dwcp/peers`.
     ///
     /// # Errors

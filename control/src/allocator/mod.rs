@@ -1,0 +1,89 @@
+//! Shares the uplink among outgoing jobs by deadline and priority, and judges deadlines. The rules are in
+//! `dwcp_learn::allocator`; this module feeds them with the node's jobs, limits and forecasts. `tasks::allocator` owns
+//! the [`Planner`], and publishes its results in [`Allocator`].
+mod arrivals;
+mod links;
+mod outlook;
+mod planner;
+mod recorder;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Mutex;
+
+use dwcp_api::{DeadlineCounts, TransferAllocation};
+use dwcp_learn::allocator::PairedScore;
+use dwcp_learn::gate::SCORED_MIN;
+use tokio::sync::Notify;
+
+pub(crate) use arrivals::{ARRIVALS_MAX, arrivals_csv};
+pub(crate) use links::{Estimate, Links};
+pub(crate) use planner::Planner;
+
+use crate::util::{Histogram, lock};
+
+/// What the allocator shares with the rest of control.
+pub(crate) struct Allocator {
+    /// Starts a round before the next tick.
+    pub(crate) wake: Notify,
+    pub(crate) allocation_times: Histogram,
+    pub(crate) inference_times: Histogram,
+    status: Mutex<Status>,
+}
+
+/// The result of the last round, and the scores of all replays.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Status {
+    pub(crate) transfers: Vec<TransferAllocation>,
+    pub(crate) shared_bottleneck: Vec<String>,
+    replayed: u64,
+    /// The replayed deadlines that were met under fair sharing, and under the acting rule.
+    met_fair: f64,
+    met_acting: f64,
+}
+
+impl Default for Allocator {
+    fn default() -> Self {
+        Self {
+            wake: Notify::new(),
+            allocation_times: Histogram::new(TIME_BOUNDS_US),
+            inference_times: Histogram::new(TIME_BOUNDS_US),
+            status: Mutex::default(),
+        }
+    }
+}
+
+impl Allocator {
+    pub(crate) fn status(&self) -> Status {
+        lock(&self.status).clone()
+    }
+
+    pub(crate) fn publish(&self, transfers: Vec<TransferAllocation>, shared_bottleneck: Vec<String>) {
+        let mut status = lock(&self.status);
+        (status.transfers, status.shared_bottleneck) = (transfers, shared_bottleneck);
+    }
+
+    /// Adds a replay in which the acting rule scored `acting`.
+    pub(crate) fn record_replay(&self, score: &PairedScore, acting: f64) {
+        let mut status = lock(&self.status);
+        status.replayed += u64::from(score.deadlines);
+        status.met_fair += score.fair * f64::from(score.deadlines);
+        status.met_acting += acting * f64::from(score.deadlines);
+    }
+}
+
+impl Status {
+    /// The relative gain in deadlines met over fair sharing.
+    pub(crate) fn optimization_ratio(&self) -> Option<f64> {
+        (self.replayed >= SCORED_MIN as u64).then(|| self.met_acting / self.met_fair.max(1.0) - 1.0)
+    }
+}
+
+/// The share of promises that were kept, once there are enough of them.
+pub(crate) fn sla_compliance_ratio(counts: &DeadlineCounts) -> Option<f64> {
+    let promises = counts.promises_kept + counts.promises_broken;
+    (promises >= SCORED_MIN as u64).then(|| counts.promises_kept as f64 / promises as f64)
+}
+
+/// Histogram bounds, from 10 microseconds to 100 ms.
+const TIME_BOUNDS_US: &[u64] = &[10, 50, 100, 500, 1000, 5000, 10_000, 50_000, 100_000];

@@ -1,0 +1,132 @@
+//! One round of the allocator: the share of each running job, and fresh outlooks for the deadlines.
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use dwcp_api::{PathLimit, PeerPath};
+use dwcp_learn::allocator::steering::{Sample, Share, Steering};
+use dwcp_learn::allocator::{History, Queue, Rule, Weights};
+
+use super::links::{Links, NamedQueue};
+use super::outlook::{Question, judge};
+use super::recorder::Recorder;
+use crate::jobs::{Outgoing, Outlook, RateMeter};
+use crate::util::Now;
+
+/// The state that lasts from round to round.
+#[derive(Default)]
+pub(crate) struct Planner {
+    steering: Steering,
+    recorder: Recorder,
+    /// The time of the last report of each path.
+    reported_ms: BTreeMap<String, u64>,
+    deadlines: BTreeMap<u64, Watched>,
+}
+
+/// A job with a deadline.
+struct Watched {
+    judged_at: Option<Duration>,
+    running_since: Duration,
+    meter: RateMeter,
+}
+
+impl Planner {
+    /// Takes the latest report of each configured peer's path.
+    pub(crate) fn observe(&mut self, paths: &BTreeMap<String, PeerPath>, now: Now) {
+        let before = std::mem::take(&mut self.reported_ms);
+        for (peer, path) in paths {
+            let at_ms = path.measured_at.unix_ms();
+            self.reported_ms.insert(peer.clone(), at_ms);
+            if before.get(peer) != Some(&at_ms) {
+                let at_s = now.uptime.as_secs_f64() - now.unix_ms.saturating_sub(at_ms) as f64 / 1000.0;
+                let (rate, is_starting) =
+                    (path.delivered_bytes_per_s as f64, path.limit == PathLimit::Searching);
+                self.steering.observe(peer, Sample { at_s, rate, is_starting });
+            }
+        }
+        self.steering.retain(|peer| self.reported_ms.contains_key(peer));
+    }
+
+    /// Returns the share of each running job. `weights` is called only if there are deadlines to rank.
+    pub(crate) fn share<'a>(
+        &mut self,
+        jobs: &'a [Outgoing],
+        links: &Links,
+        weights: impl FnOnce(&Queue) -> Weights,
+    ) -> Vec<(&'a Outgoing, Share)> {
+        let running: Vec<&Outgoing> = jobs.iter().filter(|job| job.is_running).collect();
+        let due = running.iter().filter_map(|job| links.due_in_s(job)).filter(|due_in_s| *due_in_s > 0.0);
+        let first_due_s = due.reduce(f64::min);
+        let horizon = first_due_s.map_or(HORIZON, Duration::from_secs_f64);
+        let named = links.queue(&running, horizon, &self.steering);
+        let NamedQueue { queue, peers } = &named;
+        let expected = at_expected_rates(queue);
+        let is_ranked = first_due_s.is_some() && running.len() > 1;
+        let rule = Rule::Index(if is_ranked { weights(&expected) } else { Weights::HEURISTIC });
+        let shares = self.steering.step(links.now.uptime.as_secs_f64(), queue, peers, &rule);
+        self.recorder.record(links.now.uptime, &running, &expected, peers);
+        running.into_iter().zip(shares).collect()
+    }
+
+    /// Judges new deadlines first, then those that were judged longest ago, until the time for it is used up.
+    pub(crate) fn judge(&mut self, jobs: &mut [Outgoing], links: &Links) -> Vec<(u64, Outlook)> {
+        let (start, now) = (Instant::now(), links.now.uptime);
+        let due =
+            |at: usize| links.due_in_s(&jobs[at]).filter(|due_in_s| *due_in_s > 0.0).map(|due| (at, due));
+        let mut open: Vec<(usize, f64)> = (0..jobs.len()).filter_map(due).collect();
+        let first_due_s = open.iter().map(|(_, due_in_s)| *due_in_s).fold(f64::INFINITY, f64::min);
+        self.watch(open.iter().map(|(at, _)| &jobs[*at]), now);
+        open.sort_by_key(|(at, _)| self.deadlines[&jobs[*at].id].judged_at);
+        let mut outlooks = Vec::new();
+        for (at, due_in_s) in open {
+            let Some(watched) = self.deadlines.get_mut(&jobs[at].id) else { continue };
+            if !outlooks.is_empty() && start.elapsed() > JUDGING_TIME_MAX {
+                break;
+            }
+            watched.judged_at = Some(now);
+            let is_telling = due_in_s <= first_due_s && now >= watched.running_since + RATE_WINDOW;
+            let rate = watched.meter.per_second().filter(|_| is_telling);
+            let outlook = judge(&Question { job: &jobs[at], jobs, due_in_s, rate }, links, &self.steering);
+            // The next deadline of this round must respect the promise.
+            jobs[at].is_promised |= outlook.state == dwcp_api::DeadlineState::Feasible;
+            outlooks.push((jobs[at].id, outlook));
+        }
+        outlooks
+    }
+
+    fn watch<'a>(&mut self, jobs: impl Iterator<Item = &'a Outgoing>, now: Duration) {
+        let mut before = std::mem::take(&mut self.deadlines);
+        for job in jobs {
+            let new = || Watched { judged_at: None, running_since: now, meter: RateMeter::new(RATE_WINDOW) };
+            let mut watched = before.remove(&job.id).unwrap_or_else(new);
+            if job.state != dwcp_api::TransferState::Running {
+                watched.running_since = now;
+            }
+            watched.meter.observe(now, job.bytes_sent);
+            self.deadlines.insert(job.id, watched);
+        }
+    }
+
+    /// The jobs and capacities of the last hour, once an hour.
+    pub(crate) fn poll_history(&mut self, now: Now) -> Option<History> {
+        self.recorder.poll(now.uptime)
+    }
+
+    pub(crate) fn sharing_peers(&self) -> Vec<String> {
+        self.steering.sharing_peers().map(str::to_owned).collect()
+    }
+}
+
+/// The queue with each link's rate at its median forecast, in place of its limit.
+fn at_expected_rates(queue: &Queue) -> Queue {
+    let mut queue = queue.clone();
+    for link in queue.paths.iter_mut().map(|path| &mut path.link).chain([&mut queue.uplink]) {
+        link.rate = link.forecast.map_or(link.rate, |forecast| forecast.median);
+    }
+    queue
+}
+
+/// The horizon of the forecasts if no job has a deadline.
+const HORIZON: Duration = Duration::from_secs(300);
+const JUDGING_TIME_MAX: Duration = Duration::from_millis(20);
+/// A job's own rate is averaged over this time, which is well above that of a probe.
+const RATE_WINDOW: Duration = Duration::from_secs(30);

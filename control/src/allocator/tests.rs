@@ -1,0 +1,140 @@
+//! Tests of the outlooks and the hourly replay, with fixed forecasts.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_api::DeadlineState::{AtRisk, Feasible, Infeasible, Unknown};
+use dwcp_api::{DeadlineState, Direction, PathText, Safeguards, TransferOptions, TransferState};
+use dwcp_config::Config;
+use dwcp_learn::allocator::{Model, SHIPPED, Weights, replay};
+use dwcp_learn::model::ModelFile;
+
+use super::*;
+use crate::jobs::{Deadline, JobRequest, Outgoing, Outlook};
+use crate::util::Now;
+
+const START_MS: u64 = 1_800_000_000_000;
+/// 80 Mbit/s, and 40 Mbit/s at the low end.
+const MEASURED: Estimate = Estimate { low: 5e6, median: 10e6, is_lower_bound: false };
+
+fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
+    let request = JobRequest {
+        direction: Direction::Send,
+        peer: "paris".into(),
+        sources: vec![PathText::new("/srv/a").unwrap()],
+        destination: PathText::new("in/a").unwrap(),
+        options: TransferOptions::default(),
+        safeguards: Safeguards::default(),
+        deadline: Some(Deadline { at_ms: START_MS + 1000 * due_in_s, expected_bytes: None }),
+    };
+    Outgoing {
+        id,
+        request: Arc::new(request),
+        state: TransferState::Running,
+        is_running: true,
+        is_promised: false,
+        is_size_known: true,
+        bytes_total: megabytes * 1e6,
+        bytes_left: megabytes * 1e6,
+        bytes_sent: 0,
+    }
+}
+
+fn at(seconds: u64) -> Now {
+    Now { uptime: Duration::from_secs(seconds), unix_ms: START_MS + 1000 * seconds }
+}
+
+/// Judges until every job has an outlook, because a round may run out of time.
+fn judge(config: &Config, estimate: Option<Estimate>, mut jobs: Vec<Outgoing>) -> Vec<Outlook> {
+    let links = Links { config, now: at(0), forecast: &|_, _| estimate };
+    let (mut planner, mut outlooks) = (Planner::default(), std::collections::BTreeMap::new());
+    for _ in 0..jobs.len() {
+        outlooks.extend(planner.judge(&mut jobs, &links));
+    }
+    outlooks.into_values().collect()
+}
+
+#[track_caller]
+fn assert_outlook(outlook: &Outlook, state: DeadlineState, reason: &str) {
+    assert_eq!((outlook.state, outlook.reason.as_deref().unwrap_or_default()), (state, reason));
+}
+
+#[test]
+fn the_forecast_decides_the_outlook() {
+    let alone = |estimate, job| judge(&Config::default(), estimate, vec![job]).remove(0);
+    assert_outlook(&alone(Some(MEASURED), job(1, 400.0, 100)), Feasible, "");
+    let reason = "it needs 64.0 Mbit/s, which may be too much for the path to paris";
+    assert_outlook(&alone(Some(MEASURED), job(1, 800.0, 100)), AtRisk, reason);
+    let late = alone(Some(MEASURED), job(1, 1900.0, 100));
+    assert_outlook(&late, Infeasible, "it needs 152.0 Mbit/s, which is too much for the path to paris");
+    assert!(late.earliest_ms.unwrap().abs_diff(START_MS + 400_000) < 1000, "{late:?}");
+    assert_outlook(&alone(None, job(1, 1.0, 100)), Unknown, "the path to paris has not been measured yet");
+    let never_full = Some(Estimate { is_lower_bound: true, ..MEASURED });
+    assert_eq!(alone(never_full, job(1, 1900.0, 100)).state, Unknown);
+    let unsized_job = Outgoing { is_size_known: false, ..job(1, 1.0, 100) };
+    assert_outlook(&alone(Some(MEASURED), unsized_job), Unknown, "its size is not known until the scan ends");
+    let paused = Outgoing { state: TransferState::Paused, ..job(1, 1.0, 100) };
+    assert_outlook(&alone(Some(MEASURED), paused), AtRisk, "the transfer is paused");
+}
+
+#[test]
+fn a_later_deadline_cannot_take_a_promise() {
+    let steady = Some(Estimate { low: 10e6, ..MEASURED });
+    let outlooks = judge(&Config::default(), steady, vec![job(1, 700.0, 100), job(2, 400.0, 50)]);
+    assert_outlook(&outlooks[0], Feasible, "");
+    let reason = "it needs 64.0 Mbit/s, which is too much for the bandwidth that earlier deadlines leave";
+    assert_outlook(&outlooks[1], Infeasible, reason);
+}
+
+#[test]
+fn limits_and_their_schedules_count_even_without_a_forecast() {
+    let mut config = Config::default();
+    config.transport.bandwidth_limit = "8Mbps".parse().unwrap();
+    let reason = "it needs 16.0 Mbit/s, but the bandwidth limits allow 8.0 Mbit/s";
+    assert_outlook(&judge(&config, None, vec![job(1, 200.0, 100)])[0], Infeasible, reason);
+    let at_limit = Some(Estimate { low: 0.4e6, median: 0.97e6, is_lower_bound: true });
+    assert_outlook(&judge(&config, at_limit, vec![job(1, 75.0, 100)])[0], Feasible, "");
+    // Over a whole day the mean is 2 MB/s in every time zone.
+    config.transport.bandwidth_limit = "00:00,8Mbps 12:00,24Mbps".parse().unwrap();
+    let over_a_day =
+        |rate: f64| judge(&config, Some(MEASURED), vec![job(1, rate * 86_400.0, 86_400)])[0].state;
+    assert_eq!([over_a_day(1.7), over_a_day(2.3)], [Feasible, Infeasible]);
+}
+
+#[test]
+fn a_job_that_is_slower_than_its_link_is_at_risk() {
+    let (config, mut planner) = (Config::default(), Planner::default());
+    let mut state_at = |seconds| {
+        let links = Links { config: &config, now: at(seconds), forecast: &|_, _| Some(MEASURED) };
+        planner
+            .judge(&mut [Outgoing { bytes_sent: 1000 * seconds, ..job(1, 100.0, 100) }], &links)
+            .remove(0)
+            .1
+            .state
+    };
+    assert_eq!([state_at(0), state_at(10), state_at(31)], [Feasible, Feasible, AtRisk]);
+}
+
+#[test]
+fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
+    let (config, mut planner) = (Config::default(), Planner::default());
+    let links = Links { config: &config, now: at(0), forecast: &|_, _| Some(MEASURED) };
+    planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &links, |_| Weights::HEURISTIC);
+    assert!(planner.poll_history(at(3599)).is_none());
+    let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();
+    let score = replay(&planner.poll_history(at(3600)).unwrap(), &model).unwrap();
+    assert_eq!((score.deadlines, score.fair, score.heuristic), (2, 0.5, 1.0));
+    assert!(planner.poll_history(at(7200)).is_none());
+    let allocator = Allocator::default();
+    for _ in 0..50 {
+        assert_eq!(allocator.status().optimization_ratio(), None);
+        allocator.record_replay(&score, score.heuristic);
+    }
+    assert_eq!(allocator.status().optimization_ratio(), Some(1.0));
+}
+
+#[test]
+fn arrivals_are_written_oldest_first() {
+    let record = |id| crate::jobs::JobRecord::new(id, job(id, 1.0, 1).request, START_MS + 1500 * id);
+    let expected = "TIMESTAMP,bytes\n2027-01-15T08:00:01.500Z,0\n2027-01-15T08:00:03.000Z,0\n";
+    assert_eq!(arrivals_csv(&[record(2), record(1)]), expected);
+}

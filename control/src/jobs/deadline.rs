@@ -1,0 +1,205 @@
+//! A job's deadline, and the job table's interface to the allocator: the jobs that it plans for, and the outlooks and
+//! shares that it returns. Part of the jobs' state machine.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_abi::ipc::LeaseShare;
+use dwcp_abi::wire::JobShare;
+use dwcp_api::{DeadlineCounts, DeadlineState, Direction, Timestamp, TransferDeadline, TransferState};
+use dwcp_learn::allocator::steering::Share;
+
+use super::active_job::{ActiveJob, Phase};
+use super::persist::AfterCommit;
+use super::priority::share_at;
+use super::{JobRecord, JobRequest, Jobs};
+use crate::util::Now;
+
+/// A requested deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Deadline {
+    pub(crate) at_ms: u64,
+    /// The requester's estimate of the size, which applies until the scan is complete.
+    pub(crate) expected_bytes: Option<u64>,
+}
+
+/// The allocator's verdict on an unfinished job's deadline. It is not stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Outlook {
+    pub(crate) state: DeadlineState,
+    /// Whether the verdict is on the whole job, and not only on the part that has been scanned.
+    pub(crate) is_size_known: bool,
+    pub(crate) earliest_ms: Option<u64>,
+    pub(crate) reason: Option<String>,
+}
+
+/// A send that is running or has a deadline. Sizes are estimates of bytes on the wire.
+#[derive(Debug, Clone)]
+pub(crate) struct Outgoing {
+    pub(crate) id: u64,
+    pub(crate) request: Arc<JobRequest>,
+    pub(crate) state: TransferState,
+    /// A dataplane has the job and it has data left to send.
+    pub(crate) is_running: bool,
+    pub(crate) is_promised: bool,
+    /// If false, the sizes count only what has been scanned.
+    pub(crate) is_size_known: bool,
+    pub(crate) bytes_total: f64,
+    pub(crate) bytes_left: f64,
+    /// The bytes that have been sent on the wire.
+    pub(crate) bytes_sent: u64,
+}
+
+/// The allocator's share that the dataplane has.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Lease {
+    share: JobShare,
+    sent_at: Duration,
+}
+
+impl Jobs {
+    /// The jobs that the allocator plans for, oldest first.
+    pub(crate) fn outgoing(&self) -> Vec<Outgoing> {
+        self.active.values().filter_map(ActiveJob::outgoing).collect()
+    }
+
+    /// The outcomes of deadlines since control started.
+    pub(crate) fn deadline_counts(&self) -> DeadlineCounts {
+        self.deadlines
+    }
+
+    /// The number of unfinished jobs that may miss their deadline.
+    pub(crate) fn deadlines_at_risk(&self, now: Now) -> u64 {
+        let states = self.active.values().filter_map(|job| job.record.deadline_status(now.unix_ms));
+        states.filter(|it| matches!(it.state, DeadlineState::AtRisk | DeadlineState::Infeasible)).count()
+            as u64
+    }
+
+    /// Shows `outlook` on a job. The first feasible outlook is a promise, which is stored and never withdrawn.
+    pub(crate) fn set_outlook(&mut self, id: u64, outlook: Outlook) {
+        let Some(job) = self.active.get_mut(&id).filter(|job| job.phase != Phase::Ending) else { return };
+        let is_new_promise = outlook.state == DeadlineState::Feasible && !job.record.is_promised;
+        if job
+            .record
+            .outlook
+            .as_ref()
+            .is_none_or(|old| old.state != outlook.state || old.is_size_known != outlook.is_size_known)
+        {
+            job.changed.send_replace(());
+        }
+        job.record.outlook = Some(outlook);
+        if is_new_promise {
+            job.record.is_promised = true;
+            tracing::info!(component = "itp", job = id, "deadline promised");
+            self.store(id, AfterCommit::Change(None));
+        }
+    }
+
+    /// Leases `share` to a running job, renews its lease, or returns the job to its own share.
+    pub(crate) fn lease(&mut self, id: u64, share: Share, now: Now) {
+        let Some(job) = self.active.get_mut(&id).filter(|job| job.phase == Phase::Submitted) else { return };
+        if share == Share::default() && job.lease.is_none() {
+            return;
+        }
+        let own = share_at(&job.record.request.options, now.unix_ms / 1000);
+        if share == Share::default() {
+            job.lease = None;
+            return self.command_share(id, own);
+        }
+        // The dataplane resets the token bucket when the rate changes, which lets an extra chunk through.
+        let leased_rate = job.lease.map_or(0, |lease| lease.share.bytes_per_s);
+        let cap = share.cap.map(|cap| (cap as u64).max(CAP_MIN_BYTES_PER_S));
+        let cap = cap.map(|cap| if cap.abs_diff(leased_rate) < cap / CAP_STEPS { leased_rate } else { cap });
+        let limits = cap.into_iter().chain(Some(own.bytes_per_s).filter(|limit| *limit > 0));
+        let share =
+            JobShare { weight: share.weight.unwrap_or(own.weight), bytes_per_s: limits.min().unwrap_or(0) };
+        if job.lease.is_none_or(|lease| lease.share != share || now.uptime >= lease.sent_at + RENEWAL) {
+            job.lease = Some(Lease { share, sent_at: now.uptime });
+            self.command_lease(LeaseShare { job: id, share, duration_ms: LEASE_MS });
+        }
+    }
+
+    /// Counts and logs the outcome of the deadline of a job that has ended.
+    pub(super) fn count_deadline(&mut self, record: &JobRecord, now: Now) {
+        let Some(TransferDeadline { state, promised, .. }) = record.deadline_status(now.unix_ms) else {
+            return;
+        };
+        let (counts, job) = (&mut self.deadlines, record.id);
+        if state == DeadlineState::Met {
+            counts.met += 1;
+            counts.promises_kept += u64::from(promised);
+        } else if state == DeadlineState::Missed {
+            counts.missed += 1;
+            counts.promises_broken += u64::from(promised);
+            tracing::warn!(component = "itp", job, promised, "deadline missed");
+        }
+    }
+}
+
+impl ActiveJob {
+    fn outgoing(&self) -> Option<Outgoing> {
+        let JobRecord { id, request, state, counts, is_scanned, .. } = &self.record;
+        let is_running = self.phase == Phase::Submitted
+            && matches!(state, TransferState::Queued | TransferState::Connecting | TransferState::Running);
+        let is_open = !matches!(self.phase, Phase::Creating | Phase::Ending) && !self.record.is_cancelled;
+        if request.direction != Direction::Send || !is_open || !is_running && request.deadline.is_none() {
+            return None;
+        }
+        let expected = request.deadline.and_then(|deadline| deadline.expected_bytes).filter(|_| !is_scanned);
+        let total = counts.bytes_total.max(expected.unwrap_or(0));
+        let wire_ratio = match counts.bytes_moved {
+            0..RATIO_BYTES_MIN => 1.0,
+            moved => (counts.bytes_wire as f64 / moved as f64).clamp(1e-3, 1.1),
+        };
+        Some(Outgoing {
+            id: *id,
+            request: Arc::clone(request),
+            state: *state,
+            is_running,
+            is_promised: self.record.is_promised,
+            is_size_known: *is_scanned || expected.is_some_and(|expected| expected >= counts.bytes_total),
+            bytes_total: total as f64 * wire_ratio,
+            bytes_left: total.saturating_sub(counts.bytes_done) as f64 * wire_ratio,
+            bytes_sent: counts.bytes_wire,
+        })
+    }
+}
+
+impl JobRecord {
+    /// The deadline as the API shows it.
+    pub(super) fn deadline_status(&self, now_ms: u64) -> Option<TransferDeadline> {
+        let at_ms = self.request.deadline?.at_ms;
+        let decided = |state| Outlook { state, is_size_known: true, earliest_ms: None, reason: None };
+        let outlook = match self.state {
+            _ if self.finished_ms.unwrap_or(now_ms) > at_ms => decided(DeadlineState::Missed),
+            TransferState::Done | TransferState::Partial => decided(DeadlineState::Met),
+            TransferState::Failed => decided(DeadlineState::Missed),
+            TransferState::Cancelled => decided(DeadlineState::Cancelled),
+            TransferState::Queued
+            | TransferState::Connecting
+            | TransferState::Running
+            | TransferState::Finishing
+            | TransferState::Interrupted
+            | TransferState::Paused => self.outlook.clone().unwrap_or_else(|| Outlook {
+                reason: Some("it has not been checked yet".to_owned()),
+                ..decided(DeadlineState::Unknown)
+            }),
+        };
+        Some(TransferDeadline {
+            at: Timestamp::from_unix_ms(at_ms),
+            state: outlook.state,
+            promised: self.is_promised,
+            earliest_at: outlook.earliest_ms.map(Timestamp::from_unix_ms),
+            reason: outlook.reason,
+        })
+    }
+}
+
+/// The dataplane drops the allocator's share this long after the last renewal.
+const LEASE_MS: u32 = 5000;
+const RENEWAL: Duration = Duration::from_millis(1500);
+/// A capped job still sends a chunk about twice a minute.
+const CAP_MIN_BYTES_PER_S: u64 = 16 * 1024;
+/// A cap is changed only by at least this fraction of itself.
+const CAP_STEPS: u64 = 10;
+/// The compression ratio is not trusted before this many bytes were sent.
+const RATIO_BYTES_MIN: u64 = 8 << 20;
