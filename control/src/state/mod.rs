@@ -1,5 +1,6 @@
-//! The state that one dataplane event, store result or configuration change updates atomically. `App` holds it behind
-//! one lock. Each part owns its fields; this module only coordinates changes that span several parts.
+//! The node's shared state. `App` holds it behind one lock, so that each dataplane event, store result or configuration
+//! change is applied atomically. Each part owns its fields; this module only coordinates changes that span several
+//! parts.
 //!
 //! State that need not change together with the job table does not belong here: give it its own lock in `App`.
 mod dataplane;

@@ -1,4 +1,4 @@
-//! The store behind PgBouncer: session mode works, and the other modes are named as the cause.
+//! The store behind PgBouncer: session mode works, and the other pool modes fail with an error that names the pooler.
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;

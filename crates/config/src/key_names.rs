@@ -1,4 +1,4 @@
-//! Interprets names that are not in the key table: list entries, and unknown keys.
+//! Interprets names that are not in the table of configuration keys: list entries, and unknown keys.
 use crate::keys::{KEYS, LISTS};
 use crate::suggest::nearest;
 

@@ -70,7 +70,8 @@ pub struct ClientCertificate {
 pub struct PostgresTls {
     /// The effective `sslmode`.
     pub mode: SslMode,
-    /// If present, the server's certificate chain is verified in every mode. The `verify-*` modes always have them.
+    /// The root certificates, which the `verify-*` modes require. If they are set, the server's certificate chain is
+    /// verified in every mode.
     pub roots: Option<RootCertificates>,
 }
 

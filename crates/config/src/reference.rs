@@ -1,5 +1,5 @@
-//! Renders the key table as the reference page and as JSON for the API. Called by control and by the test that checks
-//! docs/configuration.md.
+//! Renders the table of configuration keys as the reference page and as JSON for the API. Called by control and by the
+//! test that checks docs/configuration.md.
 use std::fmt::Write;
 
 use crate::keys::{EXPORT_KEYS, KEYS, Key, PEER_KEYS, Range};

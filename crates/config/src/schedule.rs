@@ -1,4 +1,5 @@
-//! Weekly schedules of bandwidth limits. The key table parses them, and control looks up the current limit.
+//! Weekly schedules of bandwidth limits. They are parsed with the configuration, and control looks up the current
+//! limit.
 use crate::units::{Rate, parse_rate};
 use crate::value::Value;
 

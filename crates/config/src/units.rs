@@ -1,4 +1,4 @@
-//! Parses and formats sizes, rates and durations for the key table and for control.
+//! Parses and formats sizes, rates and durations for configuration keys and for control.
 //!
 //! Sizes are integer bytes, `32GB` (10⁹) or `16MiB` (2²⁰). Rates are integer **bits** per second, `10Gbps` or
 //! `125MB/s`. Durations use Go's syntax plus days: `150ms`, `1h30m`, `30d`.

@@ -1,5 +1,5 @@
-//! Conversions between YAML nodes and typed values, used by the key table. Ranges and rules between keys are checked
-//! elsewhere.
+//! Conversions between YAML nodes and typed values, used to parse configuration keys. Ranges and rules between keys are
+//! checked elsewhere.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;

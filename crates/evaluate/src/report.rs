@@ -55,7 +55,7 @@ pub struct Set {
     pub name: String,
     /// The number of traces, files or scenarios.
     pub items: usize,
-    /// One row for each rule.
+    /// One row for each compared method.
     pub rows: Vec<Row>,
 }
 
@@ -66,7 +66,7 @@ impl Set {
     }
 }
 
-/// The scores of one rule.
+/// The scores of one method, such as the model or the heuristic.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Row {
     /// `heuristic`, `model`, `gated`, or the name of a baseline.

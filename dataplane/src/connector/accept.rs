@@ -1,5 +1,5 @@
-//! A listener that backs off when the process runs out of file descriptors, and the definition of a source for
-//! per-source limits. Used by [`super::event_loop`].
+//! A listener that backs off when the process runs out of file descriptors. Also groups remote addresses for per-source
+//! limits. Used by [`super::event_loop`].
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};

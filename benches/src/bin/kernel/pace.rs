@@ -151,7 +151,7 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Runs `body` in a thread of its own inside a namespace.
+    /// Runs `body` on a dedicated thread inside a namespace.
     fn inside<T: Send + 'static>(
         &self,
         namespace: &str,

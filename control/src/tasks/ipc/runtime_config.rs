@@ -72,7 +72,7 @@ pub(super) fn send(
         &Setup::Rdma(Rdma {
             wanted: transport.enable_rdma,
             device: transport.rdma_device.as_bytes(),
-            // The key table limits these three to less than 256.
+            // Configuration validation limits these three to less than 256.
             port: u8::try_from(transport.rdma_port).unwrap_or(0),
             traffic_class: u8::try_from(transport.rdma_traffic_class).unwrap_or(0),
             service_level: u8::try_from(transport.rdma_service_level).unwrap_or(0),

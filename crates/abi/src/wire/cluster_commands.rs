@@ -22,7 +22,7 @@ messages! {
         Remove(u16) = 4,
         /// Proposes another consensus protocol.
         Protocol(ReplicatedProtocol) = 5,
-        /// Any other command, with an ID for deduplication.
+        /// Wraps one of the other commands with an ID for deduplication.
         Identified(IdentifiedCommand<'a>) = 6,
     }
 }
@@ -70,7 +70,7 @@ records! {
         pub requested_at: u64,
         /// The node's certificate, whose fingerprint is in `about`.
         pub certificate: &'a [u8],
-        /// The signature of the certificate's key over the fields above.
+        /// A signature over the fields above, made with the certificate's key.
         pub signature: [u8; 64],
     }
 
@@ -84,7 +84,7 @@ records! {
 
     /// A consensus protocol and its committee rotation. `positions` and `seats` are 0 without rotation.
     pub struct ReplicatedProtocol {
-        /// As `crates/consensus` numbers it.
+        /// The protocol's number, as defined in `crates/consensus`.
         pub protocol: u8,
         /// Log positions per epoch.
         pub positions: u64,

@@ -195,7 +195,7 @@ impl Policy {
             return Ok(true);
         }
         if owner.is_some() && group.is_some() {
-            // A user may give a file to one of its own groups without privilege.
+            // An unprivileged user may change a file's group to any group that the user belongs to.
             is_denied(change(None, group))?;
         }
         Ok(false)

@@ -112,9 +112,9 @@ impl Core {
     }
 
     /// Detects that this replica was restored from a stale backup. A replica persists each of its batches before
-    /// sending it, so a certified batch of its own that it does not know must be newer than its records. Its later
-    /// votes are then lost too, and it recovers as if it had lost all records. Detection requires submitted batches, so
-    /// drivers submit a transaction periodically.
+    /// sending it, so if it sees one of its own certified batches and does not know it, its records are out of date.
+    /// Its later votes are then lost too, and it recovers as if it had lost all records. Detection requires submitted
+    /// batches, so drivers submit a transaction periodically.
     pub(crate) fn detect_stale_restore(&mut self, name: &BatchId) {
         let is_forgotten = name.author == self.config.me && name.sequence > self.mempool.last_own;
         if is_forgotten && !self.lost && !mutant!(self, CopyUnnoticed) {

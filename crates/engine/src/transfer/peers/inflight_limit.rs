@@ -1,9 +1,10 @@
 //! Limits the bytes queued on the lanes of a slow path.
 //!
-//! Nothing can overtake a task that a lane has taken, so a high-priority job would wait behind it: at 2 Mbit/s, three
-//! chunks on each of sixteen lanes take a minute and a half. A worker's lanes therefore get one bandwidth-delay
-//! product, plus what the path carries in half a second or in one RTT, whichever is longer. Pieces are small enough for
-//! every lane to get one. Paths that drain whole chunks quickly have no limit.
+//! A lane sends its tasks in order, so a high-priority job must wait for those already queued: at 2 Mbit/s, three
+//! chunks on each of sixteen lanes take a minute and a half. The bytes queued on a worker's lanes are therefore limited
+//! to one bandwidth-delay product, plus what the path carries in half a second or in one RTT, whichever is longer.
+//! Chunks are split into pieces small enough for every lane to get one. Paths that drain whole chunks quickly have no
+//! limit.
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
 use crate::io::Time;
@@ -29,7 +30,8 @@ impl InflightLimit {
         Self { bytes_per_s, bytes_max, piece }
     }
 
-    /// The time after which a pending task must be held up by a slow lane or by the peer's disk, not by the path.
+    /// The longest delay that the path's rate can explain. A task that is pending for longer is held up by a slow lane
+    /// or by the peer's disk.
     pub(crate) fn overdue_after(self, bytes: u64) -> Time {
         (self.bytes_max + bytes).saturating_mul(OVERDUE_TIMES * NS_PER_S) / self.bytes_per_s
     }
@@ -45,7 +47,8 @@ pub(crate) const PIECE: u64 = PIECE_BYTES as u64;
 const NS_PER_S: Time = 1_000_000_000;
 /// The target time to drain a worker's lanes.
 const DRAIN_TIME: Time = NS_PER_S / 2;
-/// Jobs of three priorities may each fill the limit.
+/// The multiple of the drain time after which a task is overdue. It exceeds three, because each of the three priorities
+/// may fill the limit.
 const OVERDUE_TIMES: u64 = 4;
 /// A path that drains full lanes within this many seconds has no limit. At 100 Mbit/s, sixteen lanes take 1.3 s.
 const UNLIMITED_DRAIN_S: u64 = 2;

@@ -77,7 +77,7 @@ impl SendSide {
         }
     }
 
-    /// Sends a small frame of a job. If the job is not accepted yet, the frame goes on the lane of `JobOpen` or is
+    /// Sends a small frame of a job. If the job is not accepted yet, the frame is sent on the lane of `JobOpen` or is
     /// dropped. It is repeated when the receiver replies.
     pub(super) fn send_after_open<'a>(
         &mut self,

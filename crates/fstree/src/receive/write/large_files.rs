@@ -287,7 +287,7 @@ fn find(
     // `O_NONBLOCK`, in case the name is a FIFO.
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
     let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(None) };
-    // Another user could change a file of its own after it has been verified.
+    // If another user owns the file, that user could change it after it has been verified.
     let is_own = fstat(&file).is_ok_and(|stat| directory.is_own(&stat));
     let found = if is_own {
         Partial::find(file, header, hash, resume_map::boot())
