@@ -62,7 +62,7 @@ impl DataplaneView {
             Ok(Ok(theirs)) => theirs != (ours.dev(), ours.ino()),
             Ok(Err(errno)) => matches!(errno, Errno::ENOENT | Errno::ENOTDIR),
             Err(_) => {
-                // A late response would be taken for that of the next request.
+                // A late response would be mistaken for the response to the next request.
                 self.0 = None;
                 false
             }

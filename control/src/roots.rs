@@ -79,5 +79,5 @@ fn remove(state: &Path, job: u64) {
     }
 }
 
-/// Well below the time for which the command waits for a response.
+/// This timeout is much shorter than the command's own timeout for the response.
 const PIN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,8 +14,8 @@ pub fn slot(source: &[u32; 4]) -> u32 {
 /// which the allowance has been used; 0 means unused.
 #[inline(always)]
 pub fn take(spent_ns: &mut u64, now_ns: u64, gap_ns: u64) -> bool {
-    // Unused allowance expires after one second. A coarse clock is sufficient, because the same number of packets
-    // passes per second.
+    // Unused allowance expires after one second. A coarse clock is sufficient: its resolution does not change how many
+    // packets pass per second.
     let oldest_ns = now_ns.saturating_sub(NS_PER_S);
     let from_ns = if *spent_ns > oldest_ns { *spent_ns } else { oldest_ns };
     let until_ns = from_ns + gap_ns;

@@ -116,7 +116,7 @@ fn incompressible() -> Result<Incompressible> {
     let mut encoder = Encoder::new(limits);
     let mut coded = vec![1; encoded_length_max(BLOCK_BYTES)];
     let mut rate = |configured| -> Result<f64> {
-        // Assume a link as fast as the core, because a slower one leaves time for more probes.
+        // Assume that the link is as fast as one CPU core can encode. A slower link would leave time for more probes.
         let conditions =
             Conditions { link_bytes_per_s: Some(5_000_000_000), cores_thousandths: 1000, configured };
         let (mut selector, mut memory) = (CodecSelector::new(), ObjectState::default());
@@ -139,5 +139,5 @@ fn incompressible() -> Result<Incompressible> {
     Ok(Incompressible { mb_per_s: median(rates), ratio: median(ratios), line_percent: median(line_percents) })
 }
 
-/// A round takes milliseconds.
+/// The measurement is repeated because one round takes only milliseconds.
 const INCOMPRESSIBLE_ROUNDS: usize = 25;

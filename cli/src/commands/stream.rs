@@ -188,7 +188,7 @@ fn output() -> Result<File, CliError> {
 type EofQuery = oneshot::Sender<()>;
 
 /// Watches for signals. Ctrl-C, systemd and timeout(1) also kill the writer of a pipe, and the resulting end of file
-/// must not be taken for complete data.
+/// must not be mistaken for complete data.
 fn watch_interrupts(mut queries: mpsc::Receiver<EofQuery>) -> Result<(), CliError> {
     let mut interrupts = Interrupts::new()?;
     tokio::spawn(async move {

@@ -1,5 +1,5 @@
 //! Decides which attempts may start, using circuit breakers for the node and for each peer. The results of attempts
-//! drive the breakers, and each state change is logged once. Part of the jobs' state machine.
+//! drive the breakers, and each state change is logged once.
 use std::collections::BTreeMap;
 use std::time::Duration;
 

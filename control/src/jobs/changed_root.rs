@@ -1,5 +1,5 @@
 //! Jobs whose source or destination, on either node, is no longer the directory that they pinned. They retry until it
-//! is back. Part of the jobs' state machine.
+//! is back.
 use std::time::Duration;
 
 use super::Jobs;

@@ -1,5 +1,5 @@
 //! A job's bandwidth share: a weight from its priority, and its own rate limit, which may follow a weekly schedule.
-//! Each change is sent to the dataplane. Part of the jobs' state machine.
+//! Each change is sent to the dataplane.
 use std::sync::Arc;
 
 use dwcp_abi::wire::JobShare;

@@ -1,5 +1,4 @@
-//! A job's progress over all its attempts. The dataplane counts each attempt from zero. Part of the jobs' state
-//! machine.
+//! A job's progress over all its attempts. The dataplane counts each attempt from zero.
 use dwcp_abi::ipc;
 use dwcp_api::Counts;
 

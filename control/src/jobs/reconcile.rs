@@ -55,8 +55,8 @@ impl Jobs {
     /// are retried.
     pub(crate) fn handle_attached(&mut self, instance: u64, workers: u16, now: Now) {
         if !self.is_recovered() {
-            // Without the store, its jobs would look unknown and be cancelled. Let them run; control attaches again
-            // later.
+            // Until the store has been read, the dataplane's jobs would look unknown and be cancelled. Let them run;
+            // control attaches again later.
             return;
         }
         let workers = (0..workers.max(1)).map(|_| Worker::default()).collect();
@@ -181,7 +181,7 @@ impl Jobs {
         if job.phase != Phase::Submitted || record.attempt != progress.attempt || job.is_clearing {
             return Ok(());
         }
-        // A stalled attempt does not show that the peer works.
+        // A stalled attempt is no evidence that the peer is healthy.
         let made_progress = progress.counts.bytes_done > job.counted.bytes_done || !job.is_proven;
         record.state = match progress.state {
             JobState::Connecting => TransferState::Connecting,
@@ -465,8 +465,8 @@ fn clean_lines(text: &[u8]) -> String {
     lines.join("\n")
 }
 
-/// Any worker would do, because the tunnel thread does the measurement.
+/// The worker that receives ping commands. The choice is arbitrary, because the tunnel thread does the measurement.
 const PINGING_WORKER: usize = 0;
-/// Any worker would do, because the baseline store's thread responds.
+/// The worker that receives baseline requests. The choice is arbitrary, because the baseline store's thread responds.
 const LISTING_WORKER: usize = 0;
 const COMMANDS_WAITING_MAX: usize = 8192;

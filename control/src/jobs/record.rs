@@ -121,8 +121,8 @@ impl JobRecord {
         Counts { entries_total: 1, entries_done, ..self.counts }
     }
 
-    /// Splits the error text into the overall error and the failed entries. All lines are entries if the transfer is
-    /// partial, or failed because no entry arrived.
+    /// Splits the error text into the overall error and the failed entries. If the transfer is partial, or if it failed
+    /// because no entry arrived, every line describes a failed entry.
     fn explained(&self) -> (Option<String>, Vec<TransferFailure>) {
         let lines: Vec<&str> = self.error.iter().flat_map(|error| error.lines()).collect();
         let (arrived, failed) = (self.counts.entries_done, self.counts.failures);
@@ -133,7 +133,7 @@ impl JobRecord {
         (lines.first().map(|line| strip_separators(line)), entries.iter().map(|line| failure(line)).collect())
     }
 
-    /// Converts the record for the API. `pace` is used for a running job.
+    /// Converts the record for the API. `live` supplies the statistics of a running job.
     pub(crate) fn document(&self, live: LiveStats, now_ms: u64) -> Transfer {
         let timestamp = dwcp_api::Timestamp::from_unix_ms;
         let end_ms = self.finished_ms.unwrap_or(now_ms);

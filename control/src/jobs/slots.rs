@@ -1,6 +1,6 @@
 //! The queue for slots. A worker runs a limited number of jobs, and so does a peer; both refuse further ones before they
 //! start. A refused job retries after a pause, and immediately when a job that held a slot has ended. Slots go by
-//! priority, then by age. Part of the jobs' state machine.
+//! priority, then by age.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

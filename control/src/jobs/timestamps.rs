@@ -1,5 +1,5 @@
 //! A job's start and end times. They are reported in wall-clock time, which may be stepped while the job runs, so the
-//! duration comes from the monotonic clock. Part of the jobs' state machine.
+//! duration comes from the monotonic clock.
 use std::time::Duration;
 
 use super::active_job::ActiveJob;

@@ -1,4 +1,4 @@
-//! Rows of API keys and of the audit log. Part of the store.
+//! Rows of API keys and of the audit log.
 use std::collections::BTreeSet;
 
 use dwcp_api::Role;

@@ -1,5 +1,5 @@
 //! Backup and restore. A backup is taken while the store is in use, verified before it is trusted, and restored at the
-//! next start. It is an ordinary SQLite file. Part of the store.
+//! next start. It is an ordinary SQLite file.
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};

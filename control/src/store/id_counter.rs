@@ -1,6 +1,6 @@
 //! The last assigned transfer ID, kept in a file next to the store. If the store is lost or restored from a backup, the
 //! running dataplane and its peers still know newer IDs, which must not be reused. The file is not flushed, because a
-//! power failure clears their state too. Part of the store.
+//! power failure clears their state too.
 use std::fs::{File, OpenOptions};
 use std::io::Read;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

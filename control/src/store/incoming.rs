@@ -1,4 +1,4 @@
-//! Rows of incoming transfers and their entries in the audit log. Part of the store.
+//! Rows of incoming transfers and their entries in the audit log.
 //!
 //! Both are bounded per peer, so a peer can displace only its own records.
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Rows of jobs: writing, reading, recovery at start-up and pruning. Part of the store.
+//! Rows of jobs: writing, reading, recovery at start-up and pruning.
 use std::sync::Arc;
 
 use dwcp_abi::codec::Encoded;

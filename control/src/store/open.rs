@@ -1,5 +1,5 @@
-//! Opens the store, with retries. A full disk, a corrupt file or an unreachable server only makes control refuse new
-//! requests. Part of the store.
+//! Opens the store, with retries. If the disk is full, the file is corrupt or the server is unreachable, control keeps
+//! running but refuses new requests.
 use std::path::{Path, PathBuf};
 
 use super::database::{Database, Fault, Row, Value};
@@ -81,7 +81,8 @@ fn open(location: &Location) -> Result<(Box<dyn Database>, Recovered), StoreErro
     let (mut database, name): (Box<dyn Database>, String) = match location {
         Location::File(file) => {
             match backup::adopt_pending(file, now_ms()) {
-                // Stop here: if the other control exited now, the store would open without the restore.
+                // Another control holds the store. Do not try to open it: if that process exited just now, the store
+                // would open without the staged backup.
                 Err(error @ StoreError::Owned { .. }) => return Err(error),
                 adopted => report(adopted),
             }

@@ -1,4 +1,4 @@
-//! The performance history: one row per minute, merged to one per hour with age. Part of the store.
+//! The performance history: one row per minute, merged to one per hour with age.
 use dwcp_abi::shm::LATENCY_BUCKETS;
 
 use super::database::{Database, Fault, Row, atomically};

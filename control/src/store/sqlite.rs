@@ -1,4 +1,4 @@
-//! The embedded database: one SQLite file that one process owns. Part of the store.
+//! The embedded database: one SQLite file that one process owns.
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;

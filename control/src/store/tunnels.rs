@@ -1,4 +1,4 @@
-//! Rows of the tunnels that operators added. Part of the store.
+//! Rows of the tunnels that operators added.
 use dwcp_config::Tunnel;
 
 use super::database::{Database, Fault};

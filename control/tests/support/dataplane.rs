@@ -98,7 +98,8 @@ impl FakeDataplane {
             std::thread::spawn(move || {
                 while let Ok((socket, _)) = listener.accept() {
                     *stream.lock().unwrap() = Some(socket.try_clone().unwrap());
-                    // Check after storing the stream, so that `drop` either sees the stream or its flag is seen here.
+                    // Check the flag after storing the stream: then either `drop` sees the stream, or this thread sees
+                    // the flag.
                     if is_stopping.load(Ordering::Acquire) {
                         return;
                     }

@@ -76,7 +76,7 @@ impl<P: Protocol> Node<P> {
                 Vec::new()
             }
         };
-        // Records written after a loss do not contain the earlier votes, so recovery continues.
+        // If the replica once lost its records, the newer ones lack its earlier votes, so it stays in recovery.
         core.lost |= records.iter().any(|(key, _)| *key == LOST);
         let stable = records.iter().find(|(key, _)| *key == Key::StableCheckpoint);
         core.resume_checkpoint(stable.map(|(_, value)| value.as_slice()))?;

@@ -39,7 +39,7 @@ pub struct EncodedDelta {
     pub encoded: Encoded,
     /// The expected baseline offset of the next block.
     pub hint_next: u64,
-    /// Plain bytes that are not in the baseline.
+    /// Uncompressed bytes that are not in the baseline.
     pub literals: usize,
 }
 

@@ -90,7 +90,7 @@ fn edited(baseline: &[u8], seed: u64, edits: usize) -> Vec<u8> {
     plain
 }
 
-/// One block of each delta kind against this baseline, each with its plain bytes.
+/// One block of each delta kind against this baseline, each with its decoded bytes.
 fn blocks(baseline: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let plain = edited(baseline, 7, 40);
     let words: Vec<u8> = baseline

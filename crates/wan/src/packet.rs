@@ -1,7 +1,7 @@
 //! Parses packets from the TUN driver, and builds a new packet from a run of their segments. The kernel passes GSO
-//! packets: one set of headers and the payload of many segments, whose size is in the preceding `struct
-//! virtio_net_hdr`. Payload checksums are never computed, because both ends offload them to the virtual device. Called
-//! by `relay`; `direction` needs only the [`Shape`].
+//! packets: one set of headers and the payload of many segments. The segment size is in the preceding
+//! `struct virtio_net_hdr`. Payload checksums are never computed, because both ends offload them to the virtual device.
+//! Called by `relay`; `direction` needs only the [`Shape`].
 use std::ops::Range;
 
 /// How a packet divides into segments.
@@ -166,7 +166,7 @@ impl Headers {
         (headers, start + payload.start..start + payload.end)
     }
 
-    /// Their bytes.
+    /// The encoded headers.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.length]

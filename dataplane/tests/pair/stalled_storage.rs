@@ -20,7 +20,7 @@ use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair, whole};
 use crate::tunnels::echo;
 
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
-/// More than all buffers of a worker and of its sockets hold.
+/// A size that exceeds a worker's buffers and socket buffers combined.
 const LARGE_BYTES: usize = 64 << 20;
 
 /// A file system of the test's own. Dropping it thaws and unmounts it.

@@ -327,7 +327,7 @@ impl World {
         }
         assert!(open.sending.is_none(), "a send starts while another is in flight on its lane");
         let mut used = None;
-        // A simulated delta carries all of its plain bytes, but is reported as smaller.
+        // A simulated delta carries all of its uncompressed bytes, but is reported as smaller.
         let mut saved = 0;
         let bytes = match output {
             Output::SendChunk { job, flags, sequence, buffer, file, head, .. } => {

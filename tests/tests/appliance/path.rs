@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use crate::node::Node;
 
-/// Longer than any case needs for its diagnosis.
+/// How long to wait for a diagnosis. No case needs this long.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// Polling takes CPU time from the transfer.
+/// The interval is long because polling takes CPU time from the transfer.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Case {
@@ -79,7 +79,7 @@ fn assert_limit_reported(case: &Case) {
         }
         seen.push(path["limit"].to_string());
         if begun.elapsed() >= TIMEOUT {
-            // If the emulator is late, the link has another bottleneck than the configured one.
+            // If the emulator falls behind, it becomes the bottleneck instead of the configured one.
             if let Some(reason) = emulator.snapshot().void() {
                 command.kill().unwrap();
                 command.wait().unwrap();

@@ -45,7 +45,7 @@ pub(crate) fn text_at<'a>(tokens: &[Token<'a>], index: usize) -> &'a str {
     tokens.get(index).map_or("", |token| token.text)
 }
 
-/// The index after the bracket that closes the one at `start`. If that token is no bracket, the next index.
+/// The index after the bracket that closes the one at `start`. If that token is not a bracket, returns the next index.
 pub(crate) fn skip_group(tokens: &[Token<'_>], start: usize) -> usize {
     let open = text_at(tokens, start);
     let close = match open {

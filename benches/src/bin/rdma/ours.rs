@@ -10,7 +10,7 @@ use dwcp_sys::rdma::{Device, QueuePair, SharedReceives};
 
 /// A chunk with its headers.
 const SEND_BYTES: u32 = 512 * 1024;
-/// As many as a worker keeps hot.
+/// The benchmark uses as many buffers as a dataplane worker keeps hot.
 const BUFFERS: u32 = 4;
 
 /// Sends `bytes` and waits until the other end has received them all.

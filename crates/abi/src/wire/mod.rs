@@ -107,12 +107,12 @@ pub const VERSIONS: core::ops::RangeInclusive<u16> = 1..=1;
 /// BLAKE3 subtree.
 pub const CHUNK_BYTES: u32 = 512 * 1024;
 
-/// The smallest piece into which a chunk is split, except at the end of an object. Pieces shrink towards the end of the
-/// work, so that all lanes finish together. It is a power of two and a multiple of 1024.
+/// The smallest piece into which a chunk is split, except at the end of an object. Pieces shrink when little data is
+/// left to send, so that all lanes finish together. It is a power of two and a multiple of 1024.
 pub const PIECE_BYTES: u32 = 64 * 1024;
 
-/// The number of a job's packs that may arrive before the receiver has accepted it. The receiver holds those that
-/// overtake [`JobOpen`] until the job exists. Nodes without [`hello::FEATURE_SPECULATION`] hold only the first
+/// The number of a job's packs that may arrive before the receiver has accepted it. If packs overtake [`JobOpen`], the
+/// receiver holds them until the job exists. Nodes without [`hello::FEATURE_SPECULATION`] hold only the first
 /// [`EARLY_PACKS_MIN`].
 pub const EARLY_PACKS_MAX: u64 = 24;
 

@@ -35,7 +35,7 @@ pub struct ByzantineBehaviour {
     pub half: u128,
     /// Occasionally sends invalid signatures.
     pub corrupts: bool,
-    /// Votes for every proposal and vote that it receives.
+    /// Answers every proposal or vote that it receives with a matching vote.
     pub echoes: bool,
     /// Bitmask of the other Byzantine replicas. It does not respond to them, because the exchange would never end.
     pub accomplices: u128,
@@ -148,7 +148,7 @@ impl<P: ByzantineMessages> ByzantineReplica<P> {
         self.next().is_multiple_of(one_in)
     }
 
-    /// Tries to use up the peers' sequence numbers, which would block their commands.
+    /// Tries to block the peers' commands by using up their sequence numbers.
     fn forge_commands(&mut self) {
         let core = self.node.core_mut();
         let peers: Vec<_> = core.config.peers().collect();

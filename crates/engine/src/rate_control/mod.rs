@@ -369,7 +369,7 @@ const USED: f64 = 0.85;
 const LOSS_JUMP: f64 = 0.1;
 const LOSS_WEIGHT: f64 = 0.1;
 /// Below this rate, segments are too far apart to distinguish a queue from a delayed ACK, so the lanes' own congestion
-/// control takes over. No misreading can slow a path down further.
+/// control takes over. A wrong measurement therefore cannot reduce a path's rate below this value.
 const RATE_MIN_BYTES_PER_S: u64 = 256 * 1024;
 /// A retransmission ratio that keeps windows small enough for more lanes to help.
 const LOSSY: f64 = 0.0005;

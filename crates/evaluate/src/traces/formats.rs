@@ -134,7 +134,7 @@ fn matrices(table: &Table, sites: usize) -> Result<Content, Unreadable> {
     Ok(Content::Matrices(Matrices { sites, steps }))
 }
 
-/// A file is not taken for a trace on the strength of a few rows that happen to parse.
+/// A few rows that happen to parse are not enough to treat a file as a trace.
 fn check_count(usable: usize, rows: usize) -> Result<(), Unreadable> {
     match usable {
         0 => Err(Unreadable::UnknownFormat),

@@ -46,6 +46,6 @@ pub(crate) fn parse_signatures(signatures: &[u8], files: usize) -> HashMap<usize
 /// [`dwcp_abi::wire::CONTROL_PAYLOAD_MAX`].
 pub(crate) const SIGNATURE_BYTES_MAX: usize = 13 * 1024;
 
-/// Above this size the next signature may not fit: that of the largest file takes half a KiB, and the old version may
-/// be longer than the new one.
+/// Above this size the next signature may not fit. The signature of the largest file takes half a KiB, and the old
+/// version may be longer than the new one.
 pub(crate) const SIGNATURE_BYTES_NEARLY_FULL: usize = SIGNATURE_BYTES_MAX - 1024;

@@ -31,8 +31,8 @@ fn write_versions(old: &Path, next: &Path, content: &[u8]) {
     fs::write(next, [front, b"a line that is new\n", back].concat()).unwrap();
 }
 
-/// Sends a tree with each pack twice, and calls `act` after each reply. Returns how many files were offered, sent
-/// whole, and sent as deltas.
+/// Sends a tree, delivering each pack twice, and calls `act` after each reply. Returns how many files were offered,
+/// sent whole, and sent as deltas.
 fn send(from: &Path, to: &Path, options: Options, act: impl Fn()) -> Result<[usize; 3], TreeError> {
     deliver(scanner(from), to, options, act)
 }
@@ -121,7 +121,7 @@ fn write_dated(path: &Path, content: &[u8]) {
     File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
 }
 
-/// As after `mv old new`, except that one file has different content with the same size and mtime.
+/// Simulates `mv old new`, except that one file has different content with the same size and mtime.
 #[test]
 fn renamed_files_are_copied_if_their_content_matches() {
     let (_space, from, to, arrived) = directories();
@@ -173,7 +173,8 @@ fn file_is_resent_whole_if_its_old_version_changes() {
     assert_arrived(&from, &arrived);
 }
 
-/// A time after this file's ctime, on the file system's clock, which ticks only every few milliseconds.
+/// Waits until the file system's clock has passed the file's ctime, and returns that time. The clock ticks only every
+/// few milliseconds.
 fn changed_after(file: &Path, clock: &Path) -> (i64, i64) {
     let changed = |path: &Path| {
         let found = fs::metadata(path).unwrap();
@@ -220,7 +221,7 @@ fn signature_bytes(to: &Path, options: Options) -> usize {
     missing.len() - 1
 }
 
-/// A delta would let it test guesses about a file's content.
+/// Deltas would let a write-only peer test guesses about a file's content.
 #[test]
 fn write_only_peer_gets_no_signatures_and_cannot_guess() {
     let (_space, from, to, arrived) = directories();

@@ -1,7 +1,7 @@
 //! Sends notifications and descriptors to the service manager. Used by both daemons.
 //!
-//! The sd-notify crate formats the messages and reads the watchdog's variables. Its send functions are not used, because
-//! they block if the manager stops reading and do not support a socket in the abstract namespace.
+//! The sd-notify crate formats the messages and reads the watchdog's variables. Its send functions are not used: they
+//! block if the manager stops reading, and they do not support sockets in the abstract namespace.
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;

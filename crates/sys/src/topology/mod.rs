@@ -178,7 +178,7 @@ fn parse_list(text: &str) -> Option<BTreeSet<usize>> {
     Some(list)
 }
 
-/// Far above any kernel's NR_CPUS: bounds what a list can make us allocate.
+/// Bounds the memory allocated for a CPU list. It is far above any kernel's NR_CPUS.
 const PROCESSORS_MAX: usize = 1 << 16;
 
 const THIS_THREAD: Pid = Pid::from_raw(0);

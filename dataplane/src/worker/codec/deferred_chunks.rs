@@ -1,6 +1,6 @@
-//! Deltas that repeat pages of their file which are not written yet. Those pages were sent earlier, on other lanes. The
-//! chunk stays in its buffer and its lane pauses until they arrive. If that takes too long, the chunk is returned, and
-//! the sender stops repeating pages of that file.
+//! Defers delta chunks that copy from pages of the same file that are not written yet. Those pages were sent earlier,
+//! on other lanes. The chunk stays in its buffer and its lane pauses until they arrive. If that takes too long, the
+//! chunk is returned to the sender, which stops using such copies for that file.
 use std::time::{Duration, Instant};
 
 use dwcp_engine::LaneId;
@@ -11,14 +11,14 @@ use crate::worker::frame::IncomingChunk;
 /// The chunks that wait, one per lane.
 pub(super) struct DeferredChunks {
     chunks: Vec<Entry>,
-    /// Half of the receive buffers: the missing pages need one, too.
+    /// At most half of the receive buffers may hold waiting chunks, because the missing pages need buffers too.
     chunks_max: usize,
 }
 
 struct Entry {
     request: Request<IncomingChunk>,
     since: Instant,
-    /// None while it is being decoded again.
+    /// The time of the next retry; `None` while the chunk is being decoded again.
     retry: Option<Instant>,
 }
 
@@ -26,7 +26,8 @@ struct Entry {
 const BACKOFF_MIN: Duration = Duration::from_micros(250);
 const BACKOFF_MAX: Duration = Duration::from_millis(16);
 
-/// Enough for a lost segment on a long path, and less than a sender tolerates a stalled lane.
+/// How long a chunk may wait. This covers a TCP retransmission on a long path, and is shorter than the sender's timeout
+/// for a stalled lane.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl DeferredChunks {
@@ -35,7 +36,7 @@ impl DeferredChunks {
         Self { chunks: Vec::with_capacity(chunks_max), chunks_max }
     }
 
-    /// Schedules a retry. False if too many chunks wait, or if this one has waited too long.
+    /// Schedules a retry. Returns false if too many chunks wait, or if this one has waited too long.
     pub(super) fn admit(&mut self, request: Request<IncomingChunk>, now: Instant) -> bool {
         if let Some(entry) = self.chunks.iter_mut().find(|entry| entry.request.lane.id == request.lane.id) {
             let waited = now.saturating_duration_since(entry.since);

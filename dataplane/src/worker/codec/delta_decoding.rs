@@ -34,7 +34,7 @@ pub(super) struct DeltaDecoding {
 pub(in crate::worker) struct DecodedChunk {
     pub(in crate::worker) lane: LaneId,
     pub(in crate::worker) chunk: IncomingChunk,
-    /// On success, the plain bytes are in the chunk's buffer.
+    /// On success, the decoded bytes are in the chunk's buffer.
     pub(in crate::worker) result: Result<(), MissingInput>,
 }
 

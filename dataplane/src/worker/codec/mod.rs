@@ -65,7 +65,7 @@ pub(super) struct EncodedChunk {
 
 /// The state of a received chunk after [`Codec::decode_chunk`].
 pub(super) enum Decoding {
-    /// The plain bytes are in its buffer, or an input of its delta is missing.
+    /// The decoded bytes are in its buffer, or an input of its delta is missing.
     Done(Result<(), MissingInput>),
     /// It is a delta and has been queued. Its lane must pause until it comes back as a [`DecodedChunk`].
     Queued,
@@ -238,7 +238,7 @@ impl Codec {
         self.decode_in_place(cx, block, &dictionaries)
     }
 
-    /// Replaces a block with its plain bytes. `resolver` must not read files.
+    /// Replaces a block with its decoded bytes. `resolver` must not read files.
     fn decode_in_place(
         &mut self,
         cx: &mut Context,

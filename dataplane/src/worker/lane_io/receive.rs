@@ -139,7 +139,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Gives the engine a chunk whose plain bytes are in its buffer, or the reason why its delta cannot be decoded.
+    /// Gives the engine a chunk whose decoded bytes are in its buffer, or the reason why its delta cannot be decoded.
     pub(super) fn deliver_chunk(
         &mut self,
         cx: &mut Context,

@@ -58,8 +58,8 @@ impl ReceiveJob {
         job.owner == Owner::Local && self.stage == Stage::Finishing
     }
 
-    /// The counts to report. The record of a peer's job shows the entries stored so far even if the attempt never
-    /// finishes, because they have changed the export.
+    /// The counts to report. For a peer's job, they include the entries stored so far: those have changed the export
+    /// even if the attempt never finishes.
     pub(super) fn reported(&self, job: JobKey) -> Counts {
         if job.owner == Owner::Local {
             return self.counts;
@@ -156,11 +156,11 @@ impl ReceiveSide {
             return cx.reply_to_unknown(job, attempt);
         }
         if cx.jobs.contains(job) {
-            // This node sends the job.
+            // This node is the job's sender, so ignore the frame.
             return;
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
-            // `Draining` lets the job wait; after several `Busy` it would fail.
+            // Refuse with `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
             return self.refuse_job(cx, AttemptId { job, attempt }, ErrorCode::Draining, &limit);
         }
         if open.packs > 0 {

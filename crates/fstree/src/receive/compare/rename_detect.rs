@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(space.find(&mut detector, "x/new/deep/file", TIME), Some(Candidate::Unconfirmed));
     }
 
-    /// As after `mv x/old x/new`, if `x` has many siblings.
+    /// Simulates `mv x/old x/new` for a directory `x` with many siblings.
     #[test]
     fn subdirectories_of_a_renamed_directory_are_scanned_first() {
         let (space, mut detector) = (Space::new(), RenameDetector::new(true));

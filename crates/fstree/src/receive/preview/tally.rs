@@ -88,7 +88,7 @@ impl Receiver {
         let Some(file) = file else { return };
         if self.options.placed_since.is_some() {
             let saved = fs::read(&file).ok().and_then(|bytes| Changes::from_bytes(&bytes));
-            // If this attempt is killed, the next one must not take the old counts for complete.
+            // If this attempt is killed, the next one must not treat the old counts as complete.
             let is_removed = fs::remove_file(&file).is_ok();
             if !is_removed || saved.as_ref().is_none_or(|saved| saved.notes.as_str().contains(INCOMPLETE)) {
                 self.note(INCOMPLETE);

@@ -96,7 +96,7 @@ impl StreamFile {
         let file = left.map_or_else(|| create_exclusive(holder, name, private, Access::ReadWrite), Ok);
         let file =
             file.map_err(|errno| refuse(EntryError::storage(errno, "create it", destination, volume)))?;
-        // Lock the file first: it may be old enough to be taken for an orphan.
+        // Lock the file first: it may be old enough to be mistaken for an orphan.
         lock(&file);
         let mut orphans = Orphans::new(abandoned_before);
         orphans.visit(&directory, &names);
