@@ -1,8 +1,8 @@
 //! Compiles the eBPF programs so that the dataplane can embed them, because `cargo install` installs only executables.
 //!
 //! A release build embeds them unless `DWCP_EMBED_EBPF` is 0, and any build does if it is 1. The workspace's
-//! `.cargo/config.toml` sets 0, so builds in a clone are not slowed down; `cargo install --git` does not read that file.
-//! If nothing is embedded, the output file is empty and the dataplane looks for `dwcp-ebpf.o` at run time.
+//! `.cargo/config.toml` sets 0, so builds in a clone are not slowed down; `cargo install --git` does not read that
+//! file. If nothing is embedded, the output file is empty and the dataplane looks for `dwcp-ebpf.o` at run time.
 mod toolchain;
 
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The open files of the process, by the numbers that engines use. Job threads insert them; a worker looks a file up once
-//! and then caches it. Nothing is closed while the table is locked, because close(2) can wait for storage.
+//! The open files of the process, by the numbers that engines use. Job threads insert them; a worker looks a file up
+//! once and then caches it. Nothing is closed while the table is locked, because close(2) can wait for storage.
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

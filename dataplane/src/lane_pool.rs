@@ -91,8 +91,8 @@ impl LanePool {
     }
 
     /// Records that the peer or a local worker closed a new lane immediately, because it is at its lane limit. Further
-    /// lanes are tried with exponential backoff, which resets after `DIAL_DELAYS.max` without a refusal. Returns whether
-    /// this starts a new delay.
+    /// lanes are tried with exponential backoff, which resets after `DIAL_DELAYS.max` without a refusal. Returns
+    /// whether this starts a new delay.
     pub fn refused(&mut self, peer: &PeerName, now: Instant) -> bool {
         let full = &mut self.peers.entry(peer.clone()).or_default().full;
         let is_new = !full.is_active(now);

@@ -25,8 +25,9 @@ impl Listeners {
         Self { notifier, inherited: Mutex::new(inherited.into_iter().collect()) }
     }
 
-    /// Returns the previous process's listener for `address`, with its queued connections, or a new one. The listener is
-    /// non-blocking, and the service manager keeps a copy. `net.ipv6.bindv6only` decides whether `[::]` accepts IPv4.
+    /// Returns the previous process's listener for `address`, with its queued connections, or a new one. The listener
+    /// is non-blocking, and the service manager keeps a copy. `net.ipv6.bindv6only` decides whether `[::]` accepts
+    /// IPv4.
     ///
     /// # Errors
     /// The system's error.
@@ -71,7 +72,8 @@ impl Listeners {
         Ok(listener)
     }
 
-    /// An inherited listener with another address can hold the port, for example `0.0.0.0` against `[::]`. It is closed.
+    /// An inherited listener with another address can hold the port, for example `0.0.0.0` against `[::]`. It is
+    /// closed.
     fn bind(
         &self,
         address: SocketAddr,

@@ -83,7 +83,8 @@ fn parse(arguments: impl Iterator<Item = std::ffi::OsString>) -> Result<Option<P
     Ok(Some(paths))
 }
 
-/// SIGTERM and SIGINT stop the main loop. SIGHUP is ignored, because control reloads the configuration and sends it here.
+/// SIGTERM and SIGINT stop the main loop. SIGHUP is ignored, because control reloads the configuration and sends it
+/// here.
 fn catch_signals(stop: &Arc<AtomicBool>) -> std::io::Result<()> {
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
     // No other thread exists yet, so all of them inherit the mask.

@@ -96,7 +96,8 @@ impl Rdma {
         state.config.refusal.is_none() && state.backoff.allows(peer, now) && state.any_device().is_ok()
     }
 
-    /// Creates a queue pair on the port that best fits the TCP connection, whose local address is `near`; see [`Device::prepare`].
+    /// Creates a queue pair on the port that best fits the TCP connection, whose local address is `near`; see
+    /// [`Device::prepare`].
     ///
     /// # Errors
     /// [`RdmaError`].

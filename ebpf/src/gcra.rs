@@ -2,8 +2,8 @@
 //! equivalent to a token bucket with a one-second burst, and its state is one timestamp. Called per packet.
 use dwcp_abi::bpf::{mapped, source_slot};
 
-/// Returns the slot of the bucket that limits `source`. All addresses of an IPv6 /64 share one, because a single host can
-/// use any of them.
+/// Returns the slot of the bucket that limits `source`. All addresses of an IPv6 /64 share one, because a single host
+/// can use any of them.
 #[inline(always)]
 pub fn slot(source: &[u32; 4]) -> u32 {
     let is_ipv4 = source[0] | source[1] == 0 && source[2] == mapped(0)[2];

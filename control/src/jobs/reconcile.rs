@@ -181,7 +181,7 @@ impl Jobs {
         if job.phase != Phase::Submitted || record.attempt != progress.attempt || job.is_clearing {
             return Ok(());
         }
-        // A stalled attempt is no evidence that the peer is healthy.
+        // A stalled attempt does not prove that the peer is healthy.
         let made_progress = progress.counts.bytes_done > job.counted.bytes_done || !job.is_proven;
         record.state = match progress.state {
             JobState::Connecting => TransferState::Connecting,

@@ -1,5 +1,5 @@
-//! Separates failures that the request caused, such as a mistyped path, from faults of a node or its storage. The shipped
-//! alerts page only for faults.
+//! Separates failures that the request caused, such as a mistyped path, from faults of a node or its storage. The
+//! shipped alerts page only for faults.
 //!
 //! Failed entries are reported as text, also by peers, so the text is all there is to go by. An unknown cause counts as
 //! a fault.

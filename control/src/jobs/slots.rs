@@ -1,5 +1,5 @@
-//! The queue for slots. A worker runs a limited number of jobs, and so does a peer; both refuse further ones before they
-//! start. A refused job retries after a pause, and immediately when a job that held a slot has ended. Slots go by
+//! The queue for slots. A worker runs a limited number of jobs, and so does a peer; both refuse further ones before
+//! they start. A refused job retries after a pause, and immediately when a job that held a slot has ended. Slots go by
 //! priority, then by age.
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,8 +68,8 @@ impl Jobs {
         due
     }
 
-    /// The job has its slot, so the jobs that it outranked may try. If its peer had refused it before, there may be more
-    /// slots: two other jobs retry immediately, and two for each of those that is accepted.
+    /// The job has its slot, so the jobs that it outranked may try. If its peer had refused it before, there may be
+    /// more slots: two other jobs retry immediately, and two for each of those that is accepted.
     pub(super) fn handle_taken(&mut self, id: u64, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         let Some(full) = job.refused_by.take() else { return };
@@ -101,8 +101,8 @@ impl Jobs {
         positions.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// An attempt that held a slot has ended, and the next job retries. A refusal wakes no other job, so a full worker or
-    /// peer is asked no more often than jobs end.
+    /// An attempt that held a slot has ended, and the next job retries. A refusal wakes no other job, so a full worker
+    /// or peer is asked no more often than jobs end.
     pub(super) fn hand_over_slot(&mut self, id: u64, now: Now) {
         if self.is_draining {
             return;
@@ -116,8 +116,9 @@ impl Jobs {
         }
     }
 
-    /// The best job that is certain to fit the freed slot: one for the same peer, or one that only our worker refused and
-    /// whose peer has fewer jobs running. Another peer's job of still higher priority may fit too, and is submitted first.
+    /// The best job that is certain to fit the freed slot: one for the same peer, or one that only our worker refused
+    /// and whose peer has fewer jobs running. Another peer's job of still higher priority may fit too, and is submitted
+    /// first.
     fn next_for_slot_of(&self, ended: u64) -> Vec<u64> {
         let Some(peer) = self.active.get(&ended).map(|job| job.record.request.peer.as_str()) else {
             return Vec::new();

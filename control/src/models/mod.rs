@@ -26,7 +26,8 @@ pub(crate) use slot::Status;
 pub(crate) struct Models {
     pub(crate) directory: ModelDirectory,
     pub(crate) training: TrainingJobs,
-    /// The version of each active file when it was last read. This lock is held while files are read, and before `slots`.
+    /// The version of each active file when it was last read. This lock is held while files are read, and before
+    /// `slots`.
     versions: Mutex<[Option<Version>; Component::ALL.len()]>,
     slots: [Mutex<Slot>; Component::ALL.len()],
     start: Instant,

@@ -12,7 +12,8 @@ use super::{Recovered, Server, StoreError, backup, jobs, now_ms, postgres, sqlit
 pub(crate) enum Location {
     /// An SQLite file.
     File(PathBuf),
-    /// A PostgreSQL server. `backup_path` is the path that the SQLite file would have; staged backups are stored next to it.
+    /// A PostgreSQL server. `backup_path` is the path that the SQLite file would have; staged backups are stored next
+    /// to it.
     Server { server: Server, backup_path: PathBuf },
 }
 

@@ -1,6 +1,6 @@
 //! One worker's delta search in one file, which chooses an `hde` encoding for each chunk. It matches against the
-//! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Archives are decompressed if the
-//! network path is slow enough.
+//! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Archives are decompressed if
+//! the network path is slow enough.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Baselines: data that the receiver already has, so that only a delta needs to be sent.
 //!
 //! The receiver has the file that an object replaces (`hash_cache` caches its content ID), or a similar file under
-//! another name (`received_catalog`). The sender stores the files that it has sent (`sender_cache`) and finds those that resemble a
-//! new file (`sent_catalog`).
+//! another name (`received_catalog`). The sender stores the files that it has sent (`sender_cache`) and finds those
+//! that resemble a new file (`sent_catalog`).
 //!
 //! If both sides have the same content, `prepared` prepares it for searching. If only the receiver has it, its
 //! signature shows which ranges of the new file match (`signature`).

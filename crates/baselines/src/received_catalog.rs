@@ -1,6 +1,6 @@
 //! The catalog of received files, used to find a baseline for a file whose name is new. A candidate has a content ID
-//! that the sender listed ([`super::sent_catalog`]), the same size and mtime (a rename or copy), or a name that differs only in
-//! its digits. The sender checks the actual similarity, so a wrong guess costs one request.
+//! that the sender listed ([`super::sent_catalog`]), the same size and mtime (a rename or copy), or a name that differs
+//! only in its digits. The sender checks the actual similarity, so a wrong guess costs one request.
 //!
 //! The catalog is saved in the state directory when a job ends, and is only a hint. A file is reopened only if it is in
 //! an export that the peer may read or the peer itself sent it, and it is hashed again unless it is unmodified.

@@ -26,8 +26,8 @@ pub async fn advertise_address(listen: SocketAddr, others: &[&str]) -> Option<So
     is_reached.then(|| SocketAddr::new(own.ip, listen.port()))
 }
 
-/// Chooses the family for a listener on `[::]`, which accepts both. IPv4 is preferred, unless this host has no IPv4 address
-/// or the other members only have IPv6 addresses.
+/// Chooses the family for a listener on `[::]`, which accepts both. IPv4 is preferred, unless this host has no IPv4
+/// address or the other members only have IPv6 addresses.
 async fn prefers_ipv4(addresses: &[HostAddress], others: &[&str]) -> bool {
     if !addresses.iter().any(|HostAddress { ip, .. }| ip.is_ipv4() && is_global(ip)) {
         return false;

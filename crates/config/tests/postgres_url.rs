@@ -1,4 +1,5 @@
-//! `state.postgres_url`: both forms of libpq's connection strings, the TLS modes, and that no password is kept or shown.
+//! `state.postgres_url`: both forms of libpq's connection strings, the TLS modes, and that no password is kept or
+//! shown.
 use dwcp_config::{PostgresUrl, RootCertificates, SslMode, State, parse_with_warnings};
 
 fn file(backend: &str, url: &str) -> String {

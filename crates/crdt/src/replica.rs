@@ -142,7 +142,8 @@ impl Replica {
     /// Handles one input.
     ///
     /// # Errors
-    /// [`RejectReason`] if a message is rejected. Its valid parts may have been merged, and a later round fetches the rest.
+    /// [`RejectReason`] if a message is rejected. Its valid parts may have been merged, and a later round fetches the
+    /// rest.
     pub fn handle(&mut self, now: Now, input: Input<'_>) -> Result<(), RejectReason> {
         let done = match input {
             Input::Members(members) => {

@@ -1,5 +1,5 @@
-//! A cheap estimate of whether a block is compressible, for a codec that the configuration fixes. It samples only 8 KiB,
-//! so it does not detect long-distance matches.
+//! A cheap estimate of whether a block is compressible, for a codec that the configuration fixes. It samples only 8
+//! KiB, so it does not detect long-distance matches.
 use crate::codec::lz4::{Lz4Encoder, scratch_length};
 
 /// Samples blocks. Holds LZ4's tables and a buffer for one sample.

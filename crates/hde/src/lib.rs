@@ -1,9 +1,9 @@
 //! Compression and delta encoding as pure functions over bytes.
 //!
-//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and [`CodecSelector`](selector::CodecSelector). A block is
-//! self-describing: its header (`dwcp_abi::wire::BlockHeader`) holds the codec, both lengths and the checksum of the
-//! uncompressed bytes. This crate does no I/O, never blocks and reads no clock. Memory is allocated when a codec is
-//! created or first used, not per block.
+//! Each dataplane worker and helper thread owns one [`Encoder`], [`Decoder`] and
+//! [`CodecSelector`](selector::CodecSelector). A block is self-describing: its header (`dwcp_abi::wire::BlockHeader`)
+//! holds the codec, both lengths and the checksum of the uncompressed bytes. This crate does no I/O, never blocks and
+//! reads no clock. Memory is allocated when a codec is created or first used, not per block.
 mod archive;
 mod baseline;
 mod codec;

@@ -1,9 +1,9 @@
 //! Retention policy of the baseline store: which versions to keep, and in what form. It does no I/O. The driver asks
 //! for the next step, performs it and reports the result. Records read from disk are untrusted.
 //!
-//! Within the size limit, every version is stored in full. Above it, [`Versions::next_eviction`] first deletes versions that
-//! were quickly superseded, then converts older versions to deltas against the newest of the same object, and finally
-//! evicts the least recently used.
+//! Within the size limit, every version is stored in full. Above it, [`Versions::next_eviction`] first deletes versions
+//! that were quickly superseded, then converts older versions to deltas against the newest of the same object, and
+//! finally evicts the least recently used.
 //!
 //! Transfers wait for these calls, so none of them may take quadratic time in the number of versions.
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};

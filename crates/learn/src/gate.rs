@@ -1,8 +1,8 @@
 //! The gate decides whether a component's model or its heuristic acts.
 //!
 //! The component scores both on the same decisions and passes the two losses to [`Gate::record`]. In `auto` mode, the
-//! model acts only while it is measurably better on this node. In every mode the component itself uses the heuristic for
-//! a single decision that the model cannot make, and counts the [`Fallback`].
+//! model acts only while it is measurably better on this node. In every mode the component itself uses the heuristic
+//! for a single decision that the model cannot make, and counts the [`Fallback`].
 use std::{collections::VecDeque, time::Duration};
 
 /// The number of scored decisions that promotion needs, and over which demotion is judged.

@@ -1,9 +1,9 @@
-//! The directory `models` in the state directory. Each component has up to three files, one for each [`Role`]. If it has
-//! no active file, it runs its built-in model.
+//! The directory `models` in the state directory. Each component has up to three files, one for each [`Role`]. If it
+//! has no active file, it runs its built-in model.
 //!
-//! A change replaces the active file in one rename, after it has saved the model that it displaces. A crash at any point
-//! therefore leaves a usable active model. Changes hold a lock on the directory, because both control and `dwcp ml` make
-//! them.
+//! A change replaces the active file in one rename, after it has saved the model that it displaces. A crash at any
+//! point therefore leaves a usable active model. Changes hold a lock on the directory, because both control and
+//! `dwcp ml` make them.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};

@@ -27,7 +27,8 @@ pub fn has_writer(file: impl AsFd) -> Result<bool, Errno> {
 }
 
 fn fcntl(file: BorrowedFd<'_>, command: libc::c_int, argument: libc::c_int) -> Result<(), Errno> {
-    // SAFETY: both commands of this module take an integer and access no memory; the descriptor is borrowed, so it is open.
+    // SAFETY: both commands of this module take an integer and access no memory; the descriptor is borrowed, so it is
+    // open.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
     Errno::result(result).map(drop)
 }

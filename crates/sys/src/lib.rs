@@ -1,8 +1,8 @@
 //! Safe wrappers for the kernel interfaces that the daemons need and the standard library lacks.
 //!
 //! Apart from the eBPF programs and `abi::bpf`, this is the only crate that may contain `unsafe`. It provides
-//! mechanisms, not policy. The node's identity and certificate pinning ([`cert_pinning`]) are also here, because both daemons
-//! use them and the key file is protected by file permissions.
+//! mechanisms, not policy. The node's identity and certificate pinning ([`cert_pinning`]) are also here, because both
+//! daemons use them and the key file is protected by file permissions.
 
 pub mod buffers;
 pub mod cert_pinning;

@@ -1,5 +1,5 @@
-//! The TLS and DWCP handshakes of one connection, for either role. [`super::event_loop`] drives it when the socket is ready.
-//! It never blocks and has no timers.
+//! The TLS and DWCP handshakes of one connection, for either role. [`super::event_loop`] drives it when the socket is
+//! ready. It never blocks and has no timers.
 //!
 //! ```text
 //! dialler                                  acceptor
@@ -12,9 +12,9 @@
 //!
 //! **The handshake never reads ahead.** The socket is passed to a worker, which must receive the first byte after the
 //! handshake. Therefore the dialler sends nothing between `Hello` and `Welcome`, and the acceptor sends nothing after
-//! `Welcome` until it has received a frame. Each side reads one record at a time ([`super::record_reader`]), and a handshake
-//! message never shares its record. The traffic secrets are then extracted from rustls with their current sequence
-//! numbers.
+//! `Welcome` until it has received a frame. Each side reads one record at a time ([`super::record_reader`]), and a
+//! handshake message never shares its record. The traffic secrets are then extracted from rustls with their current
+//! sequence numbers.
 //!
 //! If both sides have RDMA, they exchange queue pairs after `Welcome`, the dialler first. The lane then uses the queue
 //! pair and the socket stays idle ([`super::rdma_setup`]).

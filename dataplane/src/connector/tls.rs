@@ -1,5 +1,5 @@
-//! rustls, set up for lanes: TLS 1.3 only, certificates on both sides, one ALPN name, no tickets, no resumption, no early
-//! data, and extractable secrets. Used by [`super::handshake`].
+//! rustls, set up for lanes: TLS 1.3 only, certificates on both sides, one ALPN name, no tickets, no resumption, no
+//! early data, and extractable secrets. Used by [`super::handshake`].
 use std::net::IpAddr;
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Resolves the `--backup-dir` of a receiving job. As in rsync, a relative path starts at the destination directory. The
-//! backup directory of a peer's job must lie in the same export as the destination.
+//! Resolves the `--backup-dir` of a receiving job. As in rsync, a relative path starts at the destination directory.
+//! The backup directory of a peer's job must lie in the same export as the destination.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};

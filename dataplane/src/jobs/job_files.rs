@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, bounded};
 use dwcp_sys::roots::JobFiles;
 
-/// The files of a peer's job. Jobs that delete are pruned separately, so that a flood of others cannot evict their pins.
+/// The files of a peer's job. Jobs that delete are pruned separately, so that a flood of others cannot evict their
+/// pins.
 pub(super) fn of_peer(state: &Path, tag: [u8; 8], deletes: bool) -> JobFiles {
     let class = if deletes { DELETING } else { COPYING };
     JobFiles::named(state, format!("{class}{:016x}", u64::from_be_bytes(tag)))
@@ -41,7 +42,8 @@ fn run(queue: &Receiver<(Instant, JobFiles)>) {
     }
 }
 
-/// Keeps the newest `files_max` files of a class, and removes backup journals that were not used for [`JOURNAL_AGE_MAX`].
+/// Keeps the newest `files_max` files of a class, and removes backup journals that were not used for
+/// [`JOURNAL_AGE_MAX`].
 fn prune(directory: &Path, class: &str, files_max: usize) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut files: Vec<(Duration, PathBuf)> = entries

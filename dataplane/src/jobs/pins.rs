@@ -1,8 +1,8 @@
-//! Keeps an attempt away from roots that are not the ones its job pinned ([`dwcp_sys::roots`]). An unmounted source looks
-//! like an empty directory, and `--delete` would mirror that; an unmounted destination fills the wrong disk.
+//! Keeps an attempt away from roots that are not the ones its job pinned ([`dwcp_sys::roots`]). An unmounted source
+//! looks like an empty directory, and `--delete` would mirror that; an unmounted destination fills the wrong disk.
 //!
-//! Each node pins its own end. Control removes the files of local jobs. The files of a peer's job may be needed after the
-//! job has ended here, because the peer retries it if the last message is lost; [`super::job_files`] prunes those.
+//! Each node pins its own end. Control removes the files of local jobs. The files of a peer's job may be needed after
+//! the job has ended here, because the peer retries it if the last message is lost; [`super::job_files`] prunes those.
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ impl Attempt {
         }
     }
 
-    /// Pins and verifies the destination. Returns the mount points below it that are missing: they matter only if an entry
-    /// arrives for one of them.
+    /// Pins and verifies the destination. Returns the mount points below it that are missing: they matter only if an
+    /// entry arrives for one of them.
     pub(super) fn verify_destination(
         self,
         node: &SharedState,

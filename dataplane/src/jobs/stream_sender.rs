@@ -59,7 +59,7 @@ pub fn start_stream_sender(
             }
         };
         let id = node.files.insert_source(Arc::clone(&file), DigestKind::Blake3);
-        // From here on the thread also waits for its program, which is no stall.
+        // From here on the thread also waits for its client, which does not count as a stall.
         drop(watch);
         let thread = StreamSender {
             node,

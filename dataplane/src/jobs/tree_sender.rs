@@ -156,7 +156,8 @@ impl Scan {
         buffer.resize(CHUNK_BYTES as usize, 0);
         self.scanner.may_offer(self.node.answers_offers(self.job.peer));
         let filled = self.scanner.fill(&mut buffer);
-        // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last pack.
+        // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
+        // pack.
         if filled.end
             && let Err(refusal) = self.pins.verify(self.scanner.filters())
         {

@@ -1,6 +1,6 @@
 //! Pacing state of the network paths to all peers. Workers report their measurements about once per RTT, never per
-//! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control; this module
-//! divides the configured rate limits among lanes.
+//! chunk, and get back pacing rates and a lane count. The engine's [`RateController`] does the rate control; this
+//! module divides the configured rate limits among lanes.
 mod aggregate;
 mod bottleneck;
 mod decision;

@@ -1,6 +1,6 @@
 //! The client side of streams. A client process connects to `streams.sock`, identifies its transfer, and then writes
-//! data ([`PipeReader`]) or reads it ([`PipeWriter`]). This module pairs the connection with the job's thread. Data in flight
-//! is held in a [`Spool`]. [`dwcp_abi::ipc::StreamHello`] describes the protocol.
+//! data ([`PipeReader`]) or reads it ([`PipeWriter`]). This module pairs the connection with the job's thread. Data in
+//! flight is held in a [`Spool`]. [`dwcp_abi::ipc::StreamHello`] describes the protocol.
 mod reader;
 mod spool;
 mod writer;

@@ -1,5 +1,5 @@
-//! Seals and opens one record with the library that is faster on this CPU. Both produce the same bytes, so the two sides
-//! of a lane need not use the same one.
+//! Seals and opens one record with the library that is faster on this CPU. Both produce the same bytes, so the two
+//! sides of a lane need not use the same one.
 use aws_lc_rs::aead as aws_lc;
 use ring::aead as ring;
 

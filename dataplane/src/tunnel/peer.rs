@@ -1,5 +1,5 @@
-//! The tunnel state for one peer: the core, its lanes and its local sockets. Used by [`super::event_loop`], which lends it
-//! the state that peers share ([`LoopContext`]).
+//! The tunnel state for one peer: the core, its lanes and its local sockets. Used by [`super::event_loop`], which lends
+//! it the state that peers share ([`LoopContext`]).
 mod lanes;
 mod local_sockets;
 

@@ -1,9 +1,9 @@
 //! The threads that wait for storage on behalf of one worker. They are started on demand and stop when idle.
 //!
 //! Operations of different file systems never queue behind each other, so a stalled file system blocks only its own
-//! threads. That is why writes do not use io_uring: its kernel threads (io-wq) are shared by all file systems, and before
-//! Linux 6.12 a write to a frozen XFS or Btrfs blocks the submitting thread. The engine bounds the reads and writes in
-//! flight by its buffers.
+//! threads. That is why writes do not use io_uring: its kernel threads (io-wq) are shared by all file systems, and
+//! before Linux 6.12 a write to a frozen XFS or Btrfs blocks the submitting thread. The engine bounds the reads and
+//! writes in flight by its buffers.
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Earliest departure times with `fq`: all connections of a class to one address together stay below its rate.
 //!
 //! The host kernel may lack `fq`, so `cargo xtask test --full` also runs this in the virtual machine, where
-//! `DWCP_TEST_DEMANDS=fq,rdma` makes its absence a failure. `packets.rs` checks the exact spacing of packets, and that each
-//! class and address has its own budget.
+//! `DWCP_TEST_DEMANDS=fq,rdma` makes its absence a failure. `packets.rs` checks the exact spacing of packets, and that
+//! each class and address has its own budget.
 use std::{net::TcpListener, time::Instant};
 
 use dwcp_abi::bpf::{Class, ClassPolicy};

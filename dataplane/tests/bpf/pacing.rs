@@ -81,7 +81,8 @@ impl Stream {
 
     /// Asserts that the socket gets this rate limit, and that it then sends, but at most 2 % faster than the limit.
     ///
-    /// Only the upper bound holds on a busy machine. `cargo xtask bench kernel` measures how closely the rate is reached.
+    /// Only the upper bound holds on a busy machine. `cargo xtask bench kernel` measures how closely the rate is
+    /// reached.
     #[track_caller]
     pub(crate) fn assert_capped_at(&self, bits_per_s: u64) {
         let limit = bits_per_s / 8;
@@ -97,7 +98,8 @@ impl Stream {
         assert!(bytes as f64 <= allowed, "{bytes} bytes sent, {allowed:.0} allowed at {bits_per_s} bit/s");
     }
 
-    /// Asserts that the socket has no rate limit, and still has none after the sock_ops program has seen more RTT samples.
+    /// Asserts that the socket has no rate limit, and still has none after the sock_ops program has seen more RTT
+    /// samples.
     #[track_caller]
     fn assert_uncapped(&self) {
         // The eBPF program can only write 32 bits, so its "no limit" may read back as their maximum.

@@ -1,7 +1,7 @@
 //! Rate limits that lanes enforce without eBPF: per node, per bulk connection, per peer and per job.
 //!
-//! These tests check upper bounds, which hold on any machine. `cargo xtask bench limits` measures how closely a limit is
-//! reached.
+//! These tests check upper bounds, which hold on any machine. `cargo xtask bench limits` measures how closely a limit
+//! is reached.
 use std::fs;
 use std::time::Instant;
 

@@ -22,7 +22,8 @@ const OVERHEAD: u64 = 200_000;
 const FIRST: u64 = 9_000_000;
 const LARGEST: &str = "3-24000001";
 
-/// Two nodes with a throttle proxy between them, and job 1 in mid-transfer with a few chunks of the largest file delivered.
+/// Two nodes with a throttle proxy between them, and job 1 in mid-transfer with a few chunks of the largest file
+/// delivered.
 struct Fixture {
     directory: TempDir,
     sender: Node,

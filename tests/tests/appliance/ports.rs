@@ -5,8 +5,8 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The ports end below the ephemeral range (`ip_local_port_range`), in which another socket could take a port before the
-/// process listens on it.
+/// The ports end below the ephemeral range (`ip_local_port_range`), in which another socket could take a port before
+/// the process listens on it.
 const FIRST: u16 = 20_000;
 const BLOCKS: u16 = 12;
 const BLOCK_PORTS: u16 = 1000;

@@ -130,7 +130,8 @@ fn assert_privileges() {
     assert!(!output.to_lowercase().contains("permission"), "{output}");
 }
 
-/// Reloading any of the units applies the file and restarts nothing. With an invalid file it fails, and the node runs on.
+/// Reloading any of the units applies the file and restarts nothing. With an invalid file it fails, and the node runs
+/// on.
 fn reloads() {
     let pids = DAEMONS.map(main_pid);
     for (index, unit) in ["dwcp.service", CONTROL, DATAPLANE].into_iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Rule: the top-level modules of a crate do not depend on each other in a cycle.
 //!
-//! A dependency is a path that leads through the crate root with `crate` or `super`. A name that the root imports counts
-//! as a use of the module that it comes from. Test code and the root's own items are ignored.
+//! A dependency is a path that leads through the crate root with `crate` or `super`. A name that the root imports
+//! counts as a use of the module that it comes from. Test code and the root's own items are ignored.
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::tokens::{Token, skip_group, text_at, tokens};

@@ -2,8 +2,8 @@
 //! timers, disks and other processes.
 //!
 //! The measuring suites run first, one at a time. The waiting suites follow, several at a time. Throughout, one
-//! simulation runs at idle priority and uses the CPU time that the others leave. Each suite writes to its own log files,
-//! which are printed when it ends.
+//! simulation runs at idle priority and uses the CPU time that the others leave. Each suite writes to its own log
+//! files, which are printed when it ends.
 use std::{
     fs::{self, File},
     io::Write,

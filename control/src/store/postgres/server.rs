@@ -1,5 +1,5 @@
-//! Connects to the configured PostgreSQL server, following libpq's `sslmode`. The password and the certificates are read
-//! at every connection, so that they can be replaced without a restart.
+//! Connects to the configured PostgreSQL server, following libpq's `sslmode`. The password and the certificates are
+//! read at every connection, so that they can be replaced without a restart.
 use std::error::Error as _;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;

@@ -1,6 +1,7 @@
-//! Verifies a PostgreSQL server's certificate as libpq does. rustls does the work for ordinary certificates. The recipes
-//! in the PostgreSQL manual ("Creating Certificates") produce three kinds that it rejects, and this file adds them: a
-//! self-signed CA certificate used by the server itself, X.509 version 1, and a host name only in the common name.
+//! Verifies a PostgreSQL server's certificate as libpq does. rustls does the work for ordinary certificates. The
+//! recipes in the PostgreSQL manual ("Creating Certificates") produce three kinds that it rejects, and this file adds
+//! them: a self-signed CA certificate used by the server itself, X.509 version 1, and a host name only in the common
+//! name.
 use std::net::IpAddr;
 use std::sync::Arc;
 

@@ -68,7 +68,7 @@ pub const POLICY_LENGTH: u32 = Class::COUNT as u32;
 pub const POLICY_STATE_MAP: &str = "DWCP_SWITCH";
 /// Hash from [`FlowKey`](super::FlowKey) to class number: single connections.
 pub const TUPLES_MAP: &str = "DWCP_TUPLES";
-/// Hash from `skb->mark` (`u32`) to class number; 0 is no mark.
+/// Hash from `skb->mark` (`u32`) to class number; 0 means no mark.
 pub const MARKS_MAP: &str = "DWCP_MARKS";
 /// Hash from the id of a cgroup (`u64`, the inode of its directory) to class number.
 pub const CGROUPS_MAP: &str = "DWCP_CGROUPS";

@@ -1,5 +1,5 @@
-//! The file in which a node pins the roots of one job: [`PINS_MAGIC`], then [`PinRecord`]s. Each root is followed by the
-//! mounts below it.
+//! The file in which a node pins the roots of one job: [`PINS_MAGIC`], then [`PinRecord`]s. Each root is followed by
+//! the mounts below it.
 use crate::codec::{messages, records};
 
 /// First bytes of the file, with its version.

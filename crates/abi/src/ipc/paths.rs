@@ -1,5 +1,5 @@
-//! Requests about local paths, which the dataplane answers on the unix socket [`PATHS_SOCKET`]. Under systemd each process
-//! has its own mount namespace, so only the dataplane knows what a path means to a job.
+//! Requests about local paths, which the dataplane answers on the unix socket [`PATHS_SOCKET`]. Under systemd each
+//! process has its own mount namespace, so only the dataplane knows what a path means to a job.
 //!
 //! A request is a `u32` length and a [`PathRequest`]; its response is one [`PathStatus`].
 use crate::codec::{messages, records};

@@ -66,7 +66,8 @@ records! {
 
     /// The acceptor's refusal.
     pub struct Refuse<'a> {
-        /// The reason code: [`REFUSE_VERSION`], [`REFUSE_CLONE`], [`REFUSE_STALE_INCARNATION`], or one of a later version.
+        /// The reason code: [`REFUSE_VERSION`], [`REFUSE_CLONE`], [`REFUSE_STALE_INCARNATION`], or one of a later
+        /// version.
         pub code: u16,
         /// Versions that the acceptor supports.
         pub versions: VersionRange,

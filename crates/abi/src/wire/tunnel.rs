@@ -33,12 +33,12 @@ codes! {
         Ping = 7,
         /// The reply to a ping, which echoes `offset`. It confirms that all frames before the ping were processed.
         Pong = 8,
-        /// Asks whether the peer has a baseline ([`super::BaselineRef`]) that frames on this lane could be encoded against.
-        /// `offset` is the query number, which must increase. A query releases the baselines of earlier queries, and
-        /// one for [`super::BaselineRef::NOTHING`] does only that.
+        /// Asks whether the peer has a baseline ([`super::BaselineRef`]) that frames on this lane could be encoded
+        /// against. `offset` is the query number, which must increase. A query releases the baselines of earlier
+        /// queries, and one for [`super::BaselineRef::NOTHING`] does only that.
         Seek = 9,
-        /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::BaselineRef`]), which stays available
-        /// until the next query, or [`super::BaselineRef::NOTHING`].
+        /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::BaselineRef`]), which stays
+        /// available until the next query, or [`super::BaselineRef::NOTHING`].
         Found = 10,
     }
 }

@@ -230,8 +230,8 @@ impl Series {
         bins(&self.samples, bin_s, bins_max)
     }
 
-    /// The bins of each period without a long gap, which is one of over 30 bins and 10 sampling intervals. Returns `None`
-    /// if there are more than [`BINS_MAX`] bins.
+    /// The bins of each period without a long gap, which is one of over 30 bins and 10 sampling intervals. Returns
+    /// `None` if there are more than [`BINS_MAX`] bins.
     pub fn busy_periods(&self, bin_s: f64) -> Option<Vec<Period>> {
         let gap_s = (30.0 * bin_s).max(10.0 * self.interval_s());
         let mut left = BINS_MAX;

@@ -273,7 +273,7 @@ impl Destination {
         self.is_directory
     }
 
-    /// Whether the destination exists and is no directory.
+    /// Whether the destination exists and is not a directory.
     pub(crate) fn is_file(&self) -> bool {
         let exists =
             |(parent, leaf): (OwnedFd, &[u8])| fstatat(&parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();

@@ -7,7 +7,7 @@
 //!
 //! The part of a target that lies outside the export (an absolute path, or a leading `..`) is only compared as text
 //! with the export's own path. Nothing outside is looked up, so the result tells a peer nothing about what exists
-//! there. `openat2` with `RESOLVE_BENEATH` is no alternative, because it rejects all absolute symlinks.
+//! there. `openat2` with `RESOLVE_BENEATH` cannot be used instead, because it rejects all absolute symlinks.
 use super::beneath::{self, Links};
 use super::regular::is_same;
 use nix::errno::Errno;

@@ -97,7 +97,7 @@ impl Receiver {
                     return Ok(());
                 }
                 let shown = if path.is_empty() { b"destination" } else { path };
-                // The destination may belong to another user. That is no failure, because all entries have arrived.
+                // The destination may belong to another user. That is not a failure, because all entries have arrived.
                 if path.is_empty() && !is_made && !may_finish(&directory.descriptor) {
                     totals.changes.notes.add(KEPT);
                     return Ok(());

@@ -173,8 +173,8 @@ impl OfferState {
         Some(offer)
     }
 
-    /// The next hard-linked file to offer again. Call this after the walk, when [`OfferState::next`] returns `None`; the
-    /// receiver knows the file's other names by then.
+    /// The next hard-linked file to offer again. Call this after the walk, when [`OfferState::next`] returns `None`;
+    /// the receiver knows the file's other names by then.
     pub(crate) fn next_late(&mut self) -> Option<Offer> {
         let offer = self.late.pop_front()?;
         self.reoffering = Some((Arc::clone(&offer.root), offer.root_length, false));

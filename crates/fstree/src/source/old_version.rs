@@ -1,4 +1,5 @@
-//! The signatures of old versions in the receiver's reply to an offer. They let the sender encode small files as deltas.
+//! The signatures of old versions in the receiver's reply to an offer. They let the sender encode small files as
+//! deltas.
 use dwcp_abi::codec::{Encoded, Reader};
 use dwcp_abi::wire::{OldVersionSignature, OldVersionsHead};
 use dwcp_hde::make_patch;

@@ -3,8 +3,8 @@
 //!
 //! Memory use:
 //! - one path, and one open directory (a descriptor and glibc's 32 KiB buffer) per level, up to [`Limits::depth_max`];
-//! - the final metadata of every directory, about 100 bytes each, up to [`Limits::dir_metadata_memory_max`]; the rest spills
-//!   to a file;
+//! - the final metadata of every directory, about 100 bytes each, up to [`Limits::dir_metadata_memory_max`]; the rest
+//!   spills to a file;
 //! - with hard links, files whose names have not all been seen: 69 MB for 1.8 million files, and 64 MiB for their
 //!   names; further names spill to a file;
 //! - the paths of the files offered in the last 8 packs (16 while files are offered again), and up to 16 KiB per reply;

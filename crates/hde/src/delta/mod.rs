@@ -1,6 +1,6 @@
 //! Delta encoding against a baseline. [`index`] holds the baseline's anchors, [`matcher`] finds the matching parts of a
-//! target, [`table_match`] finds those in which every number changed, and [`streams`] records the differences. [`encode`]
-//! and [`apply`] are the encoder and the decoder.
+//! target, [`table_match`] finds those in which every number changed, and [`streams`] records the differences.
+//! [`encode`] and [`apply`] are the encoder and the decoder.
 //!
 //! Called by [`crate::Encoder`] and [`crate::Decoder`]. Blocks are independent, except as described in [`self_match`].
 pub(crate) mod apply;

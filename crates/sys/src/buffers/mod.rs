@@ -137,8 +137,8 @@ impl Pool {
     pub(crate) fn lend(&mut self, span: Span) -> LentBytes {
         let start = NonNull::from(self.bytes_mut(span));
         let writer = Arc::clone(&self.writers[span.buffer.0 as usize]);
-        // SAFETY: `bytes_mut` asserted that the buffer is unused. Every later access calls `assert_not_lent`, which finds
-        // this clone, and `drop` leaks the memory while the clone exists.
+        // SAFETY: `bytes_mut` asserted that the buffer is unused. Every later access calls `assert_not_lent`, which
+        // finds this clone, and `drop` leaks the memory while the clone exists.
         unsafe { LentBytes::new(start, writer) }
     }
 

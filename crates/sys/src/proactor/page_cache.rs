@@ -14,7 +14,8 @@ pub fn read_cached(file: impl AsFd, buffer: &mut [u8], offset: u64) -> Result<us
     let offset = libc::off_t::try_from(offset).map_err(|_| Errno::EINVAL)?;
     let vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
     let fd = file.as_fd().as_raw_fd();
-    // SAFETY: the one vector describes `buffer`, which is exclusively borrowed for the call; the kernel keeps no pointer.
+    // SAFETY: the one vector describes `buffer`, which is exclusively borrowed for the call; the kernel keeps no
+    // pointer.
     let count = unsafe { libc::preadv2(fd, &raw const vector, 1, offset, libc::RWF_NOWAIT) };
     Errno::result(count).map(isize::cast_unsigned)
 }

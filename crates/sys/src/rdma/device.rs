@@ -54,8 +54,8 @@ pub struct Prepared {
 }
 
 impl Device {
-    /// Opens the device of this name and its port of this number, with default options. An empty name or port 0 selects an
-    /// active port, on one of the NUMA nodes in `near` if possible.
+    /// Opens the device of this name and its port of this number, with default options. An empty name or port 0 selects
+    /// an active port, on one of the NUMA nodes in `near` if possible.
     ///
     /// # Errors
     /// [`RdmaError::Unavailable`] describes what is missing.
@@ -111,8 +111,8 @@ impl Device {
         self.mtu
     }
 
-    /// Whether new queue pairs should use it. The port is queried through this context: after a driver reload, sysfs shows
-    /// an active port of the same name, but the old context is dead.
+    /// Whether new queue pairs should use it. The port is queried through this context: after a driver reload, sysfs
+    /// shows an active port of the same name, but the old context is dead.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         !self.is_retired() && sysfs::is_active(&self.port.device, self.port.port) && self.query_port().is_ok()
@@ -165,8 +165,8 @@ impl Device {
         unsafe { BorrowedFd::borrow_raw(fd) }
     }
 
-    /// Reads the pending asynchronous events, and returns why the port is unusable, if it is. Another queue pair may have
-    /// read the event that mattered, so a fatal one is remembered and the port's state is checked too.
+    /// Reads the pending asynchronous events, and returns why the port is unusable, if it is. Another queue pair may
+    /// have read the event that mattered, so a fatal one is remembered and the port's state is checked too.
     pub(super) fn handle_device_events(&self) -> Option<String> {
         let mut event = ffi::AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
         // SAFETY: the context is open, its events do not block, and the event is written during the call.

@@ -19,8 +19,8 @@ pub struct SharedReceives {
     device: Arc<Device>,
 }
 
-// SAFETY: requests may be posted from several threads at once (ibv_post_srq_recv(3): the library is thread safe); the rest is
-// not changed.
+// SAFETY: requests may be posted from several threads at once (ibv_post_srq_recv(3): the library is thread safe); the
+// rest is not changed.
 unsafe impl Send for SharedReceives {}
 // SAFETY: as above.
 unsafe impl Sync for SharedReceives {}

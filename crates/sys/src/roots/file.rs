@@ -71,8 +71,8 @@ impl JobFiles {
         self.directory.join(format!("{}.backups", self.stem))
     }
 
-    /// Returns the stored pins of these roots, and pins those roots that have none. If two threads or processes pin a job
-    /// at once, both get the pins of the first.
+    /// Returns the stored pins of these roots, and pins those roots that have none. If two threads or processes pin a
+    /// job at once, both get the pins of the first.
     ///
     /// # Errors
     /// The system's error if stored pins exist and cannot be read, or `InvalidData` if they are damaged.

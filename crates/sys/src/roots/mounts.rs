@@ -43,8 +43,8 @@ impl MountTable {
         Self(text.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect())
     }
 
-    /// The location of a canonical path on the mount with this ID. In a chroot the table may not list the mount; the path
-    /// then stands for itself.
+    /// The location of a canonical path on the mount with this ID. In a chroot the table may not list the mount; the
+    /// path then stands for itself.
     pub(super) fn locate(&self, mount_id: u64, path: &Path, fs_id: impl FnOnce() -> u64) -> Location {
         let mount = self.0.iter().find(|mount| mount.id == mount_id);
         match mount.and_then(|mount| Some((mount, path.strip_prefix(&mount.point).ok()?))) {
@@ -53,8 +53,8 @@ impl MountTable {
         }
     }
 
-    /// The mounts below a canonical directory, by their relative mount points. Automatic mounts are omitted: they expire
-    /// when idle and return on access.
+    /// The mounts below a canonical directory, by their relative mount points. Automatic mounts are omitted: they
+    /// expire when idle and return on access.
     pub(super) fn below(&self, directory: &Path) -> impl Iterator<Item = (&Path, Location)> {
         self.0.iter().filter_map(move |mount| {
             let point = mount.point.strip_prefix(directory).ok()?;

@@ -70,7 +70,7 @@ impl Pin {
     }
 
     /// Compares the root with its pin, and returns the mounts that are missing below it. A directory that was removed
-    /// from the right file system is no mismatch: a job fails on such a source and creates such a destination.
+    /// from the right file system is not a mismatch: a job fails on such a source and creates such a destination.
     ///
     /// # Errors
     /// [`Mismatch`].

@@ -34,8 +34,8 @@ impl Notifier {
         }
     }
 
-    /// The time without a `WATCHDOG=1` after which the manager kills this process (`WatchdogSec` in the unit), or `None`
-    /// if the manager has no watchdog. sd_watchdog_enabled(3) recommends feeding it at half this interval.
+    /// The time without a `WATCHDOG=1` after which the manager kills this process (`WatchdogSec` in the unit), or
+    /// `None` if the manager has no watchdog. sd_watchdog_enabled(3) recommends feeding it at half this interval.
     #[must_use]
     pub fn watchdog_timeout(&self) -> Option<Duration> {
         self.watchdog_timeout

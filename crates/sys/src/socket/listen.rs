@@ -67,8 +67,8 @@ pub fn refuses_ipv4(listener: &TcpListener) -> bool {
         && getsockopt(listener, sockopt::Ipv6V6Only).unwrap_or(false)
 }
 
-/// Converts an IPv4-mapped address (RFC 4291, section 2.5.5.2), which is how a dual-stack listener reports IPv4 clients,
-/// to IPv4. Other addresses keep their scope.
+/// Converts an IPv4-mapped address (RFC 4291, section 2.5.5.2), which is how a dual-stack listener reports IPv4
+/// clients, to IPv4. Other addresses keep their scope.
 #[must_use]
 pub fn canonical(address: SocketAddr) -> SocketAddr {
     let ip = address.ip().to_canonical();

@@ -253,7 +253,8 @@ impl Codec {
         self.decoder.decode_with(copy, plain_length, resolver, plain).map(drop)
     }
 
-    /// Starts the next delta decoding, or returns a queued chunk whose file is stalled. Call it until it returns `None`.
+    /// Starts the next delta decoding, or returns a queued chunk whose file is stalled. Call it until it returns
+    /// `None`.
     pub(super) fn advance_decoding(&mut self, cx: &mut Context) -> Option<DecodedChunk> {
         self.delta_decoding.advance(cx, self.limits)
     }

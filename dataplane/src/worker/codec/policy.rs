@@ -1,6 +1,6 @@
 //! Chooses how a worker encodes data: whether to compress, with which codec, and which delta methods to allow. In
-//! adaptive mode, the thresholds of [`PathEstimate`] decide whether to try, and `hde`'s selector and cost model pick the
-//! codec from the path's rate, the data's compressibility and the CPU's speed. Otherwise the configuration decides.
+//! adaptive mode, the thresholds of [`PathEstimate`] decide whether to try, and `hde`'s selector and cost model pick
+//! the codec from the path's rate, the data's compressibility and the CPU's speed. Otherwise the configuration decides.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
 //! Tracks the jobs that peers start on this node and reports them to control.
 //!
 //! Progress reports may be dropped. The end of an attempt is kept until control acknowledges that it is stored, so it
-//! survives a restart of control. Ends are sent within a window, so a backlog cannot crowd other events out of the ring.
+//! survives a restart of control. Ends are sent within a window, so a backlog cannot crowd other events out of the
+//! ring.
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Instant, SystemTime};
 
@@ -102,7 +103,8 @@ impl IncomingJobs {
     }
 
     fn start_unless_draining(&mut self, cx: &Context, job: JobKey, request: Request) {
-        // A draining node postpones every new job, and the peer retries for a day. None of those attempts does anything.
+        // A draining node postpones every new job, and the peer retries for a day. None of those attempts does
+        // anything.
         if cx.node.config().admit_job().is_ok() {
             self.start(job, request, cx.now);
         }
@@ -152,8 +154,8 @@ impl IncomingJobs {
             && !options.has(TreeOptions::STREAM);
     }
 
-    /// Takes the deletions from the result of a receiving thread. The threads of one job run one after the other, so the
-    /// result belongs to the oldest attempt that waits for one.
+    /// Takes the deletions from the result of a receiving thread. The threads of one job run one after the other, so
+    /// the result belongs to the oldest attempt that waits for one.
     pub(super) fn tree_finished(&mut self, job: JobKey, changes: &[u8], now: Instant) {
         if let Some(index) = self.deleting.iter().position(|(other, _)| *other == job) {
             let (_, mut attempt) = self.deleting.remove(index);

@@ -97,8 +97,8 @@ impl JobTable {
         });
     }
 
-    /// Fails the jobs that need safeguards at a peer that lacks them. A lane to the peer must be up: the feature bits of
-    /// a closed lane may date from before an upgrade.
+    /// Fails the jobs that need safeguards at a peer that lacks them. A lane to the peer must be up: the feature bits
+    /// of a closed lane may date from before an upgrade.
     pub(super) fn refuse_unsupported(&self, cx: &mut Context, peer: PeerId) {
         for &job in self.local.keys().filter(|job| job.peer == peer) {
             if self.is_unsupported(cx, job) {

@@ -1,5 +1,5 @@
-//! Requests lanes from the connector: those that the engine wants, and those to peers with `stay_connected`. Such a peer
-//! may have no address for this node, and starts its jobs on existing lanes.
+//! Requests lanes from the connector: those that the engine wants, and those to peers with `stay_connected`. Such a
+//! peer may have no address for this node, and starts its jobs on existing lanes.
 use std::time::Duration;
 
 use dwcp_abi::wire::FrameKind;

@@ -1,5 +1,6 @@
 //! The reply to a pack that offers files: which files the receiver wants, and the block signatures of their old
-//! versions, so that small files can be sent as deltas. The receiver writes the reply, and [`crate::source::offers`] reads it.
+//! versions, so that small files can be sent as deltas. The receiver writes the reply, and [`crate::source::offers`]
+//! reads it.
 use super::quick_check::SmallFile;
 use crate::receive::write::write_entry::EntryOutcome;
 use crate::source::old_version::SIGNATURE_BYTES_MAX;

@@ -113,7 +113,7 @@ impl Receiver {
         Ok(self)
     }
 
-    /// Whether the destination exists and is no directory.
+    /// Whether the destination exists and is not a directory.
     pub fn replaces_file(&self) -> bool {
         self.destination.is_file()
     }

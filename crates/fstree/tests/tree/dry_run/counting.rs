@@ -164,7 +164,7 @@ fn counts_carry_over_to_the_next_attempt_or_a_warning_is_given() {
         let scanner = || Scanner::new(source(from.join("")), Filters::default(), Limits::default());
         let mut first = attempt(None);
         first.unpack(&drain(scanner()).0[0].0).unwrap();
-        // An object that is never committed is no change.
+        // An object that is never committed does not count as a change.
         first.unpack(&pack(&[object(1, b"unfinished", 1 << 20)])).unwrap();
         drop(first);
         if is_killed {
