@@ -7,6 +7,7 @@ use dwcp_abi::bpf::Class;
 use dwcp_abi::ipc::{Access, Fairness, LogLevel, PathClassification, Transport, strings};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{PathConfig, PathMode};
+use dwcp_hde::selector::{Forest, ModelRole};
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
@@ -39,6 +40,19 @@ pub struct RuntimeConfig {
     pub rdma: crate::rdma::RdmaConfig,
     /// Whether peers may start jobs on this node.
     pub open: bool,
+    /// The compression selector's model.
+    pub selector: SelectorModel,
+}
+
+/// The compression selector's model and its role.
+#[derive(Debug, Clone, Default)]
+pub struct SelectorModel {
+    /// The model's ID, for reports to control.
+    pub id: [u8; 12],
+    /// The part that it plays.
+    pub role: ModelRole,
+    /// The trees; `None` if there are none or they are invalid.
+    pub forest: Option<Arc<Forest>>,
 }
 
 /// A listener whose connections are forwarded to a peer.
@@ -133,6 +147,7 @@ impl Default for RuntimeConfig {
             kernel: crate::bpf::Policy::default(),
             rdma: crate::rdma::RdmaConfig::disabled(crate::rdma::DISABLED),
             open: true,
+            selector: SelectorModel::default(),
         }
     }
 }

@@ -142,6 +142,8 @@ impl Jobs {
             | Event::TunnelPeer(_)
             | Event::Pong(_)
             | Event::Baselines(_)
+            | Event::CodecTrial(_)
+            | Event::SelectorCounts(_)
             | Event::Decision(_)
             | Event::Incoming(_)
             | Event::IncomingEnded(_) => Ok(()),

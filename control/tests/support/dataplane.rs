@@ -367,6 +367,8 @@ fn serve(
             | Setup::Class(_)
             | Setup::TunnelAllow(_)
             | Setup::Selector(_)
+            | Setup::ModelPart(_)
+            | Setup::ModelEnd(_)
             | Setup::Rdma(_) => {}
             Setup::Admission(admission) if admission.open => {}
             Setup::Admission(_) => peers.push("admission closed".into()),

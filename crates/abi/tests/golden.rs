@@ -170,6 +170,24 @@ fn events() {
             deleted_names: b"\x01\0n",
             text,
         }),
+        Event::CodecTrial(CodecTrial {
+            model_id: *b"0123456789ab",
+            features: [0xf0; 48],
+            plain_length: 0x0102_0304,
+            link_bytes_per_s: 0x1112_1314_1516_1718,
+            cores_thousandths: 0x2122_2324,
+            slowdown_thousandths: 0x3132_3334,
+            heuristic: CodecResult { candidate: CANDIDATE_RAW, coded_length: 0x4142_4344, encode_ns: 0 },
+            model: CodecResult { candidate: 3, coded_length: 0x5152_5354, encode_ns: 0x6162_6364_6566_6768 },
+        }),
+        Event::SelectorCounts(SelectorCounts {
+            heuristic: 1,
+            model: 2,
+            missing: 3,
+            out_of_range: 4,
+            not_finite: 5,
+            slowdown_thousandths: 6,
+        }),
     ];
     let mut rendered = format!("version {IPC_VERSION}\n");
     for event in all {
@@ -188,6 +206,8 @@ fn events() {
             Event::Decision(_) => "Decision",
             Event::Incoming(_) => "Incoming",
             Event::IncomingEnded(_) => "IncomingEnded",
+            Event::CodecTrial(_) => "CodecTrial",
+            Event::SelectorCounts(_) => "SelectorCounts",
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }
@@ -320,6 +340,8 @@ fn setup() {
             pkey_index: 258,
         }),
         Setup::Admission(Admission { open: true }),
+        Setup::ModelPart(ModelPart { bytes: b"trees" }),
+        Setup::ModelEnd(ModelEnd { model: *b"0123456789ab", role: ModelRole::Acting }),
     ];
     let mut text = format!("version {IPC_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
     for message in all {
@@ -337,6 +359,8 @@ fn setup() {
             Setup::Selector(_) => "Selector",
             Setup::Rdma(_) => "Rdma",
             Setup::Admission(_) => "Admission",
+            Setup::ModelPart(_) => "ModelPart",
+            Setup::ModelEnd(_) => "ModelEnd",
         };
         writeln!(text, "{name} {}", hex(&message)).unwrap();
     }
@@ -344,6 +368,7 @@ fn setup() {
     let attached = Attached { version: 0x6162_6364, workers: 0x0708, instance, pid, fingerprint };
     writeln!(text, "Attached {}", hex(&attached)).unwrap();
     writeln!(text, "Unable {}", hex(&ipc::AttachError { version: 0, text: b"why" })).unwrap();
+    ModelRole::ALL.iter().for_each(|role| writeln!(text, "{role:?} {}", hex(role)).unwrap());
     GuardMode::ALL.iter().for_each(|mode| writeln!(text, "{mode:?} {}", hex(mode)).unwrap());
     SelectorKind::ALL.iter().for_each(|kind| writeln!(text, "{kind:?} {}", hex(kind)).unwrap());
     Access::ALL.iter().for_each(|access| writeln!(text, "{access:?} {}", hex(access)).unwrap());

@@ -3,13 +3,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dwcp_abi::codec::CodecError;
-use dwcp_abi::ipc::{CONGESTION_AUTO, Setup};
+use dwcp_abi::ipc::{self, CONGESTION_AUTO, ModelEnd, Setup};
+use dwcp_hde::selector::{FOREST_BYTES_MAX, Forest, ModelRole};
 
 use crate::connector::{Payload, PeerEntry, SocketOptions};
 use crate::identity::Fingerprint;
 use crate::peer::PeerName;
 use crate::rdma::RdmaConfig;
-use crate::runtime_config::{Export, Peer, RuntimeConfig, Tunnel, TunnelAllow};
+use crate::runtime_config::{Export, Peer, RuntimeConfig, SelectorModel, Tunnel, TunnelAllow};
 
 /// Maximum length of each list in a configuration.
 const PEERS_MAX: usize = 4096;
@@ -18,6 +19,8 @@ const PEERS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Builder {
     config: RuntimeConfig,
+    /// The parts of the selector's model so far.
+    model_bytes: Vec<u8>,
 }
 
 impl Builder {
@@ -67,15 +70,39 @@ impl Builder {
             }
             Setup::Rdma(rdma) => self.config.rdma = RdmaConfig::from_message(rdma),
             Setup::Admission(admission) => self.config.open = admission.open,
+            Setup::ModelPart(part) => {
+                // The excess of an oversized model is dropped. One byte too many remains, so the model is rejected.
+                self.model_bytes.extend_from_slice(part.bytes);
+                self.model_bytes.truncate(FOREST_BYTES_MAX + 1);
+            }
+            Setup::ModelEnd(end) => {
+                self.config.selector = checked_model(end, &std::mem::take(&mut self.model_bytes))
+            }
             Setup::ConfigEnd(end) => {
                 let mut config = std::mem::take(&mut self.config);
                 config.generation = end.generation;
+                self.config.selector = config.selector.clone();
                 config.kernel.peer_ports = config.peers.iter().filter_map(port).collect();
                 return Ok(Some(config));
             }
         }
         Ok(None)
     }
+}
+
+/// An invalid model does not invalidate the configuration, because the heuristic can replace it.
+fn checked_model(end: &ModelEnd, bytes: &[u8]) -> SelectorModel {
+    let role = match end.role {
+        ipc::ModelRole::Unused => return SelectorModel::default(),
+        ipc::ModelRole::Shadow => ModelRole::Shadow,
+        ipc::ModelRole::Acting => ModelRole::Acting,
+    };
+    let (model, forest) = (end.model.escape_ascii(), Forest::from_bytes(bytes));
+    match &forest {
+        Ok(_) => tracing::debug!(%model, ?role, "received the compression model"),
+        Err(error) => tracing::warn!(%model, %error, "the compression model is invalid; using the heuristic"),
+    }
+    SelectorModel { id: end.model, role, forest: forest.ok().map(Arc::new) }
 }
 
 /// The peer's listening port.
@@ -113,5 +140,32 @@ pub(super) fn for_connector(config: &RuntimeConfig) -> crate::connector::PeerCon
             receive_buffer_bytes: transport.recv_buffer_size,
             dscp: 0,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_is_checked_and_outlasts_its_configuration() {
+        let mut builder = Builder::default();
+        let mut send = |model: Option<&[u8]>| {
+            for bytes in model.iter().flat_map(|model| model.chunks(50)) {
+                builder.take(&Setup::ModelPart(ipc::ModelPart { bytes })).unwrap();
+            }
+            if model.is_some() {
+                builder
+                    .take(&Setup::ModelEnd(ModelEnd { model: [b'1'; 12], role: ipc::ModelRole::Acting }))
+                    .unwrap();
+            }
+            let config = builder.take(&Setup::ConfigEnd(ipc::ConfigEnd { generation: 1 })).unwrap().unwrap();
+            assert_eq!(config.selector.role, ModelRole::Acting);
+            config.selector.forest.is_some()
+        };
+        let valid = Forest::new(dwcp_hde::selector::ForestParts::default()).unwrap().to_bytes();
+        assert!(send(Some(&valid)) && send(None));
+        assert!(!send(Some(&valid[1..])) && !send(None));
+        assert!(!send(Some(&vec![0; 2 * FOREST_BYTES_MAX])) && send(Some(&valid)));
     }
 }

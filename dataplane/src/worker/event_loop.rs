@@ -254,7 +254,7 @@ impl Worker {
         let config = cx.node.config();
         self.config_generation = config.generation;
         let transport = &config.transport;
-        codec.configure(transport, cx.node.worker_count());
+        codec.configure(&config, cx.node.worker_count());
         cx.input(Input::Settings {
             initial_streams: transport.initial_streams,
             max_streams: transport.max_streams,
@@ -274,6 +274,7 @@ impl Worker {
         lanes.stay_connected(cx, |peer| jobs.serves_peer(peer));
         files.evict_unused(cx);
         codec.evict_baselines(cx);
+        codec.report_decisions(cx);
         lanes.check_encoding_timeout(cx, codec);
         cx.io_threads.stop_idle(cx.now);
         report_stalls(cx, codec, &mut self.has_stalls);

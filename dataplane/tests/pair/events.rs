@@ -30,6 +30,7 @@ pub(crate) enum ObservedEvent {
     Lanes(u16),
     Path,
     Incoming,
+    Selector,
     SnapshotEnd(u64),
     RingReset,
     Tunnel {
@@ -127,6 +128,7 @@ impl Node {
             Event::Lane(lane) if lane.up => ObservedEvent::Lanes(lane.lanes),
             Event::Lane(lane) => ObservedEvent::Lane(String::from_utf8_lossy(lane.text).into_owned()),
             Event::Path(_) | Event::Decision(_) => ObservedEvent::Path,
+            Event::CodecTrial(_) | Event::SelectorCounts(_) => ObservedEvent::Selector,
             Event::Incoming(_) | Event::IncomingEnded(_) => ObservedEvent::Incoming,
             Event::Tunnel(tunnel) => ObservedEvent::Tunnel {
                 listen: String::from_utf8_lossy(tunnel.listen).into_owned(),

@@ -1,5 +1,5 @@
 //! Events: one worker to control, through that worker's event ring.
-use super::{IncomingEnded, IncomingJob};
+use super::{CodecTrial, IncomingEnded, IncomingJob, SelectorCounts};
 use crate::codec::{codes, messages, records};
 
 messages! {
@@ -31,6 +31,10 @@ messages! {
         Incoming(IncomingJob<'a>) = 12,
         /// The end of such a job. Repeated after every snapshot until control sends `ForgetIncoming`.
         IncomingEnded(IncomingEnded<'a>) = 13,
+        /// A comparison of the compression selector's model with its heuristic. May be dropped.
+        CodecTrial(CodecTrial) = 14,
+        /// The selector's new decisions, a few times per second while it makes any.
+        SelectorCounts(SelectorCounts) = 15,
     }
 }
 

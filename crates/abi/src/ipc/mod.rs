@@ -5,6 +5,7 @@
 //! and reads [`Event`]s from the event rings ([`crate::shm`]). Either side may crash at any point, so every message is
 //! self-contained and validated as untrusted input.
 mod command;
+mod compression;
 mod event;
 mod incoming;
 mod paths;
@@ -14,6 +15,9 @@ mod stream;
 pub use command::{
     BaselinesQuery, CancelJob, Command, FetchJob, ForgetJob, JobOptions, LeaseShare, PauseJob, Ping, SendJob,
     ShareJob, Snapshot,
+};
+pub use compression::{
+    CANDIDATE_RAW, CodecResult, CodecTrial, ModelEnd, ModelPart, ModelRole, SelectorCounts,
 };
 pub use event::{
     BaselineObject, Baselines, Counts, Event, JobFinished, JobProgress, JobState, LaneChange, Outcome,
@@ -32,7 +36,7 @@ pub use setup::{
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 18;
+pub const IPC_VERSION: u32 = 19;
 
 /// The DSCP, from the local-use pool (RFC 2474 §6), of connections that the dataplane makes to its own host on behalf
 /// of peers. They belong to the dataplane's fully privileged user, so control uses the DSCP to recognize them as a

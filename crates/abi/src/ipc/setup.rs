@@ -7,8 +7,10 @@
 //!         ◄─ or AttachError ──────────────────────             the dataplane cannot start, and exits
 //! control ── Transport, Peer…, Export…, Tunnel…, TunnelAllow…,
 //!            Ebpf, Class…, Selector…, Rdma, Admission,
+//!            ModelPart…, ModelEnd,                            only at first, and if the model or its role changed
 //!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
 //! ```
+use super::{ModelEnd, ModelPart};
 use crate::codec::{CodecError, Encoded, Reader, codes, messages, records};
 
 messages! {
@@ -38,6 +40,10 @@ messages! {
         Rdma(Rdma<'a>) = 11,
         /// Whether peers may start jobs on this node. The default is that they may.
         Admission(Admission) = 12,
+        /// A part of the compression selector's model.
+        ModelPart(ModelPart<'a>) = 13,
+        /// The compression selector's model is complete.
+        ModelEnd(ModelEnd) = 14,
     }
 }
 

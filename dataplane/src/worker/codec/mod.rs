@@ -1,5 +1,5 @@
-//! Compresses and decodes the chunks and packs of a worker's lanes. [`CodecPolicy`] makes every choice of codec; the
-//! rest of this module executes those choices.
+//! Compresses and decodes the chunks and packs of a worker's lanes. [`CodecPolicy`] decides which methods are allowed, and
+//! [`Selection`] picks the codec of each block.
 //!
 //! Compression runs on the worker. Deltas read baselines, so they run on I/O threads, and their results return to the
 //! lanes later. An encoded block is left in the scratch buffer, after space for its frame's headers.
@@ -9,6 +9,7 @@ mod delta_encoding;
 mod delta_queue;
 mod dictionaries;
 mod policy;
+mod selection;
 
 use std::time::{Duration, Instant};
 
@@ -28,15 +29,17 @@ use super::context::Context;
 use super::frame::{CHUNK_START, IncomingChunk, OutgoingChunk, PACK_START, PackContents};
 use crate::baselines::SingleBaseline;
 use crate::dictionaries::Holder;
+use crate::runtime_config::RuntimeConfig;
 use delta_decoding::DeltaDecoding;
 use delta_encoding::DeltaEncoding;
 use delta_queue::Request;
 use dictionaries::PeerDictionaries;
-use policy::ObjectKey;
+use selection::{ObjectKey, Selection};
 
 /// A worker's codecs.
 pub(super) struct Codec {
     policy: CodecPolicy,
+    selection: Selection,
     limits: Limits,
     encoder: Encoder,
     decoder: Decoder,
@@ -76,6 +79,7 @@ impl Codec {
         let limits = limits(transport);
         Self {
             policy: CodecPolicy::new(transport, workers),
+            selection: Selection::new(),
             limits,
             encoder: Encoder::new(limits),
             decoder: Decoder::new(limits),
@@ -84,7 +88,9 @@ impl Codec {
         }
     }
 
-    pub(super) fn configure(&mut self, transport: &Transport, workers: u16) {
+    pub(super) fn configure(&mut self, config: &RuntimeConfig, workers: u16) {
+        let transport = &config.transport;
+        self.selection.set_model(&config.selector);
         self.policy.configure(transport, workers);
         self.limits = limits(transport);
         (self.encoder, self.decoder) = (Encoder::new(self.limits), Decoder::new(self.limits));
@@ -96,6 +102,11 @@ impl Codec {
 
     pub(super) const fn policy_mut(&mut self) -> &mut CodecPolicy {
         &mut self.policy
+    }
+
+    /// Tells control about the selector's new decisions.
+    pub(super) fn report_decisions(&mut self, cx: &mut Context) {
+        self.selection.report_counts(|event| cx.control.try_send(event));
     }
 
     /// Compresses a chunk and returns the length of its block, or `None` if it is better sent uncompressed.
@@ -117,12 +128,12 @@ impl Codec {
         wasted: Duration,
     ) -> Option<usize> {
         let path = self.policy.path(peer);
-        if !self.policy.compresses(path) {
-            return None;
-        }
+        let conditions = self.policy.conditions(path).filter(|_| self.policy.compresses(path))?;
         let (since, object) = (Instant::now(), ObjectKey { job: chunk.meta.job, object: chunk.head.object });
         let (plain, out) = (cx.proactor.bytes(chunk.data()), &mut cx.scratch[CHUNK_START..]);
-        let block = self.policy.encode(&mut self.encoder, path, object, plain, out).and_then(Block::of);
+        let block =
+            self.selection.encode(&mut self.encoder, &conditions, object, plain, out).and_then(Block::of);
+        self.selection.report_trial(|event| cx.control.try_send(event));
         count_block(cx, chunk.head.length, block, wasted + since.elapsed())
     }
 
@@ -135,12 +146,13 @@ impl Codec {
         pack: PackContents<'_>,
     ) -> Option<usize> {
         let path = self.policy.path(lane.peer);
-        if !self.policy.compresses(path) {
-            return None;
-        }
+        let conditions = self.policy.conditions(path).filter(|_| self.policy.compresses(path))?;
         let (since, object, out) = (Instant::now(), ObjectKey::packs_of(job), &mut cx.scratch[PACK_START..]);
-        let mut block =
-            self.policy.encode(&mut self.encoder, path, object, pack.bytes, out).and_then(Block::of);
+        let mut block = self
+            .selection
+            .encode(&mut self.encoder, &conditions, object, pack.bytes, out)
+            .and_then(Block::of);
+        self.selection.report_trial(|event| cx.control.try_send(event));
         if let Some(interval) = self.policy.dictionary_interval() {
             let length = block.map_or(pack.bytes.len(), |block| block.length);
             block = dictionaries::compress(cx, &mut self.encoder, lane, pack, length, interval).or(block);

@@ -1,25 +1,22 @@
 //! Chooses how a worker encodes data: whether to compress, with which codec, and which delta methods to allow. In
-//! adaptive mode, the thresholds of [`PathEstimate`] decide whether to try, and `hde`'s selector and cost model pick
-//! the codec from the path's rate, the data's compressibility and the CPU's speed. Otherwise the configuration decides.
+//! adaptive mode, the thresholds of [`PathEstimate`] decide whether to try, and the selector picks the codec within the
+//! [`Conditions`] that are defined here. Otherwise the configuration decides.
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::BlockCodec;
 use dwcp_abi::wire::hello::{FEATURE_ARCHIVES, FEATURE_REPEATS};
 use dwcp_engine::PeerId;
-use dwcp_hde::selector::{CodecSelector, Conditions, Configured, ObjectState, Outcome};
-use dwcp_hde::{Choice, Encoded, Encoder, PathEstimate};
+use dwcp_hde::selector::{Conditions, Configured};
+use dwcp_hde::{Choice, Encoded, PathEstimate};
 
 use crate::baselines::DeltaOptions;
 
-/// The only owner of the codec selector, its cost model and their inputs.
+/// The configuration and the path estimates that choices of encoding depend on.
 pub(in crate::worker) struct CodecPolicy {
-    selector: CodecSelector,
     /// The estimate of the path to each peer.
     paths: HashMap<PeerId, PathEstimate>,
-    /// The compressibility of objects in flight. It is cleared when it grows too large.
-    objects: HashMap<ObjectKey, ObjectState>,
     configured: Option<Choice>,
     is_adaptive: bool,
     has_portfolio: bool,
@@ -30,20 +27,6 @@ pub(in crate::worker) struct CodecPolicy {
     unpacked_bytes: usize,
 }
 
-/// Identifies data whose blocks are likely to be equally compressible.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct ObjectKey {
-    pub(super) job: u64,
-    pub(super) object: u64,
-}
-
-impl ObjectKey {
-    /// All packs of a job count as one object.
-    pub(super) const fn packs_of(job: u64) -> Self {
-        Self { job, object: u64::MAX }
-    }
-}
-
 impl CodecPolicy {
     pub(super) fn new(transport: &Transport, workers: u16) -> Self {
         let configured = configured(transport);
@@ -51,9 +34,7 @@ impl CodecPolicy {
             && transport.dictionary_interval_s > 0;
         let dictionary_interval = Duration::from_secs(u64::from(transport.dictionary_interval_s));
         Self {
-            selector: CodecSelector::new(),
             paths: HashMap::new(),
-            objects: HashMap::new(),
             configured,
             is_adaptive: transport.codec_adaptive,
             has_portfolio: transport.delta_portfolio,
@@ -63,10 +44,9 @@ impl CodecPolicy {
         }
     }
 
-    /// Applies a new configuration. The path estimates and the selector's measurements are kept.
+    /// Applies a new configuration. The path estimates are kept.
     pub(super) fn configure(&mut self, transport: &Transport, workers: u16) {
-        let previous = std::mem::replace(self, Self::new(transport, workers));
-        (self.selector, self.paths, self.objects) = (previous.selector, previous.paths, previous.objects);
+        *self = Self { paths: std::mem::take(&mut self.paths), ..Self::new(transport, workers) };
     }
 
     pub(in crate::worker) fn set_path(&mut self, peer: PeerId, estimate: PathEstimate) {
@@ -94,35 +74,6 @@ impl CodecPolicy {
         !self.is_adaptive || path.compression_is_worthwhile(choice, self.workers)
     }
 
-    /// Selects a codec for a block, encodes it into `out`, and feeds the result back into the selection. Returns `None`
-    /// if no codec was tried.
-    pub(super) fn encode(
-        &mut self,
-        encoder: &mut Encoder,
-        path: PathEstimate,
-        object: ObjectKey,
-        plain: &[u8],
-        out: &mut [u8],
-    ) -> Option<Encoded> {
-        let conditions = self.conditions(path)?;
-        if self.objects.len() >= OBJECTS_MAX && !self.objects.contains_key(&object) {
-            self.objects.clear();
-        }
-        let state = self.objects.entry(object).or_default();
-        let decision = self.selector.choose(plain, &conditions, state);
-        if decision.choice == Choice::RAW {
-            return None;
-        }
-        let since = Instant::now();
-        let encoded = encoder.encode(plain, decision.choice, out).ok()?;
-        self.selector.record(
-            &decision,
-            state,
-            &Outcome::new(decision.choice, plain.len(), encoded, since.elapsed()),
-        );
-        Some(encoded)
-    }
-
     /// The delta methods that are allowed for a chunk on a lane with these features.
     pub(super) fn delta_options(&self, path: PathEstimate, features: u64) -> DeltaOptions {
         let level = match self.configured {
@@ -144,7 +95,8 @@ impl CodecPolicy {
         self.dictionary_interval
     }
 
-    fn conditions(&self, path: PathEstimate) -> Option<Conditions> {
+    /// The selector's inputs for a path; `None` if compression is off.
+    pub(super) fn conditions(&self, path: PathEstimate) -> Option<Conditions> {
         let configured = match self.configured? {
             choice if self.is_adaptive && choice.codec() == BlockCodec::Zstd => Configured::Auto,
             choice => Configured::Fixed(choice),
@@ -163,13 +115,13 @@ fn configured(transport: &Transport) -> Option<Choice> {
     }
 }
 
-/// Limit on objects whose compressibility is remembered.
-const OBJECTS_MAX: usize = 256;
-
 #[cfg(test)]
 mod tests {
     use dwcp_abi::wire::CHUNK_BYTES;
 
+    use dwcp_hde::Encoder;
+
+    use super::super::selection::{ObjectKey, Selection};
     use super::*;
     use crate::runtime_config::RuntimeConfig;
 
@@ -184,10 +136,11 @@ mod tests {
         CodecPolicy::new(&Transport { codec, codec_level: 3, codec_adaptive, ..config.transport }, 2)
     }
 
-    fn length(policy: &mut CodecPolicy, path: PathEstimate, plain: &[u8]) -> Option<usize> {
+    fn length(policy: &CodecPolicy, path: PathEstimate, plain: &[u8]) -> Option<usize> {
         let mut encoder = Encoder::new(super::super::limits(&RuntimeConfig::default().transport));
         let (object, mut out) = (ObjectKey { job: 1, object: 1 }, vec![0; plain.len() + 4096]);
-        let encoded = policy.encode(&mut encoder, path, object, plain, &mut out)?;
+        let encoded =
+            Selection::new().encode(&mut encoder, &policy.conditions(path)?, object, plain, &mut out)?;
         (encoded.codec != BlockCodec::Raw).then_some(encoded.length)
     }
 
@@ -234,16 +187,6 @@ mod tests {
         assert_eq!(cores, [2000, 1000]);
     }
 
-    #[test]
-    fn the_measured_speed_survives_a_new_configuration() {
-        let mut policy = policy(3, true);
-        length(&mut policy, SLOW, &text());
-        let measured = policy.selector.cost_model().clone();
-        assert_ne!(&measured, CodecSelector::new().cost_model());
-        policy.configure(&RuntimeConfig::default().transport, 4);
-        assert_eq!(policy.selector.cost_model(), &measured);
-    }
-
     /// Words that repeat in varying order.
     fn text() -> Vec<u8> {
         let word = |noise: &[u8]| {
@@ -257,10 +200,10 @@ mod tests {
 
     #[test]
     fn a_slow_path_gets_stronger_compression() {
-        let (mut policy, plain) = (policy(3, true), &text());
+        let (policy, plain) = (policy(3, true), &text());
         let fast = PathEstimate { bytes_per_s: Some(500_000_000), ..SLOW };
-        let slow = length(&mut policy, SLOW, plain).expect("text gets smaller");
-        let fast = length(&mut policy, fast, plain).unwrap_or(plain.len());
+        let slow = length(&policy, SLOW, plain).expect("text gets smaller");
+        let fast = length(&policy, fast, plain).unwrap_or(plain.len());
         assert!(slow < fast, "{slow} {fast}");
     }
 }
