@@ -146,7 +146,7 @@ impl CostModel {
         self.log_slowdown = (self.log_slowdown + weight * error).clamp(-LOG_SLOWDOWN_MAX, LOG_SLOWDOWN_MAX);
         // Deviations decay, so that a codec that once seemed slow is eventually tried again.
         self.deviations.iter_mut().for_each(|deviation| *deviation *= DEVIATION_DECAY);
-        self.deviations[index] += HOST_WEIGHT * error;
+        self.deviations[index] += DEVIATION_WEIGHT * (1.0 - weight) * error;
     }
 
     /// The logarithm of the measured time divided by this host's usual time. It is bounded, because the thread may have
@@ -198,7 +198,9 @@ const WORTHWHILE_RATIO_MAX: f32 = 0.98;
 const TIMED_BYTES_MIN: usize = 64 << 10;
 /// The host's speed reflects roughly the last 50 blocks.
 const HOST_WEIGHT: f32 = 0.02;
-const DEVIATION_DECAY: f32 = 0.995;
+/// A codec's own speed reflects roughly its last 10 blocks.
+const DEVIATION_WEIGHT: f32 = 0.1;
+const DEVIATION_DECAY: f32 = 0.999;
 const OBJECT_WEIGHT: f32 = 0.7;
 /// Times are noisier than sizes.
 const OBJECT_TIME_WEIGHT: f32 = 0.4;
@@ -264,7 +266,7 @@ mod tests {
         let mut model = CostModel::default();
         let before = choice(&model, resources(50));
         (0..16).for_each(|_| model.record(&outcome(0.3, 4.0)));
-        assert!((3.0..4.5).contains(&model.slowdown()), "{}", model.slowdown());
+        assert!((2.5..4.5).contains(&model.slowdown()), "{}", model.slowdown());
         assert!(choice(&model, resources(50)).level() < before.level());
     }
 
