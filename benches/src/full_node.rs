@@ -68,9 +68,17 @@ impl FullNode {
             other.name,
             self.home.join("export").display(),
         );
+        self.configure(&lists)
+    }
+
+    /// Replaces the additional settings, including any peer, and waits until they apply.
+    ///
+    /// # Errors
+    /// Fails if the configuration is not applied.
+    pub fn configure(&self, settings: &str) -> Result<()> {
         let generation = || self.get_json("/api/v1/dwcp/stats").ok()?["node"]["plan_generation"].as_u64();
         let before = generation();
-        configure(&self.home, self.name, self.core, &self.api, &self.peer_address, &lists)?;
+        configure(&self.home, self.name, self.core, &self.api, &self.peer_address, settings)?;
         kill(Pid::from_raw(self.control.id() as i32), Signal::SIGHUP)?;
         self.until("reconfigured", || generation().filter(|now| Some(*now) != before))?;
         Ok(())

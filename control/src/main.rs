@@ -23,6 +23,7 @@ mod peers;
 mod prediction;
 mod recovery;
 mod roots;
+mod selector;
 mod settings;
 mod state;
 mod stats;

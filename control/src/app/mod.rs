@@ -36,6 +36,7 @@ use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
 use crate::prediction::Predictions;
 use crate::roots::Roots;
+use crate::selector::Selector;
 use crate::settings::ActiveConfig;
 use crate::state::NodeState;
 use crate::stats::HttpStats;
@@ -64,6 +65,7 @@ pub(crate) struct App {
     pub(crate) http: HttpStats,
     pub(crate) listeners: ListenerStatus,
     pub(crate) models: Models,
+    pub(crate) selector: Selector,
     pub(crate) nic_speeds: NicSpeeds,
     pub(crate) predictions: Predictions,
     pub(crate) log_buffer: Arc<LogBuffer>,
@@ -123,6 +125,7 @@ impl App {
             http: HttpStats::default(),
             listeners: ListenerStatus::default(),
             models: Models::open(&files.state_dir, &settings.config),
+            selector: Selector::new(),
             nic_speeds: NicSpeeds::default(),
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             log_buffer,

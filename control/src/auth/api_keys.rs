@@ -77,7 +77,7 @@ pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
         return Role::Admin;
     }
     // The token handler limits a token to the caller's own role.
-    if is_reading || [paths::CONFIG_VALIDATE, paths::AUTH_TOKEN].contains(&path) {
+    if is_reading || [paths::CONFIG_VALIDATE, paths::COMPRESSION_SELECT, paths::AUTH_TOKEN].contains(&path) {
         return Role::Read;
     }
     let is_operational = path.starts_with(paths::TRANSFERS)

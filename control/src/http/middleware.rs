@@ -79,8 +79,9 @@ async fn handle_request(app: Arc<App>, mut request: Request, next: Next) -> Resp
         Err(failure) => failure.into_response(),
     };
     let route = route.as_ref().map_or("other", MatchedPath::as_str);
-    // A ping is a POST only because it must not be cached. It changes nothing, and `dwcp doctor` sends many.
-    if is_change(&method) && route != paths::PING_PATTERN {
+    // A ping is a POST only because it must not be cached, and a codec selection because it has a body. They change
+    // nothing, and clients send many.
+    if is_change(&method) && ![paths::PING_PATTERN, paths::COMPRESSION_SELECT].contains(&route) {
         let info =
             audit::AuditedRequest { kind, caller, method: &method, path: &path, query: &query, id: &id };
         audit::note(&app, info, &mut response);

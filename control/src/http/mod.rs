@@ -29,6 +29,7 @@ mod prediction;
 mod probes;
 mod problem;
 mod rdma;
+mod selector;
 mod status;
 mod tls;
 mod tokens;
@@ -42,7 +43,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use axum::middleware::from_fn_with_state;
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Router};
 use dwcp_api::paths;
 use tokio::net::UnixListener;
@@ -64,6 +65,7 @@ pub(crate) async fn start(app: &Arc<App>, locations: &Locations) -> anyhow::Resu
     let tcp = endpoint.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
     start_metrics(app, locations);
+    start_selector(app).await;
     start_tls(app, locations, &router).await;
     tracing::info!(component = "http", address, socket, "listening");
     tokio::spawn(connection::serve_unix(unix, router.clone(), Arc::clone(app)));
@@ -126,6 +128,28 @@ fn start_metrics(app: &Arc<App>, locations: &Locations) {
     }
 }
 
+/// Starts the compression selector's own listener, if it is enabled.
+async fn start_selector(app: &Arc<App>) {
+    let config = app.settings().config.selector.clone();
+    if !config.enabled {
+        return;
+    }
+    let endpoint = Endpoint { address: config.listen, what: "the selector", key: "selector.listen" };
+    let listener = endpoint.bind(app).await;
+    if listener.is_some() {
+        tracing::info!(
+            component = "http",
+            "selector listening on {}",
+            listeners::address_of(listener.as_ref())
+        );
+    }
+    let routes = Router::new()
+        .route(paths::HEALTH, get(selector::health))
+        .route(paths::COMPRESSION_SELECT, post(selector::select_codec));
+    let (routes, app) = (with_fallbacks(routes.with_state(Arc::clone(app)), app), Arc::clone(app));
+    tokio::spawn(async move { connection::serve_tcp(endpoint.wait(listener).await, routes, app).await });
+}
+
 /// Builds the router. [`openapi`] is generated from the annotations on the handlers.
 fn router(app: &Arc<App>) -> Router {
     let mut router = Router::from(documented());
@@ -162,6 +186,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(node::components))
         .routes(routes!(node::compression))
         .routes(routes!(deadlines::stats))
+        .routes(routes!(selector::select_codec))
         .routes(routes!(node::stats_of))
         .routes(routes!(prediction::traces))
         .routes(routes!(baselines::list, baselines::prune))

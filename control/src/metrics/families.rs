@@ -65,6 +65,11 @@ families! {
     "dwcp_hde_dictionary_size_bytes" Gauge "Memory used by compression dictionaries for small files.";
     "dwcp_hde_tunnel_memory_bytes" Gauge "Memory used for the compression history of tunnels.";
     "dwcp_hde_ml_algorithm_usage" Gauge "Fraction of chunks and packs for which each compression algorithm was selected since the dataplane started; 0 before the first.";
+    "dwcp_hde_selector_requests_total" Counter "Successful requests to /api/v1/compression/select. The workers' decisions are in dwcp_ml_decisions_total.";
+    "dwcp_hde_selector_seconds" Histogram "Time to answer a request to /api/v1/compression/select after its body was read.";
+    "dwcp_hde_selector_trials_total" Counter "Chunks that were encoded with the choices of both the heuristic and the model.";
+    "dwcp_hde_selector_accuracy" Gauge "Fraction of the last 1,000 trials in which the model's choice cost at most 5 % more than the heuristic's; absent before 100 trials.";
+    "dwcp_hde_selector_host_slowdown" Gauge "Encoding time on this host divided by that of the selector's reference host; absent before the first adaptive decision.";
     "dwcp_hde_delta_encoding_ratio" Gauge "Fraction of bytes saved in delta-encoded chunks (1 - delta bytes / original bytes); NaN before the first.";
     "dwcp_hde_delta_hit_rate" Gauge "Fraction of files for which both sender and receiver had a previous version; NaN before the first.";
     "dwcp_hde_delta_chunks_unmade_total" Counter "Delta-encoded chunks that this node could not decode and that were resent in full.";
@@ -217,6 +222,8 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_pba_prediction_coverage",
     "dwcp_pba_forecast_bytes_per_second",
     "dwcp_pba_measured_bytes_per_second",
+    "dwcp_hde_selector_accuracy",
+    "dwcp_hde_selector_host_slowdown",
     "dwcp_ass_sync_latency_seconds",
     "dwcp_ass_sync_duration_seconds",
     "dwcp_ass_exchanges_total",

@@ -11,5 +11,6 @@ mod models;
 mod node;
 mod page;
 mod prediction;
+mod selector;
 
 pub(crate) use collector::render;

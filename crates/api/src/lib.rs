@@ -66,6 +66,7 @@ mod prediction;
 mod problem;
 mod safeguards;
 mod schema;
+mod selector;
 mod stats;
 mod status;
 mod timestamp;
@@ -124,6 +125,7 @@ pub use prediction::{
 pub use problem::Problem;
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};
+pub use selector::{CodecRequest, CodecSelection, SelectorHealth};
 pub use stats::{
     BpfClass, BpfStats, CoreStats, FlowList, FlowStats, KernelEntry, KernelReport, Stats, TransportMode,
     TransportReport,

@@ -39,6 +39,8 @@ pub const HISTORY_PERFORMANCE: &str = "/api/v1/dwcp/history/performance";
 pub const HISTORY_ALLOCATIONS: &str = "/api/v1/dwcp/history/allocations";
 /// The [`crate::PeerList`] document.
 pub const PEERS: &str = "/api/v1/dwcp/peers";
+/// Takes a [`crate::CodecRequest`] (POST) and returns a [`crate::CodecSelection`].
+pub const COMPRESSION_SELECT: &str = "/api/v1/compression/select";
 /// Route pattern of a peer's entry in the configuration: set (PUT), remove (DELETE).
 pub const PEER_PATTERN: &str = "/api/v1/dwcp/peers/{name}";
 /// Route pattern of an export's entry in the configuration: set (PUT), remove (DELETE).
@@ -191,7 +193,7 @@ pub const ALL: [&str; 42] = [
     CLUSTER_STATE,
 ];
 
-const NEWER: &[&str] = &[PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN];
+const NEWER: &[&str] = &[COMPRESSION_SELECT, PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN];
 
 /// All routes without parameters.
 pub fn fixed() -> impl Iterator<Item = &'static str> {

@@ -13,6 +13,7 @@ mod ports;
 mod prediction;
 mod programs;
 mod safeguards;
+mod selector;
 mod signals;
 mod slots;
 mod streams;

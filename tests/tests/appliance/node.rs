@@ -92,15 +92,18 @@ impl Node {
             "peers:\n{peers}exports:\n  - {{name: incoming, path: \"{}\", access: read-write}}\n{more}",
             self.incoming().display(),
         );
-        let generation = || {
-            let stats: Value = serde_json::from_str(&self.get("/api/v1/dwcp/stats")?).ok()?;
-            stats["node"]["plan_generation"].as_u64()
-        };
+        let generation = || self.config_generation();
         // The generation is 0 until the first runtime configuration has arrived.
         let before = self.until("it has a runtime configuration", || generation().filter(|&now| now > 0));
         write_configuration(&self.home, self.name, &self.listen, &self.pause, self.workers, &lists);
         kill(Pid::from_raw(self.control()), Signal::SIGHUP).unwrap();
         self.until("the new configuration is applied", || generation().filter(|&now| now != before));
+    }
+
+    /// The generation of the runtime configuration that the dataplane has applied.
+    pub(crate) fn config_generation(&self) -> Option<u64> {
+        let stats: Value = serde_json::from_str(&self.get("/api/v1/dwcp/stats")?).ok()?;
+        stats["node"]["plan_generation"].as_u64()
     }
 
     /// Starts `dwcp` against this node.

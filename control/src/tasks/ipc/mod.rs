@@ -4,6 +4,7 @@
 mod bandwidth_schedule;
 mod ebpf_config;
 mod runtime_config;
+mod selector;
 
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -27,6 +28,7 @@ use crate::health::Round;
 use crate::settings::StartupConfig;
 use crate::stats::Attachment;
 use bandwidth_schedule::LimitWatcher;
+use selector::ModelSender;
 
 /// Why the dataplane is not attached.
 #[derive(Debug, thiserror::Error)]
@@ -126,6 +128,8 @@ fn attach(app: &App, path: &PathBuf) -> Result<(UnixStream, Attached, Link), Ipc
 fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> Result<(), IpcError> {
     let mut generation = app.ipc.generation();
     let mut schedule = LimitWatcher::default();
+    let mut model = ModelSender::default();
+    model.send(app, &socket)?;
     send_runtime_config(app, &socket, &mut schedule, generation)?;
     socket.set_nonblocking(true).map_err(LinkError::from)?;
     let regions = link.workers.iter().map(|worker| worker.region.clone()).collect();
@@ -145,12 +149,15 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
         if app.ipc.take_reattach_request() {
             return Err(IpcError::Reattach);
         }
-        if schedule.has_expired(&app.settings().config, app.now()) {
+        // A configuration that is due anyway carries the new model.
+        let needs_model = app.ipc.generation() == generation && model.is_outdated(app);
+        if needs_model || schedule.has_expired(&app.settings().config, app.now()) {
             app.ipc.resend_config();
         }
         if app.ipc.generation() != generation {
             generation = app.ipc.generation();
             socket.set_nonblocking(false).map_err(LinkError::from)?;
+            model.send(app, &socket)?;
             send_runtime_config(app, &socket, &mut schedule, generation)?;
             socket.set_nonblocking(true).map_err(LinkError::from)?;
         }
@@ -338,6 +345,12 @@ impl Worker {
 }
 
 fn handle_event(app: &Arc<App>, worker: usize, event: &Event<'_>) {
+    if let Event::CodecTrial(trial) = event {
+        return selector::handle_trial(app, trial);
+    }
+    if let Event::SelectorCounts(counts) = event {
+        return selector::handle_counts(app, counts);
+    }
     if let Event::Pong(pong) = event {
         app.pings.handle_pong(pong);
     }

@@ -1,0 +1,150 @@
+//! Sends the compression selector's model to the dataplane, and passes the workers' reports to its gate.
+use std::os::unix::net::UnixStream;
+
+use dwcp_abi::codec::SHORT_BYTES_MAX;
+use dwcp_abi::ipc::{
+    CANDIDATE_RAW, CodecResult, CodecTrial, ModelEnd, ModelPart, ModelRole, SelectorCounts, Setup,
+};
+use dwcp_hde::selector::Features;
+use dwcp_learn::gate::{Fallback, Source};
+use dwcp_learn::model::Component;
+use dwcp_learn::selector::Model;
+use dwcp_learn::selector::log::{Measurement, TrialRecord};
+use dwcp_sys::ipc::{LinkError, send_message};
+
+use crate::app::App;
+use crate::models::Choice;
+
+/// Remembers which model the dataplane has on one connection.
+#[derive(Default)]
+pub(super) struct ModelSender {
+    sent: Option<ModelEnd>,
+}
+
+impl ModelSender {
+    /// Whether the model or its role has changed, so that a new configuration is due.
+    pub(super) fn is_outdated(&self, app: &App) -> bool {
+        self.sent != Some(describe(&app.models.compression()))
+    }
+
+    /// Sends the model unless the dataplane has it. The rest of a configuration must follow.
+    pub(super) fn send(&mut self, app: &App, socket: &UnixStream) -> Result<(), LinkError> {
+        let choice = app.models.compression();
+        let end = describe(&choice);
+        if self.sent.replace(end) == Some(end) {
+            return Ok(());
+        }
+        let forest = choice.loaded.map(|loaded| loaded.model.forest().to_bytes()).unwrap_or_default();
+        for bytes in forest.chunks(SHORT_BYTES_MAX) {
+            send_message(socket, &Setup::ModelPart(ModelPart { bytes }))?;
+        }
+        send_message(socket, &Setup::ModelEnd(end))
+    }
+}
+
+fn describe(choice: &Choice<Model>) -> ModelEnd {
+    let Some(loaded) = &choice.loaded else { return ModelEnd { model: [0; 12], role: ModelRole::Unused } };
+    let role = match choice.source {
+        Source::Heuristic => ModelRole::Shadow,
+        Source::Model => ModelRole::Acting,
+    };
+    ModelEnd { model: loaded.file.id().as_bytes().try_into().unwrap_or_default(), role }
+}
+
+pub(super) fn handle_trial(app: &App, trial: &CodecTrial) {
+    let (Ok(model_id), Some(record)) = (str::from_utf8(&trial.model_id), to_record(trial)) else {
+        tracing::debug!(component = "hde", "ignored an invalid codec trial");
+        return;
+    };
+    app.models.record(Component::Compression, model_id, record.losses());
+    app.selector.handle_trial(model_id, record);
+}
+
+fn to_record(trial: &CodecTrial) -> Option<TrialRecord> {
+    let measurement = |result: CodecResult| Measurement {
+        candidate: Some(result.candidate).filter(|candidate| *candidate != CANDIDATE_RAW),
+        coded_length: result.coded_length,
+        encode_ns: result.encode_ns,
+    };
+    let record = TrialRecord {
+        features: Features::from_bytes(&trial.features)?.0,
+        plain_length: trial.plain_length,
+        link_bytes_per_s: trial.link_bytes_per_s,
+        cores_thousandths: trial.cores_thousandths,
+        slowdown: trial.slowdown_thousandths as f32 / 1000.0,
+        heuristic: measurement(trial.heuristic),
+        model: measurement(trial.model),
+    };
+    record.is_valid().then_some(record)
+}
+
+pub(super) fn handle_counts(app: &App, counts: &SelectorCounts) {
+    app.selector.set_slowdown(counts.slowdown_thousandths);
+    for (source, count) in [(Source::Heuristic, counts.heuristic), (Source::Model, counts.model)] {
+        app.models.count_decisions(Component::Compression, source, count.into());
+    }
+    let fallbacks = [
+        (Fallback::Missing, counts.missing),
+        (Fallback::OutOfRange, counts.out_of_range),
+        (Fallback::NotFinite, counts.not_finite),
+    ];
+    for (reason, count) in fallbacks.into_iter().filter(|(_, count)| *count > 0) {
+        app.models.count_fallbacks(Component::Compression, reason, count.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::codec::Encoded;
+    use dwcp_hde::selector::Forest;
+    use dwcp_sys::ipc::receive_message;
+
+    use super::*;
+
+    /// Calls `send`, and returns the bytes of the model and the message that ends it.
+    fn sent(sender: &mut ModelSender, app: &App) -> Option<(Vec<u8>, ModelEnd)> {
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(move || sender.send(app, &ours).unwrap());
+            let (mut model, mut buffer) = (Vec::new(), Vec::new());
+            loop {
+                match Setup::decode(receive_message(&theirs, &mut buffer).unwrap()?).unwrap() {
+                    Setup::ModelPart(part) => model.extend_from_slice(part.bytes),
+                    Setup::ModelEnd(end) => return Some((model, end)),
+                    other => panic!("{other:?}"),
+                }
+            }
+        })
+    }
+
+    #[test]
+    fn the_model_is_sent_once_and_again_after_trials_promote_it() {
+        let state = tempfile::tempdir().unwrap();
+        let (app, mut sender) = (App::for_test(state.path()), ModelSender::default());
+        let (bytes, end) = sent(&mut sender, &app).unwrap();
+        let loaded = app.models.compression().loaded.unwrap();
+        assert_eq!(&Forest::from_bytes(&bytes).unwrap(), &**loaded.model.forest());
+        assert_eq!(end.role, ModelRole::Shadow);
+        assert!(!sender.is_outdated(&app) && sent(&mut sender, &app).is_none());
+
+        let trial = CodecTrial {
+            model_id: end.model,
+            features: Features::default().to_bytes(),
+            plain_length: 4000,
+            link_bytes_per_s: 1000,
+            cores_thousandths: 1000,
+            slowdown_thousandths: 1000,
+            heuristic: CodecResult { candidate: CANDIDATE_RAW, coded_length: 4000, encode_ns: 0 },
+            model: CodecResult { candidate: 3, coded_length: 1000, encode_ns: 1 },
+        };
+        for ignored in
+            [CodecTrial { model_id: [b'0'; 12], ..trial }, CodecTrial { features: [0xff; 48], ..trial }]
+        {
+            (0..100).for_each(|_| handle_trial(&app, &ignored));
+            assert!(!sender.is_outdated(&app));
+        }
+        (0..100).for_each(|_| handle_trial(&app, &trial));
+        assert!(sender.is_outdated(&app));
+        assert_eq!(sent(&mut sender, &app), Some((bytes, ModelEnd { role: ModelRole::Acting, ..end })));
+    }
+}
