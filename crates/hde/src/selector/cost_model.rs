@@ -70,7 +70,8 @@ impl Outcome {
     #[must_use]
     pub fn log_time(&self) -> Option<f32> {
         let candidate = candidate_index(self.choice)?;
-        let is_typical = self.plain_length >= TIMED_BYTES_MIN && (0.02..0.9).contains(&self.ratio());
+        let is_typical =
+            self.plain_length >= TIMED_BYTES_MIN && (0.02..TIMED_RATIO_MAX).contains(&self.ratio());
         let reference_ns = reference_ns_per_byte(candidate, self.ratio()) * self.plain_length as f32;
         (is_typical && self.encode_ns > 0).then(|| (self.encode_ns as f32 / reference_ns).ln())
     }
@@ -149,6 +150,15 @@ impl CostModel {
         self.deviations[index] += DEVIATION_WEIGHT * (1.0 - weight) * error;
     }
 
+    /// Records that a chunk was sent raw. If it was compressible, the host seemed too slow for any codec. Nothing is measured
+    /// in that state, so the estimate moves towards the reference speed until a codec is tried again.
+    pub fn record_raw(&mut self, prediction: &Prediction) {
+        if prediction.log_ratio[ANCHOR_CANDIDATE].exp() < TIMED_RATIO_MAX {
+            let estimates = self.deviations.iter_mut().chain([&mut self.log_slowdown]);
+            estimates.filter(|estimate| **estimate > 0.0).for_each(|estimate| *estimate *= 1.0 - HOST_WEIGHT);
+        }
+    }
+
     /// The logarithm of the measured time divided by this host's usual time. It is bounded, because the thread may have
     /// been preempted.
     fn log_time_error(&self, outcome: &Outcome) -> Option<f32> {
@@ -196,6 +206,7 @@ const OTHER_WORK: f64 = 0.1;
 const WORTHWHILE_RATIO_MAX: f32 = 0.98;
 /// Fixed costs dominate the time of shorter blocks.
 const TIMED_BYTES_MIN: usize = 64 << 10;
+const TIMED_RATIO_MAX: f32 = 0.9;
 /// The host's speed reflects roughly the last 50 blocks.
 const HOST_WEIGHT: f32 = 0.02;
 /// A codec's own speed reflects roughly its last 10 blocks.

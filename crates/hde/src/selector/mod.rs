@@ -179,6 +179,9 @@ impl CodecSelector {
             }
         };
         if decision.choice == Choice::RAW {
+            if let Some(heuristic) = &decision.heuristic {
+                self.cost_model.record_raw(&heuristic.prediction);
+            }
             object.backoff.miss(skip_limit(plain.len(), conditions.link_bytes_per_s));
         }
         decision

@@ -118,3 +118,12 @@ fn the_heuristic_decides_if_the_model_cannot() {
     let short = choose(&mut with_model(5.0, ModelRole::Acting), &text[..MODEL_BYTES_MIN - 1], conditions(10));
     assert_eq!((short.rule, short.abstention), (Rule::Heuristic, None));
 }
+
+/// Raw chunks are not timed, so a host that was briefly overloaded would otherwise never compress again.
+#[test]
+fn compression_resumes_after_the_host_seemed_too_slow() {
+    let (mut selector, text) = (CodecSelector::new(), text());
+    selector.set_cost_model(CostModel::with_slowdown(50.0));
+    let first = (0..200).position(|_| choose(&mut selector, &text, conditions(1000)).choice != Choice::RAW);
+    assert!(first.is_some_and(|first| first > 0), "{first:?}");
+}
