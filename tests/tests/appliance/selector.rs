@@ -6,8 +6,9 @@ use tempfile::TempDir;
 use crate::incoming::succeed;
 use crate::node::{Node, address};
 
-/// The limit gives the selector a link rate from the first chunk on.
-const SETTINGS: &str = "ml: {compression: {mode: learned}}\ntransport: {bandwidth_limit: 200Mbps}\n";
+/// The limit gives the selector a link rate from the first chunk on. Deltas would bypass the selector.
+const SETTINGS: &str = "ml: {compression: {mode: learned}}\ntransport: {bandwidth_limit: 200Mbps}\n\
+    compression: {enable_delta_encoding: false}\n";
 
 /// The sum of the samples whose line contains all of `parts`.
 fn metric(node: &Node, parts: &[&str]) -> u64 {
@@ -28,7 +29,6 @@ fn the_workers_use_the_model_and_continue_without_a_corrupt_one() {
     let east = Node::start("east", &directory.path().join("east"), &address());
     west.meet_with(&east, east.listen(), SETTINGS);
     east.meet(&west, "");
-    // Each file has other content, so that none is sent as a delta.
     let send = |first: u32| {
         let last = first + 800_000;
         let script = format!(
