@@ -57,7 +57,8 @@ fn boost(targets: &mut [Target<'_>], trees: &mut Trees) -> Result<()> {
         let gradients: Vec<f64> =
             targets.iter().map(|target| target.residual.clamp(-HUBER_DELTA, HUBER_DELTA)).collect();
         let parameters = DecisionTreeRegressorParameters {
-            max_depth: Some(DEPTH as u16),
+            // smartcore counts the leaves as a level.
+            max_depth: Some(DEPTH as u16 + 1),
             min_samples_leaf: LEAF_ROWS_MIN,
             min_samples_split: 2 * LEAF_ROWS_MIN,
             seed: Some(0),

@@ -9,12 +9,14 @@ use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_evaluate::selector::measure::{Chunk, MeasuredRun, Meter, Speeds};
 use dwcp_evaluate::selector::{sampling::sample, synthetic::FAMILIES};
 use dwcp_evaluate::walk::walk;
-use dwcp_hde::selector::MODEL_BYTES_MIN;
+use dwcp_hde::selector::{FeatureProbe, MODEL_BYTES_MIN};
 use dwcp_learn::selector::log::{HEAD_BYTES, TrialRecord, is_log};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 /// Only this many trials are used, the newest ones.
 const TRIALS_MAX: usize = 10_000;
+/// The number of additional samples of each chunk of the operator's files.
+const RESAMPLES: usize = 4;
 /// A longer line of a log is damaged.
 const LINE_BYTES_MAX: u64 = 4096;
 
@@ -23,13 +25,14 @@ pub(super) struct FileRun {
     /// A number for the data path, and the number of the file below it.
     file: [usize; 2],
     pub(super) run: MeasuredRun,
-    /// A prefix of the run, as an example of a short chunk.
-    pub(super) short: Chunk,
+    /// More examples: a prefix of the run as a short chunk, and each chunk with the features of other samples of it.
+    pub(super) variants: Vec<Chunk>,
 }
 
 /// Measures the operator's data and generates more.
 pub(super) struct Collector {
     meter: Meter,
+    probe: FeatureProbe,
     rng: StdRng,
     pub(super) runs: Vec<FileRun>,
     /// The oldest comes first.
@@ -38,7 +41,13 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) fn new(rng: StdRng) -> Self {
-        Self { meter: Meter::new(Speeds::Table), rng, runs: Vec::new(), trials: VecDeque::new() }
+        Self {
+            meter: Meter::new(Speeds::Table),
+            probe: FeatureProbe::new(),
+            rng,
+            runs: Vec::new(),
+            trials: VecDeque::new(),
+        }
     }
 
     /// Reads the logs below `root`, and measures up to `bytes_max` of its other files.
@@ -50,10 +59,21 @@ impl Collector {
                 break;
             }
             let length = self.short_length().min(run.bytes.len());
-            let short = self.meter.chunk(&run.bytes[..length]);
-            self.runs.push(FileRun { file: [source, run.file], run: self.meter.run(&run), short });
+            let (measured, mut variants) =
+                (self.meter.run(&run), vec![self.meter.chunk(&run.bytes[..length])]);
+            for (chunk, plain) in measured.chunks.iter().zip(run.bytes.chunks(CHUNK_BYTES as usize)) {
+                variants.extend((0..RESAMPLES).map(|_| self.resample(chunk, plain)));
+            }
+            self.runs.push(FileRun { file: [source, run.file], run: measured, variants });
         }
         Ok(())
+    }
+
+    /// Moves the probe's pieces, so that the trees do not fit the noise of one sample. This needs no further encoding.
+    fn resample(&mut self, chunk: &Chunk, plain: &[u8]) -> Chunk {
+        let [start, end] = [(); 2].map(|()| self.rng.random_range(0..=plain.len() / 16));
+        let features = self.probe.features(&plain[start..plain.len() - end]).with_length(plain.len());
+        Chunk { features, ..*chunk }
     }
 
     fn read_log(&mut self, content: &mut dyn Read) -> std::io::Result<()> {

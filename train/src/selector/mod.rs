@@ -30,8 +30,8 @@ use crate::request::{Request, Trained, Validation};
 
 /// The fewest logged trials that training accepts.
 const TRIALS_MIN: usize = 50;
-/// The weight of a chunk of the operator's data, relative to a generated one.
-const REAL_WEIGHT: f64 = 2.0;
+/// The weight of a logged trial, relative to any other example.
+const TRIAL_WEIGHT: f64 = 2.0;
 /// A feature may exceed its range in the training data by this much.
 const RANGE_MARGIN: f32 = 0.05;
 
@@ -94,12 +94,11 @@ struct Data<'a> {
 
 impl Data<'_> {
     fn fit(&self, effort: &Effort) -> Result<Arc<Forest>> {
-        let files = self.runs.iter().flat_map(|run| run.run.chunks.iter().chain([&run.short]));
-        let chunks =
-            self.generated.iter().map(|chunk| (chunk, 1.0)).chain(files.map(|chunk| (chunk, REAL_WEIGHT)));
+        let files = self.runs.iter().flat_map(|run| run.run.chunks.iter().chain(&run.variants));
+        let chunks = self.generated.iter().chain(files);
         let mut errors: Vec<Errors> = chunks
-            .filter(|(chunk, _)| chunk.outcomes[0].plain_length >= MODEL_BYTES_MIN)
-            .map(|(chunk, weight)| Errors::of(chunk.features, chunk.outcomes.into_iter(), weight))
+            .filter(|chunk| chunk.outcomes[0].plain_length >= MODEL_BYTES_MIN)
+            .map(|chunk| Errors::of(chunk.features, chunk.outcomes.into_iter(), 1.0))
             .collect();
         errors.extend(self.trials.iter().map(Errors::of_trial));
         let rows = |select: fn(&Errors) -> PerCandidate<Option<f32>>| -> Vec<Row> {
@@ -150,7 +149,7 @@ impl Errors {
     }
 
     fn of_trial(trial: &TrialRecord) -> Self {
-        Self::of(Features(trial.features), trial.reference_outcomes(), REAL_WEIGHT)
+        Self::of(Features(trial.features), trial.reference_outcomes(), TRIAL_WEIGHT)
     }
 }
 
