@@ -256,7 +256,7 @@ mod tests {
         let model = CostModel::default();
         let levels = [1, 10, 30, 100, 300, 1000].map(|rate| choice(&model, resources(rate)).level());
         assert!(levels.is_sorted_by(|slow, fast| slow >= fast) && levels[0] >= 9, "{levels:?}");
-        assert!(choice(&model, Resources { cores_thousandths: 8000, ..resources(1000) }).level() > levels[5]);
+        assert!(choice(&model, Resources { cores_thousandths: 8000, ..resources(300) }).level() > levels[4]);
         assert_eq!(choice(&model, resources(20_000)), Choice::RAW);
         assert_ne!(choice(&model, resources(0)), Choice::RAW, "any codec is faster than a stalled link");
     }
