@@ -12,6 +12,7 @@ use super::scenarios;
 /// The size of a search.
 #[derive(Clone, Copy)]
 pub(super) struct Search {
+    pub(super) start: Weights,
     pub(super) generations: usize,
     pub(super) population: usize,
     /// All candidates of a generation run on the same new scenarios, so that their scores are paired.
@@ -24,7 +25,7 @@ pub(super) const START: Weights = Weights([1.0, -1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0
 impl Search {
     /// Fits a diagonal Gaussian to the best quarter of each generation, and returns its last mean.
     pub(super) fn run(&self, corpus: &Corpus, rng: &mut StdRng, budget: Budget) -> Weights {
-        let (mut mean, mut deviation) = (normalised(START.0), [1.0; FEATURES]);
+        let (mut mean, mut deviation) = (normalised(self.start.0), [1.0; FEATURES]);
         for _ in 0..self.generations {
             let scenarios = scenarios::draw_many(corpus, self.scenarios, rng);
             let scored = |_| {

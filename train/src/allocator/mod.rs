@@ -46,7 +46,7 @@ struct Effort {
 }
 
 const FULL: Effort = Effort {
-    search: Search { generations: 22, population: 40, scenarios: 42 },
+    search: Search { start: cem::START, generations: 22, population: 40, scenarios: 42 },
     schedule: Schedule { rounds: 150, warm_up_rounds: 50, rounds_per_checkpoint: 40, steps_per_round: 36 },
     seeds: 5,
     scenarios: 96,

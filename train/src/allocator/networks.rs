@@ -105,7 +105,7 @@ pub(super) fn export<const D: usize>(tensor: &Tensor<D>) -> model::Tensor {
     model::Tensor { shape: tensor.dims().to_vec(), values: tensor.to_data().iter().collect() }
 }
 
-/// He initialisation times `gain`. It draws from `rng` because burn's generator is shared by the whole process.
+/// Kaiming initialisation times `gain`. It draws from `rng` because burn's generator is shared by the whole process.
 fn layer([inputs, outputs]: [usize; 2], gain: f32, rng: &mut StdRng, device: &Device) -> Linear {
     let bound = gain * (6.0 / inputs as f32).sqrt();
     let weights = (0..inputs * outputs).map(|_| bound * rng.random_range(-1.0..1.0)).collect();

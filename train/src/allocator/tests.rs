@@ -58,11 +58,15 @@ fn maddpg_finds_the_rewarded_action_and_inference_agrees_with_burn() {
 #[test]
 fn a_small_search_improves_on_its_starting_rule() {
     let (corpus, mut rng) = (corpus(400), StdRng::seed_from_u64(1));
-    let found =
-        Search { generations: 4, population: 12, scenarios: 3 }.run(&corpus, &mut rng, Budget::new(None));
+    // Low priorities and large jobs come first.
+    let start = Weights(cem::START.0.map(|weight| -weight));
+    let found = Search { start, generations: 4, population: 12, scenarios: 3 }.run(
+        &corpus,
+        &mut rng,
+        Budget::new(None),
+    );
     let unseen = scenarios::draw_many(&corpus, 6, &mut rng);
-    let [before, after] =
-        [cem::START, found].map(|w| scenarios::score(&unseen, Policy::Fixed(Rule::Index(w))));
+    let [before, after] = [start, found].map(|w| scenarios::score(&unseen, Policy::Fixed(Rule::Index(w))));
     assert!(after > before, "{after} is not above {before}");
 }
 
@@ -71,7 +75,7 @@ fn training_on_one_trace_is_reproducible_and_stops_at_its_budget() {
     let split = Split::new(&corpus(400)).unwrap();
     let request = Request { data: Vec::new(), sources: Vec::new(), seed: 3, budget: None, present: None };
     let mut effort = Effort {
-        search: Search { generations: 1, population: 2, scenarios: 1 },
+        search: Search { start: cem::START, generations: 1, population: 2, scenarios: 1 },
         schedule: Schedule { rounds: 1, warm_up_rounds: 0, rounds_per_checkpoint: 1, steps_per_round: 2 },
         seeds: 1,
         scenarios: 1,
