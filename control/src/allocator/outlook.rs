@@ -26,12 +26,16 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         |other: &&Outgoing| other.is_promised && other.id != job.id && other.state != TransferState::Paused;
     let planned: Vec<&Outgoing> = jobs.iter().filter(is_reserved).chain([job]).collect();
     let mut queue = links.queue(&planned, horizon, steering).queue;
-    let mut candidate = queue.jobs.swap_remove(planned.len() - 1);
-    let capacity =
-        queue.paths[candidate.path].link.forecast.map_or(f64::INFINITY, |forecast| forecast.median);
-    if !job.request.options.bandwidth_limit.is_empty() {
-        candidate.rate_max = links.mean_limit(job, horizon, capacity);
+    for (outgoing, job) in planned.iter().zip(&mut queue.jobs) {
+        // A job's own schedule counts with its mean until that job's deadline.
+        let Some(deadline) = job.deadline.filter(|_| !outgoing.request.options.bandwidth_limit.is_empty())
+        else {
+            continue;
+        };
+        let capacity = queue.paths[job.path].link.forecast.map_or(f64::INFINITY, |forecast| forecast.median);
+        job.rate_max = links.mean_limit(outgoing, Duration::from_secs_f64(deadline.due_in_s), capacity);
     }
+    let candidate = queue.jobs.swap_remove(planned.len() - 1);
     let quote = check_deadline(&queue, &candidate, due_in_s);
     let bottleneck = match quote.bottleneck {
         Bottleneck::EarlierPromises => "the bandwidth that earlier deadlines leave".to_owned(),
@@ -64,6 +68,9 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         }
         _ if matches!(job.state, TransferState::Paused | TransferState::Interrupted) => {
             (DeadlineState::AtRisk, format!("the transfer is {}", job.state.name()))
+        }
+        _ if !job.is_running && job.state != TransferState::Finishing => {
+            (DeadlineState::AtRisk, "the transfer is waiting to start".to_owned())
         }
         Feasibility::AtRisk => {
             (DeadlineState::AtRisk, format!("{need}, which may be too much for {bottleneck}"))

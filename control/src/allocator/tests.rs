@@ -72,6 +72,8 @@ fn the_forecast_decides_the_outlook() {
     assert_eq!(alone(never_full, job(1, 1900.0, 100)).state, Unknown);
     let unsized_job = Outgoing { is_size_known: false, ..job(1, 1.0, 100) };
     assert_outlook(&alone(Some(MEASURED), unsized_job), Unknown, "its size is not known until the scan ends");
+    let waiting = Outgoing { state: TransferState::Queued, is_running: false, ..job(1, 1.0, 100) };
+    assert_outlook(&alone(Some(MEASURED), waiting), AtRisk, "the transfer is waiting to start");
     let paused = Outgoing { state: TransferState::Paused, ..job(1, 1.0, 100) };
     assert_outlook(&alone(Some(MEASURED), paused), AtRisk, "the transfer is paused");
 }

@@ -38,7 +38,8 @@ pub(super) async fn create(
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
     let request: SafeguardedRequest = read_json(&headers, body, "a transfer request").await?;
-    let deadline = super::deadlines::parse(&request, app.now().unix_ms)?;
+    let parsed = super::deadlines::parse(&request, app.now().unix_ms);
+    let deadline = parsed.as_ref().ok().copied().flatten();
     let (request, safeguards) = request.into_parts();
     check_options(&request)?;
     check_safeguards(&request, &safeguards)?;
@@ -59,6 +60,8 @@ pub(super) async fn create(
     {
         return Ok(response);
     }
+    // A repeated request gets its transfer even if the deadline has passed since.
+    parsed?;
     let is_enabled = app.settings().config.enabled;
     let admitted = app.change(|state, now| {
         if !state.jobs.is_recovered() {

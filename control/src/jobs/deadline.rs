@@ -56,6 +56,13 @@ pub(super) struct Lease {
     sent_at: Duration,
 }
 
+impl Lease {
+    /// Whether the lease limits the job's rate.
+    pub(super) fn is_capped(self) -> bool {
+        self.share.bytes_per_s > 0
+    }
+}
+
 impl Jobs {
     /// The jobs that the allocator plans for, oldest first.
     pub(crate) fn outgoing(&self) -> Vec<Outgoing> {

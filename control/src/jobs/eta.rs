@@ -50,7 +50,8 @@ impl Jobs {
                 counts: job.record.counts,
                 is_scanned: job.record.is_scanned,
                 is_finishing: job.record.state == TransferState::Finishing,
-                is_capped: job.sent_share.bytes_per_s > 0,
+                is_capped: job.sent_share.bytes_per_s > 0
+                    || job.lease.is_some_and(super::deadline::Lease::is_capped),
             })
             .collect()
     }

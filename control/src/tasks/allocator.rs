@@ -126,11 +126,12 @@ fn score(app: &App, history: &History) {
         .record_replay(&score, if choice.source == Source::Model { score.model } else { score.heuristic });
 }
 
-/// Writes the capacities of the node's links and the arrivals of its sends. Call it on a blocking thread.
+/// Writes the capacities of the node's links and the arrivals of its sends. It blocks, and needs no runtime.
 pub(super) fn write_training_data(app: &App, directory: &Path) -> io::Result<()> {
     app.predictions.write_traces(directory)?;
     let page = app.store.page(PageQuery { state: None, peer: None, below: None, limit: ARRIVALS_MAX });
-    let records = tokio::runtime::Handle::current().block_on(page).map_err(io::Error::other)?;
+    let records =
+        tokio::runtime::Builder::new_current_thread().build()?.block_on(page).map_err(io::Error::other)?;
     std::fs::write(directory.join("arrivals.csv"), arrivals_csv(&records))
 }
 

@@ -62,6 +62,7 @@ mod path_text;
 pub mod paths;
 mod peers;
 mod ping;
+mod placement;
 mod prediction;
 mod problem;
 mod safeguards;
@@ -95,7 +96,7 @@ pub use config::{
     ConfigChange, ConfigChangeQuery, ConfigCheck, ConfigDocument, ConfigQuery, ConfigSection, ConfigText,
     KeyChange,
 };
-pub use deadline::{DeadlineCounts, DeadlineState, PlacementStats, TransferAllocation, TransferDeadline};
+pub use deadline::{DeadlineState, TransferDeadline};
 pub use dwcp_abi::wire::FILTERS_MAX;
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,
@@ -118,6 +119,7 @@ pub use node::{
 pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH};
 pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats};
 pub use ping::PingResponse;
+pub use placement::{DeadlineCounts, PlacementStats, TransferAllocation};
 pub use prediction::{
     EtaBasis, ForecastScores, LinkForecast, PredictionStats, RateForecast, RateTrace, RateTraceList,
     TransferEta,

@@ -1,0 +1,58 @@
+//! The statistics of the allocator that serves deadlines.
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::schema::documents;
+use crate::{SchemaName, TransferId};
+
+documents!(PlacementStats = "dwcp.placement/1");
+
+/// Response of `GET /api/v1/dwcp/stats/placement`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlacementStats {
+    /// `dwcp.placement/1`.
+    pub schema: SchemaName,
+    /// The value of `ml.allocator.mode`.
+    pub mode: String,
+    /// What ranks the transfers: `heuristic` or `model`.
+    pub source: String,
+    /// The deadlines of the transfers that have ended since control started.
+    pub deadlines: DeadlineCounts,
+    /// Unfinished transfers whose deadline is `at_risk` or `infeasible`.
+    pub at_risk: u64,
+    /// The share of promised deadlines that were met; null until 100 were decided.
+    pub sla_compliance_ratio: Option<f64>,
+    /// The gain in deadlines met over fair sharing, in replays of this node's transfers; null until 100 deadlines were
+    /// replayed.
+    pub optimization_ratio: Option<f64>,
+    /// The peers that are known to be behind a common bottleneck.
+    pub shared_bottleneck: Vec<String>,
+    /// The transfers that are being sent.
+    pub transfers: Vec<TransferAllocation>,
+}
+
+/// Counts of decided deadlines.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeadlineCounts {
+    /// Deadlines that were met.
+    pub met: u64,
+    /// Deadlines that were missed.
+    pub missed: u64,
+    /// Promised deadlines that were met.
+    pub promises_kept: u64,
+    /// Promised deadlines that were missed.
+    pub promises_broken: u64,
+}
+
+/// What the allocator applies to one transfer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TransferAllocation {
+    /// Transfer ID.
+    pub id: TransferId,
+    /// Name of the peer.
+    pub peer: String,
+    /// Its weight among the transfers to that peer; null if its priority sets the weight.
+    pub weight: Option<u8>,
+    /// The cap on its rate on the wire; null if there is none.
+    pub cap_bytes_per_s: Option<u64>,
+}
