@@ -2,7 +2,7 @@
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
 
-use dwcp_api::Direction;
+use dwcp_api::{Direction, RateTrace};
 use dwcp_learn::predictor::{Event, Model, Sample, Series, Settings};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,12 @@ struct TracePoint {
     time_s: f64,
     #[serde(rename = "r")]
     bytes_per_s: u64,
+}
+
+/// A link's bins, copied so that they can be formatted without a lock.
+pub(super) struct Trace {
+    name: String,
+    points: Vec<TracePoint>,
 }
 
 /// The result of one tick of a link.
@@ -137,14 +143,21 @@ impl LinkHistory {
         self.trace.len()
     }
 
-    /// The last `bins_max` bins as lines of `seconds Mbit/s`.
-    pub(super) fn trace_text(&self, bins_max: usize) -> String {
+    /// A copy of the last `bins_max` bins.
+    pub(super) fn trace(&self, link: &Link, bins_max: usize) -> Trace {
+        let points = self.trace.range(self.trace.len().saturating_sub(bins_max)..).copied().collect();
+        Trace { name: link.to_string(), points }
+    }
+}
+
+impl From<Trace> for RateTrace {
+    fn from(trace: Trace) -> Self {
         let mut text = String::from("# seconds Mbit/s\n");
-        for point in self.trace.iter().skip(self.trace.len().saturating_sub(bins_max)) {
+        for point in trace.points {
             let megabits = point.bytes_per_s as f64 * 8.0 / 1e6;
             writeln!(text, "{} {megabits}", point.time_s).expect("writing to a string cannot fail");
         }
-        text
+        Self { name: trace.name, text }
     }
 }
 

@@ -62,13 +62,21 @@ impl Predictions {
 
     /// The stored capacities of all links.
     pub(crate) fn traces(&self) -> Vec<RateTrace> {
-        lock(&self.table).traces()
+        let traces = lock(&self.table).traces();
+        traces.into_iter().map(RateTrace::from).collect()
     }
 
-    /// Writes one trace for each link into `directory`, and returns their number. It blocks on storage.
+    /// Replaces the traces in `directory` with one for each link, and returns their number. It blocks on storage.
     pub(crate) fn write_traces(&self, directory: &Path) -> io::Result<usize> {
         let traces = self.traces();
         std::fs::create_dir_all(directory)?;
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if name.to_str().and_then(|name| Link::parse(name.strip_suffix(".txt")?)).is_some() {
+                std::fs::remove_file(entry.path())?;
+            }
+        }
         for trace in &traces {
             std::fs::write(directory.join(trace.file_name()), &trace.text)?;
         }

@@ -2,15 +2,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use dwcp_api::{
-    ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, RateTrace, TransferEta,
-};
+use dwcp_api::{ForecastScores, LinkForecast, PeerPath, PredictionStats, RateForecast, TransferEta};
 use dwcp_config::Config;
 use dwcp_learn::gate::{Fallback, Losses, Source};
 use dwcp_learn::predictor::{Event, Evidence, Forecast, Model, Prediction, Scores, Signal, Summary};
 
 use super::eta::{self, Calibrations, Etas};
-use super::link::{Link, LinkHistory};
+use super::link::{Link, LinkHistory, Trace};
 use super::progress::{IncomingFlow, Progress};
 use super::sampling::{self, Reading};
 use crate::jobs::{Completion, RunningJob};
@@ -58,6 +56,8 @@ pub(super) struct Table {
     config: dwcp_config::Prediction,
     links: Links,
     model_id: Option<String>,
+    /// Whether a link has taken new settings in this tick.
+    has_reconfigured: bool,
     progress: Progress,
     etas: Etas,
     scores: Scores,
@@ -85,6 +85,7 @@ impl Table {
             config: config.clone(),
             links: Links { histories, source: Source::Heuristic },
             model_id: None,
+            has_reconfigured: false,
             progress: Progress::default(),
             etas: Etas::new(calibrations),
             scores: Scores::default(),
@@ -115,6 +116,7 @@ impl Table {
         self.etas.handle_readings(&readings);
         self.add_and_remove_links(&readings, config);
         let mut result = TickResult::default();
+        self.has_reconfigured = false;
         for link in self.links.histories.keys().cloned().collect::<Vec<_>>() {
             self.update_link(&link, readings.get(&link), now, active.map(|active| active.model), &mut result);
         }
@@ -155,7 +157,10 @@ impl Table {
         let Some(history) = self.links.histories.get_mut(link) else { return };
         history.is_datacenter =
             reading.and_then(|reading| reading.is_datacenter).unwrap_or(history.is_datacenter);
-        let is_reconfigured = history.configure(&self.config, model);
+        // New settings replay the history under the lock, so only one idle link takes them in each tick.
+        let is_reconfigured =
+            (reading.is_some() || !self.has_reconfigured) && history.configure(&self.config, model);
+        self.has_reconfigured |= is_reconfigured;
         let started = Instant::now();
         let update = history.update(seconds(now), &reading.map(Reading::samples).unwrap_or_default(), model);
         if is_reconfigured || reading.is_some() || update.has_new_bin {
@@ -234,12 +239,10 @@ impl Table {
         }
     }
 
-    pub(super) fn traces(&self) -> Vec<RateTrace> {
+    pub(super) fn traces(&self) -> Vec<Trace> {
         let measured = || self.links.histories.iter().filter(|(_, history)| history.trace_bins() >= 2);
         let bins_max = EXPORT_BINS_MAX / measured().count().max(1);
-        measured()
-            .map(|(link, history)| RateTrace { name: link.to_string(), text: history.trace_text(bins_max) })
-            .collect()
+        measured().map(|(link, history)| history.trace(link, bins_max)).collect()
     }
 
     pub(super) fn history(&self, link: &Link) -> Option<&LinkHistory> {

@@ -314,4 +314,8 @@ fn traces_have_one_line_for_each_bin_of_the_configured_length() {
     assert_eq!(node.predictions.write_traces(&directory).unwrap(), 1);
     let text = std::fs::read_to_string(directory.join("to-paris.txt")).unwrap();
     assert_eq!(text, "# seconds Mbit/s\n1800000002 8\n1800000004 8\n");
+    node.config.peers.clear();
+    node.tick(MB);
+    assert_eq!(node.predictions.write_traces(&directory).unwrap(), 0);
+    assert!(!directory.join("to-paris.txt").exists());
 }
