@@ -27,8 +27,8 @@ fn the_workers_use_the_model_and_continue_without_a_corrupt_one() {
     let directory = TempDir::new().unwrap();
     let west = Node::start_with("west", &directory.path().join("west"), &address(), "100ms", SETTINGS);
     let east = Node::start("east", &directory.path().join("east"), &address());
-    west.meet_with(&east, east.listen(), SETTINGS);
-    east.meet(&west, "");
+    west.add_peer_with(&east, east.listen(), SETTINGS);
+    east.add_peer(&west, "");
     let send = |first: u32| {
         let last = first + 800_000;
         let script = format!(
