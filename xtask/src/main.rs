@@ -12,6 +12,7 @@ mod setup;
 mod shell;
 mod suggest;
 mod test;
+mod train;
 mod vm;
 mod wan;
 
@@ -119,6 +120,12 @@ const COMMANDS: &[Command] = &[
         arguments: "",
         summary: "test --full, then check the licences, sources and security advisories of all dependencies",
         run: test::run_ci,
+    },
+    Command {
+        name: "train",
+        arguments: "--data DIR [--check] [compression|predictor|allocator]...",
+        summary: "train the built-in models from the data that their cards list; --check compares instead of replacing",
+        run: train::run,
     },
     Command {
         name: "install",
