@@ -9,7 +9,7 @@ use dwcp_learn::model::Component;
 use dwcp_models::ModelDirectory;
 
 use super::files;
-use super::node::Node;
+use super::node::{Node, is_closed};
 use crate::arguments::Eval;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -58,14 +58,18 @@ async fn default_model(
     component: Component,
     state_dir: &Path,
 ) -> Result<AnyModel, CliError> {
+    let shipped = || AnyModel::shipped(component).map_err(|error| CliError::general(error.to_string()));
+    let directory = ModelDirectory::new(state_dir);
     let node = if context.has_socket() || context.has_address() {
         Node::Running(Box::new(context.client()?))
+    } else if is_closed(&directory) {
+        return shipped();
     } else {
-        Node::Stopped(ModelDirectory::new(state_dir))
+        Node::Stopped(directory)
     };
     node.active(component).await.or_else(|error| {
         context.note(&format!("{}; scoring the built-in model", error.message));
-        AnyModel::shipped(component).map_err(|error| CliError::general(error.to_string()))
+        shipped()
     })
 }
 

@@ -32,6 +32,10 @@ impl Node {
             return Ok(Self::Running(Box::new(context.client()?)));
         }
         let directory = ModelDirectory::new(state_dir);
+        if is_closed(&directory) {
+            let message = format!("the node is not running, and you may not read {}", state_dir.display());
+            return Err(CliError::new(Code::Permission, message).with_hint("use sudo"));
+        }
         context.note(&format!("the node is not running; using {}", directory.path().display()));
         Ok(Self::Stopped(directory))
     }
@@ -108,6 +112,15 @@ impl Node {
         })?;
         self.list(Some(component)).await
     }
+}
+
+/// Whether this user may not look into the directory.
+pub(super) fn is_closed(directory: &ModelDirectory) -> bool {
+    directory
+        .path()
+        .join(".")
+        .metadata()
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 fn describe_stopped(directory: &ModelDirectory, component: Component) -> LearnedComponent {
