@@ -1,5 +1,6 @@
 //! The active model and the gate of each learned part. A component asks for a [`Choice`] before it decides, and reports
 //! what it decided and how both rules scored. Nothing here calls a component, so the lock may be taken under any other.
+mod evidence;
 mod jobs;
 mod slot;
 #[cfg(test)]
@@ -47,7 +48,10 @@ impl Models {
     pub(crate) fn open(state_dir: &Path, config: &Config) -> Self {
         let directory = ModelDirectory::new(state_dir);
         let versions = Component::ALL.map(|component| directory.active_version(component));
-        let slot = |component| Slot::new(component, mode(config, component), directory.active(component));
+        let slot = |component| {
+            let stored = evidence::read(directory.path(), component);
+            Slot::new(component, mode(config, component), directory.active(component), stored)
+        };
         Self {
             versions: Mutex::new(versions),
             slots: Component::ALL.map(|component| Mutex::new(slot(component))),
@@ -136,6 +140,16 @@ impl Models {
             }
         }
         has_read
+    }
+
+    /// Stores the evidence of each gate that has new evidence. Blocks.
+    pub(crate) fn store_evidence(&self) {
+        for component in Component::ALL {
+            let Some(stored) = self.slot(component).poll_evidence(self.start.elapsed()) else { continue };
+            if let Err(error) = evidence::write(self.directory.path(), component, &stored) {
+                tracing::debug!(component = "ml", part = component.name(), %error, "cannot store the gate's evidence");
+            }
+        }
     }
 
     /// The active model.

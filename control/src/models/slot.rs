@@ -7,6 +7,8 @@ use dwcp_learn::gate::{Change, Fallback, Gate, Losses, Mode, SCORED_MIN, Source}
 use dwcp_learn::model::Component;
 use dwcp_models::Stored;
 
+use super::evidence::StoredEvidence;
+
 /// The shortest time between two log records about fallbacks with the same reason.
 const FALLBACK_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -15,6 +17,7 @@ pub(super) struct Slot {
     active: Stored,
     gate: Gate,
     last_change: Option<Change>,
+    has_unstored_evidence: bool,
     counters: Counters,
     fallback_logged_at: [Option<Duration>; Fallback::ALL.len()],
 }
@@ -45,13 +48,21 @@ pub(crate) struct Status {
 }
 
 impl Slot {
-    pub(super) fn new(component: Component, mode: Mode, active: Stored) -> Self {
+    pub(super) fn new(
+        component: Component,
+        mode: Mode,
+        active: Stored,
+        stored: Option<StoredEvidence>,
+    ) -> Self {
         log_if_invalid(component, &active);
+        let stored = stored.filter(|stored| active.id().is_some_and(|id| id == stored.model));
+        let gate = stored.map_or_else(|| Gate::new(mode), |stored| Gate::restore(mode, stored.evidence));
         Self {
             component,
             active,
-            gate: Gate::new(mode),
-            last_change: None,
+            last_change: (mode == Mode::Auto && gate.source() == Source::Model).then_some(Change::Promoted),
+            gate,
+            has_unstored_evidence: false,
             counters: Counters::default(),
             fallback_logged_at: Default::default(),
         }
@@ -109,6 +120,7 @@ impl Slot {
     pub(super) fn record(&mut self, now: Duration, model_id: &str, losses: Losses) {
         if self.active.id().is_some_and(|id| id == model_id) {
             let change = self.gate.record(now, losses);
+            self.has_unstored_evidence = true;
             self.handle_change(change);
         }
     }
@@ -118,9 +130,15 @@ impl Slot {
         self.handle_change(change);
     }
 
+    /// The gate's evidence, if it has changed since the last call.
+    pub(super) fn poll_evidence(&mut self, now: Duration) -> Option<StoredEvidence> {
+        let model = self.active.id().filter(|_| std::mem::take(&mut self.has_unstored_evidence))?;
+        Some(StoredEvidence { model, evidence: self.gate.evidence(now) })
+    }
+
     fn handle_change(&mut self, change: Option<Change>) {
         if change.is_some() {
-            self.last_change = change;
+            (self.last_change, self.has_unstored_evidence) = (change, true);
             let (part, source, reason) = (self.component.name(), self.source().name(), self.reason());
             tracing::info!(component = "ml", part, source, model = self.active.id(), reason, "gate changed");
         }

@@ -40,6 +40,23 @@ fn a_new_model_must_earn_its_own_promotion() {
 }
 
 #[test]
+fn a_promotion_and_a_demotion_survive_a_restart() {
+    let state = tempfile::tempdir().unwrap();
+    let restart = |models: Models| {
+        models.store_evidence();
+        Models::open(state.path(), &Config::default())
+    };
+    let models = Models::open(state.path(), &Config::default());
+    record_wins(&models, &active_id(&models));
+    let models = restart(models);
+    assert_eq!((models.allocator().source, models.status(COMPONENT).scored), (Source::Model, 100));
+    models.record_drift(COMPONENT);
+    let models = restart(models);
+    record_wins(&models, &active_id(&models));
+    assert_eq!(models.allocator().source, Source::Heuristic, "the hour after a demotion has not passed");
+}
+
+#[test]
 fn an_invalid_model_never_acts_and_degrades_only_if_the_mode_needs_it() {
     let state = tempfile::tempdir().unwrap();
     std::fs::create_dir(state.path().join("models")).unwrap();

@@ -1,4 +1,5 @@
-//! Notices when another program changes a model file, such as a restore of the `models` directory.
+//! Notices when another program changes a model file, such as a restore of the `models` directory, and stores
+//! the gates' evidence.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,13 +7,20 @@ use crate::app::App;
 use crate::health::Round;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLLS_PER_STORE: u64 = 15;
 
 /// Runs until the process ends.
 pub(super) async fn run(app: Arc<App>) {
-    loop {
+    for poll in 1_u64.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let reader = Arc::clone(&app);
-        if tokio::task::spawn_blocking(move || reader.models.refresh()).await.is_ok_and(|has_read| has_read) {
+        let refresh = move || {
+            if poll.is_multiple_of(POLLS_PER_STORE) {
+                reader.models.store_evidence();
+            }
+            reader.models.refresh()
+        };
+        if tokio::task::spawn_blocking(refresh).await.is_ok_and(|has_read| has_read) {
             app.check_health(Round::Changed);
         }
     }

@@ -5,6 +5,8 @@
 //! for a single decision that the model cannot make, and counts the [`Fallback`].
 use std::{collections::VecDeque, time::Duration};
 
+use serde::{Deserialize, Serialize};
+
 /// The number of scored decisions that promotion needs, and over which demotion is judged.
 pub const SCORED_MIN: usize = 100;
 /// How long the gate waits after a demotion before it promotes again.
@@ -94,7 +96,7 @@ impl Fallback {
 }
 
 /// The losses of both rules on one decision. They are not negative, and lower is better.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Losses {
     /// The heuristic's loss.
     pub heuristic: f64,
@@ -119,6 +121,16 @@ pub enum Change {
     DemotedForDrift,
 }
 
+/// What a gate has learned about one model, in a form that can be stored.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Evidence {
+    is_promoted: bool,
+    /// The time until the model may be promoted again.
+    hold_s: u64,
+    recent: Vec<Losses>,
+    scored: u64,
+}
+
 /// The state of one component's gate.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
@@ -133,6 +145,29 @@ impl Gate {
     /// A gate without evidence.
     pub fn new(mode: Mode) -> Self {
         Self { mode, ..Self::default() }
+    }
+
+    /// A gate that continues from untrusted stored evidence, on a clock that starts at zero.
+    pub fn restore(mode: Mode, evidence: Evidence) -> Self {
+        let is_valid = |losses: &Losses| losses.heuristic.is_finite() && losses.model.is_finite();
+        let recent: VecDeque<Losses> = evidence.recent.into_iter().filter(is_valid).take(WINDOW).collect();
+        Self {
+            mode,
+            is_promoted: evidence.is_promoted && mode == Mode::Auto && recent.len() >= SCORED_MIN,
+            held_until: Duration::from_secs(evidence.hold_s).min(HOLD),
+            recent,
+            scored: evidence.scored.min(u64::MAX / 2),
+        }
+    }
+
+    /// The evidence at the monotonic time `now`.
+    pub fn evidence(&self, now: Duration) -> Evidence {
+        Evidence {
+            is_promoted: self.is_promoted,
+            hold_s: self.held_until.saturating_sub(now).as_secs(),
+            recent: self.recent.iter().copied().collect(),
+            scored: self.scored,
+        }
     }
 
     /// The operator's setting.
