@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn peer_ports_match_only_at_peer_addresses() {
         let tables = Fixed::default();
-        // From the address 1 to the address 2, which is a peer's.
+        // The packets go from address 1 to address 2, which belongs to a peer.
         assert_eq!(tcp(&tables, 40000, 7003, 0), Class::Bulk);
         assert_eq!(tcp(&tables, 7003, 40000, 0), Class::Other, "our own port of that number");
         assert_eq!(tcp(&tables, 7001, 7003, 0), Class::Bulk);

@@ -1,6 +1,6 @@
 //! The tc programs on each interface. They count every packet in its class, set the class's priority and, on interfaces
-//! with `fq`, stamp the aggregate's departure time. They run with bottom halves disabled, so per-CPU slots have one
-//! writer.
+//! with `fq`, stamp a departure time that enforces the rate limit of the packet's aggregate (its class and remote
+//! address). They run with bottom halves disabled, so per-CPU slots have one writer.
 use aya_ebpf::{
     bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC},
     helpers::{bpf_ktime_get_coarse_ns, bpf_skb_cgroup_id},

@@ -1,5 +1,6 @@
-//! Earliest departure time (EDT) scheduling for an aggregate, as in Carousel (Saeed et al., SIGCOMM 2017) and Cilium's
-//! bandwidth manager (bpf/lib/edt.h). Called per packet by the egress program.
+//! Earliest departure time (EDT) scheduling for an aggregate (the traffic of one class to one remote address), as in
+//! Carousel (Saeed et al., SIGCOMM 2017) and Cilium's bandwidth manager (bpf/lib/edt.h). Called per packet by the
+//! egress program.
 
 /// The scheduling decision for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,8 +22,8 @@ pub enum Departure {
 }
 
 /// Schedules a packet of `length` bytes with the requested departure time `wanted_ns`, in an aggregate whose clock is
-/// at `clock_ns`. `now_ns` may be up to a tick old: TCP stamps its packets exactly, and other senders may catch up by a
-/// tick.
+/// at `clock_ns`. `now_ns` may be up to one tick old. That does not affect TCP, which stamps its packets with the exact
+/// time. Other senders may send one tick's worth of packets early.
 #[inline(always)]
 #[must_use]
 pub fn departure(now_ns: u64, wanted_ns: u64, clock_ns: u64, length: u32, bytes_per_s: u64) -> Departure {

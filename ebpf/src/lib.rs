@@ -1,6 +1,6 @@
 //! The pure logic of the eBPF programs: header parsing ([`parse`]), classification ([`class`]), and rate limits for
-//! connections ([`pace`]), aggregates ([`departure`]) and unknown sources ([`bucket`]). `main.rs` calls it in the
-//! kernel, and tests call it on the host. It accesses no maps and has no `unsafe` code.
+//! connections ([`pacing`]), aggregates ([`edt`]) and unknown sources ([`gcra`]). `main.rs` calls it in the kernel, and
+//! tests call it on the host. It accesses no maps and has no `unsafe` code.
 #![cfg_attr(not(test), no_std)]
 
 pub mod class;

@@ -1,5 +1,5 @@
 //! The eBPF programs that the dataplane attaches: [`classifier`] to the egress and ingress of each interface, [`guard`]
-//! before it, and [`socket`] to a cgroup. On the host this file is a stub; `cargo xtask build-ebpf` builds the
+//! before it, and [`sockops`] to a cgroup. On the host this file is a stub; `cargo xtask build-ebpf` builds the
 //! programs.
 #![cfg_attr(target_arch = "bpf", no_std, no_main)]
 #![cfg_attr(

@@ -80,8 +80,8 @@ pub(crate) fn has_fq(interface: u32) -> bool {
     DWCP_FQ.get(fq_slot(interface)).is_some_and(|&found| found == interface)
 }
 
-/// Returns an aggregate's clock. If other aggregates occupy both entries of its slot, it shares one, which still
-/// enforces the limits.
+/// Returns an aggregate's clock. If other aggregates occupy both entries of its slot, the aggregate shares one of their
+/// clocks. The rate limits are still enforced.
 #[inline(always)]
 pub(crate) fn clock(aggregate: u64, now_ns: u64) -> Option<*mut u64> {
     let clocks = DWCP_DEPARTURES.get_ptr_mut(departure_slot(aggregate))?;
@@ -119,7 +119,7 @@ pub(crate) fn is_local(address: &[u32; 4]) -> bool {
 #[inline(always)]
 fn holds(table: &Array<[u32; 4]>, [first, second]: [u32; 2], address: &[u32; 4]) -> bool {
     let has = |slot| table.get(slot).is_some_and(|found| found == address);
-    // Empty slots hold the unspecified address, from which no connection comes.
+    // Empty slots hold the unspecified address, which is never the source of a connection.
     *address != [0; 4] && (has(first) || has(second))
 }
 

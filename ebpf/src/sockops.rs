@@ -1,8 +1,8 @@
 //! The sockops program for a cgroup's TCP sockets. It classifies each connection, enforces its class's rate, and copies
 //! its TCP statistics to the flow table. It needs no qdisc, because TCP paces itself.
 //!
-//! It runs when a connection opens and closes and, for classified connections, at each RTT measurement, which is when
-//! it notices policy changes. It does not see connections that were established before it was attached.
+//! It runs when a connection opens and when it closes. For classified connections it also runs at each RTT measurement,
+//! and picks up policy changes then. It does not see connections that were established before it was attached.
 //!
 //! Classification uses the socket's mark and outgoing DSCP, which are re-read once a second because an application may
 //! set them late. No sockops helper returns the cgroup, and firewall marks exist only on packets. The application's own

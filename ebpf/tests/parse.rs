@@ -130,7 +130,7 @@ fn extension_headers_are_followed_and_bounded() {
         read(&ethernet(&[], IPV6, &extended(&more, 6, &tcp()))),
         Found::Malformed(ParseError::ExtensionDepth)
     );
-    // An authentication header is not followed: what comes after it is not read as ports.
+    // The parser does not follow an authentication header, so it does not read the bytes after it as ports.
     assert_eq!(read(&ethernet(&[], IPV6, &extended(&[(51, 24)], 6, &tcp()))), Found::Ip { dscp: 10 });
 }
 

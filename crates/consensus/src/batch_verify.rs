@@ -13,8 +13,8 @@ pub struct SignedBytes<'a> {
     pub signature: [u8; 64],
 }
 
-/// Whether all signatures are valid under ZIP 215. Compared with separate verification, this takes a third of the time
-/// if signers have many signatures each, and half if each has one.
+/// Whether all signatures are valid under ZIP 215. This takes a third of the time of separate verification if each
+/// signer has many signatures, and half the time if each signer has one.
 #[must_use]
 pub fn verify_batch(signed: &[SignedBytes<'_>]) -> bool {
     let mut verifier = Verifier::new();

@@ -35,8 +35,8 @@ pub struct Config {
     pub checkpoint_interval: u64,
     /// Maximum size in bytes of a snapshot accepted from a peer.
     pub snapshot_bytes_max: usize,
-    /// Maximum number of client sessions across all members. Above it, the least recently used session of the member
-    /// with the most sessions is evicted.
+    /// Maximum number of client sessions across all members. Above this limit, the member with the most sessions loses
+    /// its least recently used one.
     pub clients_max: usize,
     /// Interval between retransmissions and between retries of a request.
     pub retry: Time,
@@ -46,7 +46,8 @@ pub struct Config {
     pub leader_timeout_max: Time,
     /// ProBFT's sample and quorum sizes, and the minimum committee size for sampling.
     pub sampling: SamplingRule,
-    /// How long a ProBFT leader collects probable pieces before it proposes them as a PBFT block.
+    /// How long a ProBFT leader collects pieces (parts of a block that a sampled quorum has decided) before it proposes
+    /// them as one PBFT block.
     pub seal_delay: Time,
     /// Interval between DAG rounds while idle.
     pub idle_delay: Time,

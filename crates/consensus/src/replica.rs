@@ -76,7 +76,8 @@ impl<P: Protocol> Node<P> {
                 Vec::new()
             }
         };
-        // If the replica once lost its records, the newer ones lack its earlier votes, so it stays in recovery.
+        // If the replica lost its records earlier, the records written since then lack its older votes, so it stays in
+        // recovery.
         core.lost |= records.iter().any(|(key, _)| *key == LOST);
         let stable = records.iter().find(|(key, _)| *key == Key::StableCheckpoint);
         core.resume_checkpoint(stable.map(|(_, value)| value.as_slice()))?;

@@ -7,7 +7,7 @@ use crate::types::{Committee, Digest, ReplicaId, domain};
 /// quorum is `l * sqrt(n)` votes, and a sample is `o` times a quorum.
 ///
 /// The paper evaluates `l = 2` and `o` up to 1.8. That is not enough if a third of the members are silent: with 100
-/// members, each decides with a probability of only 0.29. `o = 2.4` (samples of 48) raises it to 0.998.
+/// members, each member decides with a probability of only 0.29. `o = 2.4` (samples of 48) raises it to 0.998.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SamplingRule {
     /// `l`, in hundredths.

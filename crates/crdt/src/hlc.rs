@@ -1,7 +1,7 @@
 //! Timestamps. Writes are ordered by a hybrid logical clock (HLC; Kulkarni, Demirbas, Madappa, Avva, Leone: Logical
 //! physical clocks, 2014) packed into 64 bits. It respects causality: a node that has seen a timestamp generates only
-//! greater ones, whatever its wall clock shows. The timestamps in dots follow only the writer's own clock, so a node
-//! that has lost its state continues above its earlier dots.
+//! greater ones, whatever its wall clock shows. The timestamps in dots (the unique IDs of writes) follow only the
+//! writer's own clock, so a node that has lost its state continues above its earlier dots.
 
 /// Identifies a writer. A node that is admitted again gets a new ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

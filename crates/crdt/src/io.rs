@@ -26,8 +26,8 @@ pub struct Settings {
     pub skew_max_ms: u64,
     /// Per-writer limits.
     pub limits: Limits,
-    /// Size limit of a response. Its last entry and its per-writer summaries (`offers`) may exceed the limit. The
-    /// requester fetches the remaining entries with another request.
+    /// Size limit of a response. The response may exceed the limit by its last entry and its per-writer summaries
+    /// (`offers`). The requester fetches the remaining entries with another request.
     pub response_bytes: usize,
     /// A deliberate bug.
     #[cfg(feature = "mutations")]

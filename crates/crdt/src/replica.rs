@@ -1,5 +1,5 @@
-//! Anti-entropy for a [`Store`]. In every interval, a replica sends each member its causal context and receives the
-//! writes that it is missing. Each node serves its own writes. The writes of an unreachable node are relayed by the
+//! Anti-entropy for a [`Store`]. In every interval, a replica sends its own causal context to each member, and receives
+//! the writes that it is missing. Each node serves its own writes. The writes of an unreachable node are relayed by the
 //! member that has reported the most of them.
 //!
 //! Messages may be lost or reordered, because the next round repairs any gap. If two replicas have seen the same writes
@@ -249,9 +249,9 @@ impl Replica {
         }
     }
 
-    /// Starts a new incarnation if a peer has already seen a range that contains the start of this one. That happens if
-    /// this node's clock went back while it was down, or if a member is faulty. Peers would ignore the writes made
-    /// since then, so they are rewritten with new dots.
+    /// Starts a new incarnation if a peer has already seen a timestamp range that contains the start of the current
+    /// incarnation. That happens if this node's clock went back while it was down, or if a member is faulty. Peers
+    /// would ignore the writes made since then, so they are rewritten with new dots.
     fn handle_clock_regression(&mut self, now: Now, seen: &Spans) {
         if !seen.contains(self.incarnation) {
             return;

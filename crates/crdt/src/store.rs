@@ -46,7 +46,8 @@ pub struct Limits {
     pub entries: usize,
     /// Maximum total size of keys and values.
     pub bytes: usize,
-    /// Maximum number of tombstones. A replica that missed a deleted tombstone detects that by a checksum mismatch.
+    /// Maximum number of tombstones. If a tombstone is deleted before a replica has received it, that replica detects
+    /// the removal through a checksum mismatch.
     pub tombstones: usize,
 }
 
@@ -324,7 +325,8 @@ impl Store {
         }
     }
 
-    /// Deletes the oldest tombstones above the limit, preferring those whose removed writes cannot be accepted again.
+    /// Deletes the oldest tombstones above the limit. It prefers tombstones whose deletion cannot let the removed
+    /// writes be accepted again.
     fn trim(&mut self, node: NodeId) {
         while let Some(writer) = self.writers.get(&node)
             && writer.tombstones > self.limits.tombstones

@@ -80,7 +80,7 @@ impl SubtreeDigests {
         loop {
             let sibling = index ^ 1;
             if index & 1 == 0 && sibling << level >= self.leaves {
-                // The node has no right sibling, so it is also its own parent.
+                // The node has no right sibling, so it moves up one level unchanged.
                 level += 1;
                 index >>= 1;
                 continue;

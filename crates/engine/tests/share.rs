@@ -252,7 +252,7 @@ impl World {
 }
 
 fn assert_near(value: u64, expected: u64) {
-    // Nothing smaller than a chunk is sent.
+    // The tolerance includes one chunk, because data is sent in whole chunks.
     assert!(value.abs_diff(expected) <= expected / 10 + CHUNK, "{value} is not about {expected}");
 }
 
@@ -331,7 +331,7 @@ fn a_rate_limited_job_leaves_the_remaining_capacity_to_others() {
         world.run(4000);
         assert_near(world.of(limited), 200_000_000);
         assert_near(world.of(free), 4000 * 2 * u64::from(workers) * CHUNK - 200_000_000);
-        // A rate below a chunk per report, and none at all.
+        // Test a rate of less than one chunk per report interval, and then no rate limit.
         world.share(limited, 4, 1_000_000);
         world.run(10_000);
         assert_near(world.of(limited), 10_000_000);

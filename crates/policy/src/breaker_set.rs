@@ -53,7 +53,7 @@ impl Breakers {
         self.peers.values_mut().for_each(|breaker| breaker.set_limits(of_peer(limits)));
     }
 
-    /// Replaces the set of peers. Peers that remain keep their state.
+    /// Replaces the set of peers. The breakers of the remaining peers keep their state.
     pub fn set_peers<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         let mut before = core::mem::take(&mut self.peers);
         for name in names {

@@ -90,8 +90,8 @@ impl Bucket {
     fn fill(&mut self, per_minute: u64, now: Duration) {
         let elapsed_ms =
             u64::try_from(now.saturating_sub(self.at).min(MINUTE).as_millis()).unwrap_or(u64::MAX);
-        // The refill is `per_minute / 60` thousandths per millisecond. If that rounds to zero, keep the timestamp so
-        // that the elapsed time is not lost.
+        // The refill is `per_minute / 60` thousandths of a token per millisecond. If that rounds to zero, keep the
+        // timestamp so that the elapsed time is not lost.
         let gained_milli = elapsed_ms * per_minute / 60;
         if gained_milli > 0 {
             self.level_milli = (self.level_milli + gained_milli).min(per_minute * MILLI);

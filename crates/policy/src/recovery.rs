@@ -220,8 +220,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any order of events, there are no more attempts than failures, checks and resets allow, none while the
-        /// component works, and none closer together than the delay.
+        /// Three properties hold for any order of events. There are no more attempts than the failures, checks and
+        /// resets allow. There is no attempt while the component works. Attempts are separated by at least the delay.
         #[test]
         fn tries_are_bounded(steps in proptest::collection::vec((0_u8..6, 0_u64..3000), 0..300)) {
             let limits = RecoveryLimits::default();

@@ -34,7 +34,7 @@ mod vectors {
     const STREAM_BYTES: usize = ROUNDS * 32;
     pub(super) const BLOCK_BYTES: usize = FOLDED_BYTES + 3 * STREAM_BYTES;
 
-    /// Whether to use this implementation. With AVX-512 the plain checksum is preferred, because it uses 512-bit
+    /// Whether to use this implementation. With AVX-512 the library's checksum is preferred, because it uses 512-bit
     /// vectors.
     pub(super) fn are_supported() -> bool {
         is_x86_feature_detected!("vpclmulqdq")
@@ -131,8 +131,8 @@ mod vectors {
     }
 
     // A bit-reflected product lacks one factor of x, and a 32-bit constant in a 64-bit word carries a factor of x^32.
-    // Folding by 1024 bits therefore needs x^1055 for the low half, which 64 more bits follow, and x^991 for the high
-    // half.
+    // Folding by 1024 bits therefore needs x^991 for the high half. The low half is followed by 64 more bits, so it
+    // needs x^1055.
     const LOW: i64 = power(131);
     const HIGH: i64 = power(123);
     // The CRC32 instruction contributes a factor of x^32.

@@ -1,5 +1,5 @@
 //! Passes descriptors over unix sockets (`SCM_RIGHTS`, unix(7)) and reads peer credentials. Used when control attaches
-//! to the dataplane ([`crate::link`]).
+//! to the dataplane ([`crate::ipc`]).
 #![expect(unsafe_code, reason = "nix leaks received descriptors if the control data is truncated")]
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};

@@ -17,8 +17,8 @@ pub enum Durability {
     Unsynced,
 }
 
-/// Replaces or creates `path` atomically, through the temporary file `path.with_extension("new")`. The umask applies to
-/// `mode`. The caller must not replace the same path from two threads concurrently.
+/// Replaces or creates `path` atomically, by renaming the temporary file `path.with_extension("new")`. The umask
+/// applies to `mode`. The caller must not replace the same path from two threads concurrently.
 ///
 /// # Errors
 /// The system's error. The temporary file is removed.
@@ -28,8 +28,8 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32, durability: Durability) -> 
     replacement.commit(durability)
 }
 
-/// A temporary file that takes its target's name on [`commit`](Self::commit), and is removed if it is dropped before.
-/// Use it instead of [`replace`] to stream the content, choose the temporary name or change the owner.
+/// A temporary file that takes its target's name on [`commit`](Self::commit), and is removed if it is dropped without a
+/// commit. Use it instead of [`replace`] to stream the content, choose the temporary name or change the owner.
 #[derive(Debug)]
 pub struct Replacement {
     file: File,

@@ -8,7 +8,7 @@ use nix::errno::Errno;
 
 /// Whether any process has the file open for writing. `file` must be open read-only.
 ///
-/// A process that opens the file for writing between the two system calls waits for the second one, or gets
+/// A process that opens the file for writing between the two system calls blocks until the lease is released, or gets
 /// `EWOULDBLOCK` if it uses `O_NONBLOCK`. NFS and SMB clients report a writer whenever they hold no delegation.
 ///
 /// # Errors

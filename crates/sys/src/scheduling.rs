@@ -45,7 +45,7 @@ fn read() -> io::Result<libc::sched_attr> {
 
 fn write(attributes: &libc::sched_attr) -> io::Result<()> {
     let (ourselves, flags) = (0_i32, 0_u32);
-    // SAFETY: the kernel reads the structure, whose first field says its size, and keeps no pointer to it.
+    // SAFETY: the kernel reads the structure, whose first field holds its size, and keeps no pointer to it.
     let done =
         unsafe { libc::syscall(libc::SYS_sched_setattr, ourselves, std::ptr::from_ref(attributes), flags) };
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

@@ -1,5 +1,5 @@
 //! Shared memory: a sealed memfd, mapped as atomic words. The dataplane creates it and control maps the descriptor that
-//! it receives. [`crate::link`] interprets the contents.
+//! it receives. [`crate::ipc`] interprets the contents.
 #![expect(unsafe_code, reason = "mapping memory and viewing it as a slice")]
 use std::ffi::CStr;
 use std::num::NonZeroUsize;

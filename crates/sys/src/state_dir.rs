@@ -11,7 +11,7 @@ pub const STATE_MODE: u32 = 0o700;
 pub const RUNTIME_MODE: u32 = 0o755;
 
 /// Creates a directory with `mode` if it is missing. An existing directory may hold other files, so only its
-/// world-write permission is removed, and not even that if it is sticky. Returns a warning if the directory was
+/// world-write permission is removed. A sticky directory is left unchanged. Returns a warning if the directory was
 /// world-writable.
 ///
 /// # Errors

@@ -45,7 +45,7 @@ impl Tun {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         places.zip(name.bytes()).for_each(|(place, byte)| *place = byte);
-        // SAFETY: TUNSETIFF reads and writes an `ifreq`, which `Request` is as large as; the call keeps no pointer.
+        // SAFETY: TUNSETIFF reads and writes an `ifreq`, and `Request` has the same size; the call keeps no pointer.
         let made = unsafe { libc::ioctl(tun.file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
         Errno::result(made)?;
         let little_endian: libc::c_int = 1;

@@ -140,7 +140,7 @@ fn a_control_that_restarts_finds_the_rings_as_they_were() {
         events.push(&[round]).unwrap();
         let mut consumer = control.workers[0].region.event_consumer().unwrap();
         assert_eq!(consumer.pop(&mut buffer).unwrap(), Some(1));
-        // Each round leaves one of its two events to the next control: 0 0 1 1 2 2.
+        // Each round leaves one of its two events for the next control process, so the events read are 0 0 1 1 2 2.
         assert_eq!(buffer[0], round / 2);
     }
     let mut commands = dataplane.workers[0].region.command_consumer().unwrap();

@@ -134,7 +134,7 @@ pub(crate) fn ipv6(next: u8, payload: &[u8]) -> Vec<u8> {
     header
 }
 
-/// `headers` one after the other (protocol number, length in bytes), then `last`.
+/// Builds a chain of the extension `headers`, each given as (protocol number, length in bytes), followed by `last`.
 pub(crate) fn extended(headers: &[(u8, usize)], last: u8, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (place, &(_, length)) in headers.iter().enumerate() {

@@ -30,7 +30,7 @@ impl GuardRules {
     }
 }
 
-/// The packet interval at this rate, in nanoseconds. A rate of 0 gives more than a second, so that nothing passes.
+/// The packet interval at this rate, in nanoseconds. A rate of 0 gives more than a second, so that no packet passes.
 #[must_use]
 pub const fn gap_ns(packets_per_s: u64) -> u64 {
     match packets_per_s {
@@ -129,8 +129,8 @@ pub(super) const fn mixed(address: &[u32; 4]) -> u64 {
 }
 
 /// Array of the theoretical arrival times (`u64` nanoseconds) of unknown addresses, indexed by [`source_slot`]. A hash
-/// map lookup would cost as much as the rest of the program, so addresses in the same slot share a rate limit. That
-/// gives an attacker nothing, since one who can spoof addresses could spoof the victim's own.
+/// map lookup would cost as much as the rest of the program, so addresses in the same slot share a rate limit. This
+/// sharing does not help an attacker: an attacker who can spoof addresses could also spoof the victim's address.
 pub const SOURCES_MAP: &str = "DWCP_SOURCES";
 /// Slots of [`SOURCES_MAP`].
 pub const SOURCES_LENGTH: u32 = 16_384;

@@ -22,8 +22,8 @@ pub use policy::{
     USES_MARKS, USES_TUPLES, aggregate, departure_slot, fq_slot, port_position,
 };
 
-/// The version of all maps and records here, which also names the directory of the pinned ones. Raise it on any layout
-/// change, so that no program reads a map with another layout.
+/// The version of all maps and records here. It also names the directory in which the maps are pinned. Raise it on any
+/// layout change, so that no program reads a map with another layout.
 pub const LAYOUT_VERSION: u32 = 3;
 
 /// A packet's traffic class. The numbers are the values of [`PORTS_MAP`] and [`DSCP_MAP`].
@@ -142,12 +142,12 @@ pub const fn counter_index(direction: Direction, class: Class) -> u32 {
     direction as u32 * Class::COUNT as u32 + class as u32
 }
 
-/// Per-CPU array of [`Counter`], [`COUNTERS_LENGTH`] slots, index by [`counter_index`].
+/// Per-CPU array of [`Counter`], [`COUNTERS_LENGTH`] slots, indexed by [`counter_index`].
 pub const COUNTERS_MAP: &str = "DWCP_COUNTERS";
 /// Slots of [`COUNTERS_MAP`].
 pub const COUNTERS_LENGTH: u32 = (Direction::ALL.len() * Class::COUNT) as u32;
 /// Array with one byte per port, eight to a word. The byte is a class number, optionally with [`PORT_OWN`] and
-/// [`PORT_PEER`], or 0 if unassigned. [`port_position`] gives its position. A hash map lookup would be half of the
+/// [`PORT_PEER`], or 0 if unassigned. [`port_position`] gives its position. A hash map lookup would make up half of the
 /// per-packet cost.
 pub const PORTS_MAP: &str = "DWCP_PORTS";
 /// Words of [`PORTS_MAP`]: every port of TCP, then every port of UDP.

@@ -60,7 +60,7 @@ pub const USES_DSCP: u64 = 8;
 /// A class has a per-peer rate limit, so packets get departure times.
 pub const USES_DEPARTURE: u64 = 16;
 
-/// Array of [`ClassPolicy`], index by class.
+/// Array of [`ClassPolicy`], indexed by class.
 pub const POLICY_MAP: &str = "DWCP_POLICY";
 /// Slots of [`POLICY_MAP`].
 pub const POLICY_LENGTH: u32 = Class::COUNT as u32;
@@ -78,8 +78,8 @@ pub const SELECTORS_LENGTH_MAX: u32 = 256;
 /// Flag in a port's byte in [`PORTS_MAP`](super::PORTS_MAP): flows on this port pace themselves, and the policy only
 /// monitors them.
 pub const PORT_OWN: u8 = 0x80;
-/// Flag in a port's byte: peers listen on this port. It applies only if that side of the flow is a known address
-/// ([`KNOWN_MAP`](super::KNOWN_MAP)).
+/// Flag in a port's byte: peers listen on this port. It applies only if the endpoint that uses the port has a known
+/// address ([`KNOWN_MAP`](super::KNOWN_MAP)).
 pub const PORT_PEER: u8 = 0x40;
 /// DSCP of tunnel lanes: AF21, low-latency data (RFC 4594 §4.7). They use the same ports as other lanes.
 pub const TUNNEL_DSCP: u8 = 18;
@@ -114,7 +114,7 @@ const PROTOCOL_UDP: u8 = 17;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct AggregateClock {
-    /// The clock's owner; see [`aggregate`].
+    /// The aggregate that owns the clock; see [`aggregate`].
     pub aggregate: u64,
     /// The earliest departure time of the next packet, in nanoseconds of the monotonic clock. A time in the past means
     /// that the clock is free.
@@ -145,7 +145,7 @@ pub const DEPARTURES_LENGTH: u32 = 2048;
 pub const DEPARTURE_COUNTS_MAP: &str = "DWCP_DEPARTED";
 /// Array of the indices (`u32`) of interfaces whose `fq` qdisc enforces departure times, indexed by [`fq_slot`].
 /// Packets on other interfaces are not stamped, since nothing would delay them. If two interfaces share a slot, only
-/// one is served.
+/// one of them gets departure times.
 pub const FQ_MAP: &str = "DWCP_FQ";
 /// Slots of [`FQ_MAP`].
 pub const FQ_LENGTH: u32 = 1024;
@@ -163,7 +163,7 @@ pub const fn fq_slot(interface: u32) -> u32 {
 pub enum DepartureCounter {
     /// Packets that were given a time in the future.
     Delayed = 0,
-    /// Packets that would have left after the horizon, dropped.
+    /// Packets that were dropped because their departure time was beyond the horizon.
     Dropped = 1,
 }
 

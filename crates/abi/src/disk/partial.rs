@@ -6,13 +6,13 @@
 //!  │ the object     │  hole  │  header   │ written, each │ synced, each     │
 //!  └────────────────┴─ ─ ─ ─ ┴───────────┴───────────────┴──────────────────┘
 //! ```
-//! The trailer is truncated before the file gets its final name. Because it is part of the file, it cannot be confused
-//! with another file's, needs no name, and is removed with the file. Each chunk has a fixed position, so workers mark
-//! their chunks without a lock and the size is known: two bytes per 512 KiB.
+//! The trailer is truncated before the file gets its final name. Because the trailer is part of the file, it cannot be
+//! confused with the trailer of another file, needs no name, and is removed with the file. Each chunk has a fixed
+//! position, so workers mark their chunks without a lock and the size is known: two bytes per 512 KiB.
 //!
 //! A `written` byte is set after the chunk was written. It is valid after a process crash but not after a system crash,
-//! because the kernel may reorder writes. A `synced` byte is set after a flush that started when `written` was set, and
-//! is always valid.
+//! because the kernel may reorder writes. A `synced` byte is set after a flush that started while the chunk's `written`
+//! byte was already set. It is valid even after a system crash.
 use crate::codec::{CodecError, Reader, Writer};
 use crate::wire::{CHUNK_BYTES, checksum};
 

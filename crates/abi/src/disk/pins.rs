@@ -34,7 +34,7 @@ records! {
         pub name: &'a [u8],
         /// Its position.
         pub location: PinnedLocation<'a>,
-        /// Number of leading components that led to an existing directory.
+        /// The number of leading path components that named an existing directory.
         pub depth: u32,
         /// Inode number of that directory; 0 if it is not stable.
         pub inode: u64,

@@ -19,7 +19,8 @@ records! {
         pub length: u64,
         /// When it was stored, in milliseconds since 1970. The file's modification time records its last use.
         pub stored_at_ms: u64,
-        /// The content ID of the baseline of the blocks, or zeros if the version is stored in full and has no blocks.
+        /// The content ID of the baseline that the blocks are encoded against. It is all zeros if the version is stored
+        /// in full and has no blocks.
         pub parent: [u8; 16],
         /// The file that it was sent from.
         pub path: &'a [u8],

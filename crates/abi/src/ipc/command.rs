@@ -26,7 +26,7 @@ messages! {
         Share(ShareJob) = 9,
         /// Control has stored the end of a job that a peer started.
         ForgetIncoming(ForgetIncoming) = 10,
-        /// Replace a job's share for a limited time, after which that of the last `Share` applies again.
+        /// Replace a job's share for a limited time. Afterwards, the share from the last `Share` command applies again.
         Lease(LeaseShare) = 11,
     }
 }
@@ -50,7 +50,7 @@ records! {
         pub attempt: u32,
         /// The peer's configured name.
         pub peer: &'a [u8],
-        /// Path at the peer: `/absolute/below/an/export` or `export-name/below`.
+        /// The path at the peer, either as an absolute path inside an export or as `export-name/relative/path`.
         pub destination: &'a [u8],
         /// Options.
         pub options: JobOptions,

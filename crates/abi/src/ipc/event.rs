@@ -29,7 +29,8 @@ messages! {
         Decision(PathDecision<'a>) = 11,
         /// Progress of a job that a peer started; may be dropped.
         Incoming(IncomingJob<'a>) = 12,
-        /// The end of such a job. Repeated after every snapshot until control sends `ForgetIncoming`.
+        /// The result of a job that a peer started. It is repeated after every snapshot until control sends
+        /// `ForgetIncoming`.
         IncomingEnded(IncomingEnded<'a>) = 13,
         /// A comparison of the compression selector's model with its heuristic. May be dropped.
         CodecTrial(CodecTrial) = 14,
@@ -129,7 +130,7 @@ records! {
         pub bytes_sent: u64,
         /// Bytes from the target.
         pub bytes_received: u64,
-        /// Why the last connection was refused, or why it does not listen. UTF-8.
+        /// Why the last connection was refused, or why the listener could not be opened. UTF-8.
         pub text: &'a [u8],
     }
 
@@ -294,7 +295,7 @@ records! {
         pub lanes: u16,
         /// Final counters.
         pub counts: Counts,
-        /// From command to end, in nanoseconds.
+        /// The time from the command to the end of the job, in nanoseconds.
         pub elapsed_ns: u64,
         /// A message for the user that names the object and the fix, in lossy UTF-8. It is empty on success.
         pub text: &'a [u8],

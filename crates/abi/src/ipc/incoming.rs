@@ -4,7 +4,8 @@ use crate::codec::records;
 use crate::wire::TreeOptions;
 
 records! {
-    /// One attempt of a job that a peer started. Every report is complete, so that control can join at any time.
+    /// One attempt of a job that a peer started. Every report is complete, so control needs no earlier report to
+    /// interpret it.
     pub struct IncomingJob<'a> {
         /// Identifies the attempt within one dataplane process.
         pub serial: u64,
@@ -34,7 +35,7 @@ records! {
         pub elapsed_ms: u64,
     }
 
-    /// The end of such an attempt.
+    /// The result of an attempt that a peer started.
     pub struct IncomingEnded<'a> {
         /// The attempt and its final counts.
         pub job: IncomingJob<'a>,
@@ -42,7 +43,7 @@ records! {
         pub outcome: Outcome,
         /// Entries that it deleted on this node.
         pub deleted: u64,
-        /// The first of their names, relative to the destination, each prefixed with a `u16` length.
+        /// The names of the first deleted entries, relative to the destination, each prefixed with a `u16` length.
         pub deleted_names: &'a [u8],
         /// Why it did not succeed. The peer may have written this text.
         pub text: &'a [u8],

@@ -38,7 +38,7 @@ pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, Stre
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
 pub const IPC_VERSION: u32 = 19;
 
-/// The DSCP, from the local-use pool (RFC 2474 §6), of connections that the dataplane makes to its own host on behalf
-/// of peers. They belong to the dataplane's fully privileged user, so control uses the DSCP to recognize them as a
-/// peer's.
+/// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
+/// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs
+/// the DSCP to recognize that they come from a peer.
 pub const TUNNEL_TARGET_DSCP: u8 = 0b10_1011;

@@ -106,7 +106,7 @@ codes! {
         Off = 0,
         /// Yes, unless that could cut off other traffic.
         On = 1,
-        /// Yes.
+        /// Yes, even if that could cut off other traffic.
         Force = 2,
     }
 
@@ -151,7 +151,8 @@ records! {
         pub version: u32,
         /// Number of workers. Descriptors: node memfd, then (memfd, command doorbell, event doorbell) per worker.
         pub workers: u16,
-        /// A random incarnation ID. It shows control whether the dataplane has restarted and lost its jobs.
+        /// A random ID of this run (incarnation) of the dataplane. It shows control whether the dataplane has restarted
+        /// and lost its jobs.
         pub instance: u64,
         /// The dataplane's process id, for supervision and logs.
         pub pid: u32,
@@ -193,7 +194,7 @@ records! {
         pub pacing_bytes_per_s: u64,
         /// Timeout for connecting and the handshake, in milliseconds.
         pub connect_timeout_ms: u32,
-        /// A lane that is expected to deliver bytes is closed after receiving none for this many milliseconds.
+        /// The timeout in milliseconds after which a lane is closed if data is expected on it and none arrives.
         pub read_timeout_ms: u32,
         /// A lane is closed if a send makes no progress for this many milliseconds.
         pub write_timeout_ms: u32,
@@ -213,7 +214,7 @@ records! {
         pub baseline_store_bytes: u64,
         /// The maximum length of a delta chain in the baseline store.
         pub baseline_chain_max: u16,
-        /// Of versions that follow each other within this many seconds, only the newest is stored.
+        /// If versions of a file follow each other within this many seconds, only the newest is stored.
         pub baseline_interval_s: u32,
         /// Seconds after which a trained dictionary is retrained; 0 = no dictionaries are trained.
         pub dictionary_interval_s: u32,
@@ -231,7 +232,7 @@ records! {
         pub fingerprint: [u8; 32],
         /// `host:port` to dial; empty = it only dials us.
         pub address: &'a [u8],
-        /// Total rate limit of all lanes to the peer; 0 = only that of [`Transport`].
+        /// Total rate limit of all lanes to the peer; 0 = only the limit in [`Transport`] applies.
         pub pacing_bytes_per_s: u64,
         /// 1 = always keep lanes to the peer, so that it can start jobs without this node's address.
         pub stay_connected: bool,
@@ -265,7 +266,7 @@ records! {
     pub struct TunnelAllow<'a> {
         /// Name of the peer; empty = every known peer.
         pub peer: &'a [u8],
-        /// The host as tunnels have to name it, without brackets; empty = every host.
+        /// The host, spelled as tunnels must spell it, without brackets; empty = every host.
         pub host: &'a [u8],
         /// First port.
         pub port_first: u16,

@@ -166,8 +166,8 @@ pub const REGION_MAGIC: u64 = u64::from_le_bytes(*b"DWCPSHM\0");
 /// The version of all shared-memory layouts. Raise it on any change.
 pub const SHM_VERSION: u64 = 9;
 
-/// Maximum workers of a dataplane. Their descriptors, three each plus one for the node, must fit the 253 of one message
-/// (SCM_MAX_FD, include/net/scm.h).
+/// Maximum workers of a dataplane. Each worker needs three descriptors and the node needs one. All of them must fit in
+/// one message, which holds at most 253 (SCM_MAX_FD, include/net/scm.h).
 pub const WORKERS_MAX: u16 = 64;
 
 /// Sections begin at multiples of this, in bytes.

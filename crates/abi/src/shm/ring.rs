@@ -13,8 +13,8 @@
 //!        8  payload, then padding to 8 bytes
 //! ```
 //!
-//! The other side is untrusted. Each side keeps its own index in private memory, and reads and validates the other's
-//! once per call. An invalid value is reported as corruption and never followed.
+//! The other side is untrusted. Each side keeps its own index in private memory. It reads and validates the other
+//! side's index once per call. An invalid value is reported as corruption and never followed.
 use super::atomic::{AtomicU64, Memory, Ordering, fence};
 
 /// Writes records.
@@ -51,7 +51,7 @@ pub enum PushError {
 /// Why a ring cannot be used or read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RingError {
-    /// The memory is not a header and a power of two of bytes.
+    /// The memory does not consist of a header followed by a data area whose size is a power of two.
     Shape {
         /// How many words were given.
         words: usize,

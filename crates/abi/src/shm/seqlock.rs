@@ -126,7 +126,8 @@ pub const PAGE_HEADER_BYTES: usize = 64;
 const HEADER_WORDS: usize = PAGE_HEADER_BYTES / 8;
 const SEQUENCE: usize = 0;
 
-/// A publish takes well under a microsecond, so this many attempts outlast one even if the writer is briefly preempted.
+/// Maximum number of read attempts. A publish takes well under a microsecond, so these attempts outlast it even if the
+/// writer is briefly preempted.
 #[cfg(not(all(loom, test)))]
 const READ_TRIES_MAX: usize = 4096;
 #[cfg(all(loom, test))]

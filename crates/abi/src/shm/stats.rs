@@ -297,8 +297,9 @@ pub struct Latency<'a> {
     pub buckets: &'a [u64],
 }
 
-/// Upper bounds of the latency buckets in microseconds, each inclusive: factor √2 below 10 ms, at most 2 above, with
-/// the thresholds that alerts use (5, 10, 50, 60, 100, 200, 500 ms and 1 s) as exact bounds.
+/// Inclusive upper bounds of the latency buckets, in microseconds. Successive bounds grow by a factor of √2 below 10
+/// ms, and by at most 2 above that. The thresholds that alerts use (5, 10, 50, 60, 100, 200, 500 ms and 1 s) are exact
+/// bounds.
 pub const LATENCY_BOUNDS_US: [u64; LATENCY_BUCKETS] = [
     50, 71, 100, 141, 200, 283, 400, 566, 800, 1_131, 1_600, 2_263, 3_200, 4_525, 5_000, 6_400, 9_051,
     10_000, 20_000, 40_000, 50_000, 60_000, 80_000, 100_000, 200_000, 400_000, 500_000, 1_000_000, 2_000_000,

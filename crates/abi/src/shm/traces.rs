@@ -31,7 +31,7 @@ pub struct TraceRecord {
     pub received: bool,
     /// The peer assigned the job ID.
     pub foreign: bool,
-    /// [`crate::wire::checksum`] of the peer's name, which would not fit.
+    /// [`crate::wire::checksum`] of the peer's name. The name itself would not fit in the record.
     pub peer_crc: u32,
     /// The job ID.
     pub job: u64,

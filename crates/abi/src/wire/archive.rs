@@ -19,14 +19,16 @@ pub struct ArchiveHead {
     pub list_length: u32,
     /// The decoded size of the delta.
     pub tokens_length: u32,
-    /// Bytes that the tokens decode to before the block's own data: the header of a deflate block that began earlier.
+    /// The number of bytes that the tokens produce before this block's own data. These bytes are the header of a
+    /// deflate block that began earlier.
     pub lead_length: u32,
 }
 
 /// Maximum bytes of the baseline that a list references.
 pub const ARCHIVE_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum size of a block's tokens. The tokens of the list's records are truncated to this size.
+/// Maximum size of a block's tokens. The tokens of the baseline records that the list references are truncated to this
+/// size.
 pub const TOKEN_BYTES_MAX: usize = 2 << 20;
 
 impl ArchiveHead {

@@ -46,8 +46,8 @@ impl BlockCodec {
         }
     }
 
-    /// The maximum decoded size of a block. It is [`BLOCK_PLAIN_MAX`], except for the codec whose cost per block grows
-    /// with the baseline.
+    /// The maximum decoded size of a block. It is [`BLOCK_PLAIN_MAX`], except for [`BlockCodec::Reference`], whose cost
+    /// per block grows with the baseline.
     #[must_use]
     pub const fn plain_length_max(self) -> u32 {
         match self {

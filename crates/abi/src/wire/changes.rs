@@ -19,7 +19,7 @@ codes! {
 /// Change counts, and the first changed names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobChanges<'a> {
-    /// New entries. Older nodes count them, the next two and `metadata` only in a dry run.
+    /// New entries. Older nodes fill in `created`, `replaced`, `bytes` and `metadata` only in a dry run.
     pub created: u64,
     /// Entries that replace others.
     pub replaced: u64,
@@ -98,10 +98,11 @@ records! {
 /// Longest [`JobChanges`] in bytes.
 pub const JOB_CHANGES_BYTES_MAX: usize = CHANGED_NAMES_BYTES_MAX + NUMBER_BYTES + WARNINGS_BYTES_MAX + 36;
 
-/// Longest notes in bytes.
+/// Maximum size of the warnings in bytes.
 pub const WARNINGS_BYTES_MAX: usize = 1024;
 
-/// Longest list of names: it shares a frame, and a record of the ring, with a text about failures.
+/// Maximum size of the list of names. The list must fit in one frame, and in one ring record, together with the text
+/// that describes failures.
 pub const CHANGED_NAMES_BYTES_MAX: usize = 8 * 1024 - 64 - NUMBER_BYTES;
 
 /// Iterates over a list of names, and stops after the first error.

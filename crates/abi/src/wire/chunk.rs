@@ -21,7 +21,8 @@ records! {
     pub struct ChunkHead {
         /// The object number from the pack that announced it.
         pub object: u64,
-        /// Offset of the first byte. A multiple of the full length.
+        /// The offset of the first byte. It is a multiple of the chunk's full length, even if the end of the object
+        /// shortens the chunk.
         pub offset: u64,
         /// The decoded size: [`super::CHUNK_BYTES`] or a power-of-two fraction of it down to [`super::PIECE_BYTES`].
         /// The last chunk of an object may be shorter.
@@ -36,7 +37,7 @@ records! {
 
     /// Identifies a pack. Its entries follow, either directly or compressed as an `hde` block.
     pub struct PackHead {
-        /// From 0, in the order of filling.
+        /// The pack's number. Packs are numbered from 0 in the order in which they are filled.
         pub number: u64,
         /// The attempt of the job that filled it.
         pub attempt: u32,

@@ -6,9 +6,9 @@
 //!  │    length     │  kind  │   0    │   then `length` bytes. Integers are little-endian.
 //!  └───────────────┴────────┴────────┘
 //! ```
-//! A member only sends on a connection that it dialled; the other direction uses a separate connection. A joining node
-//! sends one [`ClusterJoin`] and gets one reply. Before that, it uses the same exchange to query the advertised address
-//! of the member that it contacts.
+//! A member sends only on connections that it has dialled; the other direction uses a separate connection. A joining
+//! node sends one [`ClusterJoin`] and gets one reply. Before that, it uses the same exchange to query the advertised
+//! address of the member that it contacts.
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
 codes! {
@@ -89,8 +89,8 @@ records! {
         pub about: &'a [u8],
         /// The time of the request, in seconds since 1970.
         pub requested_at: u64,
-        /// The node key's signature over the keys, `about` and the time, for members that do not receive the request
-        /// directly.
+        /// The node key's signature over the keys, `about` and the time. It lets members verify a request that they did
+        /// not receive directly.
         pub signature: [u8; 64],
     }
 

@@ -38,7 +38,7 @@ codes! {
         Gaps = 0,
         /// Length of each segment.
         Lengths = 1,
-        /// Where each segment's part of the baseline begins, relative to where it was expected; zigzag.
+        /// The start of each segment's part of the baseline, relative to its expected start, in zigzag encoding.
         Seeks = 2,
         /// Equal bytes before each run.
         Skips = 3,
@@ -116,9 +116,9 @@ impl DeltaHead {
     }
 }
 
-/// Describes earlier pages of the block's own object that its literals are compressed against. In the compression
-/// context they follow the parts of the baseline. The list has two numbers per run of pages: the gap after the previous
-/// run, and the run's length.
+/// Lists earlier pages of the object that this block belongs to. The block's literals are compressed against these
+/// pages. In the compression context the pages follow the parts of the baseline. The list has two numbers per run of
+/// pages: the gap after the previous run, and the run's length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PagesHead {
     /// Bytes of the list.

@@ -13,6 +13,6 @@ records! {
     }
 }
 
-/// The number of a peer's most recent dictionaries that a node keeps. The sender relies on only half as many, because
-/// others may be in flight.
+/// The number of a peer's most recent dictionaries that a node keeps. The sender assumes that only half as many are
+/// kept, because newer dictionaries may be in flight.
 pub const DICTIONARIES_CACHED_MAX: usize = 8;

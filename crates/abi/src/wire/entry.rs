@@ -15,8 +15,9 @@ use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
 codes! {
     /// The type of an entry.
     pub enum EntryKind: u8 {
-        /// A directory, created with at least `u+rwx`. The empty name is the destination itself, with the metadata of
-        /// the directory whose contents are sent. All later packs start with that entry, without its extension records.
+        /// A directory, created with at least `u+rwx`. An entry with the empty name stands for the destination itself,
+        /// and carries the metadata of the directory whose contents are sent. All later packs start with that entry,
+        /// without its extension records.
         Directory = 1,
         /// A regular file whose content is in the pack.
         InlineFile = 2,
@@ -26,8 +27,9 @@ codes! {
         Symlink = 4,
         /// A directory's final mode and times, sent after all of its contents.
         DirectoryFinal = 5,
-        /// A hard link to a regular file. The content is the file's first name, as an entry path. A link to itself
-        /// updates the time of a file that was modified between the sending of its other names and of its content.
+        /// A hard link to a regular file. The content is the file's first name, as an entry path. If a file was
+        /// modified between sending its other names and sending its content, a link to its own name updates its
+        /// modification time.
         HardLink = 6,
         /// An entry that the sender could not read. The content is the reason.
         Failed = 7,

@@ -20,11 +20,12 @@ messages! {
         /// records above, because a node that does not know it stops reading there.
         Similar(ContentId) = 6,
         /// The allocated size of a sparse file at the sender. It is at least the file's size if the holes are
-        /// preallocated. It follows all records above, for the same reason.
+        /// preallocated. It follows all records above, because a node that does not know it stops reading there.
         Allocated(u64) = 7,
-        /// Previously sent content with parts of the file that the other `Part` records lack. Those that the receiver
-        /// has are concatenated in this order into one baseline, which [`super::BaselineRef`] identifies as defined in
-        /// `crates/hde/src/concat_baseline.rs`. It comes last, for the same reason.
+        /// Previously sent content that holds parts of the file that the other `Part` records lack. The receiver
+        /// concatenates the contents that it has, in record order, into one baseline.
+        /// `crates/hde/src/concat_baseline.rs` defines how [`super::BaselineRef`] identifies that baseline. This record
+        /// comes last, because a node that does not know it stops reading there.
         Part(ContentId) = 8,
     }
 }
@@ -76,16 +77,17 @@ records! {
 }
 
 impl Attribute<'_> {
-    /// Name of an empty attribute that precedes the others of an entry and states that the sender has looked for
-    /// `security.capability`. Without it the receiver leaves that attribute as it is. No real attribute has this name,
-    /// and older nodes ignore it, as they ignore every name outside `user.*` and the ACLs.
+    /// The name of an empty marker attribute that precedes an entry's other attributes. The marker states that the
+    /// sender has checked for `security.capability`. Without the marker, the receiver leaves `security.capability`
+    /// unchanged. No real attribute has this name, and older nodes ignore it, as they ignore every name outside
+    /// `user.*` and the ACLs.
     pub const LISTED_CAPABILITY: &'static [u8] = b"security.";
 
     /// Replaces [`Attribute::LISTED_CAPABILITY`] if the sender has also listed all `trusted.*` attributes.
     pub const LISTED_TRUSTED: &'static [u8] = b"trusted.";
 
-    /// The `mode` of a note ([`super::WARNING_NAME`]) which says that the receiver ignored privileged attributes. Older
-    /// nodes show it like any note; a node that knows these attributes drops it.
+    /// The `mode` of the warning ([`super::WARNING_NAME`]) that the receiver ignored privileged attributes. Older nodes
+    /// show it like any other warning. A node that supports these attributes drops it.
     pub const IGNORED_WARNING_MODE: u32 = 1;
 }
 

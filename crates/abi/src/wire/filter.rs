@@ -36,7 +36,7 @@ pub const FILTERS_MAX: usize = 256;
 /// Maximum pattern length in bytes, because the scanner keeps state for each position on its stack.
 pub const FILTER_PATTERN_BYTES_MAX: usize = 1023;
 
-/// Longest list of a job, in bytes: it shares a frame with the sources of a fetch.
+/// Maximum size of a job's list in bytes. The list must fit in one frame together with the sources of a fetch.
 pub const FILTER_LIST_BYTES_MAX: usize = 8 * 1024;
 
 /// Iterates over a list, and stops after the first error.

@@ -48,7 +48,8 @@ codes! {
         Dictionary = 21,
         /// Returns a chunk for retransmission, because its target is not open yet, it uses the wrong baseline, or it
         /// references parts that have not arrived. The payload is its sequence number, 8 bytes little-endian. With
-        /// `FEATURE_DEFERRAL`, a ninth byte of 1 defers any chunk or pack because the storage of its job is stalled.
+        /// `FEATURE_DEFERRAL`, a ninth byte with the value 1 may follow. It means that the receiver defers the chunk or
+        /// pack because the job's storage is stalled.
         TaskReturn = 22,
     }
 }
@@ -65,7 +66,8 @@ impl FrameKind {
 pub const FLAG_OWNER: u8 = 1;
 
 /// Marks a speculative chunk, sent before the receiver confirmed its object's target. Only for peers with
-/// [`super::hello::FEATURE_SPECULATION`]. Any other chunk without a target belongs to a finished object.
+/// [`super::hello::FEATURE_SPECULATION`]. If a chunk has neither this flag nor a target, it belongs to a finished
+/// object.
 pub const FLAG_SPECULATIVE: u8 = 2;
 
 /// Flag of `JobOpen` and `Fetch`: the job has high priority and may use the peer's reserved slots. Sent only to peers

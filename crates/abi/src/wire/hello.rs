@@ -81,7 +81,7 @@ pub const VERSIONS: VersionRange =
     VersionRange { min: *super::VERSIONS.start(), max: *super::VERSIONS.end() };
 
 /// Feature bit: the lane carries tunnel frames ([`super::TunnelFrame`]) instead of job frames. The dialler sets it and
-/// continues only if the reply has it too, since a node without tunnels masks it.
+/// continues only if the reply has it too, because a node that does not support tunnels clears it.
 pub const FEATURE_TUNNEL: u64 = 1;
 
 /// Feature bit: this side has an RDMA device for the lane and wants to use it. After a `Welcome` with this bit, the

@@ -52,7 +52,8 @@ records! {
         pub options: TreeOptions,
         /// 1 = the sender wants to know the existing content of each object, to send deltas against it.
         pub baselines: bool,
-        /// Early packs that are known to have arrived. A receiver that no longer knows the job has lost them.
+        /// The number of early packs that the sender knows to have arrived. If the receiver no longer knows the job, it
+        /// has lost these packs.
         pub packs: u64,
         /// The destination path. It is empty in the reply to a `Fetch`, whose receiver already knows it.
         pub destination: &'a [u8],
@@ -61,9 +62,9 @@ records! {
         pub filters: &'a [u8],
     }
 
-    /// Confirms that the job exists on the sending side of this frame.
+    /// Confirms that the node that sends this frame has the job.
     pub struct JobAccept {
-        /// 1 = a liveness query, which is answered with 0. A job's sender also retransmits frames that may have been
+        /// 1 = a liveness query; 0 = a reply. On a query, the job's sender also retransmits frames that may have been
         /// lost.
         pub is_query: bool,
     }

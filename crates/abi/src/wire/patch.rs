@@ -26,8 +26,9 @@ records! {
         /// The file's index in the offer, from 0.
         pub index: u16,
         /// The old version's size. If it is 0, `sums` is instead a bitmap of the files from `index` on. A set bit means
-        /// that an old version may exist that did not fit the reply or has another name, so the file may be offered
-        /// again with its digest ([`super::ContentDigest`]).
+        /// that the receiver may have an old version that it has not described, because the signature did not fit the
+        /// reply or the old version has another name. The sender may then offer the file again with its digest
+        /// ([`super::ContentDigest`]).
         pub length: u32,
         /// [`BLOCK_SUM_BYTES`] bytes per block.
         pub sums: &'a [u8],

@@ -45,9 +45,9 @@ impl<'a> Safeguards<'a> {
     }
 }
 
-/// Starts the text of a [`super::ErrorCode::Draining`] abort whose cause is that a source or destination is not the
-/// directory that the job pinned. Every version retries after that code; this prefix tells control what the job waits
-/// for.
+/// The prefix of the text of a [`super::ErrorCode::Draining`] abort if a source or destination is no longer the
+/// directory that the job pinned. Every version retries after that code. The prefix tells control what the job is
+/// waiting for.
 pub const ROOT_CHANGED: &str = "waits for its original file system: ";
 
 #[cfg(test)]

@@ -10,17 +10,18 @@
 //!
 //! An interrupted stream can be resumed with peers that have [`super::hello::FEATURE_STREAM_RESUME`]. They confirm a
 //! part only when it is durable, and the sender buffers it until then. The first pack of the next attempt lists all
-//! buffered parts, and one object that represents all the others:
+//! buffered parts, plus one checkpoint object that stands for all confirmed parts:
 //!
 //! ```text
 //!  Object STREAM_CHECKPOINT, their bytes    Object 7, PART_BYTES    Object 9, PART_BYTES    …
 //! ```
-//! The job fails unless the receiver has that object. Its [`super::EntryExtension::Digest`] is the XOR, over those
-//! parts, of the BLAKE3 of the part's number (`u64`, little-endian) and its own BLAKE3. The order in which the parts
-//! arrived thus does not matter.
+//! The job fails unless the receiver has the checkpoint object. To compute that object's
+//! [`super::EntryExtension::Digest`], each confirmed part's number (`u64`, little-endian) is hashed with BLAKE3
+//! together with the part's BLAKE3 digest, and the results are combined with XOR. The order in which the parts arrived
+//! thus does not matter.
 
-/// The size of every part but the last, a multiple of the chunk size. It is small enough to buffer a few parts, and
-/// large enough that the parts in flight hide the RTT of announcing the next.
+/// The size of every part but the last, a multiple of the chunk size. It is small enough that a few parts fit in
+/// memory, and large enough that the parts in flight cover the RTT needed to announce the next part.
 pub const PART_BYTES: u64 = 4 << 20;
 
 /// Maximum number of parts: 64 TiB.

@@ -34,8 +34,8 @@ codes! {
         /// The reply to a ping, which echoes `offset`. It confirms that all frames before the ping were processed.
         Pong = 8,
         /// Asks whether the peer has a baseline ([`super::BaselineRef`]) that frames on this lane could be encoded
-        /// against. `offset` is the query number, which must increase. A query releases the baselines of earlier
-        /// queries, and one for [`super::BaselineRef::NOTHING`] does only that.
+        /// against. `offset` is the query number, which must increase. Each query releases the baselines of earlier
+        /// queries. A query for [`super::BaselineRef::NOTHING`] has no other effect.
         Seek = 9,
         /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::BaselineRef`]), which stays
         /// available until the next query, or [`super::BaselineRef::NOTHING`].

@@ -15,7 +15,8 @@ impl Bullshark {
         self.ordered.get(&round).is_some_and(|authors| Authors(*authors).contains(author))
     }
 
-    /// Commits each leader with `f + 1` supporters in the next round, and the earlier leaders that it has a path to.
+    /// Commits each leader that has `f + 1` supporters in the next round. Also commits the earlier leaders to which
+    /// that leader has a path.
     pub(super) fn commit(&mut self, core: &mut Core) {
         // Every other round has a leader.
         let (first, end) = (self.committed.saturating_add(2), self.dag.highest_round());

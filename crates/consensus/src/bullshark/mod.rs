@@ -12,9 +12,9 @@
 //!   ([`commit`]).
 //! - The vertices ordered with a leader depend only on its causal history and the retained rounds, which all replicas
 //!   share.
-//! - Memory is bounded. More than `dag_rounds_max` rounds above its stable checkpoint, a member proposes once per
-//!   maximum leader timeout; at twice that distance it stops. It must not stop at the first limit, because if no leader
-//!   has been committed yet, only further rounds can commit one.
+//! - Memory is bounded. A member that is more than `dag_rounds_max` rounds above its stable checkpoint proposes only
+//!   once per maximum leader timeout. At twice that distance it stops proposing. It must not stop at the first limit:
+//!   if no leader has been committed yet, only further rounds can commit one.
 mod commit;
 mod dag;
 pub(crate) mod messages;
@@ -218,7 +218,8 @@ impl Bullshark {
         Key::Protocol { kind: RECORD_VERTEX, number: round << 16 | u64::from(author.0) }
     }
 
-    /// Garbage-collects the rounds that neither this replica nor one restored from the stable checkpoint needs.
+    /// Garbage-collects the rounds that are needed neither by this replica nor by a replica restored from the stable
+    /// checkpoint.
     fn forget_rounds(&mut self, core: &mut Core) {
         let kept = core.config.dag_rounds_kept;
         let end = self.stable_round.min(self.committed).saturating_sub(kept) + 1;

@@ -267,7 +267,8 @@ impl Bullshark {
         self.dag.note_complete(round, core.config.committee.quorum());
     }
 
-    /// Inserts the waiting vertices, and votes for the waiting headers, whose parents have arrived.
+    /// Processes the waiting vertices and headers whose parents have arrived: inserts the vertices and votes for the
+    /// headers.
     pub(super) fn insert_waiting(&mut self, core: &mut Core) {
         while let Some(key) = self.next_complete(core) {
             if let Some(vertex) = self.waiting.remove(&key) {

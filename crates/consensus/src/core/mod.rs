@@ -391,7 +391,7 @@ impl Core {
         }
     }
 
-    /// Resumes voting, once no vote from before the loss of records can affect safety.
+    /// Resumes voting. Called once the votes cast before the loss of records can no longer affect safety.
     pub(crate) fn recover(&mut self) {
         if self.recovery_blocked {
             return;

@@ -21,7 +21,8 @@ pub(super) struct Transfer {
     is_retried: bool,
 }
 
-/// Retry intervals that a replica gets to reach a known epoch end by execution, before it skips ahead.
+/// The number of retry intervals for which a replica tries to reach a known epoch end by executing blocks. After that,
+/// it skips ahead.
 const EPOCH_END_RETRIES: u64 = 8;
 
 impl Epochs {

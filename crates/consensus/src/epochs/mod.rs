@@ -57,7 +57,7 @@ pub trait ReplicaFactory: Debug {
     }
 }
 
-/// Arguments of [`Epochs::factory`].
+/// Arguments of [`Epochs::start`].
 #[derive(Debug)]
 pub struct EpochParts {
     /// This replica's ID in every epoch.
@@ -87,7 +87,8 @@ pub struct Epochs {
     /// The last checkpoint of each finished epoch.
     links: BTreeMap<u64, StableCheckpoint>,
     transfer: Option<Transfer>,
-    /// This epoch's last checkpoint and when it arrived, while the replica has not reached it.
+    /// This epoch's last checkpoint and its arrival time. It is set only while the replica has not reached that
+    /// checkpoint.
     behind: Option<(StableCheckpoint, Time)>,
     /// Records of this epoch that are on disk.
     keys: BTreeSet<Key>,

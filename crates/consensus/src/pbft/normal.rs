@@ -183,8 +183,8 @@ impl Pbft {
         }
     }
 
-    /// Sends a committed block to the followers assigned to this replica, because they also have waiting clients. The
-    /// assignment rotates with the slot. Status messages repair any loss.
+    /// Sends a committed block to the followers (non-voting members) assigned to this replica, because clients of those
+    /// followers are waiting too. The assignment rotates with the slot. Status messages repair any loss.
     fn notify_followers(&self, core: &mut Core, number: u64) {
         let (epoch_config, members) = (&core.config.epoch_config, core.config.committee.members());
         if epoch_config.members.len() == members.len() {

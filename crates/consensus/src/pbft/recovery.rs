@@ -2,8 +2,8 @@
 //! follows without voting until the stable checkpoint has passed every slot in which it may have voted.
 //!
 //! Let `s` be its last stable checkpoint before the loss. A quorum signed `s`, so any quorum of peers includes a
-//! correct replica that executed `s`, and whose stable checkpoint is at most one window below `s`. The lost votes reach
-//! at most one window above `s`. Therefore no lost vote is more than two windows above a quorum's highest stable
+//! correct replica that executed `s`. That replica's stable checkpoint is at most one window below `s`. The lost votes
+//! reach at most one window above `s`. Therefore no lost vote is more than two windows above a quorum's highest stable
 //! checkpoint.
 use alloc::collections::BTreeMap;
 
@@ -77,5 +77,5 @@ impl Pbft {
     }
 }
 
-/// Retry intervals for which one status from a recovering peer triggers empty blocks.
+/// After a status from a recovering peer, the leader proposes empty blocks for this many retry intervals.
 const HELP_RETRIES: u64 = 20;

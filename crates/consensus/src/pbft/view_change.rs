@@ -20,7 +20,8 @@ impl Pbft {
         (core.config.leader_timeout << self.failed_views.min(16)).min(core.config.leader_timeout_max)
     }
 
-    /// The deadline for the oldest waiting batch. It replaces a leader that makes progress but censors a batch.
+    /// The deadline for the oldest waiting batch. If it expires, the leader is replaced, because a leader can make
+    /// progress and still censor one batch.
     pub(super) fn censorship_deadline(&self, core: &Core) -> Option<Time> {
         if !self.active || !self.votes(core) {
             return None;

@@ -31,7 +31,7 @@ impl ProBft {
         Some(match (decided, full) {
             (true, true) => since,
             (true, false) => since + core.config.seal_delay,
-            // A piece may never reach a sampled quorum, so limit the wait.
+            // A piece might never get a sampled quorum, so limit the wait.
             (false, _) => since + 2 * core.config.seal_delay,
         })
     }

@@ -3,18 +3,19 @@
 //!
 //! The leader announces each block in pieces. A vote for a piece goes to a sample of members drawn by a verifiable
 //! random function (VRF), and `l * sqrt(n)` votes make the piece *probable*. That is not enough for irreversible
-//! actions: if the leader and the network collude, two groups can decide different pieces. So the pieces of an interval
-//! (a *range*) then form one PBFT block, which makes them *certain*, and only that block is applied. PBFT itself is
-//! unchanged, so a sampling failure can make a probable result wrong but cannot affect the order.
+//! actions: if the leader and the network collude, two groups can decide different pieces. The pieces of one time
+//! interval (a *range*) are therefore combined into one PBFT block. Committing that block makes them *certain*, and
+//! only the block is applied. PBFT itself is unchanged, so a sampling failure can make a probable result wrong but
+//! cannot affect the order.
 //!
 //! Below [`SamplingRule::members_min`] members, ProBFT uses full quorums and is the same as PBFT.
 //!
 //! Invariants for probable results, and the modules that enforce them:
-//! - A correct member votes for one piece per piece ID and view, even across restarts: [`pieces`] persists before it
+//! - A correct member votes for one piece per piece ID and view, even across restarts: [`proposals`] persists before it
 //!   votes.
-//! - Prepared pieces are announced again in the next view: in [`views`], the new leader presents a full quorum's
+//! - Prepared pieces are announced again in the next view: in [`view_change`], the new leader presents a full quorum's
 //!   claims, from which every member computes the pieces that it must announce.
-//! - A range's block contains, in order, the pieces that a member voted for: [`seals`] rejects any other block.
+//! - A range's block contains, in order, the pieces that a member voted for: [`finalize`] rejects any other block.
 //! - A member that sees the leader equivocate starts a view change. Every vote carries the leader's signature, so
 //!   conflicting votes are proof.
 mod finalize;

@@ -3,8 +3,8 @@
 //!
 //! Every written value is unique, so no search is needed. In any linearization, all operations on one value are
 //! contiguous. One value must precede another if an operation on the first finished before an operation on the second
-//! started. A linearization exists exactly if no two values must precede each other (Gibbons and Korach, Testing Shared
-//! Memories, 1997).
+//! started. A linearization exists exactly if there are no two values of which each must precede the other (Gibbons and
+//! Korach, Testing Shared Memories, 1997).
 use std::collections::BTreeMap;
 
 use dwcp_consensus::{Time, TransactionId};

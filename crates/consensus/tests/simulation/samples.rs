@@ -112,8 +112,8 @@ fn equivocating(sampling: &Sampling, committee: &Committee, byzantine: usize) ->
 }
 
 /// The paper guarantees agreement in a view with probability `1 - exp(-Θ(√n))`. With samples of `o * l * √n`, a member
-/// misses the votes of all `h` members of the other half with probability below `exp(-o * l * h / √n)`. The default
-/// samples are too large for misses to be observable, so small samples test the bound.
+/// misses the votes of all `h` members of the other half with probability below `exp(-o * l * h / √n)`. With the
+/// default sample size, misses are too rare to observe, so this test uses small samples.
 #[test]
 fn undetected_equivocation_stays_within_the_bound() {
     println!("{VIEWS} views each, the leader equivocates; correct members that do not notice");

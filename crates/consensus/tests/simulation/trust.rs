@@ -53,7 +53,7 @@ fn committee_sends_far_fewer_messages_than_100_voters() {
     assert!(each(&some) < each(&all) / 40.0, "{some:?}");
 }
 
-/// A silent or equivocating member is excluded from the committees after the epoch in which it was observed, until its
+/// A silent or equivocating member is excluded from later committees, starting with the next epoch and until its
 /// ratings have decayed.
 #[test]
 fn failing_members_are_dropped_at_the_next_epoch() {

@@ -14,7 +14,7 @@ struct Write {
     /// The key's live writes on the writer's node at the time of this write.
     replaced: Vec<Dot>,
     is_removal: bool,
-    /// Whether the write has survived every state loss on at least one node.
+    /// Whether at least one node still had the write after every state loss.
     is_certain: bool,
 }
 

@@ -62,7 +62,7 @@ pub enum Input<'a> {
     LaneUp { lane: LaneId, peer: PeerId, instance: u64, end: LaneEnd },
     /// The peer on this lane has `FEATURE_DEFERRAL`. It follows `LaneUp`.
     TakesDeferrals { lane: LaneId },
-    /// The lane's key is nearly used up: drain the lane and have the peer close it.
+    /// The lane's TLS key is nearly used up: drain the lane and have the peer close it.
     RetireLane { lane: LaneId },
     /// The peer closed a lane, or its kernel did after the process exited. `LaneClosing` follows.
     PeerLeft { lane: LaneId },
@@ -138,7 +138,7 @@ pub enum Input<'a> {
     /// The reply to a pack's offers: the files that the destination needs ([`dwcp_abi::wire::OfferReply`]), and the
     /// totals of those that it already `held`.
     OffersChecked { job: JobKey, offer_id: u64, missing: Vec<u8>, held: Files },
-    /// An early pack timed out while waiting for its job.
+    /// An early pack (one that arrived before its job) timed out while waiting for the job.
     Unclaimed { task: TaskId },
     /// An object has its final name, or the commit failed.
     Committed { job: JobKey, object: u64, result: Result<(), (ErrorCode, &'a str)> },

@@ -126,7 +126,8 @@ pub struct FoundObject {
     /// The ranges that are not holes, sorted and aligned to chunks. The last one may end at `size`.
     pub extents: Vec<(u64, u64)>,
     /// The baseline that the receiver probably has, which lets the first parts be sent speculatively. The driver sends
-    /// a delta against it, or the full content if it is empty. `None` if the receiver's reply must be awaited.
+    /// a delta against that baseline, or the full content if the baseline is empty. `None` if the receiver's reply must
+    /// be awaited.
     pub expected_baseline: Option<BaselineRef>,
     /// So little will be sent that splitting chunks across lanes is not worthwhile.
     pub whole: bool,
@@ -206,8 +207,8 @@ pub struct Offers {
     pub wanted: Files,
     /// Previously offered files that the receiver already has.
     pub held: Files,
-    /// The size of the pack itself, which is smaller than its files if it holds offers or deltas. 0 means the total
-    /// size of the files.
+    /// The size of the pack itself, which is smaller than its files if it holds offers or deltas. 0 means that the pack
+    /// is as large as its files.
     pub pack_bytes: u64,
 }
 

@@ -74,8 +74,8 @@ pub enum Output {
     /// Check an object's source file again. `digest` is that of the content that was read. Completes with
     /// `SourceChecked`.
     CheckSource { job: JobKey, object: u64, file: FileId, digest: Hash },
-    /// Close an object's file. `keep` is the digest of the content that the receiver now has. It is set for streams,
-    /// and if future deltas against that content will be worthwhile.
+    /// Close an object's file. `keep` is the digest of the content that the receiver now has. It is always set for a
+    /// stream. For a file, it is set if future deltas against that content will be worthwhile.
     CloseFile { job: JobKey, object: u64, file: FileId, keep: Option<Hash> },
     /// Close a job's scanner. The driver must not feed any further input from it.
     CloseScanner { job: JobKey },

@@ -13,8 +13,8 @@ pub enum WorkerMessage {
     Frame { job: JobKey, header: FrameHeader, payload: Vec<u8> },
     /// Send this whole frame on any lane to the peer.
     Send { peer: PeerId, frame: Vec<u8> },
-    /// The sending worker's lane count for this incarnation of the peer. `lost` means that a lane failed and frames may
-    /// be lost. `has_left` means that the peer closed the most recently closed lane.
+    /// The number of lanes that the reporting worker has to this incarnation of the peer. `lost` means that a lane
+    /// failed and frames may be lost. `has_left` means that the peer closed the most recently closed lane.
     Lanes { peer: PeerId, instance: u64, lanes: u16, lost: bool, has_left: bool },
     /// Repeats [`super::Input::PeerFeatures`] to the other workers.
     PeerFeatures { peer: PeerId, accepts_urgent: bool },
@@ -78,7 +78,7 @@ pub enum WorkerMessage {
     Object { job: JobKey, attempt: u32, object: u64, file: FileId, size: u64 },
     /// From the receiving home: accept no more chunks of this object.
     ObjectClosed { job: JobKey, attempt: u32, object: u64 },
-    /// The sending worker has no more writes of the object in flight.
+    /// The worker that sends this message has no more writes of the object in flight.
     ObjectDrained { job: JobKey, attempt: u32, object: u64 },
     /// From the worker that received a chunk: the result of writing it. It took `wire` bytes on the wire.
     Written {

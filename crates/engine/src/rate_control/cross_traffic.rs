@@ -1,8 +1,9 @@
 //! Detects loss-based cross traffic, such as CUBIC (RFC 9438), at the bottleneck. While it is present, `fair` mode
 //! drops to half the estimated capacity and raises its rate only while queueing delay is low.
 //!
-//! Without this, the controller would treat the other flow's queue as ambient delay, and take the bandwidth that the
-//! flow releases after each loss. On a short path, where losses are frequent, it would soon take most of the link.
+//! Without this, the controller would treat the other flow's queue as ambient delay (delay that does not depend on our
+//! rate), and take the bandwidth that the flow releases after each loss. On a short path, where losses are frequent, it
+//! would soon take most of the link.
 use dwcp_abi::ipc::Fairness;
 
 use super::fairness::Bounds;
@@ -129,9 +130,9 @@ impl CrossTraffic {
         (self.competing, self.evidence) = (None, 0.0);
     }
 
-    /// Records an app-limited interval, during which the cross traffic may have stopped. Returns the capacity after
-    /// enough such intervals. Otherwise jobs that are too short to probe for it would stay at half the capacity
-    /// forever.
+    /// Records an app-limited interval, during which the cross traffic may have stopped. After enough such intervals,
+    /// resets the detector and returns the capacity. Without this reset, jobs that are too short to probe for more
+    /// bandwidth would stay at half the capacity forever.
     pub(super) fn on_idle(&mut self) -> Option<f64> {
         let competing = self.competing.as_mut()?;
         competing.clean += 1;
@@ -173,8 +174,9 @@ impl CrossTraffic {
         interval.queue == Queue::Large && interval.lost > 0.0 && self.is_below_capacity(interval)
     }
 
-    /// Returns half the capacity if cross traffic is detected. A much lower delivery rate means that the link itself
-    /// has slowed down. Losses during a link outage are not enough once the link has recovered.
+    /// Returns half the capacity if cross traffic is detected. A delivery rate far below the capacity does not count,
+    /// because it means that the link itself has slowed down. The current interval must show evidence too, so that
+    /// losses from an earlier link outage do not trigger a detection.
     fn detect(&mut self, interval: &Interval) -> Option<f64> {
         let capacity = self.capacity.value();
         let is_slower = interval.delivered.min(interval.arrived) < capacity * SLOWDOWN_FRACTION;
@@ -221,17 +223,19 @@ const SLOWDOWN_FRACTION: f64 = 0.4;
 /// This many lost segments confirm cross traffic. The count decays by `DECAY` per interval.
 const EVIDENCE_THRESHOLD: f64 = 2.0;
 const DECAY: f64 = 0.98;
-/// Rate increase per interval without a queue. On a long path CUBIC's window grows even more slowly, so this uses the
-/// bandwidth that it leaves.
+/// Rate increase per interval without a queue. On a long path CUBIC's window grows even more slowly, so we take the
+/// bandwidth that CUBIC leaves unused.
 const GAIN: f64 = 0.02;
-/// Rate increase per interval with a small queue, which may be spurious and would otherwise hold us at half the
-/// capacity. A higher gain would starve the other flow if the buffer holds only 5 ms.
+/// Rate increase per interval while the queue is small. Such a queue may be spurious, and without an increase it would
+/// hold us at half the capacity. A higher gain would starve the other flow if the buffer holds only 5 ms.
 const GAIN_SMALL_QUEUE: f64 = 0.004;
-/// Fraction of the delivery rate to send while the queue is large. This yields any share above one half.
+/// Fraction of the delivery rate to send while the queue is large. This gives up any share of the link above one half.
 const YIELD_FACTOR: f64 = 0.95;
-/// At 1 Gbit/s and 30 ms, CUBIC's window grows for more than ten seconds between losses.
+/// Cross traffic is assumed to have stopped after this many intervals with only random loss. At 1 Gbit/s and 30 ms,
+/// CUBIC's window grows for more than ten seconds between losses.
 const CLEAN_INTERVALS: u32 = 512;
-/// CUBIC reacts to loss within one RTT. If heavy loss lasts longer, the link carries less than our assumed half.
+/// Intervals of heavy loss after which the detection is dropped. CUBIC reacts to loss within one RTT, so longer heavy
+/// loss means that the link carries less than half of the estimated capacity.
 const LOSSY_INTERVALS: u32 = 6;
 const HEAVY_LOSS: f64 = 0.01;
 const UNCONTENDED_FRACTION: f64 = 0.95;

@@ -43,8 +43,8 @@ impl Drain {
         self.intervals > EFFECT_INTERVALS || delivered < rate * 0.85
     }
 
-    /// Whether the cuts have failed: half the queue, and more than the measurement error, should have drained, but
-    /// little has.
+    /// Whether the cuts have failed. They have failed if the queue has hardly shrunk, although it should have drained
+    /// by half and by more than the measurement error.
     pub(super) fn has_failed(&self, queue_delay_ns: Time, rtt_min_ns: Time) -> bool {
         let threshold = (self.queue_delay_ns / 2).min(rtt_min_ns / 4).max(MEASURABLE_NS) as f64;
         let drained = self.queue_delay_ns as f64 - queue_delay_ns as f64;

@@ -1,6 +1,6 @@
-//! Detects delay variation that the path causes itself, as radio links do. Our queue can drain only at the bottleneck
-//! rate minus the sending rate, so a delay that falls faster was not our queue. The controller then undoes its rate
-//! cut, and uses the minimum delay of several intervals.
+//! Detects delay variation that the path causes itself, as radio links do. Our queue can drain no faster than the
+//! bottleneck rate minus the sending rate. If the delay falls faster than that, our queue did not cause it. The
+//! controller then undoes its rate cut, and uses the minimum delay of several intervals.
 use super::io::{Demand, PathSample};
 use crate::io::Time;
 
@@ -59,8 +59,8 @@ impl Jitter {
         self.falls.count_ones() >= FREQUENT_DROPS
     }
 
-    /// The delay to expect without any queue of ours. The kernel smooths RTTs, so a drop shows a third of the
-    /// amplitude.
+    /// The delay to expect without any queue of ours. The kernel smooths RTTs, so an observed drop shows only a third
+    /// of the real amplitude.
     pub(super) fn ambient_delay_ns(&self) -> Time {
         if self.is_frequent() { (self.amplitude_ns * 3.0) as Time } else { 0 }
     }

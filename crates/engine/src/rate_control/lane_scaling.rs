@@ -128,9 +128,9 @@ impl RateController {
     /// Returns the minimum and the target lane count.
     ///
     /// The target fills the path with windows that any kernel allows, plus a few lanes to cover those in loss recovery.
-    /// More lanes also speed up slow start, since each begins with ten segments (RFC 6928): sixteen lanes send in four
-    /// RTTs what four lanes send in six. But each lane must finish a piece quickly, because the end of an object waits
-    /// for the slowest lane, and slow lanes suffer from delayed ACKs.
+    /// More lanes also speed up slow start, since each begins with ten segments (RFC 6928): sixteen lanes need four
+    /// RTTs for the data that takes four lanes six RTTs. But each lane must finish a piece quickly, because the end of
+    /// an object waits for the slowest lane, and slow lanes suffer from delayed ACKs.
     fn target_lanes(&self) -> (u64, u64) {
         let rate = self.delivered.value().max(self.rate);
         let bdp_bytes = rate * self.rtt_min_ns as f64 / 1e9;
@@ -156,7 +156,7 @@ impl RateController {
 
 /// Half of Linux's default send buffer limit (`tcp_wmem`, 4 MiB).
 const LANE_WINDOW_BYTES: f64 = 2_097_152.0;
-/// Eight segments per 40 ms, the time for which Linux may delay an ACK (`TCP_DELACK_MIN`).
+/// The minimum rate of a lane: eight segments per 40 ms. Linux may delay an ACK for that long (`TCP_DELACK_MIN`).
 const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
 /// The minimum lane count if the rate is known to be low, so that a piece does not take a minute.
 const SLOW_PATH_LANES_MIN: u64 = 2;
@@ -168,9 +168,9 @@ const LANE_LIMITED_INTERVALS: u32 = 8;
 const FEEDBACK_INTERVALS: u32 = 12;
 /// The fraction of a proportional gain that a trial must achieve: 50 % more lanes must deliver 10 % more.
 const REQUIRED_GAIN_FRACTION: f64 = 0.2;
-/// The smallest increase of the lane count that is evaluated. The gain required of a smaller one is within the path's
-/// normal variation, so successive steps would be kept by chance. Smaller steps accumulate up to this factor, and are
-/// kept or reverted together.
+/// The smallest increase of the lane count that is evaluated. For a smaller increase, the required gain lies within the
+/// path's normal variation, so trials would succeed by chance. Smaller steps accumulate up to this factor, and are kept
+/// or reverted together.
 const TRIAL_FACTOR_MIN: f64 = 1.25;
 /// Intervals to wait after a failed trial.
 const PAUSE_INTERVALS: u32 = 500;

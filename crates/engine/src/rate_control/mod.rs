@@ -66,7 +66,7 @@ pub struct RateController {
     latest: f64,
     jitter: Jitter,
     startup: Startup,
-    /// Intervals since startup ended, for as long as it may be resumed.
+    /// Intervals since startup ended. It is `None` once startup can no longer be resumed.
     since_startup_end: Option<u32>,
     /// Startup has already been resumed once.
     startup_resumed: bool,
@@ -192,7 +192,7 @@ impl RateController {
         }
     }
 
-    /// Detects jitter, and undoes the reaction to a delay that was not our queue.
+    /// Detects jitter, and undoes the reaction to a delay that our queue did not cause.
     fn check_jitter(&mut self, sample: &PathSample) {
         let is_steady = self.phase == Phase::Steady;
         let capacity = if is_steady { self.bottleneck_rate } else { self.startup.peak() };
@@ -215,7 +215,7 @@ impl RateController {
         }
     }
 
-    /// Resumes startup, at most once, if a delay that was not our queue has just ended it.
+    /// Resumes startup if it has just ended because of a delay that our queue did not cause. This happens at most once.
     fn resume_startup(&mut self) -> bool {
         // A scavenger yields to every queue.
         if self.fairness == Fairness::Background || self.since_startup_end.take().is_none() {
@@ -358,9 +358,10 @@ const INTERVAL_MIN_NS: Time = 40_000_000;
 const INTERVAL_MAX_NS: Time = 500_000_000;
 /// Backlogged intervals after which measurements are no longer affected by an app-limited period.
 const BACKLOGGED_INTERVALS: u32 = 3;
-/// Intervals after startup during which a spurious delay resumes it.
+/// A spurious delay resumes startup only if it is recognized within this many intervals after startup ended.
 const RESUME_STARTUP_INTERVALS: u32 = 16;
-/// HyStart++ examines a doubtful slow start for this many rounds, with as many samples each (RFC 9406, 4.3).
+/// Intervals for which a path with jitter must look full before startup ends. HyStart++ examines a doubtful slow start
+/// for this many rounds, with as many samples in each (RFC 9406, 4.3).
 const JITTER_FULL_INTERVALS: u32 = 8;
 const DRAIN: f64 = 0.9;
 /// Fraction of the rate that must be used before the rate is raised.
@@ -371,7 +372,7 @@ const LOSS_WEIGHT: f64 = 0.1;
 /// Below this rate, segments are too far apart to distinguish a queue from a delayed ACK, so the lanes' own congestion
 /// control takes over. A wrong measurement therefore cannot reduce a path's rate below this value.
 const RATE_MIN_BYTES_PER_S: u64 = 256 * 1024;
-/// A retransmission ratio that keeps windows small enough for more lanes to help.
+/// The retransmission ratio from which congestion windows stay so small that more lanes help.
 const LOSSY: f64 = 0.0005;
 /// Loss ratio above which a path between the RTT thresholds is paced. A single burst must not be enough, because the
 /// hysteresis makes the switch hard to reverse.

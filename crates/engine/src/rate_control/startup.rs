@@ -108,9 +108,10 @@ impl Startup {
     /// Computes the next rate limit.
     ///
     /// BBR's own startup overflows a buffer of one bandwidth-delay product and retransmits a tenth or more, so growth
-    /// is limited to doubling. Delivered data was sent one RTT ago. If it used all of the limit at that time, or if the
-    /// lanes are doubling by themselves, the current limit doubles without having to be reached first. A job that
-    /// follows another starts at the previous rate, because the lanes still have their windows.
+    /// is limited to doubling. Delivered data was sent one RTT ago. The current limit therefore doubles, even before it
+    /// is reached, in two cases: the delivered data used all of the limit that applied when it was sent, or the lanes
+    /// are doubling their rate by themselves. A job that follows another starts at the previous rate, because the lanes
+    /// still have their windows.
     fn next(&self, interval: &Interval) -> f64 {
         let is_near = interval.queue_delay_ns > (interval.rtt_min_ns / 8).max(QUEUE_NOISE_NS);
         let growth = match self.previous {
@@ -140,7 +141,8 @@ const GROWING_SLOWLY: f64 = 1.5;
 /// The growth allowed after an idle period, until the previous peak is exceeded.
 const GROWING_AGAIN: f64 = 1.25;
 const SURPASSED: f64 = 1.12;
-/// Slightly above the lanes' own growth, so that a late measurement does not hold them back.
+/// The normal growth per interval. It is slightly above the lanes' own growth, so that a late measurement does not hold
+/// them back.
 const DOUBLING: f64 = 2.2;
 /// How far the limit may lead the delivery rate, whose feedback lags by two RTTs. A larger lead reaches capacity
 /// sooner, but loses more once the path is full. Measured at 1 Gbit/s and 100 ms.
@@ -151,7 +153,8 @@ const USED: f64 = 0.8;
 const DOUBLES: f64 = 1.6;
 /// A lane's initial window (RFC 6928).
 const INITIAL_WINDOW_BYTES: f64 = 14_600.0;
-/// Before any measurement, the minimum number of lanes may double twice, because feedback lags by two RTTs.
+/// The lowest limit, in initial windows per lane and RTT. It lets the lanes double their windows twice before any
+/// measurement, because feedback lags by two RTTs.
 const FREE_WINDOWS: f64 = 4.0;
 /// A retransmission ratio that only a buffer overflow explains.
 const LOSS_CERTAIN: f64 = 0.2;

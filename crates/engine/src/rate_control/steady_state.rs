@@ -11,8 +11,8 @@ use crate::io::Time;
 impl RateController {
     pub(super) fn steer(&mut self, interval_ns: Time, delivered: f64, queue_delay_ns: Time, loss: f64) {
         if self.backlogged_intervals == 0 {
-            // Start the next burst at a rate that was actually delivered. With cross traffic, this would cost short
-            // jobs all that they gain.
+            // Start the next burst at a rate that was actually delivered. Skip this with cross traffic, because short
+            // jobs would lose every rate increase that they have gained.
             if !self.cross_traffic.is_present() {
                 self.rate = self.rate.min(self.delivered_long.value().max(self.bottleneck_rate * DRAIN));
             }
@@ -42,8 +42,8 @@ impl RateController {
         if self.share_with_cross_traffic(interval_ns, delivered, queue_delay_ns, loss) {
             return;
         }
-        // Data sent now meets a queue that has shrunk by another step. Until half of the queue has drained, the
-        // decrease may be only jitter.
+        // Predict the delay for data sent now by assuming that the queue shrinks as much as in the last interval. Until
+        // half of the queue has drained, a decrease may be only jitter.
         let next_ns = queue_delay_ns.saturating_sub(before_ns.saturating_sub(queue_delay_ns));
         let has_shrunk = self.drain.is_some_and(|drain| queue_delay_ns <= drain.queue_delay_ns / 2);
         let is_draining = self.draining && has_shrunk && next_ns <= high;
@@ -149,7 +149,8 @@ impl RateController {
         loss > LOSS_JUMP && loss > self.loss * 4.0
     }
 
-    /// The rate increase: small near the last known bottleneck rate, and doubling with each step elsewhere.
+    /// The next rate increase. It is small near the last known bottleneck rate. At any other rate, it doubles with each
+    /// step.
     fn gain(&mut self) -> f64 {
         if self.rate > self.bottleneck_rate * 0.94 && self.rate < self.bottleneck_rate * 1.06 {
             self.streak = 0;
@@ -160,8 +161,8 @@ impl RateController {
         gain.min(GAIN_MAX)
     }
 
-    /// Updates the ambient delay. If a queue persists while we send well below the recent delivery rate and all of it
-    /// arrives, jitter or cross traffic causes it. Yielding further would drive the rate to zero.
+    /// Updates the ambient delay. The delay comes from jitter or cross traffic if it persists while we send well below
+    /// the recent delivery rate and all our data arrives. Yielding further would drive the rate to zero.
     fn update_ambient_delay(&mut self, delivered: f64, queue_delay_ns: Time) {
         let is_quiet = self.rate < self.delivered_long.value() * 0.85
             && (self.rate * 0.9..self.rate * 1.03).contains(&delivered);

@@ -1,8 +1,8 @@
 //! Shares scarce buffers among peers. A peer holds a buffer until it has sent the announced task or read the outgoing
 //! one, and it may be arbitrarily slow. No peer therefore gets all buffers while others are connected: the last free
 //! buffer is reserved for a peer that has none. If slow peers hold all buffers, one is reclaimed from the peer with the
-//! most. As many peers as there are buffers can thus make progress regardless of the others, and a peer that makes
-//! progress loses nothing.
+//! most. As long as there are no more peers than buffers, each peer can thus make progress regardless of the others. No
+//! buffer is reclaimed from a peer that is making progress.
 use alloc::vec::Vec;
 
 use super::peers::PeerTable;
@@ -34,7 +34,8 @@ impl BufferPool {
         self.held.iter().find(|(holder, _)| *holder == peer).map_or(0, |&(_, count)| count)
     }
 
-    /// Whether a peer with `held` buffers that count against it may take another. A sole peer may take all.
+    /// Whether a peer that is charged with `held` buffers may take another. If it is the only connected peer, it may
+    /// take all buffers.
     pub(super) fn may_take(&self, peer: PeerId, held: usize, peers: &PeerTable) -> bool {
         let Some(left) = self.free.len().checked_sub(1) else { return false };
         held <= left * HELD_PER_FREE_MAX

@@ -10,8 +10,8 @@ pub struct Config {
     pub worker: u16,
     /// The number of workers.
     pub workers: u16,
-    /// Send buffers. A pack is stored elsewhere but also takes one, so their number bounds the tasks on their way to
-    /// the kernel.
+    /// Send buffers. A pack's data is stored elsewhere, but the pack still takes a buffer. The number of buffers
+    /// therefore bounds the tasks on their way to the kernel.
     pub send_buffers: Vec<BufferId>,
     /// Receive buffers. They are separate from the send buffers, so that two nodes that send to each other cannot
     /// deadlock.

@@ -1,13 +1,14 @@
 //! The jobs whose home is this worker, in both directions: admission to a slot, and the final frames of finished jobs.
 //!
-//! Three nested limits apply. This node and its peers leave each other an eighth of the slots, so that two nodes with
-//! many jobs for each other cannot deadlock. The jobs with one peer leave another eighth to the other peers. Within
-//! each limit, a sixteenth of the worker's slots is reserved for urgent jobs.
+//! Three nested limits apply. The first is the worker's number of slots. Second, local jobs leave an eighth of the
+//! slots to jobs that peers start, and vice versa, so that two nodes with many jobs for each other cannot deadlock.
+//! Third, the jobs with any one peer leave another eighth to the other peers. Within each limit, a sixteenth of the
+//! worker's slots is reserved for urgent jobs.
 //!
-//! A job holds its slot only while its peer has a lane. Jobs that wait for an unreachable peer therefore never keep out
-//! a job for a connected peer, or the first job for any other peer, which is the one that dials. They do count against
-//! further jobs that would wait as well, which bounds their number. When a peer returns, the worker may be over a limit
-//! until enough jobs have ended.
+//! A job holds its slot only while its peer has a lane. Jobs that wait for an unreachable peer therefore never block a
+//! job for a connected peer. Nor do they block the first job for any other peer, because that job triggers the dial.
+//! Waiting jobs do count when another job would have to wait too, so their number is bounded. When a peer returns, the
+//! worker may be over a limit until enough jobs have ended.
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
@@ -82,7 +83,7 @@ impl JobTable {
         Ok(())
     }
 
-    /// Records the priority of a job that is about to start, and forgets that of jobs that have ended.
+    /// Records the priority of a job that is about to start, and drops the priorities of jobs that have ended.
     pub(super) fn set_urgent(&mut self, job: JobKey, is_urgent: bool) {
         self.urgent.retain(|other| *other != job && self.active.contains(other));
         if is_urgent {

@@ -123,8 +123,8 @@ impl LaneTable {
         self.iter().any(|lane| matches!(lane.incoming, Incoming::Early { .. }))
     }
 
-    /// Finds the slowest lane of the peer with the most buffers. Returns `None` unless all lanes with a buffer are
-    /// slow, since otherwise one will be free soon. `since` returns when a lane took its buffer. A peer's last buffer
+    /// Finds the slowest lane of the peer with the most buffers. Returns `None` if any lane that holds a buffer is not
+    /// slow, because that buffer will be free soon. `since` returns when a lane took its buffer. A peer's last buffer
     /// is never reclaimed.
     pub(super) fn slowest(
         &self,

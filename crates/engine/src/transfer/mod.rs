@@ -200,7 +200,7 @@ impl Engine {
         self.cx.lanes.is_retired(lane)
     }
 
-    /// A peer's lane count across all workers, as known to this worker.
+    /// A peer's lane count across all workers, as far as this worker knows.
     #[must_use]
     pub fn lanes_of(&self, peer: PeerId) -> u16 {
         self.cx.peers.lanes_of(peer)

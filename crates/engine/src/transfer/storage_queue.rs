@@ -1,12 +1,12 @@
 //! Admission of reads, writes and packs to storage. An operation that the driver has started holds its buffer until
-//! storage answers, which may take minutes. This queue therefore starts operations for only part of the buffers and
-//! keeps the rest back, so that its owner can withdraw them. It also detects which jobs are stalled.
+//! storage answers, which may take minutes. This queue therefore starts operations for only some of the buffers. It
+//! holds the other operations back, so that they can still be withdrawn. It also detects which jobs are stalled.
 //!
-//! A job whose storage is stalled must not hold up the other jobs, which share its buffers and lanes.
-//! A sender withdraws the job's waiting reads and frees the lanes that wait for its started ones. A receiver keeps
-//! reading its lanes and returns the job's tasks unwritten (deferral); the sender then probes with one task at a time
-//! until one is acknowledged. A peer without `FEATURE_DEFERRAL` cannot take tasks back: its lanes wait, and it loses
-//! one only if another peer has no buffer.
+//! A job whose storage is stalled must not hold up the other jobs, which share its buffers and lanes. A sender
+//! withdraws the job's waiting reads and frees the lanes that wait for reads that have already started. A receiver
+//! keeps reading its lanes and returns the job's tasks unwritten (deferral); the sender then probes with one task at a
+//! time until one is acknowledged. A peer without `FEATURE_DEFERRAL` cannot take tasks back: its lanes wait, and one of
+//! them is closed only if another peer has no buffer.
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -60,8 +60,8 @@ impl StorageQueue {
         if active >= (self.buffers.saturating_sub(stalled) * 3 / 4).clamp(1, STARTED_MAX) {
             return None;
         }
-        // During a stall, the other jobs may use the same storage. Each starts with one operation and earns another
-        // with every completion, so that a further stalled job costs one buffer.
+        // During a stall, the other jobs may use the same storage. Each of them may start one operation, plus one more
+        // for every completion. If another job stalls, it therefore holds only one buffer.
         let may_start =
             |state: &JobProgress| !state.stalled && (stalled == 0 || state.started <= state.completed);
         let position = self.waiting.iter().position(|next| self.state(next.job).is_none_or(may_start))?;
@@ -114,7 +114,7 @@ impl StorageQueue {
         stalled.map(|state| state.started).sum()
     }
 
-    /// The first waiting operation of a stalled job that may be withdrawn and is selected.
+    /// The first waiting operation that belongs to a stalled job, may be withdrawn, and satisfies `is_selected`.
     pub(super) fn find_stalled(&self, is_selected: impl Fn(TaskId) -> bool) -> Option<TaskId> {
         let mut stalled = self.waiting.iter().filter(|next| !next.pinned && self.is_stalled(next.job));
         stalled.find(|next| is_selected(next.task)).map(|next| next.task)
@@ -141,5 +141,6 @@ impl StorageQueue {
 
 /// A job is stalled if storage has completed none of its operations for this long.
 const STALL_AFTER: Time = 3_000_000_000;
-/// Less than a lane's credit of 64 tasks, so that a stalled job cannot use up the credit of a lane.
+/// Maximum number of started operations. It is less than a lane's credit of 64 tasks, so that a stalled job cannot use
+/// up that credit.
 const STARTED_MAX: usize = 48;

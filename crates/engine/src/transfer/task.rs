@@ -54,7 +54,8 @@ pub(super) enum Task {
         job: JobKey,
         attempt: u32,
         pack: FullPack,
-        /// The pack is stored elsewhere, but until it is sent it uses as much of the driver's capacity as a chunk.
+        /// The pack is stored elsewhere, but it holds a buffer until it is sent, because it uses as much of the
+        /// driver's capacity as a chunk.
         buffer: Option<BufferId>,
         wire: u64,
     },
@@ -95,7 +96,7 @@ impl Task {
         }
     }
 
-    /// The task's job, and the bytes with which it can still delay later tasks on its lane.
+    /// The task's job, and the number of its bytes that can still delay later tasks on its lane.
     pub(super) fn queued_bytes(&self) -> (JobKey, u64) {
         match *self {
             // Once the kernel has accepted a task, only its tail is still local. The rest is in flight or waits for the

@@ -125,8 +125,8 @@ impl Mux {
         for key in self.keys(|connection| connection.lane == Some(lane)) {
             self.reassign_lane(key);
         }
-        // The peer's reset of any connection may have been lost, regardless of the lane that we send on. An
-        // acknowledgement makes the peer repeat the reset if it no longer knows the connection.
+        // The lost lane may have carried the peer's reset of any connection, even of one that we send on another lane.
+        // An acknowledgement makes the peer repeat the reset if it no longer knows the connection.
         for key in self.keys(|connection| connection.lane.is_some()) {
             self.queue_control(key, |connection| connection.pending.ack = true);
         }
@@ -151,7 +151,8 @@ impl Mux {
         if self.connections.contains_key(&key) {
             return Err(ErrorCode::Busy);
         }
-        // The peer's credit is sent in the `Open` frame. Our initial credit is the window that every acceptor grants.
+        // The `Open` frame tells the peer how much it may send. This side may initially send the window that every
+        // acceptor grants.
         let mut connection = Connection::new(Opening::Requesting { target: target.to_vec(), since: now });
         connection.out.credit = TUNNEL_INITIAL_WINDOW;
         connection.pending.open = true;

@@ -170,5 +170,5 @@ fn flag(key: ConnectionKey) -> u8 {
     }
 }
 
-/// Maximum number of resets remembered per lane until a pong confirms their delivery.
+/// Maximum number of unconfirmed resets that a lane remembers. A pong confirms their delivery.
 const UNCONFIRMED_MAX: usize = 1024;

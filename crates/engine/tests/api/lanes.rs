@@ -29,7 +29,7 @@ fn a_peer_that_sends_more_than_its_credit_loses_the_lane() {
     // Every pack waits to be unpacked, so none is acknowledged and no more credit is granted.
     for sequence in 0..64 {
         let actions = send_pack(&mut engine, sequence);
-        // The last ones wait in the engine until storage has finished others.
+        // The last packs wait in the engine until storage has finished earlier ones.
         assert!(
             matches!(actions[..], [Output::Unpack { .. }] | []),
             "{sequence} is within the first credit: {actions:?}"

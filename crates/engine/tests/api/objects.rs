@@ -144,7 +144,7 @@ fn baseline_is_stored_if_job_done_overtakes_object_done() {
     assert!(kept.is_some(), "{done:?}");
 }
 
-/// Otherwise one such file would prevent the receiver from deleting anything.
+/// If it were a failure, one vanished file would prevent the receiver from deleting anything.
 #[test]
 fn vanished_source_file_is_not_a_failure() {
     for (code, is_omitted) in [(ErrorCode::NotFound, true), (ErrorCode::Changed, false)] {

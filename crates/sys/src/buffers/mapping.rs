@@ -119,7 +119,7 @@ impl Drop for Mapping {
             return;
         }
         // SAFETY: `base` and `mapped_bytes` are what mmap returned; no slice outlives the pool that owns this mapping.
-        // Where another thread or the kernel may still use it, the pool or the proactor leaks it.
+        // If another thread or the kernel may still use it, the pool or the proactor leaks it.
         let unmapped = unsafe { munmap(self.base, self.mapped_bytes) };
         debug_assert_eq!(unmapped, Ok(()));
     }
@@ -138,7 +138,7 @@ fn map_plain(length: usize, refusal: Refusal, hugepages: Preference) -> Result<M
     let mapped_bytes = length + HUGEPAGE_BYTES;
     let base = map(mapped_bytes, MapFlags::empty())?;
     let padding = base.cast::<u8>().align_offset(HUGEPAGE_BYTES);
-    // SAFETY: `padding` is under one hugepage, by which the mapping exceeds `length`.
+    // SAFETY: `padding` is less than one hugepage, and the mapping is one hugepage longer than `length`.
     let start = unsafe { base.cast::<u8>().add(padding) };
     let transparent = match hugepages {
         Preference::Never => Err(Refusal::NotWanted),

@@ -56,7 +56,7 @@ fn source() -> io::Result<File> {
     Ok(file)
 }
 
-/// Length of the file: 16 MiB.
+/// The length of the file in spans, which makes 16 MiB.
 const SPANS: u64 = 32;
 /// Send tokens start here. Read tokens are buffer numbers.
 const SENT: u64 = BUFFERS as u64;

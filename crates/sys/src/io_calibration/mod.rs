@@ -231,7 +231,7 @@ fn thread_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }
 
-/// A chunk.
+/// The size of one span, which equals that of a chunk.
 const SPAN_BYTES: u32 = 512 << 10;
 /// The number of buffers that a busy lane cycles through.
 const BUFFERS: u32 = 4;

@@ -1,5 +1,5 @@
-//! The send and receive modes of streams. They are selected for the whole host (see [`crate::trial`]); zero-copy is
-//! also evaluated per connection at run time. Only io_uring has more than one mode.
+//! The send and receive modes of streams. They are selected for the whole host (see [`crate::io_calibration`]);
+//! zero-copy is also evaluated per connection at run time. Only io_uring has more than one mode.
 //!
 //! Zero-copy helps only if packets leave the host, because the kernel copies on local links anyway. The kernel holds
 //! the buffer until the peer acknowledges the data, so zero-copy suits only paths with a short RTT.
@@ -96,7 +96,7 @@ const LOW_WATER: u8 = 4;
 /// Decides whether a connection sends large spans with zero-copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ZeroCopy {
-    /// Large spans to copy before zero-copy is retried; 0 while zero-copy is in use.
+    /// The number of large spans to send by copying before zero-copy is retried; 0 while zero-copy is in use.
     rest: u16,
 }
 
@@ -135,10 +135,10 @@ impl ZeroCopy {
 pub(super) const LARGE_BYTES: u32 = 32 << 10;
 /// The low-water mark for large receives.
 pub(super) const LOW_WATER_BYTES: u32 = 256 << 10;
-/// A worker has about a dozen send buffers. Losing one for longer than this costs more than the copy, which takes about
-/// 0.1 ms for 512 KiB.
+/// The longest time for which a zero-copy send may hold a buffer. A worker has only about a dozen send buffers, so
+/// waiting longer for one costs more than the copy, which takes about 0.1 ms for 512 KiB.
 const HELD_MAX: Duration = Duration::from_millis(1);
-/// Chunks to copy before retrying zero-copy: 512 MiB.
+/// The number of chunks to send by copying before zero-copy is retried. They total 512 MiB.
 const PAUSE: u16 = 1024;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! The proactor: a dataplane worker's completion-based I/O interface. Methods queue operations on sockets, files and
-//! doorbells without a system call; [`Proactor::poll`] submits them and collects completions.
+//! doorbells without a system call; [`Proactor::turn`] submits them and collects completions.
 //!
 //! One thread owns a proactor with its buffers and descriptors. Operations refer to spans of buffers. Touching a buffer
 //! that the kernel is using panics, so safe code cannot race with the kernel. The backend is io_uring if the kernel
@@ -188,14 +188,14 @@ impl Proactor {
         self.table.pool.bytes(span)
     }
 
-    /// The bytes of a span of a large buffer, for another thread to read. Until it has dropped them, any write to that
-    /// buffer panics.
+    /// The bytes of a span of a large buffer, for another thread to read. Until that thread drops them, any write to
+    /// that buffer panics.
     pub fn share(&self, span: Span) -> SharedBytes {
         self.table.pool.share(span)
     }
 
-    /// The bytes of a span of a large buffer, for another thread to fill. Until it has dropped them, every other use of
-    /// that buffer panics.
+    /// The bytes of a span of a large buffer, for another thread to fill. Until that thread drops them, every other use
+    /// of that buffer panics.
     pub fn lend(&mut self, span: Span) -> LentBytes {
         self.table.pool.lend(span)
     }
@@ -229,7 +229,7 @@ impl Proactor {
     }
 
     /// Sends the whole span and completes when the kernel has taken all of it. Sends of one handle are done in order.
-    /// Panics while an operation writes the buffer; several may send from it.
+    /// Panics while an operation writes the buffer; several sends may share one buffer.
     pub fn send_all(&mut self, handle: Handle, span: Span, token: u64) {
         self.table.begin(Kind::SendAll, handle, 0, span, token);
     }
@@ -244,7 +244,7 @@ impl Proactor {
         self.table.begin(Kind::WriteAt, handle, offset, span, token);
     }
 
-    /// Makes a file durable (`fsync`), as far as its writes have completed. Completes with 0.
+    /// Makes the completed writes to a file durable (`fsync`). Completes with 0.
     pub fn sync(&mut self, handle: Handle, token: u64) {
         let nothing = Span { buffer: BufferId(0), start: 0, length: 0 };
         self.table.begin(Kind::Sync, handle, 0, nothing, token);
@@ -328,8 +328,8 @@ impl Proactor {
 
 impl Drop for Proactor {
     /// Cancels everything and waits a bounded time for the kernel to release the buffers. Memory that is still in use
-    /// then is leaked. Descriptors are removed first: the kernel tears a ring down tens of milliseconds later, and
-    /// peers of registered sockets would not see the close until then.
+    /// after that wait is leaked. Descriptors are removed first: the kernel tears a ring down tens of milliseconds
+    /// later, and peers of registered sockets would not see the close until then.
     fn drop(&mut self) {
         for handle in self.table.handles.all() {
             self.table.remove_handle(handle);

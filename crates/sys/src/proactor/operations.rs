@@ -100,7 +100,7 @@ impl Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) index: u32,
-    /// 28 bits, see `user_data`.
+    /// Only 28 bits are used; see `user_data`.
     pub(super) generation: u32,
 }
 

@@ -40,7 +40,7 @@ impl Pacer {
         if self.bytes_per_s == 0 {
             return;
         }
-        // A late write may catch up by at most `LATE_MAX`, so idle time builds up no larger burst.
+        // A late write may catch up by at most `LATE_MAX`, so that idle time cannot build up a larger burst.
         let from = match self.due {
             Some(due) if due + LATE_MAX > now => due,
             Some(_) => now - LATE_MAX,
@@ -54,7 +54,7 @@ impl Pacer {
 /// A backlogged stream writes at least this often, unless that would make writes smaller than [`WRITE_MIN`].
 const WRITES_PER_S: u64 = 500;
 const WRITE_MIN: u32 = 4096;
-/// A busy thread polls its streams much more often than this.
+/// The longest delay that a late write may make up for. A busy thread polls its streams much more often than this.
 const LATE_MAX: Duration = Duration::from_millis(10);
 
 #[cfg(all(test, not(loom)))]

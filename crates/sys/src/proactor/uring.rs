@@ -29,7 +29,7 @@ use crate::buffers::{Pool, Preference};
 pub(super) struct Uring {
     registered: Option<RegisteredRing>,
     ring: IoUring,
-    /// Slots under this number can be registered.
+    /// The size of the ring's file table. Only slots below this number can be registered.
     file_count: u32,
     buffers_registered: bool,
     streams: Streams,
@@ -285,7 +285,7 @@ fn handle_doorbell(table: &mut OpTable, index: u32, result: Result<u32, Errno>, 
 /// The kernel retries short sends itself and never raises SIGPIPE.
 const SEND_FLAGS: i32 = libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
 /// Maximum size of one MSG_WAITALL receive. The kernel hands a receive to an io-wq thread after 128 wakeups
-/// (APOLL_MAX_RETRY, io_uring/poll.c), and this size takes fewer Ethernet segments than that.
+/// (APOLL_MAX_RETRY, io_uring/poll.c), and this size needs fewer than 128 Ethernet segments.
 const RECEIVED_AT_ONCE_MAX: u32 = 128 << 10;
 /// Operations after which a descriptor counts as busy.
 const BUSY_USE_COUNT: u32 = 8;

@@ -29,7 +29,8 @@ pub struct Device {
     mtu: u16,
     requires_grh: bool,
     options: PathOptions,
-    /// It reported `IBV_EVENT_DEVICE_FATAL`. Both flags publish no other data, so their accesses are relaxed.
+    /// The device has reported `IBV_EVENT_DEVICE_FATAL`. Neither flag publishes other data, so both use relaxed
+    /// ordering.
     has_failed: AtomicBool,
     is_retired: AtomicBool,
 }
@@ -111,8 +112,8 @@ impl Device {
         self.mtu
     }
 
-    /// Whether new queue pairs should use it. The port is queried through this context: after a driver reload, sysfs
-    /// shows an active port of the same name, but the old context is dead.
+    /// Whether new queue pairs should use this device. The port is queried through this context: after a driver reload,
+    /// sysfs shows an active port of the same name, but the old context is dead.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         !self.is_retired() && sysfs::is_active(&self.port.device, self.port.port) && self.query_port().is_ok()
@@ -166,7 +167,8 @@ impl Device {
     }
 
     /// Reads the pending asynchronous events, and returns why the port is unusable, if it is. Another queue pair may
-    /// have read the event that mattered, so a fatal one is remembered and the port's state is checked too.
+    /// already have consumed the relevant event. Fatal events are therefore remembered, and the port's state is checked
+    /// too.
     pub(super) fn handle_device_events(&self) -> Option<String> {
         let mut event = ffi::AsyncEvent { element: std::ptr::null_mut(), kind: 0 };
         // SAFETY: the context is open, its events do not block, and the event is written during the call.
@@ -197,7 +199,7 @@ impl Device {
 
     fn query_port(&self) -> Result<ffi::PortAttributes, RdmaError> {
         let mut attributes = ffi::PortAttributes::default();
-        // SAFETY: the context is open, and the attributes have room for every version of theirs.
+        // SAFETY: the context is open, and the attributes struct is large enough for every version of the library.
         let failed =
             unsafe { (self.library.query_port)(self.context.as_ptr(), self.port.port, &raw mut attributes) };
         if failed != 0 {

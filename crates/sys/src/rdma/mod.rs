@@ -103,8 +103,8 @@ pub(crate) enum WorkCompletion {
     Broken(String),
 }
 
-/// The queue pair operations that a stream needs. [`pair`] implements them for real devices, and tests implement them
-/// in memory. Dropping the value stops all writes, so no device accesses the registered memory afterwards.
+/// The queue pair operations that a stream needs. [`queue_pair`] implements them for real devices, and tests implement
+/// them in memory. Dropping the value stops all writes, so no device accesses the registered memory afterwards.
 pub(crate) trait Verbs: Send {
     fn shape(&self) -> Shape;
 

@@ -1,5 +1,5 @@
 //! Creates, connects and destroys the verbs objects of a queue pair, including the slots that the peer writes into.
-//! [`super::device`] creates them and [`super::pair`] uses them.
+//! [`super::device`] creates them and [`super::queue_pair`] uses them.
 //!
 //! It uses basic completion queues, because the extended ones return stale completions on soft-RoCE.
 #![expect(unsafe_code, reason = "calls of libibverbs")]
@@ -315,7 +315,8 @@ pub(super) const SLOTS: u16 = 32;
 pub(super) const SLOT_BYTES: u32 = 64 * 1024;
 /// Maximum number of writes in flight, including credit messages.
 pub(super) const WRITES_MAX: u32 = 128;
-/// One request per slot, plus credit messages, which arrive at most once per quarter of the peer's slots.
+/// The number of receive requests: one per slot, plus some for credit messages. The peer sends at most one credit
+/// message for each quarter of its slots.
 pub(super) const RECEIVES: u32 = SLOTS as u32 + 16;
 /// Inline data limits to try, in order, because some devices refuse the first. Small frames (acknowledgements and
 /// credits, with their tags) are copied into the request, which saves the device a DMA read.

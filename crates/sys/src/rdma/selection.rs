@@ -16,7 +16,7 @@ pub struct PortRequest<'a> {
     pub port: u8,
     /// The NUMA nodes on which the workers run.
     pub memory_nodes: &'a [usize],
-    /// This node's address of the TCP connection to the peer, which shows the port that routing chose for it.
+    /// The local address of the TCP connection to the peer. It shows which port the routing table chose for that peer.
     pub local: Option<IpAddr>,
     /// The peer's queue pair, if it is already known.
     pub theirs: Option<&'a QueuePairInfo>,
@@ -51,7 +51,7 @@ impl PortRequest<'_> {
             return Err(format!("there is no RDMA device {device}; there are: {}", names.join(", ")));
         }
         let active = of_device.iter().filter(|port| port.is_active() && (number == 0 || port.port == number));
-        // `min_by_key` returns the first of equals.
+        // Among equal candidates, `min_by_key` returns the first.
         if let Some(best) = active.min_by_key(|port| Reverse(self.rank(port, ipoib_guid))) {
             return Ok(best);
         }

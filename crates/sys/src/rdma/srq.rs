@@ -89,7 +89,7 @@ impl SharedReceives {
 
 impl Drop for SharedReceives {
     fn drop(&mut self) {
-        // SAFETY: its pairs are gone, as each holds an Arc of it.
+        // SAFETY: all queue pairs that used this queue are gone, because each holds an `Arc` of it.
         let failed = unsafe { (self.device.library.destroy_shared)(self.queue.as_ptr()) };
         if failed != 0 {
             tracing::warn!(failed, "cannot destroy a shared receive queue");

@@ -1,4 +1,4 @@
-//! The client of the dataplane's [`PATHS_SOCKET`], for control and the command. Every call blocks.
+//! The client of the dataplane's [`PATHS_SOCKET`], used by control and the CLI. Every call blocks.
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -26,7 +26,7 @@ impl PathClient {
         Ok(Self(socket))
     }
 
-    /// The device and inode number that a path has for the dataplane, or the error that stat(2) gave it.
+    /// Returns the device and inode number of a path as the dataplane sees it, or the error of the dataplane's stat(2).
     ///
     /// # Errors
     /// The system's error if the dataplane does not respond.
@@ -39,7 +39,7 @@ impl PathClient {
         })
     }
 
-    /// Has the dataplane pin the local roots of a job.
+    /// Asks the dataplane to pin the local roots of a job.
     ///
     /// # Errors
     /// The system's error if the dataplane does not respond or cannot store the pins.

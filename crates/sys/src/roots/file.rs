@@ -1,5 +1,6 @@
-//! The files that a node keeps for a job in the `jobs` directory of its state directory: the pins, in the format of
-//! [`dwcp_abi::disk::PinRecord`], and the journal of `--backup-dir`.
+//! The files that a node stores for a job in the `jobs` subdirectory of its state directory. One holds the pins (the
+//! recorded identities of the job's roots) in the format of [`dwcp_abi::disk::PinRecord`]. The other is the journal of
+//! `--backup-dir`.
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -33,7 +34,7 @@ pub enum Storing {
 /// The pins of a job.
 #[derive(Debug)]
 pub struct Pinned {
-    /// One for each root, in order; none for a root that could not be examined yet.
+    /// One pin for each root, in order; `None` for a root that could not be examined yet.
     pub pins: Vec<Option<Pin>>,
     /// Whether the state directory holds all of them.
     pub stored: io::Result<()>,
@@ -71,8 +72,8 @@ impl JobFiles {
         self.directory.join(format!("{}.backups", self.stem))
     }
 
-    /// Returns the stored pins of these roots, and pins those roots that have none. If two threads or processes pin a
-    /// job at once, both get the pins of the first.
+    /// Returns the stored pins of these roots, and pins the roots that have no stored pin. If two threads or processes
+    /// pin a job concurrently, both get the pins that were stored first.
     ///
     /// # Errors
     /// The system's error if stored pins exist and cannot be read, or `InvalidData` if they are damaged.
@@ -81,7 +82,8 @@ impl JobFiles {
         let mut is_changed = false;
         let mut pin = |root: &JobRoot| {
             let pin = known.iter().flatten().find(|pin| pin.name == root.name);
-            // The job is about to create a removed destination again.
+            // If the destination was removed, discard its pin, because the job is about to create the destination
+            // again.
             let pin = pin.filter(|pin| root.role == Role::Source || !pin.is_removed(root, table));
             pin.cloned().or_else(|| Pin::take(root, table).inspect(|_| is_changed = true))
         };
@@ -113,7 +115,7 @@ impl JobFiles {
     /// Removes the pins.
     ///
     /// # Errors
-    /// The system's error; a file that does not exist is none.
+    /// The system's error. A missing file is not an error.
     pub fn remove_pins(&self) -> io::Result<()> {
         remove(&self.pins())
     }

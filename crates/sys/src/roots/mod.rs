@@ -1,5 +1,6 @@
-//! The identity of a job's sources and destination (its roots), so that a later attempt notices that a file system was
-//! unmounted or swapped. The dataplane pins and verifies roots; control pins them while no dataplane runs.
+//! Records (pins) the identity of a job's sources and destination (its roots), so that a later attempt notices if a
+//! file system was unmounted or swapped. The dataplane pins and verifies roots; control pins them while no dataplane
+//! runs.
 //!
 //! `st_dev` and mount IDs change with every remount, so a pin uses neither. It holds the type of the file system, its
 //! `f_fsid` or its server, the path from the root of that file system, and the inode number and birth time of the

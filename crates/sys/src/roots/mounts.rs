@@ -14,7 +14,7 @@ pub struct MountTable(Vec<Mount>);
 struct Mount {
     id: u64,
     parent: u64,
-    /// The directory of the file system that is mounted.
+    /// The directory, within the mounted file system, that appears at the mount point.
     root: PathBuf,
     point: PathBuf,
     fs_type: Vec<u8>,
@@ -44,7 +44,7 @@ impl MountTable {
     }
 
     /// The location of a canonical path on the mount with this ID. In a chroot the table may not list the mount; the
-    /// path then stands for itself.
+    /// path is then used unchanged.
     pub(super) fn locate(&self, mount_id: u64, path: &Path, fs_id: impl FnOnce() -> u64) -> Location {
         let mount = self.0.iter().find(|mount| mount.id == mount_id);
         match mount.and_then(|mount| Some((mount, path.strip_prefix(&mount.point).ok()?))) {

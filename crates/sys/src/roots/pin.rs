@@ -1,4 +1,5 @@
-//! The identity of one root: how it is taken, and how a later attempt compares it with what it finds.
+//! The pin of one root. This module records the root's identity, and lets a later attempt compare it with the root's
+//! current state.
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -12,7 +13,8 @@ use nix::sys::statvfs::fstatvfs;
 use super::mounts::{Location, MountTable};
 use super::root::{Anchor, JobRoot};
 
-/// A root as its job first found it. Of a file, or of a path that does not exist, the pin holds the nearest directory.
+/// A root as its job first found it. If the root is a file or does not exist, the pin identifies the nearest existing
+/// directory above it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
     pub(super) name: Vec<u8>,
@@ -49,14 +51,14 @@ pub enum Mismatch {
 pub struct MissingMount {
     /// The mount point, relative to the root.
     pub point: PathBuf,
-    /// It lay below another mount of the same root.
+    /// The missing mount was nested in another mount below the same root.
     pub is_nested: bool,
     /// The mount point's directory was removed, too.
     pub is_removed: bool,
 }
 
 impl Pin {
-    /// Takes the identity of a root; none if this process cannot examine it.
+    /// Records the identity of a root. Returns `None` if this process cannot examine the root.
     pub(super) fn take(root: &JobRoot, table: &MountTable) -> Option<Self> {
         let anchor = root.anchor(root.follows_last()).ok().filter(|anchor| !anchor.is_obscured)?;
         let location = locate(&anchor, table).ok()?;
@@ -70,7 +72,8 @@ impl Pin {
     }
 
     /// Compares the root with its pin, and returns the mounts that are missing below it. A directory that was removed
-    /// from the right file system is not a mismatch: a job fails on such a source and creates such a destination.
+    /// from the right file system is not a mismatch: the job fails if it is a source, and creates it again if it is the
+    /// destination.
     ///
     /// # Errors
     /// [`Mismatch`].
@@ -107,7 +110,8 @@ impl Pin {
     }
 
     fn find(&self, root: &JobRoot, table: &MountTable) -> Result<Anchor, Mismatch> {
-        // If the root was no directory, a link under its name may be what the job itself has delivered.
+        // If the root was not a directory, do not follow a symbolic link with its name, because the job itself may have
+        // created that link.
         let was_directory = self.depth == root.components().len();
         let anchor = root.anchor(root.follows_last() && was_directory)?;
         if locate(&anchor, table)? == self.location { Ok(anchor) } else { Err(Mismatch::Location) }
@@ -124,7 +128,7 @@ impl DirectoryId {
         Ok(Self { inode: metadata.ino(), birth_ns: birth.map_or(0, |birth| birth.as_nanos() as u64) })
     }
 
-    /// A kernel upgrade may start to report birth times, so an unknown one matches any.
+    /// A kernel upgrade may start to report birth times, so an unknown birth time matches any value.
     fn matches(self, other: Self) -> bool {
         self.inode == other.inode
             && (self.birth_ns == other.birth_ns || self.birth_ns.min(other.birth_ns) == 0)
@@ -136,5 +140,5 @@ fn locate(anchor: &Anchor, table: &MountTable) -> io::Result<Location> {
     Ok(table.locate(anchor.mount_id()?, &anchor.canonical, fs_id))
 }
 
-/// Most mounts that are pinned below one root.
+/// Maximum number of mounts that are pinned below one root.
 const MOUNTS_MAX: usize = 1024;

@@ -16,7 +16,7 @@ use nix::sys::stat::Mode;
 pub struct JobRoot {
     /// The path as the job names it.
     pub name: Vec<u8>,
-    /// The export that `path` is confined to; none for an absolute path of the local operator.
+    /// The export that `path` is confined to; `None` for an absolute path that the local operator gave.
     pub export: Option<Arc<dyn Confined>>,
     /// The path to resolve.
     pub path: Vec<u8>,
@@ -58,13 +58,14 @@ pub(super) struct Anchor {
 }
 
 impl JobRoot {
-    /// An absolute path of the local operator.
+    /// Creates a root from an absolute path that the local operator gave.
     #[must_use]
     pub fn local(path: &[u8], role: Role) -> Self {
         Self { name: path.to_vec(), export: None, path: path.to_vec(), role }
     }
 
-    /// The absolute path without symbolic links that the root has, or will have once it is created.
+    /// The root's absolute path with all symbolic links resolved. If the root does not exist yet, this is the path that
+    /// it will have.
     ///
     /// # Errors
     /// The system's error if the path cannot be examined.

@@ -131,8 +131,8 @@ impl Drop for Store {
     }
 }
 
-/// Duplicates descriptors to consecutive numbers starting at [`FIRST`]. All are first moved above that range, because a
-/// source may occupy another's target. Only the copies made by `dup2` survive `execve`.
+/// Duplicates descriptors to consecutive numbers starting at [`FIRST`]. All are first moved above that range, because
+/// one source may occupy the target number of another. Only the copies made by `dup2` survive `execve`.
 fn renumber(sources: &[RawFd], copies: &mut [RawFd]) -> io::Result<()> {
     let above = FIRST + sources.len() as RawFd;
     for (source, copy) in sources.iter().zip(copies.iter_mut()) {

@@ -34,8 +34,8 @@ pub fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(listener.into())
 }
 
-/// Calls `bind` with `address`. If that is `[::]`, and the host has no IPv6 or another program holds the port for IPv6
-/// only, calls it again with `0.0.0.0`.
+/// Calls `bind` with `address`. For `[::]`, it retries with `0.0.0.0` if the host has no IPv6, or if another process
+/// holds the port for IPv6 only.
 ///
 /// # Errors
 /// The error of the last call.

@@ -78,10 +78,10 @@ impl Topology {
         self.processors.iter().map(|processor| processor.physical).collect::<BTreeSet<_>>().len()
     }
 
-    /// Chooses CPUs for `workers` busy threads. With 0, chooses one per physical core except the first
-    /// `reserve_for_control`, and at least one. Unreserved physical cores are preferred, then the reserved ones (which
-    /// run kernel work and control), then SMT siblings. No CPU is chosen twice, so the result may be shorter than
-    /// requested.
+    /// Chooses CPUs for `workers` busy threads. If `workers` is 0, chooses one CPU on each physical core except the
+    /// first `reserve_for_control` cores, but at least one CPU. Unreserved physical cores are preferred, then the
+    /// reserved ones (which run kernel work and control), then SMT siblings. No CPU is chosen twice, so the result may
+    /// be shorter than requested.
     #[must_use]
     pub fn choose_cores(&self, workers: usize, reserve_for_control: usize) -> Vec<usize> {
         let reserved = self.reserved(reserve_for_control);

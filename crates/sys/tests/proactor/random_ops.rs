@@ -73,7 +73,7 @@ impl Scenario<'_> {
         }
     }
 
-    /// Starts something in a small buffer that is idle; a busy one would be misuse.
+    /// Starts an operation on an idle small buffer. Using a busy buffer would panic.
     fn start(&mut self, handle: Handle) {
         let Some(buffer) = self.rig.idle_buffer() else { return self.rig.settle() };
         let span = Span { buffer, start: 0, length: 1 + self.pick(SMALL_BYTES as usize) as u32 };

@@ -75,7 +75,7 @@ fn bulk_between_two_proactors(rig: &mut Rig) {
     peer.join().expect("peer");
 }
 
-/// Several sends and receptions at once, far more than the socket's buffers hold: nothing interleaves.
+/// Several concurrent sends and receives carry far more than the socket's buffers hold. Their data must not interleave.
 fn operations_of_a_stream_keep_their_order(rig: &mut Rig) {
     let (left, right) = tcp_pair();
     let (left, right) = (rig.add(left), rig.add(right));

@@ -47,8 +47,9 @@ impl Core {
     }
 
     /// How long a batch stays open after its first transaction. Under load, the full delay yields fewer, larger
-    /// batches. An idle replica waits only for the rest of the client's burst. Commands are not urgent, and at the
-    /// start of an epoch the peers may not have entered it yet, so both get the full delay.
+    /// batches. An idle replica waits only for the rest of the client's burst. Replica commands get the full delay
+    /// because they are not urgent. So do the first batches of an epoch, because the peers may not have entered that
+    /// epoch yet.
     fn delay_of(&self, first: TransactionId) -> Time {
         let is_alone = self.mempool.own.is_empty() && self.ledger.position() > 0 && !first.is_command();
         if is_alone { self.config.batch_delay / 8 } else { self.config.batch_delay }
@@ -112,9 +113,9 @@ impl Core {
     }
 
     /// Detects that this replica was restored from a stale backup. A replica persists each of its batches before
-    /// sending it, so if it sees one of its own certified batches and does not know it, its records are out of date.
-    /// Its later votes are then lost too, and it recovers as if it had lost all records. Detection requires submitted
-    /// batches, so drivers submit a transaction periodically.
+    /// sending it. A certified batch of its own that it does not know therefore proves that its records are out of
+    /// date. Its later votes are then lost too, and it recovers as if it had lost all records. Detection requires
+    /// submitted batches, so drivers submit a transaction periodically.
     pub(crate) fn detect_stale_restore(&mut self, name: &BatchId) {
         let is_forgotten = name.author == self.config.me && name.sequence > self.mempool.last_own;
         if is_forgotten && !self.lost && !mutant!(self, CopyUnnoticed) {

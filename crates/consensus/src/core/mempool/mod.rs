@@ -2,7 +2,7 @@
 //! committee, and a quorum acknowledges storing it. Only the batch's ID and that certificate are ordered, so ordering
 //! never waits for payload.
 //!
-//! Protocols take certified batches from the mempool, which releases them after execution. [`own`] creates this
+//! Protocols take certified batches from the mempool, which releases them after execution. [`batcher`] creates this
 //! replica's batches, and [`payloads`] stores and fetches payloads.
 mod batcher;
 mod payloads;
@@ -280,8 +280,8 @@ impl Core {
         self.mempool.unproposed.iter().any(|key| self.is_own_to_propose(*key, is_inactive))
     }
 
-    /// Takes up to `count` unproposed batches: this replica's, and old ones from inactive authors. An active author's
-    /// batches are left to it, because duplicate proposals of late batches would delay them further.
+    /// Takes up to `count` unproposed batches: this replica's own batches, and old batches of inactive authors. An
+    /// active author proposes its batches itself, because duplicate proposals would delay late batches further.
     pub(crate) fn take_own_unproposed(
         &mut self,
         count: usize,

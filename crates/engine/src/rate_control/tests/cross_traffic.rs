@@ -201,7 +201,7 @@ fn cross_traffic_share_follows_the_fairness_policy() {
         assert!(aggressive[1] < fair[1] - 0.1 && aggressive[0] > 0.8, "{name}");
         // The link stays fully used.
         assert!([background, fair, aggressive].iter().all(|[ours, theirs]| ours + theirs > 0.9), "{name}");
-        // The criterion of the next test is able to fail.
+        // This shows that the criterion of the next test can fail.
         assert!(aggressive[1] < share_against_cubic(scenario) * 0.9, "{name}");
     }
 }

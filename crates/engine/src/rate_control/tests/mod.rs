@@ -15,7 +15,7 @@ struct Link {
     queue_bytes: f64,
     /// Number of lanes that share the rate. Slow lanes delay ACKs by up to 40 ms; 0 disables this.
     lanes: f64,
-    /// The residue of slow handshakes in the kernel's smoothed RTT.
+    /// The extra delay that slow handshakes have left in the kernel's smoothed RTT.
     remembered_ns: f64,
     /// Queueing delay caused by other flows.
     others_ns: f64,

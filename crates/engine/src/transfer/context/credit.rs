@@ -54,7 +54,7 @@ impl Context {
         self.send_task_return(lane, &sequence.to_le_bytes());
     }
 
-    /// Returns a task whose storage is stalled. The lane must take deferrals.
+    /// Returns a task whose storage is stalled. The peer on this lane must support deferrals.
     pub(crate) fn defer(&mut self, lane: LaneRef, sequence: u64) {
         let mut payload = [DEFERRED; 9];
         payload[..8].copy_from_slice(&sequence.to_le_bytes());

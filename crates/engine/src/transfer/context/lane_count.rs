@@ -52,8 +52,8 @@ impl Context {
         let used = (most * here).div_ceil(everywhere).max(1);
         let lanes = state.lanes.clone();
         let is_late = |&id: &LaneId| self.lanes.get(id).is_some_and(|lane| lane.late);
-        // If all active lanes are late, use the standby lanes too. They start with a small window, but are better than
-        // none.
+        // If all active lanes are late, use the standby lanes too. They start with a small congestion window, but at
+        // least they can send.
         let used = if lanes.iter().take(used).all(is_late) { here } else { used };
         for (rank, id) in lanes.into_iter().enumerate() {
             let Some(lane) = self.lanes.get_mut(id) else { continue };

@@ -66,8 +66,8 @@ impl Context {
         None
     }
 
-    /// Sends a frame on a lane of this worker, or returns `None` if there is none. A frame from another worker is then
-    /// dropped, because two workers with closing lanes would otherwise forward it to each other forever.
+    /// Sends a frame on a lane of this worker, or returns `None` if there is none. In that case, a frame from another
+    /// worker is dropped. Otherwise two workers with closing lanes would forward it to each other forever.
     pub(crate) fn send_here(&mut self, peer: PeerId, frame: &[u8]) -> Option<LaneRef> {
         let state = self.peers.get(peer)?;
         let count = state.lanes.len().max(1);

@@ -1,8 +1,8 @@
 //! Graceful close of a lane whose TLS key is nearly used up. It uses only frames that every version understands.
 //!
-//! The lane takes no more tasks and waits until the peer has acknowledged those it sent. It then stops storing incoming
-//! tasks, acknowledges those it has stored, and sends `Close`; the peer closes the connection. The peer retransmits
-//! only tasks that were never written, so no file has to be verified by a second read.
+//! The lane takes no more tasks and waits until the peer has acknowledged the tasks already sent. This side then stops
+//! storing incoming tasks, acknowledges the stored ones, and sends `Close`; the peer closes the connection. The peer
+//! retransmits only tasks that were never written, so no file has to be verified by a second read.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{Close, ErrorCode, FrameKind};
 

@@ -124,8 +124,8 @@ impl Context {
         self.peers.get(peer).is_some_and(|peer| peer.lanes.iter().any(has_outbox_space))
     }
 
-    /// Small frames are not acknowledged, so lanes that were used are pinged while a job is active. If no pong arrives,
-    /// the frames that may be lost are retransmitted on other lanes.
+    /// Small frames are not acknowledged, so while a job is active, each lane that has sent something is pinged. If no
+    /// pong arrives, the frames that may be lost are retransmitted on other lanes.
     pub(crate) fn ping_lanes(&mut self, peer: PeerId) {
         let Some(state) = self.peers.get(peer) else { return };
         let timeout =

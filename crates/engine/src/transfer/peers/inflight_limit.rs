@@ -2,9 +2,9 @@
 //!
 //! A lane sends its tasks in order, so a high-priority job must wait for those already queued: at 2 Mbit/s, three
 //! chunks on each of sixteen lanes take a minute and a half. The bytes queued on a worker's lanes are therefore limited
-//! to one bandwidth-delay product, plus what the path carries in half a second or in one RTT, whichever is longer.
-//! Chunks are split into pieces small enough for every lane to get one. Paths that drain whole chunks quickly have no
-//! limit.
+//! to one bandwidth-delay product plus a margin. The margin is what the path carries in half a second or in one RTT,
+//! whichever is longer. Chunks are split into pieces small enough for every lane to get one. Paths that drain whole
+//! chunks quickly have no limit.
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
 use crate::io::Time;

@@ -100,14 +100,15 @@ impl PeerTable {
         self.peers.get(&peer).is_some_and(|peer| peer.has_left && peer.total_lanes() == 0)
     }
 
-    /// The number of lanes among which the last work is divided. It is 0 on a short path, since an extra round trip is
-    /// free there.
+    /// The number of lanes that share the last part of a job's work. It is 0 on a short path, because an extra round
+    /// trip costs almost nothing there.
     pub(super) fn lanes_that_share(&self, peer: PeerId) -> u64 {
         let Some(state) = self.peers.get(&peer) else { return 0 };
         state.target_lanes.map_or(0, |target_lanes| u64::from(target_lanes.min(state.total_lanes())))
     }
 
-    /// The number of a job's packs to send before the receiver replies: as many as the path carries in that time.
+    /// The number of a job's packs to send before the receiver replies: as many as the path carries until the reply
+    /// arrives.
     pub(super) fn speculative_packs_max(&self, peer: PeerId) -> u64 {
         let packs = self.speculative_window(peer) / u64::from(CHUNK_BYTES);
         (EARLY_PACKS_MIN + packs).min(EARLY_PACKS_MAX)
@@ -146,7 +147,7 @@ pub(super) struct Peer {
     pub(super) latency: LatencyEstimator,
     /// The same for a full pack, which is acknowledged only once it is durable.
     pub(super) pack_latency: LatencyEstimator,
-    /// The send time of the most recently sent task that has been acknowledged.
+    /// The latest send time among the acknowledged tasks.
     pub(super) newest_acked_at: Time,
     /// Computing deltas for this peer is worthwhile.
     pub(super) deltas: bool,

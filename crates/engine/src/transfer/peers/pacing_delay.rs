@@ -11,7 +11,8 @@ pub(crate) struct PacingDelay {
 }
 
 impl PacingDelay {
-    /// Applies a new lane rate. A shorter delay applies only once the tasks queued at the old rate have had their time.
+    /// Applies a new lane rate. A shorter delay takes effect only after the tasks queued at the old rate have had time
+    /// to be sent.
     pub(crate) fn set_rate(&mut self, bytes_per_s: Option<u64>, now: Time) {
         let longest = bytes_per_s.map_or(0, |rate| TASKS_BYTES * NS_PER_S / rate.max(1));
         if longest >= self.longest || now.saturating_sub(self.since) > self.longest {
@@ -20,7 +21,7 @@ impl PacingDelay {
     }
 }
 
-/// One task, the task ahead of it in the socket, and one more as a margin.
+/// The bytes that the delay allows for: one task, the task ahead of it in the socket, and one more as a margin.
 const TASKS_BYTES: u64 = 3 * CHUNK_BYTES as u64;
 const NS_PER_S: Time = 1_000_000_000;
 

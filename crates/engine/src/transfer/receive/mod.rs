@@ -20,7 +20,7 @@ use signatures::SignatureReply;
 /// The state of everything that this worker receives.
 #[derive(Debug)]
 pub(super) struct ReceiveSide {
-    /// Jobs whose home this is.
+    /// The jobs whose home is this worker.
     jobs: BTreeMap<JobKey, ReceiveJob>,
     /// The write targets of incoming objects, for jobs of any home worker.
     targets: BTreeMap<(JobKey, u64), Target>,
@@ -56,7 +56,7 @@ impl ReceiveSide {
         self.buffers.free()
     }
 
-    /// Jobs whose home this is, or for which this worker receives chunks. A job may occur more than once.
+    /// Jobs whose home is this worker, or for which it receives chunks. A job may occur more than once.
     pub(super) fn active_jobs(&self) -> impl Iterator<Item = JobKey> {
         self.jobs.keys().chain(self.targets.keys().map(|(job, _)| job)).copied()
     }

@@ -122,8 +122,8 @@ impl ReceiveSide {
         self.jobs.get_mut(&job).filter(|receive| receive.attempt == attempt)
     }
 
-    /// One more worker has finished its writes of the object. The commit waits for all workers, so that a late
-    /// duplicate chunk cannot be written into a verified file.
+    /// Records that one more worker has finished its writes of the object. The commit waits for all workers, so that a
+    /// late duplicate chunk cannot be written into a verified file.
     pub(crate) fn object_drained(&mut self, cx: &mut Context, job: JobKey, attempt: u32, object: u64) {
         let workers = cx.config.workers;
         let state = self.receive_of(job, attempt).and_then(|receive| receive.objects.get_mut(&object));
@@ -189,8 +189,8 @@ impl ReceiveSide {
             return self.resend_object_done(cx, job, end.object);
         }
         let Some(state) = receive.objects.get_mut(&end.object) else {
-            // The frame is speculative and the target is not open yet. If it cannot be stored, the sender retransmits
-            // it.
+            // The frame is speculative and the target is not open yet. If there is no space to store the frame, the
+            // sender retransmits it.
             if receive.ends.len() < ENDS_MAX {
                 receive.ends.insert(end.object, end);
             }

@@ -68,7 +68,8 @@ impl ReceiveSide {
             return target.attempt < head.attempt;
         }
         if !cx.config.is_home(job) {
-            // Only the home worker can tell, because the job may have restarted with the same ID.
+            // Only the home worker knows whether the chunk is still needed, because the job may have restarted with the
+            // same ID.
             return true;
         }
         match self.jobs.get(&job) {

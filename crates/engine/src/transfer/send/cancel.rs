@@ -1,9 +1,9 @@
 //! Cancellation of jobs by the operator.
 //!
-//! A receiver removes the partial files of previous attempts only if it knows the job when the abort arrives. A later
-//! attempt is therefore opened first, without sending data, and then aborted. If there is no lane to a receiver that
-//! had accepted the job, it may or may not still know the job. The attempt is then interrupted, and control starts
-//! another one that is cancelled in this way.
+//! A receiver removes the partial files of previous attempts only if it knows the job when the abort arrives. To cancel
+//! a retried job, the sender therefore opens the attempt without sending data, and then aborts it. If the receiver had
+//! accepted the job but has no lane now, the sender cannot tell whether the receiver still knows the job. The attempt
+//! is then interrupted, and control starts another one that is cancelled in this way.
 use alloc::string::String;
 use alloc::vec::Vec;
 

@@ -19,7 +19,8 @@ pub(super) struct DelegatedJob {
 }
 
 impl SendSide {
-    /// Hands off work for which this worker has no lane: a home announces it, and a carrier returns it.
+    /// Hands off work for which this worker has no lane: a home worker announces the work to the other workers, and a
+    /// carrier returns it to the home worker.
     pub(super) fn pass_on(&mut self, cx: &mut Context, job: JobKey) {
         if cx.config.is_home(job) {
             self.announce_work(cx, job);

@@ -3,7 +3,7 @@
 //! This is start-time fair queueing (P. Goyal, H. Vin, H. Cheng, SIGCOMM 1996). Virtual time counts bytes divided by
 //! weight. A job's next task starts at the finish tag of its last one, and the earliest start tag goes first. An idle
 //! job accumulates no credit. Each worker schedules its own lanes. A rate-limited job is sent only by its home worker,
-//! if that has lanes, so that one token bucket enforces the limit.
+//! if that worker has lanes, so that one token bucket enforces the limit.
 use alloc::collections::{BTreeMap, VecDeque};
 
 use dwcp_abi::wire::{CHUNK_BYTES, JobShare};
@@ -107,7 +107,7 @@ impl FairQueue {
         self.jobs.get(&job).is_some_and(|entry| entry.share.bytes_per_s > 0)
     }
 
-    /// The receiver has deferred a task of this job: only probes are sent from here on.
+    /// Handles the receiver's deferral of a task. From now on, the job sends only single tasks as probes.
     pub(super) fn start_probing(&mut self, job: JobKey, now: Time) {
         if let Some(entry) = self.jobs.get_mut(&job) {
             entry.probe.get_or_insert(ProbeTimer::new(now));
@@ -183,11 +183,12 @@ impl FairQueueEntry {
             return now;
         }
         let earned = u128::from(now - self.counted) * u128::from(rate) / NS_PER_S;
-        // The bucket holds only enough to compensate for a worker that runs late.
+        // The bucket holds only enough tokens to compensate for a worker that wakes up late.
         let most = (rate / BURST_DIVISOR).max(1) as i64;
         if earned > 0 {
             self.allowance = self.allowance.saturating_add(i64::try_from(earned).unwrap_or(most)).min(most);
-            // Advance only by the time of the whole bytes earned. Otherwise frequent calls would lose the fractions.
+            // Advance the refill time only by the time that the earned whole bytes took. Otherwise frequent calls would
+            // lose the fractional bytes.
             self.counted += (earned * NS_PER_S / u128::from(rate)) as Time;
         }
         let missing = u128::from((-self.allowance).max(0).unsigned_abs());

@@ -114,7 +114,7 @@ impl SendSide {
             None => {}
         }
         if let Err(limit) = cx.jobs.admit(job, &cx.peers) {
-            // `Draining` lets the job wait; after several `Busy` it would fail.
+            // Refuse with `Draining`, which makes the job wait. Several `Busy` refusals would make it fail.
             let refusal = JobAbort { code: ErrorCode::Draining, text: limit.as_bytes() };
             return cx.send_frame(AttemptId { job, attempt }, FrameKind::JobAbort, &refusal);
         }
@@ -245,8 +245,8 @@ impl SendSide {
         self.end_with(cx, job, outcome, text, done.changes.to_vec());
     }
 
-    /// A job's unacknowledged bytes, and the part of them that duplicates hedged packs. `JobDone` can overtake the
-    /// acknowledgements on other lanes.
+    /// A job's unacknowledged bytes, and how many of them belong to second copies of hedged packs. `JobDone` can
+    /// overtake the acknowledgements on other lanes.
     fn unacknowledged_of(&self, cx: &Context, job: JobKey) -> (u64, u64) {
         let (mut bytes, mut again) = (0u64, 0u64);
         let mut hedged = self.hedged_packs.clone();

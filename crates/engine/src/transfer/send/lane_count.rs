@@ -80,9 +80,9 @@ impl SendSide {
     }
 
     /// Sends the first frame on a lane. A new connection may send ten segments, doubling each RTT (RFC 6928, RFC 5681).
-    /// While a large job waits for the receiver's first reply, the ping is padded to that size, so that the job's
-    /// chunks find a doubled window. The first lane is never padded, because it carries the frames that the job waits
-    /// for.
+    /// While a large job waits for the receiver's first reply, this ping is padded to fill the initial window. The
+    /// window has then doubled by the time the job's chunks are sent. The first lane is never padded, because it
+    /// carries the frames that the job waits for.
     pub(crate) fn send_first_ping(&mut self, cx: &mut Context, id: LaneId) {
         let Some(peer) = cx.lanes.get_mut(id).filter(|lane| !lane.standby).map(|lane| lane.peer) else {
             return cx.ping(id);

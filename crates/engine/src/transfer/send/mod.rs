@@ -29,9 +29,9 @@ pub use rate_cap::{BURST_BYTES_PER_S, LONG_RTT_NS};
 /// The state of everything that this worker sends.
 #[derive(Debug)]
 pub(super) struct SendSide {
-    /// Jobs whose home this is.
+    /// The jobs whose home is this worker.
     jobs: BTreeMap<JobKey, SendJob>,
-    /// Jobs with another home that this worker carries chunks for.
+    /// Jobs of other home workers for which this worker sends chunks.
     delegated: BTreeMap<JobKey, DelegatedJob>,
     /// Packs that are hedged on two lanes, and whether one copy has been acknowledged.
     hedged_packs: BTreeMap<PackId, bool>,
@@ -71,7 +71,7 @@ impl SendSide {
         self.buffers.free()
     }
 
-    /// Jobs whose home this is, or for which this worker sends chunks.
+    /// Jobs whose home is this worker, or for which it sends chunks.
     pub(super) fn active_jobs(&self) -> impl Iterator<Item = JobKey> {
         self.jobs.keys().chain(self.delegated.keys()).copied()
     }

@@ -213,8 +213,8 @@ impl SendSide {
             Ok(hash) => {
                 let new = state.read.insert(offset, offset + length);
                 if new > 0 && new < length {
-                    // A repeated read never covers more than the first one, unless the peer requested data that it does
-                    // not need.
+                    // A repeated read covers more than the first read only if the peer requested data that it does not
+                    // need.
                     return self.abandon_object(cx, job, object, ErrorCode::Protocol);
                 }
                 if new > 0 {

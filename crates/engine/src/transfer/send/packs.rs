@@ -19,7 +19,8 @@ use crate::transfer::task::{FullPack, PackTotals};
 #[derive(Debug, Clone, Copy)]
 struct PackContent {
     entries: u64,
-    /// The entries that are not complete when the pack is unpacked, or are counted elsewhere.
+    /// The number of entries that do not count as done when the pack is unpacked, because they are still incomplete or
+    /// are counted elsewhere.
     announced: u64,
     bytes: u64,
     weight: u64,
@@ -206,5 +207,6 @@ impl SendSide {
     }
 }
 
-/// Packs that a job may have regardless of the other jobs. Each acknowledgement lets it try to fill another.
+/// The number of packs that a job may have, whatever the other jobs hold. After each acknowledgement, the job tries to
+/// fill another pack.
 const PACKS_RESERVED: u32 = 4;

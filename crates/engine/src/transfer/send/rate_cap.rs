@@ -3,8 +3,8 @@
 //! On a short path, Linux sends bursts of up to 128 KiB regardless of the pacing rate, and then pauses to meet that
 //! rate. A higher rate does not shorten a pause that has begun, and applies only after the next burst
 //! (`tcp_tso_autosize`, `tcp_update_skb_after_send`). Many lanes that share a low limit would pause for seconds and
-//! appear stalled. Only as many lanes carry tasks as can each send one burst per 100 ms, and a delay that the lane's
-//! rate explains does not count as late.
+//! appear stalled. The number of active lanes is therefore limited so that each can send one burst per 100 ms. A task
+//! does not count as late if the lane's rate explains its delay.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::JobShare;
@@ -107,7 +107,7 @@ fn lanes_for_rate(bytes_per_s: u64) -> u16 {
 
 /// The rate at which one kernel burst takes 100 ms.
 pub const BURST_BYTES_PER_S: u64 = 10 * 128 * 1024;
-/// The RTT in nanoseconds from which a path counts as long. A local network has a fifth of it.
+/// The RTT in nanoseconds from which a path counts as long. The RTT of a local network is about a fifth of this.
 pub const LONG_RTT_NS: Time = 1_000_000;
 
 #[cfg(test)]

@@ -109,9 +109,9 @@ impl SendSide {
         true
     }
 
-    /// Picks the eligible job with the earliest start tag, if the in-flight limit admits its next task. No other job
-    /// may overtake one that waits for that limit, or a low-weight job would starve. Jobs without work leave the run
-    /// queue, and carriers request more.
+    /// Picks the eligible job with the earliest start tag, if the in-flight limit admits its next task. A job that
+    /// waits for that limit must not be overtaken, because a low-weight job would otherwise starve. Jobs without work
+    /// leave the run queue, and carriers request more.
     fn next_job_with_work(&mut self, cx: &mut Context, peer: PeerId) -> Option<JobKey> {
         let (mut position, mut first) = (0, None);
         while let Some(job) = self.fair_queue.runnable_at(peer, position) {

@@ -1,6 +1,6 @@
-//! Exchanges the signature of a baseline that the sender does not have. The sender requests it, the receiver computes
-//! it from its file, and it returns in small frames as fast as the lanes accept them. Only the drivers interpret its
-//! content. The object's chunks wait for it, with a timeout.
+//! Exchanges the signature of a baseline that the sender does not have. The sender requests the signature. The receiver
+//! computes it from its file, and sends it in small frames as fast as the lanes accept them. Only the drivers interpret
+//! its content. The object's chunks wait for it, with a timeout.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{FrameKind, SignatureRequest};
@@ -46,7 +46,7 @@ impl SendSide {
         }
     }
 
-    /// Sends the objects whose signature request has timed out without a signature.
+    /// Gives up on signature requests that have timed out, and sends their objects without a signature.
     pub(super) fn expire_signature_requests(&mut self, cx: &mut Context, job: JobKey) {
         let (now, timeout) = (cx.now, cx.config.timeout / TIMEOUT_DIVISOR);
         let Some(send) = self.jobs.get(&job) else { return };
@@ -67,8 +67,8 @@ impl SendSide {
 /// The signature timeout is the peer timeout divided by this, plus the time to read the object or the receiver's
 /// baseline, which may consist of several files.
 const TIMEOUT_DIVISOR: Time = 2;
-/// The baseline counts up to this multiple of the object's size. Beyond that, sending the object is faster than
-/// waiting.
+/// The timeout allows for reading a baseline of at most this multiple of the object's size. With a larger baseline,
+/// sending the object is faster than waiting.
 const BASELINE_RATIO_MAX: u64 = 8;
 /// Assumed read time per byte in nanoseconds: 200 MB/s, like a slow disk.
 const READ_NS: Time = 5;

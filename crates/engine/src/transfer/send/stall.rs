@@ -4,9 +4,9 @@
 //!
 //! A lane gets no more tasks if its oldest one is overdue and a later task to the same peer has been acknowledged. If
 //! nothing else remains to be sent, its chunks and packs are also sent on another lane (a hedged send), and the first
-//! copy to arrive counts. A lane that is far behind is closed, and its work moves to the others. A task that has
-//! arrived, as later pongs show, but is not stored yet does not count against its lane, because a disk may take
-//! minutes.
+//! copy to arrive counts. A lane that is far behind is closed, and its work moves to the others. If a later pong shows
+//! that a task has arrived, the task does not count against its lane even while it is unacknowledged, because the
+//! peer's disk may take minutes to store it.
 use alloc::vec::Vec;
 
 use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, PIECE_BYTES};
@@ -80,7 +80,7 @@ impl SendSide {
     }
 
     /// Sends pings after the last frame on a long path. TCP detects the loss of a final segment from the segments that
-    /// follow it. Without any, it waits two RTTs plus 200 ms (Linux, `tcp_schedule_loss_probe`).
+    /// follow it. If none follow, it waits two RTTs plus 200 ms (Linux, `tcp_schedule_loss_probe`).
     pub(crate) fn send_tail_pings(&mut self, cx: &mut Context) {
         let is_long = |(peer, state): (PeerId, &Peer)| state.target_lanes.is_some().then_some(peer);
         for peer in cx.peers.iter().filter_map(is_long).collect::<Vec<_>>() {
@@ -113,7 +113,8 @@ impl SendSide {
         let Some(state) = cx.peers.get(peer) else { return };
         let (now, newest_acked_at, lanes, mut changed) =
             (cx.now, state.newest_acked_at, state.lanes.clone(), false);
-        // If one lane carries everything, no later task can overtake it. On a long path it may just be slow.
+        // If one lane carries all tasks, no later task can be acknowledged first, so the timeout alone decides. This
+        // applies only to short paths, because a lane on a long path may just be slow.
         let is_short = state.target_lanes.is_none();
         let carrying = lanes.iter().filter(|&&id| cx.lanes.is_active(id)).count();
         let tail = tail || lanes.len() == 1 || (is_short && carrying == 1);
@@ -209,8 +210,8 @@ fn is_pack(cx: &Context, task: TaskId) -> bool {
     matches!(cx.tasks.get(task.0), Some(Task::Pack { .. }))
 }
 
-/// A lane is closed if other lanes have delivered tasks sent this many lateness thresholds later, and at least
-/// `BEHIND_MIN` later.
+/// A lane is closed if other lanes have delivered tasks that were sent much later than its own. The gap must be this
+/// multiple of the lateness threshold, and at least `BEHIND_MIN`.
 const BEHIND_TIMES: Time = 4;
 const BEHIND_MIN: Time = 3_000_000_000;
 

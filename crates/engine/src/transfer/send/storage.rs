@@ -74,7 +74,8 @@ impl SendSide {
         }
     }
 
-    /// Frees the lanes that wait for reads of stalled jobs. A piece that is read after all is scheduled again.
+    /// Frees the lanes that wait for reads of stalled jobs. If such a read completes later, its piece is scheduled
+    /// again.
     fn detach_stalled_reads(&mut self, cx: &mut Context) {
         while let Some(lane) = self.detach_stalled_read(cx) {
             if let Some(state) = cx.lanes.resolve(lane) {

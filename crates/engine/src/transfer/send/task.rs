@@ -282,8 +282,8 @@ impl SendSide {
         self.pump(cx, peer);
     }
 
-    /// The peer returns a task: it has no file yet for a speculative chunk, lacks the pages that a delta repeats, or
-    /// defers the task because its storage is stalled.
+    /// Handles a task that the peer returns. The peer has no file yet for a speculative chunk, or lacks the pages that
+    /// a delta references, or defers the task because its storage is stalled.
     pub(crate) fn task_returned(&mut self, cx: &mut Context, id: LaneId, payload: &[u8]) {
         let sequence = payload.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
         let Some(lane) = cx.lanes.get_mut(id) else { return };

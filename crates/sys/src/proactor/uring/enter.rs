@@ -1,5 +1,5 @@
-//! `io_uring_enter` with a time-out and a registered ring descriptor, which the io-uring crate cannot combine with
-//! owning the ring.
+//! Calls `io_uring_enter` with a timeout and a registered ring descriptor. The io-uring crate cannot do that while it
+//! owns the ring.
 #![expect(unsafe_code, reason = "raw system calls")]
 
 use std::os::fd::RawFd;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
-/// Submits `submit_count` entries, runs deferred work and waits for one completion: not at all without `sleep`, without
-/// limit for `Duration::MAX`.
+/// Submits `submit_count` entries, runs deferred work, and waits up to `sleep` for one completion. `None` means no
+/// wait, and `Duration::MAX` means no time limit.
 pub(super) fn enter(
     ring: RawFd,
     registered: Option<&RegisteredRing>,
