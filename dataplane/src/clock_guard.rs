@@ -1,7 +1,7 @@
 //! Decides when leftover files count as abandoned. File ages depend on the wall clock, which can jump by years if a
-//! machine has no RTC battery or the time is set manually. Nothing therefore expires for an hour after start-up, or for
-//! a week after a jump; by then, files from before the jump are also old by the monotonic clock. Receiving jobs consult
-//! this before they remove the leftovers of other jobs.
+//! machine has no RTC battery or the time is set manually. Therefore nothing expires in the first hour after start-up,
+//! or in the week after a jump. After that week, files from before the jump are old by the monotonic clock too.
+//! Receiving jobs consult this before they remove the leftovers of other jobs.
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 

@@ -90,7 +90,7 @@ impl FileTable {
         self.lock().entries.get(&split_id(id).0.0)?.previous_version.clone()
     }
 
-    /// The file itself, whose pages its deltas may repeat; none for a part of a stream.
+    /// The descriptor of the file itself, from which its deltas may copy earlier pages. `None` for a part of a stream.
     pub fn descriptor(&self, id: FileId) -> Option<Arc<OwnedFd>> {
         let state = self.lock();
         state.entries.get(&id.0).filter(|_| split_id(id).0 == id).map(|entry| Arc::clone(&entry.file.fd))

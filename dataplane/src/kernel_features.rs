@@ -288,7 +288,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 const UNLOAD_DELAY_MIN: Duration = Duration::from_secs(2);
 /// Maximum time to wait for idle connections to get their rates back.
 const UNLOAD_DELAY_MAX: Duration = Duration::from_secs(600);
-/// The systemd unit's bind mount, because the user dwcp cannot traverse the real path; then the real path.
+/// Candidate directories for pins. The first is the systemd unit's bind mount, which exists because the user dwcp
+/// cannot traverse the real path. The second is the real path.
 const PINS_ROOTS: [&str; 2] = ["/run/dwcp-bpf", "/sys/fs/bpf/dwcp"];
 
 #[cfg(test)]

@@ -72,8 +72,8 @@ impl Listeners {
         Ok(listener)
     }
 
-    /// An inherited listener with another address can hold the port, for example `0.0.0.0` against `[::]`. It is
-    /// closed.
+    /// Binds a new listener. An inherited listener with another address may hold the port, for example `0.0.0.0` if
+    /// `[::]` is requested. Such a listener is closed.
     fn bind(
         &self,
         address: SocketAddr,
@@ -122,7 +122,8 @@ impl Listeners {
     }
 }
 
-/// The service manager closes its copy a moment later, which would hold the port until then.
+/// Frees a listener's port immediately. The service manager closes its copy of the socket only a moment later, and that
+/// copy would hold the port until then.
 fn free_port(socket: BorrowedFd<'_>) {
     // This fails only if the socket is no longer listening.
     let _ = shutdown(socket.as_raw_fd(), Shutdown::Both);

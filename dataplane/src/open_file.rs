@@ -67,7 +67,7 @@ impl OpenFile {
         let kind = stat.map(|stat| SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits()));
         let system = fstatfs(&*fd).map(|system| system.filesystem_type());
         let medium = match (kind, system) {
-            // The file system of a device is that of its name.
+            // For a block device, the file system type describes only the device node, so it is ignored.
             (Some(SFlag::S_IFBLK), _) => Medium::Local,
             (Some(SFlag::S_IFREG), Ok(TMPFS_MAGIC | HUGETLBFS_MAGIC)) => Medium::Memory,
             (

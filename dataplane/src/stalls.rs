@@ -1,6 +1,6 @@
-//! Which storage is stalled, for the node's health. Workers report the jobs whose chunks wait for storage. Job threads
-//! are watched by their CPU time, which tells one that is blocked from one that has much to do. The main thread
-//! publishes the list to control.
+//! Tracks which storage is stalled, for the node's health report. Workers report the jobs whose chunks wait for
+//! storage. The CPU time of job threads is monitored, because it distinguishes a blocked thread from a busy one. The
+//! main thread publishes the list to control.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,14 +41,14 @@ struct WatchedThread {
     last_progress: Instant,
 }
 
-/// Has a job's thread watched until this is dropped.
+/// A job's thread is monitored until this value is dropped.
 #[derive(Debug)]
 pub struct ThreadWatch {
     is_busy: Arc<AtomicBool>,
 }
 
 impl ThreadWatch {
-    /// Runs a wait that is not for storage.
+    /// Runs a wait that is not caused by storage, and so does not count as a stall.
     pub fn idle<T>(&self, wait: impl FnOnce() -> T) -> T {
         // Relaxed: the flag guards no data, and a late value costs one sample.
         self.is_busy.store(false, Ordering::Relaxed);

@@ -19,7 +19,8 @@ pub struct Search {
     source: Option<Arc<OwnedFd>>,
     /// The self-match index and the ranges encoded so far, or `None` if chunks must not depend on each other.
     repeats: Option<(Repeats, RangeSet)>,
-    /// Consecutive chunks that gained nothing from decompression. The next field counts the chunks to skip as a result.
+    /// The number of consecutive chunks that gained nothing from decompression. It determines how many chunks are
+    /// skipped before the next try (the next field).
     failed_unpacks: u32,
     chunks_to_skip: u32,
 }
@@ -97,8 +98,9 @@ impl Search {
         unpacked.or(found)
     }
 
-    /// Records a chunk, and disables self-matching if it was encoded before. Such a chunk was lost or could not wait
-    /// for its dependencies, and later chunks would have to wait for it.
+    /// Records a chunk, and disables self-matching if the chunk was encoded before. A chunk is encoded again if it was
+    /// lost or if it could not wait for the chunks that it copies from. Later chunks that copied from it would have to
+    /// wait for it.
     fn note(&mut self, offset: u64, length: u64) {
         if let Some((_, coded)) = &mut self.repeats
             && (coded.insert(offset, offset + length) < length || coded.fragments() > FRAGMENTS_MAX)

@@ -52,8 +52,8 @@ impl FileBaseline {
         (!parts.is_empty()).then(|| Self { parts, held: compound(&held) })
     }
 
-    /// Makes reads fail once the file is modified. A write-only peer knows only the old content; otherwise it could
-    /// confirm guesses about the new content by checking whether its deltas decode.
+    /// Makes reads fail once the file is modified. A write-only peer knows only the old content. If reads continued, it
+    /// could confirm guesses about the new content by checking whether its deltas decode.
     #[must_use]
     pub fn while_unmodified(mut self, seen: FileStamp) -> Self {
         self.parts.iter_mut().for_each(|part| part.seen = Some(seen));

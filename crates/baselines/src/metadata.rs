@@ -1,6 +1,6 @@
-//! Metadata files of stored versions ([`VersionMetadata`]), one per version and named by its content ID. The file's
-//! mtime is the version's last use. If the version is stored as a delta, the delta follows the note in the same file.
-//! Used only by [`super::store`].
+//! Metadata files of stored versions, one per version and named by its content ID. Each file holds a note, which is an
+//! encoded [`VersionMetadata`]. The file's mtime is the version's last use. If the version is stored as a delta, the
+//! delta follows the note in the same file. Used only by [`super::store`].
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;

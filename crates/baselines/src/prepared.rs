@@ -138,8 +138,8 @@ fn samples(plain: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 const SAMPLES: usize = 4;
 
-/// Counts the chunk's samples that match the baseline at the expected offset. In disk images and databases most data
-/// stays in place, and frequent data such as zeros is poor evidence for any other offset.
+/// Counts the chunk's samples that match the baseline at the expected offset. In disk images and databases, most data
+/// stays in place. Data that occurs often, such as zeros, is poor evidence that the chunk has moved.
 fn samples_at(baseline: &FileBaseline, place: u64, plain: &[u8]) -> usize {
     let step = (plain.len() / SAMPLES).max(1);
     let mut there = [0; SAMPLE_BYTES];

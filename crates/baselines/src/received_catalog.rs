@@ -5,8 +5,8 @@
 //! The catalog is saved in the state directory when a job ends, and is only a hint. A file is reopened only if it is in
 //! an export that the peer may read or the peer itself sent it, and it is hashed again unless it is unmodified.
 //!
-//! A write-only peer must learn nothing about files that others wrote, even identical bytes under the same name. Its
-//! own files are therefore identified by inode, which also survives a rename.
+//! A write-only peer must learn nothing about files that others wrote, even identical bytes under the same name. The
+//! files that the peer itself sent are therefore identified by inode, which also survives a rename.
 mod entry;
 
 use std::collections::{HashSet, VecDeque};
@@ -64,7 +64,7 @@ pub enum MatchKind {
 const FILES_MAX: usize = 4096;
 /// Longest path that is recorded, in bytes.
 const PATH_BYTES_MAX: usize = 1024;
-/// A candidate found by name must differ in size by less than this factor.
+/// The sizes of the incoming file and of a candidate found by name must differ by less than this factor.
 const SERIES_SIZE_FACTOR: u64 = 2;
 /// Candidates per file. Several are needed because some may be unreadable or deleted.
 const CANDIDATES_MAX: usize = 4;

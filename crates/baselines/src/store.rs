@@ -199,8 +199,9 @@ impl Store {
             return Ok(None);
         }
         let file = File::open(self.path(held.content)).inspect_err(|error| {
-            // A version briefly has no file while it is being stored or converted to a delta. If it was recorded as
-            // full throughout, another process deleted it; it is stored again the next time it is sent.
+            // A version briefly has no file while it is being stored or converted to a delta. If the version was
+            // recorded as full the whole time, another process has deleted its file. The version is then stored again
+            // the next time it is sent.
             let is_gone = error.kind() == io::ErrorKind::NotFound && was_whole == Some(true);
             if is_gone && self.is_whole(held.content) == Some(true) {
                 self.remove(held.content);

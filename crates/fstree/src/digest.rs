@@ -33,8 +33,8 @@ impl DigestKind {
         }
     }
 
-    /// Whether `digest` matches a pack's entries. If `of_all`, the CRC-32C of digest and entries together, is known,
-    /// the entries are not read again.
+    /// Whether `digest` matches a pack's entries. `of_all` is the CRC-32C of the digest and the entries together. If it
+    /// is given, the entries are not read again.
     #[must_use]
     pub fn is_of_pack(self, digest: &[u8; PACK_DIGEST_BYTES], entries: &[u8], of_all: Option<u32>) -> bool {
         let found = match (self, of_all) {

@@ -146,7 +146,7 @@ impl Encoder {
     }
 
     /// Like [`Self::encode_delta`], but the block may also reference earlier parts of its `own` object. The decoder
-    /// must have those first ([`crate::Known::before`]).
+    /// must have those first ([`crate::Resolver::before`]).
     ///
     /// # Errors
     /// As [`Self::encode`].

@@ -350,7 +350,8 @@ impl Versions {
         (superseded, older)
     }
 
-    /// Versions that were stored within the interval after the previous retained one, and have since been superseded.
+    /// Versions that were stored less than [`VersionRules::interval`] after the previous retained version, and have
+    /// since been superseded.
     fn superseded(&self, versions: &[&VersionRecord]) -> Vec<(Duration, ContentId)> {
         let [first, between @ .., _newest] = versions else { return Vec::new() };
         let (mut superseded, mut before) = (Vec::new(), first.kept_at);

@@ -189,8 +189,8 @@ fn add<'a>(steps: &mut Vec<Step<'a>>, literal: &'a [u8], start: usize, copied: u
     }
 }
 
-/// The block size. A change costs about one block, which is compressed, while checksums are not. For one or two
-/// changes, the total is smallest near the square root of twelve times the length.
+/// The block size. Each change costs about one block of compressed data, and each block costs one uncompressed
+/// checksum. For one or two changes, the total is smallest near the square root of twelve times the length.
 fn block_bytes(length: usize) -> usize {
     (12 * length).isqrt().max(BLOCK_BYTES_MIN)
 }

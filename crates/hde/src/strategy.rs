@@ -34,8 +34,8 @@ impl PathEstimate {
     }
 
     /// Whether unpacking archives for deltas is worthwhile. Only a known limit is reliable, because unpacking makes the
-    /// path app-limited, so that it looks slow. Until a limit is known, a long path that has not proved fast gets a
-    /// small allowance, of which `unpacked_bytes` are used.
+    /// path app-limited, so that it looks slow. Until a limit is known, a small number of bytes may be unpacked on a
+    /// long path that has not proved fast. `unpacked_bytes` is the number unpacked so far.
     #[must_use]
     pub fn unpacking_is_worthwhile(self, unpacked_bytes: usize) -> bool {
         let may_be_slow = self.is_long && self.bytes_per_s.is_none_or(|rate| rate < UNPACKED_BYTES_PER_S);
@@ -50,9 +50,9 @@ impl PathEstimate {
     }
 }
 
-/// The per-worker rate from which compression is not tried: half of one core's best encoding speed (measured on version
-/// pairs and single objects: LZ4 750 MB/s, Snappy 736, Zstandard level 1 640). Closer to its own speed, a codec gains
-/// little, and only on very compressible data.
+/// Compression is not tried at or above this per-worker rate. It is half of one core's best encoding speed (measured on
+/// version pairs and single objects: LZ4 750 MB/s, Snappy 736 MB/s, Zstandard 640 MB/s at level 1). On a path that is
+/// closer to the codec's own speed, the codec gains little, and only on very compressible data.
 const fn rate_cutoff(choice: Choice) -> u64 {
     match choice.codec() {
         BlockCodec::Lz4 | BlockCodec::Snappy | BlockCodec::Zstd => 370_000_000,

@@ -54,7 +54,8 @@ fn decode(block: &[u8], baseline: &[u8], before: Option<&[u8]>) -> Result<Vec<u8
     Decoder::new(limits()).decode_with(block, CHUNK as u32, &resolver, &mut plain).map(|_| plain)
 }
 
-/// New records, the baseline, and half of each again, with the records reordered.
+/// An object in four parts: new records, the baseline, half of the records in reverse order, and half a chunk of the
+/// baseline.
 fn object(baseline: &[u8]) -> Vec<u8> {
     let new = noise(CHUNK, 2);
     let again: Vec<u8> = new[..CHUNK / 2].chunks(256).rev().flatten().copied().collect();

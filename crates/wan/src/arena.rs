@@ -109,7 +109,7 @@ mod tests {
                 assert!(waiting.len() > 4, "full with {} packets", waiting.len());
             }
             while waiting.len() > 12 {
-                // The second oldest first.
+                // Release the second oldest packet before the oldest.
                 for place in [1, 0] {
                     let (id, mark) = waiting.remove(place).unwrap();
                     assert!(arena.packet(id).1[..1_000].iter().all(|&byte| byte == mark));

@@ -30,7 +30,8 @@ pub(super) enum Hook {
 }
 
 impl Hook {
-    /// In the order of attaching. Each is attached first, so the guard ends up ahead of the classifier.
+    /// The hooks in the order in which they are attached. Each is inserted at the head of its chain, so the guard runs
+    /// before the classifier.
     pub(super) const ALL: [Self; 3] = [Self::Ingress, Self::Egress, Self::Guard];
 
     pub(super) fn program(self) -> &'static str {
@@ -326,7 +327,8 @@ fn attach(ebpf: &mut Ebpf, hook: Hook, target: Target<'_>, pins: Option<&Pins>) 
     }
     let pin = pins.map(|pins| pins.link(&hook.pin_name(index)));
     let earlier = pin.as_ref().and_then(|pin| PinnedLink::from_pin(pin).ok()).map(FdLink::from);
-    // A link cannot be moved. One that runs after other programs is replaced by a new one, which then takes its pin.
+    // A link cannot be moved within its chain. If other programs run before the earlier link, a new link replaces it
+    // and takes over its pin.
     let earlier = earlier.filter(|earlier| !is_preceded(earlier, hook, index, pins));
     // Replacing the program of an earlier link leaves no packet uncounted or unpaced.
     let taken = earlier.and_then(|earlier| match take_over(program, earlier) {
@@ -376,7 +378,7 @@ fn attach_filter(
     Ok(program.take_link(id)?)
 }
 
-/// Whether anything but the previous process's guard runs before one of its pinned links.
+/// Whether another program runs before a link that the previous process pinned. That process's guard does not count.
 fn is_preceded(link: &FdLink, hook: Hook, index: u32, pins: Option<&Pins>) -> bool {
     let program_of = |link: &FdLink| link.info().ok().map(|info| info.program_id());
     let guard = pins.and_then(|pins| PinnedLink::from_pin(pins.link(&Hook::Guard.pin_name(index))).ok());

@@ -27,7 +27,8 @@ pub(super) fn describe_programs(interface: &str, side: Side, ids: &[u32]) -> Vec
     ids.iter().filter_map(describe).collect()
 }
 
-/// Describes the filters with a lower priority than `priority`, except for those at the priorities in `own`.
+/// Describes the filters that run before `priority` (they have lower values), except for those at the priorities in
+/// `own`.
 pub(super) fn filters_before(index: u32, side: Side, priority: u16, own: &[u16]) -> io::Result<Vec<String>> {
     let earlier = filters(index, side)?.into_iter().filter(|filter| filter.priority < priority);
     let foreign = earlier.filter(|filter| !own.contains(&filter.priority));

@@ -199,8 +199,8 @@ impl EventLoop {
         tracing::debug!(remote = %attempt.remote, "handshake timed out");
     }
 
-    /// Reports early that the peer does not respond, since another process may hold the listener of a dead dataplane.
-    /// The handshake continues, because a dataplane that is starting responds eventually.
+    /// Reports before the timeout that the peer does not respond. This happens if its dataplane is dead and another
+    /// process holds the listener. The handshake continues, because a dataplane that is starting responds eventually.
     fn report_silence(&mut self, id: u64, mut attempt: Attempt) {
         let Attempt { remote, origin, phase, .. } = &mut attempt;
         if let (Origin::Dialled(dial), Phase::Handshake { handshake, silent, .. }) = (origin, phase)

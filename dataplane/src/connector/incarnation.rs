@@ -142,7 +142,8 @@ impl Latest {
         superseded
     }
 
-    /// Whether the process is presumed dead. The grace period is no longer than the time for which it was connected.
+    /// Whether the process is presumed dead. That requires a grace period without lanes: [`RECONNECT_GRACE`], or the
+    /// time for which the process was connected if that is shorter.
     fn is_gone(&self, now: Instant) -> bool {
         let last_lane_closed = *self.last_lane_closed.lock().unwrap_or_else(PoisonError::into_inner);
         let grace = RECONNECT_GRACE.min(last_lane_closed.saturating_duration_since(self.since));
@@ -167,8 +168,8 @@ impl Drop for Incarnation {
 
 /// Superseded instances remembered per peer.
 const SUPERSEDED_MAX: usize = 16;
-/// A running peer that lost its lanes reconnects within this time. Its replacement may dial a few seconds after that,
-/// and tunnel clients wait for 30 s.
+/// A running peer that lost its lanes reconnects within this time. A process that replaces the peer may need this time
+/// plus a few seconds to connect. That must be less than the 30 s for which tunnel clients wait.
 const RECONNECT_GRACE: Duration = Duration::from_secs(15);
 /// A superseded process that reconnects this often is still running.
 const CLONE_REFUSALS: u32 = 3;

@@ -2,9 +2,9 @@
 //! handshake with pinned fingerprints, then the DWCP handshake, and hands over the socket, the secrets and the
 //! negotiated parameters.
 //!
-//! One thread ([`turn`]) does this for the whole node, so workers never wait for a handshake. It does not carry frames,
-//! choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number and
-//! duration of incomplete handshakes are bounded.
+//! One thread ([`event_loop`]) does this for the whole node, so workers never wait for a handshake. It does not carry
+//! frames, choose workers or retry: it reports each established lane and failed dial to the [`LaneSink`]. The number
+//! and duration of incomplete handshakes are bounded.
 mod accept;
 mod completion;
 mod config;
@@ -85,7 +85,8 @@ pub struct ConnectorLimits {
     pub accepting_per_source_max: usize,
     /// Incomplete outgoing handshakes. Further dials are queued.
     pub dialling_max: usize,
-    /// Incomplete outgoing handshakes per peer. Above the peer's `accepting_per_source_max`, it would reject some.
+    /// Incomplete outgoing handshakes per peer. If this exceeded the peer's `accepting_per_source_max`, the peer would
+    /// reject some of them.
     pub dialling_per_peer_max: usize,
     /// Queued dial requests. Further requests fail.
     pub queued_dials_max: usize,

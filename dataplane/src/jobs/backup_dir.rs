@@ -41,7 +41,8 @@ impl BackupRequest<'_> {
                 self.refused("it is the destination or contains it; choose a directory inside or next to it")
             );
         }
-        // Backups would take on the access rules of the export that they land in. A symbolic link may lead into one.
+        // Backups must not land in another export, whose access rules would then apply to them. A symbolic link may
+        // lead into such an export.
         let config = node.config();
         let mut exports =
             config.exports.iter().flat_map(|export| self.canonical_if_nested(&config, &export.path));

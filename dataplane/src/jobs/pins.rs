@@ -1,8 +1,10 @@
-//! Keeps an attempt away from roots that are not the ones its job pinned ([`dwcp_sys::roots`]). An unmounted source
-//! looks like an empty directory, and `--delete` would mirror that; an unmounted destination fills the wrong disk.
+//! Stops an attempt if its sources or destination are no longer the ones that its job pinned, that is, whose identity
+//! it recorded ([`dwcp_sys::roots`]). An unmounted source looks like an empty directory, and `--delete` would mirror
+//! that; an unmounted destination fills the wrong disk.
 //!
-//! Each node pins its own end. Control removes the files of local jobs. The files of a peer's job may be needed after
-//! the job has ended here, because the peer retries it if the last message is lost; [`super::job_files`] prunes those.
+//! Each node pins its own side of the job. Control removes the pin files of local jobs. The pin files of a peer's job
+//! may be needed after the job has ended here, because the peer retries it if the last message is lost;
+//! [`super::job_files`] prunes them later.
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -155,7 +157,7 @@ pub(super) fn pin(
     pinned
 }
 
-/// A destination as a root that the job calls `name`.
+/// Describes a destination as a [`JobRoot`] with this `name`.
 pub(super) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refusal> {
     match root {
         Root::Local { destination } => Ok(JobRoot::local(destination, Role::Destination)),
@@ -179,8 +181,8 @@ fn source_root(index: usize, source: &Source) -> JobRoot {
     }
 }
 
-/// [`ErrorCode::Draining`] makes the job's owner retry without blaming the peer, and the receiver keep its partial
-/// files.
+/// The refusal for a root that has changed. With [`ErrorCode::Draining`], the job's owner retries without counting a
+/// failure of the peer, and the receiver keeps its partial files.
 fn changed(root: &JobRoot, why: &str) -> Refusal {
     let name = Escaped(&root.name);
     (

@@ -1,5 +1,5 @@
 //! The thread of a job that receives a stream. It writes the parts to one file, or delivers them in order to a client
-//! process. Trees are handled by [`super::receiving`].
+//! process. Trees are handled by [`super::tree_receiver`].
 //!
 //! A partial file survives an interrupted attempt. The sender keeps every part that is not yet durable, and the
 //! receiver reads back and verifies the existing data before it trusts it.

@@ -26,11 +26,11 @@ use crate::shared::{Attempt, Inbox, ScanCommand, SharedState, TreeReply};
 use dwcp_baselines::{PreparedBaseline, RemoteSignature, SignatureAssembler, SignatureProgress};
 use dwcp_fstree::{DigestKind, Source, StreamedVersion};
 
-/// Starts the thread of a job that sends a program's output or the file that a peer fetches, or gives a running thread
-/// its next attempt. The thread opens the file and answers `ScannerOpened` first.
+/// Starts the thread of a job that sends a client's data or the file that a peer fetches. If the job's thread is still
+/// running, passes it the next attempt instead. The thread opens the file, and its first reply is `ScannerOpened`.
 ///
 /// # Errors
-/// If the system gives no thread.
+/// Fails if the thread cannot be spawned.
 pub fn start_stream_sender(
     node: &Arc<SharedState>,
     worker: u16,
@@ -82,7 +82,7 @@ pub fn start_stream_sender(
     Ok(SendTree { serial, commands })
 }
 
-/// Opens the file that a peer fetches, or the spool for a local program.
+/// Opens the file that a peer fetches, or the spool for a local client.
 fn open(
     node: &SharedState,
     job: JobKey,

@@ -102,7 +102,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
 
 /// Opens the receiver, and returns whether the peer may read the destination.
 fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
-    // A fetch must ask for owners to get file capabilities, as it must to get set-user-ID bits.
+    // A fetch gets file capabilities only if it also preserves owners. The same rule applies to set-user-ID bits.
     let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
     let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
     let name = name.clone();
@@ -115,7 +115,8 @@ fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refus
         // The local operator requested this transfer.
         Destination::Local(destination) => (Root::Local { destination }, true, true),
     };
-    // Whether the limit is exceeded would tell the peer, without changing anything, if a name matches its patterns.
+    // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
+    // the test would change nothing at the destination.
     if !may_read && tree.options.max_delete.is_some() && !tree.filters.is_empty() {
         let text = "a write-only export does not accept --max-delete together with --include or --exclude";
         return Err((ErrorCode::Forbidden, text.to_owned()));

@@ -92,7 +92,7 @@ pub(super) fn limit(reason: Reason) -> PathLimit {
 
 /// A limit counts as binding once this fraction of it is used.
 const BINDING_FRACTION: f64 = 0.8;
-/// Above this rate, the next loss comes before a window of a few hundred segments has recovered.
+/// Above this loss rate, the next loss comes before a window of a few hundred segments has recovered.
 const LOSSY_MILLIONTHS: u32 = 500;
 
 #[cfg(test)]

@@ -40,8 +40,9 @@ pub(super) fn each_lane(total: u64, claims: impl Iterator<Item = Claim> + Clone)
 }
 
 /// The initial rate of an idle lane in bytes per second, while `sending` of the `established` lanes are busy. The
-/// kernel delays the packets after the first burst by this rate, even if it changes soon after. A lane that an equal
-/// share would stall therefore gets more, but at most the share that it would have among the busy lanes.
+/// kernel uses this rate to schedule the packets after the first burst, even if the rate changes soon after. If an
+/// equal share is so low that it would stall the lane, the lane gets more, but at most the share that it would have
+/// among the busy lanes.
 pub(super) fn first_rate(total: u64, sending: u64, established: u64) -> u64 {
     let busy_share = total / (sending + 1);
     (total / established.max(1)).max(busy_share.min(BURST_BYTES_PER_S))

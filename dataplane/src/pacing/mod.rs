@@ -206,7 +206,8 @@ const BULK_MIN_DIVISOR: u64 = 10;
 const STALE: Duration = Duration::from_secs(2);
 /// Minimum time between status reports for one path.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Report a path as silent after this long without delivery. The first bytes over a satellite link take half of it.
+/// Report a path as silent after this long without delivery. The first bytes over a satellite link take half of this
+/// time.
 const SILENCE: Duration = Duration::from_secs(2);
 
 impl Path {
@@ -378,7 +379,8 @@ impl Path {
     fn decision(&self, share: &Share) -> PacingDecision {
         let RateDecision { rate_bytes_per_s, lanes, congestion, .. } = self.control.decision();
         let busy = self.lanes.values().map(|lanes| u64::from(lanes.busy)).sum::<u64>().max(1);
-        // Share unused by window-limited lanes goes to the others, which get at most twice their equal share.
+        // The rate that window-limited lanes cannot use goes to the other lanes, which get at most twice their equal
+        // share.
         let spare: u64 = self.lanes.values().map(|lanes| u64::from(lanes.spare_thousandths)).sum();
         let used = 1000 * busy - spare.min(500 * busy);
         let paced = rate_bytes_per_s.map(|rate| (rate.saturating_mul(1000) / used).max(1));

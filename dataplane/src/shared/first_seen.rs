@@ -1,7 +1,7 @@
 //! Records when this node first saw each job that it receives, as the mtime of an empty file in the state directory.
 //!
-//! A later attempt skips a file of equal size and mtime only if it was committed after that time, and so by this job.
-//! An older file may be equal by chance, and is replaced.
+//! A later attempt skips a file of equal size and mtime only if the file was committed after that time, which means
+//! that this job wrote it. An older file may match by chance, so it is replaced.
 //!
 //! A second file records that a patch for a small file failed to apply, after which small files are sent in full. A
 //! third carries the change counts from one attempt to the next.

@@ -9,8 +9,8 @@ use crate::runtime_config::Refusal;
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 #[derive(Debug)]
 pub enum ScanCommand {
-    /// Fill the buffer `buffer` with the next pack. With `compare`, deltas are worthwhile: large files are compared
-    /// with those sent earlier, and small files with the receiver's checksums.
+    /// Fill `buffer` with the next pack. `compare` is set if deltas are worthwhile. Large files are then compared with
+    /// those sent earlier, and small files with the receiver's checksums.
     Fill { buffer: Vec<u8>, compare: bool },
     /// Fill the next pack of final directory metadata.
     FillDirMetadata(Vec<u8>),

@@ -302,7 +302,9 @@ const INBOUND_BYTES: usize = 128 * 1024;
 const PLAIN_BYTES: usize = FRAME_BYTES_MAX + BODY_MAX;
 const READS_PER_ITERATION: usize = 8;
 const SENDS_PER_ITERATION: usize = 8;
-/// A few megabytes, because an exhausted flow-control window drains the socket without the network being faster.
+/// The number of sends for which the network still counts as the bottleneck after the socket was full. They amount to a
+/// few megabytes, because the socket also drains if a flow-control window is exhausted, which does not mean that the
+/// network is faster.
 const BACKPRESSURE_SENDS: u16 = 64;
 /// Urgent frames cannot overtake data that is already queued in the kernel.
 const UNSENT_BYTES: u32 = 64 * 1024;

@@ -1,4 +1,4 @@
-//! Paces tunnel lanes to the configured rate limits, which they share with bulk traffic ([`crate::paths`]). Called by
+//! Paces tunnel lanes to the configured rate limits, which they share with bulk traffic ([`crate::pacing`]). Called by
 //! the tunnel thread between batches.
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -45,8 +45,9 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// `number` comes from [`Poller`](super::poller::Poller), whose counter also advances with each connection. A peer
-    /// that is removed and added again thus does not reuse connection numbers that the other side still knows.
+    /// `number` comes from [`Poller`](super::poller::Poller), whose counter also advances with each connection. If a
+    /// peer is removed and added again, this node therefore does not reuse connection numbers that the peer still
+    /// knows.
     pub(super) fn new(name: PeerName, number: u64, now: Instant) -> Self {
         Self {
             name,

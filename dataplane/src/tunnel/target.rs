@@ -115,7 +115,7 @@ impl Target {
             self.until = now + share;
             match socket::start_connect(address, &options(address)) {
                 Ok(stream) => {
-                    // Closing the socket before it is attached must reset the connection.
+                    // If the socket is closed before it is attached, the target must see a reset.
                     reset_on_close(&stream);
                     return Ok(self.stream.insert(stream));
                 }

@@ -187,7 +187,8 @@ impl Worker {
             Inbox::Tree { serial, reply } => jobs.on_reply(cx, files, serial, reply),
             Inbox::Lane(ready) => {
                 let Some(lane) = lanes.add(cx, *ready) else { return };
-                // The lane has revealed the peer's features. Refuse jobs before the engine can use it for them.
+                // The lane has revealed the peer's features. Refuse the jobs that the peer does not support before the
+                // engine can use the lane for them.
                 jobs.refuse_unsupported(cx, lane.peer);
                 lanes.start(cx, codec.policy_mut(), &lane);
             }
@@ -244,8 +245,8 @@ impl Worker {
         }
     }
 
-    /// Applies a new configuration's codecs, rates, lane counts and exports. A job waits for an unreachable peer for
-    /// the connect timeout.
+    /// Applies a new configuration's codecs, rates, lane counts and exports. The connect timeout also sets how long a
+    /// job waits for an unreachable peer.
     fn apply_config(&mut self) {
         let (cx, Parts { lanes, codec, jobs, .. }) = (&mut self.cx, &mut self.parts);
         if cx.node.config_generation() == self.config_generation {

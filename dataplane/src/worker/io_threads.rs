@@ -60,13 +60,13 @@ pub(super) enum Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ThreadId(u64);
 
-/// Operations that may wait behind each other; the numbers are devices.
+/// A class of operations that may wait behind each other. The numbers are device numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Queue {
     Reads(u64),
     Writes(u64),
     Closes(u64),
-    /// Its callers bound these, and each gets a thread.
+    /// Each of these operations gets its own thread. The callers limit their number.
     Exclusive,
 }
 

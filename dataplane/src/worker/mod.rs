@@ -217,7 +217,7 @@ fn buffer_limit_warning(share_bytes: u64, workers: u16) -> Option<String> {
 const LARGE_MIN: u64 = 16;
 const LARGE_MAX: u64 = 1024;
 /// Limit on unacknowledged packs of all jobs, at up to 512 KiB each. They wait for a lane, an RTT and the receiver's
-/// disk. Half as many fill 1 Gbit/s at 100 ms only if the disk never lags.
+/// disk. With half this limit, packs would fill 1 Gbit/s at an RTT of 100 ms only if the disk never lagged.
 const PACKS_MAX: u32 = 64;
 /// Limit on a job's announced and unfinished objects. Each is an open file on both sides.
 const OBJECTS_MAX: u32 = 128;

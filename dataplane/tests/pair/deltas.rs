@@ -235,7 +235,8 @@ fn concatenated_files_are_sent_as_a_delta() {
     assert_eq!(fixture.undecodable_chunks(), 0);
 }
 
-/// The log's new name holds an older log at the receiver, and its old name starts a new one.
+/// At the receiver, the rotated log's new name belongs to an older log. At the sender, a new log starts under its old
+/// name.
 #[test]
 fn of_a_rotated_log_only_its_last_lines_are_sent() {
     let mut fixture = Fixture::new(CLEAR);

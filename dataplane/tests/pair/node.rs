@@ -1,5 +1,5 @@
 //! A dataplane process, with the test acting as its control: it attaches, sends the configuration, and may detach and
-//! reattach. Commands are in [`super::orders`] and events in [`super::events`].
+//! reattach. Commands are in [`super::commands`] and events in [`super::events`].
 use std::collections::HashMap;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};

@@ -129,7 +129,7 @@ fn safeguards_are_refused_for_a_peer_without_the_feature_bit() {
     sender.filters = vec![0; 10];
     Safeguards { max_delete: 3, backup_dir: b"" }.encode(&mut sender.filters).unwrap();
     sender.tree = TreeOptions::DELETE.with(TreeOptions::SAFEGUARDS, true);
-    // The peer never responds to a job. The second one finds its lanes up.
+    // The peer never responds to a job. For the second job, the lanes are already established.
     for job in [1, 2] {
         sender.send(job, &[&sender.export()], "data");
         sender.end_of(job).assert_outcome(Outcome::Failed, &["--max-delete", "upgrade the peer"]);

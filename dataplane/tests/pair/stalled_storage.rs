@@ -136,7 +136,7 @@ impl Fixture {
         assert_eq!(&echoed, b"ping");
     }
 
-    /// The workers run, and the tunnel and another transfer between the same nodes work.
+    /// Asserts that the workers still run, and that the tunnel and another transfer between the same nodes work.
     fn assert_unaffected(&mut self) {
         self.near.refresh_stats();
         self.far.refresh_stats();
@@ -148,7 +148,7 @@ impl Fixture {
         assert_same(&source, &self.far.export().join("other"));
     }
 
-    /// A job ends well in its first attempt, and no stall is reported any more.
+    /// Asserts that a job succeeds in its first attempt, and that no stall is reported any more.
     fn assert_recovers(&mut self, job: u64) {
         let end = self.near.end_of(job);
         end.assert_done();

@@ -196,7 +196,7 @@ fn a_stream_survives_the_loss_of_its_lanes() {
     program.write_all(&[0; 4]).unwrap();
     let end = sender.end_of(1);
     end.assert_done();
-    // Nothing counts as resent if the rest had already taken other lanes before these failed.
+    // The resent count may be 0, if the remaining data had moved to other lanes before these lanes failed.
     let resent = end.counts.bytes_resent;
     sender.until("the figures tell of it", |sender| sender.counter(WorkerCounter::BytesResent) >= resent);
     assert!(fs::read(receiver.export().join("stream")).unwrap() == data);

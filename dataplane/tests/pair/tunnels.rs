@@ -283,7 +283,7 @@ pub(crate) fn late_echo() -> String {
 
 #[test]
 fn half_close_and_reset_are_forwarded() {
-    // A half close that became a close would lose the answer.
+    // If the half-close became a full close, the reply would be lost.
     let target = late_echo();
     let fixture = Fixture::new(CLEAR, &target, true);
     exchange(fixture.connect(), 100_000, 3);
@@ -492,7 +492,7 @@ fn idle_readers_block_no_others_and_use_little_memory() {
         count += read;
     }
     assert_eq!(count, 64 << 20);
-    // 20 windows of 64 KiB, which had no reason to grow far, and the buffers of two dataplanes.
+    // The bound allows for 20 windows of 64 KiB, which should not have grown much, and for the dataplane's buffers.
     let most = fixture.near.resident_most().max(fixture.far.resident_most());
     assert!(most < 220 << 20, "{} MiB", most >> 20);
 }

@@ -2,10 +2,10 @@
 //! codec to exploit what they have in common.
 //!
 //! A worker looks up a dictionary when it compresses a small pack ([`Dictionaries::suited`]). If the pack's key
-//! ([`kind`]) has no recent dictionary, the pack becomes a sample for the training thread ([`learner`]). Dictionaries
-//! are also saved in the state directory ([`files`]).
+//! ([`key`]) has no recent dictionary, the pack becomes a sample for the training thread ([`trainer`]). Dictionaries
+//! are also saved in the state directory ([`store`]).
 //!
-//! A dictionary is sent to a peer once the savings missed without it equal its size, and is used after the peer
+//! A dictionary is sent to a peer once it would have saved as many bytes as it takes to send. It is used after the peer
 //! acknowledges it. A pack that is resent for any reason uses no dictionary, and the peer is then assumed to have none.
 mod key;
 mod store;

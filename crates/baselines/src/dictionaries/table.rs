@@ -67,7 +67,7 @@ impl TrainedDictionary {
         &self.prepared
     }
 
-    /// The encoded [`DictionaryMessage`] message for the peer.
+    /// The encoded [`DictionaryMessage`] for the peer.
     #[must_use]
     pub fn message(&self) -> &[u8] {
         &self.message
@@ -128,8 +128,8 @@ impl Shared {
         gone.and_then(|(kind, found)| Some((kind, found.learned?.dictionary.id())))
     }
 
-    /// Adds `bytes` to the savings missed because the peer lacks the dictionary. Returns true once they equal the cost
-    /// of sending it.
+    /// Adds `bytes` to the total that the dictionary would have saved if the peer had it. Returns true once that total
+    /// equals the cost of sending the dictionary.
     pub(super) fn miss(&self, kind: DictionaryKey, bytes: usize) -> bool {
         let mut table = self.lock();
         let Some(found) = table.kinds.get_mut(&kind) else { return false };

@@ -85,7 +85,8 @@ impl Trainer {
         self.keep(kind, better.and_then(TrainedDictionary::new), previous);
     }
 
-    /// Replaces the previous dictionary with `better`. If there is no better one, resets the previous one's age.
+    /// Replaces the previous dictionary with `better`. If `better` is `None`, keeps the previous dictionary and resets
+    /// its age.
     pub(super) fn keep(
         &self,
         kind: DictionaryKey,

@@ -23,8 +23,8 @@ const COMMON_MIN: u64 = 3;
 const COMMON_SHARE: u64 = 8;
 /// The same threshold for a file that is one of several parts.
 const PART_SHARE: u64 = 16;
-/// Each part after the first may be at most N times as long as its shared data, or reading it would cost more time than
-/// it saves.
+/// Each part after the first may be at most N times as long as the data that it shares with the new file. Reading a
+/// longer part would cost more time than it saves.
 const PART_TIMES: u64 = 8;
 
 impl State {
@@ -48,8 +48,9 @@ impl State {
         self.is_changed = true;
     }
 
-    /// Whether this content is recorded for the peer. If its file has moved, as in log rotation, it is also recorded
-    /// under the new path, because the next file from the old path will replace the old entry.
+    /// Whether this content is recorded for the peer. If its file has moved, as in log rotation, the content is also
+    /// recorded under the new path. Otherwise it would be forgotten when the next file from the old path replaces the
+    /// old entry.
     pub(super) fn knows_at(&mut self, peer: Tag, content: ContentId, source: Tag, node: Tag) -> bool {
         let (mut is_known, mut moved) = (false, None);
         for sent in self.files.values().filter(|sent| (sent.peer, sent.content) == (peer, content)) {
@@ -76,16 +77,16 @@ impl State {
         found.filter(|content| known.insert(*content)).take(LIKE_MAX).collect()
     }
 
-    /// Greedily picks files that cover different parts of a file of `length` bytes. Each one covers the most of what
-    /// the earlier ones leave.
+    /// Greedily picks files that cover different parts of a file of `length` bytes. Each pick is the file that covers
+    /// the most data not yet covered.
     pub(super) fn parts(&self, peer: Tag, features: &Features, length: u64) -> Vec<BaselineRef> {
         let (mut left, mut known_to, mut parts) = (features.found.clone(), u32::MAX, Vec::new());
         for _ in 0..PARTS_MAX {
             let best = self.common(peer, &left, features.bytes / PART_SHARE).pop();
             let Some((common_bytes, number)) = best else { break };
             let Some(sent) = self.files.get(&number) else { break };
-            // A longer file's sketch has only the lowest features. Compare only those, or another version of it would
-            // appear to add new data.
+            // The sketch of a longer file has only the lowest features, so compare only those. Otherwise another
+            // version of that file would appear to add new data.
             let common = sent.features.iter().filter(|feature| features.found.contains(*feature));
             let known: Vec<&u32> = common.filter(|feature| **feature <= known_to).collect();
             let new = known.iter().filter(|feature| left.contains(**feature)).count();

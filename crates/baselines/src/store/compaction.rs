@@ -24,7 +24,7 @@ impl Store {
         let held = BaselineRef { content: newest, length: parent.stored_bytes };
         let (baseline, map) = match self.open_version(held) {
             Ok(Some(found)) => found,
-            // The file may be intact and this process short of a resource.
+            // The file may be intact: this process may only be short of a resource.
             Err(error) if !is_damage(&error) => return Err(error),
             Ok(None) | Err(_) => {
                 // The older versions are still usable without it.

@@ -189,8 +189,8 @@ fn open_child(
             open()
         }
         (Err(Errno::EACCES), MkdirPolicy::Create(_)) => {
-            // An earlier run may have left a directory of ours with its final mode. Another user's directory keeps its
-            // mode, even if this process has CAP_FOWNER.
+            // An earlier run may already have given one of this user's directories its final, restrictive mode. Another
+            // user's directory keeps its mode, even if this process has CAP_FOWNER.
             other_users_drop_box().or_else(|_| {
                 match fchmodat(parent, name, mode(0o700), FchmodatFlags::NoFollowSymlink) {
                     Ok(()) => open(),

@@ -56,8 +56,8 @@ struct Volume {
     capabilities: Arc<Capabilities>,
 }
 
-/// Every file system on which this job has opened a directory, up to [`VOLUMES_MAX`]. Further ones share the index
-/// after the last and are flushed file by file.
+/// Every file system on which this job has opened a directory, up to [`VOLUMES_MAX`]. Any further file systems share
+/// one extra index and are flushed file by file.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     known: Vec<Volume>,

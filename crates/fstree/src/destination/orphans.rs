@@ -22,8 +22,8 @@ const NAMES_MAX: usize = 4096;
 /// scanned again and orphans stay until they expire.
 const SEEN_MAX: usize = 4096;
 const OWN_MAX: usize = 256;
-/// How long a stream's file, or a file that no other attempt can find, may stay unchanged. The sender may return after
-/// an outage of hours, but a nightly job should find the previous night's space free again.
+/// A stream's file, or a file that no other attempt can find, expires after it has been unchanged for this long. The
+/// sender may return after an outage of hours, but a nightly job should find the previous night's space free again.
 const UNRESUMABLE_AGE_MAX: Duration = Duration::from_secs(12 * 3600);
 
 /// The orphaned files that one receiver has found.

@@ -53,8 +53,8 @@ impl Capabilities {
 }
 
 impl Directory {
-    /// Returns `header` with the time of `stat` if this file system would store the header's time as that. Use the
-    /// result to compare an entry with a file in this directory.
+    /// If this file system would store the time in `header` as the time in `stat`, returns `header` with the time from
+    /// `stat`. Use the result to compare an entry with a file in this directory.
     pub(crate) fn as_stored(&self, header: &EntryHeader, stat: &FileStat) -> EntryHeader {
         let stored = modified_ns(stat);
         let wanted = i128::from(header.mtime_s) * SECOND_NS + i128::from(header.mtime_ns);
@@ -62,7 +62,7 @@ impl Directory {
             && GRANULARITIES_NS.iter().any(|granularity| is_rounding(stored, wanted, *granularity))
             && match self.granularity_ns() {
                 Some(granularity) => is_rounding(stored, wanted, granularity),
-                // A dry run cannot probe here. A time that looks truncated most probably is.
+                // A dry run cannot probe here, so it assumes that a time that looks truncated was truncated.
                 None => self.capabilities.is_dry_run && stored < wanted,
             };
         match u32::try_from(stat.st_mtime_nsec) {
@@ -131,7 +131,7 @@ fn cached<T: Copy>(cell: &OnceLock<T>, probe: impl FnOnce() -> Result<T, Errno>)
     Some(*cell.get_or_init(|| found))
 }
 
-/// Does to a small file what the receiver does to a partial file.
+/// Performs the same operations on a small file that the receiver performs on a partial file.
 fn probe_writes(file: OwnedFd) -> Result<Writes, Errno> {
     let chmod = !fchmod(&file, mode(0o700)).is_err_and(is_refusal);
     let random = || {
@@ -170,7 +170,8 @@ fn modified_ns(stat: &FileStat) -> i128 {
 }
 
 const SECOND_NS: i128 = 1_000_000_000;
-/// SMB and NTFS; some NFS servers; object stores; exFAT; SFTP and ext4 with small inodes; FAT.
+/// The timestamp granularities of, in order: SMB and NTFS; some NFS servers; object stores; exFAT; SFTP and ext4 with
+/// small inodes; FAT.
 const GRANULARITIES_NS: [i128; 6] = [100, 1_000, 1_000_000, 10_000_000, SECOND_NS, 2 * SECOND_NS];
 /// An odd second without a zero digit in its fraction, so that each granularity truncates it differently.
 const PROBE_S: i64 = 1_000_000_001;

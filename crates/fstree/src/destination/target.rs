@@ -43,8 +43,8 @@ impl Root {
     }
 }
 
-/// A job's destination. If it is a directory or is written like one, all entries go inside it. Otherwise it becomes a
-/// directory with the first entry that is not the job's only one.
+/// A job's destination. If it is a directory or is written like one, all entries go inside it. Otherwise a job's only
+/// entry takes the destination's name, and any other entry makes the destination a directory.
 #[derive(Debug)]
 pub(crate) struct Destination {
     /// None for a path of the local operator.
@@ -55,7 +55,8 @@ pub(crate) struct Destination {
     inside: Option<Arc<Directory>>,
     /// This job has created the directory.
     is_created: bool,
-    /// It is a symlink that a job consisting of one symlink replaces instead of following it.
+    /// The destination is a symlink. If the job consists of one symlink, the job replaces the destination instead of
+    /// following it.
     is_replaceable_link: bool,
     /// The original mode of an existing directory without full owner permissions. The job may add them temporarily.
     mode_before: Option<u32>,
@@ -134,8 +135,9 @@ impl Destination {
         }
     }
 
-    /// Refuses an entry that would replace something that the user meant to write to: a pipe, a socket, a device, or
-    /// a symlink to one of these or to a directory. A symlink may replace such a symlink, so that it can be sent twice.
+    /// Refuses an entry that would replace something that the user meant to write to: a pipe, a socket, a device, or a
+    /// symlink to one of these or to a directory. An entry that is itself a symlink may replace such a symlink, so that
+    /// sending it a second time works.
     pub(crate) fn admit(&mut self, kind: EntryKind, sole: IsOnlyEntry) -> Result<(), TreeError> {
         let is_link = sole == IsOnlyEntry::Yes && kind == EntryKind::Symlink;
         let is_file = sole == IsOnlyEntry::Yes && !matches!(kind, EntryKind::Symlink | EntryKind::Special);
@@ -228,8 +230,8 @@ impl Destination {
         is_gone
     }
 
-    /// Attributes the destination to an earlier attempt of this job if it is a directory of this user, or a symlink,
-    /// that was created at or after `since` (seconds and nanoseconds).
+    /// Treats the destination as created by an earlier attempt of this job if it was created at or after `since`
+    /// (seconds and nanoseconds). This applies only to a symlink or to a directory of this user.
     pub(crate) fn claim_since(&mut self, since: (i64, i64)) {
         self.is_replaceable_link |= self.is_link_since(since);
         let Some(inside) = self.inside.as_ref().filter(|_| self.has_name()) else { return };
@@ -290,8 +292,8 @@ impl Destination {
         self.is_created
     }
 
-    /// Whether the destination is something other than the export's own directory, whose metadata belongs to the
-    /// operator. A symlink can lead to that directory, too.
+    /// Whether the destination differs from the export's own directory, even after symlinks are followed. The metadata
+    /// of the export's directory belongs to the operator.
     pub(crate) fn has_name(&self) -> bool {
         let is_export = |(export, inside): (&ExportDirectory, &Arc<Directory>)| export.is(&inside.descriptor);
         !self.components().is_empty()

@@ -28,7 +28,7 @@ pub(crate) struct Position {
 }
 
 impl DirMetadata {
-    /// Holds at most so many bytes of records in memory.
+    /// Holds at most `memory_max` bytes of records in memory.
     pub(crate) fn new(memory_max: u32) -> Self {
         let (newest, current) = (Vec::new(), Vec::new());
         Self { records: Spill::new(memory_max as usize), newest, current, count: 0, dropped: 0 }

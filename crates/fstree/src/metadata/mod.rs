@@ -40,7 +40,7 @@ impl Policy {
         Self { owner: false, ..self }
     }
 
-    /// Reads this process's umask once: a file that is created with the wanted mode needs no second call.
+    /// Reads this process's umask once, so that chmod can be skipped for a file that is created with the wanted mode.
     pub(crate) fn new(special_bits: bool, owner: bool, group: bool) -> Self {
         let mode_mask = if special_bits { 0o7777 } else { 0o1777 };
         Self { mode_mask, owner, group, any_group: owner || group && may_chown(), umask: umask() }
@@ -116,7 +116,7 @@ impl Policy {
         self.differences(refused, &EntryHeader { mode: wanted, ..*header }, || fstat(file))
     }
 
-    /// Reduces the refused calls to those after which the file differs from `wanted`.
+    /// Returns the refused calls that matter: those that left the file different from `wanted`.
     fn differences(
         self,
         refused: UnappliedMetadata,

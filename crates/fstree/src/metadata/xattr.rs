@@ -70,7 +70,7 @@ impl AttributeReader {
         })
     }
 
-    /// The note that an older receiver is to show, because it ignores privileged attributes silently.
+    /// The note for an older receiver to show. Such a receiver would otherwise ignore privileged attributes silently.
     pub(crate) fn note_for_old_receiver(&self) -> Option<&'static str> {
         self.has_sent_privileged.then_some(OLD_RECEIVER)
     }
@@ -114,7 +114,8 @@ impl AttributeReader {
 /// Gives destination files the attributes of their entries. A failure is reported when the job ends; the file stays.
 #[derive(Debug)]
 pub(crate) struct Attributes {
-    /// The kinds that the job requests, the peer may set and this process can set.
+    /// The kinds of attributes that are applied: the job requests them, the peer may set them, and this process is able
+    /// to set them.
     kinds: Kinds,
     allows_privileged: bool,
     /// The number of files that lack ordinary attributes, and the error of the first.

@@ -26,7 +26,8 @@ pub struct ExportDirectory {
 }
 
 impl ExportDirectory {
-    /// An absolute symlink may refer to the export by `configured`, or by the directory's canonical path.
+    /// Wraps an export's directory. An absolute symlink may refer to the export by the path `configured` or by the
+    /// directory's canonical path.
     #[must_use]
     pub fn new(descriptor: OwnedFd, configured: &[u8]) -> Self {
         Self { descriptor, configured: Some(configured.to_vec()) }

@@ -1,5 +1,5 @@
-//! Finds received files that may have been moved since. Their paths were read from open files and so contained no
-//! symlinks. A symlink that is in such a path now may come from a peer, and is not followed.
+//! Finds files that may have been moved since they were received. Their recorded paths were read from open files and so
+//! contained no symlinks. A symlink that is in such a path now may come from a peer, and is not followed.
 use super::beneath::{self, Links};
 use super::regular::regular_file;
 use nix::dir::{Dir, Type};

@@ -114,8 +114,8 @@ pub(crate) fn is_temporary(component: &[u8]) -> bool {
     })
 }
 
-/// Whether a temporary name is numbered. Such a file is either an object that no other attempt can find (the second of
-/// two with the same path), or a stream, which is resumed soon or never.
+/// Whether a temporary name is numbered. There are two kinds of such files. One is the second of two objects with the
+/// same path, which no other attempt can find. The other is a stream, which is resumed soon or never.
 pub(crate) fn is_numbered(temporary: &[u8]) -> bool {
     let letter = temporary.get(PREFIX.len() + TAG_DIGITS + 1);
     letter == Some(&b'o')

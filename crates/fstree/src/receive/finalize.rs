@@ -11,8 +11,9 @@ impl Receiver {
     /// that were not committed are removed.
     ///
     /// # Errors
-    /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. Also if an entry found
-    /// no free space while others have arrived, so that another attempt can keep those.
+    /// [`TreeError::Destination`] if the flush fails, because the state on disk is then unknown. The same error is
+    /// returned if there was no space for one entry but others have arrived, so that another attempt can keep the
+    /// entries that arrived.
     pub fn finish(mut self) -> Result<Totals, TreeError> {
         let has_received = self.totals.bytes > 0 || self.options.placed_since.is_some();
         if let Some(lack) = self.no_space.take_if(|_| has_received) {
@@ -107,7 +108,8 @@ impl Receiver {
                 }
                 finish_directory(directories, &directory, &header, shown, *policy, pass)
             });
-            // A dry run has not created the directory, and the trial has reported its failures.
+            // Skip failures in a dry run, which has not created the directory, and those that the trial pass has
+            // reported.
             if let Err(entry_error) = finished
                 && !options.dry_run
                 && !(pass == Pass::AfterTrial && failures.kept.iter().any(|failure| failure.path == path))
@@ -125,7 +127,7 @@ impl Receiver {
 pub(crate) enum Pass {
     /// Applies all metadata.
     Only,
-    /// The same before a deletion, to find failures. Directories stay open to their owner.
+    /// Applies the metadata before a deletion, to find failures early. Directories stay accessible to their owner.
     Trial,
     /// Sets the final modes, and the times that the deletion has changed.
     AfterTrial,
@@ -147,7 +149,7 @@ fn finish_directory(
     directories.volumes.mark(directory);
     if pass == Pass::Trial {
         let header = EntryHeader { mode: header.mode | 0o700, ..*header };
-        // Without CAP_DAC_OVERRIDE, the deletion could not enter a directory that was already given away.
+        // Without CAP_DAC_OVERRIDE, the deletion could not enter a directory that already belongs to another user.
         return policy
             .without_owner()
             .finish_directory(&directory.descriptor, &header, &now)

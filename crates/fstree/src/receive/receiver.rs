@@ -91,7 +91,7 @@ pub struct Receiver {
     /// Entries that replace non-empty directories when the job ends.
     pub(crate) waiting: DeferredRenames,
     pub(crate) backups: Backups,
-    /// Mount points below the destination whose file system an earlier attempt saw and this one does not.
+    /// Mount points below the destination that were mounted in an earlier attempt and are not mounted now.
     missing_mounts: Vec<Vec<u8>>,
     /// The header and records of the source directory, if its contents are sent.
     pub(crate) root_entry: Option<(EntryHeader, Vec<u8>)>,

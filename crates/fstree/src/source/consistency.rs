@@ -130,7 +130,7 @@ pub(crate) fn compare(file: &OwnedFd, before: &FileStamp) -> Timestamps {
 
 /// Whether a small file is to be read twice even if its timestamps do not change. Must be called before the first read.
 pub(crate) fn needs_second_read(file: &OwnedFd, fingerprint: &FileStamp) -> bool {
-    // One more read of so few bytes costs less than the three system calls of a lease.
+    // For a file this small, a second read costs less than the three system calls of a lease.
     fingerprint.size <= BUFFER_BYTES as i64 || may_have_writer(file, fingerprint)
 }
 
@@ -176,8 +176,9 @@ fn may_have_dirty_pages(file_system: u32, unchanged_for_s: i64) -> bool {
     unchanged_for_s < DIRTY_FOR_S_MAX || MEMORY_FILE_SYSTEMS.contains(&file_system)
 }
 
-/// Whether the name of an open file was removed and no other file has taken it (see proc_pid_fd(5)). False if that is
-/// unknown, because a removed source does not stop the receiver from deleting.
+/// Whether the name of an open file was removed and no other file has taken it (see proc_pid_fd(5)). Returns false if
+/// that is unknown. This is the safe answer, because the receiver may still delete entries after a source was reported
+/// as removed.
 fn is_removed(file: &OwnedFd) -> bool {
     let Ok(marked) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else { return false };
     let marked = marked.as_os_str().as_bytes();

@@ -118,7 +118,8 @@ impl OfferState {
         self.filling.push(Offer { root, root_length, path, size, old_version, linked, is_again });
     }
 
-    /// Whether this pack offers `bytes_max` bytes, or as many files as a reply has signature space for.
+    /// Whether the pack's offer is full: it covers `bytes_max` bytes, or the signatures of its files would fill a
+    /// reply.
     pub(crate) fn is_full(&self, bytes_max: u64) -> bool {
         self.counts.offered.bytes >= bytes_max || self.signature_bytes >= SIGNATURE_BYTES_NEARLY_FULL
     }

@@ -164,8 +164,8 @@ impl Scanner {
         self.attributes.select(tree);
         self.walk.stays_on_file_systems(tree.has(TreeOptions::ONE_FILE_SYSTEM));
         if tree.has(TreeOptions::CHECKSUM) {
-            // Each file is hashed before it is announced, so small packs keep the first from waiting for the others.
-            // The receiver then hashes its small files while the sender hashes the next ones.
+            // Each file is hashed before it is announced, so packs are kept small, or the first file would wait until
+            // the others are hashed. The receiver then hashes its small files while the sender hashes the next ones.
             self.limits.objects_per_pack_max = 1;
             self.limits.offered_bytes_max = 16 << 20;
         }
@@ -355,7 +355,7 @@ impl Scanner {
             self.device = stat.st_dev;
         }
         let is_omitted = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
-        // A directory that several sources have gets the metadata of the first.
+        // If several sources contain the same directory, it gets its metadata from the first source.
         if !path.is_empty() && !self.walk.is_merged {
             let flags = if is_omitted { FLAG_MOUNTED } else { 0 };
             let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };

@@ -63,8 +63,8 @@ impl SeenFiles {
         }
     }
 
-    /// Compacts the names once most are obsolete and half of the memory is used. Waiting until none is needed would not
-    /// do: a file with a name outside the sources is tracked to the end.
+    /// Compacts the names once most are obsolete and half of the memory is used. It cannot wait until all names are
+    /// obsolete, because a file that also has a name outside the sources is tracked until the scan ends.
     fn compact(&mut self) {
         if self.known.is_empty() {
             self.obsolete = 0;

@@ -113,8 +113,9 @@ fn may_have(source: &Source, first: &[u8]) -> bool {
     name.is_empty() || name == first
 }
 
-/// Opens a source's directory if its contents are sent. They are not if the path contains a symlink, or if
-/// `stays_on_file_system` is set and it is on another file system than the top of the source.
+/// Opens a source's directory if its contents are sent. The contents are not sent if the path contains a symlink. With
+/// `stays_on_file_system`, they are also not sent if the directory is on another file system than the top of the
+/// source.
 fn open(source: &Source, path: &[u8], stays_on_file_system: bool) -> Option<OwnedFd> {
     let components = beneath::components(path, Links::Refuse)?;
     let (from, top) = match source.open().ok()? {

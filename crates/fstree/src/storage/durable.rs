@@ -53,8 +53,9 @@ pub(crate) fn concurrently<T: Send, R: Send>(items: Vec<T>, call: impl Fn(T) -> 
     results.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A file system without `fsync` is accepted; `close` is then the only check. It rejects every call, whereas the kernel
-/// reports a failed write with the same error number only once.
+/// A file system without `fsync` is accepted; `close` is then the only check. A failed write can cause the same error
+/// number, so the call is repeated: a failed write is reported only once, whereas a file system without `fsync` rejects
+/// every call.
 fn sync_file(file: &OwnedFd) -> Result<(), Errno> {
     match fsync(file) {
         Err(errno) if is_unsupported(errno) && fsync(file) == Err(errno) => Ok(()),

@@ -46,9 +46,9 @@ pub(crate) fn allocated(file: &OwnedFd, stat: &FileStat) -> Option<u64> {
 /// How the receiver treats an object's all-zero pages.
 ///
 /// A chunk that is entirely a hole is sent without data; other chunks include the zeros of their holes. Skipping those
-/// on write, instead of punching holes afterwards, keeps a thin image from filling the disk even temporarily. This
-/// applies only to files that the sender marks as sparse. A fully allocated file stays so, and its chunks are not
-/// searched for zeros.
+/// zeros on write, instead of punching holes afterwards, keeps a thin image from filling the disk even temporarily.
+/// This applies only to files that the sender marks as sparse. A fully allocated file stays fully allocated, and its
+/// chunks are not searched for zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Zeros {
     /// They are written like any other data.

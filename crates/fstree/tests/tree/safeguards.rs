@@ -73,7 +73,7 @@ fn put(path: &Path, content: &str) {
 
 #[test]
 fn over_the_limit_nothing_is_deleted_and_at_the_limit_everything() {
-    // a, gone/b, gone, sub/c, and what the directory `file` holds.
+    // Five entries would be deleted: a, gone/b, gone, sub/c and file/d.
     let stale = ["a", "gone/b", "sub/c", "file/d"];
     let mirror = Mirror::new(&["sub/new", "file"], &stale);
     for (tree, limit) in [(DELETE.with(TreeOptions::DRY_RUN, true), 4), (DELETE, 0), (DELETE, 4)] {
@@ -108,7 +108,8 @@ fn a_symbolic_link_that_appears_during_the_job_does_not_redirect_the_backups() {
     assert_eq!(names(&mirror.to), ["stale"]);
 }
 
-/// The service's drop-in for owners grants CAP_CHOWN and CAP_FOWNER, but no capability that bypasses permissions.
+/// The systemd drop-in for preserving owners grants CAP_CHOWN and CAP_FOWNER, but no capability that bypasses
+/// permissions.
 #[test]
 fn deleting_works_in_a_directory_that_the_job_gives_away() {
     const WITHOUT_OVERRIDE: &str = "DWCP_TEST_WITHOUT_DAC_OVERRIDE";

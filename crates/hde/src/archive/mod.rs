@@ -4,7 +4,7 @@
 //! lookups. The idea comes from Chromium's Puffin.
 //!
 //! [`scan`] finds deflate blocks in arbitrary bytes, [`codes`] parses their headers, [`tokens`] converts them to
-//! comparable bytes and back, [`map`] indexes a baseline's blocks, and [`block`] encodes the delta.
+//! comparable bytes and back, [`index`] indexes a baseline's blocks, and [`block`] encodes the delta.
 mod bits;
 pub(crate) mod block;
 mod codes;

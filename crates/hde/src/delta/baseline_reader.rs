@@ -74,7 +74,8 @@ const ALONE_BYTES_MIN: usize = 4 * 1024;
 const GAP_BYTES_MAX: u64 = 16 * 1024;
 const COALESCED_BYTES_MAX: usize = 64 * 1024;
 
-/// No legitimate 512 KiB block needs more reads. Senders search at most 30 MiB per block, which holds fewer than 3000
-/// ranges too far apart to coalesce, and signature-based copies are at least 256 bytes long.
+/// No legitimate 512 KiB block needs more reads. A sender searches at most 30 MiB per block, and that range holds fewer
+/// than 3000 reads that are too far apart to coalesce. Copies that are found through a signature are at least 256 bytes
+/// long.
 const READS_MAX: usize = 4096;
 const BYTES_PER_READ: usize = 128;

@@ -204,8 +204,8 @@ impl DeltaEncoder {
         DeltaKind::Difference
     }
 
-    /// Whether at least three of four samples are 10 % smaller as word differences. A single sample may be so only
-    /// because anchors follow it.
+    /// Whether at least three of four samples are 10 % smaller as word differences. One sample is not enough, because
+    /// it may be smaller only because anchors follow it.
     fn word_diff_is_smaller(&mut self, context: &mut CCtx<'static>, plain: &[u8], base_bytes: &[u8]) -> bool {
         if plain.len() < 4 * WORDS_SAMPLE_BYTES {
             return false;

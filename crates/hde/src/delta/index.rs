@@ -95,8 +95,8 @@ impl Index {
         })
     }
 
-    /// Returns the anchors that may have this hash. The tag rules out most others in the bucket. Comparing each with
-    /// the baseline would cause a cache miss, which would dominate the search time.
+    /// Returns the anchors that may have this hash. The tag rules out most other anchors in the bucket. Comparing each
+    /// of them with the baseline would cause cache misses, which would dominate the search time.
     #[inline]
     fn starts(&self, hash: u32) -> impl Iterator<Item = usize> + use<> {
         let (tag, start_bits) = (self.tag_of(hash), self.start_bits);

@@ -120,7 +120,7 @@ impl Search<'_> {
         None
     }
 
-    /// Whether the target from `start` matches the baseline at `rival` sufficiently better than at `own`.
+    /// Whether the target from `start` matches the baseline at `better_alignment` sufficiently better than at `own`.
     fn gains(&self, start: usize, own: usize, better_alignment: usize) -> bool {
         let mut lead = 0_i64;
         let end = self.target.len().min(start + RIVAL_BYTES_MAX);
@@ -143,7 +143,7 @@ impl Search<'_> {
         false
     }
 
-    /// Ends the current alignment at the point where `rival` becomes better.
+    /// Ends the current alignment at the point where `better_alignment` becomes better.
     fn switch_alignment(&mut self, walk: &Walk, better_alignment: Alignment) -> Alignment {
         let old = walk.alignment;
         let forward_end = walk.best_end.min(better_alignment.at).max(old.start);

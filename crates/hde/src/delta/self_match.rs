@@ -152,8 +152,8 @@ fn runs(numbers: &[u32]) -> impl Iterator<Item = (u64, usize)> {
 
 const SLOTS: usize = 1 << 17;
 
-/// A block must repeat at least this many distinct anchors, and one per `LITERALS_PER_ANCHOR` literal bytes (1/32 of
-/// its anchors).
+/// A block references pages only if it repeats at least this many distinct anchors. It must also repeat one anchor per
+/// `LITERALS_PER_ANCHOR` literal bytes, which is 1/32 of its anchors.
 const ANCHORS_MIN: usize = 32;
 const LITERALS_PER_ANCHOR: usize = 2048;
 

@@ -20,7 +20,7 @@ pub(crate) struct Tables {
     slots: Vec<Slot>,
 }
 
-/// The latest two offsets with one hash, plus one; 0 marks an empty entry.
+/// The latest two offsets that have the same hash, each stored as offset + 1; 0 marks an empty entry.
 type Slot = [u32; 2];
 
 impl Tables {

@@ -45,8 +45,8 @@ impl Store {
             Opening::Write(partly) => partly,
         };
         if let Some((file, _, _)) = self.files.get(&object) {
-            // This reply may overtake the one to the first copy of the pack. It must include the held ranges, which
-            // cause the file to be read back.
+            // This reply may overtake the one to the first copy of the pack. It must include the ranges that earlier
+            // attempts wrote (`held`), because they cause the file to be read back for verification.
             return Some(OpenedObject { held: partly.held, ..reply(TargetState::Open(*file)) });
         }
         let is_it =
@@ -160,7 +160,8 @@ impl Store {
 /// With this many objects open, no further one gets a concatenated baseline, which holds several descriptors. A correct
 /// sender has fewer in flight.
 const WITH_PARTS_MAX: usize = 256;
-/// Hashing budget for an object smaller than this. The sender waits while baselines are hashed.
+/// The baselines of an object may be hashed up to this many bytes, even if the object is smaller. The sender waits
+/// while baselines are hashed.
 const READ_ANYWAY_BYTES: u64 = 16 << 30;
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ impl JobTable {
 
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
         let FetchJob { job: id, attempt, peer, sources, filters, destination, options, .. } = *fetch;
-        // Safeguards concern the receiver alone, so a fetch has them with a peer of any version.
+        // Only the receiver enforces safeguards, so a fetch can use them whatever the peer's version.
         let (tree, needs_safeguards) = (options.tree, false);
         let spec = JobSpec { id, attempt, peer, tree, sources, filters, destination, needs_safeguards };
         let Some(job) = self.accept(cx, &spec) else { return };
@@ -141,9 +141,10 @@ fn refuse(cx: &mut Context, spec: &JobSpec<'_>, outcome: Outcome, text: &str) {
     });
 }
 
-/// Selects a job's digest. CRC-32C is enough on plaintext lanes, with two exceptions that need BLAKE3. A future delta
-/// baseline needs its content ID, and a path that is slow enough for deltas leaves time to compute it. A stream's parts
-/// are verified by rereading them if they may have been written twice.
+/// Selects a job's digest. CRC-32C is enough on plaintext lanes, with two exceptions that need BLAKE3. The first is a
+/// job that may use deltas: its files need content IDs to serve as baselines later, and a path that is slow enough for
+/// deltas leaves time to compute them. The second is a stream, whose parts are verified by rereading them if they may
+/// have been written twice.
 fn with_digest(cx: &Context, policy: &CodecPolicy, peer: PeerId, tree: TreeOptions) -> TreeOptions {
     let transport = &cx.node.config().transport;
     let uses_deltas = transport.deltas && policy.delta_may_be_worthwhile(peer, cx.node.worker_count());

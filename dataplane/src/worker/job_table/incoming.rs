@@ -1,8 +1,8 @@
 //! Tracks the jobs that peers start on this node and reports them to control.
 //!
-//! Progress reports may be dropped. The end of an attempt is kept until control acknowledges that it is stored, so it
-//! survives a restart of control. Ends are sent within a window, so a backlog cannot crowd other events out of the
-//! ring.
+//! Progress reports may be dropped. The final report of an attempt (its "end") is kept until control acknowledges that
+//! it is stored, so it survives a restart of control. The number of unacknowledged ends is limited, so a backlog cannot
+//! crowd other events out of the ring.
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Instant, SystemTime};
 
@@ -271,7 +271,8 @@ impl Attempt {
     }
 }
 
-/// The first paths that fit [`LIST_BYTES_MAX`], each behind a `u16` length. Only the first path is ever truncated.
+/// Encodes as many paths as fit into [`LIST_BYTES_MAX`], each preceded by a `u16` length. Only the first path is ever
+/// truncated.
 fn bounded_list<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut list = Vec::new();
     for path in paths {

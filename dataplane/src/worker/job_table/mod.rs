@@ -74,7 +74,8 @@ impl JobTable {
     pub(super) fn finish(&mut self, cx: &mut Context, id: AttemptId, end: AttemptEnd) {
         let AttemptId { job, attempt } = id;
         let AttemptEnd { outcome, lanes, counts, elapsed_ns, text, changes } = end;
-        // If all lanes belong to other workers, the peer's own, vaguer refusal comes first.
+        // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
+        // its message.
         let is_unsupported = outcome == Outcome::Failed && self.is_unsupported(cx, job);
         let text = self.with_failures(job, if is_unsupported { NO_SAFEGUARDS.to_owned() } else { text });
         let was_stopped = self.local.remove(&job).is_some_and(|local| local.is_stopped);

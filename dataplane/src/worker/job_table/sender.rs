@@ -67,8 +67,8 @@ impl JobTable {
     }
 
     /// Requests the next pack. If the path is slow enough for a single core to keep up, the job's thread also compares
-    /// large files before announcing them, and computes deltas of small ones. For a peer without an estimate, that
-    /// relies on what it was sent before.
+    /// large files before announcing them, and computes deltas of small ones. A path that has no estimate yet counts as
+    /// slow enough.
     pub(in crate::worker) fn fill_pack(&mut self, cx: &Context, policy: &CodecPolicy, job: JobKey) {
         let compare = cx.node.config().transport.deltas && policy.delta_may_be_worthwhile(job.peer, 1);
         let buffer = self.pack_buffers.pop().unwrap_or_default();

@@ -13,7 +13,8 @@ impl LaneIo {
     /// Dials the lanes that are missing for the engine to have this many to a peer.
     pub(in crate::worker) fn request_lanes(&self, cx: &Context, peer: PeerId, lanes: u16) {
         let name = cx.node.peer_name(peer);
-        // A peer without an address opens the lanes itself. That is an error only while it has none.
+        // A peer without an address opens the lanes itself. The missing address is an error only while the peer has no
+        // lane.
         let has_no_address = cx.node.config().peer(&name).is_some_and(|peer| peer.address.is_empty());
         if lanes > 0 && has_no_address && cx.lane_pool().lanes(&name).0 > 0 {
             return;
@@ -28,7 +29,7 @@ impl LaneIo {
         let config = cx.node.config();
         for peer in config.peers.iter().filter(|peer| peer.stay_connected) {
             let id = cx.node.peer_id(&peer.name);
-            // The peer cannot dial more lanes for its job.
+            // The peer cannot dial this node, so this node opens the lanes for the peer's job.
             let lanes = if has_job(id) { config.transport.initial_streams } else { 1 };
             let missing = cx.lane_pool().maintain(&peer.name, lanes, cx.now);
             self.dial(cx, &peer.name, missing);

@@ -46,7 +46,7 @@ pub(super) struct Lane {
     /// When bytes last arrived.
     pub(super) last_received: Instant,
     pub(super) last_used: Instant,
-    /// Measurements for which the lane keeps its share of the rate limit; 0 if it is idle.
+    /// The number of further measurements during which the lane keeps its share of the rate limit; 0 if it is idle.
     pub(super) share_rounds: u8,
 }
 

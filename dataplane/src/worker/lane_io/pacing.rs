@@ -53,8 +53,9 @@ impl Pacer {
         }
     }
 
-    /// Handles a task that was sent. If it was its lane's last, the lane's share goes to those that still send, because
-    /// the job waits for the slowest. If none does, the job is app-limited and there is nothing to divide.
+    /// Handles a task that was sent. If it was the last task of its lane, the lane's share goes to the lanes that are
+    /// still sending, because the job waits for the slowest lane. If no lane is sending, the job is app-limited and
+    /// there is nothing to divide.
     pub(super) fn on_task_sent(&mut self, cx: &Context, lanes: &LaneTable, peer: PeerId) {
         let is_ending = !cx.engine.has_more_for(peer)
             && self.is_long_path(peer)
@@ -235,8 +236,8 @@ fn measure(cx: &Context, lanes: &mut LaneTable, peer: PeerId) -> (Measurement, u
     (measured, received_bytes)
 }
 
-/// The fraction of its rate that a lane cannot use in the next RTT even if its window doubles, because it is new or has
-/// had heavy loss.
+/// The fraction of its pacing rate that a lane cannot use in the next RTT, even if its window doubles. The window is
+/// that small if the lane is new or has had heavy loss.
 fn spare_thousandths(stats: &TcpStats, rate_bytes_per_s: u64) -> u32 {
     let window = f64::from(stats.window_segments) * f64::from(stats.segment_bytes);
     let bytes_per_s_max = 2.0 * window * 1e6 / f64::from(stats.rtt_us.max(1));
@@ -251,7 +252,8 @@ const LIMITED_INTERVAL: Duration = Duration::from_millis(100);
 const START_DELAY: Duration = Duration::from_millis(5);
 /// Delay before the rates of finished lanes are redistributed.
 const FINISH_DELAY: Duration = Duration::from_millis(10);
-/// Measurements for which an idle lane keeps its share, to bridge the gap between tasks.
+/// An idle lane keeps its share for this many measurements, to bridge the gap between tasks.
 const SHARE_ROUNDS: u8 = 2;
-/// Bytes that prove a peer alive. This far exceeds our own probes, which even a hung peer's kernel acknowledges.
+/// Exchanging this many bytes proves that a peer is alive. It far exceeds the size of this node's probes, which even
+/// the kernel of a hung peer acknowledges.
 const ALIVE_BYTES: u64 = 16 * 1024;

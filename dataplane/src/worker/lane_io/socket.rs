@@ -125,8 +125,9 @@ impl Socket {
     }
 
     /// Limits the unsent bytes. On a long or rate-limited path this keeps small frames from queueing, and keeps one
-    /// lane from holding the last chunks of an object. With several lanes, queued data leaves the CPU cache and is sent
-    /// by whichever core handles the ACKs, which halves the speed of four lanes over loopback.
+    /// lane from holding the last chunks of an object. The limit also helps with several lanes. Without it, queued data
+    /// leaves the CPU cache and is sent by whichever core handles the ACKs, which halves the speed of four lanes over
+    /// loopback.
     pub(super) fn limit_unsent(&mut self, proactor: &Proactor, is_limited: bool) {
         if std::mem::replace(&mut self.limits_unsent, is_limited) == is_limited {
             return;
@@ -199,7 +200,7 @@ impl TcpCounters {
 }
 
 /// TCP_USER_TIMEOUT also ends a connection whose peer advertises a zero window (tcp(7)). While the peer's window is the
-/// limit, `transport.write_timeout` applies; otherwise a dead link is detected sooner.
+/// limit, `transport.write_timeout` applies; otherwise a shorter timeout applies, to detect a dead link sooner.
 fn user_timeout(before: &TcpCounters, now: &TcpCounters, write_timeout: Duration) -> Duration {
     if now.receiver_us > before.receiver_us { write_timeout.max(USER_TIMEOUT) } else { USER_TIMEOUT }
 }

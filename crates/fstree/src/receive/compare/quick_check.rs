@@ -85,7 +85,8 @@ impl Same {
             attributes.apply(file, entry.extra, entry.name);
             let unset = policy.finish_private(file, &header).ok();
             attributes.restore_capability(file, entry.extra);
-            // A new copy of another user's file can get the mode and time. A new copy of our own would fare no better.
+            // If the mode or time of another user's file cannot be set, write a new copy, which can get them. For a
+            // file of this user, a new copy would not help.
             unset.filter(|unset| !(unset.mode || unset.time) || parent.is_own(&self.stat))
         };
         match &self.compared {
@@ -131,8 +132,8 @@ pub(crate) fn needs_metadata(
         || attributes.any() && open_leaf(parent, leaf).is_ok_and(|file| attributes.differ(file, entry.extra))
 }
 
-/// The mode for a file that stays. ACLs may be the reason why group and others lack permissions, so with ACLs they gain
-/// none, except that readers may also execute.
+/// The mode for an existing file that is kept. If ACLs may apply, group and others gain no permissions, because an ACL
+/// may be the reason why they lack them. As an exception, those who may read the file may gain execute permission.
 fn limited_mode(parent: impl AsFd, leaf: &[u8], now: u32, wanted: u32) -> u32 {
     let readers = now & 0o044;
     if now != wanted && may_have_acl(parent, leaf) { wanted & (now | 0o700 | (readers >> 2)) } else { wanted }

@@ -1,7 +1,8 @@
 //! Rename detection for small files. A file that is missing at the destination may exist there under another name,
 //! because the source has renamed or copied it or one of its ancestors, or has shifted names as log rotation does. Size
-//! and mtime, or size and name, select a candidate, and the content decides. For that the sender offers the file again
-//! with its digest ([`super::offer_reply`]), so no state is kept between jobs. Used by [`crate::store`].
+//! and mtime, or size and name, select a candidate, and the content decides. For that comparison, the sender offers the
+//! file again with its digest ([`super::offer_reply`]), so no state is kept between jobs. Used by
+//! [`crate::receive::write::write_entry`].
 //!
 //! The destination is scanned outwards from the missing file, with a budget that grows with the number of missing
 //! files. A job with few files therefore scans little of a large tree, and a job with only new files soon stops
@@ -102,8 +103,8 @@ impl RenameDetector {
         self.count(found, MISS_COST)
     }
 
-    /// Looks for a file whose name is taken by a different file. That one is usually its old version, so only a
-    /// candidate with the same size and exact mtime is accepted, and a miss costs nothing.
+    /// Looks for a file whose name is taken by a different file. The existing file is usually the old version, so only
+    /// a candidate with the same size and exact mtime is accepted, and a miss costs nothing.
     pub(crate) fn find_moved(&mut self, root: &Directory, entry: &Entry<'_>) -> Option<Candidate> {
         let (header, leaf) = (&entry.header, split(entry.name).1);
         if header.mtime_ns == 0 {

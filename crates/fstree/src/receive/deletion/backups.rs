@@ -67,7 +67,8 @@ struct BackupTree {
     directories: Directories,
     journal: Journal,
     temporary: Vec<u8>,
-    /// An entry is not backed up if its replacement is identical. A write-only peer must not learn that.
+    /// Whether to skip the backup of an entry whose replacement is identical. False for a write-only peer, which must
+    /// not learn that they are identical.
     compares: bool,
     /// Backups were made since the last commit.
     is_dirty: bool,
@@ -185,7 +186,7 @@ impl Backups {
         let holds_backups = is_directory && rest.is_some_and(|rest| rest.starts_with(b"/"));
         let Some(tree) = self.tree.as_mut().filter(|_| !holds_backups) else { return Ok(()) };
         if is_directory {
-            // A file that this job has backed up must not give way to the directory that replaced it.
+            // The backup that this job made of a file must not be overwritten by the directory that replaced the file.
             if tree.journal.contains(old.path) && tree.has_file(old.path) {
                 return Ok(());
             }
@@ -222,8 +223,9 @@ impl BackupTree {
         named.map_err(|errno| old.not_backed_up(errno))
     }
 
-    /// Opens the counterpart of the destination's directory `path`, which is `relative` (empty, or with a final slash)
-    /// to the directory of `old`. New directories get the owner and mode of their originals, so backups are as private.
+    /// Opens the directory of the backup tree that corresponds to the destination's directory `path`. `relative` is the
+    /// same directory as seen from the directory of `old`; it is empty or ends with a slash. New directories get the
+    /// owner and mode of their originals, so backups are as private as the originals.
     fn directory(
         &mut self,
         old: Existing<'_>,
@@ -259,7 +261,7 @@ impl BackupTree {
             for (depth, end) in ends.iter().enumerate().skip(1) {
                 let part = &path[..*end];
                 if self.directories.open(&root, part, MkdirPolicy::Refuse).is_err() {
-                    // As in rsync, an older backup of a file gives way to a directory.
+                    // As in rsync, a directory replaces an older backup of a file with the same name.
                     let made = self.directories.open_replacing(
                         &root,
                         part,
@@ -314,7 +316,7 @@ impl Existing<'_> {
     fn not_backed_up(&self, errno: Errno) -> EntryError {
         let mut entry_error = EntryError::system(errno, BACK_UP, self.path);
         if errno == Errno::ENOSPC {
-            // Other failures for lack of space resend the entry, which would not help here.
+            // Report an I/O error. A lack of space would make the sender resend the entry, which would not help here.
             entry_error.code = ErrorCode::Io;
             entry_error.text =
                 format!("{}: cannot {BACK_UP}: its disk is full; free space there", shortened(self.path));
@@ -323,7 +325,7 @@ impl Existing<'_> {
     }
 }
 
-/// No object of a job has this number.
+/// The temporary name of a backup. It uses an object number that no job assigns.
 fn temporary_name(names: &TemporaryNames) -> Vec<u8> {
     names.object(u64::MAX, &mut NameBuffer::new()).to_vec()
 }

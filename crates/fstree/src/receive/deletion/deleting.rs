@@ -39,7 +39,8 @@ impl Receiver {
         Ok(is_tried)
     }
 
-    /// Fails if the deletions, and the `replaced` entries of directories that files replace, exceed `--max-delete`.
+    /// Fails if the number of deletions exceeds `--max-delete`. This includes `replaced`, the number of entries in
+    /// directories that files replace.
     fn check_limit(&mut self, replaced: u64, failures: &mut Failures) {
         let Some(limit) = self.options.max_delete else { return };
         let mut planned = self.totals.changes.clone();

@@ -16,7 +16,7 @@ pub(crate) enum SeenAs {
     Directory = 1,
     /// A file, link or special file.
     Other = 2,
-    /// A file that was created or replaced, in a job that counts changes; its other names change with it.
+    /// A file that was created or replaced, in a job that counts changes. Its other hard links count as changed too.
     Replacement = 3,
 }
 

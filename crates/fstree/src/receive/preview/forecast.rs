@@ -69,7 +69,7 @@ pub(crate) struct DirectoriesBefore {
 
 #[derive(Debug, Clone, Copy)]
 enum DirectoryBefore {
-    /// There was no directory; the change is taken out when it is counted.
+    /// There was no directory. The change is taken from here when it is counted, so that it counts once.
     Absent(Option<Change>),
     Present {
         mode: u16,
@@ -231,7 +231,8 @@ impl Receiver {
     }
 
     fn look_up(&mut self, name: &[u8], sole: IsOnlyEntry) -> Result<Result<Lookup, EntryError>, TreeError> {
-        // A real run flushes through the first descriptor of a file system, and `stat_of` can return an O_PATH one.
+        // A real run flushes a file system through the first descriptor opened on it, and `stat_of` may open an O_PATH
+        // descriptor, which cannot be flushed.
         let target = match sole == IsOnlyEntry::Yes && !self.options.dry_run {
             true => Some(self.destination.target(&mut self.directories, name, sole)?),
             false => self.destination.existing_target(&mut self.directories, name, sole)?,

@@ -1,6 +1,6 @@
 //! Counts the changes of a job that reports them: a dry run, or a job that deletes. [`super::forecast`] classifies each
 //! entry; this module counts the change once it has taken effect, and carries the counts from one attempt to the next.
-//! Deletions are counted by [`crate::sweep`].
+//! Deletions are counted by [`crate::receive::deletion::delete`].
 use super::forecast::Forecast;
 use crate::changes::Changes;
 use crate::error::Failure;
@@ -196,7 +196,7 @@ impl Receiver {
         }
     }
 
-    /// Counts the files that waited for a directory to give way, if it has.
+    /// Counts each file that waited to replace a directory, if it has replaced it.
     pub(crate) fn count_deferred(&mut self) {
         for Pending { change, name, file_bytes } in std::mem::take(&mut self.tally.deferred) {
             if self.stat_of(&name).is_some_and(|stat| kind_of(&stat) != Some(Type::Directory)) {

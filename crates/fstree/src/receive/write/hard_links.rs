@@ -1,8 +1,10 @@
-//! Hard links at the receiver. It creates the links at the end, when their targets are in place. If it has only a later
-//! name and that file is unchanged, the first name becomes a link to it, and no content is sent.
+//! Hard links at the receiver. It creates the links at the end, when their targets are in place. If the destination has
+//! an unchanged copy of the file under one of its later names only, the first name becomes a link to that copy, and no
+//! content is sent.
 //!
-//! All names get the content that was sent, even if the source is modified meanwhile. If a file is offered and then
-//! sent with a different mtime than its links carry, a link from the first name to itself announces the new mtime.
+//! All names get the content that was sent, even if the source is modified meanwhile. Each link entry carries the mtime
+//! of its target. If the file's mtime changes between the offer and the send, the sender announces the new mtime with a
+//! link from the first name to itself.
 use super::rename_into_place::RenameContext;
 use super::write_entry::EntryOutcome;
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
@@ -43,7 +45,7 @@ struct LinkContext<'a> {
 }
 
 impl Links {
-    /// Holds at most so many bytes in memory.
+    /// Holds at most `memory_max` bytes in memory.
     pub(crate) fn new(memory_max: usize) -> Self {
         let (hasher, by_target, renewed) = (RandomState::new(), BTreeSet::new(), BTreeSet::new());
         Self { records: Spill::new(memory_max), hasher, by_target, renewed }

@@ -191,7 +191,8 @@ impl Objects {
         let mut open_partial = match resumed {
             Some(Resumed { partial, held }) => {
                 let file = Arc::clone(partial.file());
-                // Data that was written but not recorded in the map would show through skipped pages of zeros.
+                // Data that was written but not recorded in the map must be cleared. It would otherwise remain wherever
+                // pages of zeros are skipped.
                 let is_clear = clear_outside(&file, &held, header.size).is_ok();
                 let zeros = if is_clear { zeros } else { Zeros::Written };
                 OpenPartial {

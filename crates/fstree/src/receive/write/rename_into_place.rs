@@ -43,8 +43,9 @@ pub(crate) struct RenameContext<'a> {
 }
 
 impl RenameContext<'_> {
-    /// Backs up what has the final name, and renames a complete file, link or special file to it. `path` is its name
-    /// below the destination. If a directory that is not empty must give way, the rename waits for the end of the job.
+    /// Gives a complete file, link or special file its final name, after backing up any entry that has that name.
+    /// `path` is its name below the destination. If a non-empty directory has the name, the rename waits for the end of
+    /// the job.
     pub(crate) fn rename(
         &mut self,
         directory: &Directory,
@@ -152,7 +153,7 @@ impl RenameContext<'_> {
         let failed = |errno| EntryError::storage(errno, "put it in place", path, directory.volume);
         match rename(directory, temporary, leaf) {
             Err(Errno::EISDIR) => {}
-            // This includes a missing temporary file, for which nothing must be deleted.
+            // This includes the case that the temporary file is missing. The directory must not be deleted then.
             other => return other.map_err(failed),
         }
         let is_gone = self.may_delete(path)

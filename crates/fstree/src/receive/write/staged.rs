@@ -116,7 +116,8 @@ impl Staged {
         self.flush(&mut replacing.directories.volumes)?;
         let mut space = NameBuffer::new();
         if replacing.options.backs_up {
-            // One flush then covers all backups of the batch. The rename below repeats and reports a failed one.
+            // Make all backups first, so that one flush covers them. If a backup fails, the rename below retries it and
+            // reports the error.
             for file in self.files.iter().filter(|file| file.error.is_none()) {
                 let temporary = replacing.names.inline(file.number, &mut space);
                 let leaf = &self.names[file.path.1 as usize..file.leaf_end as usize];

@@ -154,9 +154,9 @@ impl StreamFile {
     }
 
     /// Gives the file the owner of the file that it replaces, if any, and returns the mode to set. A stream has no
-    /// metadata except its mtime. If this process could have written to the old file, owner and mode stay as if it had.
-    /// Otherwise the peer must not be able to supply content in that owner's name, even if the process has `CAP_CHOWN`
-    /// for other exports.
+    /// metadata except its mtime. If this process could have overwritten the old file in place, the new file keeps the
+    /// old owner and mode. The same applies in a privileged export. Otherwise the peer must not be able to supply
+    /// content in the old owner's name, even if the process has `CAP_CHOWN` for other exports.
     fn inherit_ownership(&self, file: &OwnedFd) -> Option<u32> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let old = openat(&*self.directory, self.leaf.as_slice(), flags, Mode::empty()).ok()?;
@@ -246,8 +246,8 @@ enum Preserved {
 }
 
 impl Preserved {
-    /// A mode under which no user but this process's gains access, even though the old owner now falls under group or
-    /// others.
+    /// The mode for the new file. It gives no user more access than before, except this process's user. This takes into
+    /// account that the old owner may now fall under group or others.
     fn mode(self, before: u32) -> u32 {
         let [owner, group, others] = [before >> 6 & 7, before >> 3 & 7, before & 7];
         match self {

@@ -142,9 +142,9 @@ impl Store<'_> {
         }
     }
 
-    /// Looks for a file under other names, but only if the job uses deltas. With hard links it may be a name of another
-    /// file, which is known only at the end, so there is no search. A repeated offer is checked even if the budget is
-    /// used up.
+    /// Looks for a file under other names, but only if the job uses deltas. There is no search in a job with hard
+    /// links: the entry may be another name of an existing file, and that is known only at the end. A repeated offer is
+    /// checked even if the budget is used up.
     fn find_renamed(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> Option<Candidate> {
         let is_searched = self.options.takes_patches()
             && !self.options.hard_links
@@ -357,8 +357,9 @@ impl Store<'_> {
                     open.leave(self.names);
                 }
                 let entry_error = EntryError::new(ErrorCode::NoSpace, entry.name, &lack);
-                // A resumed file stops the job, or new files would use up the space that is freed for it. A file on
-                // another disk does not compete with them.
+                // If a resumed file lacks space, the job stops. Otherwise new files would use up any space that is
+                // freed for the resumed file. This does not apply to a file on another disk, which does not compete
+                // with them.
                 return Err(EntryError { stops_job: held > 0 && volume.is_root(), ..entry_error });
             }
         }
@@ -390,7 +391,7 @@ const CHANGED: &str = "changed at the destination while its delta was in transit
 /// The name that a file created with `O_TMPFILE` has received.
 enum TmpfileLink {
     Finally,
-    /// The final name exists or is promised to a staged entry, so a rename must replace it.
+    /// A temporary name. The final name exists or is reserved for a staged entry, so a rename must follow.
     Temporarily,
     NotAtAll,
 }

@@ -64,7 +64,8 @@ fn set(path: &Path, name: &CStr, value: &[u8]) {
     xattr::set(File::open(path).unwrap(), name, value).unwrap();
 }
 
-/// The notes of a run without failures. Hosts with SELinux have a label on every file.
+/// The notes of a run without failures. The note about SELinux labels is left out, because on hosts with SELinux every
+/// file has one.
 fn notes(scanner: Scanner, receiver: Receiver) -> String {
     let totals = deliver_with_replies(scanner, receiver).totals;
     assert_eq!(totals.failed, 0, "{:?}", totals.failures);

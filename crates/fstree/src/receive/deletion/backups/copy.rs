@@ -128,5 +128,6 @@ fn tolerate(result: Result<(), Errno>) {
     }
 }
 
-/// Also enough for the names of all extended attributes, and for one value (xattr(7)).
+/// The size of the copy buffer. It is also enough for the names of all extended attributes, and for one value
+/// (xattr(7)).
 const BLOCK_BYTES: usize = 256 << 10;

@@ -1,4 +1,5 @@
-//! The paths that a job has backed up or found empty, across its attempts: an append-only file of 16-byte path hashes.
+//! The journal of a job's backups: an append-only file of 16-byte path hashes that is kept across attempts. It lists
+//! the paths that were backed up and those that had nothing to back up.
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
