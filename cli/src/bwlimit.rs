@@ -1,4 +1,5 @@
-//! Rates without a unit in `--bwlimit` and `dwcp limit`. They are bit/s here and KiB/s in rsync, 8192 times as much.
+//! Warns about rates without a unit in `--bwlimit` and `dwcp limit`. DWCP reads such a rate as bit/s, but rsync reads
+//! it as KiB/s, which is 8192 times as much.
 use crate::context::Context;
 
 /// Warns about the first rate without a unit in a rate or schedule.

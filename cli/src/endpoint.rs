@@ -24,8 +24,9 @@ pub(crate) struct EndpointOptions {
     pub(crate) runtime_directory: Option<PathBuf>,
 }
 
-/// The endpoint to use: the first socket that is served, or else the first socket, whose error shows that the node is
-/// not running. TCP ports are never probed, because another process could impersonate a stopped node.
+/// Returns the first socket at which a daemon listens. If there is none, returns the first candidate, so that the
+/// connection error shows that the node is not running. TCP ports are never probed, because another process could
+/// impersonate a stopped node.
 pub(crate) fn find(wanted: &EndpointOptions) -> Result<Endpoint, CliError> {
     if let Some(address) = &wanted.address {
         let (authority, is_secure) = parse_address(address)?;

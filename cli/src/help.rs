@@ -1,5 +1,5 @@
 //! Keeps a request for help from looking like a successful command. In rsync `-h` means "human-readable", so a script
-//! that says `-avh` must either transfer its files or fail.
+//! that passes `-avh` must either transfer its files or fail.
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
@@ -7,14 +7,15 @@ use clap::{Arg, Command, CommandFactory};
 
 use crate::arguments::Cli;
 
-/// What a command line means that the parser takes for a request for help or for the version.
+/// What the user meant by a command line that the parser treats as a request for help or for the version.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Intent {
-    /// It is such a request.
+    /// The user did ask for help or for the version.
     Help,
     /// `send` or `fetch` with operands and rsync's `-h`. These are the arguments without that flag.
     Transfer(Vec<OsString>),
-    /// It has operands, or the flag is part of a cluster: the caller may expect the command to run.
+    /// The command line has operands, or the flag is combined with others as in `-avh`. The caller may expect the
+    /// command to run.
     Unclear,
 }
 
@@ -48,7 +49,7 @@ struct Found {
     has_operands: bool,
     /// `-h` or `-V` shares an argument with other flags.
     has_cluster: bool,
-    /// `--help`, or a flag for help or the version in front of `send` or `fetch`.
+    /// The command line has `--help`, or has a help or version flag before `send` or `fetch`.
     has_other_help: bool,
 }
 

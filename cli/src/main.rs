@@ -49,7 +49,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Exits the process after it has printed help (0) or a usage error that is not wanted as JSON (2).
+/// Parses the arguments. After printing help, it exits the process with code 0. After printing a usage error, it exits
+/// with code 2, unless the error is wanted as JSON.
 fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, CliError> {
     let error = match arguments::Cli::try_parse_from(arguments) {
         Ok(cli) => return Ok(cli),

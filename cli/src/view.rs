@@ -21,7 +21,7 @@ impl DataplaneView {
         Self(context.runtime_directory().and_then(|runtime| PathClient::connect(&runtime, TIMEOUT).ok()))
     }
 
-    /// Refuses a transfer whose local paths mean something else to the dataplane.
+    /// Refuses a transfer whose local paths lead to different files for the dataplane than for this command.
     pub(crate) fn check(
         &mut self,
         request: &TransferRequest,
@@ -41,14 +41,15 @@ impl DataplaneView {
         differing.map_or(Ok(()), |why| Err(CliError::general(why).with_hint(FIX)))
     }
 
-    /// Explains the difference if the nearest existing directory of `path` is another one for the dataplane. The root
-    /// directory is not compared: a path that shares nothing else with this host is meant for a daemon in a container.
+    /// Explains the difference if the dataplane sees a different directory at the nearest existing ancestor of `path`.
+    /// The root directory is not compared. If no other ancestor exists on this host, the path is meant for a daemon in
+    /// a container.
     pub(crate) fn compare_directory(&mut self, path: &Path) -> Option<String> {
         let directory = path.ancestors().find(|ancestor| ancestor.is_dir())?;
         (directory.parent().is_some() && self.differs(directory)).then(|| explain(directory))
     }
 
-    /// A file may be replaced between the two stat calls, so it differs only if its directory does too.
+    /// A file may be replaced between the two stat calls, so it counts as different only if its directory differs too.
     fn source_differs(&mut self, source: &Path) -> bool {
         let is_directory = source.symlink_metadata().is_ok_and(|found| found.is_dir());
         let parent = source.parent().filter(|_| !is_directory);

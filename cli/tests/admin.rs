@@ -431,7 +431,7 @@ fn removing_this_node_reports_that_it_left() {
     assert!(removed.stderr.contains("has left the cluster"), "{}", removed.stderr);
 }
 
-/// By then the list no longer includes this node.
+/// After this node's removal, the member list no longer includes it.
 #[test]
 fn the_list_shows_unreachable_members_and_this_nodes_removal() {
     let daemon = Daemon::start(|_: &Request, stream| {

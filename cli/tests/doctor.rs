@@ -109,7 +109,8 @@ fn checks_use_the_running_configuration_if_the_file_is_invalid() {
     assert_eq!(check(&ran, "port.api"), Value::Null, "{}", ran.stdout);
 }
 
-/// The peer is known only for the node's own file. For another file, the error suggests the command.
+/// A peer that was added by command is known only when the node's own file is validated. For another file, the error
+/// suggests the command.
 #[test]
 fn a_file_may_speak_of_a_peer_that_was_added_by_command() {
     let directory = tempfile::tempdir().unwrap();

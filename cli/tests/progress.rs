@@ -165,7 +165,8 @@ fn with_json_notes_are_suppressed() {
 fn a_daemon_that_comes_back_is_found_again() {
     let asked = AtomicUsize::new(0);
     let daemon = Daemon::start(move |_: &Request, stream| match asked.fetch_add(1, Ordering::SeqCst) {
-        // The daemon dies during a report, then hangs up, then is starting, then closes the stream cleanly.
+        // The daemon fails in four ways in turn: it dies during a report, hangs up, is still starting, and closes the
+        // stream cleanly.
         0 => {
             answer_events(stream);
             event(stream, "progress", &running());
@@ -220,7 +221,7 @@ fn events_are_followed_through_a_daemon_that_comes_back() {
             0 => answer(stream, "200 OK", &list(5)),
             2 => answer(stream, "503 Service Unavailable", "{\"status\":503,\"title\":\"starting\"}"),
             3 => answer(stream, "200 OK", &list(900)),
-            // Hangs up once while it is followed, and again after the last event.
+            // The daemon hangs up once while the transfer is followed, and again after the last event.
             _ => {}
         }
     });

@@ -167,8 +167,8 @@ impl OtherUser {
         // Copy the command, because other users may not be able to access the build directory.
         let directory = tempfile::tempdir_in("/tmp").unwrap();
         let copy = directory.path().join("dwcp");
-        // `cp` does the copy: if this process did, a child forked by another thread could inherit the open file, and
-        // executing it would fail with ETXTBSY.
+        // Let `cp` make the copy. If this process wrote it, a child forked by another thread could inherit the open
+        // file, and executing it would fail with ETXTBSY.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_dwcp")).arg(&copy).status().unwrap();
         assert!(copied.success());
         let etc = directory.path().join("etc");

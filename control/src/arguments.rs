@@ -56,7 +56,7 @@ pub(crate) struct Locations {
     /// Marker file that exists while the node is draining.
     pub(crate) drain_mark: PathBuf,
     pub(crate) socket: PathBuf,
-    /// The default socket, if `socket` comes from `api.socket` and may turn out to be unusable.
+    /// The default socket. It is set if `socket` comes from `api.socket`, as a fallback in case that path is unusable.
     pub(crate) fallback_socket: Option<PathBuf>,
     pub(crate) dataplane_socket: PathBuf,
     pub(crate) listen: std::net::SocketAddr,

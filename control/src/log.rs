@@ -16,7 +16,7 @@ pub(crate) const COMPONENT: &str = "control";
 /// Changes the level while the process runs.
 pub(crate) type LevelHandle = reload::Handle<LevelFilter, Registry>;
 
-/// Starts logging on standard output and into the journal.
+/// Starts logging on standard output and into the log buffer.
 pub(crate) fn start(level: dwcp_config::LogLevel, log_buffer: Arc<LogBuffer>) -> LevelHandle {
     let (filter, handle) = reload::Layer::new(filter(level));
     let registry = tracing_subscriber::registry().with(filter).with(LogBufferLayer(log_buffer));

@@ -56,7 +56,8 @@ impl LogBuffer {
         };
         let is_selected = |event: &&NodeEvent| component.is_none_or(|component| event.component == component);
         if let Some(after) = after {
-            // A cursor above all our numbers was issued while the clock was ahead and would never match, so start over.
+            // A cursor above our highest number was issued while the clock was ahead. No record would ever match it, so
+            // start from the beginning.
             let after = if after > inner.last_number { 0 } else { after };
             let newer = buffer.iter().filter(|event| event.number > after);
             return newer.filter(is_selected).take(limit).cloned().collect();

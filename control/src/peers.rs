@@ -24,7 +24,7 @@ struct PeerStatus {
     /// Lanes for transfers, by worker.
     lanes: BTreeMap<usize, u16>,
     tunnel_lanes: u16,
-    /// The lane count when the dataplane detached. Returning to it after a reattach is not a change.
+    /// The lane count when the dataplane detached. If the count is the same after a reattach, no change is recorded.
     lanes_before: u32,
     is_encrypted: bool,
     changed_ms: Option<u64>,

@@ -1,5 +1,6 @@
-//! Pins the local roots of a job when control accepts it ([`dwcp_sys::roots`]), and removes the job's files when it has
-//! ended. A job may wait for hours before its first attempt, and a file system may be unmounted meanwhile.
+//! Pins the local roots of a job when control accepts it ([`dwcp_sys::roots`]), and removes the files that hold the
+//! pins when the job has ended. A job may wait for hours before its first attempt, and a file system may be unmounted
+//! meanwhile.
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -31,7 +32,8 @@ impl Roots {
         };
         let (roots, deletes) = (self.clone(), request.options.delete);
         let (done, result) = oneshot::channel();
-        // A hung mount must not hold a thread of the runtime, which waits for its threads when control stops.
+        // Use a separate thread. The runtime waits for its own threads when control stops, so a hung mount must not
+        // block one of them.
         let spawned = thread::Builder::new()
             .name("pin".to_owned())
             .spawn(move || drop(done.send(roots.pin_now(job, &paths, role, deletes))));
@@ -53,7 +55,7 @@ impl Roots {
             let are_sources = role == Role::Source;
             match client.pin(PinPaths { job, are_sources, deletes, paths: &join_paths(paths) }) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {}
-                // After a timeout the dataplane continues.
+                // Do not fall back after a timeout, because the dataplane is still working on the request.
                 pinned => return pinned,
             }
         }
@@ -61,12 +63,12 @@ impl Roots {
         JobFiles::local(&self.state, job).pin(&roots, &MountTable::read()?, Storing::Synced)?.stored
     }
 
-    /// Removes the files of a job whose end is durable.
+    /// Removes the pin files of a job whose final state is durable.
     pub(crate) fn release(&self, job: u64) {
         remove(&self.state, job);
     }
 
-    /// Removes the files that a crash has left of jobs that are over.
+    /// Removes the pin files of finished jobs, which a crash may have left behind.
     pub(crate) fn retain(&self, is_unfinished: impl Fn(u64) -> bool) {
         let ended = JobFiles::local_jobs(&self.state).into_iter().filter(|job| !is_unfinished(*job));
         ended.for_each(|job| remove(&self.state, job));

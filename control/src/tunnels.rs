@@ -194,8 +194,8 @@ impl Tunnels {
     }
 }
 
-/// Why a tunnel must not listen yet, if there is a reason. A configured tunnel takes precedence over an added one at
-/// the same address, and was already validated at load.
+/// Why a tunnel must not listen yet, if there is a reason. A configured tunnel was validated at load, so it is blocked
+/// only while the node is disabled. It takes precedence over an added tunnel at the same address.
 fn blocked_reason(tunnel: &Tunnel, origin: TunnelOrigin, config: &Config) -> Option<String> {
     let Tunnel { listen, peer, .. } = tunnel;
     if !config.enabled {

@@ -141,7 +141,7 @@ fn member_with_stale_records_catches_up() {
     copy(".old", "");
     nodes[3].start();
     let begin = Instant::now();
-    // Read once per iteration, because the member catches up through the decisions that the others make in between.
+    // Read only once per iteration. The member catches up through the decisions that the others make between reads.
     let known = || nodes[3].request("GET", "/api/v1/dwcp/cluster/values/since/then", &Value::Null).1;
     while known()["value"] != "kept" {
         assert!(begin.elapsed() < DEADLINE, "{}", nodes[3].consensus());
@@ -213,7 +213,7 @@ fn node_with_an_unreachable_address_is_not_admitted() {
     assert_eq!(joiner.value("alone").as_deref(), Some("yes"));
 }
 
-/// As a member it would dial the advertised address, not the one that the operator gave to `join`.
+/// As a member, the node would dial the advertised address, not the one that the operator gave to `join`.
 #[test]
 fn node_that_cannot_reach_a_member_is_not_admitted() {
     let nodes = cluster(1);
@@ -231,7 +231,7 @@ fn node_that_cannot_reach_a_member_is_not_admitted() {
     nodes[0].put("alone", "yes").expect("it is the only member");
 }
 
-/// It already counts towards the quorum, reachable or not.
+/// The member already counts towards the quorum, whether or not it is reachable.
 #[test]
 fn member_that_lost_its_records_is_not_dialled_until_it_rejoins() {
     let mut nodes = cluster(3);
@@ -275,8 +275,8 @@ fn values_survive_protocol_changes_and_a_removal() {
     let nodes = cluster(4);
     nodes[1].put("before", "pbft").expect("decided");
     for (algorithm, epoch) in [("bullshark", 4), ("tpbft", 5), ("raft", 6), ("probft", 7), ("pbft", 8)] {
-        // The others approve the first change automatically, possibly after this request returns. They approve no more
-        // for a while, and never a change to a protocol that does not tolerate Byzantine faults.
+        // The others approve the first change automatically, possibly after this request returns. They then approve no
+        // further change for a while, and they never approve a protocol that does not tolerate Byzantine faults.
         let wanted = json!({ "algorithm": algorithm });
         let (status, response) = nodes[2].request("PUT", GROUP, &wanted);
         assert!([200, 409].contains(&status), "{response}");

@@ -44,7 +44,7 @@ fn one_member_cannot_change_the_cluster_alone() {
         is_over.store(true, Ordering::Relaxed);
         behaviour.join().expect("no panic").expect("it could speak");
     });
-    // Operators on two members can, because one of the two is honest.
+    // Operators on two members can make the change, because at least one of the two is honest.
     for (member, expected) in [(0, 409), (1, 200)] {
         let (status, response) =
             nodes[member].request("DELETE", &format!("{MEMBERS}?node=node-4"), &Value::Null);
@@ -69,7 +69,7 @@ fn one_member_cannot_change_the_cluster_alone() {
             response["detail"].as_str()?.contains("was removed from the cluster") && list["let_go"] == true;
         is_reported.then_some(())
     });
-    // It reconnects periodically, and during an attempt it does not know that it was removed.
+    // The removed member reconnects periodically. During each attempt it does not know that it was removed, so retry.
     wait_for("it to be alone", || (nodes[3].request("DELETE", MEMBERS, &Value::Null).0 == 200).then_some(()));
     assert_eq!(nodes[3].request("GET", MEMBERS, &Value::Null).0, 404);
 }

@@ -246,7 +246,7 @@ fn a_dataplane_that_cannot_accept_connections_is_degraded_until_it_can() {
     let site = Site::new();
     let control = site.start();
     let dataplane = FakeDataplane::start(site.dataplane_socket(), 1, 1);
-    // A failure time that is always recent, then one long ago.
+    // The first failure time always counts as recent; the second is long ago.
     for (failed_ns, wanted, why) in [(u64::MAX, "degraded", "LimitNOFILE"), (1, "healthy", "")] {
         let mut stats = NodeStats::default();
         stats.set(NodeCounter::AcceptFailedNs, failed_ns);
@@ -409,7 +409,7 @@ fn startup_errors_name_their_cause() {
     let is_it = |error: &serde_json::Value| {
         error["type"] == "listener" && error["message"].as_str().unwrap().contains(&address)
     };
-    // The error about the missing dataplane may come before or after it.
+    // The error about the missing dataplane may come before or after this one.
     assert!(errors.as_array().unwrap().iter().any(is_it), "{errors}");
     drop(control);
 

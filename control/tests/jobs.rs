@@ -254,7 +254,8 @@ fn a_paused_job_stays_paused_through_kill_9_of_control() {
     dataplane.wait_for_more(snapshots);
     // The previous control's last commands, a pause and a forget, may still be in the ring.
     assert!(dataplane.nothing_starts_within(std::time::Duration::from_millis(1500)));
-    // It may have died before it stored the end of the attempt, which the new control then queries.
+    // The previous control may have died before it stored the end of the attempt. The new control then queries the
+    // dataplane.
     wait_for("the job to stay paused", || {
         dataplane.answer_some();
         (control.transfer(id)["state"] == "paused").then_some(())

@@ -16,9 +16,8 @@ const ALLOWED: &[&str] = &[
     "dwcp_transport_latency_milliseconds use base unit \"seconds\" instead of \"milliseconds\"",
 ];
 
-/// Families in the alert tests that this node lacks: it has no cluster, certificate, tunnel or scored
-/// forecast, and the machine may have
-/// no interface that reports its speed.
+/// Metric families that the alert tests use but this node lacks. The node has no cluster, certificate, tunnel or scored
+/// forecast, and the machine may have no interface that reports its speed.
 const EXTERNAL_SERIES: &[&str] =
     &["dwcp_acp_", "dwcp_ass_", "dwcp_tls_", "dwcp_tunnel_", "dwcp_link_capacity_", "dwcp_pba_prediction_"];
 

@@ -166,8 +166,8 @@ fn plain(sample: &Sample, choice: Choice) -> Result<Row, CliError> {
     Ok(Row::new(codec, sample.bytes(), bytes, encode_s, decode_s))
 }
 
-/// Encodes the start of a file as a delta in up to three ways: chunk by chunk, as transfers do; with archives unpacked,
-/// as on a slow path; and as a whole.
+/// Encodes the start of a file as a delta in up to three ways. It is encoded chunk by chunk (as in a transfer), with
+/// archives unpacked (as on a slow path), and in one piece.
 fn delta(arguments: &Analyze, baseline: &Path) -> Result<Vec<Row>, CliError> {
     let target = head(&arguments.path)?;
     let bytes = head(baseline)?;

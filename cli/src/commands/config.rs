@@ -140,7 +140,7 @@ fn undo_commands(
     let (mut set, mut unset) = (Vec::new(), Vec::new());
     for key in requested.keys() {
         let name = dwcp_config::canonical(key).unwrap_or_else(|| key.clone());
-        // Origins in other files end with a line number.
+        // The origin of an override is the bare path of the overrides file. Other origins end with a line number.
         let is_set = |origin: &String| Path::new(origin).ends_with(dwcp_config::OVERRIDES_NAME);
         let had_value = origins.get(&name).is_some_and(is_set);
         let changed = change.changes.iter().find(|change| change.key == name);
@@ -185,8 +185,8 @@ fn report(context: &Context, change: &ConfigChange) -> Result<Code, CliError> {
     Ok(Code::Ok)
 }
 
-/// The daemon that reads a key at startup, and its unit. Restarting the other too would needlessly close tunnels and
-/// lanes.
+/// The daemon that reads a key at startup, and its unit. Restarting the other daemon too would needlessly close tunnels
+/// and lanes.
 fn daemon_to_restart(key: &str) -> (&'static str, &'static str) {
     let key = dwcp_config::KEYS.iter().find(|known| known.name == key);
     match key.map(|key| key.applies) {
@@ -315,7 +315,7 @@ struct Validation {
     valid: bool,
     files: Vec<String>,
     findings: Vec<FindingText>,
-    /// Settings that are accepted but have no effect or another name.
+    /// Settings that are accepted but have no effect or use a non-canonical name.
     warnings: Vec<FindingText>,
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<Code, CliError>
         && matches!(path.limit, PathLimit::Short | PathLimit::Demand)
         && peer.state != PeerState::Down
     {
-        // The bottleneck is one of the hosts, not the link. Chunk latencies show which stage.
+        // The bottleneck is one of the hosts, not the link. Chunk latencies show which stage is slow.
         let query = LatencyQuery { job: None, peer: Some(peer.name.clone()) };
         output::result(&slowest(path, &client.latency(&query).await?, &client.status().await?))?;
     }

@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(failure.hint.as_deref(), Some(PROGRAM_ALONE));
     }
 
-    /// These names mean something else in the daemon, whatever they refer to here.
+    /// Names such as `/dev/stdin` would refer to the daemon's descriptors if the daemon opened them.
     #[test]
     fn an_open_descriptor_is_a_stream_and_the_only_source() {
         for source in ["/dev/stdin", "/dev/fd/63", "/proc/self/fd/0"] {

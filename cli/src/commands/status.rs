@@ -68,7 +68,7 @@ async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientErr
     Ok(Snapshot { status, health, peers })
 }
 
-/// For `status`, codes 1 and 2 are health states, so errors other than a denied permission exit with 3.
+/// For `status`, exit codes 1 and 2 are health states. Every error except a denied permission therefore exits with 3.
 fn as_unreachable(error: ClientError) -> CliError {
     let mut failure = CliError::from(error);
     if failure.code != Code::Permission {

@@ -53,8 +53,8 @@ impl Source<'_> {
     }
 }
 
-/// Whether this process, not the daemon, reads a source. That holds for its own descriptors and for pipes, which have
-/// only one reader.
+/// Whether this process, not the daemon, reads a source. It does so for its own file descriptors, and for pipes, which
+/// can have only one reader.
 pub(super) fn is_read_here(source: &OsStr, options: &TransferOptions) -> bool {
     let is_pipe = || Path::new(source).metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
     // With --specials, the daemon recreates the pipe at the peer instead.
@@ -131,7 +131,7 @@ pub(super) async fn run(
         }
     };
     let (transfer, streaming) = tokio::select! {
-        // Check signals first: the follower sees only those that arrive later.
+        // Check for signals first, because the code that follows the transfer sees only signals that arrive later.
         biased;
         // A transfer that no client attaches to ends by itself.
         code = interrupts.next() => return Ok(code),
@@ -184,7 +184,7 @@ fn output() -> Result<File, CliError> {
     stdout().as_fd().try_clone_to_owned().map(File::from).map_err(|error| broken(None, &error))
 }
 
-/// Asks whether an end of file is genuine. The reply is sent only if no interrupt caused it.
+/// Asks whether an end of file means that the data is complete. The reply is sent only if no interrupt caused it.
 type EofQuery = oneshot::Sender<()>;
 
 /// Watches for signals. Ctrl-C, systemd and timeout(1) also kill the writer of a pipe, and the resulting end of file

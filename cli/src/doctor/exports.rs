@@ -21,7 +21,7 @@ pub(super) fn checks(host: &Host, dataplane_pid: Option<u32>, config: &Config) -
     config.exports.iter().map(|export| view.check(export)).collect()
 }
 
-/// Fails the checks of exports whose path is a different directory for the dataplane than for this command.
+/// Fails the check of each export whose path leads to one directory for the dataplane and to another for this command.
 pub(super) fn compared(checks: Vec<Check>, config: &Config, view: &mut DataplaneView) -> Vec<Check> {
     let compare = |(check, export): (Check, &Export)| match view.compare_directory(&export.path) {
         Some(why) => Check::fail(check.id, why, FIX),

@@ -132,8 +132,9 @@ impl Daemon {
         self.status().and_then(|status| status.dataplane.pid)
     }
 
-    /// Prefers the fingerprint that the daemon reports, because it may use another state directory than the key that
-    /// was `found`. That check is kept only if it failed.
+    /// The identity check. It uses the fingerprint that the daemon reports, because the daemon may have a different
+    /// state directory from the one that `found` checked. `found` is returned if it failed or if the daemon reports no
+    /// fingerprint.
     pub(super) fn identity(&self, found: Check) -> Check {
         match self.status().and_then(|status| status.fingerprint.as_deref()) {
             Some(fingerprint) if found.verdict != Verdict::Fail => Check::ok("identity", plain(fingerprint)),

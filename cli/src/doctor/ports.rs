@@ -108,8 +108,8 @@ impl Owner {
     }
 }
 
-/// A process that has the socket open, among those that this user may inspect. Ours is preferred, because systemd holds a
-/// copy of the dataplane's listeners.
+/// A process that has the socket open, among those that this user may inspect. A DWCP process is preferred, because
+/// systemd holds a copy of the dataplane's listeners.
 fn owner(host: &Host, inode: u64) -> Option<Owner> {
     let mut owners = Vec::new();
     let wanted = format!("socket:[{inode}]");

@@ -167,7 +167,8 @@ fn line(transfer: &Transfer) -> String {
     text
 }
 
-/// `12 s left (9 s to 20 s)`, if `suffix` is ` left`. Until the transfer has an ETA, its current rate gives the time.
+/// Formats the time left, such as `12 s left (9 s to 20 s)` if `suffix` is ` left`. Until the transfer has an ETA, the
+/// time is computed from its current rate.
 pub(crate) fn time_left(transfer: &Transfer, suffix: &str) -> Option<String> {
     let text = match transfer.eta {
         Some(eta) => {

@@ -28,7 +28,8 @@ pub(crate) enum Owner {
     Command,
 }
 
-/// A report; `None` if the connection was lost and is being retried; or the error that ended the reports.
+/// One item of the report stream. `Ok(None)` means that the connection was lost and is being retried. An error ends the
+/// stream.
 type Report = Result<Option<TransferEvent>, ClientError>;
 
 /// Follows `id` and prints its outcome.
@@ -98,8 +99,8 @@ impl Follower<'_> {
         }
     }
 
-    /// The first interrupt exits, or with --cancel-on-interrupt cancels the transfer and keeps following. The second
-    /// exits.
+    /// Handles an interrupt. The first one exits the command; with --cancel-on-interrupt, it cancels the transfer
+    /// instead and keeps following it. A second interrupt always exits.
     async fn interrupt(&mut self, mut code: Code) -> Result<Option<Code>, CliError> {
         let id = self.id;
         if self.following.cancel_on_interrupt && self.cancelled.is_none() {
@@ -317,7 +318,7 @@ fn moved(transfer: &Transfer) -> String {
     )
 }
 
-/// Why the last attempt did not send the bytes that count as resumed.
+/// Explains why the last attempt did not have to send the resumed bytes.
 pub(crate) fn resumed_reason(transfer: &Transfer) -> &'static str {
     let leaves_out = transfer.options.skip_unchanged || transfer.options.checksum;
     match (transfer.attempt > 1, leaves_out) {

@@ -1,6 +1,6 @@
-//! The step between the supervisor and a daemon: asks the kernel to kill this process when its parent dies, then
-//! executes the daemon. The setting survives `execve` (prctl(2), PR_SET_PDEATHSIG), unless the daemon's binary has file
-//! capabilities or set-id bits. Such a binary should be run by a service manager.
+//! The helper process through which the supervisor starts a daemon. It asks the kernel to kill this process when its
+//! parent dies, then executes the daemon. The setting survives `execve` (prctl(2), PR_SET_PDEATHSIG), unless the
+//! daemon's binary has file capabilities or set-id bits. Such a binary should be run by a service manager.
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 

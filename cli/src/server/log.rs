@@ -15,8 +15,8 @@ pub(super) fn start(context: &Context) {
     tracing_subscriber::registry().with(level).with(dwcp_log::layer(COMPONENT, Stream::Stderr)).init();
 }
 
-/// Writes a failure as a log line, and returns one that only carries the exit code. On a terminal and with `--json`,
-/// the failure is left for `main` to print like that of any other command.
+/// Writes a failure as a log line, and returns an error that carries only the exit code. On a terminal or with
+/// `--json`, returns the failure unchanged, so that `main` prints it as for any other command.
 pub(super) fn report(context: &Context, failure: CliError) -> CliError {
     if context.json || output::stderr_is_terminal() {
         return failure;

@@ -1,6 +1,6 @@
-//! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`machine`] makes the
-//! decisions, and this file owns the processes. It relays no data and sends no requests to the daemons. [`store`] holds
-//! the dataplane's listening sockets across restarts.
+//! `dwcp server`: runs both daemons in the foreground, for hosts without a service manager. [`supervisor`] makes the
+//! decisions, and this file owns the processes. It relays no data and sends no requests to the daemons. [`fd_store`]
+//! holds the dataplane's listening sockets across restarts.
 mod child;
 mod fd_store;
 pub(crate) mod locate;
@@ -50,7 +50,7 @@ fn no_signals(error: std::io::Error) -> CliError {
 }
 
 /// The configuration that determines the restart delays. If the files are invalid but a last good configuration is
-/// stored, control uses that and logs it, and the defaults apply here.
+/// stored, this function returns the defaults. Control then uses the stored configuration and logs that it does.
 fn config(arguments: &Server) -> Result<Config, CliError> {
     match node(arguments).require(None) {
         Ok(loaded) => Ok(loaded.config),
@@ -271,7 +271,8 @@ fn finish(reason: Reason) -> Result<Code, CliError> {
     }
 }
 
-/// Logs the variable that other commands need, unless the directory is one that they search by default.
+/// Logs the environment variable that other commands need to find the runtime directory, unless they search that
+/// directory by default.
 fn log_runtime_directory(runtime: &Path) {
     if !RUNTIME_DIRECTORIES.iter().any(|usual| runtime == Path::new(usual)) {
         let place = output::quoted(&runtime.to_string_lossy());
@@ -294,7 +295,8 @@ struct Directories {
 
 fn directories(arguments: &Server) -> Result<Directories, CliError> {
     let state = make(&arguments.state.path, STATE_MODE)?;
-    // The dataplane rejects another user's key, and that user could not read the files that control would write here.
+    // Refuse another user's node. The dataplane would reject that user's key, and that user could not read the files
+    // that control would write here.
     if let Ok(key) = std::fs::metadata(state.join("identity.pem"))
         && ![0, nix::unistd::geteuid().as_raw()].contains(&key.uid())
     {

@@ -176,7 +176,7 @@ impl Supervisor {
         self.stopping.is_some()
     }
 
-    /// Only control reads the configuration. If it is not running, it does so when it starts.
+    /// Only control reads the configuration. If control is not running, it reads the configuration when it starts.
     fn handle_reload(&mut self) {
         if let Phase::Running { .. } = self.control.phase {
             self.outputs.push_back(Output::Reload(Daemon::Control));

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::plan::{Change, Step};
 use super::tools::{self, run};
 
-/// Reads and changes a host's settings. Tests substitute one that applies a value only in part.
+/// Reads and changes a host's settings. Tests substitute an implementation that applies a value only in part.
 pub(super) trait HostSettings {
     /// Sets the step's setting to `value`.
     ///

@@ -1,6 +1,6 @@
-//! `dwcp tune`: proposes, applies and reverts host settings that benefit the node. [`plan`] decides, [`carry`] applies,
-//! and [`saved`] stores the previous values. No change survives a reboot; persistent settings are in the packages'
-//! sysctl file.
+//! `dwcp tune`: proposes, applies and reverts host settings that benefit the node. [`plan`] decides,
+//! [`apply`](mod@apply) applies, and [`saved`] stores the previous values. No change survives a reboot; persistent
+//! settings are in the packages' sysctl file.
 mod apply;
 mod facts;
 mod plan;
@@ -99,8 +99,8 @@ fn apply(host: &impl HostSettings, store: &Store, plan: Plan) -> Result<Outcome,
         store.keep(&saved)?;
         let error = host.set(&step, &step.wanted).err();
         match host.now(&step) {
-            // Record the value as read back, because the host may have applied less or normalized it, and a revert
-            // compares with it.
+            // Record the value that was read back, because the host may have reduced or normalized it. A revert
+            // compares the setting with this value.
             Some(now) if error.is_none() || !step.change.is_same(&now, &step.current) => {
                 saved.note(&step, &now);
             }

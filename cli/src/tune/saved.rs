@@ -17,7 +17,7 @@ use crate::exit::CliError;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     schema: String,
-    /// `/proc/sys/kernel/random/boot_id` of when it was written.
+    /// The value of `/proc/sys/kernel/random/boot_id` when the file was written.
     boot: String,
     /// In the order in which they were applied.
     pub(super) steps: Vec<Step>,

@@ -69,7 +69,8 @@ impl Daemon {
         Ran::from(self.command(arguments).output().unwrap())
     }
 
-    /// Runs two commands that are expected to time out concurrently, so that each can have a longer timeout.
+    /// Runs two commands concurrently. Both are expected to time out, and running them together allows a longer
+    /// timeout.
     pub(crate) fn run_both(&self, both: [&[&str]; 2]) -> [Ran; 2] {
         let children = both.map(|arguments| self.command(arguments).spawn().unwrap());
         children.map(|child| Ran::from(child.wait_with_output().unwrap()))
@@ -84,8 +85,8 @@ pub(crate) fn dwcp(arguments: &[&str]) -> Command {
     command
 }
 
-/// Installs the command under another name, as a hard link if possible. Otherwise `cp` copies it: if this process did,
-/// a child forked by another test could inherit the open file, and executing it would fail with ETXTBSY.
+/// Installs the command under another name, as a hard link if possible. Otherwise `cp` copies it. If this process wrote
+/// the copy, a child forked by another test could inherit the open file, and executing it would fail with ETXTBSY.
 pub(crate) fn place_command(path: &Path) {
     let program = env!("CARGO_BIN_EXE_dwcp");
     let is_there = std::fs::hard_link(program, path).is_ok()

@@ -23,7 +23,8 @@ struct Table {
 
 /// Maximum number of concurrent requests.
 const REQUESTS_MAX: usize = 16;
-/// Maximum number of files in one response. A 1 TB store has fewer, because small files are not stored.
+/// Maximum number of files in one response. Even a 1 TB baseline store has fewer files, because small ones are not
+/// stored.
 const OBJECTS_MAX: usize = 1 << 20;
 
 impl App {

@@ -1,5 +1,5 @@
-//! The state that control's threads share, and the dispatch of the effects of each change. [`App`] is a list of parts
-//! that each own their state and their lock. Tasks and HTTP handlers call it; it calls neither.
+//! The state that control's threads share, and the dispatch of the effects of each change. [`App`] consists of parts,
+//! each with its own state and lock. Tasks and HTTP handlers call `App`, but it never calls them.
 //!
 //! # Lock order
 //!
@@ -86,7 +86,7 @@ pub(crate) struct NodeFiles {
     pub(crate) store: PathBuf,
     /// Preserves the draining state across a crash of control.
     pub(crate) drain_mark: DrainMark,
-    /// Pins the paths of accepted jobs; none in unit tests, which have no runtime directory.
+    /// Pins the local paths of accepted jobs. `None` in unit tests, which have no runtime directory.
     pub(crate) roots: Option<Roots>,
 }
 

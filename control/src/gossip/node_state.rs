@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::replica::{GossipState, now};
 
-/// The counter of original bytes that all nodes have sent since the gossip state was created.
+/// The counter of uncompressed bytes that all nodes have sent since the gossip state was created.
 pub(super) const BYTES_SENT: &[u8] = b"carried";
 
 /// The state that one node has published.
@@ -52,7 +52,7 @@ pub(crate) struct Publisher {
     baselines: Vec<String>,
     listed_at: Option<Instant>,
     /// The dataplane's count of sent bytes at the last sample. Bytes sent before the first sample are skipped, because
-    /// a previous control has published them.
+    /// a previous control process has published them.
     bytes_sent: Option<u64>,
 }
 

@@ -143,8 +143,8 @@ impl GossipState {
         self.members.iter().filter(|entry| entry.id != self.me)
     }
 
-    /// Evaluates gossip health. An unreachable member is not this node's fault. A connected but silent member counts as
-    /// one, and so does silence from all members.
+    /// Evaluates gossip health. One unreachable member is not a fault of this node. Gossip is stale if a connected
+    /// member sends no updates, or if no member sends any.
     pub(super) fn health(&self, now_ns: u64) -> GossipHealth {
         let late_after = self.settings.max_staleness + self.settings.convergence_timeout;
         let late: Vec<&GossipMember> =

@@ -179,7 +179,7 @@ struct DataplaneHealth {
     state: ComponentState,
     detail: Option<String>,
     /// Whether to report the result to recovery. False while the dataplane may still be starting, or if only an
-    /// operator can fix it.
+    /// operator can fix the failure.
     is_certain: bool,
     cores: Vec<PartHealth>,
 }
@@ -224,7 +224,7 @@ fn check_dataplane(state: &NodeState, now: Now) -> DataplaneHealth {
     DataplaneHealth { state: status, detail, is_certain: true, cores }
 }
 
-/// The exports and paths whose storage does not respond. The dataplane itself works, so nothing is recovered.
+/// The exports and paths whose storage does not respond. The dataplane itself works, so no recovery is attempted.
 fn stalled_storage(state: &NodeState) -> Option<String> {
     let stalls = state.dataplane.attachment()?.node.stalls().ok()?;
     let stalls: Vec<String> =
@@ -311,7 +311,7 @@ pub(super) fn readiness(is_enabled: bool, evaluation: &Evaluation) -> Ready {
 pub(crate) const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time that the dataplane may take to start before its absence counts as a failure.
 const START_GRACE: Duration = Duration::from_secs(10);
-/// Heartbeat age above which a worker is degraded. Low enough to be reported within one second.
+/// Heartbeat age above which a worker is degraded. It is low enough for a stall to be reported within one second.
 const LATE_AGE_MIN: Duration = Duration::from_millis(700);
 const _: () = assert!(LATE_AGE_MIN.as_millis() + HEARTBEAT_POLL_INTERVAL.as_millis() <= 1000);
 /// Heartbeat age above which a worker is unhealthy. A busy host can cause shorter delays.

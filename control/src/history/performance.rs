@@ -15,7 +15,8 @@ pub(crate) struct Sample {
     pub(crate) at_ms: u64,
     /// Observed duration.
     pub(crate) span_ms: u64,
-    /// Uncompressed bytes sent and received, bytes before and after compression, ended transfers, and failed transfers.
+    /// Six totals, in this order: uncompressed bytes sent, uncompressed bytes received, bytes before compression, bytes
+    /// after compression, ended transfers and failed transfers.
     pub(crate) totals: [u64; 6],
     /// Peak number of lanes.
     pub(crate) lanes: u64,
@@ -101,7 +102,8 @@ impl Sampler {
         self.seen = Some(now);
     }
 
-    /// A new dataplane's counters start at zero. Control counts ended transfers itself, so those continue.
+    /// Resets the reference values, because a new dataplane's counters start at zero. The counts of ended transfers
+    /// continue, because control maintains them itself.
     pub(crate) fn handle_replacement(&mut self) {
         let [.., ended, failed] = self.seen.take().unwrap_or_default().totals;
         self.seen = Some(Sample { totals: [0, 0, 0, 0, ended, failed], ..Sample::default() });

@@ -1,5 +1,5 @@
-//! Decides when to prune history. Stored timestamps use the wall clock, which may jump, so it is checked against the
-//! monotonic clock. The monitor polls this module and the store deletes the rows.
+//! Decides when to prune history. Stored timestamps use the wall clock. That clock may jump, so this module compares it
+//! with the monotonic clock. The monitor polls this module and the store deletes the rows.
 use std::time::Duration;
 
 use dwcp_config::State;

@@ -119,8 +119,8 @@ pub(super) fn identify(
                 return Caller::anonymous("tunnel")
                     .with_reason("requests through a peer's tunnel are not trusted as local");
             }
-            // A socket without a known owner could be anything, including a tunnel connection that was reset after its
-            // request.
+            // A socket whose owner is unknown gets only the read role. It could be a tunnel connection that was reset
+            // after it sent its request.
             let others = owner.user.map_or(Role::Read, |_| role(security.loopback_role));
             local(owner.user, others)
         }

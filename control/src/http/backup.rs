@@ -87,8 +87,8 @@ fn take(app: &App, temp: &TempFile, dry_run: bool) -> Result<BackupCheck, ApiErr
         return Ok(summary.check(false));
     }
     stage_restore(temp, &app.files.store).map_err(|error| write_failed(&error.to_string()))?;
-    // The drain may have been cancelled during the upload. Undraining clears the flag and then deletes a staged backup,
-    // so one of the two checks always sees the other's change.
+    // The drain may have been cancelled during the upload. Cancelling first clears the draining flag and then deletes
+    // any staged backup. So either it deletes this backup, or this check sees the cleared flag.
     if !app.lock().jobs.is_draining() {
         delete_staged(&app.files.store)?;
         return Err(ApiError::refused("the drain was cancelled: nothing is restored"));
@@ -191,7 +191,7 @@ const PIECE_BYTES: usize = 256 << 10;
 mod tests {
     use super::*;
 
-    /// If the client has disconnected, the result of [`take`] is ignored, so it must clean up itself.
+    /// If the client has disconnected, the result of [`take`] is ignored, so `take` must do its own cleanup.
     #[tokio::test]
     async fn backup_is_staged_only_while_draining() {
         let directory = tempfile::tempdir().unwrap();

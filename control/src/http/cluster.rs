@@ -139,7 +139,7 @@ pub(super) async fn state(State(app): State<Arc<App>>) -> Result<Response, ApiEr
     Ok(json(StatusCode::OK, &app.gossip.state().unwrap_or_else(nothing)))
 }
 
-/// Creates a join token, valid for one node at this member for one hour.
+/// Creates a join token. It lets one node join through this member within one hour.
 #[utoipa::path(post, path = paths::CLUSTER_TOKEN, tag = "cluster",
     responses((status = 201, body = ClusterToken), (status = 404, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn token(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
@@ -170,8 +170,8 @@ pub(super) async fn read_value(
 }
 
 /// Sets a replicated value. With an `Idempotency-Key`, the request is applied once, however often and on whichever
-/// member it is repeated. Cluster-wide settings (`config/…`) and `rollout/percent` must be requested on enough members
-/// to include an honest one; until then the response is 409.
+/// member it is repeated. Cluster-wide settings (`config/…`) and `rollout/percent` must be requested on f + 1 members,
+/// where f is the number of faulty members that the cluster tolerates. Until then the response is 409.
 #[utoipa::path(put, path = paths::CLUSTER_VALUE_PATTERN, tag = "cluster", request_body = ClusterPut,
     params(("key" = String, Path, description = "Key of the value"),
         ("Idempotency-Key" = Option<String>, Header, description = "Unique ID of this request; at most 128 bytes"),
@@ -346,7 +346,7 @@ fn client_timeout(headers: &HeaderMap) -> Duration {
     wait.map_or(Duration::MAX, Duration::from_secs)
 }
 
-/// Waits for a decision until the client's timeout, then reports why there is none.
+/// Waits for a consensus decision. If none arrives before the client's timeout, reports the reason.
 async fn await_decision<T>(
     local: &LocalMember,
     headers: &HeaderMap,

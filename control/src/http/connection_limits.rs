@@ -1,5 +1,6 @@
-//! Connection limits for one listener. A remote host may use at most a quarter of the slots and local clients three
-//! quarters, so that no host can lock out the others. [`super::connection`] holds a slot for each connection.
+//! Connection limits for one listener. Each remote host may use at most a quarter of the slots, and local clients
+//! together at most three quarters, so that no host can lock out the others. [`super::connection`] holds a slot for
+//! each connection.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -89,6 +89,6 @@ impl Drop for Permit {
 const FOLLOWERS_MAX: usize = 256;
 const EVENTS_WAITING_MAX: usize = 2;
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// Elapsed time and rate change even without a dataplane event.
+/// The elapsed time and the rate change even without a dataplane event, so they are refreshed at this interval.
 const REFRESH: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);

@@ -12,7 +12,7 @@ use super::status::json;
 use crate::app::App;
 use crate::store::{PageQuery, StoreError};
 
-/// Transfers that peers started on this node: all that are running, then a page of those that have ended.
+/// Lists the transfers that peers started on this node: all that are running, then a page of those that have ended.
 #[utoipa::path(get, path = paths::INCOMING, tag = "transfers", params(TransferQuery),
     responses((status = 200, body = IncomingList), (status = 400, body = Problem), (status = 503, body = Problem)))]
 pub(super) async fn list(
@@ -43,7 +43,7 @@ pub(super) async fn list(
     Ok(json(StatusCode::OK, &IncomingList { schema: IncomingList::SCHEMA, transfers, next_cursor }))
 }
 
-/// One transfer that a peer started on this node.
+/// Returns one transfer that a peer started on this node.
 #[utoipa::path(get, path = paths::INCOMING_PATTERN, tag = "transfers",
     params(("id" = String, Path, description = "Transfer ID, such as `in-7`")),
     responses((status = 200, body = IncomingTransfer), (status = 404, body = Problem), (status = 503, body = Problem)))]

@@ -15,7 +15,7 @@ use super::status::json;
 use crate::app::App;
 use crate::stats::monotonic_ns;
 
-/// Returns the time spent in each stage by a sample of recent chunks.
+/// Returns the time that a sample of recent chunks spent in each stage.
 #[utoipa::path(
     get, path = paths::DEBUG_LATENCY, tag = "node", params(LatencyQuery),
     responses((status = 200, body = LatencyReport), (status = 400, body = Problem), (status = 404, body = Problem))

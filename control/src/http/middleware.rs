@@ -123,7 +123,8 @@ fn admit(
     if info.is_public && info.method != Method::POST {
         return Ok(());
     }
-    // A web page would have to know a key or token, but a browser presents its client certificate automatically.
+    // A web page cannot forge a request that needs a key or token. It can forge one that relies on a client
+    // certificate, because the browser presents that automatically.
     let is_bare = !headers.contains_key(header::AUTHORIZATION);
     match info.kind {
         PeerKind::Loopback { .. } if app.settings().config.security.trust_loopback => {
@@ -141,7 +142,8 @@ fn admit(
     permit(info.kind, identity, info.method, info.path)
 }
 
-/// Applies the rate limit per credential, or per address if unauthenticated. The latter also slows down key guessing.
+/// Applies the rate limit per credential, or per address if unauthenticated. The per-address limit also slows down key
+/// guessing.
 fn limit(app: &App, kind: PeerKind, caller: &Caller) -> Result<(), ApiError> {
     let client = match kind {
         PeerKind::Unix { .. } | PeerKind::Loopback { .. } => return Ok(()),
@@ -188,7 +190,8 @@ fn permit(kind: PeerKind, caller: &Caller, method: &Method, path: &str) -> Resul
         };
     };
     let needed = match path {
-        // Old runbooks have any local user do this with curl. It only triggers another attempt.
+        // Existing runbooks reset the breakers with curl as an ordinary local user. This is harmless, because a reset
+        // only triggers another attempt.
         paths::BREAKER_RESET if caller.auth_method == AuthMethod::Local => Role::Read,
         _ => crate::auth::api_keys::required(method, path),
     };

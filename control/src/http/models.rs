@@ -23,7 +23,8 @@ use crate::health::Round;
 use crate::models::StartError;
 use crate::tasks::training;
 
-/// Lists the gate and the models of each learned part. The files are read and checked for this request.
+/// Lists the models of each learned component, and whether its model or its heuristic decides. The files are read and
+/// checked for this request.
 #[utoipa::path(get, path = paths::MODELS, tag = "models", responses((status = 200, body = ModelList)))]
 pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let components =
@@ -45,7 +46,7 @@ pub(super) async fn export(
     Ok(json(StatusCode::OK, &ModelExport { schema: ModelExport::SCHEMA, id, file }))
 }
 
-/// Checks a model, and stores it as its component's candidate or activates it.
+/// Validates a model, and then either activates it or stores it as its component's candidate.
 #[utoipa::path(post, path = paths::MODELS, tag = "models", request_body = ModelImport,
     responses((status = 200, body = ModelList), (status = 400, body = Problem), (status = 413, body = Problem),
         (status = 415, body = Problem), (status = 422, body = Problem), (status = 507, body = Problem)))]
@@ -54,7 +55,7 @@ pub(super) async fn import(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    // Base64 adds a third.
+    // Base64 encoding makes the file a third larger.
     let import: ModelImport = read_json_up_to(2 * MODEL_BYTES_MAX, &headers, body, "a model import").await?;
     let model = run_blocking(move || AnyModel::load(&import.file.0)).await?;
     let model = model.map_err(|error| ApiError::unprocessable(error.to_string()))?;

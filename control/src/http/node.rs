@@ -124,15 +124,16 @@ pub(super) async fn drain_status(State(app): State<Arc<App>>) -> Response {
     json(StatusCode::OK, &drain_response(&app))
 }
 
-/// Starts draining: the node accepts and starts no new transfers, and running ones finish. Lasts until `DELETE` or a
-/// clean shutdown of control.
+/// Starts draining: the node accepts and starts no new transfers, and running ones finish. The drain lasts until it is
+/// cancelled with `DELETE` or control shuts down cleanly.
 #[utoipa::path(post, path = paths::DRAIN, tag = "node", responses((status = 202, body = DrainStatus)))]
 pub(super) async fn drain(State(app): State<Arc<App>>) -> Response {
     set_draining(&app, true);
     json(StatusCode::ACCEPTED, &drain_response(&app))
 }
 
-/// Cancels the drain. Also deletes a staged backup, because restoring it would lose the new transfers.
+/// Cancels the drain. Also deletes a staged backup, because restoring it would lose the transfers that the node accepts
+/// from now on.
 #[utoipa::path(delete, path = paths::DRAIN, tag = "node",
     responses((status = 200, body = DrainStatus), (status = 507, body = Problem)))]
 pub(super) async fn undrain(State(app): State<Arc<App>>) -> Result<Response, ApiError> {

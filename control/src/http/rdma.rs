@@ -25,7 +25,7 @@ pub(super) struct TransportQuery {
     mode: TransportMode,
 }
 
-/// Reports whether lanes can use RDMA, why not, and the host's RDMA devices and limits.
+/// Reports whether lanes can use RDMA and, if not, why. Also lists the host's RDMA devices and limits.
 #[utoipa::path(
     get, path = paths::DEBUG_TRANSPORT, tag = "node", params(TransportQuery),
     responses((status = 200, body = TransportReport), (status = 400, body = Problem))

@@ -18,7 +18,7 @@ pub(super) struct Tls {
 /// A file's mtime and size.
 type Stamp = Option<(SystemTime, u64)>;
 
-/// Certificate files that have not been usable yet.
+/// Certificate files that are not usable yet.
 pub(super) struct PendingTls {
     files: Files,
     /// The stamps at the last poll.

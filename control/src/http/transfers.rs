@@ -81,7 +81,7 @@ pub(super) async fn create(
     if let Some(roots) = &app.files.roots {
         roots.pin(id, &request).await;
         if app.lock().jobs.watch(id).is_none() {
-            // The job has ended before it was pinned.
+            // The job ended before its roots were pinned, so release them here.
             roots.release(id);
         }
     }
@@ -144,11 +144,11 @@ async fn replay(app: &App, key: &str, request: &JobRequest) -> Result<Option<Res
         None => app.store.by_key(key.to_owned()).await.map_err(unreadable)?,
     };
     let Some(record) = found else { return Ok(None) };
-    // Operators may have changed these two since.
+    // An operator may have changed the priority or the limit since the first request, so neither is compared.
     let mut first = JobRequest::clone(&record.request);
     first.options.priority = request.options.priority;
     first.options.bandwidth_limit.clone_from(&request.options.bandwidth_limit);
-    // A relative deadline means another time in each request.
+    // A relative deadline resolves to a different time in each request, so it is not compared either.
     first.deadline = request.deadline;
     if first != *request {
         return Err(conflict("this Idempotency-Key was used for another transfer: use a new one"));

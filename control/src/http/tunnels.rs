@@ -145,7 +145,7 @@ fn validate(app: &App, tunnel: &Tunnel) -> Result<bool, ApiError> {
 /// Waits, with a timeout, for the dataplane to report a new tunnel's state.
 async fn await_status(app: &App, tunnel: &Tunnel) -> TunnelStats {
     let listen = tunnel.listen.to_string();
-    // A tunnel that waits with an error is not sent to the dataplane, so no report will come.
+    // A tunnel that is `Waiting` with an error was not sent to the dataplane, so no report will come.
     let waits = |stats: &TunnelStats| stats.state == TunnelState::Waiting && stats.last_error.is_none();
     let mut tries = 0;
     loop {

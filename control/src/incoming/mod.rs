@@ -1,8 +1,8 @@
 //! The table of transfers that peers start on this node: a sans-io core that the app drives under its lock.
 //!
 //! An attempt is stored when it is first reported, every few seconds while it runs, and when it ends. The dataplane
-//! repeats an end until it is acknowledged, which happens only after the write. The store recognises a repeated end, so
-//! each attempt is audited and counted once.
+//! repeats its final report until control acknowledges it, and control does so only after the write. The store
+//! recognises a repeated final report, so each attempt is audited and counted once.
 mod record;
 #[cfg(test)]
 mod tests;
@@ -17,7 +17,7 @@ use crate::jobs::RateMeter;
 use crate::util::Now;
 pub(crate) use record::{AUDIT_ROLE, AttemptKey, IncomingRecord};
 
-/// Attempts that run or whose end is not stored yet, and the totals per peer.
+/// The attempts that are running or whose result is not stored yet, and the totals per peer.
 #[derive(Default)]
 pub(crate) struct Incoming {
     active: BTreeMap<AttemptKey, ActiveAttempt>,
@@ -33,14 +33,15 @@ pub(crate) struct Incoming {
 
 struct ActiveAttempt {
     record: IncomingRecord,
-    /// The worker that waits for an acknowledgement of the end.
+    /// The worker that is waiting for control to acknowledge the final report.
     worker: Option<usize>,
     rate: RateMeter,
     /// Bytes that were added to the totals.
     counted_bytes: u64,
-    /// When the last write was requested; none if only a previous control process has seen it run.
+    /// When the last write was requested. `None` if only a previous control process has seen the attempt running.
     written_at: Option<Duration>,
-    /// It was seen running. An end alone may be a repetition, and is not shown before the store has decided that.
+    /// Whether the attempt was seen running. If only its final report was seen, that report may be a duplicate, so the
+    /// attempt is not listed until the store has checked.
     is_listed: bool,
     is_logged: bool,
 }
@@ -67,11 +68,11 @@ pub(crate) struct PeerTotals {
 /// A record that the store has processed.
 pub(crate) struct Written {
     pub(crate) record: IncomingRecord,
-    /// False if the store already had the end of this attempt.
+    /// False if the store already had the result of this attempt.
     pub(crate) is_new: bool,
 }
 
-/// An end that the dataplane may forget.
+/// Acknowledges a final report, so that the dataplane may forget the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Acknowledgement {
     pub(crate) worker: usize,
@@ -187,14 +188,14 @@ impl Incoming {
         acknowledgements
     }
 
-    /// The batch was not written. Its ends are logged without waiting for the store.
+    /// Handles a failed write. The attempts in the batch that have ended are logged without waiting for the store.
     pub(crate) fn handle_write_failed(&mut self, keys: &[AttemptKey]) {
         self.writer = Writer::Failed;
         self.dirty.extend(keys);
         self.active.values_mut().filter(|active| active.record.has_ended()).for_each(ActiveAttempt::log_end);
     }
 
-    /// Attempts that are not among the stored ends yet, newest first. An end is shown only once it is durable.
+    /// The attempts whose result is not stored yet, newest first. A result is shown only once it is durable.
     pub(crate) fn list(&self) -> Vec<IncomingTransfer> {
         let show = |active: &ActiveAttempt| {
             let mut transfer = active.record.transfer.clone();
@@ -262,7 +263,7 @@ impl ActiveAttempt {
 
 const DATAPLANE_RESTARTED: &str =
     "the dataplane of this node restarted; the counts are those of its last report";
-/// Between two writes of a running attempt. A power failure loses at most this much of its counts.
+/// The interval between writes of a running attempt. A power failure loses at most this much of its progress.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 const RATE_WINDOW: Duration = Duration::from_secs(4);
 const BATCH_MAX: usize = 256;

@@ -89,7 +89,8 @@ impl IncomingRecord {
         transfer.error = Some(error).filter(|error| !error.is_empty());
     }
 
-    /// The audit entry for its end. Text that the peer chose appears only quoted, at the end of the detail.
+    /// The audit entry for the end of the attempt. Text that the peer chose is quoted, and appears only at the end of
+    /// the detail.
     pub(crate) fn audit_record(&self) -> AuditRecord {
         let transfer = &self.transfer;
         let IncomingTransfer { peer_transfer, attempt, deleted, dry_run, path_count, counts, .. } = transfer;

@@ -32,16 +32,17 @@ pub(super) struct ActiveJob {
     /// Attempts that do not count against the retry limit, because the peer's breaker was not closed or a later attempt
     /// made progress.
     pub(super) exempt_attempts: u32,
-    /// The most bytes that the receiver had after an interrupted attempt.
+    /// The largest number of bytes that the receiver had after any interrupted attempt.
     reached: u64,
     /// Which side refused the last attempt before it started, if either did.
     pub(super) refused_by: Option<FullSide>,
     /// The current backoff if the last attempt found the receiver's disk full, otherwise zero.
     pub(super) no_space_backoff: Duration,
-    /// The uptime at which the job first started; negative if that was under a previous control, `None` if unknown.
+    /// The uptime at which the job first started. It is negative if a previous control process started the job, and
+    /// `None` if unknown.
     pub(super) started_uptime_ms: Option<i64>,
-    /// The start of the time blocked on the peer or a breaker that is not yet in `record.held_hours`. Only progress
-    /// resets it.
+    /// Since when the job has been blocked on its peer or a breaker, excluding the hours already counted in
+    /// `record.held_hours`. Only progress resets this time.
     pub(super) held_since: Option<Duration>,
     /// Why the job may not start, for display; empty if it may.
     pub(super) held_by: String,
@@ -122,7 +123,7 @@ impl ActiveJob {
         (record, LiveStats { rate_bytes_per_s: rate as u64, eta: self.eta })
     }
 
-    /// Whether the job has only ever been refused a slot.
+    /// Whether every attempt so far was refused for lack of a slot.
     fn is_only_refused(&self) -> bool {
         let is_retrying = match self.phase {
             Phase::Waiting | Phase::Backoff(_) => true,
@@ -139,8 +140,8 @@ impl ActiveJob {
         is_out_of_reach && self.record.is_paused && !self.record.is_cancelled
     }
 
-    /// What blocks the job: the store, a breaker or a lack of slots. It is not stored, so that the record keeps the
-    /// last attempt's error.
+    /// What blocks the job: the store, a breaker or a lack of slots. This reason is not stored, so that the record
+    /// keeps the last attempt's error.
     fn waits_for(&self) -> Option<String> {
         match self.phase {
             Phase::Storing | Phase::Ending if self.write_error.is_some() => self.write_error.clone(),
@@ -167,8 +168,9 @@ impl ActiveJob {
         waits && self.record.lanes == 0
     }
 
-    /// Resets the retry count if the attempt got further than earlier ones, so a job survives any number of failures on
-    /// a bad link. The size of the transfer bounds the attempts.
+    /// Resets the retry count if the attempt got further than earlier ones, so that a job survives any number of
+    /// failures on a bad link. The number of attempts is still bounded, because each reset needs more data to have
+    /// arrived.
     pub(super) fn exempt_if_progressed(&mut self) {
         let bytes = self.counted.bytes_done;
         if self.made_progress() {

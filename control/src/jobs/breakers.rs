@@ -216,7 +216,7 @@ impl Jobs {
     /// Counts the hours for which jobs have been blocked, and fails those that exceed the limit.
     pub(super) fn time_out_blocked(&mut self, now: Now) {
         if self.is_draining || self.dataplane.is_none() {
-            // Time for which this node itself blocks the jobs does not count.
+            // Time during which this node itself blocks the jobs does not count.
             let held = self.active.values_mut().filter_map(|job| job.held_since.as_mut());
             return held.for_each(|since| *since = now.uptime);
         }
@@ -234,7 +234,7 @@ impl Jobs {
         }
     }
 
-    /// Handles a reconnected peer. Its breaker need not wait for its timeout.
+    /// Handles a peer that has reconnected. Its breaker does not have to wait out the open timeout.
     pub(crate) fn handle_peer_back(&mut self, peer: &[u8], now: Now) {
         let Ok(peer) = std::str::from_utf8(peer) else { return };
         let Some(breaker) = self.breakers.breakers.peer(peer) else { return };
@@ -278,7 +278,8 @@ impl Jobs {
 
 impl ActiveJob {
     /// Adds the whole hours that the job has been blocked to its record, and returns whether there were any. Attempts
-    /// without progress do not reset the count, or a job that is always the probe would wait forever.
+    /// without progress do not reset the count. Otherwise a job that the breaker always picks as its probe would never
+    /// time out.
     fn count_held(&mut self, now: Duration) -> bool {
         let waits = match self.phase {
             Phase::Backoff(_) => self.refused_by.is_some(),

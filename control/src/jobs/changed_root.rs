@@ -1,5 +1,5 @@
-//! Jobs whose source or destination, on either node, is no longer the directory that they pinned. They retry until it
-//! is back.
+//! Jobs whose source or destination, on either node, is no longer the directory that was pinned for them. Such a job
+//! retries until the original directory is back.
 use std::time::Duration;
 
 use super::Jobs;

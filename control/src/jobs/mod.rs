@@ -114,7 +114,8 @@ impl Jobs {
             let phase = operations::phase_after_restart(&mut record);
             record.lanes = 0;
             let mut job = ActiveJob::new(record, phase);
-            // Excused attempts are not stored, and the peer may have been down throughout, so restart the retry count.
+            // The count of attempts that are exempt from the retry limit is not stored, and the peer may have been down
+            // for all of them. Restart the retry count.
             job.exempt_attempts = job.record.attempt;
             // The dataplane's current share is unknown. No real share has weight zero, so this forces a resend.
             job.sent_share.weight = 0;
@@ -142,7 +143,7 @@ impl Jobs {
         self.each_in_progress().count()
     }
 
-    /// The IDs and peers of those jobs, oldest first.
+    /// The IDs and peers of the jobs that a dataplane has or is about to get, oldest first.
     pub(crate) fn each_in_progress(&self) -> impl Iterator<Item = (u64, &str)> {
         let has = |job: &ActiveJob| matches!(job.phase, Phase::Storing | Phase::Submitted | Phase::Ending);
         let jobs = self.active.iter().filter(move |(_, job)| has(job));

@@ -42,8 +42,8 @@ impl Jobs {
 }
 
 impl ActiveJob {
-    /// Lengthens the backoff. An attempt may scan millions of files before it finds the disk still full, so attempts
-    /// are limited to a fifth of the time, up to `PAUSE_LONGEST`.
+    /// Lengthens the backoff. An attempt may scan millions of files before it finds the disk still full, so the backoff
+    /// is at least four times as long as the attempt, up to `PAUSE_LONGEST`.
     fn lengthen_no_space_backoff(&mut self, now: Now) {
         let took = now.uptime.saturating_sub(self.started_at);
         self.no_space_backoff = if self.no_space_backoff.is_zero() {

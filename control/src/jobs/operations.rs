@@ -55,7 +55,8 @@ impl Jobs {
     }
 
     /// Starts a cleanup attempt for a cancelled job that no dataplane has, so that the receiver deletes its partial
-    /// files. Returns false if there are none or the receiver cannot be notified; they then expire by age.
+    /// files. Returns false if there are no such files or the receiver cannot be notified. Any files that remain expire
+    /// by age.
     pub(super) fn begin_cleanup(&mut self, id: u64, now: Now) -> bool {
         let Some(instance) = self.dataplane.as_ref().map(|home| home.instance) else { return false };
         let Some(job) = self.active.get(&id).filter(|job| job.record.attempt > 0) else { return false };

@@ -95,7 +95,7 @@ impl Jobs {
                     self.count_deadline(&job.record, now);
                 }
                 if ended.is_some_and(|job| job.record.request.is_outgoing_stream()) {
-                    // Between attempts, only this makes the dataplane release the stream's buffered data.
+                    // Between attempts, only a cancel command makes the dataplane release the stream's buffered data.
                     self.command_cancel(id);
                 }
                 self.command_forget(id);

@@ -6,8 +6,8 @@ use super::active_job::ActiveJob;
 
 impl ActiveJob {
     /// Updates the record from the current attempt's counters. Transferred bytes are added to those of earlier
-    /// attempts. The earlier progress stays visible until this attempt reports any, because it first has to learn what
-    /// the receiver has.
+    /// attempts. A new attempt first has to learn what the receiver already has, so the earlier progress stays visible
+    /// until this attempt reports its own.
     pub(super) fn count(&mut self, counted: &ipc::Counts, is_scanned: bool) {
         self.counted = *counted;
         let is_done = counted.bytes_done > 0 || counted.entries_done > 0 || counted.failures > 0;

@@ -213,7 +213,8 @@ impl Jobs {
         Ok(())
     }
 
-    /// Shows a connection error on the jobs that wait for that peer, long before their attempts time out.
+    /// Shows a connection error on the jobs that are waiting for that peer, so that it is visible long before their
+    /// attempts time out.
     pub(crate) fn handle_peer_error(&mut self, peer: &[u8], text: &str) {
         let waiting = self.active.values_mut().filter(|job| job.has_no_lane());
         for job in waiting.filter(|job| job.record.request.peer.as_bytes() == peer) {

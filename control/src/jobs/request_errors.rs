@@ -1,8 +1,8 @@
 //! Separates failures that the request caused, such as a mistyped path, from faults of a node or its storage. The
 //! shipped alerts page only for faults.
 //!
-//! Failed entries are reported as text, also by peers, so the text is all there is to go by. An unknown cause counts as
-//! a fault.
+//! Both this node and its peers report failed entries only as text, so the classification matches on that text. An
+//! unknown cause counts as a fault.
 use dwcp_abi::wire::FailedEntry;
 use nix::errno::Errno;
 
@@ -21,7 +21,7 @@ fn blames_request(line: &str) -> bool {
 
 const PATH_ERRORS: [Errno; 5] =
     [Errno::ENOENT, Errno::ENOTDIR, Errno::EISDIR, Errno::EACCES, Errno::ENAMETOOLONG];
-/// From `Plan::covering` in the dataplane.
+/// The messages with which `RuntimeConfig::covering` in the dataplane refuses a path.
 const EXPORT_REFUSALS: [&str; 3] =
     ["no export covers it", "may not read the export", "may not write the export"];
 

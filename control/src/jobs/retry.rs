@@ -54,8 +54,8 @@ impl Jobs {
         }
     }
 
-    /// Submits a durable attempt to the dataplane. If that instance is gone, the job is retried on its successor,
-    /// immediately or when that attaches.
+    /// Submits a durable attempt to the dataplane. If the dataplane instance for which it was stored is gone, the job
+    /// is retried on the next instance, as soon as one is attached.
     pub(super) fn submit_attempt(&mut self, id: u64, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         job.started_at = now.uptime;
@@ -236,7 +236,7 @@ fn slot_backoff(attempt: u32) -> Duration {
     Duration::from_secs(1 << attempt.saturating_sub(1).min(4))
 }
 
-/// The longest pause of a high-priority job that was refused a slot.
+/// The longest backoff of a high-priority job that was refused a slot.
 const URGENT_PAUSE: Duration = Duration::from_secs(4);
 /// The longest backoff after a refusal by the peer.
 const POSTPONED_PAUSE: Duration = Duration::from_secs(15);

@@ -1,6 +1,6 @@
-//! The queue for slots. A worker runs a limited number of jobs, and so does a peer; both refuse further ones before
-//! they start. A refused job retries after a pause, and immediately when a job that held a slot has ended. Slots go by
-//! priority, then by age.
+//! The queue for job slots. A local worker and a peer each run a limited number of jobs, and refuse any further job
+//! before it starts. A refused job retries after a backoff, or immediately when a job that held a slot ends. Slots are
+//! assigned by priority, then by age.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::active_job::{ActiveJob, Phase};
 use super::{JobRecord, Jobs};
 use crate::util::Now;
 
-/// Which end had no slot for an attempt.
+/// Which side had no slot for an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FullSide {
     /// The worker of our own dataplane.
@@ -45,9 +45,9 @@ impl Jobs {
         queue
     }
 
-    /// Jobs whose pause is over. Thousands may wait for a peer that drains, so of the jobs that one peer has refused,
-    /// only one per priority retries at a time: the one whose pause ended first, and none while another retries or
-    /// pauses.
+    /// The jobs whose backoff is over. Thousands of jobs may be waiting for a draining peer, so the jobs that a peer
+    /// has refused retry one at a time for each priority. The job whose backoff ended first is chosen, but only if no
+    /// other job of that group is retrying or still backing off.
     pub(super) fn due(&self, now: Now) -> Vec<u64> {
         let over = |job: &ActiveJob| match job.phase {
             Phase::Backoff(until) if until <= now.uptime => Some(until),
@@ -68,8 +68,9 @@ impl Jobs {
         due
     }
 
-    /// The job has its slot, so the jobs that it outranked may try. If its peer had refused it before, there may be
-    /// more slots: two other jobs retry immediately, and two for each of those that is accepted.
+    /// Handles a job that has got a slot, so that lower-priority jobs may now try. If the peer had refused this job
+    /// before, it may have more free slots. Two more of its refused jobs then retry immediately, and each one that is
+    /// accepted triggers two more.
     pub(super) fn handle_taken(&mut self, id: u64, now: Now) {
         let Some(job) = self.active.get_mut(&id) else { return };
         let Some(full) = job.refused_by.take() else { return };
@@ -82,14 +83,15 @@ impl Jobs {
         self.submit_waiting(now);
     }
 
-    /// A peer has a lane again. The worker admits few jobs for a peer without one, so those that it refused retry.
+    /// Retries the jobs for `peer` that the local worker refused. It is called when the peer has a lane again, because
+    /// the worker admits only a few jobs for a peer without lanes.
     pub(super) fn retry_refused(&mut self, peer: &str) {
         for id in self.refused(peer, FullSide::Worker) {
             self.set_phase(id, Phase::Waiting);
         }
     }
 
-    /// The jobs for `peer` that are backing off after a refusal by that side, in queue order.
+    /// The jobs for `peer` that are backing off after a refusal by the side `by`, in queue order.
     fn refused(&self, peer: &str, by: FullSide) -> Vec<u64> {
         let refused = self.active.values().filter(|job| {
             job.refused_by == Some(by)
@@ -101,8 +103,8 @@ impl Jobs {
         positions.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// An attempt that held a slot has ended, and the next job retries. A refusal wakes no other job, so a full worker
-    /// or peer is asked no more often than jobs end.
+    /// Retries the next job after an attempt that held a slot has ended. A refusal wakes no other job, so this causes
+    /// at most one round of retries for each job that ends.
     pub(super) fn hand_over_slot(&mut self, id: u64, now: Now) {
         if self.is_draining {
             return;
@@ -116,9 +118,9 @@ impl Jobs {
         }
     }
 
-    /// The best job that is certain to fit the freed slot: one for the same peer, or one that only our worker refused
-    /// and whose peer has fewer jobs running. Another peer's job of still higher priority may fit too, and is submitted
-    /// first.
+    /// The jobs to retry when `ended` frees its slot. The last is the highest-ranking job that is certain to fit. That
+    /// is either a job for the same peer, or a job that only the local worker refused and whose peer has no more jobs
+    /// running than this peer. Higher-priority jobs for other peers may fit too, so they come first.
     fn next_for_slot_of(&self, ended: u64) -> Vec<u64> {
         let Some(peer) = self.active.get(&ended).map(|job| job.record.request.peer.as_str()) else {
             return Vec::new();
@@ -159,7 +161,8 @@ impl ActiveJob {
         self.refused_by.is_some() && is_trying && !self.is_unanswered(now)
     }
 
-    /// The peer does not answer this job, perhaps because its destination hangs. It must not hold up others for ever.
+    /// Whether the peer has not responded to this job in time, perhaps because the destination hangs. Such a job must
+    /// not hold up others forever.
     fn is_unanswered(&self, now: Now) -> bool {
         self.phase == Phase::Submitted && now.uptime.saturating_sub(self.started_at) > RESPONSE_TIMEOUT
     }
@@ -174,5 +177,5 @@ fn rank(record: &JobRecord) -> u8 {
     }
 }
 
-/// Longer than a job waits for a silent peer.
+/// This is longer than the time that a job waits for an unresponsive peer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -35,8 +35,8 @@ impl ActiveJob {
             self.record.finished_ms = Some(now.unix_ms);
             return self.adjust_for_clock_step(now);
         }
-        // The clock was set back. A job must not end before it was created, so count its duration from its creation.
-        // The duration is unknown if it started under a previous control.
+        // The clock was set back. A job must not end before it was created, so its end is its creation time plus its
+        // duration. The duration is unknown if a previous control process started the job.
         let took_ms = self.took_ms(now);
         self.record.started_ms = took_ms.map(|_| created_ms);
         self.record.finished_ms = Some(created_ms.saturating_add(took_ms.unwrap_or(0)));

@@ -70,8 +70,9 @@ impl Collector for NodeCollector {
     }
 }
 
-/// Encodes the families in the order of their declaration. `TextEncoder` supports neither a family without samples nor
-/// an untyped one, so this function writes the header of the former and replaces the header of the latter.
+/// Encodes the families in the order of their declaration. `TextEncoder` cannot encode a family without samples, so
+/// this function writes the header of such a family itself. It does not support untyped families either, so their
+/// headers are replaced.
 fn encode(gathered: &[MetricFamily]) -> String {
     let by_name: HashMap<&str, &MetricFamily> =
         gathered.iter().map(|family| (family.name(), family)).collect();
@@ -184,7 +185,7 @@ mod tests {
     #[test]
     fn histograms_summaries_aliases_and_label_values_are_encoded() {
         let mut page = Page::default();
-        // The total is lower than the sum of the buckets, as a torn read of the dataplane's counters can be.
+        // The total is lower than the sum of the buckets. A torn read of the dataplane's counters can cause this.
         let buckets = Buckets { bounds: &[0.5, 1.0], counts: &[2, 3], count: 4, sum: 3.5 };
         page.family("dwcp_acp_round_seconds").histogram(&[("group", "a\"b\n")], buckets);
         page.family("dwcp_ass_sync_latency_seconds").summary(&[(0.5, Some(0.25)), (0.99, None)], 7, 2.0);

@@ -158,7 +158,8 @@ pub(super) fn rdma(page: &mut Page, state: &NodeState, transport: &dwcp_config::
     let feature_status = stats.features.iter().find(|feature| feature.name == "rdma");
     if let Some(feature_status) = feature_status.filter(|_| transport.enable_rdma) {
         let is_up = feature_status.state == FeatureState::On;
-        // The reason starts with "DEVICE port NUMBER,", the only source for values that were selected automatically.
+        // The reason starts with "DEVICE port NUMBER,". If the device and port were selected automatically, this text
+        // is the only place that names them.
         let mut used = feature_status.reason.split([' ', ',']).filter(|_| is_up);
         let (device, port) = (used.next(), used.nth(1));
         let port = port.map_or_else(|| transport.rdma_port.to_string(), str::to_owned);

@@ -1,4 +1,4 @@
-//! The metrics that all learned parts share: their gates, models and fallbacks.
+//! The metrics that all learned components share: their gates, models and fallbacks.
 use dwcp_learn::gate::{Fallback, Mode, Source};
 use dwcp_learn::model::Component;
 

@@ -1,4 +1,4 @@
-//! The list of training jobs. It is stored in a file, so that a job that a restart interrupts is reported as failed
+//! The list of training jobs. It is stored in a file, so that a job interrupted by a restart is reported as failed
 //! instead of being forgotten. One job runs at a time.
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};

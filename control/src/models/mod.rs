@@ -27,8 +27,8 @@ pub(crate) use slot::Status;
 pub(crate) struct Models {
     pub(crate) directory: ModelDirectory,
     pub(crate) training: TrainingJobs,
-    /// The version of each active file when it was last read. This lock is held while files are read, and before
-    /// `slots`.
+    /// The version of each active file when it was last read. This lock is held while files are read, and is taken
+    /// before `slots`.
     versions: Mutex<[Option<Version>; Component::ALL.len()]>,
     slots: [Mutex<Slot>; Component::ALL.len()],
     start: Instant,
@@ -37,7 +37,7 @@ pub(crate) struct Models {
 /// What a component needs for one decision.
 pub(crate) struct Choice<M> {
     pub(crate) mode: Mode,
-    /// The rule that acts. It is the heuristic if `loaded` is `None`.
+    /// The rule that decides. It is the heuristic if `loaded` is `None`.
     pub(crate) source: Source,
     /// The model, unless the mode is `heuristic` or the file is invalid.
     pub(crate) loaded: Option<Arc<Loaded<M>>>,

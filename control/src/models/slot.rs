@@ -1,5 +1,5 @@
-//! One component's active model, gate and counters. Every change of the model or of the acting rule is logged, which
-//! makes it an event.
+//! One component's active model, gate and counters. Every change of the model or of the deciding rule is logged, and so
+//! appears in the node's events.
 use std::time::Duration;
 
 use dwcp_learn::catalog::AnyModel;
@@ -72,7 +72,7 @@ impl Slot {
         &self.active
     }
 
-    /// Replaces the model. The evidence for the old one does not apply to a different one, so its gate starts again.
+    /// Replaces the model. If the new model differs, the gate is reset, because its scores were for the old one.
     pub(super) fn set_active(&mut self, active: Stored) {
         let id = active.id();
         if id != self.active.id() {

@@ -64,7 +64,8 @@ impl ActiveConfig {
     /// invalid.
     pub(crate) fn save_last_good(&self) {
         let settings = self.settings();
-        // A fallback configuration is already saved, and may lack keys that a newer version wrote to that file.
+        // Do not save a fallback configuration again. It came from that file, and may lack keys that a newer version
+        // wrote there.
         if settings.load_error.is_none() {
             super::save_last_good(&self.sources, &settings.config);
         }

@@ -319,7 +319,7 @@ impl Settings {
         }
     }
 
-    /// The warnings that belong to the answer to `changes`: those about the changed keys, and those that the changes
+    /// The warnings to include in the response to `changes`: those about the changed keys, and those that the changes
     /// caused.
     pub(crate) fn warnings_about(&self, changes: &Changes, before: &Self) -> Vec<String> {
         let keys: Vec<String> = changes.keys().map(|key| canonical(key)).collect();

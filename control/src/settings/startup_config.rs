@@ -1,6 +1,7 @@
-//! Records the dataplane's startup configuration. The dataplane gets it from the first control process and may outlive
-//! that process, so later ones read this file to find the keys that need a dataplane restart. The file is next to the
-//! dataplane's socket in the runtime directory, so a reboot clears it and a slow disk cannot delay the IPC thread.
+//! Records the dataplane's startup configuration. The dataplane gets that configuration from the first control process,
+//! and keeps running if control restarts. Later control processes read the record to find the keys that need a
+//! dataplane restart. The file is next to the dataplane's socket in the runtime directory, so a reboot clears it and a
+//! slow disk cannot delay the IPC thread.
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;

@@ -77,8 +77,8 @@ pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result
     trim_requests(database, AUDIT_MAX)
 }
 
-/// Keeps the newest `keep` requests. Revocations always stay, because they stop an old backup from reviving a key.
-/// Entries of peers have their own bound and do not count here.
+/// Keeps the newest `keep` requests. Revocations are never removed, because they stop an old backup from reviving a
+/// key. Entries about incoming transfers have their own limit and do not count here.
 fn trim_requests(database: &mut dyn Database, keep: u64) -> Result<(), Fault> {
     let is_request = format!("role <> '{}'", crate::incoming::AUDIT_ROLE);
     let sql = format!(
@@ -131,8 +131,9 @@ fn record(row: &Row) -> Result<AuditRecord, Fault> {
     })
 }
 
-/// Applies to a backup the key revocations made since it was taken. Their audit entries are copied too, even for keys
-/// that the backup lacks, because a backup that is restored later may contain them.
+/// Revokes, in a backup, the API keys that have been revoked since the backup was taken. The audit entries of the
+/// revocations are copied too, even for keys that this backup lacks, because another backup that is restored later may
+/// contain those keys.
 pub(super) fn copy_revocations(previous: &mut dyn Database, copy: &mut dyn Database) -> Result<(), Fault> {
     let sql = format!("SELECT * FROM audit WHERE {IS_REVOCATION} ORDER BY number");
     let revocations = previous.query(&sql, &[])?;

@@ -116,7 +116,8 @@ pub(super) fn import_pending(
     });
     let name = if imported.is_ok() { "db.restored" } else { "db.rejected" };
     std::fs::rename(&pending, store.with_extension(name)).map_err(install_error)?;
-    // Flush the rename. The server survives this host's power failure, and a second restore would erase newer jobs.
+    // Flush the rename. Otherwise a power failure of this host could undo it while the server keeps its data, and the
+    // backup would be restored again and erase newer jobs.
     let directory = store.parent().unwrap_or(Path::new("."));
     std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(install_error)?;
     imported.map(|()| Some(kept))
@@ -165,8 +166,8 @@ pub(crate) fn inspect(file: &Path) -> Result<BackupSummary, StoreError> {
     })
 }
 
-/// Stages a verified backup for the next start, replacing any staged one. It gets the directory's owner, so that
-/// control can read it whichever user staged it.
+/// Stages a verified backup for the next start, replacing any staged one. The file is given the same owner as the
+/// directory, so that control can read it whichever user staged it.
 ///
 /// # Errors
 /// An I/O error. At most the previously staged backup is then pending.

@@ -12,8 +12,8 @@ use super::Change;
 use super::database::{Database, Fault, atomically};
 use crate::jobs::JobRecord;
 
-/// The ID and creation time of each in-doubt job. Writes are blocked while there are any, so there is at most one
-/// batch.
+/// The ID and creation time of each in-doubt job. Writes are blocked while the list is not empty, so it holds at most
+/// one batch.
 #[derive(Debug)]
 pub(super) struct InDoubt {
     jobs: Vec<(u64, u64)>,
@@ -54,7 +54,8 @@ impl InDoubt {
         }
     }
 
-    /// Writes and flushes the list, because a remote server survives this host's power failure.
+    /// Writes and flushes the list. A power failure of this host must not lose it, because the rows on a remote server
+    /// would survive.
     fn save(&self) {
         if self.jobs.is_empty() {
             return;

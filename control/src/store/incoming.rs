@@ -138,7 +138,7 @@ const INSERT: &str = "INSERT INTO incoming (id, instance, serial, peer, state, f
     VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT (instance, serial) DO NOTHING";
 const TRIM: &str = "DELETE FROM incoming WHERE peer = $1 AND finished_ms IS NOT NULL
     AND id <= (SELECT id FROM incoming WHERE peer = $1 ORDER BY id DESC LIMIT 1 OFFSET $2)";
-/// Records, and audit entries, that are kept for one peer. Together they typically take 10 MB.
+/// The number of records kept for each peer, and also the number of audit entries. Together they typically take 10 MB.
 const PER_PEER_MAX: u64 = 10_000;
 
 #[cfg(test)]

@@ -230,5 +230,5 @@ const UPDATE: &str =
 const PRUNE_OLD: &str = "DELETE FROM jobs WHERE finished_ms < $1 AND id < (SELECT max(id) FROM jobs)";
 const PRUNE_MANY: &str = "DELETE FROM jobs WHERE finished_ms IS NOT NULL AND id <= (SELECT id FROM jobs
     WHERE finished_ms IS NOT NULL ORDER BY id DESC LIMIT 1 OFFSET $1)";
-/// About 100 MB on disk; memory does not depend on it.
+/// This many jobs take about 100 MB on disk. Memory use does not depend on this limit.
 const HISTORY_MAX: u64 = 100_000;

@@ -82,8 +82,8 @@ fn open(location: &Location) -> Result<(Box<dyn Database>, Recovered), StoreErro
     let (mut database, name): (Box<dyn Database>, String) = match location {
         Location::File(file) => {
             match backup::adopt_pending(file, now_ms()) {
-                // Another control holds the store. Do not try to open it: if that process exited just now, the store
-                // would open without the staged backup.
+                // Another control holds the store. Do not try to open it. If that process had just exited, the open
+                // would succeed without the staged backup having been restored.
                 Err(error @ StoreError::Owned { .. }) => return Err(error),
                 adopted => report(adopted),
             }

@@ -69,7 +69,7 @@ ALTER TABLE jobs ADD COLUMN is_promised INTEGER NOT NULL DEFAULT 0";
 /// The `Safeguards` record of the wire format; empty if a job has none.
 const SAFEGUARDS: &str = "ALTER TABLE jobs ADD COLUMN safeguards BLOB NOT NULL DEFAULT x''";
 
-/// Existing jobs get the bytes that their last attempt transferred.
+/// For existing jobs, `moved` is initialised to the bytes that their last attempt transferred.
 const MOVED: &str = "ALTER TABLE jobs ADD COLUMN bytes_moved INTEGER NOT NULL DEFAULT 0;
 UPDATE jobs SET bytes_moved = bytes_done - bytes_resumed WHERE bytes_done > bytes_resumed";
 
@@ -81,7 +81,8 @@ ALTER TABLE jobs ADD COLUMN bandwidth_limit TEXT NOT NULL DEFAULT ''";
 
 const PAUSED: &str = "ALTER TABLE jobs ADD COLUMN is_paused INTEGER NOT NULL DEFAULT 0";
 
-/// Adds `TreeOptions`, whose first bit replaces the `skip_unchanged` column, and `JobChanges`.
+/// Adds columns for `TreeOptions` and `JobChanges`. The first bit of `TreeOptions` replaces the `skip_unchanged`
+/// column.
 const TREE: &str = "ALTER TABLE jobs ADD COLUMN tree INTEGER NOT NULL DEFAULT 0;
 UPDATE jobs SET tree = skip_unchanged;
 ALTER TABLE jobs DROP COLUMN skip_unchanged;

@@ -65,7 +65,7 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
     }
 }
 
-/// This node's status, and the dataplane's count of original bytes sent.
+/// This node's status, and the dataplane's count of uncompressed bytes sent.
 fn sample(app: &App) -> (NodeReport, u64) {
     let health = app.health.latest().health.clone();
     let state = app.lock();

@@ -1,4 +1,4 @@
-//! Control's background work. Each task takes the `App` and drives state that is defined below it. No task calls the
+//! Control's background work. Each task takes the `App` and drives state that other modules define. No task calls the
 //! HTTP layer.
 mod allocator;
 mod cluster;

@@ -74,7 +74,8 @@ fn run(app: &Arc<App>, request: &Request) -> anyhow::Result<TrainingResult> {
     let trained = training.run().map_err(|error| anyhow::Error::msg(error.to_string()));
     drop(std::fs::remove_dir_all(&scratch));
     let Trained { model, mut result } = trained?;
-    // If an operator changed the model meanwhile, the comparison was with the wrong one.
+    // If an operator changed the active model meanwhile, the new model was compared with an outdated one, so it is not
+    // activated.
     result.improved &= app.models.active(component).id() == present.map(|model| model.file().id());
     let stored = if result.improved { directory.activate(&model) } else { directory.propose(&model) };
     app.models.reload(component);

@@ -35,7 +35,8 @@ impl Setup {
         ));
     }
 
-    /// Restarts the server with `server.crt`, one rule for the node's database, and more settings.
+    /// Restarts the server with `server.crt`, with one `pg_hba.conf` rule for the node's database, and with extra
+    /// settings.
     fn serve(&mut self, rule: &str, settings: &str) {
         self.server.crash();
         for name in ["server.crt", "server.key"] {

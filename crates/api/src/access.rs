@@ -127,9 +127,9 @@ pub struct TokenIssued {
 pub struct TokenKeyList {
     /// `dwcp.token-keys/1`.
     pub schema: SchemaName,
-    /// The current signing key comes first. Empty until the first token is issued.
+    /// The signing keys, with the current one first. Empty until the first token is issued.
     pub keys: Vec<TokenKey>,
-    /// If no token can be accepted, the reason.
+    /// Why the node cannot accept any token, if that is the case.
     pub trouble: Option<String>,
 }
 
@@ -170,7 +170,7 @@ pub struct AuditList {
     pub next_cursor: Option<String>,
 }
 
-/// A successful or attempted change.
+/// One change that a caller made or attempted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntry {
     /// Time of the request.

@@ -13,12 +13,12 @@ documents!(BackupCheck = "dwcp.backup-verdict/1");
 pub struct BackupCheck {
     /// `dwcp.backup-verdict/1`.
     pub schema: SchemaName,
-    /// Version of its database schema.
+    /// Version of the backup's database schema.
     pub layout: u64,
     /// Number of transfers in it.
     pub transfers: u64,
     /// Number of unfinished transfers, which will be restarted.
     pub unfinished: u64,
-    /// Whether it takes effect at the next start of control; false if it was only verified.
+    /// Whether the backup will be restored at the next start of control; false if it was only verified.
     pub waits_for_restart: bool,
 }

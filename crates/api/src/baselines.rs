@@ -51,6 +51,6 @@ pub struct BaselineQuery {
     pub keep_bytes: Option<u64>,
     /// Only versions unused for this many seconds.
     pub unused_seconds: Option<u64>,
-    /// Only versions of this file, or of files under this directory, using the paths in the list.
+    /// Only versions of this file, or of files under this directory. Write the path as the baseline list shows it.
     pub path: Option<String>,
 }

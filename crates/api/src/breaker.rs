@@ -55,7 +55,7 @@ pub struct BreakerResetQuery {
 pub struct BreakerReset {
     /// `dwcp.circuit-breaker-reset/1`.
     pub schema: SchemaName,
-    /// Previous state of the given peer's breaker, or else of the node's.
+    /// State of the given peer's breaker before the reset. If no peer was given, that of the node's breaker.
     pub previous: BreakerState,
     /// Current state.
     pub state: BreakerState,

@@ -66,9 +66,9 @@ pub struct CertificateFinding {
 pub enum CertificateCheck {
     /// No problem.
     Ok,
-    /// It works, but will stop soon or does not work for every client.
+    /// The setup works, but will soon stop working or does not work for every client.
     Warn,
-    /// It locks out clients or admits unauthorized ones.
+    /// The setup locks out clients or admits unauthorized ones.
     Fail,
 }
 

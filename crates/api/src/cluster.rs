@@ -111,7 +111,7 @@ pub struct ClusterLeaveQuery {
 pub struct ClusterToken {
     /// `dwcp.cluster-token/1`.
     pub schema: SchemaName,
-    /// Admits one node, at this member, until it expires.
+    /// The token. It lets one node join through this member, and is valid until it expires.
     pub token: String,
     /// Address of the member that accepts it.
     pub peer: String,
@@ -126,7 +126,7 @@ pub struct ClusterState {
     pub schema: SchemaName,
     /// Whether gossip is enabled on this node (`sync.enabled`).
     pub enabled: bool,
-    /// Uncompressed bytes sent by all nodes, as far as any node has a record.
+    /// Uncompressed bytes that all nodes have sent, according to the gossiped records.
     pub carried_bytes: u64,
     /// Gossip statistics; null if gossip is disabled.
     pub exchange: Option<ExchangeStats>,
@@ -140,13 +140,13 @@ pub struct ClusterState {
 pub struct ExchangeStats {
     /// Interval between requests.
     pub interval_seconds: f64,
-    /// Median time from a request to its complete response, over the last 512; null before the first.
+    /// Median time from a request to its complete response, over the last 512 requests; null before the first response.
     pub latency_seconds_p50: Option<f64>,
     /// 99th percentile of the same.
     pub latency_seconds_p99: Option<f64>,
     /// Requests answered in full.
     pub answered: u64,
-    /// Requests not answered before the next one.
+    /// Requests that were still unanswered when the next request was sent.
     pub unanswered: u64,
     /// Full state comparisons with a node, caused by a checksum mismatch.
     pub compared: u64,
@@ -225,7 +225,7 @@ pub struct NodeReport {
 pub struct ClusterPut {
     /// The value.
     pub value: String,
-    /// Set the value only if its current version is this. 0 means only if the key is unset.
+    /// Set the value only if its current version equals this number. With 0, set it only if the key is unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_version: Option<u64>,
 }
@@ -272,31 +272,32 @@ pub struct ConsensusStatus {
     pub position: u64,
     /// Last position whose state a quorum has signed.
     pub stable: u64,
-    /// View or round.
+    /// Progress within the protocol: the current view or round.
     pub mark: u64,
     /// Replica numbers of the voting members.
     pub committee: Vec<u16>,
-    /// How many of them may be faulty.
+    /// How many voting members may be faulty.
     pub faulty_max: usize,
     /// Number of other members that this node is connected to.
     pub reached: u64,
     /// Message counters.
     pub messages: ConsensusMessages,
-    /// Leaders that this node abandoned.
+    /// Number of times that this node gave up on a leader.
     pub leaders_given_up: u64,
     /// State transfers received from other members.
     pub transfers: u64,
     /// Conflicting certificates, which mean that more members are faulty than the protocol tolerates.
     pub conflicts: u64,
-    /// Slots or rounds held.
+    /// Number of slots or rounds that this node holds.
     pub log_length: usize,
-    /// Batches held.
+    /// Number of batches that this node holds.
     pub batches: usize,
     /// Number of replicated values.
     pub values: usize,
     /// Pending commands of this node.
     pub waiting: usize,
-    /// Upper bound of the median time from submitting a command to applying it on this node; null before the first.
+    /// Median time from submitting a command to applying it on this node, as the upper bound of its histogram bucket;
+    /// null before the first command.
     pub latency_ms_p50: Option<f64>,
     /// 99th percentile of the same.
     pub latency_ms_p99: Option<f64>,

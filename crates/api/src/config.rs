@@ -118,7 +118,7 @@ pub struct ConfigCheck {
     pub valid: bool,
     /// Every error, as `file:line:column key: message`.
     pub findings: Vec<String>,
-    /// Settings that are accepted but have no effect or another name, in the same form.
+    /// Settings that are accepted but have no effect or use a non-canonical name, in the same format as `findings`.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

@@ -115,14 +115,14 @@ impl BreakerState {
     }
 }
 
-/// Every component, in the short form that older probes read and in the long one.
+/// The health of every component, both in the short form that older probes read and in the long form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Components {
     /// Short form of `amst_transport`.
     pub transport: ComponentState,
     /// Short form of `hde_compression`.
     pub compression: ComponentState,
-    /// The circuit breaker again.
+    /// The same as the top-level `circuit_breaker`.
     pub circuit_breaker: BreakerState,
     /// Lanes and sessions.
     pub amst_transport: ComponentHealth,
@@ -226,7 +226,7 @@ pub struct LatencyMs {
 pub struct Ready {
     /// Whether work is accepted.
     pub ready: bool,
-    /// Why not; empty when ready.
+    /// Why the node is not ready; empty if it is.
     #[serde(default)]
     pub reasons: Vec<String>,
 }

@@ -52,9 +52,9 @@ pub struct PerformancePoint {
     pub timestamp: Timestamp,
     /// Seconds of the interval during which control was running.
     pub seconds: f64,
-    /// Plain bytes per second that receivers acknowledged.
+    /// Uncompressed bytes per second that receivers acknowledged.
     pub sent_bytes_per_s: u64,
-    /// Plain bytes per second that were received and written.
+    /// Uncompressed bytes per second that were received and written.
     pub received_bytes_per_s: u64,
     /// Finished transfers, successful or not, excluding cancelled ones.
     pub requests: u64,
@@ -64,7 +64,8 @@ pub struct PerformancePoint {
     pub compression_ratio: Option<f64>,
     /// Peak number of lanes.
     pub lanes: u64,
-    /// Median of the time from queue to completion of a send, as the upper bound of its bucket; null without sends.
+    /// Median time from queueing a send to its completion, as the upper bound of its histogram bucket; null if there
+    /// were no sends.
     pub latency_p50_ms: Option<f64>,
     /// 99th percentile of the same.
     pub latency_p99_ms: Option<f64>,
@@ -108,7 +109,8 @@ pub struct AllocationChange {
     pub name: String,
     /// False if the allocation was removed.
     pub given: bool,
-    /// Aggregate rate limit: for all lanes, all lanes to the peer, or all packets of the class to one address.
+    /// Aggregate rate limit. Depending on `scope`, it covers all lanes, all lanes to the peer, or all packets of the
+    /// class to one address.
     pub rate_bytes_per_s: Option<u64>,
     /// Rate limit for each connection of the class.
     pub flow_rate_bytes_per_s: Option<u64>,

@@ -38,21 +38,22 @@ pub struct IncomingTransfer {
     pub stream: bool,
     /// Whether the peer requested a dry run.
     pub dry_run: bool,
-    /// Never `queued` or `paused`. `interrupted` is the end of this attempt.
+    /// State of this attempt; never `queued` or `paused`. `interrupted` is final, because a retry gets a new record.
     pub state: TransferState,
     /// Progress of this attempt.
     pub counts: Counts,
-    /// Entries that it deleted on this node.
+    /// Number of entries that the attempt deleted on this node.
     pub deleted: u64,
-    /// The first of them, relative to the destination. At most 2 KiB are kept, and none for a write-only export.
+    /// The paths of the first deleted entries, relative to the destination. At most 2 KiB are kept, and none for a
+    /// write-only export.
     pub deleted_paths: Vec<PathText>,
-    /// Plain bytes per second: over the last few seconds, or over the whole attempt once it has ended.
+    /// Uncompressed bytes per second: over the last few seconds, or over the whole attempt once it has ended.
     pub rate_bytes_per_s: u64,
     /// When the attempt started.
     pub started_at: Timestamp,
     /// When it ended; null while it runs.
     pub finished_at: Option<Timestamp>,
-    /// From its start to its end or to its latest report.
+    /// Seconds from the start of the attempt to its end, or to its latest report if it is still running.
     pub elapsed_seconds: f64,
     /// Why it did not succeed. The peer may have written this text.
     pub error: Option<String>,
@@ -92,7 +93,7 @@ impl IncomingTransfer {
 pub struct IncomingList {
     /// `dwcp.incoming-transfers/1`.
     pub schema: SchemaName,
-    /// The first page starts with every running attempt. Up to `limit` ended ones follow, newest first.
+    /// The first page starts with every running attempt. Up to `limit` finished attempts follow, newest first.
     pub transfers: Vec<IncomingTransfer>,
     /// Pass it as `cursor` for older records; null on the last page.
     pub next_cursor: Option<String>,

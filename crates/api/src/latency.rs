@@ -12,7 +12,7 @@ documents!(LatencyReport = "dwcp.latency/1");
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct LatencyQuery {
-    /// Only chunks of this transfer of this node.
+    /// Only chunks of the transfer with this ID. The transfer must have been started by this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<u64>,
     /// Only chunks to and from this peer.
@@ -20,14 +20,15 @@ pub struct LatencyQuery {
     pub peer: Option<String>,
 }
 
-/// Response of `GET /api/v1/dwcp/debug/latency`: the newest timed chunks of each worker, at most 128.
+/// Response of `GET /api/v1/dwcp/debug/latency`: the latency of each worker's most recently sampled chunks, at most 128
+/// per worker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LatencyReport {
     /// `dwcp.latency/1`.
     pub schema: SchemaName,
-    /// From the read at this node to the peer's acknowledgement.
+    /// Sent chunks, timed from the read at this node to the peer's acknowledgement.
     pub sent: LatencyBreakdown,
-    /// From the announcement of a chunk to its write at this node.
+    /// Received chunks, timed from their announcement to their write at this node.
     pub received: LatencyBreakdown,
 }
 
@@ -36,7 +37,7 @@ pub struct LatencyReport {
 pub struct LatencyBreakdown {
     /// Number of chunks timed.
     pub chunks: u64,
-    /// Stages in the order that a chunk passes them. Their sums add up to the sum of `total`.
+    /// The stages, in the order in which a chunk passes through them. Their `sum_ns` values add up to that of `total`.
     pub stages: Vec<StageTimes>,
     /// From the start of the first stage to the end of the last.
     pub total: StageTimes,
@@ -47,7 +48,8 @@ pub struct LatencyBreakdown {
 /// Latency of one stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StageTimes {
-    /// read, hash, queue, code, socket, acknowledgement; buffer, receive, check, decode, place, hash, write; total.
+    /// Name of the stage, or `total`. Sent chunks pass through read, hash, queue, code (compression), socket and
+    /// acknowledgement. Received chunks pass through buffer, receive, check, decode, place, hash and write.
     pub stage: String,
     /// Median in nanoseconds; 0 without chunks.
     pub p50_ns: u64,
@@ -66,7 +68,7 @@ pub struct ChunkTimes {
     pub peer: Option<String>,
     /// Transfer ID; null if the peer started the transfer.
     pub job: Option<u64>,
-    /// Plain bytes.
+    /// Uncompressed size in bytes.
     pub bytes: u64,
     /// Milliseconds since its last stage ended.
     pub age_ms: u64,

@@ -3,8 +3,8 @@
 //! `dwcp-control` renders these types, `dwcp` reads them; neither builds JSON by hand. Nothing here decides
 //! anything, opens a file or depends on the daemons.
 //!
-//! Programs use [`client::Client`], on the node itself. They depend on this crate in a clone of the repository, and run in
-//! a runtime of tokio:
+//! A program on the node uses [`client::Client`]. It needs a path dependency on this crate in a clone of the
+//! repository, and a tokio runtime:
 //!
 //! ```toml
 //! [dependencies]

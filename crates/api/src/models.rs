@@ -1,4 +1,4 @@
-//! The models of the learned parts, and their training jobs.
+//! The models of the learned components, and their training jobs.
 use std::collections::BTreeMap;
 
 use ::base64::Engine;
@@ -11,16 +11,18 @@ use crate::{SchemaName, Timestamp};
 
 documents!(ModelList = "dwcp.ml-models/1", ModelExport = "dwcp.ml-model/1", TrainingJob = "dwcp.ml-job/1");
 
-/// Response of `GET /api/v1/dwcp/ml/models`. A request that changes a model returns it for that component only.
+/// Response of `GET /api/v1/dwcp/ml/models`. A request that changes a model gets the same response, limited to the
+/// affected component.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ModelList {
     /// `dwcp.ml-models/1`.
     pub schema: SchemaName,
-    /// The learned parts.
+    /// The components that can use a learned model.
     pub components: Vec<LearnedComponent>,
 }
 
-/// The gate and the models of one learned part.
+/// One learned component: its models, and the state of its gate. The gate chooses whether the model or the heuristic
+/// decides.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LearnedComponent {
     /// `compression`, `predictor` or `allocator`.
@@ -31,9 +33,9 @@ pub struct LearnedComponent {
     pub source: String,
     /// Why that rule decides.
     pub reason: String,
-    /// The number of decisions on which both rules were scored with the active model.
+    /// The number of decisions for which both the active model and the heuristic were scored.
     pub scored: u64,
-    /// The share of the heuristic's loss that the model saved recently; null before 100 scored decisions.
+    /// The fraction by which the model's recent loss is lower than the heuristic's; null before 100 scored decisions.
     pub gain: Option<f64>,
     /// Decisions that the heuristic made in the model's place, by reason.
     pub fallbacks: BTreeMap<String, u64>,
@@ -46,7 +48,7 @@ pub struct LearnedComponent {
 /// One model.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 pub struct ModelInfo {
-    /// `active`; `candidate`, which `promote` activates; or `previous`, which `rollback` activates.
+    /// `active`, `candidate` or `previous`. `promote` activates the candidate, and `rollback` the previous model.
     pub role: String,
     /// The start of the model's hash; null if the file is invalid.
     pub id: Option<String>,
@@ -135,7 +137,7 @@ pub struct TrainingJob {
     pub started_at: Timestamp,
     /// When the job ended.
     pub finished_at: Option<Timestamp>,
-    /// The result of a training that finished.
+    /// The result, if the training run finished.
     pub result: Option<TrainingResult>,
     /// Why the job failed.
     pub error: Option<String>,

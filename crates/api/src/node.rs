@@ -31,9 +31,9 @@ pub struct ComponentList {
 pub struct ComponentStats {
     /// amst, hde, pba, ass, acp or itp. Its metric names start with `dwcp_` and this ID.
     pub id: String,
-    /// The full name behind the abbreviation.
+    /// The name that the ID abbreviates.
     pub name: String,
-    /// The abbreviation's second expansion, which names a function of the component.
+    /// What the component does.
     pub function: String,
     /// Its state.
     pub state: ComponentState,
@@ -63,11 +63,11 @@ pub struct CompressionStats {
     pub delta_bytes_original: u64,
     /// Size of those deltas.
     pub delta_bytes_sent: u64,
-    /// Fraction of files for which both the receiver and this node had a previous version; null before the first.
+    /// Fraction of files for which both the receiver and this node had a previous version; null before the first file.
     pub delta_hit_rate: Option<f64>,
     /// Delta chunks that this node could not decode and requested again in full.
     pub delta_chunks_unmade: u64,
-    /// Number of baselines: stored versions of sent files that a receiver also has.
+    /// Number of baselines. A baseline is a stored version of a sent file that a receiver also has.
     pub baselines_synced: u64,
     /// Total size of the baselines.
     pub baseline_bytes: u64,
@@ -116,11 +116,11 @@ pub struct DrainStatus {
     /// Up to ten of the oldest active transfers.
     #[serde(default)]
     pub transfers: Vec<ActiveTransfer>,
-    /// While incoming transfers or tunnel connections are active: the peers with lanes, which include those
-    /// responsible.
+    /// The peers that have lanes, listed while incoming transfers or tunnel connections are active. The peers that own
+    /// those transfers and connections are among them.
     #[serde(default)]
     pub peers: Vec<String>,
-    /// Number of transfers that wait until draining ends, now or after the next start.
+    /// Number of transfers that wait until the drain is cancelled or the node starts again.
     pub waiting: u64,
     /// Whether a pending restore was cancelled because the node accepts transfers again.
     #[serde(default)]

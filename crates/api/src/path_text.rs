@@ -11,7 +11,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// Longest path: `PATH_MAX` of linux/limits.h, less its NUL.
 pub const PATH_BYTES_MAX: usize = 4095;
-/// Replaces a local path if the calling process supplies or consumes the data ([`crate::client::Client::bring`]).
+/// Stands in for the local path of a transfer if the calling process supplies or consumes the data
+/// ([`crate::client::Client::bring`]).
 pub const STREAM_PATH: &str = "-";
 
 /// A path: 1 to [`PATH_BYTES_MAX`] bytes without NUL.
@@ -40,7 +41,7 @@ impl PathText {
     /// Checks and wraps bytes.
     ///
     /// # Errors
-    /// [`PathTextError`] for empty, too long, or with NUL.
+    /// [`PathTextError`] if the path is empty, is too long or contains NUL.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Result<Self, PathTextError> {
         let bytes = bytes.into();
         if bytes.is_empty() {

@@ -59,7 +59,7 @@ pub const AMST_CONFIG: &str = "/api/v1/dwcp/amst/config";
 pub const HDE_CONFIG: &str = "/api/v1/dwcp/hde/config";
 /// The [`crate::CompressionStats`] document.
 pub const HDE_STATS: &str = "/api/v1/dwcp/hde/stats";
-/// The models of the learned parts: list (GET) and import (POST).
+/// The models of the learned components: list (GET) and import (POST).
 pub const MODELS: &str = "/api/v1/dwcp/ml/models";
 /// One component's active model.
 pub const MODEL_PATTERN: &str = "/api/v1/dwcp/ml/models/{component}";
@@ -147,7 +147,8 @@ pub const CONSENSUS_SUSPECTS_PATTERN: &str = "/api/v1/dwcp/consensus/{group}/byz
 /// Route pattern that pings a peer (POST).
 pub const PING_PATTERN: &str = "/api/v1/dwcp/peers/{name}/ping";
 
-/// The routes without parameters of version 0.1.0. Its length is part of its type, so [`fixed`] lists the newer ones.
+/// The parameterless routes that version 0.1.0 had. The length of the array is part of its public type, so newer routes
+/// are added only to [`fixed`].
 pub const ALL: [&str; 42] = [
     HISTORY_PERFORMANCE,
     HISTORY_ALLOCATIONS,
@@ -230,8 +231,8 @@ pub fn incoming(id: crate::IncomingId) -> String {
     format!("{INCOMING}/{id}")
 }
 
-/// Path of one replicated value. The key is percent-encoded. Its slashes are kept, unless a proxy that normalizes
-/// paths could then remove or merge segments.
+/// Path of one replicated value. The key is percent-encoded. Its slashes stay unencoded, unless a proxy that normalizes
+/// paths could remove or merge the resulting segments.
 #[must_use]
 pub fn cluster_value(key: &str) -> String {
     if key.split('/').any(|segment| matches!(segment, "" | "." | "..")) {
@@ -247,8 +248,8 @@ pub fn consensus(group: &str) -> String {
     CONSENSUS_PATTERN.replace("{group}", &percent_encode(group))
 }
 
-/// Encodes a path segment or a query value: all but the unreserved characters of RFC 3986 section 2.3, and the dot
-/// segments `.` and `..` (section 3.3).
+/// Percent-encodes a path segment or a query value. Only the unreserved characters of RFC 3986 section 2.3 stay as they
+/// are. The dot segments `.` and `..` (section 3.3) are encoded too.
 pub(crate) fn percent_encode(text: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     let set = if matches!(text, "." | "..") { NON_ALPHANUMERIC } else { ENCODED };

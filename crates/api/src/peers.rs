@@ -35,11 +35,11 @@ pub struct PeerStats {
     pub lanes: u32,
     /// Whether the payload of its transfer lanes is encrypted; null if there are none.
     pub encrypted: Option<bool>,
-    /// When a lane for transfers last came up or went down; null = never.
+    /// When a transfer lane last came up or went down; null if that has never happened.
     pub changed_at: Option<Timestamp>,
     /// The error that closed the last lane, unless it closed cleanly.
     pub last_error: Option<String>,
-    /// Time of that error, which may have been resolved since.
+    /// Time of `last_error`. The error may have been resolved since.
     #[serde(default)]
     pub last_error_at: Option<Timestamp>,
     /// Measurements of the network path; null if nothing has been sent yet.
@@ -57,7 +57,7 @@ pub struct PeerPath {
     pub mode: PathMode,
     /// The factor that limits its rate.
     pub limit: PathLimit,
-    /// Round-trip time of the busy lanes in microseconds; 0 = none was busy.
+    /// Round-trip time of the busy lanes in microseconds; 0 if no lane was busy.
     pub rtt_us: u32,
     /// Minimum RTT in microseconds.
     pub rtt_min_us: u32,

@@ -1,5 +1,5 @@
-//! Options that protect the receiver's existing data, and the transfer request that carries them. They are separate from
-//! [`TransferOptions`] because older clients reject unknown members there.
+//! Options that protect the receiver's existing data, and the transfer request that carries them. These options are not
+//! part of [`TransferOptions`], because older clients reject unknown fields in that type.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,7 +14,8 @@ pub struct Safeguards {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_delete: Option<u64>,
     /// Replaced and deleted entries are kept in this directory of the receiver, under their relative paths. A relative
-    /// path starts at the destination directory. At a peer it must lie in the export of the destination.
+    /// path starts at the destination directory. If the receiver is a peer, the directory must be in the same export as
+    /// the destination.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_dir: Option<PathText>,
 }
@@ -37,8 +38,8 @@ pub struct SafeguardedRequest {
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// 1 to 256 paths: absolute local paths to send, or paths at the peer (absolute or `export/below`) to fetch. `-` alone
-    /// sends a stream that a program on this host supplies.
+    /// 1 to 256 paths. For a send, they are absolute local paths. For a fetch, they are paths at the peer, either
+    /// absolute or in the form `EXPORT/subdir`. A single `-` sends a stream that a program on this host supplies.
     pub sources: Vec<PathText>,
     /// A path at the peer to send to, or an absolute local path to fetch into. `-` passes one fetched file to a program on
     /// this host.
@@ -49,11 +50,11 @@ pub struct SafeguardedRequest {
     /// Safeguards.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
-    /// When a send of files should have ended: an RFC 3339 time, a time in the node's time zone such as `06:00` or
-    /// `2026-12-27 06:00`, or a duration such as `90m`.
+    /// The time by which a send of files should finish. It is an RFC 3339 time, a time in the node's time zone such as
+    /// `06:00` or `2026-12-27 06:00`, or a duration such as `90m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<String>,
-    /// With `deadline`: the size of the sources, which is used until the node has scanned them.
+    /// The expected size of the sources of a transfer with a `deadline`. The node uses it until it has scanned them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_bytes: Option<u64>,
 }

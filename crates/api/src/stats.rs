@@ -53,7 +53,7 @@ pub struct BpfClass {
     pub class: String,
     /// `egress` or `ingress`.
     pub direction: String,
-    /// The core that counted.
+    /// The core on which the packets were counted.
     pub cpu: u32,
     /// Packets.
     pub packets: u64,

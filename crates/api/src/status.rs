@@ -33,7 +33,7 @@ pub struct Status {
     pub state_directory: Option<String>,
     /// Seconds since control started.
     pub uptime_seconds: u64,
-    /// Share of new work that takes the newest path, 0 to 100.
+    /// The cluster's `rollout/percent` value, 0 to 100, for use by deployment tools; 0 if the node is not in a cluster.
     pub rollout_percentage: u8,
     /// Whether the node accepts no new work and has none left.
     pub drained: bool,
@@ -52,7 +52,7 @@ pub struct Status {
     pub cores: Vec<CoreStatus>,
 }
 
-/// How links are treated.
+/// The type of network that the node assumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
@@ -60,7 +60,7 @@ pub enum Mode {
     Datacenter,
     /// Long, lossy links.
     Internet,
-    /// Per peer, by measurement.
+    /// The type is chosen for each peer by measuring its path.
     Hybrid,
 }
 
@@ -88,7 +88,7 @@ pub struct PeersTotal {
 /// The dataplane as control sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DataplaneStatus {
-    /// Whether its rings are attached.
+    /// Whether control is attached to the dataplane's shared-memory rings.
     pub connected: bool,
     /// Its process id; null when it is not connected.
     pub pid: Option<u32>,

@@ -9,7 +9,7 @@ use time::macros::format_description;
 use utoipa::openapi::{KnownFormat, Object, RefOr, Schema, SchemaFormat, Type};
 use utoipa::{PartialSchema, ToSchema};
 
-/// Milliseconds since 1970-01-01T00:00:00Z, from then to the end of the year 9999.
+/// Milliseconds since 1970-01-01T00:00:00Z. The range ends with the year 9999.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Timestamp {

@@ -46,7 +46,7 @@ pub enum TransferState {
     Connecting,
     /// Data is moving.
     Running,
-    /// All data is at the receiver, which makes it durable.
+    /// All data has arrived, and the receiver is making it durable.
     Finishing,
     /// The peer, all lanes or the dataplane were lost. The transfer will be retried.
     Interrupted,
@@ -112,23 +112,23 @@ impl TransferState {
 /// Progress counters of a transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Counts {
-    /// Files, directories, links that are complete at the receiver.
+    /// Number of files, directories and links that are complete at the receiver.
     pub entries_done: u64,
     /// Entries found so far.
     pub entries_total: u64,
-    /// Plain bytes acknowledged by the receiver.
+    /// Uncompressed bytes acknowledged by the receiver.
     pub bytes_done: u64,
-    /// Plain bytes found so far.
+    /// Uncompressed bytes found so far.
     pub bytes_total: u64,
-    /// Plain bytes transferred in all attempts. The ratio is this divided by `bytes_wire`.
+    /// Uncompressed bytes transferred in all attempts. The transfer's `ratio` is this value divided by `bytes_wire`.
     #[serde(default)]
     pub bytes_moved: u64,
     /// Bytes on the wire in all attempts, including framing.
     pub bytes_wire: u64,
     /// Bytes retransmitted in all attempts.
     pub bytes_resent: u64,
-    /// Plain bytes that the receiver already had, unchanged or from a previous attempt. They count as done but were not
-    /// sent.
+    /// Uncompressed bytes that the receiver already had, unchanged or from a previous attempt. They count as done but
+    /// were not sent.
     #[serde(default)]
     pub bytes_resumed: u64,
     /// Entries that failed.
@@ -151,7 +151,7 @@ pub struct TransferFailure {
 /// The changes that a transfer made, or would make, at its receiver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changes {
-    /// New entries. A receiver of version 0.1.0 counts only `deleted` in a real run.
+    /// Number of new entries. Except in a dry run, a receiver of version 0.1.0 reports only the `deleted` count.
     pub created: u64,
     /// Entries that replace others.
     pub replaced: u64,
@@ -162,7 +162,7 @@ pub struct Changes {
     /// Existing entries whose mode, owner, group, time or extended attributes change.
     #[serde(default)]
     pub metadata: u64,
-    /// The first names, as many as fit 8 KiB.
+    /// The first changed entries, as many as fit in 8 KiB.
     pub names: Vec<ChangedName>,
 }
 
@@ -222,7 +222,7 @@ pub struct Transfer {
     /// As requested; absent if there are none.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
-    /// The deadline and its outlook; absent if there is none.
+    /// The deadline, and whether the transfer is expected to meet it; absent if there is no deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<crate::TransferDeadline>,
     /// Current state.
@@ -235,9 +235,9 @@ pub struct Transfer {
     pub lanes: u16,
     /// Counters of the current attempt.
     pub counts: Counts,
-    /// Plain bytes per second: over the last few seconds, or over the whole transfer once finished.
+    /// Uncompressed bytes per second: over the last few seconds, or over the whole transfer once finished.
     pub rate_bytes_per_s: u64,
-    /// Plain bytes divided by wire bytes; null until known.
+    /// Uncompressed bytes divided by wire bytes; null until known.
     pub ratio: Option<f64>,
     /// Seconds left at this rate; null until known.
     pub eta_seconds: Option<u64>,
@@ -250,13 +250,14 @@ pub struct Transfer {
     pub started_at: Option<Timestamp>,
     /// When it ended.
     pub finished_at: Option<Timestamp>,
-    /// From the first start to now or to the end.
+    /// Seconds from the first start to the end, or to now if the transfer has not ended.
     pub elapsed_seconds: f64,
     /// Why it failed, was interrupted or is partial, and the fix.
     pub error: Option<String>,
     /// The first 100 entries that failed.
     pub failures: Vec<TransferFailure>,
-    /// What was or would be changed, once a transfer with `delete` or `dry_run` has ended.
+    /// What was or would be changed at the receiver. It is reported after a transfer with `delete` or `dry_run` has
+    /// ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<Changes>,
     /// Notices that are not failures, such as an option that the receiver could not honour.

@@ -39,8 +39,8 @@ pub struct TransferRequest {
     pub direction: Direction,
     /// Name of the peer.
     pub peer: String,
-    /// 1 to 256 paths: absolute local paths to send, or paths at the peer (absolute or `export/below`) to fetch. `-`
-    /// alone sends a stream that a program on this host supplies.
+    /// 1 to 256 paths. For a send, they are absolute local paths. For a fetch, they are paths at the peer, either
+    /// absolute or in the form `EXPORT/subdir`. A single `-` sends a stream that a program on this host supplies.
     pub sources: Vec<PathText>,
     /// A path at the peer to send to, or an absolute local path to fetch into. `-` passes one fetched file to a program
     /// on this host.
@@ -79,8 +79,8 @@ pub struct TransferOptions {
     /// Skip files whose content matches at the receiver, regardless of modification time.
     #[serde(skip_serializing_if = "Not::not")]
     pub checksum: bool,
-    /// Delete entries of the transferred directories that the source does not have. This happens after everything has
-    /// arrived, and only if nothing failed. Excluded names are kept.
+    /// In the transferred directories, delete the receiver's entries that the source does not have. This happens after
+    /// everything has arrived, and only if nothing failed. Excluded names are kept.
     #[serde(skip_serializing_if = "Not::not")]
     pub delete: bool,
     /// Write, delete and send nothing; `changes` reports what would change.
@@ -89,7 +89,8 @@ pub struct TransferOptions {
     /// Preserve hard links.
     #[serde(skip_serializing_if = "Not::not")]
     pub hard_links: bool,
-    /// Preserve extended attributes: `user.*`, and `security.capability` and `trusted.*` if the receiver permits them.
+    /// Preserve the extended attributes `user.*`. Also preserve `security.capability` and `trusted.*` if the receiver
+    /// permits them.
     #[serde(skip_serializing_if = "Not::not")]
     pub xattrs: bool,
     /// Preserve POSIX access control lists. Their users and groups are mapped by number.

@@ -113,7 +113,7 @@ pub struct TunnelPeer {
 pub enum TunnelOrigin {
     /// `tunnels.listen` of the configuration.
     Configuration,
-    /// `dwcp tunnel add`; it is kept until `dwcp tunnel remove`.
+    /// It was added with `dwcp tunnel add`, and is kept until `dwcp tunnel remove`.
     Operator,
 }
 
@@ -121,17 +121,17 @@ pub enum TunnelOrigin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TunnelState {
-    /// It does.
-    Listening,
     /// The tunnel is listening.
-    Failed,
+    Listening,
     /// Listening failed and is retried every few seconds; `last_error` gives the reason.
+    Failed,
+    /// The tunnel is not listening yet. Either the dataplane is absent or has not reported yet, or the configuration
+    /// forbids listening. In the second case, `last_error` gives the reason.
     Waiting,
 }
 
 impl TunnelState {
-    /// The dataplane is absent or has not reported yet; or the configuration forbids listening, and `last_error` gives
-    /// the reason.
+    /// The name used in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

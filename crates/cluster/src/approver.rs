@@ -78,8 +78,8 @@ impl Approver {
         self.unreachable_since.get(&member).is_some_and(|since| self.now - *since >= duration)
     }
 
-    /// Whether the candidate is a configured peer, or an unreachable member that rejoins after losing its records. The
-    /// state machine verified the request's signature before it became a proposal.
+    /// Whether the candidate is a configured peer, or an unreachable member that is rejoining after it lost its
+    /// records. The state machine verified the request's signature before it became a proposal.
     fn may_admit(&self, request: &ReplicatedCandidate<'_>, config: &Config, view: &MemberStatus) -> bool {
         let Ok(about) = MemberInfo::decode(request.node.about) else { return false };
         let is_peer = config.peers.iter().any(|peer| peer.identity.0 == about.fingerprint);
@@ -112,8 +112,8 @@ impl Approver {
     }
 }
 
-/// Whether the cluster tolerates as many Byzantine members without `gone`. Otherwise a Byzantine member could wait for
-/// another to go down, remove it, and then decide alone.
+/// Whether the cluster would tolerate the same number of Byzantine members after removing `gone`. Without this check, a
+/// Byzantine member could wait for another member to go down, remove it, and then decide alone.
 fn keeps_fault_tolerance_without(view: &MemberStatus, gone: ReplicaId) -> Option<bool> {
     let epoch_config = view.epoch_config.as_ref()?;
     let rest = epoch_config.members.iter().filter(|member| member.replica != gone).cloned().collect();
@@ -123,7 +123,8 @@ fn keeps_fault_tolerance_without(view: &MemberStatus, gone: ReplicaId) -> Option
 
 /// A member may be removed after being unreachable for this long.
 const REMOVABLE_AFTER: Duration = Duration::from_secs(300);
-/// A member that misses 256 epochs must rejoin. This interval keeps a Byzantine member from forcing that overnight.
+/// The minimum interval between automatically approved protocol changes. Each change starts an epoch, and a member that
+/// misses 256 epochs must rejoin. The interval keeps a Byzantine member from causing that many overnight.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
@@ -160,7 +161,7 @@ mod tests {
         for command in [
             ReplicatedCommand::Remove(2),
             protocol(ProtocolKind::Raft, 0, 0),
-            // With one seat, its holder would decide alone.
+            // In a committee of one, that member would decide alone.
             protocol(ProtocolKind::TPbft, 1000, 1),
             protocol(ProtocolKind::TPbft, 1, 10),
             ReplicatedCommand::Delete(b"config/mode"),

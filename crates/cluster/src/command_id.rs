@@ -1,5 +1,6 @@
-//! Command IDs and who may use them. A command is applied once per ID, which is a client ID and a sequence number. If a
-//! member could use another's IDs, the other's commands would be discarded as duplicates.
+//! Command IDs and who may use them. An ID consists of a client ID and a sequence number, and only one command is
+//! applied per ID. If a member could use the IDs of another member, that member's commands would be discarded as
+//! duplicates.
 //!
 //! ```text
 //! client   0  | replica 15 bits | incarnation 48 bits    a member's own commands, numbered in sequence

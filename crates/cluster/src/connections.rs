@@ -69,8 +69,8 @@ const UP: u8 = 1;
 const REFUSED: u8 = 2;
 
 impl Drop for Outgoing {
-    /// Lets the task send its queued messages before it ends. A removed member counts these last votes itself, and in a
-    /// cluster of two there is no other member to notify it.
+    /// Lets the task send its queued messages before it ends. A member that is being removed needs these last votes to
+    /// learn of its removal. In a cluster of two, no other member could notify it.
     fn drop(&mut self) {
         let task = self.task.abort_handle();
         self.runtime.spawn(async move {

@@ -212,7 +212,7 @@ impl Driver {
         }
     }
 
-    /// Requests the next epoch that the state calls for, which is the same on every member.
+    /// Requests the next epoch if the replicated state needs one. Every member computes the same request.
     fn request_next_epoch(&self, incarnation: &mut Incarnation, now: Time) {
         let wanted = incarnation.state.next_epoch_config(incarnation.epochs.epoch_config());
         if wanted.is_some() && wanted != incarnation.requested_epoch_config {

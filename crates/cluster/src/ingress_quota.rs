@@ -61,8 +61,8 @@ impl IngressQuotas {
         Some(Permit { _permit: Some(permit) })
     }
 
-    /// Registers a member's connection, and closes its oldest if it has too many. The oldest goes because a peer that
-    /// crashed leaves half-open connections behind.
+    /// Registers a member's connection, and closes its oldest if it has too many. The oldest is chosen because a peer
+    /// that crashed leaves half-open connections behind.
     pub(crate) fn connect(&self, member: ReplicaId) -> oneshot::Receiver<()> {
         self.with(member, |quota| add(&mut quota.connections, CONNECTIONS_PER_MEMBER_MAX))
     }

@@ -101,9 +101,9 @@ impl Candidate {
         ClusterJoin { secret, signing, random, about, requested_at: *requested_at, signature: *signature }
     }
 
-    /// Sends the request to the member that issued the token, and returns its response. Both sides first check
-    /// reachability at the addresses that all members will use: this node connects to the member's advertised address,
-    /// and the member dials back before it responds.
+    /// Sends the request to the member that issued the token, and returns its response. Both sides first check that the
+    /// advertised addresses are reachable, because all members will use them. This node connects to the member's
+    /// advertised address, and the member dials back before it responds.
     pub(crate) async fn request_join(
         &self,
         tls: &Tls,
@@ -253,7 +253,8 @@ const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 const ADMITTED_BYTES: usize = 34;
 const JOIN_RESPONSE_BYTES_MAX: usize = 1 << 20;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(45);
-/// Timeout for one handshake, so that a silent client cannot block the member's dial-back until that times out.
+/// Timeout for one handshake. Without it, a silent client could block the listener until the member's dial-back has
+/// timed out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

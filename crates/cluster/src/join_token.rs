@@ -1,5 +1,5 @@
-//! Join tokens. A token holds a secret and the fingerprint of the member that issued it, with which the joining node
-//! authenticates that member. Its text form is `dwcp1-` followed by 96 hexadecimal digits.
+//! Join tokens. A token holds a secret and the fingerprint of the member that issued it. The joining node uses the
+//! fingerprint to authenticate that member. The token's text form is `dwcp1-` followed by 96 hexadecimal digits.
 use std::fmt;
 use std::str::FromStr;
 

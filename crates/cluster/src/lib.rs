@@ -290,7 +290,7 @@ impl Cluster {
     }
 
     /// Fails if this node has member records, even if the member is not running. They are never overwritten, because
-    /// they hold the keys that the others know it by.
+    /// they hold the keys by which the other members identify this node.
     fn ensure_not_member(&self) -> Result<(), ClusterError> {
         if self.slot().is_some() {
             return Err(ClusterError::Member);

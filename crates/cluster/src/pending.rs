@@ -99,8 +99,8 @@ impl PendingCommands {
         (waiting.replies.len() == 1).then_some(name)
     }
 
-    /// Returns the next ID. Returns `None` if using it would push the oldest pending command out of the deduplication
-    /// window, where it would count as applied.
+    /// Returns the next ID, or `None` if using it would push the oldest pending command out of the deduplication
+    /// window. A command outside that window is treated as already applied.
     fn next(&mut self) -> Option<TransactionId> {
         let name = |sequence| TransactionId { client: self.client, sequence };
         let oldest = self.waiting.range(name(0)..=name(u64::MAX)).next();
@@ -118,7 +118,7 @@ impl PendingCommands {
     }
 
     /// Returns the IDs of overdue commands, to be resubmitted. Also drops commands without a waiter, and responds to
-    /// those whose wait for approvals has timed out.
+    /// commands that have waited too long for approvals.
     pub(crate) fn take_overdue(&mut self, now: Time) -> Vec<TransactionId> {
         self.waiting.retain(|_, waiting| {
             waiting.replies.retain(|(_, reply)| !reply.is_closed());
@@ -189,7 +189,7 @@ impl PendingCommands {
 /// The most commands that may be pending.
 const WAITING_MAX: usize = 128;
 const RESUBMIT_INTERVAL: Time = 2000 * MILLISECOND;
-/// How long a proposal waits for automatic approvals before its author is told how many are missing.
+/// How long a proposal waits for automatic approvals. After that, the requester is told how many are missing.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]

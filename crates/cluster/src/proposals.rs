@@ -13,7 +13,7 @@ pub(crate) struct Voters {
 }
 
 impl Voters {
-    /// Returns `None` if the plan is invalid.
+    /// Returns `None` if the epoch configuration is invalid.
     pub(crate) fn of(epoch_config: &EpochConfig) -> Option<Self> {
         Some(Self { epoch: epoch_config.epoch, committee: epoch_config.voters()? })
     }

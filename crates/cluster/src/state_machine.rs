@@ -245,7 +245,7 @@ impl State {
         Ok(Change::Protocol(protocol, rotation))
     }
 
-    /// Returns the plan of the next epoch, if the current one does not match the state.
+    /// Returns the configuration of the next epoch, if the current configuration does not match the state.
     pub(crate) fn next_epoch_config(&self, present: &EpochConfig) -> Option<EpochConfig> {
         let members: Vec<Member> = self.members.values().cloned().collect();
         let is_current = present.protocol == self.protocol

@@ -29,13 +29,13 @@ pub struct MemberStatus {
     pub waiting: usize,
     /// The number of keys in the replicated map.
     pub values: usize,
-    /// From submission at this node to application, by protocol.
+    /// The time from submitting a command at this node to applying it, by protocol.
     pub latency: [Latency; ProtocolKind::ALL.len()],
     /// From the first sign of a fault (a view change or a failed probe) to the next applied command, by protocol.
     pub recovery: [Latency; ProtocolKind::ALL.len()],
-    /// From submission at this node to a sampled quorum's decision.
+    /// The time from submitting a command at this node to its decision by a sampled quorum.
     pub probable_after: Latency,
-    /// The number of such decisions.
+    /// The number of decisions by a sampled quorum.
     pub forecasts: u64,
     /// From a proposal until a quorum supports it.
     pub quorum: Latency,
@@ -43,7 +43,7 @@ pub struct MemberStatus {
     pub probable: Latency,
     /// From a proposal to the decision of a full quorum.
     pub certain: Latency,
-    /// Between this member's consecutive DAG vertices.
+    /// The time between this member's consecutive DAG vertices.
     pub round: Latency,
     /// Members that were proven to be Byzantine.
     pub suspects: BTreeSet<u16>,

@@ -1,6 +1,6 @@
-//! A member's durable state: its identity in the cluster and its replica's records. They are in a separate SQLite file,
-//! in WAL mode with a flush on every commit; concurrent changes share a commit. Only the driver thread uses it. `dwcp
-//! backup` excludes it, because a replica that went back in time could vote twice.
+//! A member's durable state: its identity in the cluster and its replica's records. Both are in a separate SQLite file,
+//! in WAL mode with a flush on every commit. Concurrent changes share a commit. Only the driver thread uses the file.
+//! `dwcp backup` excludes it, because a replica that went back in time could vote twice.
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 

@@ -79,7 +79,7 @@ pub fn read_overrides(path: &Path) -> Result<Overrides, Diagnostics> {
 }
 
 /// Like [`load`], with extra layers between the files and the environment, such as local and cluster overrides. Later
-/// layers win, except that a layer cannot set `enabled: true` if the layers below it disable the node.
+/// layers take precedence, but a layer cannot set `enabled: true` if an earlier one disables the node.
 ///
 /// # Errors
 /// All errors in the configuration.
@@ -145,7 +145,8 @@ pub fn parse_with_warnings(text: &str, name: &str) -> Result<Loaded, Diagnostics
 }
 
 /// Like [`parse`], for a text that a newer version may have written. Unknown keys and values are skipped and returned
-/// separately. An export that contains any is dropped, because they may have restricted access to it.
+/// separately. An export with an unknown key or value is dropped entirely, because that setting may have restricted
+/// access to it.
 ///
 /// # Errors
 /// The text cannot be parsed, or it violates a rule between keys.

@@ -142,7 +142,7 @@ impl Loader {
         }
     }
 
-    /// Names the keys in a section without effect that have a replacement of their own.
+    /// Warns about those keys of an ignored section whose replacement differs from that of the section.
     fn warn_of_replaced_keys(&mut self, section: &str, node: &Node, section_advice: &str) {
         let Content::Map(entries) = &node.value else { return };
         for entry in entries {

@@ -91,7 +91,8 @@ fn items<T: Default>(name: &str, keys: &[Key<T>], items: &[T], text: &mut String
         return;
     }
     let default = T::default();
-    // An empty value must be written if the default is not empty: `peers: []` allows no peer, the default allows all.
+    // An empty value must be written if the default is not empty. For example, `peers: []` allows no peer, but the
+    // default allows all.
     let is_needed = |key: &Key<T>, value: &str| !value.is_empty() || !key.text(&default).is_empty();
     writeln!(text, "{name}:").expect("writing to a String cannot fail");
     for item in items {

@@ -31,7 +31,7 @@ pub struct Config {
     pub transport: Transport,
     /// Compression.
     pub compression: Compression,
-    /// The modes of the learned parts.
+    /// The modes of the learned components.
     pub ml: Ml,
     /// Bandwidth prediction.
     pub prediction: Prediction,

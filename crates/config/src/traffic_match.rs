@@ -132,7 +132,7 @@ impl Value for Selectors {
 }
 
 const DSCP_MAX: u8 = 63;
-/// Per class. The eBPF maps hold 256 selectors of each kind.
+/// The limit per class. The eBPF maps hold 256 selectors of each kind.
 const SELECTORS_MAX: usize = 64;
 /// `PATH_MAX`. A selector must fit into one message to the dataplane.
 const CGROUP_BYTES_MAX: usize = 4096;

@@ -144,8 +144,8 @@ impl Value for f64 {
         self.to_string()
     }
     fn magnitude(&self) -> Option<u64> {
-        // Ranges are integers. Values below one become zero and others are rounded up, so that a value just outside a
-        // bound is rejected.
+        // The bounds of a range are integers. A value below one becomes zero and any other is rounded up, so that a
+        // value just outside a bound is rejected.
         Some(if *self >= 1.0 { self.ceil() as u64 } else { 0 })
     }
     fn json(&self) -> serde_json::Value {

@@ -20,8 +20,8 @@ pub(crate) fn instead(variable: &str, config: &Config) -> Option<String> {
     Some(advice.to_owned())
 }
 
-/// The variable that a misspelled `DWCP_…` stands for. Other names with that prefix are left alone, because container
-/// runtimes derive variables such as `DWCP_SERVICE_HOST` from the name of a service.
+/// The variable that a misspelled `DWCP_…` name was probably meant to be. Other names with that prefix are ignored,
+/// because container runtimes derive variables such as `DWCP_SERVICE_HOST` from the name of a service.
 fn intended(variable: &str) -> Option<String> {
     let name = variable.strip_prefix("DWCP_").filter(|_| !KNOWN.contains(&variable))?;
     let words = name.to_lowercase().replace("__", "_");

@@ -115,7 +115,7 @@ fn a_password_is_refused_or_dropped_and_never_repeated() {
     }
 }
 
-/// Inserts every character that has a meaning in either form at every position, and cuts at every position.
+/// Inserts each special character of either syntax at every position, and truncates the string at every position.
 #[test]
 fn damaged_strings_never_panic_and_never_appear_in_errors() {
     for url in WITH_PASSWORDS.iter().chain(&["postgres://s3cret@[::1]:1,b/d?a=b", "host='s3cret' user=a\\ b"])

@@ -1,4 +1,5 @@
-//! Settings either take effect or are named in a warning, and values with which a node cannot start are errors.
+//! Tests that every setting either takes effect or is named in a warning, and that values which would prevent startup
+//! are errors.
 use std::path::Path;
 
 use dwcp_config::{Changes, Layer, Loaded, Overrides, load, load_with, migrate, parse, parse_with_warnings};

@@ -1,9 +1,9 @@
 //! The directory `models` in the state directory. Each component has up to three files, one for each [`Role`]. If it
 //! has no active file, it runs its built-in model.
 //!
-//! A change replaces the active file in one rename, after it has saved the model that it displaces. A crash at any
-//! point therefore leaves a usable active model. Changes hold a lock on the directory, because both control and
-//! `dwcp ml` make them.
+//! A change first saves the old model, and then replaces the active file with one rename. A crash at any point
+//! therefore leaves a usable active model. Changes hold a lock on the directory, because both control and `dwcp ml`
+//! make them.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -79,7 +79,8 @@ impl ModelDirectory {
         })
     }
 
-    /// Reads the active model. An invalid file is not replaced by the built-in model: the operator chose another one.
+    /// Reads the active model. If its file is invalid, the built-in model is not used instead, because the operator
+    /// chose a different model.
     pub fn active(&self, component: Component) -> Stored {
         self.read(component, Role::Active).unwrap_or_else(|| Stored {
             role: Role::Active,
@@ -214,7 +215,7 @@ impl ModelDirectory {
     }
 }
 
-/// Opens a file without blocking on a FIFO or a device that has taken its name.
+/// Opens a regular file, without blocking if the path is a FIFO or a device instead.
 fn open_regular(path: &Path) -> io::Result<File> {
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }

@@ -28,7 +28,7 @@ impl Role {
     }
 }
 
-/// The reason why a file does not give a model.
+/// Why a model cannot be read from a file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The file cannot be read.

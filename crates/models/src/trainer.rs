@@ -13,7 +13,7 @@ use crate::stored::{ReadError, read_model};
 
 /// The name of the training program.
 pub const TRAINER_NAME: &str = "dwcp-train";
-/// The time limit of a training that is given none.
+/// The default time limit of a training run.
 pub const BUDGET_DEFAULT: Duration = Duration::from_secs(600);
 /// The longest time limit.
 pub const BUDGET_MAX: Duration = Duration::from_secs(86_400);
@@ -21,7 +21,7 @@ pub const BUDGET_MAX: Duration = Duration::from_secs(86_400);
 /// Time for reading the data and for the validation, which the budget does not cover.
 const GRACE: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The length of the end of the trainer's output that is read.
+/// How many bytes are read from the end of the trainer's output.
 const OUTPUT_BYTES_MAX: u64 = 4096;
 
 /// One training run.
@@ -63,7 +63,7 @@ pub struct Trained {
     pub result: TrainingResult,
 }
 
-/// The reason why a training gave no model.
+/// Why a training run produced no model.
 #[derive(Debug, thiserror::Error)]
 pub enum TrainError {
     /// The program cannot be started, or its files cannot be created.
@@ -105,7 +105,7 @@ impl Training<'_> {
         let status = wait(command.spawn()?, limit)?;
         if !status.success() {
             let line = last_line(stderr)?;
-            // Any other last line is a progress line of a trainer that was killed.
+            // A last line without this prefix is only a progress line, left by a trainer that was killed.
             let cause = line.strip_prefix(TRAINER_NAME).and_then(|line| line.strip_prefix(": "));
             return Err(TrainError::Failed(cause.map_or_else(|| status.to_string(), str::to_owned)));
         }

@@ -17,7 +17,7 @@ use crate::output::{self, plain};
 use crate::table::{Align, Table};
 use crate::units;
 
-/// The number of skipped files that are named without `--json` or `--verbose`.
+/// How many skipped files are listed by name, unless `--json` or `--verbose` is given.
 const SKIPPED_SHOWN: usize = 5;
 
 pub(super) async fn run(context: &Context, arguments: Eval) -> Result<Code, CliError> {

@@ -28,7 +28,8 @@ pub(super) fn read(file: &Path, component: Option<Component>) -> Result<AnyModel
     })
 }
 
-/// A file that gets its name when it is complete. Creating it early shows whether the path is writable.
+/// An output file that gets its final name only when it is complete. It is created early, to find out whether the path
+/// is writable.
 pub(super) struct Output {
     path: PathBuf,
     replacement: Replacement,

@@ -1,4 +1,4 @@
-//! `dwcp ml`: inspects, evaluates, trains and replaces the models of the learned parts.
+//! `dwcp ml`: inspects, evaluates, trains and replaces the models of the learned components.
 mod eval;
 mod files;
 mod inspect;

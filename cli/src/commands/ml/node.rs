@@ -11,7 +11,7 @@ use dwcp_models::{ChangeError, ModelDirectory};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 
-/// The holder of the models.
+/// Where the models are accessed: through control, or in the state directory.
 pub(super) enum Node {
     Running(Box<Client>),
     Stopped(ModelDirectory),

@@ -201,5 +201,5 @@ fn name(file: &Path) -> String {
     file.display().to_string()
 }
 
-/// A chain takes a few kilobytes, and a bundle of all public CAs a few hundred.
+/// A chain takes a few kilobytes, and a bundle of all public CAs a few hundred kilobytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;

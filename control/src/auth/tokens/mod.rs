@@ -1,6 +1,7 @@
-//! Short-lived tokens that grant a role, and their signing keys. The keys are per node and are stored in a file in the
-//! state directory that backups exclude, so a restore cannot revive revoked tokens. A key is rotated monthly and its
-//! tokens stay valid until they expire; rotation by an operator invalidates them immediately.
+//! Short-lived tokens that grant a role, and their signing keys. Each node stores its own keys in a file in the state
+//! directory. Backups exclude that file, so a restore cannot revive revoked tokens. The key is rotated monthly, and
+//! tokens signed with the old key stay valid until they expire. If an operator rotates the key, they become invalid
+//! immediately.
 mod jws;
 
 use std::path::{Path, PathBuf};

@@ -182,7 +182,7 @@ fn entries_that_failed_are_listed_once_each() {
     assert_eq!(document(some), (TransferState::Partial, first.clone(), vec![first.clone(), second.clone()]));
     // If no entry arrived, the transfer is failed, not partial.
     assert_eq!(document(none), (TransferState::Failed, first, vec![second]));
-    // If the failure count covers all lines, they are all entries.
+    // If the failure count is at least the number of lines, every line describes a failed entry.
     let mut counted = bench.stored[&none].clone();
     counted.counts.failures = 2;
     assert_eq!(counted.document(LiveStats::default(), 0).failures.len(), 2);

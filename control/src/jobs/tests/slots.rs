@@ -69,7 +69,7 @@ fn slot_goes_to_another_peer_only_if_its_job_will_fit() {
     assert_eq!(attempts(&bench, &paris[2..]), [2]);
     bench.finish(paris[1], 1, Outcome::Done);
     assert_eq!(attempts(&bench, &berlin), [1, 2, 1], "berlin itself has refused the first");
-    // Berlin has as many running jobs as paris had, which may be the limit per peer.
+    // Berlin has as many running jobs as paris had, and that number may be the limit per peer.
     refuse_locally(&mut bench, berlin[1], 2);
     bench.finish(paris[2], 2, Outcome::Done);
     assert_eq!(attempts(&bench, &berlin), [1, 2, 1]);
@@ -99,7 +99,7 @@ fn refused_job_is_shown_as_queued_for_a_slot() {
     assert_eq!(document.error.as_deref(), Some("no route"));
 }
 
-/// Thousands may wait for a peer that drains.
+/// Thousands of jobs may be waiting for a draining peer.
 #[test]
 fn only_one_refused_job_per_peer_retries_at_a_time() {
     let mut bench = Fixture::attached();

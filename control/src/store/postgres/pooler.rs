@@ -27,8 +27,9 @@ pub(super) fn expect_own_session(
     if is_shared { Err(Fault::Refused(SHARED_SESSION.into())) } else { Ok(()) }
 }
 
-/// `None` if the second connection is refused or has to wait, as it does at a connection limit or in a full session
-/// pool. The asynchronous client is used because only it can abandon a query.
+/// Identifies the server process that serves a second connection. Returns `None` if that connection is refused or has
+/// to wait, as happens at a connection limit or in a full session pool. The asynchronous client is used because only it
+/// can abandon a query.
 fn process_of_second_connection(
     config: &tokio_postgres::Config,
     connector: MakeRustlsConnect,

@@ -135,7 +135,8 @@ impl Settings {
     }
 }
 
-/// Whether the other choice of encryption could succeed: `pg_hba.conf` rejected this one, or the handshake failed.
+/// Whether a retry with TLS toggled could succeed, because `pg_hba.conf` rejected this connection or the handshake
+/// failed.
 fn may_depend_on_tls(error: &postgres::Error) -> bool {
     if let Some(code) = error.code() {
         return *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
@@ -148,7 +149,7 @@ fn may_depend_on_tls(error: &postgres::Error) -> bool {
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// For TLS, authentication and the check for a pooler together.
+/// The timeout for the TLS handshake, authentication and the pooler check together.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Data that stays unacknowledged for this long means that the server is gone.
 const SILENCE_MAX: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
-//! Verifies a PostgreSQL server's certificate as libpq does. rustls does the work for ordinary certificates. The
-//! recipes in the PostgreSQL manual ("Creating Certificates") produce three kinds that it rejects, and this file adds
-//! them: a self-signed CA certificate used by the server itself, X.509 version 1, and a host name only in the common
-//! name.
+//! Verifies a PostgreSQL server's certificate as libpq does. rustls does the work for ordinary certificates. This file
+//! also accepts three kinds that rustls rejects but that the PostgreSQL manual ("Creating Certificates") produces: a
+//! self-signed CA certificate used by the server itself, an X.509 version 1 certificate, and a certificate with the
+//! host name only in its common name.
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::X509Version;
 
-/// The handshake signature is always verified; `check` decides what else is.
+/// The certificate verifier. It always verifies the handshake signature, and `check` selects any further checks.
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) check: Check,
@@ -149,7 +149,8 @@ impl Verifier {
     }
 }
 
-/// Matches the host against the subject alternative names or, if there is none of the host's kind, the common name.
+/// Matches the host against the subject alternative names. If there is none of the same type as the host (DNS name or
+/// IP address), the common name is used.
 fn verify_name(presented: &PeerChain<'_>, roots: &Roots, server: &ServerName<'_>) -> Result<(), Error> {
     let PeerChain { der, leaf, intermediates } = presented;
     if ParsedCertificate::try_from(*der).and_then(|parsed| verify_server_name(&parsed, server)).is_ok() {

@@ -83,7 +83,7 @@ fn insert_job(store: &Store, id: u64) -> bool {
 #[tokio::test]
 async fn in_doubt_job_is_deleted_when_the_server_returns() {
     let directory = tempfile::tempdir().unwrap();
-    // The commits are the first insert, the second insert, and the first attempt to delete the second.
+    // The three commits are the first insert, the second insert, and the first attempt to delete the second job.
     let store = store(directory.path(), vec![true, false, false]);
     assert!(insert_job(&store, 1));
     assert!(!insert_job(&store, 2));

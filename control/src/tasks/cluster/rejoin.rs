@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::app::App;
 
-/// Makes one attempt before it returns, then keeps retrying in the background, because a member that joins later may
-/// also fail to start.
+/// Makes one attempt before it returns, then keeps retrying in the background. The task also runs on a node outside a
+/// cluster, because the node may join later and its member may then fail to start.
 pub(crate) async fn start(app: &Arc<App>) {
     let mut reported = None;
     attempt(app, &mut reported).await;
@@ -19,8 +19,8 @@ pub(crate) async fn start(app: &Arc<App>) {
     });
 }
 
-/// Makes one attempt with the currently configured address, so that changing it can fix the failure. Each error is
-/// logged once.
+/// Makes one attempt with the currently configured address, so that an operator can fix a failure by changing the
+/// address. Each error is logged once.
 async fn attempt(app: &App, reported: &mut Option<String>) {
     let listen = app.settings().config.consensus.listen;
     let start_error = app.cluster.resume(listen).await.err().map(|error| error.to_string());

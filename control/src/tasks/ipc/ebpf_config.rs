@@ -38,7 +38,7 @@ pub(super) fn send(socket: &UnixStream, config: &Config) -> Result<(), LinkError
     Ok(())
 }
 
-/// The ports for traffic between nodes other than lanes, whose port the dataplane already knows.
+/// The ports that carry traffic between nodes, except the port for lanes, which the dataplane already knows.
 fn own_ports(config: &Config) -> impl Iterator<Item = (bpf::Class, u16)> {
     let consensus = (bpf::Class::Consensus, config.consensus.listen.port());
     let control = (bpf::Class::Control, config.api.tls_listen.port());

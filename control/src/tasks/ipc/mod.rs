@@ -202,8 +202,8 @@ fn send_runtime_config(
 }
 
 /// Kills the process at the other end of the socket. Its PID (`SO_PEERCRED`) cannot be reused while the socket is
-/// connected. The PID must match the one that the dataplane reported, so that a process that only opened the socket for
-/// it is not killed.
+/// connected. The PID must also match the one that the dataplane reported. Otherwise it may belong to a process that
+/// only opened the socket on the dataplane's behalf.
 fn kill_dataplane(socket: &UnixStream, reported: u32) -> Result<(), IpcError> {
     check_for_eof(socket)?;
     let pid = nix::sys::socket::getsockopt(&socket, nix::sys::socket::sockopt::PeerCredentials)?.pid();
@@ -315,8 +315,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// Pushes pending commands and wakes the worker once at the end, so that a job's rate limit arrives before it
-    /// starts sending.
+    /// Pushes pending commands and wakes the worker once at the end, so that the worker has a job's rate limit before
+    /// the job starts sending.
     fn send_commands(&mut self, app: &App, index: usize) -> Result<(), IpcError> {
         let mut wakes = false;
         while let Some(command) = next_command(app, index) {

@@ -25,7 +25,7 @@ pub(super) async fn open(
 }
 
 /// Like [`open`], but sends the caller's `timeout` (RFC 7240 section 4.3), so that the daemon can explain a delay
-/// before it expires. A request with an idempotency `key` takes effect only once, however often it is sent.
+/// before the caller gives up. A request with an idempotency `key` takes effect only once, however often it is sent.
 pub(super) async fn open_within(
     endpoint: &Endpoint,
     timeout: Duration,
@@ -123,7 +123,7 @@ impl Reply {
         String::from_utf8(self.body.into()).map_err(|_| ClientError::Utf8)
     }
 
-    /// The problem that the body describes, else the bare status.
+    /// Returns the problem that the body describes, or else an error with only the HTTP status.
     pub(super) fn into_error(self) -> ClientError {
         match serde_json::from_slice::<Problem>(&self.body) {
             Ok(problem) => ClientError::Refused(Box::new(problem)),

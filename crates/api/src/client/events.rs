@@ -131,7 +131,8 @@ impl Lines {
     }
 }
 
-/// Maximum message size. A transfer with the maximum number and length of sources and failures fits.
+/// Maximum message size. It is large enough for a transfer whose sources and failures are at their limits in both
+/// number and length.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[cfg(test)]

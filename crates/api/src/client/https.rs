@@ -33,7 +33,8 @@ pub struct Https {
 pub enum Trust {
     /// By its SHA-256 fingerprint, regardless of host name.
     Fingerprint([u8; 32]),
-    /// By PEM certificates, one of which must be its signer or the certificate itself. The host name must match.
+    /// By PEM certificates. The server's certificate must be one of them or be signed by one, and its host name must
+    /// match.
     Signers(Vec<u8>),
 }
 
@@ -131,7 +132,7 @@ impl Known {
 struct Verifier {
     known: Known,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Its fingerprint and the reason for rejecting it.
+    /// The fingerprint of the rejected certificate, and the reason.
     refused: OnceLock<(String, String)>,
 }
 

@@ -1,11 +1,12 @@
-//! Requests about the models of the learned parts.
+//! Requests about the models of the learned components.
 use hyper::{Method, StatusCode};
 
 use super::{Client, ClientError, percent_encode, to_json};
 use crate::{ModelExport, ModelImport, ModelList, RetrainRequest, TrainingJob, paths};
 
 impl Client {
-    /// The gates and models of all components. The daemon reads and checks the files for this request.
+    /// Lists each component's models, and whether its model or its heuristic decides. The daemon reads and checks the
+    /// files for this request.
     ///
     /// # Errors
     /// Any [`ClientError`].

@@ -36,8 +36,8 @@ impl Reports {
         Self { away: Some(Outage { since: Instant::now(), pause: Duration::ZERO }), ..self }
     }
 
-    /// The next report, or `None` once for each lost connection; the next call then reconnects. Dropping the future
-    /// restarts its waits.
+    /// Returns the next report. Returns `None` once for each lost connection, and the next call then reconnects. If the
+    /// future is dropped, the next call starts its waits again.
     ///
     /// # Errors
     /// [`ClientError::Gone`] if the daemon does not come back in time, or any other [`ClientError`].

@@ -1,6 +1,6 @@
 //! Streams: transfers whose data the calling process supplies or consumes. The data flows directly to or from the
-//! dataplane over a socket next to control's ([`dwcp_abi::ipc::StreamHello`] documents the protocol), so streams work
-//! only on the node itself.
+//! dataplane, over a Unix socket in the same directory as control's. Streams therefore work only on the node itself.
+//! [`dwcp_abi::ipc::StreamHello`] documents the protocol.
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -53,7 +53,7 @@ impl Streaming {
         }
     }
 
-    /// Prefers the reader's or writer's error to the transfer's `error`.
+    /// Returns the reader's or writer's error if there is one, otherwise the transfer's `error`.
     fn reason(self, error: ClientError) -> ClientError {
         self.failure().map_or(error, ClientError::Stream)
     }

@@ -215,7 +215,8 @@ async fn process_join(local: &LocalMember, certificate: &[u8], body: &[u8]) -> R
     let about = MemberInfo::decode(join.about).map_err(|error| error.to_string())?;
     dial_back(local, certificate, about.address).await?;
     let keys = (join.signing, join.random);
-    // A node that missed the response is already a voter, and without it there may be no quorum to readmit it.
+    // A node that was admitted but missed the response is already a voter. Do not submit its admission again, because
+    // there may be no quorum without it.
     let presented = local.connections.member(&Fingerprint::of_certificate(certificate));
     let is_member = local.view().epoch_config.is_some_and(|epoch_config| {
         epoch_config.members.iter().any(|member| Some(member.replica) == presented && member.keys == keys)
@@ -257,7 +258,8 @@ async fn process_join(local: &LocalMember, certificate: &[u8], body: &[u8]) -> R
 /// quorum, and a cluster of two could not even remove it.
 async fn dial_back(local: &LocalMember, certificate: &[u8], address: &[u8]) -> Result<(), String> {
     let fingerprint = Fingerprint::of_certificate(certificate);
-    // A member that lost its records or missed the response already counts towards the quorum.
+    // Skip the check for an existing member that lost its records or missed the response. It already counts towards the
+    // quorum.
     if local.connections.member(&fingerprint).is_some() {
         return Ok(());
     }

@@ -147,8 +147,9 @@ impl LocalMember {
         self.connections.send(to, ClusterFrameKind::State, bytes.into());
     }
 
-    /// Whether this node has been removed: either the epoch excludes it, or f + 1 members reject it and a probe has
-    /// failed. Rejections alone are not enough, because members briefly reject a new node that they do not know yet.
+    /// Whether this node has been removed. That is the case if the epoch excludes it, or if a probe has failed and f +
+    /// 1 members reject it. Rejections alone are not enough, because members briefly reject a new node that they do not
+    /// know yet.
     pub fn is_removed(&self) -> bool {
         let view = self.view();
         let Some(epoch_config) = view.epoch_config else { return false };
@@ -254,7 +255,8 @@ impl LocalMember {
             matches!(response, CommandResponse::Outcome(Outcome::Rejected(_) | Outcome::NeedsApproval(_)));
         let is_over =
             is_refused || self.epoch(|anchor| !anchor.epoch_config.contains(replica)).await.is_some();
-        // A member that asked to leave and is now rejected by the others has only missed the end of the epoch.
+        // If this member asked to leave and the others now reject it, the removal succeeded and it has only missed the
+        // end of the epoch.
         let has_left = || {
             replica == self.me
                 && self.view().epoch_config.is_some_and(|epoch_config| self.is_refused(&epoch_config))

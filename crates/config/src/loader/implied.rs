@@ -11,7 +11,7 @@ impl Loader {
             self.config.monitoring.health_check_interval = self.config.environment.health_check_interval();
         }
         if !self.is_given("transport.initial_streams") {
-            // The default follows the bounds, so that no error names a key that the operator did not write.
+            // Clamp the default to the configured bounds, so that no error names a key that the operator did not write.
             let transport = &mut self.config.transport;
             let first = transport.initial_streams.max(transport.min_streams);
             transport.initial_streams = first.min(transport.max_streams);
@@ -25,8 +25,9 @@ impl Loader {
         self.drop_unused_postgres_url();
     }
 
-    /// The dialect with a top-level `authentication:` section has no `enable_mtls`: it asks for mutual TLS with the
-    /// keys of that section. In any dialect, `mutual_tls` as the only mechanism is useless without it.
+    /// Turns on `enable_mtls` in two cases. The dialect with a top-level `authentication:` section lacks that key, and
+    /// asks for mutual TLS through the keys of that section. And in any dialect, `mutual_tls` as the only mechanism
+    /// cannot work without `enable_mtls`.
     fn imply_mutual_tls(&mut self) {
         if self.is_given(ENABLE_MTLS) {
             return;
@@ -51,7 +52,8 @@ impl Loader {
         }
     }
 
-    /// The same dialect has no `enable_rdma`: its datacenter configuration only names the device.
+    /// The dialect with a top-level `authentication:` section also has no `enable_rdma`. Its datacenter configuration
+    /// only names the device.
     fn imply_rdma(&mut self) {
         let names_device = !self.config.transport.rdma_device.is_empty();
         if names_device && self.config.mode == Mode::Datacenter && !self.is_given(ENABLE_RDMA) {
@@ -61,8 +63,8 @@ impl Loader {
         }
     }
 
-    /// An invalid URL does not stop a node that does not use it. It may contain a password, so it must not reach the
-    /// configuration, which is shown and saved.
+    /// Drops an invalid PostgreSQL URL if the node does not use PostgreSQL, so that the node can still start. The URL
+    /// may contain a password, so it must not stay in the configuration, which is shown and saved.
     fn drop_unused_postgres_url(&mut self) {
         let state = &self.config.state;
         if state.backend == StateBackend::Postgres || state.postgres_url.is_empty() {

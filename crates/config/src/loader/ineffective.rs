@@ -1,5 +1,5 @@
-//! Warnings about valid settings that do not do what they say, usually because another key disables them. The loader
-//! adds them after the last layer. They are not errors, because the node runs with them.
+//! Warnings about valid settings that do not have their intended effect, usually because another key disables them. The
+//! loader adds them after the last layer. They are not errors, because the node runs with them.
 use super::Loader;
 use super::implied::{CERT_REQUIRED, ENABLE_MTLS, ENABLE_RDMA, MECHANISM, RDMA_DEVICE};
 use crate::access::Mechanism;
@@ -37,7 +37,8 @@ impl Loader {
         self.warn_of_dataplane(&config);
     }
 
-    /// A file that lists a setting next to its disabled switch, as the sample configuration does, is not a mistake.
+    /// Warns that `key` has no effect because `switch` is false, unless the same file sets both. The sample
+    /// configuration does that, and it is not a mistake.
     fn warn_unless_switched_off_beside(&mut self, key: &str, switch: &str) {
         let file = |key: &str| self.locations.get(key).map(|(file, _)| file);
         if self.is_given(key) && (file(key) != file(switch) || self.in_other_dialect.contains(key)) {

@@ -23,7 +23,8 @@ pub(super) fn parameters(text: &str) -> Result<Parameters, String> {
 
 /// `[USER@][HOST[:PORT][,…]][/DATABASE][?NAME=VALUE[&…]]`
 fn uri(text: &str) -> Result<Parameters, String> {
-    // A password may contain an unescaped `/`, `?` or `@`, so the user part extends to the last `@` that can end it.
+    // A password may contain an unescaped `/`, `?` or `@`. The user part therefore extends to the last `@` before both
+    // a `/` and a `?` have appeared.
     let end = text.find('/').max(text.find('?')).unwrap_or(text.len());
     let (user, rest) = match text[..end].rfind('@') {
         Some(at) => (&text[..at], &text[at + 1..]),

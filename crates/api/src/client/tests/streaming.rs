@@ -171,7 +171,7 @@ async fn the_client_reconnects_after_a_control_restart() {
         let mut came = Vec::new();
         node.program().read_to_end(&mut came).unwrap();
         assert_eq!(came, b"\x03\0\0\0all\0\0\0\0");
-        // In the middle of a report.
+        // The connection breaks in the middle of a report.
         node.reports().write_all(b"fff\r\nevent: progress").unwrap();
         node.restart_control();
         node.report_end("done", "");
