@@ -133,7 +133,8 @@ pub fn connections(count: usize) -> Result<(Vec<TcpStream>, Vec<TcpStream>)> {
         stream.set_nodelay(true)?;
         setsockopt(&stream, TcpCongestion, &"cubic".into())?;
         near.push(stream);
-        // As on a lane. Otherwise chunk acknowledgements would wait for TCP's ACKs, and the sender for its credit.
+        // Disable Nagle's algorithm, as on a lane. Otherwise chunk acknowledgements would wait for TCP's ACKs, and the
+        // sender would run out of credit.
         let accepted = listener.accept()?.0;
         accepted.set_nodelay(true)?;
         far.push(accepted);

@@ -1,10 +1,10 @@
 //! Shared code of the benchmarks:
 //! - [`data`] loads the data sets, and [`scratch`] creates files in memory.
 //! - [`measure`] reads CPU time, and [`report`] turns rounds into tables and ratios.
-//! - [`node`] is a dataplane for which the benchmark acts as control. [`pair`] runs two on loopback, and [`far`] two at
-//!   the ends of an emulated link ([`road`]), optionally with a competing flow ([`neighbour`]).
-//! - [`site`] is a full node, queried over [`http`].
-//! - [`peers`] runs the reference tools.
+//! - [`node`] is a dataplane for which the benchmark acts as control. [`loopback_pair`] runs two dataplanes on
+//!   loopback. [`wan_pair`] runs two at the ends of an [`emulated_link`], optionally with a [`competing_flow`].
+//! - [`full_node`] runs both daemons and is queried over [`http`].
+//! - [`reference_tools`] runs the tools that DWCP is compared with.
 //!
 //! Each binary of this crate is one benchmark; `cargo xtask bench NAME` builds and runs it. Variants are interleaved
 //! over several rounds and compared by their ratio within a round, so machine load affects them all equally.

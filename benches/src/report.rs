@@ -39,7 +39,7 @@ impl Report {
         Ok(Self { name, rows })
     }
 
-    /// The median over all rounds of a metric's ratio to the first variant's in the same round.
+    /// Divides a variant's metric by the first variant's in each round, and returns the median of these ratios.
     fn ratio(&self, costs: &[Cost], metric: impl Fn(&Cost) -> f64) -> f64 {
         let base = &self.rows[0].1;
         median(costs.iter().zip(base).map(|(cost, base)| metric(cost) / metric(base)).collect())

@@ -38,8 +38,9 @@ impl Scratch {
     }
 
     /// Keeps `bytes` of free memory backed by the host, for the files to be received. A VM returns free 2 MiB blocks to
-    /// its host (free page reporting), and getting them back takes five times as long as filling them, which would
-    /// distort each run differently. This therefore writes the memory once and keeps scattered pages allocated.
+    /// its host (free page reporting), and getting them back takes five times as long as filling them. That would
+    /// distort each run differently. This function therefore writes the memory once and keeps scattered pages
+    /// allocated, so that no block is entirely free.
     ///
     /// # Errors
     /// Fails if there is not enough memory.
@@ -57,8 +58,9 @@ impl Scratch {
         Ok((0..runs).try_for_each(|at| fallocate(&file, hole, (at * RUN) as i64, (RUN - PAGE) as i64))?)
     }
 
-    /// The equivalent for huge pages, which cannot be held that way: writes and frees them just before they are needed.
-    /// The kernel waits two seconds before it reports them (`PAGE_REPORTING_DELAY`, mm/page_reporting.c).
+    /// The equivalent of [`Self::keep_free`] for huge pages, which cannot be held that way. It writes and frees the
+    /// pages just before they are needed. The kernel waits two seconds before it returns free pages to the host
+    /// (`PAGE_REPORTING_DELAY`, mm/page_reporting.c).
     ///
     /// # Errors
     /// Fails if there is not enough memory.

@@ -241,7 +241,7 @@ fn sample(number: u32) -> Vec<u8> {
 const MARGIN: usize = 64;
 const PLAIN_MAX: usize = 16 * 1024;
 
-/// The input is a codec byte, a two-byte plain length and the payload. It is wrapped in a valid header.
+/// The input is a codec byte, a two-byte decoded length and the payload. It is wrapped in a valid header.
 fn block(bytes: &[u8]) {
     let Some(([codec, low, high], coded)) = bytes.split_first_chunk() else { return };
     let (codec, names) = CODECS[usize::from(*codec) % CODECS.len()];
@@ -437,7 +437,8 @@ fn signature_seeds() -> Vec<Vec<u8>> {
     vec![signature.clone(), [&signature[8..], &signature[..16]].concat()]
 }
 
-/// Uses the input both as a peer's patch for a local file, and as a peer's factor, length and block checksums.
+/// Uses the input in two ways: as a peer's patch for a local file, and as a peer's block checksums with their random
+/// factor and length.
 fn patch(bytes: &[u8]) {
     let file = base();
     if let Ok(Some(patched)) = dwcp_hde::apply_patch(bytes, &file) {

@@ -83,7 +83,7 @@ fn every_seed_keeps_the_invariants() {
     );
 }
 
-/// The job is two seconds of work, and must not wait for the kernel's timeout of the stalled lane.
+/// The job needs two seconds. It must not wait for the kernel's timeout of the stalled lane.
 #[test]
 fn a_stalled_lane_does_not_delay_the_job() {
     for seed in 0..40 {

@@ -55,7 +55,7 @@ fn systemd_accepts_every_unit() {
     assert_eq!(units.len(), 4);
     let Some(output) = analyze(&["verify", "--man=no"], &units) else { return };
     let text = all_output(&output);
-    // systemd only warns about unknown keys, but they fail this test. Its output may also concern other units.
+    // systemd only warns about unknown keys, but this test treats them as errors. Lines about other units are ignored.
     let ours: Vec<_> = text.lines().filter(|line| line.contains("dwcp")).collect();
     assert!(output.status.success() && ours.is_empty(), "{text}");
 }

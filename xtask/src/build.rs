@@ -20,13 +20,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
-/// Builds everything that is installed, which is the node's programs and the trainer, and returns their directory.
+/// Builds the programs that `install` needs (the node's programs and the trainer), and returns their directory.
 ///
 /// # Errors
 /// A build fails. A missing eBPF toolchain is printed and is not an error.
 pub(crate) fn shipped() -> Result<PathBuf> {
     let directory = release()?;
-    // A separate build, so that the features that burn enables in shared dependencies do not reach the daemons.
+    // The trainer is built separately. Its burn crate enables features in shared dependencies, and the daemons must not
+    // get those features.
     shell::run(&mut shell::cargo(["build", "--release", "--package", TRAINER]))?;
     Ok(directory)
 }

@@ -100,7 +100,7 @@ fn depends(root: &Path) -> Result<String> {
     Ok(packages.into_iter().collect::<Vec<_>>().join(", "))
 }
 
-/// The package that owns a library. dpkg knows it only by its packaged path, which may be under `/usr`.
+/// The package that owns a library. dpkg knows a library only by its path in the package, which may be under `/usr`.
 fn owner(path: &str) -> Option<String> {
     let merged = Path::new("/usr").join(path.trim_start_matches('/'));
     let mut answers = [PathBuf::from(path), merged].into_iter().filter_map(|path| {

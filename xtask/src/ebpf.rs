@@ -1,5 +1,5 @@
-//! `build-ebpf`: compiles the eBPF programs. It needs bpf-linker and a compiler with the source of `core`, and reports
-//! in one line if either is missing. `setup` installs them.
+//! `build-ebpf`: compiles the eBPF programs. The build needs bpf-linker and a compiler with the source of `core`. If
+//! either is missing, the command prints a one-line message. `setup` installs them.
 #[path = "../../dataplane/build/toolchain.rs"]
 mod toolchain;
 

@@ -22,7 +22,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let words: Vec<String> = arguments.iter().filter(|word| *word != "--dev").cloned().collect();
     let is_dev = words.len() < arguments.len();
     if is_dev {
-        // As the tests build them, so that nothing is built twice.
+        // Use the same build options as the tests, so that nothing is built twice.
         shell::run(build::workspace("build").args(["--quiet", "--bins", "--examples"]))?;
         return start("debug", &words);
     }
@@ -86,7 +86,7 @@ fn environment(variables: impl Iterator<Item = (String, String)>) -> String {
     ours.map(|(name, value)| format!("{name}={} ", image::quoted(&value))).collect()
 }
 
-/// Copies a program to `target`, and the libraries that it is linked with to their places below `root`.
+/// Copies a program to `target`. Also copies its shared libraries to the same paths below `root`.
 fn install(program: &Path, target: &Path, root: &Path) -> Result<()> {
     copy(program, target)?;
     let listed = shell::run_quietly(shell::command("ldd").arg(program))?;
@@ -109,7 +109,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Also searches the sbin directories, which are not in every user's `PATH`.
+/// Finds a tool in `PATH` or in the sbin directories, which are not in every user's `PATH`.
 fn find(tool: &str) -> Option<PathBuf> {
     let elsewhere = ["/usr/sbin", "/sbin"].map(|directory| Path::new(directory).join(tool));
     shell::find(tool).or_else(|| elsewhere.into_iter().find(|path| path.is_file()))

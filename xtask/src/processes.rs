@@ -31,7 +31,7 @@ impl ProcessTree {
     }
 }
 
-/// Measures how long a group of processes has run or slept, without the time it spent in the run queue.
+/// Measures how long a group of processes has run or slept. Time spent waiting in the run queue is not counted.
 ///
 /// A timeout on this clock still catches a deadlock or an endless loop, but a busy machine does not trigger it.
 pub(crate) struct WorkClock {

@@ -70,7 +70,7 @@ struct Totals {
     bytes: usize,
     encode_s: f64,
     decode_s: f64,
-    /// The encoding time by the selector's reference table.
+    /// The encoding time that the selector's reference table predicts.
     reference_s: f64,
 }
 

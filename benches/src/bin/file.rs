@@ -1,8 +1,8 @@
 //! `bench file`: sends one large file from tmpfs to tmpfs on the other node, and compares both sides' total CPU time
 //! with `iperf3 -P 1` for the same bytes, `cp` and the rsync daemon. Targets: at most 2.2 times iperf3 in plaintext and
-//! 3.2 encrypted; no longer than `cp`, and a third of rsync. The *plain program* row shows the remaining headroom: it
-//! only reads, sends, receives and writes, with a checksum on both sides. The *spliced* row shows the gain from minimal
-//! copying: its bytes stay in the kernel and are not checked.
+//! 3.2 encrypted; a wall time no longer than that of `cp`, and at most a third of rsync's. The *plain program* row
+//! shows the remaining headroom: it only reads, sends, receives and writes, with a checksum on both sides. The
+//! *spliced* row shows the gain from minimal copying: its bytes stay in the kernel and are not checked.
 use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, NodeConfig};

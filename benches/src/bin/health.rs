@@ -1,11 +1,11 @@
 //! `bench health`: measures control's latency for `/health` and occasional API requests while a transfer saturates the
-//! dataplanes' core, the effect of those requests on the transfer, and control's request rate on one core. Targets: p99
-//! within 1 ms, goodput within 1 % at 1,000 requests per second, and 10,000 requests per second.
+//! dataplanes' core. It also measures the effect of those requests on the transfer, and control's request rate on one
+//! core. Targets: p99 within 1 ms, goodput within 1 % at 1,000 requests per second, and 10,000 requests per second.
 //!
 //! Both sides' workers share core 0. Control and the client use core 1, since control avoids the workers' cores. The
 //! effect on the transfer is also measured as the dataplanes' CPU time, because transfer durations vary by more than
-//! the target. The client sends on a fixed schedule, with SCHED_FIFO if permitted. It also queries a thread that only
-//! returns a fixed response; that latency is the floor for any server on this machine at that moment.
+//! the target. The client sends on a fixed schedule, with SCHED_FIFO if permitted. It also queries the *floor server*,
+//! a thread that only returns a fixed response. No server on this machine can have a lower latency at that moment.
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
@@ -185,8 +185,8 @@ fn send_requests(site: &FullNode, floor: &str, time: Duration) -> Result<Latenci
                 break;
             }
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            // Latency is measured from the actual send, so a slow response does not inflate the other server's next
-            // one.
+            // Latency is measured from the actual send, so a slow response from one server does not inflate the next
+            // latency of the other.
             if request_number % 2 == 0 {
                 // Health probes are constant; operator requests are occasional.
                 let route = match request_number / 2 % 10 {

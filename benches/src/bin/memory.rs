@@ -1,6 +1,6 @@
 //! `bench memory`: the peak memory and speed of two default dataplanes with a large file, many small files and many
-//! lanes. Target: under 256 MiB each. A new version of the large file is then sent as a delta over 1 Gbit/s, which may
-//! take another 32 MiB per worker plus a fifth of the file's size.
+//! lanes. Target: under 256 MiB each. A new version of the large file is then sent as a delta over 1 Gbit/s. For that
+//! transfer, the target allows another 32 MiB per worker plus a fifth of the file's size.
 //!
 //! `DWCP_BENCH_FILES` sets the number of small files, which total 133 MB. An argument selects the rows that contain it.
 //! A million files (`DWCP_BENCH_FILES=1000000 cargo xtask bench memory "files, 1 workers"`) need 10 GB of memory.

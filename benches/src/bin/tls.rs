@@ -1,4 +1,4 @@
-//! `bench tls`: goodput of the same transfer with and without encryption. Target: at least half.
+//! `bench tls`: goodput of the same transfer with and without encryption. Target: encryption at most halves it.
 use anyhow::Result;
 use dwcp_benches::loopback_pair::Pair;
 use dwcp_benches::node::{Cipher, NodeConfig};

@@ -1,9 +1,9 @@
-//! `bench versions`: sends a new version of a file whose old version the receiver has, over an emulated 200 Mbit/s, 50
-//! ms link, timed from submission to completion. It compares two default dataplanes that transferred the old version
-//! with `rsync -z` and its daemon. It then repeats the transfer with the sender's baseline store emptied, as if the
-//! receiver's version came from elsewhere. The files are the version pairs of `../shared/data/hde`, and an argument
-//! selects the pairs whose name contains it. `DWCP_BENCH_SLOW=1` uses 100 Mbit/s and 80 ms, at which archives are
-//! unpacked.
+//! `bench versions`: sends a new version of a file to a receiver that has the old version. The link is emulated at
+//! 200 Mbit/s and 50 ms, and the time runs from submission to completion. Two default dataplanes first transfer the old
+//! version, and their time for the new one is compared with that of `rsync -z` and its daemon. The benchmark then
+//! repeats the transfer with the sender's baseline store emptied, as if the receiver's version came from elsewhere. The
+//! files are the version pairs of `../shared/data/hde`, and an argument selects the pairs whose name contains it.
+//! `DWCP_BENCH_SLOW=1` uses 100 Mbit/s and 80 ms, at which archives are unpacked.
 //!
 //! Targets: five times as fast as rsync over the set, and not slower on any pair.
 use std::fs;

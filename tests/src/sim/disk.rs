@@ -19,7 +19,7 @@ pub(super) const FAILED: u8 = 4;
 const CHANGES_PER_MILLE: u64 = 300;
 /// Probability that a write is followed by a flush.
 const FLUSHES_PER_MILLE: u64 = 150;
-/// Maximum signature length; more than a lane sends at once.
+/// Maximum signature length. It exceeds what a lane sends at once.
 const SIGNATURE_BYTES: u64 = 300_000;
 const VERSIONS_MAX: usize = 5;
 /// Interval at which a speculative pack checks whether its job is open.
@@ -161,7 +161,8 @@ impl World {
     }
 }
 
-/// Callers use only a few lengths, so a sender's guess of the baseline is often right.
+/// The simulated baseline of this length. Callers use only a few lengths, so a sender's guess of the baseline is often
+/// right.
 pub(super) fn baseline(length: u64) -> BaselineRef {
     BaselineRef { content: ContentId([7; 16]), length }
 }

@@ -273,7 +273,7 @@ impl World {
         self.after(after, Event::Down { connection, side });
     }
 
-    /// The last operation of a closing lane has ended.
+    /// Called when the last operation of a closing lane has ended.
     pub(super) fn down(&mut self, connection: usize, side: usize) {
         let end = self.connections[connection].ends[side];
         let Some(lane) = self.end_lane(connection, side) else { return };

@@ -30,7 +30,7 @@ pub(super) struct Node {
     pub(super) dialling: BTreeMap<PeerId, u16>,
     /// Files that have their final name, by job and entry.
     pub(super) visible: BTreeMap<(usize, usize), Rc<Vec<u8>>>,
-    /// Partial files that wait for another attempt, by job and entry.
+    /// Partial files that are kept for the next attempt, by job and entry.
     pub(super) partial_files: BTreeMap<(usize, usize), Partial>,
     pub(super) next_number: u64,
 }

@@ -13,7 +13,7 @@ use super::world::World;
 
 /// Probability that the sender has the receiver's baseline.
 const FOUND_PER_MILLE: u64 = 800;
-/// Probability that it requests a signature otherwise.
+/// Probability that a sender without that baseline requests a signature.
 const SIGNATURE_PER_MILLE: u64 = 800;
 
 impl World {

@@ -49,9 +49,9 @@ pub(super) struct Scenario {
     pub(super) outage: Option<(Time, Time)>,
     /// The node whose storage freezes, and the period.
     pub(super) disk_freeze: Option<(usize, Range<Time>)>,
-    /// The step before which a node crashes, and that node.
+    /// A planned crash: the step before which it happens, and the node that crashes.
     pub(super) crash_at: Option<(u64, usize)>,
-    /// The sizes of each job's entries, which then have no faults. `None` generates random entries.
+    /// Fixed sizes for each job's entries. Entries with fixed sizes have no faults. `None` generates random entries.
     pub(super) sizes: Option<&'static [u64]>,
 }
 
@@ -147,8 +147,8 @@ impl Scenario {
     fn fault_free() -> Self {
         Self {
             nodes: 2,
-            // Each worker estimates the normal task time separately. With several workers, one may have too few
-            // samples.
+            // Each worker estimates the normal task time separately. Use one worker per node, because with several, a
+            // worker may have too few samples.
             workers: vec![1, 1],
             buffers: 8,
             packs_max: 4,

@@ -193,7 +193,7 @@ impl World {
         }
         let Some(job) = tree.job else { return no_target };
         let source = self.jobs[job].entries.get(entry);
-        // Only this job writes to this name, so a file from an earlier attempt is kept.
+        // No other job writes to this name, so an existing file came from an earlier attempt and is kept.
         let is_retry = tree.attempt > 1 && source.is_some_and(|entry| !entry.will_change);
         let held = (tree.options.has(TreeOptions::SKIP_UNCHANGED) || is_retry)
             && node.visible.contains_key(&(job, entry));

@@ -86,7 +86,7 @@ impl World {
                 let is_long = self.rng.chance(LONG_PATH_PER_MILLE);
                 let long = is_long.then(|| (self.rng.between(4, 12) as u16, self.rng.between(0, 8 << 20)));
                 let is_slow = self.rng.chance(SLOW_PATH_PER_MILLE);
-                // On a short path, such a rate may justify fewer lanes than there are workers.
+                // On a short path, a rate this low may make the engine use fewer lanes than there are workers.
                 let most = if self.scenario.delay < MS { 4_000_000 } else { 20_000_000 };
                 let bytes_per_s = is_slow.then(|| self.rng.between(500_000, most));
                 let round_trip = 2 * self.scenario.delay;

@@ -1,6 +1,6 @@
 //! The commands under test. `:8080`, `:9090` and `/etc/dwcp` are replaced by the node's ports and directory; the rest
-//! is as the runbooks have it. Sources: S0 deployment guide, S1 manager runbook, S2 master guide, S3 operational
-//! runbooks.
+//! is copied from the runbooks. Each row names its source: S0 deployment guide, S1 manager runbook, S2 master guide, S3
+//! operational runbooks.
 
 /// A command and its expected result.
 #[derive(Debug, Clone, Copy)]

@@ -75,7 +75,7 @@ fn each_kind_of_traffic_is_counted_in_its_class_at_both_ends() {
     run(&west, "cluster init");
     let token = run(&west, "cluster token");
     run(&east, &format!("cluster join --peer 10.79.0.1:6000 --token {token}"));
-    // Nothing listens there without a certificate, but the reset is counted too.
+    // The node has no certificate, so nothing listens on the HTTPS port. The TCP reset is still counted.
     drop(near.run(|| TcpStream::connect("10.79.0.2:8443")));
 
     for class in ["bulk", "tunnel", "consensus", "control"] {

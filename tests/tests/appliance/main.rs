@@ -102,7 +102,7 @@ impl Fixture {
 fn assert_resumed(transfer: &Value) {
     let [wire, resent, resumed] = ["bytes_wire", "bytes_resent", "bytes_resumed"]
         .map(|count| transfer["counts"][count].as_u64().unwrap());
-    // Bytes that a lane lost are in both counts.
+    // Bytes that were resent after a lane failure count in both `wire` and `resent`.
     let wire = wire - resent;
     assert!(resumed > DONE - OVERHEAD_BYTES && wire <= TOTAL + 2 * OVERHEAD_BYTES, "{transfer}");
 }

@@ -1,5 +1,5 @@
-//! Gossip between two real cluster members. The bytes that one has sent soon appear at the other, and the total
-//! survives a crash of either control.
+//! Gossip between two real cluster members. One member's count of sent bytes soon reaches the other member, and the
+//! total survives a crash of either control.
 use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};

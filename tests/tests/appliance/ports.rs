@@ -5,14 +5,14 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The ports end below the ephemeral range (`ip_local_port_range`), in which another socket could take a port before
-/// the process listens on it.
+/// All blocks are below the ephemeral range (`ip_local_port_range`). In that range, another socket could take a port
+/// before the process listens on it.
 const FIRST: u16 = 20_000;
 const BLOCKS: u16 = 12;
 const BLOCK_PORTS: u16 = 1000;
 
-/// A loopback port that is free. No concurrent test binary gets the same port, and this one gets it again only after
-/// using up its block.
+/// A loopback port that is free. No concurrent test binary gets the same port. This binary reuses a port only after it
+/// has used every port in its block.
 pub(crate) fn free_port() -> u16 {
     static BLOCK: LazyLock<Block> = LazyLock::new(Block::reserve);
     static ALLOCATED: AtomicU16 = AtomicU16::new(0);

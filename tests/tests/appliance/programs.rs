@@ -57,7 +57,7 @@ impl Fixture {
 struct Server(Child);
 
 impl Server {
-    /// Starts it, and waits until it listens.
+    /// Starts the server, and waits until it listens.
     fn start(command: &mut Command, address: &str) -> Self {
         let mut server = Self(command.stdin(Stdio::null()).spawn().unwrap());
         let begin = Instant::now();

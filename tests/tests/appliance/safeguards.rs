@@ -37,7 +37,7 @@ impl Pair {
         Self { a, b, space }
     }
 
-    /// Mounts need root.
+    /// Starts the pair. Returns `None` without root, which mounting requires.
     fn start_as_root() -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
             eprintln!("skipped: mounting needs root");
@@ -81,7 +81,7 @@ impl Pair {
         self.a.until(what, || self.a.transfer().filter(&predicate));
     }
 
-    /// Starts a transfer that is too slow to end, and pauses it once both nodes have begun.
+    /// Starts a transfer that is too slow to finish during the test, and pauses it once it is running on both nodes.
     fn begin_and_pause(&self, command: &str) {
         self.must(&format!("{command} --delete --detach --bwlimit 64kbps"));
         self.until_transfer("it runs", |transfer| transfer["state"] == "running");
@@ -117,7 +117,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Unmounts `point` between two attempts of a mirror of `source` at `mirror`, and kills the daemons of both nodes.
+/// Mirrors `source` to `mirror`. Between two attempts, it unmounts `point` and kills the daemons of both nodes.
 fn unmount_between_attempts(command: &str, source: &str, mirror: &str, point: &str) {
     let Some(pair) = Pair::start_as_root() else { return };
     let mut disk = pair.disk(point);

@@ -43,7 +43,7 @@ fn an_urgent_transfer_passes_slow_ones_that_fill_the_receiver() {
 #[test]
 fn unreachable_peers_leave_the_slots_to_a_healthy_one() {
     let (directory, west, _east) = pair();
-    // It completes TCP handshakes and never answers.
+    // This listener completes TCP handshakes and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
     let script = format!(

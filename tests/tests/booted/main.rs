@@ -109,7 +109,8 @@ fn assert_ready() {
     for unit in DAEMONS.into_iter().chain(["dwcp.service"]) {
         assert_eq!(show(unit, "ActiveState"), "active", "{unit}");
     }
-    // The node must be ready as soon as `start` returns. A worker that the machine has starved since then is tolerated.
+    // The node must be ready as soon as `start` returns. The test tolerates a worker that has been starved of CPU since
+    // then.
     let output = system::ready();
     assert!(output.contains(r#""ready":true"#) || output.contains("has been unresponsive"), "{output}");
 }
@@ -130,8 +131,8 @@ fn assert_privileges() {
     assert!(!output.to_lowercase().contains("permission"), "{output}");
 }
 
-/// Reloading any of the units applies the file and restarts nothing. With an invalid file it fails, and the node runs
-/// on.
+/// Reloading any of the units applies the file and restarts nothing. If the file is invalid, the reload fails and the
+/// node keeps running.
 fn reloads() {
     let pids = DAEMONS.map(main_pid);
     for (index, unit) in ["dwcp.service", CONTROL, DATAPLANE].into_iter().enumerate() {

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Long, because the machine is emulated and may share its CPUs.
+/// The timeout is long, because the machine is emulated and may share its CPUs.
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// Directories to search for leftover files, each with a depth limit because the emulated machine reads slowly.
 const SEARCH_ROOTS: [(&str, usize); 11] = [
@@ -40,8 +40,8 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
     text
 }
 
-/// Runs dpkg with a separate database. The system's has a thousand packages and slow triggers, and is on a slow file
-/// system here. As a result, dpkg does not see this package's dependencies.
+/// Runs dpkg with a separate database. The system's database has a thousand packages and slow triggers, and is on a
+/// slow file system here. With the separate database, dpkg does not see this package's dependencies.
 pub(crate) fn dpkg(arguments: &[&str]) -> String {
     for directory in ["info", "updates", "triggers"] {
         fs::create_dir_all(Path::new(DATABASE).join(directory)).unwrap();

@@ -34,9 +34,9 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/baselines", &["abi", "engine", "fstree", "hde", "sys"]),
     ("crates/cluster", &["abi", "config", "consensus", "sys"]),
     ("crates/config", &[]),
-    // Its tests depend on it with the feature that enables Byzantine replicas.
+    // The crate depends on itself, so that its tests get the feature that enables Byzantine replicas.
     ("crates/consensus", &["consensus"]),
-    // Its tests depend on it with the feature that injects bugs.
+    // The crate depends on itself, so that its tests get the feature that injects bugs.
     ("crates/crdt", &["abi", "crdt"]),
     ("crates/engine", &["abi"]),
     ("crates/evaluate", &["abi", "hde", "learn"]),

@@ -3,7 +3,7 @@ use crate::{File, holds, tokens};
 
 const UNSAFE_PLACES: &[&str] = &["crates/sys/", "ebpf/", "crates/abi/src/bpf/"];
 const LINES_MAX: usize = 900;
-/// Split so that this file does not violate its own rule.
+/// The markers are split, so that this file does not violate its own rule.
 const UNFINISHED: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 const WORKPLACE: &str = concat!("../", "shared");
 

@@ -15,7 +15,8 @@ const RETIRED: &[(&str, &str)] = &[
     ("wish", "request or proposal"),
 ];
 
-/// This file, generated names, and recordings of the released version, whose names must not change.
+/// Paths that are not checked: this file, generated files, and recordings of the released version, which must not
+/// change.
 const EXEMPT: &[&str] = &["tests/tests/tidy/vocabulary.rs", "Cargo.lock", "tests/tests/compat/release/"];
 
 fn check(files: &[File]) -> Vec<String> {

@@ -67,7 +67,7 @@ fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u3
             datagram[..4].copy_from_slice(&number.to_le_bytes());
         }
         sender.send(&block).unwrap();
-        // The device queues thousands of packets, but not all of these.
+        // The device's queue holds thousands of packets, but not the whole test, so wait for the link to catch up.
         await_segments(&emulator, (first as u64).saturating_sub(4_000));
     }
     await_segments(&emulator, count as u64);

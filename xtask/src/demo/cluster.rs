@@ -19,7 +19,7 @@ const COMMANDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SPACE_BYTES: u64 = 64 << 20;
 
-/// Runs the cluster demo, registering everything that it creates with the janitor.
+/// Runs the cluster demo and registers every resource that it creates for cleanup.
 ///
 /// # Errors
 /// A command is not committed, or the nodes disagree.
@@ -285,7 +285,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the daemon, and waits until it responds.
     fn spawn(&mut self, janitor: &mut Janitor) -> Result<()> {
         let mut command = self.at_home("dwcp-control");
         command.arg("--config").arg(self.home.join("dwcp.yaml"));
@@ -390,7 +390,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // The janitor kills the process if this fails.
+        // If this fails, the cleanup process kills the daemon.
         drop(self.kill());
     }
 }

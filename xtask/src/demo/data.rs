@@ -1,4 +1,5 @@
-//! Selects the demo's data: real files of this machine, the same on every run. Also builds the large file.
+//! Selects the demo's data from the files on this machine. Every run selects the same files. Also builds the large
+//! file.
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -28,7 +29,7 @@ pub(super) fn of_the_machine() -> Choice {
                 bytes: bytes_max.saturating_sub(choice.bytes),
                 entries: entries_max.saturating_sub(choice.entries),
             };
-            // Both roots may have a directory of this name: the first is taken.
+            // If both roots have a directory of this name, only the first one is used.
             if names.contains(&name) {
                 continue;
             }

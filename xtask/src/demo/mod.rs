@@ -124,7 +124,7 @@ impl Options {
     }
 }
 
-/// Runs the transfer demo, registering everything that it creates with the janitor.
+/// Runs the transfer demo and registers every resource that it creates for cleanup.
 fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()> {
     let choice = match &options.data {
         Some(directory) => data::named(directory)?,
@@ -137,7 +137,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
     }
     let large_bytes = if options.data.is_none() && !options.short { data::LARGE_FILE_BYTES } else { 0 };
     let program_bytes = if options.short { versions::SHORT_BYTES } else { u64::MAX };
-    // Copies at the receiver, the large file at the sender, and what is fetched back.
+    // The directory must hold the copies at the receiver, the large file at the sender, and the fetched files.
     let run = work_dir::find(choice.bytes.saturating_mul(2).saturating_add(2 * large_bytes + SPACE_BYTES))?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
@@ -170,7 +170,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
     Ok(())
 }
 
-/// All transfers, each compared with its source as soon as it is done.
+/// Runs all transfers, and compares each result with its source as soon as the transfer is done.
 fn transfer(
     choice: &data::Choice,
     large_bytes: u64,

@@ -1,5 +1,5 @@
 //! The network between the two demo nodes: two namespaces joined by a veth pair if permitted, otherwise loopback. The
-//! janitor removes it.
+//! cleanup process removes the namespaces.
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -77,7 +77,7 @@ fn ip(arguments: &[&str]) -> Result<()> {
 }
 
 fn loopback() -> Result<Site> {
-    // Both held at once, so that they differ.
+    // Both listeners are open at the same time, so they get different ports.
     let listeners = [free_port()?, free_port()?];
     let addresses = listeners.iter().map(|listener| listener.local_addr().map(|address| address.to_string()));
     let mut addresses: Vec<String> = addresses.collect::<Result<_, _>>()?;

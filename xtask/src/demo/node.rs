@@ -26,7 +26,7 @@ pub(super) struct Node {
     pub(super) supervisor: u32,
     /// Process id of its dataplane.
     pub(super) dataplane: u32,
-    /// What its peer must list as its identity.
+    /// The certificate fingerprint by which its peer identifies it.
     pub(super) fingerprint: String,
     program: PathBuf,
 }
@@ -97,7 +97,7 @@ impl Node {
         self.home.join("data")
     }
 
-    /// Its unix socket for the command and for HTTP.
+    /// The node's Unix socket, which serves `dwcp` and HTTP requests.
     pub(super) fn socket(&self) -> PathBuf {
         self.home.join("run/control.sock")
     }
@@ -141,7 +141,7 @@ impl Node {
         Ok(body.to_owned())
     }
 
-    /// `dwcp` for this node.
+    /// A `dwcp` command that connects to this node.
     fn dwcp(&self) -> Command {
         let mut command = shell::command(&self.program);
         command.arg("--socket").arg(self.socket());
@@ -185,7 +185,7 @@ impl Node {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DWCP_")) {
             command.env_remove(name);
         }
-        // A separate process group keeps Ctrl-C away from the node. The janitor stops it.
+        // A separate process group keeps Ctrl-C away from the node. The cleanup process stops the node.
         command.process_group(0).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.spawn().with_context(|| format!("start {}", self.program.display()))
     }

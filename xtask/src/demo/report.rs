@@ -11,7 +11,7 @@ use super::node::Node;
 pub(super) struct Job {
     /// A short description.
     pub(super) title: String,
-    /// The transfer as control shows it after its end.
+    /// Control's record of the finished transfer.
     pub(super) transfer: serde_json::Value,
     /// CPU time of each dataplane during the transfer, in seconds.
     pub(super) cpu_s: [f64; 2],

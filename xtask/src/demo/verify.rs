@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, bail};
 pub(super) struct Equal {
     /// Files, directories and links.
     pub(super) entries: u64,
-    /// Files among them, each read at both ends.
+    /// The number of entries that are files. Each file is read at both ends.
     pub(super) files: u64,
     /// Content of the files at one end, in bytes.
     pub(super) bytes: u64,
@@ -59,7 +59,7 @@ pub(super) fn compare(original: &Path, copy: &Path) -> Result<Equal> {
     Ok(left.total())
 }
 
-/// Entries by their path below the root; the root's is empty.
+/// The entries of a tree, keyed by their path relative to the root. The root itself has an empty path.
 struct Tree {
     entries: BTreeMap<PathBuf, Entry>,
 }

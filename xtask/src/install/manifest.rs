@@ -11,7 +11,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Programs that the operator does not call.
+    /// The directory for programs that the operator does not run directly.
     pub(super) fn libexec(&self) -> PathBuf {
         self.prefix.join("libexec/dwcp")
     }
@@ -55,13 +55,13 @@ pub(super) enum Content {
     Built(&'static str),
     /// A file from the release build that may be missing.
     Optional(&'static str),
-    /// Written by the command itself.
+    /// A file that the `dwcp` command generates.
     Generated(&'static str),
     /// A symlink that provides an earlier command name.
     Link(&'static str),
-    /// From the workspace, unless the file already exists.
+    /// A file from the workspace. It is not installed if the target already exists.
     Default(&'static str),
-    /// From the workspace, `@libexec@`, `@bin@` and `@share@` replaced.
+    /// A file from the workspace, in which `@libexec@`, `@bin@` and `@share@` are replaced.
     Template(&'static str),
 }
 
@@ -69,7 +69,7 @@ pub(super) enum Content {
 #[derive(Debug)]
 pub(super) struct Piece {
     pub(super) content: Content,
-    /// Absolute, without the root.
+    /// The absolute path of the installed file, without [`Layout::root`].
     pub(super) target: PathBuf,
     pub(super) mode: u32,
 }
@@ -122,8 +122,8 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
 /// Earlier command names that runbooks and scripts still use. `dwcp` dispatches on the name that it is called by.
 const LEGACY_NAMES: [&str; 3] = ["dwcp-manager", "dwcp-api-server", "dwcp-config-validator"];
 
-/// Installed below `share/doc/dwcp` under these same paths, so that links between pages, and references from alerts and
-/// the configuration, still resolve.
+/// The manual's pages. They keep these relative paths below `share/doc/dwcp`, so that links from other pages, from
+/// alerts and from the configuration still resolve.
 const DOCUMENTS: &[&str] = &[
     "ARCHITECTURE.md",
     "CHANGELOG.md",

@@ -128,7 +128,7 @@ fn uninstall(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Completions and manual pages, written by the command itself.
+/// Runs `dwcp` to generate its shell completions and manual pages.
 fn generate(built: &Path) -> Result<PathBuf> {
     let directory = shell::target().join("install");
     if directory.exists() {

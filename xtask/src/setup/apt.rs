@@ -10,7 +10,8 @@ use anyhow::Result;
 use super::Report;
 use crate::shell;
 
-/// Installs the missing ones of `packages`, and records any failure in `report`. Returns whether all are now installed.
+/// Installs those of `packages` that are missing, and records any failure in `report`. Returns whether all are now
+/// installed.
 pub(crate) fn install(packages: &[&str], report: &mut Report) -> bool {
     let missing = missing(packages);
     if missing.is_empty() {
@@ -62,7 +63,8 @@ pub(crate) fn obstacle() -> Option<&'static str> {
 /// # Errors
 /// apt-get fails.
 pub(crate) fn update() -> Result<()> {
-    // Relaxed: one thread; a static only because the calls are far apart.
+    // Relaxed ordering is enough, because only one thread uses the flag. It is a static because the callers share no
+    // state.
     if UPDATED.swap(true, Ordering::Relaxed) {
         return Ok(());
     }

@@ -60,5 +60,5 @@ fn build_linker() -> Result<()> {
 }
 
 const LLVM_PREFIX: &str = "/usr/lib/llvm-22";
-/// Catches a stalled download; generous, because a busy machine compiles slowly.
+/// This timeout catches a stalled download. It is long because a busy machine compiles slowly.
 const LIMIT: Duration = Duration::from_secs(3600);

@@ -165,7 +165,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Something was installed.
+    /// Records something that was installed.
     pub(crate) fn did(&mut self, what: impl Into<String>) {
         self.done.push(what.into());
     }
@@ -222,8 +222,8 @@ fn parse(arguments: &[String]) -> Result<Vec<Group>, String> {
     Ok(groups)
 }
 
-/// Needed by every build and test: a C compiler for vendored libraries, tools for namespaces and file systems, and
-/// libhwloc for pinning.
+/// The packages that every build and test needs: a C compiler for vendored libraries, tools for namespaces and file
+/// systems, and libhwloc for pinning.
 const BASE_PACKAGES: &[&str] = &[
     "gcc",
     "g++",

@@ -1,5 +1,5 @@
-//! Programs that only tests need: their Debian packages are downloaded and unpacked under `target/tools`, never
-//! installed, because installing them would start services.
+//! Programs that only tests need. Their Debian packages are downloaded and unpacked under `target/tools`. They are
+//! never installed, because that would start services.
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use super::{Report, apt};
 use crate::shell;
 
-/// Package, and the program in it that is wanted.
+/// Each package, and the program that the tests need from it.
 const TOOLS: &[(&str, &str)] = &[("prometheus", "promtool"), ("sslscan", "sslscan")];
 
 /// Downloads and unpacks the missing tools, and records any failure in `report`.

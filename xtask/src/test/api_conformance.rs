@@ -90,7 +90,7 @@ fn problem(text: &str) -> Option<String> {
     }
 }
 
-/// Under `target/tools`, or on the path.
+/// Finds a tool under `target/tools` or in `PATH`.
 fn tool(unpacked: &str, program: &str) -> Option<PathBuf> {
     let path = shell::target().join("tools").join(unpacked);
     if path.is_file() { Some(path) } else { shell::find(program) }
@@ -149,7 +149,7 @@ impl Node {
         shell::run_quietly(command.arg("--socket").arg(self.directory.join("run/control.sock")).args(words))
     }
 
-    /// Reads control's log until it is listening, then drains the rest on a thread so that control does not block.
+    /// Reads control's log until control is listening. A thread then drains the log, so that control does not block.
     fn listen(&mut self) -> Result<()> {
         let output = self.control.stdout.take().context("output of dwcp-control")?;
         let mut lines = BufReader::new(output).lines();

@@ -1,5 +1,5 @@
-//! Runs the demo with little data and the test binaries: to completion, interrupted by Ctrl-C, and as a cluster. No run
-//! may leave anything behind.
+//! Runs the demo in three ways: to completion, interrupted by Ctrl-C, and as a cluster. The runs use little data and
+//! the binaries that were built for the tests. No run may leave anything behind.
 use std::fs;
 use std::io::{BufRead as _, BufReader, PipeReader};
 use std::os::unix::process::CommandExt as _;
@@ -61,7 +61,7 @@ struct Demo {
 }
 
 impl Demo {
-    /// With the programs that the tests have built.
+    /// Starts the demo with the binaries that were built for the tests.
     fn start(option: &str) -> Result<Self> {
         let program = shell::own_path().context("find the program itself")?;
         // Background jobs may ignore SIGINT, and the demo would inherit that.
@@ -132,7 +132,7 @@ impl Demo {
     }
 }
 
-/// The demo's directory, and the three processes of each node.
+/// A running demo has at least this many resources: its directory, and three processes for each of the two nodes.
 const RUNNING_MIN: usize = 7;
 /// The demo takes about 15 s on a busy machine.
 const LIMIT: Duration = Duration::from_secs(900);

@@ -1,5 +1,5 @@
-//! `test` and `ci`: every check in order, each announced and timed, and one summary line at the end that a runner can
-//! read: `N passed, N failed, N skipped`. A failed step does not stop the ones after it.
+//! `test` and `ci`: runs every check in order, and prints its name and duration. The last line is a summary that a CI
+//! runner can parse: `N passed, N failed, N skipped`. A failed step does not stop the ones after it.
 mod aarch64;
 mod api_conformance;
 mod demo;
@@ -142,11 +142,11 @@ impl Session {
             parallel::Run::begin(&["setup", groups], "setup.log")
         });
         self.step("format", || checked(&mut shell::cargo(["fmt", "--all", "--check"])));
-        // The end-to-end tests start the binaries; the same profile as the tests, so that nothing is built twice.
+        // The end-to-end tests start the binaries. Both use the same profile, so that nothing is built twice.
         self.step("binaries", binaries);
         if let Some(rest) = rest {
             println!("==> the rest of setup");
-            // A step that needs a missing tool reports it itself.
+            // If a tool is missing, the step that needs it reports that.
             if let Err(error) = rest.and_then(parallel::Run::show) {
                 println!("setup: {error:#}");
             }
@@ -159,7 +159,7 @@ impl Session {
             ensure!(stale.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", stale.join(", "));
             Ok(Tally::passed())
         });
-        // These checks use the CPU time that the tests leave while they wait for timers and disks.
+        // These checks use the CPUs while the tests wait for timers and disks.
         let checks = (scope != Scope::Quick).then(|| {
             let flag = if scope == Scope::Full { "--checks" } else { "--lints" };
             parallel::Run::begin_in_background(&["test", flag], "checks.log")
@@ -266,8 +266,8 @@ fn lints() -> Result<Tally> {
     checked(build::workspace("clippy").args(["--quiet", "--all-targets", "--", "-D", "warnings"]))
 }
 
-/// Includes the examples, so that cargo selects the same features as for the tests and builds nothing twice. One
-/// example is the demo's Byzantine member.
+/// Builds the binaries and the examples, so that cargo selects the same features as for the tests and builds nothing
+/// twice. One example is the demo's Byzantine member.
 fn binaries() -> Result<Tally> {
     checked(build::workspace("build").args(["--bins", "--examples"]))
 }
@@ -303,7 +303,7 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Begins the line that names the failed steps; what failed in them follows.
+/// The prefix of the line that names the failed steps. The details of each failure follow that line.
 const FAILED: &str = "failed: ";
 const PACKAGE_STEP: &str = "package and units in the virtual machine";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";

@@ -29,8 +29,8 @@ impl Run {
         Self::with(Priority::Normal, words, log)
     }
 
-    /// The same at a low priority, so that tests with timeouts do not wait for a compiler. Waiting for the run restores
-    /// the normal priority; otherwise other work on the machine could starve it indefinitely.
+    /// Like [`Self::begin`], but at a low priority, so that tests with timeouts do not wait for a compiler. Waiting for
+    /// the run restores the normal priority; otherwise other work on the machine could starve it indefinitely.
     ///
     /// # Errors
     /// As [`Self::begin`].

@@ -7,7 +7,8 @@ use crate::{processes::ProcessTree, shell};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Priority {
     Normal,
-    /// `SCHED_IDLE` for root. Other users could not leave that policy again (sched(7)), so they get a nice value.
+    /// `SCHED_IDLE` for root. An unprivileged process cannot switch back from that policy (sched(7)), so other users
+    /// get a nice value instead.
     Idle,
 }
 

@@ -1,9 +1,9 @@
 //! Runs test binaries concurrently. `cargo test` runs one at a time, which leaves the CPUs idle while tests wait for
 //! timers, disks and other processes.
 //!
-//! The measuring suites run first, one at a time. The waiting suites follow, several at a time. Throughout, one
-//! simulation runs at idle priority and uses the CPU time that the others leave. Each suite writes to its own log
-//! files, which are printed when it ends.
+//! The suites that measure an emulated link run first, one at a time. The suites that mostly wait follow, several at a
+//! time. Throughout, one simulation runs at idle priority and uses the CPU time that the others leave. Each suite
+//! writes to its own log files, which are printed when it ends.
 use std::{
     fs::{self, File},
     io::Write,
@@ -90,7 +90,8 @@ impl Runner {
                 return Some((suite, Class::Waiting));
             }
         }
-        // Once only simulations remain, a second one covers the end of the first, which uses fewer threads.
+        // Once only simulations remain, run two at a time. A simulation uses fewer threads near its end, and the second
+        // one keeps the CPUs busy.
         let simulations_max = if count(Class::Simulation) == running.len() { 2 } else { 1 };
         let may_start = count(Class::Simulation) < simulations_max;
         may_start.then(|| queues.simulations.pop_front())?.map(|suite| (suite, Class::Simulation))
@@ -215,7 +216,7 @@ const WRAPPER_DELAY: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
-    // The runner that runs these tests would count any result line that they print.
+    // These tests discard their output, because the outer test runner would count any result line that they print.
     use std::io::sink;
 
     use super::*;
@@ -237,7 +238,7 @@ mod tests {
     #[test]
     fn waiting_suites_overlap_each_other_but_not_a_measuring_suite() {
         let runner = runner("overlap");
-        // Each of these ends only after the other has started.
+        // Each of the two scripts ends only after the other has started.
         let meet = |own: &str, other: &str| {
             let text = format!("touch {own}; until [ -e {other} ]; do sleep 0.01; done; {PASSED}");
             script(&runner, own, &text)

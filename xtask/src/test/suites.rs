@@ -18,7 +18,7 @@ pub(super) struct Suite {
     pub(super) name: String,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<String>,
-    /// The working directory, which is the package's, as under `cargo test`.
+    /// The package's directory. The suite runs in it, as it does under `cargo test`.
     pub(super) directory: PathBuf,
 }
 
@@ -65,7 +65,8 @@ fn parse(line: &str, root: &Path) -> Option<Suite> {
 }
 
 impl Queues {
-    /// Sorts the suites. Every test is in exactly one queue. A suite that no table lists counts as waiting.
+    /// Sorts the suites. Every test is in exactly one queue. A suite that is not listed as measuring or as a simulation
+    /// goes into the waiting queue.
     pub(super) fn new(mut suites: Vec<Suite>) -> Self {
         let rank = |suite: &Suite| LONGEST_FIRST.iter().position(|name| *name == suite.name);
         suites.sort_by_cached_key(|suite| (rank(suite).unwrap_or(usize::MAX), suite.name.clone()));
@@ -91,7 +92,8 @@ impl Queues {
     }
 }
 
-/// The measuring suites that do not exist. After a rename, their tests would silently run next to others.
+/// Returns the listed measuring suites that do not exist. Without this check, a renamed suite would silently run at the
+/// same time as others.
 pub(super) fn stale_names(suites: &[Suite]) -> Vec<&'static str> {
     let names = MEASURING.iter().map(|measuring| measuring.suite);
     names.filter(|name| !suites.iter().any(|suite| suite.name == *name)).collect()
@@ -109,7 +111,7 @@ const MEASURING: [Measuring; 2] = [
     Measuring { suite: "tests/appliance", modules: &["classes::", "deadlines::", "path::"] },
 ];
 
-/// Prefixes of the names of suites that run in virtual time or use no time at all.
+/// Prefixes of the names of suites that run in virtual time or do not use a clock.
 const SIMULATIONS: [&str; 11] = [
     "crates/consensus/",
     "crates/crdt/",

@@ -47,7 +47,7 @@ impl Tally {
         Self { skipped: 1, skips: vec![skip], ..Self::default() }
     }
 
-    /// Reads what `Display` writes.
+    /// Parses the summary line that `Display` writes.
     pub(super) fn parse(line: &str) -> Option<Self> {
         let mut words = line.split(", ");
         let mut number = |name: &str| words.next()?.strip_suffix(name)?.trim_end().parse().ok();
@@ -165,7 +165,7 @@ impl Reader {
         }
     }
 
-    /// Counts a binary without a result as failed, plus its tests that had already failed.
+    /// Counts one failure for a binary that printed no result, and one for each of its tests that had already failed.
     fn abort_binary(&mut self, why: String) {
         self.tally.failed += 1 + self.failed_tests.len() as u64;
         self.tally.failures.push(why);
@@ -180,7 +180,7 @@ impl Reader {
         self.skipped_tests.clear();
     }
 
-    /// Keeps names and panics for the summary.
+    /// Records the names and panic messages of failed tests for the summary.
     fn note_failure(&mut self, line: &str) {
         if let Some(rest) = line.strip_prefix("test ") {
             let (name, state) = rest.split_once(' ').unwrap_or((rest, ""));

@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use super::tally::Tally;
 use crate::{Outcome, build, dist, lab, shell, vm};
 
-/// The subset for `test --full` and CI. It takes minutes because the machine is emulated. The other persistence tests
-/// run on the host's kernel.
+/// Runs the subset for `test --full` and CI. It takes minutes because the machine is emulated. The remaining tests of
+/// eBPF pinning run on the host's kernel.
 pub(super) fn essential() -> Result<Tally> {
     run(&["departure", "guard", "pinning::filters"], &["rdma::rdma_carries_a_tree", "rdma::rdma_falls_back"])
 }
@@ -32,7 +32,7 @@ fn run(ebpf_tests: &[&str], transfers: &[&str]) -> Result<Tally> {
     for suite in &suites {
         let program = test_program(suite.program)?;
         require_matches(&list_tests(&program)?, suite)?;
-        // One at a time: the machine is emulated, and some tests take network interfaces down.
+        // The tests run one at a time, because the machine is emulated and some tests take network interfaces down.
         let filters = suite.filters.join(" ");
         commands.push(format!("{} {filters} --test-threads=1 --show-output", vm::image::quoted(&program)));
     }
@@ -58,7 +58,8 @@ fn require_matches(listing: &str, suite: &Suite<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A shell script that runs every command and fails if one fails or skips a test: the machine has all that tests need.
+/// A shell script that runs every command and fails if one fails or skips a test. A skip is an error because the
+/// machine has everything that the tests need.
 fn script_without_skips(commands: &[String]) -> String {
     let runs: String =
         commands.iter().map(|command| format!("{command} 2>&1 || echo 'failed: status'\n")).collect();
@@ -86,7 +87,7 @@ pub(super) fn package_tests() -> Result<Tally> {
     if shell::find("dpkg-deb").is_none() || !Path::new("/lib/systemd/systemd").exists() {
         return Ok(Tally::skipped("this system has no dpkg-deb or no systemd"));
     }
-    // Not compressed: an emulated processor unpacks slowly.
+    // The package is not compressed, because an emulated CPU decompresses slowly.
     let package = dist::package(&shell::target().join("debug"), &shell::target().join("vm/dist"), "none")?;
     let program = test_program("booted")?;
     require_matches(&list_tests(&program)?, &Suite { program: "booted", filters: &[] })?;

@@ -82,7 +82,8 @@ pub(super) fn kill_family(root: u32) {
     drop(kill.status());
 }
 
-/// Three times the longest test, measured on a [`WorkClock`].
+/// How long a test binary may print nothing, measured on a [`WorkClock`]. This is three times the duration of the
+/// longest test.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(360);
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -117,7 +117,7 @@ fn init(insert: &str, first: First) -> String {
     )
 }
 
-/// The rest of the init script if it stays PID 1 and runs the command itself.
+/// The rest of the init script for a boot without systemd. The script remains PID 1 and runs the command itself.
 fn script_first() -> String {
     let private_mounts = private_mounts();
     format!(

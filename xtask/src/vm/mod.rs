@@ -63,7 +63,7 @@ pub(crate) struct Guest {
 pub(crate) enum Files {
     /// The host's files, read-only.
     Host,
-    /// All are in its image.
+    /// The boot image contains all files.
     Image,
 }
 
@@ -132,7 +132,7 @@ struct Request {
 enum First {
     /// A script that runs the command.
     Script,
-    /// systemd, with the command as a service of it.
+    /// systemd, which runs the command as a service.
     Systemd,
 }
 
@@ -239,7 +239,7 @@ fn qemu(guest: &Guest, kernel: &Path, initial: &Path, directory: &Path) -> Comma
     });
     qemu.args(["-cpu", "max", "-m"]).arg(guest.memory_mib.to_string());
     qemu.args(["-display", "none", "-monitor", "none", "-no-reboot", "-nic", "none"]);
-    // Three ports: the command's output, the status of the run, the kernel's own messages.
+    // Three serial ports carry the command's output, the status of the run and the kernel's messages.
     qemu.args(["-serial", "stdio", "-serial"]).arg(format!("file:{}", status.display()));
     qemu.arg("-serial").arg(format!("file:{}", directory.join(MESSAGES).display()));
     if guest.files == Files::Host {

@@ -6,8 +6,8 @@ pub(super) fn first() -> String {
     let own_folders = super::image::private_mounts();
     let masks: String = MASKED.iter().map(|unit| format!("ln -sf /dev/null $units/{unit}\n")).collect();
     // `/.dockerenv` is removed because systemd would otherwise not mount /proc, /sys and cgroups. Generators are
-    // disabled so that the host's fstab, init.d scripts and database clusters produce no units. A machine ID marks this
-    // as a later boot, so that presets enable no units.
+    // disabled so that the host's fstab, init.d scripts and database clusters produce no units. A machine ID tells
+    // systemd that this is not the first boot, so it does not enable units from presets.
     format!(
         "mount --move /dev /new/dev\n\
          {own_folders}\

@@ -1,5 +1,5 @@
-//! The load generator: keeps a fixed number of transactions in flight at each replica, and tracks how many each has
-//! applied.
+//! The load generator: keeps a fixed number of transactions in flight at each replica, and tracks how many transactions
+//! each replica has applied.
 use std::collections::VecDeque;
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ use super::{PAYLOAD_BYTES, signatures, wire};
 /// Results of one measurement window.
 pub(super) struct WindowStats {
     pub(super) seconds: f64,
-    /// Applied by the slowest replica within the window.
+    /// The transactions that the slowest replica applied within the window.
     pub(super) transactions: u64,
     /// CPU time of all replicas and this process.
     pub(super) cpu_s: f64,

@@ -1,5 +1,6 @@
-//! etcd as a reference for our Raft: three members on loopback, with their logs on the same storage as ours. `etcdctl
-//! check perf` writes one key per request from many clients. Only the members' CPU time is counted.
+//! Measures etcd as a reference for DWCP's Raft. Three members run on loopback, with their logs on the same storage as
+//! DWCP's replicas. `etcdctl check perf` writes one key per request from many clients. Only the members' CPU time is
+//! counted.
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

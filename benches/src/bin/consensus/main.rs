@@ -2,10 +2,11 @@
 //! A transaction counts once the slowest voting replica has applied it in the final order.
 //!
 //! Replicas use the consensus crate as control does (one thread, one replica across epochs), but without control's HTTP
-//! API and commands. The benchmark therefore measures consensus, the network between the replicas, and the row's log
-//! durability; the application only counts. Arguments select rows by table (speed, signed, raft, committee, far,
-//! scaling), protocol or durability. `costs` measures individual operations. The raft table includes etcd. In the `far`
-//! table the replicas are at two sites joined by an emulated link (`crates/wan`), whose CPU time is included.
+//! API and commands. The benchmark therefore measures consensus, the network between the replicas, and the cost of
+//! persisting the log. The replicated application only counts transactions. Arguments select rows by table (speed,
+//! signed, raft, committee, far, scaling), protocol or durability. `costs` measures individual operations. The raft
+//! table includes etcd. In the `far` table the replicas are at two sites joined by an emulated link (`crates/wan`),
+//! whose CPU time is included.
 mod client;
 mod costs;
 mod etcd;

@@ -22,7 +22,7 @@ enum Event {
         from: u16,
         bytes: Bytes,
     },
-    /// The client's concatenated transactions, and the number of the first.
+    /// The client's concatenated transactions, and the sequence number of the first one.
     Submit {
         first: u64,
         payloads: Bytes,
@@ -193,7 +193,7 @@ fn run_replica(
                 }
                 Event::Submit { first, payloads } => {
                     let now = now();
-                    // Close an expired batch before the frame, not in the middle of it.
+                    // If the batch timer has expired, close the batch now, so that it is not closed in mid-frame.
                     if replica.poll_timeout() <= now {
                         replica.handle(now, Input::Tick);
                     }

@@ -21,7 +21,7 @@ pub(super) struct Row {
     pub(super) batch_bytes: usize,
     /// Maximum batches per position in the total order.
     pub(super) block_batches: usize,
-    /// What clients sign, and every replica checks.
+    /// Which data the clients sign. Every replica verifies those signatures.
     pub(super) signed: Signed,
     /// One-way delay between two sites, to which the replicas are assigned alternately; 0 puts all on loopback.
     pub(super) delay_ms: u64,
@@ -95,8 +95,8 @@ impl Row {
             durability,
             ..DEFAULT_ROW
         });
-        // One batch per position, as in the papers. If a position takes all waiting batches, only the payload has any
-        // cost.
+        // One batch per position, as in the papers. If a position took all waiting batches, the cost of ordering would
+        // be negligible next to that of the payload.
         let among_16 = Self { batch_bytes: 54_000, block_batches: 1, ..DEFAULT_ROW };
         let among_16 = Self { protocol: ProtocolKind::Pbft, replicas: 16, ..among_16 };
         let committee = [
@@ -173,7 +173,8 @@ impl Row {
         SocketAddr::from(([127, 0, 79, 1 + number as u8], 6100 + side))
     }
 
-    /// The epoch of all replicas. A fixed PBFT committee is the control experiment for one that is selected by trust.
+    /// The epoch of all replicas. A fixed PBFT committee serves as the comparison for a committee that is selected by
+    /// trust.
     pub(super) fn epoch_config(&self) -> Result<EpochConfig> {
         let rotation = self.seats.map(|seats| Rotation { positions: 1 << 40, seats });
         let mut epoch_config = EpochConfig::new(0, self.protocol, members(self.replicas), rotation)

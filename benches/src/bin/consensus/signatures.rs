@@ -89,7 +89,7 @@ pub(super) fn admits_frames(batch: &Batch) -> bool {
 /// Size of a batch's header, and of a transaction including its header.
 const BATCH_HEAD_BYTES: usize = 14;
 const ENTRY_BYTES: usize = 20 + PAYLOAD_BYTES;
-/// A batch is closed at seven eighths of this, which is exactly after the sixth frame.
+/// A batch is closed at seven eighths of this size, which it reaches exactly at the end of its sixth frame.
 pub(super) const BATCH_BYTES: usize = 466_700;
 const _: () = {
     let (full, frames) = (BATCH_BYTES * 7 / 8, BATCH_HEAD_BYTES + 6 * FRAME as usize * ENTRY_BYTES);

@@ -8,7 +8,7 @@ use dwcp_benches::measure::{median, thread_cpu_s};
 use crate::{middle, ours, sent};
 
 const BYTES_MAX: usize = 50_000_000;
-/// A comparison takes milliseconds.
+/// The measurement is repeated because one comparison takes only milliseconds.
 const ROUNDS: usize = 5;
 
 /// Prints the row, using the start of a pair's target.

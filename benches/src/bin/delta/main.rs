@@ -3,9 +3,10 @@
 //! An argument selects the pairs whose name contains it. `DWCP_BENCH_SLOW=1` adds one run each of `zstd -19
 //! --patch-from` and, if installed, xdelta3; these take minutes for the whole set.
 //!
-//! Most columns show the codec's best case, in long blocks. `sent` is the ratio of the bytes that a worker sends, in
-//! chunks with their headers, to those of `zstd -3 --patch-from`. For that column archives are unpacked, as on paths
-//! below 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`. `DWCP_BENCH_SENT=1` adds its speeds.
+//! Most columns show the codec's best case, in long blocks. The column `sent` counts the bytes that a worker sends, in
+//! chunks with their headers, and divides them by the output size of `zstd -3 --patch-from`. For that column archives
+//! are unpacked, as on paths below 120 Mbit/s, unless `DWCP_BENCH_ARCHIVES=0`. `DWCP_BENCH_SENT=1` also measures the
+//! speed of encoding and decoding those chunks.
 //!
 //! Targets:
 //! - 0.84 of the bytes of `zstd -3 --patch-from` over the set, no pair above 1.02, and executables at most 0.65;
@@ -13,7 +14,7 @@
 //! - decoding above 1.3 GB/s;
 //! - at least 80 % saved on every pair on which level 19 achieves that;
 //! - fewer bytes than xdelta3, at five times its speed;
-//! - 93 % saved over the pairs and the objects without a baseline together.
+//! - 93 % saved over the whole set, including the objects without a baseline.
 mod identical;
 mod ours;
 mod peers;

@@ -52,7 +52,7 @@ pub(crate) fn measure(pair: &Pair, level: u8) -> Result<Row> {
     let [at_sender, at_receiver] = files(&pair.baseline)?;
     let target = Arc::new(OwnedFd::from(file(&pair.target)?));
     let start = thread_cpu_s()?;
-    // Cached during the search, as the indexes of stored versions are.
+    // The index is built before the search, because a worker has the index of a stored version in its cache.
     let map = BaselineIndex::build(&at_sender)?.context("the baseline does not match its content ID")?;
     let index_s = thread_cpu_s()? - start;
     // With more than five workers, the windows would be smaller.

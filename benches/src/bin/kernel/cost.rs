@@ -20,7 +20,7 @@ use dwcp_dataplane::bpf::tick_ns;
 use serde_json::json;
 
 const PORT: u16 = 7000;
-/// A peer's listening port, which also requires an address lookup.
+/// A peer's listening port. To classify a packet to this port, the program must also look up the address.
 const PEER_PORT: u16 = 9443;
 const REPEATS: u32 = 1_000_000;
 const ALL_TABLES: u64 = USES_TUPLES | USES_MARKS | USES_CGROUPS | USES_DSCP;
@@ -122,8 +122,8 @@ fn prepared(object: &Path) -> Result<Ebpf> {
     Ok(ebpf)
 }
 
-/// Fills all other tables with entries that do not match. The packets miss in each and are classified by port, which is
-/// the worst case. Only the DSCP entry matches.
+/// Fills all other tables with entries that do not match. Every lookup then misses and the packets are classified by
+/// port, which is the worst case. Only the DSCP entry matches.
 fn selectors(ebpf: &mut Ebpf) -> Result<()> {
     let number = Class::Bulk.number();
     for other in 1..=64_u32 {

@@ -74,7 +74,8 @@ pub(crate) fn run(object: PathBuf) -> Result<Vec<String>> {
 /// Target for the time until a change takes effect.
 const REACTION_TIME_MAX: Duration = Duration::from_millis(250);
 
-/// Returns the time until the rate over 10 ms comes within 10 % of the new rate or passes it; `None` after two seconds.
+/// Returns the time until the rate, measured over 10 ms, comes within 10 % of the new rate or passes it. Returns `None`
+/// if that takes more than two seconds.
 fn follow(received: &AtomicU64, before: u64, rate: u64) -> Option<Duration> {
     if before == rate {
         return Some(Duration::ZERO);

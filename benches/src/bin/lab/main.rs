@@ -7,8 +7,8 @@
 //!   two more runs also misses.
 //! - `--bytes N` sets the file size.
 //! - `--first` skips the second transfer.
-//! - `--beside` instead measures a plain connection that starts three seconds later, competing with another plain
-//!   connection and with our transfer.
+//! - `--beside` measures fairness instead. A plain TCP connection starts three seconds after another flow, which is a
+//!   second plain connection in one run and a DWCP transfer in another.
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -44,7 +44,7 @@ fn misses(link: &Link, options: &Options) -> Result<bool> {
     let mut is_missed = false;
     for (name, sent) in measure(link, options)? {
         let share = options.bytes as f64 * 8.0 / sent.seconds / (link.mbit_per_s * 1e6);
-        // The target covers the whole transfer, including lane setup for the first.
+        // The target covers the whole transfer, including lane setup if this is the first transfer.
         let target = link.target();
         let result = if share < target { "MISSED" } else { "" };
         is_missed |= share < target;
@@ -89,7 +89,7 @@ impl Options {
     }
 }
 
-/// The forward direction. The reverse direction has only the same delay.
+/// The parameters of the forward direction. The reverse direction has the same delay, but no loss or rate limit.
 #[derive(Debug, Clone, Copy)]
 struct Link {
     mbit_per_s: f64,
@@ -97,7 +97,7 @@ struct Link {
     loss_percent: f64,
 }
 
-/// A single connection with the host's default, CUBIC, reaches 0.90, 0.20 and 0.02 of these links.
+/// A single connection with the host's default, CUBIC, reaches a utilisation of 0.90, 0.20 and 0.02 on these links.
 const LINKS: [Link; 3] = [
     Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.0 },
     Link { mbit_per_s: 100.0, rtt_ms: 80.0, loss_percent: 0.1 },
@@ -255,8 +255,8 @@ fn build_topology(link: &Link) -> Result<(Namespace, Namespace, Namespace)> {
     Ok((sender, router, receiver))
 }
 
-/// Resolves ARP in advance, because the router delays that too, while on a real path it involves only the last hop. A
-/// "connection refused" proves a round trip. The probe may be lost, so it is retried.
+/// Resolves addresses in advance. The emulated router delays ARP packets too, whereas on a real path ARP involves only
+/// the last hop. A "connection refused" proves a round trip. The probe may be lost, so it is retried.
 fn resolve_arp(sender: &Namespace) -> Result<()> {
     let socket = sender.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
     socket.connect((SECOND, DISCARD))?;
@@ -272,7 +272,7 @@ fn resolve_arp(sender: &Namespace) -> Result<()> {
 /// The discard port (RFC 863), on which nothing listens.
 const DISCARD: u16 = 9;
 
-/// Moves a device to another namespace, identified by a descriptor of this process.
+/// Moves a device to another namespace. The namespace is identified by one of this process's file descriptors.
 fn move_to(from: &Namespace, device: &str, to: &Namespace) -> Result<()> {
     use std::os::fd::{AsFd as _, AsRawFd as _};
     let location = format!("/proc/{}/fd/{}", std::process::id(), to.as_fd().as_raw_fd());

@@ -5,8 +5,8 @@
 //! - `tree`: 10,000 files of 4 KiB, incompressible or text.
 //! - `fair`: the throughput of a plain CUBIC connection that starts three seconds after the named flow.
 //!
-//! Results are fractions of the link rate, so the rows of one run are comparable. A row during which the emulator was
-//! late is marked void.
+//! Results are fractions of the link rate, so the rows of one run are comparable. If the emulator fell behind during a
+//! row, that row is marked void.
 //!
 //! Arguments select the rows whose label contains all of them. `DWCP_BENCH_SECONDS` sets the length of a stream, and
 //! `DWCP_BENCH_ROUNDS` the number of interleaved `fair` rounds.
@@ -259,7 +259,7 @@ impl Bench {
         }
     }
 
-    /// Returns the number of DWCP streams that ramped up in time, and their total.
+    /// Returns the number of DWCP streams that ramped up in time, and the number of all DWCP streams.
     fn ramped_up_in_time(&self) -> (usize, usize) {
         let ours = self.rows.iter().filter(|row| row.void.is_none() && row.label.contains("dwcp"));
         let results: Vec<bool> = ours.filter_map(|row| row.is_ramp_up_on_target).collect();

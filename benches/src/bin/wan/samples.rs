@@ -14,8 +14,8 @@ pub(crate) fn outcome(samples: &[Sample], counted: LinkCounters) -> Outcome {
     Outcome { all, settled, ramp_up_s: ramp_up_s(samples), counted }
 }
 
-/// Returns the end of the first half second that reaches 90 % of the final rate, which is the rate over the second half
-/// of the samples.
+/// Returns the end of the first half-second interval that reaches 90 % of the final rate. The final rate is measured
+/// over the second half of the samples.
 fn ramp_up_s(samples: &[Sample]) -> Option<f64> {
     let rate = |from: &Sample, to: &Sample| (to.0 - from.0) as f64 / (to.1 - from.1);
     let final_rate = rate(samples.get(samples.len() / 2)?, samples.last()?);
