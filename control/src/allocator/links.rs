@@ -148,7 +148,7 @@ fn mean(times: &[WeekTime], rate: impl Fn(WeekTime) -> f64) -> f64 {
 
 /// A prime, so that the samples of a horizon of whole days fall on different hours.
 const SCHEDULE_SAMPLES: usize = 47;
-/// A path counts as running at its limit from this share of it.
+/// A path counts as running at its limit once its rate reaches this fraction of the limit.
 const AT_LIMIT: f64 = 0.8;
-/// The low forecast of such a path, as a share of its rate.
+/// The minimum low forecast of a path that runs at its limit, as a fraction of its rate.
 const STEADY: f64 = 0.9;

@@ -37,7 +37,7 @@ pub(crate) struct Status {
     pub(crate) transfers: Vec<TransferAllocation>,
     pub(crate) shared_bottleneck: Vec<String>,
     replayed: u64,
-    /// The replayed deadlines that were met under fair sharing, and under the acting rule.
+    /// The replayed deadlines that were met under fair sharing, and under the rule in use.
     met_fair: f64,
     met_acting: f64,
 }

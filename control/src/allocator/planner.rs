@@ -67,7 +67,7 @@ impl Planner {
         running.into_iter().zip(shares).collect()
     }
 
-    /// Judges new deadlines first, then those that were judged longest ago, until the time for it is used up.
+    /// Judges new deadlines first, then those that were judged longest ago, until the round's time budget is used up.
     pub(crate) fn judge(&mut self, jobs: &mut [Outgoing], links: &Links) -> Vec<(u64, Outlook)> {
         let (start, now) = (Instant::now(), links.now.uptime);
         let due =
@@ -116,7 +116,7 @@ impl Planner {
     }
 }
 
-/// The queue with each link's rate at its median forecast, in place of its limit.
+/// Returns the queue with each link's rate set to its median forecast instead of its limit.
 fn at_expected_rates(queue: &Queue) -> Queue {
     let mut queue = queue.clone();
     for link in queue.paths.iter_mut().map(|path| &mut path.link).chain([&mut queue.uplink]) {
@@ -128,5 +128,5 @@ fn at_expected_rates(queue: &Queue) -> Queue {
 /// The horizon of the forecasts if no job has a deadline.
 const HORIZON: Duration = Duration::from_secs(300);
 const JUDGING_TIME_MAX: Duration = Duration::from_millis(20);
-/// A job's own rate is averaged over this time, which is well above that of a probe.
+/// A job's own rate is averaged over this time, which is much longer than a steering probe.
 const RATE_WINDOW: Duration = Duration::from_secs(30);

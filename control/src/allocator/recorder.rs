@@ -61,7 +61,8 @@ impl Recorder {
         }
     }
 
-    /// Returns the hour once it is over, unless no capacity was known in it, and begins the next.
+    /// Once the hour is over, begins the next one and returns the finished hour's history. Returns `None` if no
+    /// capacity was known during that hour.
     pub(super) fn poll(&mut self, now: Duration) -> Option<History> {
         if now.saturating_sub(self.start).as_secs_f64() < STEPS as f64 * STEP_S {
             return None;

@@ -41,7 +41,8 @@ pub(super) fn parse(request: &SafeguardedRequest, now_ms: u64) -> Result<Option<
     Ok((!request.options.dry_run).then_some(Deadline { at_ms, expected_bytes }))
 }
 
-/// Waits briefly until the allocator has judged a new job's deadline with its size, so that the response has the verdict.
+/// Waits briefly until the job's size is known and the allocator has judged its deadline, so that the response can
+/// include the verdict.
 pub(super) async fn await_outlook(app: &App, id: u64, deadline: Deadline) {
     let Some(mut changed) = app.lock().jobs.watch(id) else { return };
     let judged = async {

@@ -49,7 +49,7 @@ pub(crate) struct Outgoing {
     pub(crate) bytes_sent: u64,
 }
 
-/// The allocator's share that the dataplane has.
+/// The share that the allocator has currently leased to a job in the dataplane.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lease {
     share: JobShare,
@@ -204,9 +204,9 @@ impl JobRecord {
 /// The dataplane drops the allocator's share this long after the last renewal.
 const LEASE_MS: u32 = 5000;
 const RENEWAL: Duration = Duration::from_millis(1500);
-/// A capped job still sends a chunk about twice a minute.
+/// The lowest cap. At this rate a job still sends a chunk about twice a minute.
 const CAP_MIN_BYTES_PER_S: u64 = 16 * 1024;
-/// A cap is changed only by at least this fraction of itself.
+/// A change of a cap is ignored if it is smaller than the new cap divided by this number.
 const CAP_STEPS: u64 = 10;
 /// The compression ratio is not trusted before this many bytes were sent.
 const RATIO_BYTES_MIN: u64 = 8 << 20;

@@ -1,4 +1,4 @@
-//! Metrics of deadlines and of the allocator. The ratios have no sample until they rest on 100 deadlines.
+//! Metrics of deadlines and of the allocator. The ratios have no sample until 100 deadlines have been scored.
 use dwcp_api::PlacementStats;
 
 use super::page::Page;

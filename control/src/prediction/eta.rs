@@ -23,7 +23,7 @@ pub(super) struct Etas {
     pub(super) scored: u64,
     pub(super) covered: u64,
     busy: BTreeMap<Link, BusyLink>,
-    /// For each job, the one of its ETAs that will be scored.
+    /// For each job, the randomly drawn ETA that will be scored if the job succeeds.
     drawn: BTreeMap<u64, Drawn>,
 }
 
@@ -51,8 +51,8 @@ struct BusyLink {
     load_age: u32,
 }
 
-/// ETAs are calibrated by class, because fixed costs dominate the errors of short transfers and the rate those of long
-/// ones.
+/// ETAs are calibrated by class, because their errors have different causes. Fixed costs dominate in short transfers,
+/// and the rate dominates in long ones.
 #[derive(Debug, Clone, Copy)]
 struct Class {
     basis: EtaBasis,
@@ -69,7 +69,7 @@ struct Drawn {
     candidate: Candidate,
     attempt: u32,
     uptime: Duration,
-    /// The number of ETAs that it was drawn from.
+    /// The number of ETAs from which this one was drawn.
     issued: u64,
 }
 
@@ -125,7 +125,7 @@ impl Etas {
         let mut etas = BTreeMap::new();
         for (progress, flow) in context.progress.jobs().zip(&flows) {
             let job = &progress.job;
-            // Without samples the job has restarted or was changed, which its earlier ETAs could not foresee.
+            // A job without samples has restarted or was changed. Its earlier ETAs could not foresee that.
             let mut drawn = previous.remove(&job.id).filter(|_| progress.rate.samples() > 0);
             let has_end = flow.bytes_left.is_finite() && !job.is_finishing;
             let candidate = has_end.then(|| self.estimate(progress, flow, &flows, context)).flatten();
@@ -189,7 +189,7 @@ impl Etas {
         }
     }
 
-    /// Whether the link's rate has left its forecast. The series needs a few bins to follow such a change.
+    /// Whether the link's measured rate contradicts its forecast. The series needs a few bins to follow such a change.
     fn is_contradicted(&self, link: &Link, context: &Context<'_>) -> bool {
         let measured = self.busy.get(link).filter(|busy| busy.wire.samples() > SETTLING_TICKS);
         measured.zip((context.capacity)(link, RECENT_S)).is_some_and(|(busy, forecast)| {
@@ -272,7 +272,7 @@ impl Candidate {
     }
 }
 
-/// A link keeps its load through a pause of this many ticks, and its rate is trusted after as many.
+/// A link keeps its `Load` through a pause of this many ticks. Its rate is trusted after the same number of ticks.
 const SETTLING_TICKS: u32 = 5;
 /// The period that a [`RecentRate`] averages over.
 const RECENT_S: f64 = 20.0;

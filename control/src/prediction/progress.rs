@@ -79,7 +79,7 @@ impl IncomingFlow {
         Self { link, bytes_per_s: transfer.rate_bytes_per_s as f64, wire_ratio: wire_ratio(&transfer.counts) }
     }
 
-    /// The peer may have set a rate limit, so the flow is never taken for greedy.
+    /// The peer may have set a rate limit, so the flow never counts as greedy (limited only by the network).
     pub(super) fn traffic(&self) -> Traffic {
         let (plain, wire) = (self.bytes_per_s, self.bytes_per_s * self.wire_ratio);
         Traffic { link: self.link.clone(), plain, wire, load: Load::Partial }

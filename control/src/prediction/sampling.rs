@@ -1,7 +1,8 @@
 //! Decides what one second of traffic shows about each link.
 //!
 //! Only a full path shows its capacity. Any other rate is a lower bound, so that a configured limit or a slow disk
-//! cannot make a link look slow. Paths that hold each other back measure the site's link instead of their own.
+//! cannot make a link look slow. If paths compete with each other, their total rate measures the site's link and not
+//! the capacity of any one path.
 use std::collections::BTreeMap;
 
 use dwcp_api::{PathLimit, PathMode, PeerPath};
@@ -33,14 +34,14 @@ pub(super) struct Reading {
     rtt_min_us: Option<u32>,
 }
 
-/// The limit of a link's rate, ordered from the most to the least informative.
+/// The factor that limits a link's rate, ordered from the most to the least informative.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Load {
     /// The link's own capacity.
     Full,
     /// The capacity of the site's link, which the path shares with others.
     SiteFull,
-    /// A rate limit of the node or of its jobs, whose bandwidth other paths can take over.
+    /// A rate limit of the node or of its jobs. Other paths can take over the bandwidth that this path frees.
     SiteCapped,
     /// Anything else, such as a disk, the peer's rate limit or slow start.
     #[default]
@@ -79,7 +80,8 @@ pub(super) fn read(traffic: &[Traffic], context: &Context<'_>) -> BTreeMap<Link,
     readings
 }
 
-/// Sums the paths of one direction. A full path that is neither alone nor at its own capacity is limited by the site.
+/// Sums the paths of one direction. A full path counts as limited by the site's link unless it is the only busy path or
+/// has reached its own capacity.
 fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context<'_>) -> Option<Reading> {
     let mut paths: Vec<_> = paths.iter_mut().filter(|(link, _)| link.site() == *site).collect();
     let mut total = Reading {

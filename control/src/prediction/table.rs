@@ -1,4 +1,5 @@
-//! The histories of all links: it feeds them once a second, and answers with the forecasts that the gate has chosen.
+//! Holds the histories of all links and updates them once a second. Queries return the forecast of the rule (heuristic
+//! or model) that the gate has chosen.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -283,9 +284,9 @@ fn seconds(now: Now) -> f64 {
     now.unix_ms as f64 / 1000.0
 }
 
-/// With fewer bins, a link's interval is wider than that of its recent rate, so ETAs do not use it.
+/// ETAs use a link's forecast only if it has this many bins. With fewer, the recent rate gives a narrower interval.
 const ETA_BINS_MIN: usize = 4;
-/// After a slower update, the heuristic forecasts that link until its next bin.
+/// If a link's update takes longer than this, the heuristic forecasts that link until its next bin.
 const UPDATE_TIME_MAX: Duration = Duration::from_millis(100);
 /// This keeps a response with all traces below the client's limit of 64 MiB.
 const EXPORT_BINS_MAX: usize = 1_000_000;

@@ -207,7 +207,7 @@ fn an_eta_counts_compression_and_the_jobs_that_finish_first() {
             node.start(Direction::Send, "paris", 600.0 * MB),
             node.start(Direction::Send, peer, 2600.0 * MB),
         );
-        // Each job moves 10 MB of payload a second, and the long one twice that after the short one has ended.
+        // Each job moves 10 MB of payload a second. The long job doubles its rate after the short one has ended.
         let etas = node.run(20, 10.0 * MB);
         assert_eta(etas[&short], 40.0, EtaBasis::Forecast);
         assert_eta(etas[&long], 140.0, EtaBasis::Forecast);

@@ -21,7 +21,7 @@ pub(crate) struct Selector {
     trial_count: AtomicU64,
     /// The latest report of any worker; 0 before the first.
     slowdown_thousandths: AtomicU32,
-    /// The workers' code, for REST requests.
+    /// The same selector that the workers use. This instance answers REST requests.
     service: Mutex<CodecSelector>,
     /// The duration of successful REST requests.
     pub(crate) latency: Histogram,
@@ -77,7 +77,7 @@ impl Selector {
         self.trial_count.load(Ordering::Relaxed)
     }
 
-    /// The fraction of a model's recent trials in which its choice cost at most 5 % more than the better of the two.
+    /// The fraction of a model's recent trials in which its choice cost at most 5 % more than the heuristic's.
     pub(crate) fn accuracy(&self, model_id: &str) -> Option<f64> {
         let trials = lock(&self.trials);
         let hits = trials.hits.iter().filter(|is_hit| **is_hit).count();

@@ -1,4 +1,5 @@
-//! The log of trials that `dwcp ml retrain` learns from. It is two files: when the newer one is full, it replaces the older.
+//! The log of trials that `dwcp ml retrain` learns from. It consists of two files: when the newer one is full, it
+//! replaces the older.
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

@@ -91,8 +91,8 @@ impl Rounds {
     }
 }
 
-/// The weights of the last decision, or of a new one if that is due. The model also runs in shadow mode, so that its
-/// time and its fallbacks are known before it acts.
+/// Returns the weights of the last decision, or makes a new decision if one is due. The model also runs in shadow mode,
+/// so that its time and its fallbacks are known before it acts.
 fn choose_weights(app: &App, queue: &Queue, last: &mut Option<Decision>) -> Weights {
     let (choice, now) = (app.models.allocator(), app.now().uptime);
     let holds = |last: &&Decision| {

@@ -64,7 +64,8 @@ impl LocalClock {
         let time = spelling.time.unwrap_or(Time::MIDNIGHT);
         let on = |date: Date| {
             let wall_s = PrimitiveDateTime::new(date, time).assume_utc().unix_timestamp();
-            // A daylight saving shift repeats or skips an hour. The earlier reading never makes a transfer late.
+            // A daylight saving shift repeats or skips an hour. Choosing the earlier of the two possible times never
+            // makes a transfer late.
             let [before, after] = [-DAY_S, DAY_S].map(|shift| wall_s - offset_s(wall_s + shift));
             let exact = [before, after].into_iter().filter(|unix_s| unix_s + offset_s(*unix_s) == wall_s);
             i128::from(exact.min().unwrap_or(before.min(after))) * 1000 + i128::from(time.millisecond())

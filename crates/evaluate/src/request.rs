@@ -14,9 +14,9 @@ pub struct Request {
     pub model: ModelFile,
     /// The seed for sampling, scenarios and the bootstrap.
     pub seed: u64,
-    /// For the predictor: the length of a bin. `None` suits each trace's sampling interval.
+    /// For the predictor: the length of a bin. With `None`, it is chosen from each trace's sampling interval.
     pub bin: Option<Duration>,
-    /// For the predictor: the horizon of a forecast. `None` suits the bin.
+    /// For the predictor: the horizon of a forecast. With `None`, it is chosen from the length of the bin.
     pub horizon: Option<Duration>,
     /// For compression: time the codecs on this host, so that the report is no longer reproducible.
     pub measure_speeds: bool,

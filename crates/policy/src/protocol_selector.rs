@@ -45,8 +45,8 @@ pub struct ClusterSample {
 pub struct ProtocolLimits {
     /// Use a committee from this many members on, because PBFT's message count is quadratic.
     pub committee_from: usize,
-    /// Use sampled votes from this many members on. With 50 members a vote goes to only 36 of them, and the three
-    /// faults that a committee of ten tolerates are few for a cluster of that size.
+    /// Use sampled votes from this many members on. With 50 members, a vote goes to only 36 of them. A committee of ten
+    /// tolerates only three faults, which is few for a cluster of that size.
     pub samples_from: usize,
     /// Let all members propose from this many commands per second on.
     pub load_from_per_s: f64,

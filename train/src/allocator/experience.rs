@@ -18,8 +18,9 @@ pub(super) struct Episode {
 impl Episode {
     /// Runs `model` with exploration noise.
     ///
-    /// The reward is the class weight that the base rule misses on the same scenario, less the weight that the model
-    /// misses. The first term does not depend on the actions, and removes most of the variance that arrivals cause.
+    /// The reward is the total class weight of the deadlines that the base rule misses on the same scenario, minus that
+    /// of the deadlines that the model misses. The first term does not depend on the actions, and removes most of the
+    /// variance that arrivals cause.
     pub(super) fn collect(scenario: &Scenario, model: &Model, rng: &mut StdRng) -> Self {
         let sites = scenario.sites.len();
         let mut episode = Self { sites, observations: Vec::new(), actions: Vec::new(), rewards: Vec::new() };

@@ -81,7 +81,8 @@ fn train_on(split: &Split, request: &Request, effort: &Effort, budget: Budget) -
         }
     }
 
-    // The test scenarios chose nothing, so this comparison is not biased towards the new model.
+    // The test scenarios played no part in choosing the checkpoint, so this comparison is not biased towards the new
+    // model.
     let candidate = scenarios::score(&test, Policy::Learned(&Model::from_file(&best.file)?));
     let heuristic = scenarios::score(&test, fixed(Weights::HEURISTIC));
     scores.extend([

@@ -41,8 +41,8 @@ impl Split {
     }
 }
 
-/// A fifth of the traces that are not held out go to validation. As for the held-out part, only the file name up to
-/// its first `=` decides, which keeps the traces of one Puffer viewer together.
+/// A fifth of the traces that are not held out go to validation. The choice depends only on the file name up to its
+/// first `=`, as it does for held-out traces. This keeps the traces of one Puffer viewer together.
 fn part_number(trace: &CapacityTrace) -> usize {
     let file_name = trace.name.rsplit('/').next().unwrap_or_default();
     let checksum: usize = file_name.bytes().take_while(|byte| *byte != b'=').map(usize::from).sum();

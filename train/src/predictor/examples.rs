@@ -25,7 +25,7 @@ const GENERATED_BINS: usize = 400;
 /// The shares of windows from generated traces, and from recorded series that are not capacities.
 const GENERATED_SHARE: f64 = 0.45;
 const OTHER_SHARE: f64 = 0.07;
-/// The share of windows that begin with their sequence, as the series of a new path does.
+/// The share of windows that begin at the start of their sequence, so that they resemble the series of a new path.
 const COLD_START_SHARE: f64 = 0.15;
 /// The model accepts inputs this far outside those that it has seen, as a share of their range.
 const RANGE_MARGIN: f32 = 0.05;

@@ -1,6 +1,6 @@
 //! Trains the bandwidth predictor's LSTM on quantile loss.
 //!
-//! The held-out traces only measure the final weights. They choose neither a checkpoint nor a setting.
+//! The held-out traces are used only to score the final weights, never to choose a checkpoint or a setting.
 mod examples;
 mod network;
 mod split;
@@ -65,7 +65,7 @@ fn train_with(request: &Request, plan: Plan) -> Result<Trained> {
     let mut rng = StdRng::seed_from_u64(request.seed);
     let examples = Examples::new(&training, plan.generated_traces, &mut rng).context(TOO_LITTLE_DATA)?;
     ensure!(!validation.is_empty(), TOO_LITTLE_DATA);
-    // A present model that cannot be used is replaced without a comparison.
+    // A current model that cannot be used is replaced without a comparison.
     let present = request.present.as_ref().filter(|file| Model::from_file(file).is_ok());
     let device = Device::flex().autodiff();
     let (start, plan) = match present.and_then(|file| Network::from_file(file, &device)) {

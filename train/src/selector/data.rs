@@ -25,7 +25,8 @@ pub(super) struct FileRun {
     /// A number for the data path, and the number of the file below it.
     file: [usize; 2],
     pub(super) run: MeasuredRun,
-    /// More examples: a prefix of the run as a short chunk, and each chunk with the features of other samples of it.
+    /// Additional examples. One is a prefix of the run, as a short chunk. The others repeat each chunk with features
+    /// that were sampled at other offsets.
     pub(super) variants: Vec<Chunk>,
 }
 
@@ -112,7 +113,7 @@ impl Collector {
         chunks
     }
 
-    /// Returns for each run whether it is held out. A fifth of the files are, rounded up.
+    /// Returns for each run whether it is held out. A fifth of the files, rounded up, are held out.
     pub(super) fn held_out(&mut self) -> Vec<bool> {
         let mut files = self.files();
         files.shuffle(&mut self.rng);
@@ -125,7 +126,7 @@ impl Collector {
         self.runs.iter().map(|run| run.file).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// A length whose logarithm is uniform over the lengths that the model decides for.
+    /// Draws a log-uniform length from the range of chunk lengths that the model handles.
     fn short_length(&mut self) -> usize {
         let span = f64::from(CHUNK_BYTES) / MODEL_BYTES_MIN as f64;
         (MODEL_BYTES_MIN as f64 * span.powf(self.rng.random())) as usize

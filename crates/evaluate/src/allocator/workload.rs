@@ -11,7 +11,7 @@ use super::corpus::{Corpus, STEP_S};
 pub struct Workload {
     /// The number of sites, at least 2.
     pub sites: usize,
-    /// The offered bytes over the capacity of all uplinks.
+    /// The offered bytes divided by the capacity of all uplinks.
     pub load: f64,
     /// The period during which jobs arrive, at least one step.
     pub duration_s: f64,

@@ -1,7 +1,8 @@
 //! Generates rate traces for training and tests.
 //!
-//! The recorded traces that may be trained on come from wired consumer links. These add what they lack: steady links,
-//! fading radio links, outages, policers, bursts and cycles. Each trace draws its own mixture of these effects.
+//! The recorded traces that may be trained on come from wired consumer links. Generated traces add the cases that those
+//! lack: steady links, fading radio links, outages, policers, bursts and cycles. Each trace draws its own mixture of
+//! these effects.
 use std::f64::consts::TAU;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};

@@ -26,7 +26,7 @@ use crate::{
 
 /// The format of traffic matrices does not state the length of a step.
 const MATRIX_STEP_S: f64 = 3600.0;
-/// Of a larger matrix, this many evenly spaced pairs are scored.
+/// If a matrix has more pairs of sites than this, only this many evenly spaced pairs are scored.
 const MATRIX_PAIRS_MAX: usize = 256;
 
 /// The result of scoring traces.

@@ -50,7 +50,7 @@ impl<'a> Replay<'a> {
         Self { model, gate: Gate::new(Mode::Auto), clock: Duration::ZERO }
     }
 
-    /// Scores a forecast after every bin, once the history is full or half of the possible forecasts have passed.
+    /// Scores a forecast after every bin. Scoring starts once the history is full, or halfway through a short trace.
     pub(super) fn run(
         &mut self,
         series: &Series,

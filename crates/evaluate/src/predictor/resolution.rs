@@ -8,7 +8,7 @@ use crate::traces::{Content, Series, Trace};
 /// A bin is not made smaller than the sampling interval divided by this, because most bins would be copies.
 const BINS_PER_SAMPLE_MAX: f64 = 4.0;
 
-/// The user's choice of bin and horizon. `None` suits each trace.
+/// The user's choice of bin and horizon. With `None`, a suitable value is chosen for each trace.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Timing {
     /// The length of a bin.

@@ -31,7 +31,7 @@ pub(super) fn summarise(scored: &[Scored<'_>], seed: u64) -> Vec<Set> {
     sets
 }
 
-/// The members by the first folder in which their paths differ.
+/// Groups the members by the first folder in which their paths differ.
 fn subfolders<'a, 'b>(members: &[&'a Scored<'b>]) -> BTreeMap<&'b str, Vec<&'a Scored<'b>>> {
     let folder =
         |member: &Scored<'b>, depth: usize| member.trace.name.rsplit_once('/')?.0.split('/').nth(depth);

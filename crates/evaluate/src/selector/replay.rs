@@ -52,8 +52,8 @@ impl RunResult {
     }
 }
 
-/// Replays the product's selector with the gate in `mode`. The gate scores every chunk, whereas a node scores one in 100,
-/// so each chunk advances the gate's clock as 100 would.
+/// Replays the product's selector with the gate in `mode`. The replay scores every chunk, whereas a node scores
+/// one in 100. Each chunk therefore advances the gate's clock by the time of 100 chunks.
 pub fn selector(runs: &[MeasuredRun], forest: Option<&Arc<Forest>>, mode: Mode) -> Vec<RunResult> {
     let (mut selector, mut object) = (CodecSelector::new(), ObjectState::default());
     let (mut gate, mut now) = (Gate::new(mode), Duration::ZERO);
@@ -87,7 +87,7 @@ pub fn release_rule(runs: &[MeasuredRun]) -> Vec<RunResult> {
     replay(runs, &mut choose)
 }
 
-/// Replays the one codec for each rate that has the lowest total cost, in hindsight.
+/// For each rate, replays the single codec that turns out to have the lowest total cost.
 pub fn best_fixed(runs: &[MeasuredRun]) -> Vec<RunResult> {
     let totals: Vec<_> =
         choices().map(|choice| (choice, RunResult::total(&replay(runs, |_| choice)))).collect();

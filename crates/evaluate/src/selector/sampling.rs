@@ -139,7 +139,7 @@ impl Family {
         }
     }
 
-    /// The runs in the order in which they are drawn: one of each file before a second of any.
+    /// The runs in the order in which they are drawn. Every file supplies one run before any file supplies a second.
     fn into_order(mut self, rng: &mut StdRng) -> Vec<Candidate> {
         self.runs.append(&mut self.packs);
         self.runs.shuffle(rng);

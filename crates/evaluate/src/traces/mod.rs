@@ -178,8 +178,9 @@ pub fn load(root: &Path) -> Result<Traces, EvalError> {
 }
 
 impl Trace {
-    /// Whether the trace belongs to the fifth that training never sees. Only the file name decides, up to its first
-    /// `=`: Puffer appends `=_N` to the traces of one viewer, which belong in one part.
+    /// Whether the trace belongs to the fifth that training never sees. The result depends only on the file name up to
+    /// its first `=`. The Puffer data set appends `=_N` to the traces of one viewer, and those traces must stay
+    /// together.
     pub fn is_held_out(&self) -> bool {
         let file_name = self.name.rsplit('/').next().unwrap_or_default();
         let source = file_name.split('=').next().unwrap_or_default();
@@ -230,8 +231,8 @@ impl Series {
         bins(&self.samples, bin_s, bins_max)
     }
 
-    /// The bins of each period without a long gap, which is one of over 30 bins and 10 sampling intervals. Returns
-    /// `None` if there are more than [`BINS_MAX`] bins.
+    /// The bins of each period without a long gap. A gap is long if it exceeds both 30 bins and 10 sampling intervals.
+    /// Returns `None` if there are more than [`BINS_MAX`] bins.
     pub fn busy_periods(&self, bin_s: f64) -> Option<Vec<Period>> {
         let gap_s = (30.0 * bin_s).max(10.0 * self.interval_s());
         let mut left = BINS_MAX;

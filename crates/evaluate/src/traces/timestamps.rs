@@ -24,7 +24,8 @@ impl Timestamp {
     }
 }
 
-/// Converts a column to seconds. If both orders of day and month are possible, the shorter trace is taken.
+/// Converts a column to seconds. If both orders of day and month are possible, this uses the order that gives the
+/// shorter time span.
 pub(super) fn resolve(column: &[Timestamp]) -> Option<Vec<f64>> {
     let day_first: Option<Vec<f64>> = column.iter().map(|stamp| stamp.day_first).collect();
     let month_first: Option<Vec<f64>> = column.iter().map(|stamp| stamp.month_first).collect();

@@ -307,7 +307,8 @@ pub(crate) fn may_chown() -> bool {
     line.and_then(|value| u64::from_str_radix(value.trim(), 16).ok()).is_none_or(|held| held & 1 == 1)
 }
 
-/// Reads the umask without changing it. If it is unknown, all bits are assumed, which costs one chmod per file.
+/// Reads the umask without changing it. If it is unknown, all its bits are assumed to be set, which costs one chmod per
+/// file.
 fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));

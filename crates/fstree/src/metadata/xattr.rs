@@ -149,7 +149,7 @@ impl Attributes {
         attributes_in(extra).filter(move |attribute| kinds.has(attribute.name))
     }
 
-    /// Adds a note if privileged attributes of an entry are left out, or may be.
+    /// Adds a note if privileged attributes of an entry are, or may be, omitted.
     pub(crate) fn note_omissions(&self, entry: &Entry<'_>, notes: &mut Notes) {
         if !self.kinds.users {
             return;

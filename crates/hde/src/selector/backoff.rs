@@ -25,9 +25,9 @@ impl ProbeBackoff {
     }
 }
 
-/// Maximum number of blocks to send unprobed after an incompressible one: what the link carries in the time of 200
-/// probes. On a slow link this is less than one block, so every block is probed, because sending zeros uncompressed
-/// would cost far more.
+/// Maximum number of blocks to send unprobed after an incompressible one. It equals the data that the link carries
+/// while 200 probes run. On a slow link this is less than one block, so every block is probed, because sending zeros
+/// uncompressed would cost far more.
 pub(super) fn skip_limit(plain_length: usize, link_bytes_per_s: Option<u64>) -> u8 {
     let Some(rate) = link_bytes_per_s else { return SKIP_BLOCKS_MAX };
     let blocks = rate / (PROBES_PER_S / 200) / plain_length.max(1) as u64;

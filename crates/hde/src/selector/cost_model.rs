@@ -59,7 +59,7 @@ impl Outcome {
         Self { choice: Choice::RAW, plain_length, coded_length: plain_length, encode_ns: 0 }
     }
 
-    /// The compressed size divided by the plain size, between [`RATIO_MIN`] and 1.
+    /// The compressed size divided by the uncompressed size, between [`RATIO_MIN`] and 1.
     #[must_use]
     pub fn ratio(&self) -> f32 {
         (self.coded_length as f32 / self.plain_length.max(1) as f32).clamp(RATIO_MIN, 1.0)
@@ -82,7 +82,7 @@ impl Outcome {
 pub struct Selection {
     /// The codec and level.
     pub choice: Choice,
-    /// The expected compressed size divided by the plain size.
+    /// The expected compressed size divided by the uncompressed size.
     pub ratio: f32,
 }
 

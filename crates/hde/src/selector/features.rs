@@ -34,7 +34,7 @@ impl Features {
         self.0[0].exp2()
     }
 
-    /// The sample's size under LZ4, as a fraction of its plain size.
+    /// The sample's size under LZ4, as a fraction of its uncompressed size.
     #[must_use]
     pub const fn lz4_ratio(&self) -> f32 {
         self.0[1]

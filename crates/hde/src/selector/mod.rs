@@ -280,7 +280,7 @@ impl CodecSelector {
 }
 
 impl Decision {
-    /// The compressed size divided by the plain size that the deciding rule expects.
+    /// The ratio of compressed to uncompressed size that the deciding rule expects.
     #[must_use]
     pub fn expected_ratio(&self) -> Option<f32> {
         let proposal = if self.rule == Rule::Model { self.model } else { self.heuristic };

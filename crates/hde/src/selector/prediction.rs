@@ -17,7 +17,7 @@ pub const CANDIDATES: [Choice; 8] = [
 /// One value for each of the [`CANDIDATES`].
 pub type PerCandidate<T> = [T; CANDIDATES.len()];
 
-/// Smaller ratios count as this one. A chunk that small costs only its encoding time.
+/// Smaller ratios are rounded up to this value. A chunk that compresses so well costs only its encoding time.
 pub const RATIO_MIN: f32 = 0.001;
 
 /// The position of `choice` in [`CANDIDATES`].
@@ -29,15 +29,15 @@ pub fn candidate_index(choice: Choice) -> Option<usize> {
 /// The expected result of each candidate for one chunk. It does not depend on the host or the link.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Prediction {
-    /// The natural logarithm of the compressed size divided by the plain size.
+    /// The natural logarithm of the compressed size divided by the uncompressed size.
     pub log_ratio: PerCandidate<f32>,
     /// The natural logarithm of the encoding time divided by [`reference_ns_per_byte`].
     pub log_time: PerCandidate<f32>,
 }
 
 impl Prediction {
-    /// The prediction without a model. A whole chunk offers more matches than its sample, which a power of the sample's
-    /// ratio accounts for. Only Zstandard has an entropy coder.
+    /// The prediction without a model. A whole chunk offers more matches than its sample, so the sample's ratio is
+    /// raised to a power. Only Zstandard has an entropy coder.
     #[must_use]
     pub fn heuristic(features: &Features) -> Self {
         let matches = features.lz4_ratio().max(RATIO_MIN).ln();
@@ -51,7 +51,7 @@ impl Prediction {
     }
 }
 
-/// The time that a candidate takes on the reference host for each plain byte of a chunk that it compresses to `ratio`.
+/// The time that a candidate takes on the reference host for each input byte of a chunk that it compresses to `ratio`.
 /// Codecs are fast both on long matches and on data without any, and slowest on many short matches.
 ///
 /// # Panics

@@ -13,7 +13,7 @@ pub const SHIPPED: &[u8] = include_bytes!("../../models/allocator.safetensors");
 pub const SCHEMA: u32 = 1;
 /// The width of both hidden layers.
 pub const HIDDEN: usize = 64;
-/// The most by which the actor can move a weight from its base.
+/// The maximum distance by which the actor can move a weight from its base value.
 pub const ACTION_BOUND: f32 = 0.5;
 /// How long the weights of one decision apply.
 pub const DECISION_INTERVAL_S: f64 = 30.0;

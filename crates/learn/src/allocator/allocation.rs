@@ -1,4 +1,5 @@
-//! One allocation: reservations, the floor, jobs with deadlines in rank order, then fair sharing of the rest.
+//! Computes one allocation. It grants reservations, then the floor (a minimum share for the lowest priority), then jobs
+//! with deadlines in rank order. The rest is shared fairly.
 
 use super::index::Weights;
 use super::ledger::Ledger;
@@ -56,7 +57,8 @@ fn rank(queue: &Queue, key: impl Fn(&Job) -> Option<f64>) -> Vec<usize> {
     keyed.into_iter().map(|(_, job)| job).collect()
 }
 
-/// Grants the floor to the lowest priority among the jobs without a promise, first to those without a deadline.
+/// Grants the floor to the jobs of the lowest priority among those without a promise. Jobs without a deadline come
+/// first.
 fn grant_floor(queue: &Queue, ranked: &[usize], plain: &[usize], ledger: &mut Ledger) {
     let is_promised = |job: &Job| job.due_in_s().is_some() && job.deadline.is_some_and(|d| d.is_promised);
     let Some(lowest) = queue.jobs.iter().filter(|job| !is_promised(job)).map(|job| job.priority).min() else {

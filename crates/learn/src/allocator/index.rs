@@ -35,7 +35,7 @@ impl Weights {
     }
 }
 
-/// The cap on the required share, which is the time that a job needs alone over the time until its deadline.
+/// The cap on the required share, which is the time that a job needs alone divided by the time until its deadline.
 pub(super) const REQUIRED_SHARE_MAX: f64 = 3.0;
 /// The least slack, as a share of the time until the deadline. It keeps the logarithm finite.
 const SLACK_MIN: f64 = 0.05;

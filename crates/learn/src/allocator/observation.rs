@@ -91,5 +91,6 @@ fn ratio(numerator: f64, denominator: f64) -> f64 {
     if denominator > 0.0 { numerator / denominator } else { 1.0 }
 }
 
-/// A link counts as steady from this ratio of low to median forecast, whatever margin the forecaster adds.
+/// A link counts as steady once its ratio of low to median forecast reaches this value. Higher ratios are clamped, so
+/// that the forecaster's margin does not matter.
 const STEADY: f64 = 0.8;

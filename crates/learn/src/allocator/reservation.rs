@@ -1,9 +1,9 @@
 //! Reserves rates for promised jobs, from an earliest-deadline-first (EDF) schedule at the low forecast.
 //!
-//! Two properties make a promise hold for as long as the links deliver the low forecast. Scaling every rate by a factor
-//! divides every finish time by that factor, so one schedule gives the smallest reservation that meets all deadlines.
-//! A job that gets more than its reservation never delays another, because a job's rate in the schedule can only grow
-//! when an earlier job leaves it.
+//! Two properties make a promise hold for as long as the links deliver the low forecast. First, scaling every rate by a
+//! factor divides every finish time by that factor, so one schedule gives the smallest reservation that meets all
+//! deadlines. Second, a job that gets more than its reservation never delays another, because a job's rate can only
+//! grow when an earlier job leaves the schedule.
 
 use super::ledger::Ledger;
 use super::queue::{Capacities, Job, Link, Queue};
@@ -99,5 +99,5 @@ struct Running {
 
 /// Reservations run this much faster than the deadlines require, so that a dip below the low forecast can be absorbed.
 const HEADROOM: f64 = 1.25;
-/// A job loses its reservation if it needs this multiple of the time that it has.
+/// A job loses its reservation if it needs more than this multiple of the time until its deadline.
 const HOPELESS: f64 = 1.1;

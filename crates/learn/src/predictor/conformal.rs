@@ -1,9 +1,9 @@
 //! Calibrates the width of intervals on a forecaster's own errors.
 //!
-//! The width is a quantile of recent normalised errors (split conformal prediction). Like the level in adaptive
-//! conformal inference (Gibbs and Candès, 2021), a correction grows with each miss and shrinks with each hit, so that
-//! the coverage returns to its target after a shift. It scales the width instead of the level, so it can exceed the
-//! largest past error without becoming infinite.
+//! The width is a quantile of recent normalised errors (split conformal prediction). A correction grows with each miss
+//! and shrinks with each hit, so that the coverage returns to its target after a shift. Adaptive conformal inference
+//! (Gibbs and Candès, 2021) corrects the quantile level in this way. Here the correction scales the width instead, so
+//! the width can exceed the largest past error without becoming infinite.
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub(super) struct Conformal {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target {
     pub(super) confidence: f64,
-    /// The share of an independent outcome that each outcome is worth.
+    /// The weight of each outcome, relative to a statistically independent outcome.
     pub(super) worth: f64,
 }
 

@@ -28,7 +28,7 @@ const ROUNDS: usize = 3;
 /// The remaining time of a transfer. `0 <= low_s <= median_s <= high_s`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Eta {
-    /// The time that is as likely to be exceeded as to be missed.
+    /// The median of the remaining time.
     pub median_s: f64,
     /// The earliest time in the interval.
     pub low_s: f64,
@@ -47,7 +47,7 @@ pub struct EtaCalibration(Stored);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Stored {
-    /// The logarithms of the actual times over the times that the rates gave.
+    /// The logarithm of each actual time divided by the time that the rate forecast predicted.
     biases: VecDeque<f32>,
     conformal: Conformal,
 }

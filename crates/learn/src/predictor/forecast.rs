@@ -7,7 +7,7 @@ use crate::gate::{Fallback, Source};
 /// A forecast of the mean rate over a horizon, in the unit of the samples. `0 <= low <= median <= high`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Forecast {
-    /// The rate that is as likely to be exceeded as to be missed.
+    /// The median of the forecast rate.
     pub median: f64,
     /// The lower end of the interval.
     pub low: f64,
@@ -54,7 +54,7 @@ impl Prediction {
     }
 }
 
-/// A median with the distances to the ends of its interval as logarithms.
+/// A median, and the logarithmic distances from it to both ends of its interval.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct Estimate {
     pub(super) median: f64,

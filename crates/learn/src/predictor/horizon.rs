@@ -23,7 +23,7 @@ const HEURISTIC_FACTOR: f64 = 1.75;
 const LEARNED_FACTOR: f64 = 0.92;
 /// A rate falls further than it rises, so the heuristic's interval reaches this much further down.
 const DOWNWARD_SKEW: f64 = 1.35;
-/// The heuristic's factor is that of 10 bins, times the ratio of the horizons to this power, up to 60 bins.
+/// For a horizon of `n` bins, [`HEURISTIC_FACTOR`] is multiplied by `min(n, 60) / 10` raised to this power.
 const HORIZON_EXPONENT: f64 = -0.22;
 /// The weight of the last few bins in the volatility.
 const RECENT_SHARE: f64 = 0.15;
@@ -34,7 +34,7 @@ const WIDTH_MAX: f64 = 0.5;
 const OFFSET_FACTOR: f64 = 16.0;
 /// An interval ends at this multiple of the highest stored bin.
 const CEILING_PEAKS: f64 = 2.5;
-/// Outcomes that overlap `n` others are each worth `n` to this power.
+/// An outcome that overlaps `n` others has a weight of `n` raised to this power.
 const OVERLAP_EXPONENT: f64 = -0.5;
 /// After `n` bins, the heuristic's interval is wider by a share of `1 / (1 + n / YOUTH_BINS)`.
 const YOUTH_BINS: f64 = 3.0;

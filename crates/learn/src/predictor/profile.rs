@@ -14,7 +14,8 @@ const ALPHA: f64 = 0.25;
 pub(super) struct Profile {
     /// Empty until the first hour is complete.
     hours: Vec<Ewma>,
-    /// The hour in progress since the Unix epoch. It enters `hours` only after its end, so it cannot predict itself.
+    /// The current hour, counted from the Unix epoch. It enters `hours` only after its end, so it cannot predict
+    /// itself.
     current_hour: i64,
     current: Ewma,
 }

@@ -7,7 +7,7 @@ use super::{
 
 const SLOW_ALPHA: f64 = 0.05;
 const FAST_ALPHA: f64 = 0.25;
-/// The 95 % interval has this width after one sample, as a logarithm, and falls with the number of samples.
+/// The logarithmic width of the 95 % interval after one sample. The width shrinks as more samples arrive.
 const STARTUP_WIDTH: f64 = 1.5;
 /// The width that each unit of relative disagreement between the two averages adds.
 const SPREAD_WIDTH: f64 = 2.5;

@@ -76,8 +76,8 @@ impl Series {
         Ok(Self(Stored { settings, open: None, bound: None, rtt_drift: Cusum::new(Signal::Rtt), tracker }))
     }
 
-    /// A series with other settings that has seen the stored bins of this one, and keeps its weekly profile. If only
-    /// the sequence length differs, it keeps its weights and calibration too.
+    /// Builds a series with other settings by replaying the stored bins. The new series keeps the weekly profile. If
+    /// only the sequence length differs, it keeps its weights and calibration too.
     ///
     /// # Errors
     /// If a setting is out of range.
@@ -210,7 +210,8 @@ impl Stored {
         })
     }
 
-    /// The stored bound, unless `open` has a higher one or is more than the history later.
+    /// Returns the higher of the stored lower bound and that of `open`. The bound of `open` also wins if the stored one
+    /// is older than the history window.
     fn highest_bound(&self, open: Option<&OpenBin>) -> Option<Bin> {
         let Some(new) =
             open.and_then(|open| Some(Bin { number: open.number, rate: open.lower_bound.value()? }))

@@ -35,7 +35,7 @@ pub enum Event {
     Drift(Shift),
 }
 
-/// The state that completed bins change.
+/// The state that is updated whenever a bin is completed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Tracker {
     pub(super) bins: VecDeque<Bin>,
@@ -57,8 +57,7 @@ pub(super) struct Tracker {
 pub(super) struct Estimates {
     pub(super) heuristic: Estimate,
     pub(super) learned: Result<Estimate, Fallback>,
-    /// The tracked horizon, in bins, that is nearest if the requested one is outside their range. Otherwise it is the
-    /// requested one.
+    /// The requested horizon in bins, clamped to the range of the tracked horizons.
     pub(super) tracked_bins: f64,
 }
 

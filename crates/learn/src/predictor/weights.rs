@@ -1,4 +1,4 @@
-//! Weights forecasts by their recent absolute errors.
+//! Assigns weights to forecasts according to their recent absolute errors.
 //!
 //! The weights are the tempered posterior of a Laplace error model whose scale is unknown: each is its prior times a
 //! power of the forecaster's discounted loss. Only ratios of losses matter, so no constant depends on the path.

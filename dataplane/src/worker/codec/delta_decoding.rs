@@ -1,6 +1,6 @@
 //! The receiver's side of deltas. A delta is decoded on an I/O thread, because it reads the file that it replaces and
-//! its own partial file. Its lane pauses meanwhile. If those reads stall, the chunk is deferred to the sender; the lane
-//! of a peer that cannot take it back stays paused.
+//! its own partial file. Its lane pauses meanwhile. If those reads stall, the chunk is returned to the sender. If the
+//! peer does not support that, the lane stays paused.
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ struct TargetFile {
     baseline: Option<Arc<FileBaseline>>,
     partial_file: Option<Arc<OwnedFd>>,
     device: u64,
-    /// A chunk was returned for lack of the pages that it repeats. Others must not wait: they might block the lane that
-    /// brings it again.
+    /// A chunk was returned to the sender because the pages that it copies from were missing. Other chunks must not
+    /// wait, because they might block the lane that carries the retransmission.
     must_not_wait: bool,
     /// A failure to decode was logged.
     reported: bool,
@@ -90,7 +90,7 @@ impl DeltaDecoding {
         self.queue.push(request);
     }
 
-    /// Starts the next decoding, or returns a chunk of a stalled file that its sender can take back.
+    /// Starts the next decoding, or returns a chunk whose file is stalled and whose sender supports returned chunks.
     pub(super) fn advance(&mut self, cx: &mut Context, limits: Limits) -> Option<DecodedChunk> {
         self.queue.abandon_overdue(cx.now);
         if let Some(request) = self.queue.pop_stalled(|lane| lane.features & FEATURE_DEFERRAL != 0) {
@@ -169,7 +169,7 @@ impl DeltaDecoding {
         }
     }
 
-    /// Lets a chunk wait for the pages of its file that it repeats. Returns false if it must not wait.
+    /// Lets a chunk wait for the pages of its own file that it copies from. Returns false if it must not wait.
     fn defer(&mut self, cx: &mut Context, request: Request<IncomingChunk>) -> bool {
         let Some(file) = self.files.get_mut(&request.file) else { return false };
         file.must_not_wait = file.must_not_wait || !self.deferred.admit(request, cx.now);

@@ -77,7 +77,7 @@ impl Encode {
 impl DeltaEncoding {
     pub(super) fn new(workers: u16) -> Self {
         let share = WINDOWS_BYTES_MAX / u64::from(workers.max(1));
-        // An index takes an eighth more.
+        // A window's index adds an eighth to its memory use.
         let window_bytes = WINDOW_BYTES.min(share / 9 * 8);
         let (files, queue) = (HashMap::new(), DeltaQueue::new());
         Self { files, queue, workspace: None, window_bytes, windows_bytes_max: share as usize }
@@ -207,7 +207,7 @@ impl DeltaEncoding {
         }
     }
 
-    /// Frees the least recently used windows until that of the file `id` fits.
+    /// Frees the least recently used windows until the window of the file `id` fits.
     fn evict_windows(&mut self, id: FileId) {
         let needed = self.window_bytes as usize / 8 * 9;
         let window =

@@ -1,6 +1,6 @@
 //! Chunks that wait to be encoded or decoded as deltas. Both read baselines, so they run on an I/O thread: one chunk at
 //! a time and in order, because a delta may repeat earlier chunks. The thread works on copies. An operation that takes
-//! too long can therefore be left behind, and only its file is affected.
+//! too long can therefore be abandoned, and only its file is affected.
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use super::LaneInfo;
 pub(super) struct DeltaQueue<T> {
     waiting: VecDeque<Request<T>>,
     running: Option<Running<T>>,
-    /// Files with an operation that was left behind.
+    /// Files with an abandoned operation.
     stalled: Vec<FileId>,
 }
 
@@ -49,7 +49,7 @@ impl<T: Copy> DeltaQueue<T> {
         self.waiting.remove(position)
     }
 
-    /// Takes a selected request that cannot run until a stall is over.
+    /// Takes a request that matches `is_selected` and cannot run until a stall is over.
     pub(super) fn pop_stalled(&mut self, is_selected: impl Fn(&LaneInfo) -> bool) -> Option<Request<T>> {
         let position = self
             .waiting
@@ -62,13 +62,14 @@ impl<T: Copy> DeltaQueue<T> {
         self.running = Some(Running { file: request.file, request: Some(request), since: now });
     }
 
-    /// The operation on a file has returned. Returns its request, unless it was left behind or its lane has closed.
+    /// Records that the operation on a file has finished. Returns its request, unless the operation was abandoned or
+    /// its lane has closed.
     pub(super) fn finished(&mut self, file: FileId) -> Option<Request<T>> {
         self.stalled.retain(|&other| other != file);
         self.running.take_if(|running| running.file == file)?.request
     }
 
-    /// Leaves the running operation behind if it is overdue, and returns its file. Its request waits again.
+    /// Abandons the running operation if it is overdue, and returns its file. Its request goes back into the queue.
     pub(super) fn abandon_overdue(&mut self, now: Instant) -> Option<FileId> {
         let overdue =
             self.running.take_if(|running| now.saturating_duration_since(running.since) > OVERDUE)?;
@@ -101,7 +102,7 @@ impl<T: Copy> DeltaQueue<T> {
 }
 
 const OVERDUE: Duration = Duration::from_secs(5);
-/// Each operation that is left behind keeps a thread and a codec. At this number, all files count as stalled.
+/// Each abandoned operation still holds a thread and a codec. Once there are this many, all files count as stalled.
 const STALLED_MAX: usize = 8;
 
 #[cfg(test)]

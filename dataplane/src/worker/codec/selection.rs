@@ -16,7 +16,7 @@ pub(super) struct Selection {
     model_id: [u8; 12],
     /// The state of objects in flight. It is cleared when it is full.
     objects: HashMap<ObjectKey, ObjectState>,
-    /// The decisions that control does not know yet.
+    /// Counts of the decisions that have not been reported to control yet.
     counts: SelectorCounts,
     /// The latest trial, until it is reported.
     trial: Option<CodecTrial>,

@@ -37,7 +37,7 @@ impl Forecast {
     }
 }
 
-/// The destination entry that has the name.
+/// The entry that already exists under the same name at the destination.
 #[derive(Debug)]
 pub(crate) struct Existing {
     pub(crate) parent: Arc<Directory>,

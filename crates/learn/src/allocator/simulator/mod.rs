@@ -100,7 +100,8 @@ impl<'a> Simulation<'a> {
     }
 
     /// Senders run one after another, starting with a different one in each step. A sender may use a downlink's unused
-    /// capacity, except what later senders claim: their rate in the last step, up to a fair share.
+    /// capacity, except for the part that later senders claim. Each of them claims its rate in the last step, up to a
+    /// fair share.
     fn run_step(&mut self, rules: &[Rule]) {
         let Self { scenario, step, senders, inflows } = self;
         let start_s = *step as f64 * scenario.step_s;

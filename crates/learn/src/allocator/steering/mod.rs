@@ -1,8 +1,8 @@
 //! Enforces the allocation on real links, whose capacities and shared bottlenecks are not known.
 //!
-//! Jobs to one peer get weights, which never idle a link. Between peers only rate caps work, and a cap wastes capacity
-//! unless the paths have a common bottleneck. Caps are therefore derived from measured rates, never from forecasts, and
-//! stay only while the other paths take up what the capped ones give away.
+//! Jobs to one peer get weights, which never idle a link. Bandwidth can be moved between peers only with rate caps, and
+//! a cap wastes capacity unless the paths have a common bottleneck. Caps are therefore derived from measured rates,
+//! never from forecasts, and stay only while the other paths take up what the capped ones give away.
 //!
 //! ```text
 //!          a path of unknown coupling should give or get
@@ -62,7 +62,7 @@ struct Probe {
     wanting: BTreeSet<String>,
 }
 
-/// Holds all of the paths in `before` but one to their allocation.
+/// Caps all but one of the paths in `before` at their allocation.
 #[derive(Clone, Debug)]
 struct Capping {
     before: Rates,
@@ -73,7 +73,7 @@ struct Capping {
     has_ceilings: bool,
 }
 
-/// The time since which the total rate has been too low and has not grown, and the total at that time.
+/// A period in which the total rate is too low and does not grow: its start, and the total rate at its start.
 #[derive(Clone, Copy, Debug)]
 struct Shortfall {
     since_s: f64,
@@ -293,7 +293,7 @@ impl Steering {
             }
             self.update(stuck.iter().map(|path| &inputs.peers[*path]), |path| path.set_ceiling(now_s));
             (capping.has_ceilings, capping.shortfall, self.settled_s) = (true, None, now_s + SETTLE_S);
-            // The call cannot recur again, because the rates are no longer settled.
+            // This call cannot recurse further, because the rates are no longer settled.
             return self.cap(inputs, capping, plan, caps);
         }
         for (at, job) in inputs.queue.jobs.iter().enumerate().filter(|(_, job)| members.contains(&job.path)) {
@@ -313,7 +313,7 @@ impl Capping {
         Self { before, ends_s: now_s + CAPPING_MAX_S, taken_max: 0.0, shortfall: None, has_ceilings: false }
     }
 
-    /// Whether the total has been well below that without caps for a while, and is not recovering.
+    /// Whether the total rate has been well below the uncapped total for a while, and is not recovering.
     fn is_wasteful(&mut self, now_s: f64, total: f64) -> bool {
         let reference: f64 = self.before.values().sum();
         let unchanged = self.shortfall.filter(|shortfall| total < shortfall.total + NOISE * reference);
@@ -334,7 +334,7 @@ const SHORTFALL_S: f64 = 1.9;
 const PAUSE_DOUBLINGS_MAX: i32 = 4;
 /// The share of its rate that a probe takes from a donor.
 const PROBE_CUT: f64 = 0.4;
-/// The least shift between paths, as a share of their total, that can be told from noise.
+/// The smallest shift of rate between paths that can be distinguished from noise, as a fraction of their total rate.
 const SHIFT_MIN: f64 = 0.08;
 /// The share of the shifted rate that may be lost.
 const WASTE_MAX: f64 = 0.25;

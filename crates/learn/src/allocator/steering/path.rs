@@ -37,7 +37,7 @@ pub(super) struct PathState {
     ceiling: Option<Ceiling>,
 }
 
-/// A rate that the path did not exceed although the uplink had room.
+/// A rate that the path did not exceed although the uplink had spare capacity.
 #[derive(Clone, Copy, Debug)]
 struct Ceiling {
     rate: f64,
@@ -107,7 +107,7 @@ impl PathState {
         (self.coupling, self.separate_verdicts) = (Coupling::Shared { until_s: now_s + SHARED_S }, 0);
     }
 
-    /// Each verdict holds twice as long as the one before, so that probes cost ever less.
+    /// Each verdict holds twice as long as the one before, so that probes become less frequent.
     pub(super) fn set_separate(&mut self, now_s: f64, others: &BTreeSet<String>) {
         let until_s = now_s + SEPARATE_S * 2_f64.powi(self.separate_verdicts);
         self.coupling = Coupling::Separate { until_s, others: others.clone() };

@@ -89,15 +89,15 @@ struct PathLoad {
     has_deadline: bool,
 }
 
-/// The link's forecast, raised above a rate that the link delivers. The allocator gives up on a deadline that is out of
-/// reach at the median, and neither a low forecast nor noise in the measurement must cause that.
+/// The link's forecast, with its median raised above the measured `rate`. The allocator gives up on a deadline that is
+/// out of reach at the median. This must not happen because of a pessimistic forecast or measurement noise.
 fn hopeful(link: Link, rate: f64) -> Option<Forecast> {
     let forecast = link.expecting_at_least(rate).forecast.unwrap_or(Forecast { low: rate, median: rate });
     Some(Forecast { median: forecast.median.max(OPTIMISM * rate), ..forecast })
 }
 
-/// Moves each deadline forward, but not out of reach. A job that is paced for its deadline would otherwise end exactly on
-/// it, with no time to flush its files or to recover from a stall.
+/// Makes each deadline earlier, as long as it stays reachable. A job that is paced for its deadline would otherwise end
+/// exactly on it, with no time to flush its files or to recover from a stall.
 fn with_margins(mut queue: Queue) -> Queue {
     for at in 0..queue.jobs.len() {
         let job = queue.jobs[at];
@@ -119,7 +119,7 @@ pub(super) fn within_reach(rate: f64, total: f64) -> f64 {
 /// The rate that is assumed until a path is measured: 100 Mbit/s. It affects only weights.
 const UNMEASURED_RATE: f64 = 12.5e6;
 const WEIGHT_PER_COMPETITOR: f64 = 19.0;
-/// A job aims to be early by this time, plus this share of the time that all of it needs alone.
+/// A job aims to finish early by this time, plus a fraction of the time that the whole job would need alone.
 const MARGIN_S: f64 = 10.0;
 const MARGIN_SHARE: f64 = 0.1;
 /// A deadline is not moved closer than this multiple of the time that the job needs alone.
