@@ -156,7 +156,9 @@ fn unpack(archive: &Path, members: &[&str]) -> Result<PathBuf> {
     }
     std::fs::create_dir_all(&directory)?;
     let mut tar = shell::command("tar");
-    shell::run(tar.args(["-I", "zstd -d --long=31", "-xf"]).arg(archive).arg("-C").arg(&directory).args(members))?;
+    shell::run(
+        tar.args(["-I", "zstd -d --long=31", "-xf"]).arg(archive).arg("-C").arg(&directory).args(members),
+    )?;
     Ok(directory)
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn description() -> Response {
         (name = "configuration", description = "Show, validate and change the configuration"),
         (name = "access", description = "API keys and the audit log"),
         (name = "state", description = "Backup and restore of the state database"),
-        (name = "models", description = "Models of the learned parts, and their training"),
+        (name = "models", description = "Models of the learned components, and their training"),
         (name = "circuit breakers", description = "Circuit breakers that delay transfers after repeated failures"),
     ),
 )]

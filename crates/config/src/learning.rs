@@ -1,4 +1,4 @@
-//! The settings of the learned parts: `ml.*`, `prediction.*` and `selector.*`.
+//! The settings of the learned components: `ml.*`, `prediction.*` and `selector.*`.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 

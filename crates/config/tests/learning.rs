@@ -1,4 +1,4 @@
-//! The keys of the learned parts.
+//! The keys of the learned components.
 use std::time::Duration;
 
 use dwcp_config::{Config, Diagnostic, MlMode, parse_with_warnings};
