@@ -3,7 +3,7 @@
 //!
 //! The bottleneck is a single virtual clock: a segment finishes transmission at `busy = max(busy, arrival) + size /
 //! rate` and is delivered `delay` later. The queue holds `(busy - now) * rate` bytes, and a segment that does not fit
-//! in the buffer is dropped.
+//! in the buffer is dropped. With a trace, the integral of the rate takes the place of these products.
 use std::collections::{BinaryHeap, VecDeque};
 
 use crate::counters::Counters;
@@ -11,6 +11,7 @@ use crate::loss::Losses;
 use crate::packet::Shape;
 use crate::rng::Rng;
 use crate::spec::Spec;
+use crate::trace::Trace;
 
 /// Identifies a packet until its last segment is delivered. The driver assigns IDs sequentially.
 pub type PacketId = u64;
@@ -30,6 +31,7 @@ pub struct Departure {
 #[derive(Debug)]
 pub struct Direction {
     spec: Spec,
+    scaled_trace: Option<Trace>,
     buffer_bytes: Option<u64>,
     /// When the bottleneck will have drained its queue.
     busy_until_ns: u64,
@@ -49,6 +51,7 @@ impl Direction {
     #[must_use]
     pub fn new(spec: Spec, round_trip_ns: u64, seed: u64) -> Self {
         Self {
+            scaled_trace: spec.scaled_trace(),
             buffer_bytes: spec.buffer_bytes(round_trip_ns),
             busy_until_ns: 0,
             losses: Losses::new(spec.loss, Rng::new(seed, 1)),
@@ -151,17 +154,25 @@ impl Direction {
 
     /// Returns when a segment that arrives now finishes transmission, or `None` if the buffer is full.
     fn pass_bottleneck(&mut self, now_ns: u64, size_bytes: u64) -> Option<u64> {
-        let Some(rate_bits_per_s) = self.spec.rate_bits_per_s else { return Some(now_ns) };
-        let waiting_ns = self.busy_until_ns.saturating_sub(now_ns);
-        let waiting_bytes = u128::from(waiting_ns) * u128::from(rate_bits_per_s) / (8 * NS_PER_S);
+        let start_ns = self.busy_until_ns.max(now_ns);
+        let waiting_ns = start_ns - now_ns;
+        let (waiting_bytes, end_ns) = match (&self.scaled_trace, self.spec.rate_bits_per_s.map(u128::from)) {
+            (Some(trace), _) => {
+                (trace.bytes_between(now_ns, start_ns), trace.end_of_transmission_ns(start_ns, size_bytes))
+            }
+            (None, Some(rate_bits_per_s)) => {
+                let time_ns = u128::from(size_bytes) * 8 * NS_PER_S / rate_bits_per_s;
+                (u128::from(waiting_ns) * rate_bits_per_s / (8 * NS_PER_S), start_ns + time_ns as u64)
+            }
+            (None, None) => return Some(now_ns),
+        };
         if self.buffer_bytes.is_some_and(|room| waiting_bytes + u128::from(size_bytes) > u128::from(room)) {
             return None;
         }
         self.counters.queue.add(waiting_ns);
         self.counters.idle_ns += now_ns.saturating_sub(self.busy_until_ns);
-        let time_ns = u128::from(size_bytes) * 8 * NS_PER_S / u128::from(rate_bits_per_s);
-        self.busy_until_ns = self.busy_until_ns.max(now_ns) + time_ns as u64;
-        Some(self.busy_until_ns)
+        self.busy_until_ns = end_ns;
+        Some(end_ns)
     }
 
     /// Jitter does not reorder: a segment is never delivered before its predecessor.

@@ -56,6 +56,17 @@ fn gso_packet_is_paced_at_bottleneck_rate() {
 }
 
 #[test]
+fn queued_segments_follow_a_change_of_the_rate() {
+    // A segment takes 1 ms at first, and 0.25 ms after 2 ms.
+    let trace = "0 12\n0.002 48\n1 0".parse().unwrap();
+    let spec = Spec { trace: Some(trace), .."delay=1ms,buffer=6000b".parse().unwrap() };
+    let mut direction = Direction::new(spec, 20_000_000, 42);
+    assert_eq!(direction.handle_packet(0, 0, &packet(10)), 4, "the buffer holds four segments at any rate");
+    let times: Vec<u64> = drain(&mut direction).iter().map(|(due_ns, ..)| *due_ns).collect();
+    assert_eq!(times, [2_000_000, 3_000_000, 3_250_000, 3_500_000]);
+}
+
+#[test]
 fn due_segments_are_delivered_together() {
     let mut direction = direction("rate=100mbit,delay=1ms");
     direction.handle_packet(0, 7, &packet(10));

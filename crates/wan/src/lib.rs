@@ -5,7 +5,8 @@
 //! [`direction`] models the bottleneck, buffer and delays, [`loss`] the losses, and [`packet`] handles the headers.
 //! Around it, [`relay`] moves the bytes, [`namespace`] holds the ends and [`emulator`] sets everything up.
 //!
-//! It emulates one bottleneck per direction. The only cross traffic is what the user starts.
+//! It emulates one bottleneck per direction, whose rate is constant or follows a [`trace`]. The only cross traffic is
+//! what the user starts.
 #[cfg(test)]
 mod accuracy_tests;
 mod arena;
@@ -18,9 +19,11 @@ pub mod packet;
 mod relay;
 mod rng;
 pub mod spec;
+pub mod trace;
 mod units;
 
 pub use counters::{Counters, Snapshot};
 pub use emulator::{Emulator, Link, StartError, unavailable};
 pub use namespace::Namespace;
 pub use spec::{Spec, SpecError};
+pub use trace::{Trace, TraceError};

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use crate::loss::Loss;
+use crate::trace::Trace;
 use crate::units::{probability, rate_bits_per_s, size_bytes, time_ns};
 
 /// One direction of a link. The default is a wire without limit, delay or loss.
@@ -10,6 +11,9 @@ use crate::units::{probability, rate_bits_per_s, size_bytes, time_ns};
 pub struct Spec {
     /// Rate of the bottleneck in bits per second, IP headers included; `None` = no bottleneck.
     pub rate_bits_per_s: Option<u64>,
+    /// How the rate changes after the emulator has started. If `rate_bits_per_s` is set too, the trace is scaled to
+    /// that mean.
+    pub trace: Option<Trace>,
     /// Propagation delay after the bottleneck, in nanoseconds.
     pub delay_ns: u64,
     /// Maximum extra delay in nanoseconds. It varies slowly and does not reorder.
@@ -74,15 +78,24 @@ pub enum SpecError {
     /// A value is invalid.
     #[error("'{0}': expected {1}")]
     Value(String, &'static str),
+    /// A trace file is unreadable or invalid.
+    #[error("trace {0}: {1}")]
+    Trace(String, String),
     /// The specification has too many outages.
     #[error("at most {OUTAGES_MAX} outages")]
     TooManyOutages,
 }
 
 impl Spec {
-    /// The buffer size in bytes for this RTT; `None` means unlimited.
+    /// The trace with the rates that the link has.
+    pub(crate) fn scaled_trace(&self) -> Option<Trace> {
+        let trace = self.trace.as_ref()?;
+        Some(self.rate_bits_per_s.map_or_else(|| trace.clone(), |mean| trace.scaled(mean)))
+    }
+
+    /// The buffer size in bytes for this RTT; `None` means unlimited. With a trace, a BDP is that of the mean rate.
     pub(crate) fn buffer_bytes(&self, round_trip_ns: u64) -> Option<u64> {
-        let rate_bits_per_s = self.rate_bits_per_s?;
+        let rate_bits_per_s = self.rate_bits_per_s.or(self.trace.as_ref().map(Trace::mean_bits_per_s))?;
         Some(match self.buffer {
             Buffer::Bytes(bytes) => bytes,
             Buffer::RoundTrips(times) => {
@@ -119,6 +132,10 @@ impl FromStr for Spec {
         let mut spec = Self::default();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let (key, value) = part.split_once('=').ok_or_else(|| SpecError::UnknownKey(part.to_owned()))?;
+            if key == "trace" {
+                spec.trace = Some(read_trace(value)?);
+                continue;
+            }
             spec.set(key, value).map_err(|expected| match expected {
                 UNKNOWN => SpecError::UnknownKey(key.to_owned()),
                 expected => SpecError::Value(part.to_owned(), expected),
@@ -129,6 +146,12 @@ impl FromStr for Spec {
         }
         Ok(spec)
     }
+}
+
+fn read_trace(path: &str) -> Result<Trace, SpecError> {
+    let invalid = |error: &dyn std::error::Error| SpecError::Trace(path.to_owned(), error.to_string());
+    let text = std::fs::read_to_string(path).map_err(|error| invalid(&error))?;
+    text.parse::<Trace>().map_err(|error| invalid(&error))
 }
 
 fn delay(value: &str) -> Result<u64, &'static str> {
@@ -178,8 +201,8 @@ fn outage(value: &str) -> Result<Outage, &'static str> {
     read().ok_or("a start and a duration, such as 3s+500ms")
 }
 
-const KEYS: &str =
-    "rate=1gbit delay=50ms jitter=1ms loss=0.1% reorder=1%@5ms duplicate=0.1% buffer=1bdp outage=3s+500ms";
+const KEYS: &str = "rate=1gbit trace=FILE delay=50ms jitter=1ms loss=0.1% reorder=1%@5ms duplicate=0.1% \
+                    buffer=1bdp outage=3s+500ms";
 const UNKNOWN: &str = "unknown";
 const RATE_MIN: u64 = 1_000;
 const RATE_MAX: u64 = 100_000_000_000;
@@ -202,6 +225,7 @@ mod tests {
         );
         let expected = Spec {
             rate_bits_per_s: Some(1_000_000_000),
+            trace: None,
             delay_ns: 50_000_000,
             jitter_ns: 2_000_000,
             loss: Loss::Random { probability: 0.001 },
@@ -225,6 +249,19 @@ mod tests {
             assert!(matches!(text.parse::<Spec>(), Err(SpecError::Value(..))), "{text}");
         }
         assert_eq!("outage=1s+1s,".repeat(1_001).parse::<Spec>(), Err(SpecError::TooManyOutages));
+    }
+
+    #[test]
+    fn a_trace_is_read_from_a_file_and_scaled_to_the_rate() {
+        let path = std::env::temp_dir().join(format!("dwcp-wan-trace-{}", std::process::id()));
+        let key = format!("trace={}", path.display());
+        std::fs::write(&path, "0 50\n1 150\n2 0\n").unwrap();
+        let (plain, scaled) = (read(&key), read(&format!("{key},rate=200mbit")));
+        std::fs::remove_file(&path).unwrap();
+        let peak = |spec: &Spec| spec.scaled_trace().unwrap().peak_bits_per_s();
+        assert_eq!((peak(&plain), plain.buffer_bytes(100_000_000)), (150_000_000, Some(1_250_000)));
+        assert_eq!((peak(&scaled), scaled.buffer_bytes(100_000_000)), (300_000_000, Some(2_500_000)));
+        assert!(matches!(key.parse::<Spec>(), Err(SpecError::Trace(..))));
     }
 
     #[test]
