@@ -28,8 +28,8 @@ fn main() -> Result<()> {
     let sender = FullNode::start(root.join("a"), "left", 0)?;
     let receiver = FullNode::start(root.join("b"), "right", 0)?;
     sched_setaffinity(Pid::from_raw(0), &core(1)?)?;
-    receiver.add_peer(&sender, "")?;
-    sender.add_peer(&receiver, &receiver.peer_address)?;
+    receiver.set_peers(&[(&sender, "")])?;
+    sender.set_peers(&[(&receiver, &receiver.peer_address)])?;
     // The first transfer opens the lanes and touches the buffers.
     transfer(&sender, &receiver, &source, &RequestLoad::Off)?;
 
