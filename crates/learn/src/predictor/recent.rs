@@ -11,6 +11,9 @@ const FAST_ALPHA: f64 = 0.25;
 const STARTUP_WIDTH: f64 = 1.5;
 /// The width that each unit of relative disagreement between the two averages adds.
 const SPREAD_WIDTH: f64 = 2.5;
+/// The width that each unit of relative noise adds. The spread alone is 0 during the first samples, because both averages
+/// then have the same weights. With this value, replayed Puffer traces have a coverage of about 0.95.
+const NOISE_WIDTH: f64 = 2.0;
 /// A longer horizon adds this width times the square root of `ln(1 + horizon / HORIZON_S)`.
 const HORIZON_WIDTH: f64 = 0.25;
 const HORIZON_S: f64 = 60.0;
@@ -23,6 +26,8 @@ pub struct RecentRate {
     fast: f64,
     /// The mean distance between the two averages.
     spread: f64,
+    /// The mean distance of a sample from the fast average before it.
+    noise: f64,
 }
 
 impl RecentRate {
@@ -33,6 +38,9 @@ impl RecentRate {
         }
         self.samples = self.samples.saturating_add(1);
         let startup = 2.0 / (f64::from(self.samples) + 1.0);
+        if self.samples > 1 {
+            self.noise += startup.max(SLOW_ALPHA) * ((rate - self.fast).abs() - self.noise);
+        }
         self.slow += startup.max(SLOW_ALPHA) * (rate - self.slow);
         self.fast += startup.max(FAST_ALPHA) * (rate - self.fast);
         self.spread += startup.max(SLOW_ALPHA) * ((self.fast - self.slow).abs() - self.spread);
@@ -54,7 +62,8 @@ impl RecentRate {
             return None;
         }
         let spread = self.spread.max((self.fast - self.slow).abs()) / self.slow;
-        let measured = SPREAD_WIDTH * spread + STARTUP_WIDTH / f64::from(self.samples);
+        let noise = self.noise / self.slow;
+        let measured = SPREAD_WIDTH * spread + NOISE_WIDTH * noise + STARTUP_WIDTH / f64::from(self.samples);
         let width = measured.hypot(HORIZON_WIDTH * (horizon_s / HORIZON_S).ln_1p().sqrt());
         let estimate = Estimate { median: self.slow, offset: f64::MIN_POSITIVE, below: width, above: width };
         Some(estimate.scaled(relative_width(confidence)).forecast())

@@ -270,6 +270,19 @@ fn a_recent_rate_forgets_slow_start_and_widens_after_a_change() {
     assert!(recent.forecast(60.0, 0.95).unwrap().contains(50.0));
 }
 
+#[test]
+fn an_erratic_recent_rate_has_a_wide_interval_from_its_first_seconds() {
+    let forecast = |rates: [f64; 6]| {
+        let mut recent = RecentRate::default();
+        rates.into_iter().for_each(|rate| recent.push(rate));
+        recent.forecast(20.0, 0.95).unwrap()
+    };
+    let erratic = forecast([40.0, 160.0, 160.0, 40.0, 40.0, 160.0]);
+    assert!(erratic.contains(40.0) && erratic.contains(160.0), "{erratic:?}");
+    let steady = forecast([100.0; 6]);
+    assert!(steady.low > 70.0 && steady.high < 140.0, "{steady:?}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
