@@ -138,6 +138,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/control.md",
     "docs/benchmarks/delta.md",
     "docs/benchmarks/ebpf.md",
+    "docs/benchmarks/learning.md",
     "docs/benchmarks/local.md",
     "docs/benchmarks/rdma.md",
     "docs/benchmarks/tunnels.md",

@@ -106,7 +106,7 @@ pub(crate) fn concurrently<I: Sync, T: Send>(
 
 /// The mean rate of every uplink.
 pub(crate) fn mbit_per_s() -> u64 {
-    setting("DWCP_BENCH_MBIT", 10).max(1)
+    setting("DWCP_BENCH_MBIT", 20).max(1)
 }
 
 /// Files are sent repeatedly, so deltas are off. eBPF is off because many nodes share the host.
