@@ -49,14 +49,23 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
     let limit = links.mean_limit(job, horizon, f64::INFINITY);
     let was_never_full =
         (links.forecast)(Some(peer), horizon).is_some_and(|estimate| estimate.is_lower_bound);
+    let slow_rate = rate.filter(|rate| job.bytes_left > rate * due_in_s);
+    let too_slow = |rate| (DeadlineState::AtRisk, format!("{need}, but is running at {}", megabits(rate)));
     let (state, reason) = match quote.feasibility {
         _ if job.bytes_left > limit * due_in_s => {
             (DeadlineState::Infeasible, format!("{need}, but the bandwidth limits allow {}", megabits(limit)))
         }
-        Feasibility::Infeasible if was_never_full && quote.bottleneck != Bottleneck::EarlierPromises => (
-            DeadlineState::Unknown,
-            format!("{need}, and the path to {peer} has not been measured at that rate yet"),
-        ),
+        Feasibility::Infeasible if was_never_full && quote.bottleneck != Bottleneck::EarlierPromises => {
+            slow_rate.map_or_else(
+                || {
+                    (
+                        DeadlineState::Unknown,
+                        format!("{need}, and the path to {peer} has not been measured at that rate yet"),
+                    )
+                },
+                too_slow,
+            )
+        }
         Feasibility::Infeasible => {
             (DeadlineState::Infeasible, format!("{need}, which is too much for {bottleneck}"))
         }
@@ -75,10 +84,7 @@ pub(super) fn judge(question: &Question, links: &Links, steering: &Steering) -> 
         Feasibility::AtRisk => {
             (DeadlineState::AtRisk, format!("{need}, which may be too much for {bottleneck}"))
         }
-        Feasibility::Promised => match rate.filter(|rate| job.bytes_left > rate * due_in_s) {
-            Some(rate) => (DeadlineState::AtRisk, format!("{need}, but is running at {}", megabits(rate))),
-            None => (DeadlineState::Feasible, String::new()),
-        },
+        Feasibility::Promised => slow_rate.map_or((DeadlineState::Feasible, String::new()), too_slow),
     };
     let earliest_s = quote.earliest_s.filter(|_| job.is_size_known && state != DeadlineState::Unknown);
     Outlook {

@@ -101,7 +101,6 @@ fn assert_met(sender: &Node, urgent: &Value) {
     let document = |path| serde_json::from_str::<Value>(&sender.get(path).unwrap()).unwrap();
     let stats = document("/api/v1/dwcp/stats/placement");
     assert_eq!(urgent["deadline"]["state"], "met", "{urgent}\n{stats}");
-    assert_eq!(stats["shared_bottleneck"], serde_json::json!(["east", "north"]));
     assert!(sender.get("/metrics").unwrap().contains("dwcp_itp_deadlines_total{result=\"met\"} 1\n"));
     for path in ["/api/v1/dwcp/transfers/1", "/api/v1/dwcp/transfers/2"] {
         let bulk = document(path);

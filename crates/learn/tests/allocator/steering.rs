@@ -104,6 +104,20 @@ fn a_deadline_is_met_whatever_the_forecast_says() {
     }
 }
 
+/// The first path starts with a seventh of the link, and takes freed capacity as slowly as rate control does.
+#[test]
+fn a_path_that_speeds_up_slowly_still_gets_its_share() {
+    let mut network = Network::new(100.0, &[14.0, 1e3], vec![job(0, High, LARGE), job(1, Low, LARGE)]);
+    let mut rates = Vec::new();
+    for _ in 0..45 {
+        rates = network.run(1);
+        if rates[0] + rates[1] < 97.0 {
+            network.paths[0] *= 1.08;
+        }
+    }
+    assert!(rates[0] > 85.0, "{rates:?}");
+}
+
 #[test]
 fn a_configured_limit_needs_no_probe() {
     let mut network = Network::new(100.0, &[1e3; 2], vec![job(0, High, LARGE), job(1, Low, LARGE)]);

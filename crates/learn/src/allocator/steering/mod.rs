@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!          a path of unknown coupling should give or get
-//!   Open ───────────────────────────────────────────────► Probing ──(4 s, verdict)──► Open or Capping
+//!   Open ───────────────────────────────────────────────► Probing ──(4 to 12 s)──► Open or Capping
 //!     │    paths with a common bottleneck should shift
 //!     └─────────────────────────────────────────────────► Capping ──(60 s, or the total falls)──► Open
 //! ```
@@ -60,6 +60,8 @@ struct Probe {
     donors: BTreeSet<String>,
     /// The paths that should get more.
     wanting: BTreeSet<String>,
+    /// The latest end, for a probe whose effect is slow to show.
+    ends_s: f64,
 }
 
 /// Caps all but one of the paths in `before` at their allocation.
@@ -73,11 +75,11 @@ struct Capping {
     has_ceilings: bool,
 }
 
-/// A period in which the total rate is too low and does not grow: its start, and the total rate at its start.
+/// A period in which the total rate is too low and the uncapped path does not grow: its start, and that path's rate.
 #[derive(Clone, Copy, Debug)]
 struct Shortfall {
     since_s: f64,
-    total: f64,
+    first_rate: f64,
 }
 
 /// The rates of some paths without caps, by peer.
@@ -121,7 +123,7 @@ impl Steering {
         let inputs = Inputs { now_s, queue, peers, rule };
         self.update_paths(&inputs);
         match std::mem::take(&mut self.phase) {
-            Phase::Probing(probe) if now_s >= self.settled_s => self.conclude(&inputs, &probe),
+            Phase::Probing(probe) if now_s >= self.settled_s => self.conclude(&inputs, probe),
             Phase::Open if now_s >= self.settled_s => self.begin(&inputs),
             phase @ (Phase::Open | Phase::Probing(_) | Phase::Capping(_)) => self.phase = phase,
         }
@@ -226,18 +228,31 @@ impl Steering {
             before: rates(&candidates),
             donors: names(&donors),
             wanting: names(&wanting),
+            ends_s: now_s + PROBE_MAX_S,
         });
     }
 
     /// Ends a probe. The paths share a bottleneck if the others gained most of what the donors lost.
-    fn conclude(&mut self, inputs: &Inputs, probe: &Probe) {
+    fn conclude(&mut self, inputs: &Inputs, probe: Probe) {
         let now_s = inputs.now_s;
         let gains: Rates =
             probe.before.iter().map(|(peer, rate)| (peer.clone(), self.rate(peer, now_s) - rate)).collect();
         let lost = -probe.donors.iter().map(|peer| gains[peer]).sum::<f64>();
         let gained = gains.values().sum::<f64>() + lost;
         let intended = PROBE_CUT * probe.donors.iter().map(|peer| probe.before[peer]).sum::<f64>();
-        let is_conserved = lost > intended / 3.0 && gained > lost / 2.0;
+        let growth = probe.wanting.iter().map(|peer| gains[peer]).sum::<f64>()
+            / probe.wanting.iter().map(|peer| probe.before[peer]).sum::<f64>();
+        let (has_slowed, is_over) = (lost > intended / 3.0, now_s >= probe.ends_s);
+        let is_conserved = has_slowed && (gained > lost / 2.0 || is_over && growth > GROWTH_CONCLUSIVE);
+        // Queued data delays a cap, and rate control fills freed capacity by only a few per cent a second.
+        if !is_conserved && !is_over && (!has_slowed || growth > GROWTH_PROMISING) {
+            self.phase = Phase::Probing(probe);
+            return;
+        }
+        if !has_slowed {
+            self.settled_s = now_s + SETTLE_S;
+            return;
+        }
         let were_donors_shared =
             probe.donors.iter().all(|peer| self.paths.get(peer).is_some_and(PathState::is_shared));
         for (peer, gain) in &gains {
@@ -284,7 +299,9 @@ impl Steering {
             return;
         }
         capping.taken_max = capping.taken_max.max(taken);
-        if now_s >= self.settled_s && capping.is_wasteful(now_s, total) {
+        if now_s >= self.settled_s
+            && capping.is_wasteful(now_s, total, first.map_or(0.0, |path| states[path].rate(now_s)))
+        {
             if capping.has_ceilings {
                 self.update(capping.before.keys(), PathState::forget_conclusions);
                 self.settled_s = now_s + SETTLE_S * 2_f64.powi(self.failures);
@@ -314,11 +331,11 @@ impl Capping {
     }
 
     /// Whether the total rate has been well below the uncapped total for a while, and is not recovering.
-    fn is_wasteful(&mut self, now_s: f64, total: f64) -> bool {
+    fn is_wasteful(&mut self, now_s: f64, total: f64, first_rate: f64) -> bool {
         let reference: f64 = self.before.values().sum();
-        let unchanged = self.shortfall.filter(|shortfall| total < shortfall.total + NOISE * reference);
+        let unchanged = self.shortfall.filter(|shortfall| first_rate <= (1.0 + NOISE) * shortfall.first_rate);
         self.shortfall = (reference - total > WASTE_MAX * self.taken_max)
-            .then(|| unchanged.unwrap_or(Shortfall { since_s: now_s, total }));
+            .then(|| unchanged.unwrap_or(Shortfall { since_s: now_s, first_rate }));
         self.shortfall.is_some_and(|shortfall| now_s - shortfall.since_s >= SHORTFALL_S)
     }
 }
@@ -327,6 +344,10 @@ impl Capping {
 const SETTLE_S: f64 = 3.9;
 /// The time for which a new path is measured after it has become active.
 const BASELINE_S: f64 = 0.9;
+const PROBE_MAX_S: f64 = 12.0;
+/// A probe goes on if the paths that should gain have grown by the first share, and succeeds at its end with the second.
+const GROWTH_PROMISING: f64 = 0.1;
+const GROWTH_CONCLUSIVE: f64 = 0.5;
 const STARTUP_MAX_S: f64 = 10.0;
 /// Caps are lifted after this time, so that the rates without them are measured again.
 const CAPPING_MAX_S: f64 = 60.0;
