@@ -118,6 +118,16 @@ fn a_path_that_speeds_up_slowly_still_gets_its_share() {
     assert!(rates[0] > 85.0, "{rates:?}");
 }
 
+/// The first path cannot grow during the first probe, as if it were still recovering from its start-up.
+#[test]
+fn a_wrong_first_verdict_is_soon_corrected() {
+    let mut network = Network::new(100.0, &[50.0, 1e3], vec![job(0, High, LARGE), job(1, Low, LARGE)]);
+    network.run(10);
+    network.paths[0] = 1e3;
+    network.run(14);
+    assert!(network.run(1)[0] > 80.0);
+}
+
 #[test]
 fn a_configured_limit_needs_no_probe() {
     let mut network = Network::new(100.0, &[1e3; 2], vec![job(0, High, LARGE), job(1, Low, LARGE)]);

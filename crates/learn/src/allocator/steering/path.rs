@@ -107,11 +107,15 @@ impl PathState {
         (self.coupling, self.separate_verdicts) = (Coupling::Shared { until_s: now_s + SHARED_S }, 0);
     }
 
-    /// Each verdict holds twice as long as the one before, so that probes become less frequent.
+    /// The first verdict holds only briefly, because rates are erratic just after paths have started. Later verdicts hold
+    /// twice as long each time, so that probes become less frequent.
     pub(super) fn set_separate(&mut self, now_s: f64, others: &BTreeSet<String>) {
-        let until_s = now_s + SEPARATE_S * 2_f64.powi(self.separate_verdicts);
-        self.coupling = Coupling::Separate { until_s, others: others.clone() };
-        self.separate_verdicts = (self.separate_verdicts + 1).min(SEPARATE_DOUBLINGS_MAX);
+        let holds_s = match self.separate_verdicts {
+            0 => UNCONFIRMED_S,
+            verdicts => SEPARATE_S * 2_f64.powi((verdicts - 1).min(SEPARATE_DOUBLINGS_MAX)),
+        };
+        self.coupling = Coupling::Separate { until_s: now_s + holds_s, others: others.clone() };
+        self.separate_verdicts = self.separate_verdicts.saturating_add(1);
     }
 
     pub(super) fn forget_conclusions(&mut self) {
@@ -123,5 +127,6 @@ const RATE_WINDOW_S: f64 = 2.2;
 const ACTIVE_WINDOW_S: f64 = 3.5;
 const CEILING_S: f64 = 60.0;
 const SHARED_S: f64 = 600.0;
+const UNCONFIRMED_S: f64 = 4.0;
 const SEPARATE_S: f64 = 30.0;
 const SEPARATE_DOUBLINGS_MAX: i32 = 5;
