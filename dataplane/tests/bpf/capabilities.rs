@@ -38,7 +38,7 @@ fn three_capabilities_are_enough_and_needed() {
             .args([format!("--inh-caps={capabilities}"), format!("--ambient-caps={capabilities}")])
             .arg(format!("--bounding-set={capabilities}"))
             .arg(&program)
-            .args(["--exact", "capabilities::as_somebody_else", "--nocapture"])
+            .args(["--exact", "capabilities::as_unprivileged_user", "--nocapture"])
             .env(EXPECTED, expected)
             .env(OBJECT, &copy)
             .output()
