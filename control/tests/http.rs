@@ -339,7 +339,9 @@ fn responses_and_metrics_report_the_dataplane() {
     assert_eq!(status["state_directory"], site.path("state").to_str().unwrap());
     assert_eq!(status["cores"].as_array().unwrap().len(), 2);
     assert_eq!(control.get("/api/v1/dwcp/stats").json()["cores"][0]["counters"]["lanes"], 5);
-    for (component, status) in [("transport", 200), ("compression", 200), ("sync", 404), ("placement", 200), ("rollout", 404)] {
+    for (component, status) in
+        [("transport", 200), ("compression", 200), ("sync", 404), ("placement", 200), ("rollout", 404)]
+    {
         assert_eq!(control.get(&format!("/api/v1/dwcp/stats/{component}?detailed=true")).status, status);
     }
     assert_eq!(control.get("/api/v1/dwcp/peers").json()["peers"][0]["name"], "paris");

@@ -166,7 +166,9 @@ impl Session {
         });
         if let Some(suites) = suites {
             self.step("tests", || {
-                Runner::from_environment()?.run(Queues::new(suites), &mut std::io::stdout())
+                let runner = Runner::from_environment()?;
+                let runner = if scope == Scope::Full { runner } else { runner.with_fewer_seeds() };
+                runner.run(Queues::new(suites), &mut std::io::stdout())
             });
         }
         if scope == Scope::Full {

@@ -26,12 +26,21 @@ use crate::{
     shell,
 };
 
+const FEWER_SEEDS: &[(&str, &str)] = &[
+    ("DWCP_SIM_SEEDS", "200"),
+    ("DWCP_TUNNEL_SEEDS", "200"),
+    ("DWCP_CONSENSUS_SEEDS", "50"),
+    ("DWCP_CRDT_SEEDS", "200"),
+];
+
 /// How suites are run.
 pub(super) struct Runner {
     /// The number of waiting suites that run concurrently.
     concurrency: usize,
     silence_max: Duration,
     log_directory: PathBuf,
+    /// Environment variables for every suite.
+    variables: &'static [(&'static str, &'static str)],
 }
 
 impl Runner {
@@ -45,7 +54,15 @@ impl Runner {
                 .with_context(|| format!("DWCP_TEST_JOBS is '{text}'; set it to a positive number"))?,
             Err(_) => CONCURRENCY_DEFAULT,
         };
-        Ok(Self { concurrency, silence_max: SILENCE_MAX, log_directory: shell::target().join("test-logs") })
+        let log_directory = shell::target().join("test-logs");
+        Ok(Self { concurrency, silence_max: SILENCE_MAX, log_directory, variables: &[] })
+    }
+
+    /// Makes the simulators run a fifth of their seeds, unless the user has set a number of seeds.
+    pub(super) fn with_fewer_seeds(self) -> Self {
+        let is_seed_count = |name: &str| name.starts_with("DWCP_") && name.ends_with("SEEDS");
+        let is_set = std::env::vars_os().any(|(name, _)| is_seed_count(&name.to_string_lossy()));
+        Self { variables: if is_set { &[] } else { FEWER_SEEDS }, ..self }
     }
 
     /// Runs every suite, writes the relevant parts of their output to `output`, and adds up the results.
@@ -58,7 +75,7 @@ impl Runner {
         let mut running: Vec<Process> = Vec::new();
         loop {
             while let Some((suite, class)) = self.next(&mut queues, &running) {
-                running.push(Process::start(&suite, class, &self.log_directory)?);
+                running.push(Process::start(&suite, class, self)?);
             }
             if running.is_empty() {
                 return Ok(total);
@@ -123,13 +140,13 @@ struct Process {
 }
 
 impl Process {
-    fn start(suite: &Suite, class: Class, log_directory: &Path) -> Result<Self> {
+    fn start(suite: &Suite, class: Class, runner: &Runner) -> Result<Self> {
         let stem = suite.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
-        let [stdout, stderr] = ["out", "err"].map(|end| log_directory.join(format!("{stem}.{end}")));
+        let [stdout, stderr] = ["out", "err"].map(|end| runner.log_directory.join(format!("{stem}.{end}")));
         let create = |path: &Path| File::create(path).with_context(|| path.display().to_string());
         let priority = if class == Class::Simulation { Priority::Idle } else { Priority::Normal };
         let mut command = priority.command(&suite.program);
-        command.args(&suite.arguments).current_dir(&suite.directory);
+        command.args(&suite.arguments).current_dir(&suite.directory).envs(runner.variables.iter().copied());
         command.stdin(Stdio::null()).stdout(create(&stdout)?).stderr(create(&stderr)?);
         let child = command.spawn().with_context(|| format!("{} does not start", suite.name))?;
         Ok(Self {
@@ -227,7 +244,7 @@ mod tests {
     fn runner(test: &str) -> Runner {
         let log_directory = shell::target().join(format!("tmp/runner-{test}"));
         drop(fs::remove_dir_all(&log_directory));
-        Runner { concurrency: 2, silence_max: Duration::from_secs(60), log_directory }
+        Runner { concurrency: 2, silence_max: Duration::from_secs(60), log_directory, variables: &[] }
     }
 
     fn script(runner: &Runner, name: &str, text: &str) -> Suite {

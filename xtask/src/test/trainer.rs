@@ -1,5 +1,5 @@
 //! Lints and tests `dwcp-train`. It depends on burn, which takes minutes to compile, so only `--full` includes it. Both
-//! steps use the optimised `train` profile, because the tests train models.
+//! steps use the dev profile: optimising burn takes far longer than the tiny trainings in the tests do.
 use anyhow::Result;
 
 use super::{checked, tally::Tally, watchdog::tallied};
@@ -14,4 +14,4 @@ pub(super) fn tests() -> Result<Tally> {
     tallied(shell::cargo(["test", "--no-fail-fast"]).args(SELECTION).args(["--", "--show-output"]))
 }
 
-const SELECTION: [&str; 4] = ["--package", TRAINER, "--profile", "train"];
+const SELECTION: [&str; 2] = ["--package", TRAINER];

@@ -75,21 +75,21 @@ fn replay() {
 #[test]
 fn all_data_arrives_despite_lane_failures() {
     let mut died = 0;
-    for seed in 1..=SEEDS {
+    for seed in 1..=seeds() {
         let ended = run(seed, with_lane_failures(seed));
         assert_eq!(ended.broken, 0, "seed {seed}: lanes died, connections must not");
         died += ended.lanes_failed;
     }
-    assert!(died > SEEDS, "{died}: the lanes have to die for this to mean anything");
+    assert!(died > seeds(), "{died}: the lanes have to die for this to mean anything");
 }
 
 #[test]
 fn resets_reach_the_other_end_and_touch_no_other_connection() {
     let mut broken = 0;
-    for seed in 1..=SEEDS {
+    for seed in 1..=seeds() {
         broken += run(seed, with_resets(seed)).broken;
     }
-    assert!(broken > SEEDS / 2, "{broken}");
+    assert!(broken > seeds() / 2, "{broken}");
 }
 
 #[test]
@@ -101,4 +101,6 @@ fn windows_grow_if_the_reader_keeps_up() {
     assert!(ended.held_max > 256 * 1024, "{}: the window never grew", ended.held_max);
 }
 
-const SEEDS: u64 = 1_000;
+fn seeds() -> u64 {
+    std::env::var("DWCP_TUNNEL_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1000)
+}
