@@ -17,7 +17,8 @@ use crate::app::App;
 
 /// Returns the codec and level that this node would choose for some data at a given link rate. It changes nothing.
 #[utoipa::path(post, path = paths::COMPRESSION_SELECT, tag = "node", request_body = CodecRequest,
-    responses((status = 200, body = CodecSelection), (status = 400, body = Problem), (status = 403, body = Problem), (status = 413, body = Problem)))]
+    responses((status = 200, body = CodecSelection), (status = 400, body = Problem), (status = 403, body = Problem),
+        (status = 413, body = Problem), (status = 415, body = Problem)))]
 pub(super) async fn select_codec(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
