@@ -32,7 +32,7 @@ use crate::io::{Corrupt, Key, Output};
 use crate::pbft::Pbft;
 use crate::pbft::messages::{Block, Message as PbftMessage, Propose};
 use crate::replica::Protocol;
-use crate::sampling::{self, Sampling};
+use crate::sampling::Sampling;
 use crate::types::{Digest, ReplicaId, Time};
 use crate::wire::Wire;
 use messages::{Announce, Message, OwnMessage, PieceId, PieceRecord, Report, Resume};
@@ -233,7 +233,7 @@ impl ProBft {
 /// The VRF input for a vote.
 #[cfg(feature = "mutations")]
 pub(crate) fn random_input(core: &Core, kind: crate::core::Kind, view: u64, piece_id: PieceId) -> Digest {
-    sampling::input(&core.statement(kind, [view, piece_id.number()], &Digest::default()))
+    crate::sampling::input(&core.statement(kind, [view, piece_id.number()], &Digest::default()))
 }
 
 /// Verifies a probable result: it must carry a quorum of valid votes whose samples include `owner`. Needs only keys and
