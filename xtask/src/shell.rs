@@ -4,6 +4,7 @@ use std::{
     io::IsTerminal as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -52,8 +53,20 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
             command.env_remove(&name);
         }
     }
+    if IS_BATCH_BUILD.load(Ordering::Relaxed) {
+        command.envs(BATCH_BUILD.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    }
     command
 }
+
+/// Makes all later commands build without debug information and incremental caches, unless the user has set those
+/// variables. Both cost time in a build of the whole workspace, and pay off only while one crate is being edited.
+pub(crate) fn use_batch_builds() {
+    IS_BATCH_BUILD.store(true, Ordering::Relaxed);
+}
+
+static IS_BATCH_BUILD: AtomicBool = AtomicBool::new(false);
+const BATCH_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
 
 /// Cargo of the workspace's own toolchain.
 pub(crate) fn cargo<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Command {

@@ -62,6 +62,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             name => filter = Some(name),
         }
     }
+    if filter.is_none() {
+        shell::use_batch_builds();
+    }
     let mut session = Session::default();
     match filter {
         Some(filter) => session.step("tests", || filtered_tests(filter)),
@@ -85,6 +88,7 @@ pub(crate) fn run_ci(arguments: &[String]) -> Result<Outcome> {
         eprintln!("xtask ci: unknown argument '{argument}'; it takes none");
         return Ok(Outcome::Usage);
     }
+    shell::use_batch_builds();
     let mut session = Session::default();
     session.everything(Scope::Full);
     setup::prepare(&[Group::Ci]);
