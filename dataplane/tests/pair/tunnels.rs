@@ -449,7 +449,7 @@ fn a_ping_is_answered_though_no_further_lane_can_be_had() {
 fn busy_listen_address_is_reported_and_retried() {
     let target = echo();
     let mut fixture = Fixture::new(CLEAR, &target, true);
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = TcpListener::bind(address()).unwrap();
     fixture.entrance = taken.local_addr().unwrap().to_string();
     fixture.near.tunnels = vec![(fixture.entrance.clone(), target)];
     let dial = fixture.relay.address.clone();
