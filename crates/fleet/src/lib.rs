@@ -1,0 +1,1 @@
+//! Decisions for the whole cluster: orders, forwarding plans, deadlines, placement and rollout. Sans-io.

@@ -1,0 +1,1 @@
+//! Simulates a fleet in virtual time, with the real planner and piece picker. Not shipped.
