@@ -5,6 +5,7 @@
 mod classes;
 mod deadlines;
 mod dual_stack;
+mod fleet;
 mod incoming;
 mod members;
 mod node;

@@ -270,7 +270,7 @@ fn write_configuration(
 }
 
 /// The `dwcp` binary in the target directory.
-fn dwcp() -> Command {
+pub(crate) fn dwcp() -> Command {
     let test = std::env::current_exe().unwrap();
     let program = test.ancestors().nth(2).unwrap().join("dwcp");
     assert!(program.exists(), "{} is missing: run `cargo build` first", program.display());

@@ -1,0 +1,7 @@
+//! Tests of a fleet: several real nodes on loopback that form a cluster. They do not need root.
+//!
+//! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
+mod data;
+mod harness;
+mod member;
+mod setup;
