@@ -133,6 +133,13 @@ sync: # status gossip between cluster members, if enabled (dwcp cluster state)
   convergence_timeout: 30s # how long a member may be stale before health reports it
   conflict_resolution: lww # last writer wins
 
+fleet: # orders and placement; these keys cannot be set for the whole cluster
+  uplink: "" # capacity that orders may plan with, such as 1Gbps or 08:00,100Mbps 18:00,1Gbps; empty: as measured
+  downlink: ""
+  expect: "" # public owner key of a cluster that may admit this node remotely
+  forward: true # pass received pieces on to an order's other receivers
+  repair_after: 30m # time after which the copies on an unreachable member are replaced
+
 dataplane:
   workers: auto # or a number
   cores: auto # or [2, 3]
@@ -174,5 +181,8 @@ guard:
 #  - name: incoming
 #    path: /srv/incoming
 #    access: write # read, write, read-write
-#    peers: [paris] # or all
+#    peers: [paris] # or all, which means the configured peers
+#    members: tier=core # cluster members with the same access: all, names, or key=value terms
+#    within: region=eu # orders deliver this data only to these members
+#    pool: 0 # a size such as 2TB makes this export a pool for data sets
 #    privileged: false # true: peers may also set owners, set-user-ID bits, devices, file capabilities and trusted.*

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueHint};
-use dwcp_config::Identity;
+use dwcp_config::{ByteSize, Identity, MemberSelector};
 
 use crate::units::parse_duration;
 
@@ -37,7 +37,7 @@ pub(crate) struct NewPeer {
 /// Subcommands of `exports`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Exports {
-    /// Export a directory to peers, persistently
+    /// Export a directory to peers or cluster members, persistently
     Add(NewExport),
     /// Remove an export; transfers that use it are stopped
     Remove {
@@ -57,9 +57,22 @@ pub(crate) struct NewExport {
     /// Whether peers may fetch (read), send (write), or both
     #[arg(long, default_value = "read", value_parser = PossibleValuesParser::new(["read", "write", "read-write"]))]
     pub(crate) access: String,
-    /// Allow only this peer; repeatable [default: every peer]
+    /// Allow this configured peer, or `all`; repeatable [default: all, but none with --members or --pool]
     #[arg(long = "peer", value_name = "NAME")]
     pub(crate) peers: Vec<String>,
+    /// Allow these cluster members: all, names, or terms such as tier=core,region=eu [default: none]
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) members: Option<MemberSelector>,
+    /// Let orders deliver this data only to these members
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) within: Option<MemberSelector>,
+    /// Use the directory as a pool of this size, such as 2TB, in which --members may store data sets
+    #[arg(long, value_name = "SIZE", value_parser = parse_pool, conflicts_with_all = ["access", "peers", "within"])]
+    pub(crate) pool: Option<ByteSize>,
+}
+
+fn parse_pool(text: &str) -> Result<ByteSize, String> {
+    Some(dwcp_config::parse_size(text)?).filter(|size| size.0 > 0).ok_or_else(|| "must not be 0".into())
 }
 
 /// Arguments of `ping`.

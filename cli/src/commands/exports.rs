@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::table::{Align, Table};
+use crate::units;
 use crate::view::{self, DataplaneView};
 
 pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<Code, CliError> {
@@ -23,13 +24,26 @@ pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<C
 }
 
 async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
-    let NewExport { name, path, access, peers } = export;
-    // An absent list allows every peer.
+    let NewExport { name, path, access, peers, members, within, pool } = export;
+    // The node applies its default to an absent list.
     let peers = Some(peers).filter(|peers| !peers.is_empty());
-    let entry = json!({"path": path, "access": access, "peers": peers});
+    let mut entry = json!({"path": path, "access": access, "peers": peers});
+    for (key, selector) in [("members", members), ("within", within)] {
+        if let Some(selector) = selector {
+            entry[key] = selector.to_string().into();
+        }
+    }
+    if let Some(size) = pool {
+        // The doctor and the listing then show that the node writes there.
+        (entry["pool"], entry["access"]) = (size.0.into(), "read-write".into());
+    }
     let code = config::set_entry(context, paths::EXPORT_PATTERN, name, Some(entry)).await?;
     if let Some(why) = DataplaneView::open(context).compare_directory(Path::new(path)) {
         context.note(&format!("dwcp: warning: {why}\n      {}", view::FIX));
+    }
+    if pool.is_some() && members.is_none() {
+        context
+            .note("only this node may store data sets in the pool; add `--members SELECTOR` to allow others");
     }
     context.note("run `dwcp doctor` to check that the node can access the directory");
     Ok(code)
@@ -46,16 +60,46 @@ async fn list(context: &Context) -> Result<Code, CliError> {
         context.note("no exports: give peers access to a directory with `dwcp exports add`");
         return Ok(Code::Ok);
     };
-    let mut table = Table::new(&[
-        ("EXPORT", Align::Left),
-        ("ACCESS", Align::Left),
-        ("PEERS", Align::Left),
-        ("PATH", Align::Left),
-    ]);
-    let text = |value: &Value| plain(value.as_str().unwrap_or_default());
-    for export in exports {
-        table.row(["name", "access", "peers", "path"].map(|key| text(&export[key])));
-    }
-    output::result(&table.render())?;
+    output::result(&render(exports))?;
     Ok(Code::Ok)
+}
+
+/// The columns for a fleet appear only if an export uses them.
+fn render(exports: &[Value]) -> String {
+    let cell = |export: &Value, key: &str| match &export[key] {
+        Value::String(text) if !text.is_empty() => Some(plain(text)),
+        Value::Number(size) => size.as_u64().filter(|&size| size > 0).map(units::bytes),
+        _ => None,
+    };
+    let columns = [
+        ("EXPORT", "name"),
+        ("ACCESS", "access"),
+        ("PEERS", "peers"),
+        ("MEMBERS", "members"),
+        ("WITHIN", "within"),
+        ("POOL", "pool"),
+        ("PATH", "path"),
+    ];
+    let is_used = |key: &str| key == "peers" || exports.iter().any(|export| cell(export, key).is_some());
+    let columns: Vec<_> = columns.into_iter().filter(|(_, key)| is_used(key)).collect();
+    let mut table = Table::new(&columns.iter().map(|(title, _)| (*title, Align::Left)).collect::<Vec<_>>());
+    for export in exports {
+        table.row(columns.iter().map(|(_, key)| cell(export, key).unwrap_or_else(|| "-".into())));
+    }
+    table.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_members_and_pools_if_they_are_used() {
+        let export = |name: &str, members: &str, pool: u64| json!({"name": name, "path": "/srv", "access": "read", "peers": "", "members": members, "within": "", "pool": pool});
+        let text = render(&[export("a", "tier=core", 0), export("b", "", 1 << 30)]);
+        let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
+        assert_eq!(rows[0], ["EXPORT", "ACCESS", "PEERS", "MEMBERS", "POOL", "PATH"]);
+        assert_eq!(rows[1], ["a", "read", "-", "tier=core", "-", "/srv"]);
+        assert!(rows[2].contains(&"GiB"), "{text}");
+    }
 }

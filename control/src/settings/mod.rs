@@ -134,7 +134,10 @@ fn load_layers(
     let path = sources.file.as_deref();
     let environment = std::env::vars_os().filter_map(|(name, value)| utf8(name, &value));
     let name = sources.overrides.as_deref().map_or_else(String::new, |path| path.display().to_string());
-    let layers = [Layer { values: overrides, name: &name }, Layer { values: common, name: COMMON }];
+    // An earlier version may have cached keys that it did not know to be local.
+    let local = common.iter().map(|(key, _)| key).filter(|key| dwcp_config::is_local_key(key));
+    let shared = common.with(&local.map(|key| (key.to_owned(), None)).collect());
+    let layers = [Layer { values: overrides, name: &name }, Layer { values: &shared, name: COMMON }];
     let loaded = dwcp_config::load_with(path, &layers, environment)?;
     let mut hasher = blake3::Hasher::new();
     for file in &loaded.files {
@@ -274,7 +277,7 @@ pub(crate) fn save_cluster_settings(sources: &Sources, common: &Overrides) -> st
 }
 
 /// Validates a cluster-wide setting. Only keys that apply without a restart qualify; listen addresses, file paths,
-/// peers and exports are per node.
+/// peers, exports and `fleet.*` are per node.
 ///
 /// # Errors
 /// All validation errors.
@@ -285,7 +288,7 @@ pub(crate) fn validate_cluster_settings(
     value: Option<&str>,
 ) -> Result<(), Diagnostics> {
     let known = dwcp_config::KEYS.iter().find(|key| key.name == canonical(name));
-    if known.is_some_and(|key| key.applies != Applies::Reload) || dwcp_config::entry_of(name).is_some() {
+    if known.is_some_and(|key| key.applies != Applies::Reload) || dwcp_config::is_local_key(name) {
         let message = "is a per-node setting: set it on each node".into();
         let finding = Diagnostic { file: COMMON.into(), at: None, key: name.into(), message };
         return Err(Diagnostics(vec![finding]));

@@ -61,6 +61,21 @@ fn list_entries_persist_and_are_unset_as_a_whole() {
 }
 
 #[test]
+fn cluster_settings_do_not_reach_local_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let sources = sources(&directory);
+    let current = load(&sources).unwrap();
+    let refused = validate_cluster_settings(&sources, &current, "fleet.forward", Some("false")).unwrap_err();
+    assert!(refused.to_string().contains("per-node setting"), "{refused}");
+
+    let cached = "fleet.forward: 'false'\nexports.all: '{path: /, members: all}'\nmode: internet\n";
+    std::fs::write(sources.common.as_ref().unwrap(), cached).unwrap();
+    let config = load(&sources).unwrap().config;
+    assert!(config.fleet.forward && config.exports.is_empty());
+    assert_eq!(config.mode, dwcp_config::Mode::Internet);
+}
+
+#[test]
 fn last_good_configuration_replaces_invalid_files() {
     let directory = tempfile::tempdir().unwrap();
     let sources = sources(&directory);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use dwcp_config::{Overrides, entry_of};
+use dwcp_config::{Overrides, is_local_key};
 
 /// The key prefix of cluster-wide settings (`dwcp config set --cluster`).
 pub const SETTINGS: &str = "config/";
@@ -60,9 +60,9 @@ impl Values {
         from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value)))
     }
 
-    /// The cluster-wide settings. Peers and exports are excluded, because each node controls access to itself.
+    /// The cluster-wide settings. Local keys are excluded, because each node controls access to itself.
     pub(crate) fn settings(&self) -> Overrides {
-        let common = self.below(SETTINGS).filter(|(key, _)| entry_of(key).is_none());
+        let common = self.below(SETTINGS).filter(|(key, _)| !is_local_key(key));
         let text = |value: &Value| String::from_utf8_lossy(&value.bytes).into_owned();
         Overrides::default().with(&common.map(|(key, value)| (key.to_owned(), Some(text(value)))).collect())
     }
@@ -144,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn cluster_settings_exclude_peers_and_exports() {
+    fn cluster_settings_exclude_local_keys() {
         let mut values = Values::default();
-        for key in ["config/exports.all", "config/mode", "config/peers.rome", "mode"] {
+        for key in ["config/exports.all", "config/fleet.expect", "config/mode", "config/peers.rome", "mode"] {
             values.put(key.into(), value(0));
         }
         assert_eq!(values.settings().iter().collect::<Vec<_>>(), [("mode", "")]);

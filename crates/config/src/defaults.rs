@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuite, Mechanism, SubjectRole, TlsVersion};
+use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
 use crate::list::List;
 use crate::model::{
@@ -93,6 +94,7 @@ impl Default for Config {
                 convergence_timeout: Duration::from_secs(30),
                 conflict_resolution: ConflictResolution::Lww,
             },
+            fleet: Fleet::default(),
             dataplane: Dataplane {
                 workers: Workers::Auto,
                 cores: Cores::Auto,
@@ -158,7 +160,16 @@ impl Default for Transport {
 impl Default for Export {
     fn default() -> Self {
         let (name, path, access) = (String::new(), PathBuf::new(), Access::Read);
-        Self { name, path, access, peers: ExportPeers::All, privileged: false }
+        Self {
+            name,
+            path,
+            access,
+            peers: ExportPeers::All,
+            privileged: false,
+            members: None,
+            within: None,
+            pool: None,
+        }
     }
 }
 

@@ -8,6 +8,13 @@ pub fn entry_of(key: &str) -> Option<(&str, &str)> {
     key.split_once('.').filter(|(list, name)| LISTS.contains(list) && !name.is_empty())
 }
 
+/// Whether only the node itself may set this key. Peers, exports and `fleet.*` decide who can reach the node's data, so
+/// cluster-wide settings never apply to them.
+#[must_use]
+pub fn is_local_key(key: &str) -> bool {
+    entry_of(key).is_some() || key.starts_with("fleet.")
+}
+
 /// The message for an unknown key. Suggests a similar key in the same section, otherwise a key with the same last
 /// component, otherwise a similar full name.
 pub(crate) fn unknown(prefix: &str, word: &str) -> String {

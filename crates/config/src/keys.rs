@@ -180,6 +180,11 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "sync.max_staleness" => sync.max_staleness, Within(300, 600_000), Reload, "Age at which a member's status is considered stale. Must be at least three times `sync.sync_interval`, to allow for one lost and one relayed message.";
     "sync.convergence_timeout" => sync.convergence_timeout, Within(1000, 3_600_000), Reload, "How long a reachable member, or all members, may be stale before this node's health reports it.";
     "sync.conflict_resolution" => sync.conflict_resolution, Any, Reload, "How concurrent writes are resolved. `lww`: the last writer wins.";
+    "fleet.uplink" => fleet.uplink, Any, Reload, "Capacity of this site's uplink that orders may plan with, in the format of `transport.bandwidth_limit`. It caps the measured capacity. Empty: only measurements are used. Like all `fleet` keys, it cannot be set for the whole cluster.";
+    "fleet.downlink" => fleet.downlink, Any, Reload, "Like `fleet.uplink`, for the downlink.";
+    "fleet.expect" => fleet.expect, Any, Reload, "Public owner key of the cluster that may admit this node with `dwcp cluster join --address`, run on one of its members. Empty: this node joins only if the command is run here.";
+    "fleet.forward" => fleet.forward, Any, Reload, "Pass the verified pieces of an order on to its other receivers. If false, this node only receives them.";
+    "fleet.repair_after" => fleet.repair_after, Within(1000, 2_592_000_000), Reload, "If a member that holds a copy of a data set is unreachable for this long, this node helps to replace the copy.";
     "dataplane.workers" => dataplane.workers, Any, DataplaneRestart, "Number of worker threads.";
     "dataplane.cores" => dataplane.cores, Any, DataplaneRestart, "CPU cores that the workers are pinned to, one per worker.";
     "dataplane.backend" => dataplane.backend, Any, DataplaneRestart, "I/O interface of the workers. `auto`: io_uring, or epoll if io_uring is not permitted.";
@@ -226,8 +231,11 @@ pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
     "name" => name, Any, Reload, "Unique name, first part of a path at this node.";
     "path" => path, Any, Reload, "Absolute path of the directory. If it is inside another export that peers may write to, no component of it may be a symlink.";
     "access" => access, Any, Reload, "Whether peers may fetch (`read`), send (`write`) or both. A write-only peer can send deltas only against files that it sent itself, and is offered no other baselines. It may replace existing files. With `--delete` it may remove other peers' files from the directories that it sends; it learns how many entries were removed, but not their names. `--skip-unchanged` and `--checksum` have no effect for it, and `--dry-run` reveals nothing about existing files.";
-    "peers" => peers, Any, Reload, "Peers allowed to access this export.";
+    "peers" => peers, Any, Reload, "Configured peers allowed to access this export. `all` does not include cluster members. If `members` or `pool` is set, the default is none.";
     "privileged" => privileged, Any, Reload, "Whether peers may also set owners, set-user-ID bits, device nodes and file capabilities here, and read and set `trusted.*` attributes.";
+    "members" => members, Any, Reload, "Cluster members that have the same access as `peers`, also as authors of orders: `all`, names, or terms such as `tier=core,region=eu` that must all hold. Empty: none. For a pool, the other members that may store data sets in it.";
+    "within" => within, Any, Reload, "Orders deliver this export's data only to these members. Other members cannot `fetch` from it, nor `send` to it if it is `read-write`. Empty: no restriction.";
+    "pool" => pool, Any, Reload, "Makes the export a pool, which holds copies of data sets up to this total size. A pool is closed to `send`, `fetch` and ordinary orders, and must not overlap another export. A node has at most one pool.";
 };
 
 /// The top-level lists, which are not in [`KEYS`].

@@ -8,6 +8,7 @@ mod deadline;
 mod defaults;
 mod diagnostic;
 mod discover;
+mod fleet;
 mod ignored_keys;
 mod key_names;
 mod keys;
@@ -15,6 +16,7 @@ mod learning;
 mod list;
 mod loaded;
 mod loader;
+mod member_selector;
 mod migrate;
 mod model;
 mod overrides;
@@ -43,12 +45,14 @@ pub use discover::{
     FILE_BYTES_MAX, Layer, is_unreadable, load, load_with, locate, parse, parse_known, parse_with_warnings,
     read_overrides,
 };
+pub use fleet::{Fleet, OwnerKey};
 pub use ignored_keys::instead;
-pub use key_names::entry_of;
+pub use key_names::{entry_of, is_local_key};
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
 pub use list::List;
 pub use loaded::{Loaded, Origin};
+pub use member_selector::{MemberSelector, is_selector_word};
 pub use migrate::{LAST_GOOD_NAME, Migrated, migrate, text};
 pub use model::{
     Access, Algorithm, Api, Backend, CircuitBreaker, Class, Classes, Compression, Config, ConflictResolution,

@@ -215,7 +215,14 @@ impl Loader {
         self.locations.insert(name.to_owned(), (self.file.clone(), Some(entry.at)));
         match name {
             "peers" => self.config.peers = self.items(name, items, PEER_KEYS, &["name", "identity"]),
-            _ => self.config.exports = self.items(name, items, EXPORT_KEYS, &["name", "path"]),
+            _ => {
+                self.config.exports = self.items(name, items, EXPORT_KEYS, &["name", "path"]);
+                for (number, export) in self.config.exports.iter_mut().enumerate() {
+                    if !self.locations.contains_key(&format!("exports[{number}].peers")) {
+                        export.apply_default_peers();
+                    }
+                }
+            }
         }
     }
 

@@ -171,7 +171,10 @@ mod tests {
              peers: [{{name: paris, address: 'p:1', identity: '{identity}', bandwidth_limit: 8Mbps, \
              stay_connected: true}}]\n\
              exports: [{{name: in, path: /srv/in, access: read-write, peers: [paris]}}, {{name: out, path: /srv/out}}, \
-             {{name: closed, path: /srv/closed, peers: []}}]\n"
+             {{name: closed, path: /srv/closed, peers: []}}, {{name: pool, path: /p, pool: 1TiB, members: all}}, \
+             {{name: eu, path: /eu, peers: all, members: [a, b], within: region=eu}}]\n\
+             fleet: {{uplink: 1Gbps, expect: 'ed25519:{}'}}\n",
+            "cd".repeat(32)
         );
         for text in ["", &more] {
             let config = crate::parse(text, "given").unwrap();

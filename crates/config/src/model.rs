@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion};
+use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
+use crate::member_selector::MemberSelector;
 use crate::schedule::Schedule;
 use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
@@ -55,6 +57,8 @@ pub struct Config {
     pub consensus: Consensus,
     /// Status gossip between cluster members.
     pub sync: Sync,
+    /// Orders and placement.
+    pub fleet: Fleet,
     /// Threads and memory of the dataplane.
     pub dataplane: Dataplane,
     /// TCP tunnels through peers.
@@ -310,12 +314,28 @@ pub struct Export {
     pub peers: ExportPeers,
     /// Whether peers may also set owners, set-user-ID bits, devices and privileged extended attributes.
     pub privileged: bool,
+    /// The cluster members allowed to access this export; `None` allows none.
+    pub members: Option<MemberSelector>,
+    /// The only members that may receive its data; `None` sets no restriction.
+    pub within: Option<MemberSelector>,
+    /// If set, the export is a pool that holds copies of data sets up to this size.
+    pub pool: Option<ByteSize>,
+}
+
+impl Export {
+    /// Applies the default of an absent `peers` key. An export that was created for members or as a pool must not also
+    /// open to every configured peer.
+    pub(crate) fn apply_default_peers(&mut self) {
+        if self.members.is_some() || self.pool.is_some() {
+            self.peers = ExportPeers::Only(Vec::new());
+        }
+    }
 }
 
 /// The peers allowed to access an export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExportPeers {
-    /// Every configured peer.
+    /// Every configured peer. Cluster members are not included.
     All,
     /// Only the named peers.
     Only(Vec<String>),

@@ -1,6 +1,7 @@
 //! Validates rules that involve several keys. The loader calls it after reading all layers and adds the file positions.
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::path::Component;
 
 use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
 use crate::postgres::PostgresUrl;
@@ -22,6 +23,7 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
     for (number, export) in config.exports.iter().enumerate() {
         one_export(number, export, &names, &mut violations);
     }
+    pools(&config.exports, &mut violations);
     tunnels(config, &names, &mut violations);
     selectors(config, &mut violations);
     for (key, is_empty) in [
@@ -191,14 +193,48 @@ fn one_export(number: usize, export: &Export, names: &[&str], violations: &mut V
     }
     let ExportPeers::Only(wanted) = &export.peers else { return };
     let bytes: usize = wanted.iter().map(|name| 2 + name.len()).sum();
-    if bytes > PEER_LIST_BYTES_MAX {
-        let message = format!(
-            "takes {bytes} bytes, but the limit is {PEER_LIST_BYTES_MAX}; use shorter names or `all`"
-        );
+    let limit = PEER_LIST_BYTES_MAX - if export.members.is_some() { MEMBER_LIST_BYTES_MAX } else { 0 };
+    if bytes > limit {
+        let message = format!("takes {bytes} bytes, but the limit is {limit}; use shorter names or `all`");
         violations.push((format!("exports[{number}].peers"), message));
     }
     for name in wanted.iter().filter(|name| !names.contains(&name.as_str())) {
         violations.push((format!("exports[{number}].peers"), no_peer(name, names)));
+    }
+}
+
+/// Only placement may change a pool, because stored copies are immutable and their rules name their readers.
+fn pools(exports: &[Export], violations: &mut Violations) {
+    let mut first: Option<&Export> = None;
+    for (number, pool) in exports.iter().enumerate().filter(|(_, export)| export.pool.is_some()) {
+        let mut report = |key: &str, message: String| {
+            violations.push((format!("exports[{number}].{key}"), message));
+        };
+        if let Some(first) = first {
+            report("pool", format!("a node has at most one pool, and `{}` is one", shorten(&first.name)));
+        }
+        first.get_or_insert(pool);
+        if pool.peers != ExportPeers::Only(Vec::new()) {
+            report("peers", "cannot be set for a pool; use `members` to allow storing data sets".into());
+        }
+        if pool.within.is_some() {
+            report("within", "cannot be set for a pool; each data set's rule limits its copies".into());
+        }
+        if pool.privileged {
+            report("privileged", "cannot be set for a pool".into());
+        }
+        if pool.path.components().any(|component| component == Component::ParentDir) {
+            report("path", "must not contain `..` for a pool".into());
+        }
+        let others = exports.iter().enumerate().filter(|(other, export)| {
+            *other != number && export.path.is_absolute() && pool.path.is_absolute()
+        });
+        for (_, other) in others {
+            if pool.path.starts_with(&other.path) || other.path.starts_with(&pool.path) {
+                let name = shorten(&other.name);
+                report("path", format!("overlaps the export `{name}`; give the pool a separate directory"));
+            }
+        }
     }
 }
 
@@ -238,5 +274,7 @@ fn tunnels(config: &Config, names: &[&str], violations: &mut Violations) {
 const NAME_MAX: usize = 64;
 /// The longest field in a message to the dataplane. Each name is sent with a length of two bytes.
 const PEER_LIST_BYTES_MAX: usize = 16 * 1024;
+/// The part of that field that is reserved for the largest cluster. A member's name may gain a suffix of 7 bytes.
+const MEMBER_LIST_BYTES_MAX: usize = 128 * (2 + NAME_MAX + 7);
 /// `sun_path` without its terminating null byte (unix(7)).
 const SOCKET_PATH_MAX: usize = 107;

@@ -233,6 +233,40 @@ fn lists_from_the_file_have_an_origin() {
 }
 
 #[test]
+fn exports_for_members_and_pools_are_closed_to_peers_by_default() {
+    let none = ExportPeers::Only(Vec::new());
+    for (keys, expected) in [
+        ("within: region=eu", &ExportPeers::All),
+        ("members: all", &none),
+        ("pool: 1GiB", &none),
+        ("members: [a, b], peers: all", &ExportPeers::All),
+    ] {
+        let listed = parse(&format!("exports: [{{name: e, path: /e, {keys}}}]"), "f.yaml").unwrap();
+        let entry = Changes::from([("exports.e".to_owned(), Some(format!("{{path: /e, {keys}}}")))]);
+        let layer = Layer { values: &Overrides::default().with(&entry), name: "o.yaml" };
+        assert_eq!(listed.exports[0].peers, *expected, "{keys}");
+        assert_eq!(load_with(None, &[layer], []).unwrap().config.exports, listed.exports, "{keys}");
+        assert_eq!(parse(&dwcp_config::effective(&listed).to_string(), "node").unwrap(), listed, "{keys}");
+    }
+}
+
+#[test]
+fn a_pool_cannot_be_reached_through_another_export() {
+    for (exports, finding) in [
+        ("{name: p, path: /srv/p, pool: 1GB}, {name: all, path: /srv/}", "overlaps the export `all`"),
+        ("{name: p, path: /srv/p, pool: 1GB}, {name: in, path: /srv/p/in}", "overlaps the export `in`"),
+        ("{name: p, path: /p/../srv, pool: 1GB}", "must not contain `..`"),
+        ("{name: p, path: /p, pool: 1GB, peers: all}", "cannot be set for a pool"),
+        ("{name: p, path: /p, pool: 1GB}, {name: q, path: /q, pool: 1GB}", "at most one pool"),
+        ("{name: e, path: /e, within: []}", "omit the key"),
+    ] {
+        let found = findings(&format!("exports: [{exports}]"));
+        assert!(matches!(&found[..], [only] if only.contains(finding)), "{exports}: {found:?}");
+    }
+    assert_eq!(findings("exports: [{name: p, path: /srv/p, pool: 1GB}, {name: q, path: /srv/pq}]"), [""; 0]);
+}
+
+#[test]
 fn added_entries_follow_and_never_replace_file_entries() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("config.yaml");

@@ -49,7 +49,10 @@ impl Loader {
             self.config.peers.push(Peer { name: name.to_owned(), ..peer });
             "identity"
         } else {
-            let export = self.item(&key, &entries, &EXPORT_KEYS[1..]);
+            let mut export: Export = self.item(&key, &entries, &EXPORT_KEYS[1..]);
+            if !entries.iter().any(|entry| entry.key == "peers") {
+                export.apply_default_peers();
+            }
             self.config.exports.push(Export { name: name.to_owned(), ..export });
             "path"
         };

@@ -1,5 +1,6 @@
 //! Parses and formats the model's types that are neither plain values nor choices.
 use super::{Cores, ExportPeers, Identity, Level, Workers};
+use crate::units::ByteSize;
 use crate::value::{LIST_MAX, Value, read_joined};
 use crate::yaml::{Content, Node, ParseError};
 
@@ -88,22 +89,27 @@ impl Value for Identity {
         "sha256:HEX".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        let wrong =
-            || "expected sha256: and 64 hexadecimal digits (`dwcp status` on the peer shows them)".to_owned();
-        let digits = text.strip_prefix("sha256:").ok_or_else(wrong)?.as_bytes();
-        if digits.len() != 64 {
-            return Err(wrong());
-        }
-        let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            let (Some(high), Some(low)) = (nibble(pair[0]), nibble(pair[1])) else { return Err(wrong()) };
-            *byte = high << 4 | low;
-        }
-        Ok(Self(bytes))
+        text.strip_prefix("sha256:").and_then(Self::from_hex).ok_or_else(|| {
+            "expected sha256: and 64 hexadecimal digits (`dwcp status` on the peer shows them)".to_owned()
+        })
     }
     fn show(&self) -> String {
         self.to_string()
+    }
+}
+
+impl Identity {
+    /// Parses exactly 64 hexadecimal digits.
+    pub(crate) fn from_hex(digits: &str) -> Option<Self> {
+        if digits.len() != 64 {
+            return None;
+        }
+        let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
+        let mut bytes = [0; 32];
+        for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
+            *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
+        }
+        Some(Self(bytes))
     }
 }
 
@@ -130,6 +136,9 @@ impl Value for ExportPeers {
         if text == "all" {
             return Ok(Self::All);
         }
+        if text.is_empty() {
+            return Ok(Self::Only(Vec::new()));
+        }
         Ok(Self::Only(text.split(',').map(|name| name.trim().to_owned()).collect()))
     }
     fn show(&self) -> String {
@@ -143,6 +152,25 @@ impl Value for ExportPeers {
             return Ok(Self::Only(Vec::new()));
         }
         read_joined(node)
+    }
+}
+
+/// The size of a pool. Zero or an empty value means that the export is not a pool.
+impl Value for Option<ByteSize> {
+    fn kind() -> String {
+        ByteSize::kind()
+    }
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(ByteSize::parse(text)?).filter(|size| size.0 > 0))
+    }
+    fn show(&self) -> String {
+        self.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
+    fn json(&self) -> serde_json::Value {
+        self.map_or(0, |size| size.0).into()
     }
 }
 

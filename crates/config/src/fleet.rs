@@ -1,0 +1,66 @@
+//! The settings of a node in a fleet: `fleet.*`. They are local, so cluster-wide settings cannot change them.
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::model::Identity;
+use crate::schedule::Schedule;
+use crate::value::Value;
+
+/// `fleet.*`
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the key table documents every field where operators read it")]
+pub struct Fleet {
+    pub uplink: Schedule,
+    pub downlink: Schedule,
+    pub expect: Option<OwnerKey>,
+    pub forward: bool,
+    pub repair_after: Duration,
+}
+
+impl Default for Fleet {
+    fn default() -> Self {
+        Self {
+            uplink: Schedule::default(),
+            downlink: Schedule::default(),
+            expect: None,
+            forward: true,
+            repair_after: Duration::from_secs(30 * 60),
+        }
+    }
+}
+
+/// The public half of a cluster's owner key, written `ed25519:` and 64 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnerKey(pub [u8; 32]);
+
+impl FromStr for OwnerKey {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let bytes = text.strip_prefix("ed25519:").and_then(Identity::from_hex);
+        bytes.map(|bytes| Self(bytes.0)).ok_or_else(|| {
+            "expected ed25519: and 64 hexadecimal digits (`dwcp cluster status` on a member shows them)"
+                .into()
+        })
+    }
+}
+
+impl fmt::Display for OwnerKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ed25519:")?;
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl Value for Option<OwnerKey> {
+    fn kind() -> String {
+        "ed25519:HEX".into()
+    }
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() { Ok(None) } else { text.parse().map(Some) }
+    }
+    fn show(&self) -> String {
+        self.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
+}
