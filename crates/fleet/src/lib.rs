@@ -1,1 +1,2 @@
 //! Decisions for the whole cluster: orders, forwarding plans, deadlines, placement and rollout. Sans-io.
+pub mod planner;
