@@ -1,8 +1,9 @@
-//! Gossip between cluster members: liveness, health and stored baselines. No decision depends on this state, so it
-//! needs neither ordering nor a quorum, and it keeps working between any members that are connected.
+//! Gossip between cluster members: liveness, health, stored baselines and the fleet's facts. This state is only advice,
+//! so it needs neither ordering nor a quorum, and it keeps working between any members that are connected.
 //!
 //! `tasks::gossip` drives `dwcp_crdt::Replica` over the cluster's connections. [`Gossip`] exposes it to the HTTP API,
 //! metrics and health checks.
+pub(crate) mod facts;
 mod node_state;
 mod replica;
 
@@ -13,12 +14,16 @@ use dwcp_cluster::Latency;
 
 use crate::stats::monotonic_ns;
 use crate::util::lock;
+use facts::OwnFacts;
 pub(crate) use node_state::Publisher;
 pub(crate) use replica::GossipState;
 
-/// This node's gossip state, if it participates.
+/// This node's part in gossip. `state` is locked before `own_facts`.
 #[derive(Debug, Default)]
-pub(crate) struct Gossip(Mutex<Option<GossipState>>);
+pub(crate) struct Gossip {
+    state: Mutex<Option<GossipState>>,
+    own_facts: Mutex<OwnFacts>,
+}
 
 /// The state of gossip, for health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +54,14 @@ pub(crate) struct GossipStats {
 impl Gossip {
     /// Locks the state; it is `None` if this node does not participate.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Option<GossipState>> {
-        lock(&self.0)
+        lock(&self.state)
+    }
+
+    /// Writes the changes of this node's facts to the replica.
+    pub(crate) fn write_facts(&self) {
+        if let Some(state) = self.lock().as_mut() {
+            lock(&self.own_facts).write_to(&mut state.replica, state.me);
+        }
     }
 
     /// The health of gossip; `None` if this node does not participate.

@@ -112,7 +112,7 @@ impl Publisher {
     }
 }
 
-fn prefix(node: NodeId) -> String {
+pub(super) fn prefix(node: NodeId) -> String {
     format!("node/{:016x}/", node.0)
 }
 

@@ -18,8 +18,8 @@ use crate::stats::monotonic_ns;
 #[derive(Debug, Clone)]
 pub(super) struct GossipMember {
     pub(super) id: NodeId,
-    replica: ReplicaId,
-    name: String,
+    pub(super) replica: ReplicaId,
+    pub(super) name: String,
     address: String,
     since_ns: u64,
     is_reached: bool,
@@ -35,7 +35,7 @@ pub(crate) struct GossipState {
     latency: Latency,
     /// The latest latencies, so that the reported quantiles reflect current conditions.
     recent: VecDeque<Duration>,
-    members: Vec<GossipMember>,
+    pub(super) members: Vec<GossipMember>,
     settings: Settings,
 }
 
@@ -134,12 +134,12 @@ impl GossipState {
     }
 
     /// The time since the last update from a member.
-    fn age(&self, entry: &GossipMember, now_ns: u64) -> Duration {
+    pub(super) fn age(&self, entry: &GossipMember, now_ns: u64) -> Duration {
         let last_seen_ns = self.replica.changed_ns(entry.id).unwrap_or(entry.since_ns);
         Duration::from_nanos(now_ns.saturating_sub(last_seen_ns))
     }
 
-    fn others(&self) -> impl Iterator<Item = &GossipMember> {
+    pub(super) fn others(&self) -> impl Iterator<Item = &GossipMember> {
         self.members.iter().filter(|entry| entry.id != self.me)
     }
 
@@ -253,33 +253,40 @@ pub(super) fn now() -> Now {
 }
 
 #[cfg(test)]
+impl GossipState {
+    /// The state of the member at position `me` of `names`. The members' IDs count from 1.
+    pub(super) fn for_test(names: &[&str], me: usize) -> Self {
+        let member = |name: &str, id: u16| GossipMember {
+            id: NodeId(id.into()),
+            replica: ReplicaId(id),
+            name: name.to_owned(),
+            address: String::new(),
+            since_ns: 0,
+            is_reached: true,
+            refused_ns: None,
+        };
+        let members: Vec<GossipMember> = names.iter().zip(1..).map(|(name, id)| member(name, id)).collect();
+        let ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
+        let mut replica = Replica::new(dwcp_crdt::Settings::new(ids[me], 1), now());
+        replica.handle(now(), Input::Members(&ids)).unwrap();
+        let (latency, recent) = Default::default();
+        Self { replica, me: ids[me], latency, recent, members, settings: dwcp_config::Config::default().sync }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use dwcp_crdt::Output;
 
     use super::*;
 
-    fn entry(id: NodeId, name: &str) -> GossipMember {
-        let (name, address) = (name.to_owned(), String::new());
-        let replica = ReplicaId(id.0 as u16);
-        GossipMember { id, replica, name, address, since_ns: 0, is_reached: true, refused_ns: None }
-    }
-
     #[test]
     fn clock_skew_is_reported() {
-        let [me, other] = [NodeId(1), NodeId(2)];
-        let replica = |node, now| {
-            let mut replica = Replica::new(dwcp_crdt::Settings::new(node, 1), now);
-            replica.handle(now, Input::Members(&[me, other])).unwrap();
-            replica
-        };
-        let (latency, recent) = Default::default();
-        let members = vec![entry(me, "oslo"), entry(other, "rome")];
-        let settings = dwcp_config::Config::default().sync;
-        let late_after = settings.max_staleness + settings.convergence_timeout;
-        let mut gossip = GossipState { replica: replica(me, now()), me, latency, recent, members, settings };
-
+        let mut gossip = GossipState::for_test(&["oslo", "rome"], 0);
+        let late_after = gossip.settings.max_staleness + gossip.settings.convergence_timeout;
         let ahead = Now { wall_ms: now().wall_ms + 120_000, ..now() };
-        let mut wrong = replica(other, ahead);
+        let mut wrong = Replica::new(dwcp_crdt::Settings::new(NodeId(2), 1), ahead);
+        wrong.handle(ahead, Input::Members(&[NodeId(1), NodeId(2)])).unwrap();
         wrong.put(ahead, b"presence", b"here").unwrap();
         wrong.handle(ahead, Input::Timeout).unwrap();
         let Some(Output::Send { bytes, .. }) = wrong.poll_output() else { panic!("expected a request") };

@@ -51,6 +51,7 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
                 }
                 publisher.list_baselines().await;
                 let (report, bytes_sent) = sample(app);
+                app.gossip.write_facts();
                 let mut slot = app.gossip.lock();
                 let Some(gossip) = slot.as_mut() else { return };
                 gossip.follow(local, &settings.config.sync);
