@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dwcp_abi::bpf::Class;
-use dwcp_abi::ipc::{Access, Fairness, LogLevel, PathClassification, Transport, strings};
+use dwcp_abi::ipc::{ALL_PEERS, Access, Fairness, LogLevel, PathClassification, Transport, strings};
 use dwcp_abi::wire::ErrorCode;
 use dwcp_engine::{PathConfig, PathMode};
 use dwcp_hde::selector::{Forest, ModelRole};
@@ -69,7 +69,7 @@ pub struct Tunnel {
 /// A rule that allows a peer's tunnels to reach some targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelAllow {
-    /// Name of the peer; empty means all peers.
+    /// Name of the peer; empty means all configured peers.
     pub peer: Vec<u8>,
     /// The host, exactly as tunnels must specify it; empty means any host.
     pub host: String,
@@ -90,6 +90,8 @@ pub struct Peer {
     pub pacing_bytes_per_s: u64,
     /// Keep a lane open at all times, because the peer may have no address for this node.
     pub stay_connected: bool,
+    /// False for a node that is only a cluster member. Rules for all peers do not apply to it.
+    pub is_configured: bool,
 }
 
 /// A directory that peers may use.
@@ -101,7 +103,7 @@ pub struct Export {
     pub path: Vec<u8>,
     /// What peers may do.
     pub access: Access,
-    /// Peers allowed to access it; empty means all peers.
+    /// Peers allowed to access it. An empty list, or [`ALL_PEERS`] in it, means all configured peers.
     pub peers: Vec<Vec<u8>>,
     /// Whether peers may also set owners and set-user-ID bits, and create devices.
     pub privileged: bool,
@@ -163,8 +165,9 @@ impl Export {
         Ok(Self { name, path, access: message.access, peers, privileged: message.privileged })
     }
 
-    fn admits(&self, peer: &PeerName, wanted: Access) -> bool {
-        let named = self.peers.is_empty() || self.peers.iter().any(|name| name[..] == peer.0[..]);
+    fn admits(&self, peer: &Peer, wanted: Access) -> bool {
+        let lists = |name: &[u8]| self.peers.iter().any(|listed| listed == name);
+        let named = lists(&peer.name.0) || peer.is_configured && (self.peers.is_empty() || lists(ALL_PEERS));
         named && (self.access == wanted || self.access == Access::ReadWrite)
     }
 
@@ -281,8 +284,9 @@ impl RuntimeConfig {
     /// Whether a peer's tunnels may connect to `host` (without brackets) and `port`.
     #[must_use]
     pub fn allows_tunnel(&self, peer: &PeerName, host: &str, port: u16) -> bool {
+        let is_configured = self.peer(peer).is_some_and(|peer| peer.is_configured);
         self.tunnel_allow.iter().any(|allow| {
-            (allow.peer.is_empty() || allow.peer[..] == peer.0[..])
+            (allow.peer.is_empty() && is_configured || allow.peer[..] == peer.0[..])
                 && (allow.host.is_empty() || allow.host.eq_ignore_ascii_case(host))
                 && allow.ports.contains(&port)
         })
@@ -333,11 +337,13 @@ impl RuntimeConfig {
             );
             return Err((ErrorCode::Forbidden, text));
         };
-        if !export.admits(peer, access) {
+        let known = self.peer(peer);
+        if !known.is_some_and(|peer| export.admits(peer, access)) {
+            let flag = if known.is_some_and(|peer| !peer.is_configured) { "--members" } else { "--peer" };
             let verb = if access == Access::Read { "read" } else { "write" };
             let (name, peer) = (String::from_utf8_lossy(&export.name), String::from_utf8_lossy(&peer.0));
             let text = format!(
-                "{shown}: {peer} may not {verb} the export {name}: see `--access` and `--peer` of `dwcp exports add` \
+                "{shown}: {peer} may not {verb} the export {name}: see `--access` and `{flag}` of `dwcp exports add` \
                  there"
             );
             return Err((ErrorCode::Forbidden, text));
@@ -363,7 +369,15 @@ mod tests {
             peers: peers.iter().map(|peer| peer.as_bytes().to_vec()).collect(),
             privileged: false,
         });
-        RuntimeConfig { exports: exports.collect(), ..RuntimeConfig::default() }
+        let peers = ["a", "b", "c", "root", "member"].map(|name| Peer {
+            name: peer(name),
+            fingerprint: Fingerprint([0; 32]),
+            address: String::new(),
+            pacing_bytes_per_s: 0,
+            stay_connected: false,
+            is_configured: name != "member",
+        });
+        RuntimeConfig { peers: peers.into(), exports: exports.collect(), ..RuntimeConfig::default() }
     }
 
     fn peer(name: &str) -> PeerName {
@@ -452,13 +466,14 @@ mod tests {
                 allow("", "db", 80..=80),
                 allow("root", "", 1..=9),
             ],
-            ..RuntimeConfig::default()
+            ..config(&[])
         };
         for (name, host, port, expected) in [
             ("a", "127.0.0.1", 5432, true),
             ("a", "127.0.0.1", 5434, false),
             ("b", "127.0.0.1", 5432, false),
             ("b", "DB", 80, true),
+            ("member", "db", 80, false),
             ("b", "db.example", 80, false),
             ("root", "anything", 9, true),
             ("root", "anything", 10, false),
@@ -469,6 +484,24 @@ mod tests {
             !RuntimeConfig::default().allows_tunnel(&peer("a"), "127.0.0.1", 22),
             "the default is to deny"
         );
+    }
+
+    #[test]
+    fn a_member_may_use_only_the_exports_that_list_it() {
+        let lists: [(&[&str], _); 4] = [
+            (&[], [true, false]),
+            (&["*"], [true, false]),
+            (&["member"], [false, true]),
+            (&["*", "member"], [true, true]),
+        ];
+        for (listed, expected) in lists {
+            let config = config(&[("e", "/tmp", Access::Read, listed)]);
+            assert_eq!(
+                ["b", "member"].map(|name| config.source(&peer(name), b"e").is_ok()),
+                expected,
+                "{listed:?}"
+            );
+        }
     }
 
     #[test]

@@ -5,12 +5,34 @@ use dwcp_config::{Changes, Diagnostics, Overrides};
 
 use super::App;
 use crate::health::Round;
+use crate::mesh::{Membership, Mesh};
 use crate::settings::{self, Persist, SetError, Settings};
 
 impl App {
     /// The active configuration.
     pub(crate) fn settings(&self) -> Arc<Settings> {
         self.config.settings()
+    }
+
+    /// The active configuration together with the cluster's members. It is replaced whenever either changes.
+    pub(crate) fn mesh(&self) -> Arc<Mesh> {
+        self.mesh.current()
+    }
+
+    /// Makes these members the data peers and stores them. It blocks on disk.
+    #[expect(dead_code, reason = "the task that follows the roster will be the first caller")]
+    pub(crate) fn apply_membership(self: &Arc<Self>, membership: Membership) {
+        let _one_at_a_time = self.config.begin_change();
+        if let Err(error) = self.mesh.save(&membership) {
+            tracing::error!(component = "cluster", %error, "cannot store the list of members");
+        }
+        self.apply_mesh(Mesh::new(&self.settings().config, membership));
+        self.ipc.resend_config();
+    }
+
+    fn apply_mesh(self: &Arc<Self>, mesh: Mesh) {
+        self.change(|state, now| state.handle_config(&mesh.config, now));
+        self.mesh.replace(mesh);
     }
 
     /// Reloads and applies the configuration.
@@ -81,7 +103,8 @@ impl App {
         let restart_required = self.config.restart_required(&settings.config);
         let change = settings.change_from(&self.settings(), Persist::Yes, restart_required);
         self.config.set_log_level(settings.config.monitoring.log_level);
-        self.change(|state, now| state.handle_config(&settings.config, now));
+        self.apply_mesh(Mesh::new(&settings.config, self.mesh().membership().clone()));
+        self.lock().faults.set_config_error(None);
         self.models.configure(&settings.config);
         self.config.replace(settings);
         self.ipc.resend_config();

@@ -32,6 +32,7 @@ use crate::draining::DrainMark;
 use crate::gossip::Gossip;
 use crate::health::HealthCache;
 use crate::log_buffer::LogBuffer;
+use crate::mesh::ActiveMesh;
 use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
 use crate::prediction::Predictions;
@@ -54,6 +55,7 @@ pub(crate) struct App {
     pub(crate) node_id: String,
     pub(crate) files: NodeFiles,
     pub(crate) config: ActiveConfig,
+    mesh: ActiveMesh,
     pub(crate) store: Store,
     pub(crate) ipc: IpcSignals,
     pub(crate) pings: PendingPings,
@@ -106,7 +108,8 @@ impl App {
     pub(crate) fn new(parts: AppParts) -> Self {
         let AppParts { files, config, log_buffer, store, recovered, doorbell } = parts;
         let settings = config.settings();
-        let mut state = NodeState::new(&settings.config);
+        let mesh = ActiveMesh::open(&files.state_dir, &settings.config);
+        let mut state = NodeState::new(&mesh.current().config);
         state.faults.set_config_error(settings.load_error.as_ref().map(crate::settings::explain));
         match recovered {
             Ok(recovered) => state.handle_recovered(recovered),
@@ -115,6 +118,7 @@ impl App {
         Self {
             node_id: node_id(&settings.config),
             config,
+            mesh,
             store,
             ipc: IpcSignals::new(doorbell),
             pings: PendingPings::default(),

@@ -25,8 +25,8 @@ pub(super) async fn latency(
     query: Result<Query<LatencyQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    let settings = app.settings();
-    let names = settings.config.peers.iter().map(|peer| (checksum(peer.name.as_bytes()), peer.name.clone()));
+    let mesh = app.mesh();
+    let names = mesh.config.peers.iter().map(|peer| (checksum(peer.name.as_bytes()), peer.name.clone()));
     let names: BTreeMap<u32, String> = names.collect();
     let peer = query.peer.map(|peer| checksum(peer.as_bytes()));
     if peer.is_some_and(|peer| !names.contains_key(&peer)) {

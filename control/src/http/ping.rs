@@ -18,13 +18,13 @@ pub(super) async fn ping(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
-    if !app.settings().config.peers.iter().any(|peer| peer.name == name) {
+    let Some(name) = app.mesh().resolve_peer(&name).map(str::to_owned) else {
         let name: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let near = app.lock().peers.nearest(&name);
         let detail = format!("no peer is called '{name}'");
         let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown peer", detail);
         return Err(failure.with_nearest(near.as_deref()));
-    }
+    };
     let Some(response) = app.ping(&name) else {
         return Err(ApiError::refused(
             "the dataplane is not attached, or the limit of 64 concurrent pings is reached; retry",

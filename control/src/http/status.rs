@@ -54,7 +54,7 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
         rollout_percentage: rollout_percent.unwrap_or(0),
         drained: state.jobs.is_draining() && state.active_counts().is_empty(),
         peers: PeersTotal {
-            total: bounded(config.peers.len()),
+            total: bounded(state.peers.names().count()),
             up: bounded(state.peers.count(PeerState::Up)),
         },
         dataplane: dataplane(&state),

@@ -40,7 +40,7 @@ pub(super) async fn create(
     let request: SafeguardedRequest = read_json(&headers, body, "a transfer request").await?;
     let parsed = super::deadlines::parse(&request, app.now().unix_ms);
     let deadline = parsed.as_ref().ok().copied().flatten();
-    let (request, safeguards) = request.into_parts();
+    let (mut request, safeguards) = request.into_parts();
     check_options(&request)?;
     check_safeguards(&request, &safeguards)?;
     if request.is_stream() {
@@ -48,7 +48,7 @@ pub(super) async fn create(
     } else {
         check_paths(&request)?;
     }
-    check_peer(&app, &request.peer)?;
+    request.peer = resolve_peer(&app, &request.peer)?;
     let request = Arc::new(JobRequest { deadline, ..request.with_safeguards(safeguards).into() });
     if !fits_the_ring(&request) {
         return Err(ApiError::unprocessable(
@@ -241,11 +241,12 @@ fn check_paths(request: &TransferRequest) -> Result<(), ApiError> {
     }
 }
 
-fn check_peer(app: &App, peer: &str) -> Result<(), ApiError> {
-    let state = app.lock();
-    if state.peers.names().any(|name| name == peer) {
-        return Ok(());
+/// The peer's name in the dataplane. A member that is also a configured peer can be given by either name.
+fn resolve_peer(app: &App, peer: &str) -> Result<String, ApiError> {
+    if let Some(name) = app.mesh().resolve_peer(peer) {
+        return Ok(name.to_owned());
     }
+    let state = app.lock();
     let nearest = dwcp_config::nearest(peer, state.peers.names());
     let name: String = peer.chars().filter(|c| !c.is_control()).take(64).collect();
     let detail = match state.peers.names().next() {

@@ -86,14 +86,13 @@ impl NodeState {
         }
     }
 
-    /// Applies a new, valid configuration.
+    /// Applies a new configuration, whose peers include the cluster's members.
     pub(crate) fn handle_config(&mut self, config: &Config, now: Now) {
         self.peers.handle_config(config);
         self.tunnels.handle_config(config);
         self.jobs.handle_config(config, now);
         self.recoveries.handle_config(config);
         self.rate_limits.handle_config(config);
-        self.faults.set_config_error(None);
     }
 
     /// Runs once a second, to advance the timers and to sample the dataplane's statistics.

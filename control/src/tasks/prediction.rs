@@ -30,12 +30,12 @@ async fn repeat(app: &Arc<App>, period: Duration, work: fn(&App)) {
 }
 
 fn tick(app: &App) {
-    let (settings, choice) = (app.settings(), app.models.predictor());
+    let (mesh, choice) = (app.mesh(), app.models.predictor());
     let mut state = app.lock();
     let now = app.now();
     let observation = Observation {
         now,
-        config: &settings.config,
+        config: &mesh.config,
         jobs: state.jobs.running(),
         completions: state.jobs.take_completions(),
         incoming: state.incoming.running().map(IncomingFlow::new).collect(),

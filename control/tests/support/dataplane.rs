@@ -372,7 +372,9 @@ fn serve(
             | Setup::Rdma(_) => {}
             Setup::Admission(admission) if admission.open => {}
             Setup::Admission(_) => peers.push("admission closed".into()),
-            Setup::Peer(peer) => peers.push(String::from_utf8_lossy(peer.name).into_owned()),
+            Setup::Peer(peer) | Setup::Member(peer) => {
+                peers.push(String::from_utf8_lossy(peer.name).into_owned())
+            }
             // The test may have dropped the receiver.
             Setup::ConfigEnd(_) => drop(runtime_config.send(std::mem::take(&mut peers))),
         }

@@ -342,6 +342,13 @@ fn setup() {
         Setup::Admission(Admission { open: true }),
         Setup::ModelPart(ModelPart { bytes: b"trees" }),
         Setup::ModelEnd(ModelEnd { model: *b"0123456789ab", role: ModelRole::Acting }),
+        Setup::Member(Peer {
+            name: b"m",
+            fingerprint,
+            address: b"",
+            pacing_bytes_per_s: 0,
+            stay_connected: false,
+        }),
     ];
     let mut text = format!("version {IPC_VERSION}\nenvelope at most {ENVELOPE_MAX}\n");
     for message in all {
@@ -361,6 +368,7 @@ fn setup() {
             Setup::Admission(_) => "Admission",
             Setup::ModelPart(_) => "ModelPart",
             Setup::ModelEnd(_) => "ModelEnd",
+            Setup::Member(_) => "Member",
         };
         writeln!(text, "{name} {}", hex(&message)).unwrap();
     }

@@ -13,6 +13,8 @@ use crate::value::Value;
 pub struct Fleet {
     pub uplink: Schedule,
     pub downlink: Schedule,
+    /// Empty = derived from the cluster address and the peer port.
+    pub data_address: String,
     pub expect: Option<OwnerKey>,
     pub forward: bool,
     pub repair_after: Duration,
@@ -23,6 +25,7 @@ impl Default for Fleet {
         Self {
             uplink: Schedule::default(),
             downlink: Schedule::default(),
+            data_address: String::new(),
             expect: None,
             forward: true,
             repair_after: Duration::from_secs(30 * 60),

@@ -182,6 +182,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "sync.conflict_resolution" => sync.conflict_resolution, Any, Reload, "How concurrent writes are resolved. `lww`: the last writer wins.";
     "fleet.uplink" => fleet.uplink, Any, Reload, "Capacity of this site's uplink that orders may plan with, in the format of `transport.bandwidth_limit`. It caps the measured capacity. Empty: only measurements are used. Like all `fleet` keys, it cannot be set for the whole cluster.";
     "fleet.downlink" => fleet.downlink, Any, Reload, "Like `fleet.uplink`, for the downlink.";
+    "fleet.data_address" => fleet.data_address, Any, Reload, "`host:port` that other members dial for transfers. Empty: the host of this node's cluster address, with the port of `peer.listen`.";
     "fleet.expect" => fleet.expect, Any, Reload, "Public owner key of the cluster that may admit this node with `dwcp cluster join --address`, run on one of its members. Empty: this node joins only if the command is run here.";
     "fleet.forward" => fleet.forward, Any, Reload, "Pass the verified pieces of an order on to its other receivers. If false, this node only receives them.";
     "fleet.repair_after" => fleet.repair_after, Within(1000, 2_592_000_000), Reload, "If a member that holds a copy of a data set is unreachable for this long, this node helps to replace the copy.";

@@ -24,6 +24,9 @@ pub(crate) fn check(config: &Config) -> Vec<(String, String)> {
         one_export(number, export, &names, &mut violations);
     }
     pools(&config.exports, &mut violations);
+    if !config.fleet.data_address.is_empty() {
+        address("fleet.data_address".into(), &config.fleet.data_address, &mut violations);
+    }
     tunnels(config, &names, &mut violations);
     selectors(config, &mut violations);
     for (key, is_empty) in [
@@ -165,14 +168,18 @@ fn one_peer(number: usize, peer: &Peer, violations: &mut Violations) {
         }
         return;
     }
+    address(format!("peers[{number}].address"), &peer.address, violations);
+}
+
+fn address(key: String, address: &str, violations: &mut Violations) {
     let port = |text: &str| text.parse::<u16>().is_ok_and(|port| port != 0);
-    let whole = peer.address.rsplit_once(':').is_some_and(|(host, tail)| host_is_usable(host) && port(tail));
+    let whole = address.rsplit_once(':').is_some_and(|(host, tail)| host_is_usable(host) && port(tail));
     if !whole {
-        let found = shorten(&peer.address);
+        let found = shorten(address);
         let message = format!(
             "expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `{found}`"
         );
-        violations.push((format!("peers[{number}].address"), message));
+        violations.push((key, message));
     }
 }
 

@@ -32,7 +32,7 @@ impl Builder {
         match message {
             Setup::Attach(_) => return Err(CodecError::Unknown { field: "second attach", value: 0 }),
             Setup::Transport(transport) => self.config.transport = *transport,
-            Setup::Peer(peer) => {
+            Setup::Peer(peer) | Setup::Member(peer) => {
                 check("peers", self.config.peers.len())?;
                 self.config.peers.push(Peer {
                     name: PeerName(Arc::from(peer.name)),
@@ -40,6 +40,7 @@ impl Builder {
                     address: String::from_utf8_lossy(peer.address).into_owned(),
                     pacing_bytes_per_s: peer.pacing_bytes_per_s,
                     stay_connected: peer.stay_connected,
+                    is_configured: matches!(message, Setup::Peer(_)),
                 });
             }
             Setup::Export(export) => {

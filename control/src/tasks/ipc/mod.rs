@@ -151,7 +151,7 @@ fn serve(app: &Arc<App>, socket: UnixStream, attached: Attached, link: Link) -> 
         }
         // A configuration that is due anyway carries the new model.
         let needs_model = app.ipc.generation() == generation && model.is_outdated(app);
-        if needs_model || schedule.has_expired(&app.settings().config, app.now()) {
+        if needs_model || schedule.has_expired(&app.mesh().config, app.now()) {
             app.ipc.resend_config();
         }
         if app.ipc.generation() != generation {
@@ -189,12 +189,12 @@ fn send_runtime_config(
     schedule: &mut LimitWatcher,
     generation: u64,
 ) -> Result<(), LinkError> {
-    let settings = app.settings();
-    let limits = schedule.begin(&settings.config, app.now());
+    let (settings, mesh) = (app.settings(), app.mesh());
+    let limits = schedule.begin(&mesh.config, app.now());
     let admission = Admission { open: settings.config.enabled && !app.lock().jobs.is_draining() };
     let tunnels = app.lock().tunnels.effective_tunnels(&settings.config);
-    runtime_config::send(socket, &settings.config, &tunnels, limits, admission, generation)?;
-    let allocations = crate::history::configured(&settings.config, limits.total, &limits.peers);
+    runtime_config::send(socket, &mesh, &tunnels, limits, admission, generation)?;
+    let allocations = crate::history::configured(&mesh.config, limits.total, &limits.peers);
     let mut state = app.lock();
     state.peers.handle_allocations(&allocations);
     state.history.set_allocations(allocations);

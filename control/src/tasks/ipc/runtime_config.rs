@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use dwcp_abi::ipc::{
-    self, Access, Admission, Attach, CONGESTION_AUTO, ConfigEnd, Export, IPC_VERSION, PathClassification,
-    Peer, Rdma, Setup, Transport, Tunnel, TunnelAllow,
+    self, ALL_PEERS, Access, Admission, Attach, CONGESTION_AUTO, ConfigEnd, Export, IPC_VERSION,
+    PathClassification, Peer, Rdma, Setup, Transport, Tunnel, TunnelAllow,
 };
 use dwcp_config::{
     Algorithm, Backend, Config, Congestion, Cores, DeltaAlgorithm, ExportPeers, Fairness, Hugepages,
@@ -15,26 +15,29 @@ use dwcp_config::{
 use dwcp_sys::ipc::{LinkError, send_message};
 
 use super::bandwidth_schedule::Limits;
+use crate::mesh::Mesh;
 
-/// Sends the transport settings, peers, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
+/// Sends the transport settings, peers, members, exports, tunnels, eBPF and RDMA settings and the admission state, followed by
 /// `ConfigEnd`. `tunnels` includes both configured and operator-added tunnels.
 pub(super) fn send(
     socket: &UnixStream,
-    config: &Config,
+    mesh: &Mesh,
     tunnels: &[dwcp_config::Tunnel],
     limits: &Limits,
     admission: Admission,
     generation: u64,
 ) -> Result<(), LinkError> {
+    let config = &mesh.config;
     send_message(socket, &Setup::Transport(transport(config, limits.total)))?;
-    for (peer, &pacing_bytes_per_s) in config.peers.iter().zip(&limits.peers) {
+    for (number, (peer, &pacing_bytes_per_s)) in config.peers.iter().zip(&limits.peers).enumerate() {
         let (name, address) = (peer.name.as_bytes(), peer.address.as_bytes());
         let (fingerprint, stay_connected) = (peer.identity.0, peer.stay_connected);
         let peer = Peer { name, fingerprint, address, pacing_bytes_per_s, stay_connected };
-        send_message(socket, &Setup::Peer(peer))?;
+        let is_configured = number < mesh.configured_peers().len();
+        send_message(socket, &if is_configured { Setup::Peer(peer) } else { Setup::Member(peer) })?;
     }
     for export in &config.exports {
-        let Some(peers) = allowed(export) else { continue };
+        let Some(peers) = allowed(mesh, export) else { continue };
         send_message(
             socket,
             &Setup::Export(Export {
@@ -175,22 +178,32 @@ fn transport(config: &Config, pacing_bytes_per_s: u64) -> Transport {
 /// The level for `compression.algorithm: zstd-max`.
 const ZSTD_MAX_LEVEL: u8 = 19;
 
-/// Encodes the names of the peers that may use the export. Returns `None` if no peer may, because an empty list means
-/// all peers in the IPC message.
-fn allowed(export: &dwcp_config::Export) -> Option<Vec<u8>> {
-    let names = match &export.peers {
-        ExportPeers::All => return Some(Vec::new()),
-        ExportPeers::Only(names) if names.is_empty() => return None,
-        ExportPeers::Only(names) => names,
+/// Encodes the names of the peers and members that may use the export. Returns `None` for an export that is simply
+/// closed, because an empty list means all peers in the IPC message.
+fn allowed(mesh: &Mesh, export: &dwcp_config::Export) -> Option<Vec<u8>> {
+    let mut names: Vec<&[u8]> = match &export.peers {
+        ExportPeers::All => vec![ALL_PEERS],
+        ExportPeers::Only(names) => names.iter().map(String::as_bytes).collect(),
     };
+    names.extend(mesh.direct_members(export).map(str::as_bytes));
+    if names.is_empty() {
+        if export.members.is_none() && export.pool.is_none() {
+            return None;
+        }
+        // Orders use this export, and a peer should learn that it lacks the right, not that the export is missing.
+        names.push(NO_PEER);
+    }
     let mut list = Vec::new();
     for name in names {
-        // Names are at most 64 bytes long.
+        // Names are at most 71 bytes long.
         list.extend_from_slice(&(name.len() as u16).to_le_bytes());
-        list.extend_from_slice(name.as_bytes());
+        list.extend_from_slice(name);
     }
     Some(list)
 }
+
+/// A name that no peer can have.
+const NO_PEER: &[u8] = b"/";
 
 fn lane_congestion(wanted: LaneCongestion) -> u8 {
     match wanted {
@@ -225,4 +238,63 @@ fn milliseconds(duration: Duration) -> u32 {
 
 fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::codec::Encoded;
+
+    use super::*;
+    use crate::mesh::{Member, Membership};
+
+    fn names(mesh: &Mesh) -> Option<Vec<String>> {
+        let list = allowed(mesh, &mesh.config.exports[0])?;
+        Some(ipc::strings(&list).map(|name| String::from_utf8_lossy(name.unwrap()).into_owned()).collect())
+    }
+
+    #[test]
+    fn no_export_is_sent_with_an_empty_list() {
+        for (keys, expected) in [
+            ("access: read", Some("*")),
+            ("peers: []", None),
+            ("members: all", Some("paris")),
+            ("members: all, peers: all", Some("* paris")),
+            ("members: region=us", Some("/")),
+            ("members: all, pool: 1GB", Some("/")),
+        ] {
+            let yaml = format!("exports: [{{name: e, path: /e, {keys}}}]");
+            let mesh = Mesh::for_test(&yaml, &[("here", "eu"), ("paris", "eu")]);
+            assert_eq!(names(&mesh).map(|names| names.join(" ")).as_deref(), expected, "{keys}");
+        }
+    }
+
+    /// Every member has a longest name that a configured peer has too, and the export's own list is at its limit.
+    #[test]
+    fn the_largest_cluster_fits_into_one_message() {
+        let name = |number: u8| format!("{number:064}");
+        let peers = (0..=255).map(|number| {
+            let mut identity = dwcp_config::Identity([number; 32]);
+            identity.0[0] = !number;
+            format!("{{name: '{}', identity: '{identity}'}}", name(number))
+        });
+        let (peers, listed): (Vec<String>, Vec<String>) = (peers.collect(), (0..106).map(name).collect());
+        let yaml = format!(
+            "peers: [{}]\nexports: [{{name: e, path: /e, members: all, peers: '{}'}}]",
+            peers.join(","),
+            listed.join(",")
+        );
+        let members = (0..128).map(|number| Member {
+            name: name(number),
+            fingerprint: [number; 32],
+            data_address: Some("192.0.2.1:9000".into()),
+            ..Member::default()
+        });
+        let membership = Membership { local: [0; 32], members: members.collect() };
+        let mesh = Mesh::new(&dwcp_config::parse(&yaml, "f.yaml").unwrap(), membership);
+        assert_eq!((mesh.config.peers.len(), names(&mesh).unwrap().len()), (256 + 127, 106 + 127));
+        let peers = allowed(&mesh, &mesh.config.exports[0]).unwrap();
+        let export =
+            Export { name: b"e", path: b"/e", access: Access::Read, peers: &peers, privileged: false };
+        Setup::Export(export).encode(&mut vec![0; ipc::ENVELOPE_MAX]).unwrap();
+    }
 }

@@ -29,14 +29,14 @@ pub use paths::{
     PATH_REQUEST_BYTES_MAX, PATH_STATUS_BYTES, PATHS_SOCKET, PathRequest, PathStatus, PinPaths, StatPath,
 };
 pub use setup::{
-    ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO, Class,
-    ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, PathClassification, Peer, Rdma,
-    Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
+    ALL_PEERS, ATTACH_ERROR_TEXT_MAX, Access, Admission, Attach, AttachError, Attached, CONGESTION_AUTO,
+    Class, ConfigEnd, ENVELOPE_MAX, Ebpf, Export, Fairness, GuardMode, LogLevel, PathClassification, Peer,
+    Rdma, Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
 };
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 19;
+pub const IPC_VERSION: u32 = 20;
 
 /// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
 /// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs

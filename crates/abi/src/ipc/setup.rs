@@ -5,7 +5,7 @@
 //! control ◄─ Attached + SCM_RIGHTS ─────────────── dataplane   memfd per worker and one for the node, then per
 //!                                                              worker: command doorbell, event doorbell (eventfds)
 //!         ◄─ or AttachError ──────────────────────             the dataplane cannot start, and exits
-//! control ── Transport, Peer…, Export…, Tunnel…, TunnelAllow…,
+//! control ── Transport, Peer…, Member…, Export…, Tunnel…, TunnelAllow…,
 //!            Ebpf, Class…, Selector…, Rdma, Admission,
 //!            ModelPart…, ModelEnd,                            only at first, and if the model or its role changed
 //!            ConfigEnd ────────────────────────► dataplane   the full configuration; applied at ConfigEnd
@@ -44,8 +44,13 @@ messages! {
         ModelPart(ModelPart<'a>) = 13,
         /// The compression selector's model is complete.
         ModelEnd(ModelEnd) = 14,
+        /// A cluster member that is not a configured peer. It has only the rights that list it by name.
+        Member(Peer<'a>) = 15,
     }
 }
+
+/// In an export's list of peers, the name that stands for all configured peers.
+pub const ALL_PEERS: &[u8] = b"*";
 
 codes! {
     /// What a peer may do below an export.
@@ -246,7 +251,8 @@ records! {
         pub path: &'a [u8],
         /// The permitted access.
         pub access: Access,
-        /// Names of the allowed peers, each prefixed with a `u16` length; empty = every known peer.
+        /// Names of the allowed peers and members, each prefixed with a `u16` length. An empty list, or the name
+        /// [`ALL_PEERS`], allows every peer but no member.
         pub peers: &'a [u8],
         /// 1 = peers may also set owners and set-user-ID bits, and create devices.
         pub privileged: bool,
@@ -264,7 +270,7 @@ records! {
 
     /// Targets that a peer's tunnels may connect to.
     pub struct TunnelAllow<'a> {
-        /// Name of the peer; empty = every known peer.
+        /// Name of the peer; empty = every peer, but no member.
         pub peer: &'a [u8],
         /// The host, spelled as tunnels must spell it, without brackets; empty = every host.
         pub host: &'a [u8],
