@@ -1,0 +1,22 @@
+//! Orders: requests to transfer data between members, held in the cluster's replicated records.
+//!
+//! The cluster authenticates the owner of each record but does not interpret its value, so every member validates the
+//! records and derives each order's state with the same rules. docs/design/orders.md describes them.
+mod change;
+mod ledger;
+mod participant;
+mod progress;
+mod record;
+mod retention;
+#[cfg(test)]
+mod tests;
+
+pub use change::{Change, SIGNATURE_DOMAIN, change_key};
+pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, Role, State, read_ledgers};
+pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action};
+pub use progress::{Phase, Progress};
+pub use record::{
+    Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
+    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Terms, part_key,
+};
+pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};

@@ -1,0 +1,91 @@
+//! Decides what a member does next about an order.
+use super::ledger::{Ledger, Role, State};
+use super::record::{End, OnMiss, Outcome};
+
+/// How long a receiver may be unreachable, or wait without receiving anything, before its part fails.
+pub const WAIT_MS_MAX: u64 = 24 * 3600 * 1000;
+
+/// What a participant knows about its own part, in addition to the ledger.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    /// The wall-clock time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// Why the author does not have the right to this part, if that is so.
+    pub denial: Option<String>,
+    /// The result that the dataplane reports, if the part has ended there.
+    pub result: Option<End>,
+    /// How long the part has been running without progress.
+    pub stalled_ms: u64,
+    /// Whether the part waits for disk space.
+    pub is_disk_full: bool,
+}
+
+/// A participant's next action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Run the part.
+    Run,
+    /// Keep the part and its partial files, but move no data.
+    Pause,
+    /// Keep serving pieces from the finished part.
+    Forward,
+    /// Record this end, then decide again.
+    End(End),
+    /// Do not run the part.
+    Stop,
+}
+
+/// The next action of the member `name`. The ledger must include that member's own end even if it is not recorded yet.
+pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Action {
+    let Some(role) = ledger.role(name) else { return Action::Stop };
+    let state = ledger.state();
+    if ledger.ends.contains_key(name) {
+        // Serving a finished copy still needs the right, and the dataplane must still have the verified files open.
+        let can_forward = observation.denial.is_none() && observation.result.is_some();
+        let is_needed = !state.is_final() && ledger.swarm().any(|member| member == name);
+        return if can_forward && is_needed { Action::Forward } else { Action::Stop };
+    }
+    // A result is recorded even if the order ended at the same moment, because the files exist.
+    if let Some(result) = &observation.result {
+        return Action::End(result.clone());
+    }
+    if state.is_final() {
+        return Action::Stop;
+    }
+    let end = |outcome, error: &str| Action::End(End::new(outcome, observation.now_ms, error));
+    if let Some(denial) = &observation.denial {
+        return end(Outcome::Denied, denial);
+    }
+    let is_late = ledger.terms.deadline_ms.is_some_and(|deadline_ms| observation.now_ms > deadline_ms);
+    if is_late && ledger.terms.on_miss == OnMiss::Cancel {
+        return end(Outcome::Missed, "the deadline has passed");
+    }
+    if state == State::Paused {
+        return Action::Pause;
+    }
+    match role {
+        Role::Receiver if observation.stalled_ms >= WAIT_MS_MAX && observation.is_disk_full => {
+            end(Outcome::NoSpace, "the disk was full for a day")
+        }
+        Role::Receiver if observation.stalled_ms >= WAIT_MS_MAX => {
+            end(Outcome::Expired, "no data arrived for a day")
+        }
+        Role::Source | Role::Receiver => Action::Run,
+    }
+}
+
+/// The receivers that the member `name` should record as expired. `away_ms` gives the time for which a member has been
+/// unreachable.
+pub fn expired_receivers<'a>(
+    ledger: &'a Ledger,
+    name: &str,
+    now_ms: u64,
+    away_ms: impl Fn(&str) -> u64,
+) -> Vec<&'a str> {
+    let may_expire = ledger.author == name || ledger.role(name) == Some(Role::Source);
+    let is_old = now_ms.saturating_sub(ledger.order.created_ms) >= WAIT_MS_MAX;
+    if !may_expire || !is_old || ledger.state() != State::Running {
+        return Vec::new();
+    }
+    ledger.active_receivers().filter(|receiver| away_ms(receiver) >= WAIT_MS_MAX).collect()
+}

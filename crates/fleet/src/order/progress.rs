@@ -1,0 +1,53 @@
+//! The progress that each member gossips about its own parts. It is advice: no right and no recorded end depends on it.
+use serde::{Deserialize, Serialize};
+
+use super::record::End;
+
+/// The progress of one part. The names on the wire are short because every member receives them each second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// What the part is doing.
+    #[serde(rename = "p")]
+    pub phase: Phase,
+    /// The verified bytes that a receiver has.
+    #[serde(rename = "b")]
+    pub bytes_done: u64,
+    /// The size of one copy; 0 until the participant knows it.
+    #[serde(rename = "n")]
+    pub bytes_total: u64,
+    /// The rate at which a receiver receives, or a source sends.
+    #[serde(rename = "r")]
+    pub rate_bytes_per_s: u64,
+    /// The bytes sent to other participants.
+    #[serde(rename = "s")]
+    pub bytes_sent: u64,
+    /// The share of the pieces that this participant or one of its partners has, in thousandths.
+    #[serde(rename = "a")]
+    pub available_permille: u16,
+    /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
+    #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
+    pub end: Option<End>,
+    /// The time since the participant was last heard from. The reader fills it in.
+    #[serde(skip)]
+    pub age_ms: u64,
+}
+
+/// What an unfinished part is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// It is starting, or waits for the manifest.
+    #[default]
+    Starting,
+    /// It moves data.
+    Running,
+    /// It waits for disk space.
+    DiskFull,
+    /// It has not started, because the node runs as many parts as it can.
+    Queued,
+    /// It has not started, because the node is draining or disabled.
+    Held,
+    /// Its dataplane is not running.
+    NoDataplane,
+}

@@ -1,0 +1,341 @@
+//! The values of the order records, and the checks that apply to each value alone.
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// The table of orders. The owner of a record is the order's author.
+pub const ORDERS: &str = "orders";
+/// The table of each participant's [`Part`], and of changes to an order's terms.
+pub const PARTS: &str = "parts";
+/// The maximum number of sources and receivers of one order together.
+pub const PARTICIPANTS_MAX: usize = 256;
+/// The maximum length of a path in an order.
+pub const PATH_BYTES_MAX: usize = 1024;
+
+/// The serial number of an order's record.
+pub type OrderId = u64;
+
+/// What to transfer, from which members and to which. An order is written once and never changed.
+///
+/// Unknown fields are rejected, because a member must not run an order with an option that it does not understand.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Order {
+    /// The command that created the order.
+    pub purpose: Purpose,
+    /// The members that have the data, the preferred one first. Only a data set can have several.
+    pub sources: Vec<String>,
+    /// The location of the data at each source.
+    pub from: Location,
+    /// The members that receive the data, sorted by name.
+    pub receivers: Vec<String>,
+    /// The destination at each receiver.
+    pub into: Location,
+    /// The data set that is transferred, if `from` or `into` is a pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dataset: Option<Dataset>,
+    /// Whether receivers delete entries that the source does not have.
+    pub delete: bool,
+    /// The size of one copy at submission.
+    pub bytes: u64,
+    /// The number of files at submission.
+    pub entries: u64,
+    /// The compressed size of a sample over its size, in thousandths.
+    pub coded_thousandths: u16,
+    /// The time of submission by the author's clock, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// The terms at submission.
+    pub terms: Terms,
+}
+
+/// The command that created an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    /// `dwcp copy` or `dwcp replicate`.
+    Copy,
+    /// The first copies of a data set.
+    Store,
+    /// The replacement of a lost copy.
+    Repair,
+    /// The move of a copy to another pool.
+    Move,
+    /// The retrieval of a data set.
+    Fetch,
+}
+
+/// The location of an order's data at a participant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Location {
+    /// `EXPORT/subdir`, or an absolute path inside an export.
+    Export(String),
+    /// An absolute path. It is valid only at the author's own node.
+    Local(String),
+    /// The copy of the order's data set in the participant's pool.
+    Pool,
+}
+
+/// The data set that an order transfers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dataset {
+    /// Its name.
+    pub name: String,
+    /// The serial number of its record, or 0 if that is not known.
+    pub id: u64,
+    /// The digest of its manifest in hexadecimal, if that is known.
+    pub manifest: Option<String>,
+}
+
+/// The properties of an order that its author or the owner key can change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Terms {
+    /// The order's share of the links.
+    pub priority: Priority,
+    /// The deadline, in milliseconds since the Unix epoch.
+    pub deadline_ms: Option<u64>,
+    /// Whether the order is accepted even if its deadline cannot be promised.
+    pub best_effort: bool,
+    /// What happens when the deadline passes.
+    pub on_miss: OnMiss,
+    /// Whether the order should run.
+    pub intent: Intent,
+}
+
+/// An order's share of the links.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Priority {
+    /// Four times the share of `Normal`.
+    High,
+    /// The default.
+    #[default]
+    Normal,
+    /// A quarter of the share of `Normal`.
+    Low,
+}
+
+/// What happens to an order when its deadline passes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnMiss {
+    /// It continues.
+    #[default]
+    Continue,
+    /// Every unfinished part stops.
+    Cancel,
+}
+
+/// Whether an order should run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Intent {
+    /// It should run.
+    #[default]
+    Run,
+    /// It should stop and keep its partial files.
+    Pause,
+    /// It should end.
+    Cancel,
+}
+
+/// One member's record about an order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Part {
+    /// The end of the member's own part.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end: Option<End>,
+    /// The receivers that were unreachable for too long, and the time at which each expired. Only the author's and the
+    /// sources' lists apply.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub expired: BTreeMap<String, u64>,
+}
+
+/// The end of a participant's part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct End {
+    /// How the part ended.
+    pub outcome: Outcome,
+    /// The time by the participant's clock, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The bytes of the order that the participant has.
+    #[serde(default)]
+    pub bytes: u64,
+    /// The bytes that the participant had sent to others by then.
+    #[serde(default)]
+    pub bytes_sent: u64,
+    /// The digest of the manifest in hexadecimal, for a complete copy of a data set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest: Option<String>,
+    /// The cause and the fix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// How a part ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// Everything is verified and durable.
+    Done,
+    /// An error ended the part.
+    Failed,
+    /// The author does not have the right, or no longer has it.
+    Denied,
+    /// The disk was full for a day.
+    NoSpace,
+    /// The participant's operator withdrew it.
+    Withdrawn,
+    /// The participant was unreachable, or received nothing, for a day.
+    Expired,
+    /// The deadline passed, and the terms say to cancel.
+    Missed,
+}
+
+/// Why an order is not valid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Invalid {
+    /// The value is not an order of this version.
+    #[error("the record is not an order that this version understands")]
+    Format,
+    /// The record was changed after its creation.
+    #[error("the record was rewritten after its submission")]
+    Rewritten,
+    /// The author has too many unfinished orders.
+    #[error("its author already has {} unfinished orders, which is the limit", super::RUNNING_PER_AUTHOR_MAX)]
+    TooManyOrders,
+    /// A list of participants is empty or too long.
+    #[error("an order needs a source and a receiver, and can have at most {PARTICIPANTS_MAX} participants")]
+    Participants,
+    /// A name cannot be a member's name, or occurs twice.
+    #[error("the participants must be different members")]
+    Names,
+    /// Several sources are listed for data that is not a stored data set.
+    #[error("only a stored data set can have several sources")]
+    Sources,
+    /// A path is malformed.
+    #[error("a path must have 1 to {PATH_BYTES_MAX} bytes, and no control character or `..` component")]
+    Path,
+    /// A local path is relative, or is used at another node than the author's.
+    #[error("a local path must be absolute, and is valid only at the member that submits the order")]
+    Local,
+    /// The data set is missing or malformed.
+    #[error("an order names a data set if and only if it uses a pool")]
+    Dataset,
+}
+
+impl Order {
+    /// Parses and checks the value of a record that `author` owns.
+    pub fn decode(value: &[u8], author: &str) -> Result<Self, Invalid> {
+        let order: Self = serde_json::from_slice(value).map_err(|_| Invalid::Format)?;
+        order.check(author)?;
+        Ok(order)
+    }
+
+    /// Checks everything that does not depend on a participant's configuration.
+    pub fn check(&self, author: &str) -> Result<(), Invalid> {
+        let count = self.sources.len() + self.receivers.len();
+        if self.sources.is_empty() || self.receivers.is_empty() || count > PARTICIPANTS_MAX {
+            return Err(Invalid::Participants);
+        }
+        let names: BTreeSet<&str> = self.participants().collect();
+        if names.len() != count || !names.iter().all(|name| is_text(name, NAME_BYTES_MAX)) {
+            return Err(Invalid::Names);
+        }
+        if self.sources.len() > 1 && self.from != Location::Pool {
+            return Err(Invalid::Sources);
+        }
+        self.from.check(&self.sources, author)?;
+        self.into.check(&self.receivers, author)?;
+        let uses_pool = self.from == Location::Pool || self.into == Location::Pool;
+        match &self.dataset {
+            Some(dataset) if uses_pool && dataset.is_valid() => Ok(()),
+            None if !uses_pool => Ok(()),
+            Some(_) | None => Err(Invalid::Dataset),
+        }
+    }
+
+    /// The sources, then the receivers.
+    pub fn participants(&self) -> impl Iterator<Item = &str> {
+        self.sources.iter().chain(&self.receivers).map(String::as_str)
+    }
+
+    /// Whether both orders request the same transfer. Sizes, times and terms may differ between two submissions of
+    /// one request.
+    pub fn is_same_request(&self, other: &Self) -> bool {
+        let Self { bytes, entries, coded_thousandths, created_ms, terms, .. } = *self;
+        *self == Self { bytes, entries, coded_thousandths, created_ms, terms, ..other.clone() }
+    }
+}
+
+impl Location {
+    /// The path, unless the location is a pool.
+    pub fn path(&self) -> Option<&str> {
+        match self {
+            Self::Export(path) | Self::Local(path) => Some(path),
+            Self::Pool => None,
+        }
+    }
+
+    fn check(&self, members: &[String], author: &str) -> Result<(), Invalid> {
+        let Some(path) = self.path() else { return Ok(()) };
+        if !is_text(path, PATH_BYTES_MAX) || path.split('/').any(|component| component == "..") {
+            return Err(Invalid::Path);
+        }
+        if matches!(self, Self::Local(_)) && (!path.starts_with('/') || members != [author]) {
+            return Err(Invalid::Local);
+        }
+        Ok(())
+    }
+}
+
+impl Dataset {
+    fn is_valid(&self) -> bool {
+        is_text(&self.name, NAME_BYTES_MAX) && self.manifest.as_deref().is_none_or(is_digest)
+    }
+}
+
+impl End {
+    /// An end without any bytes.
+    pub fn new(outcome: Outcome, at_ms: u64, error: impl Into<String>) -> Self {
+        Self { outcome, at_ms, bytes: 0, bytes_sent: 0, manifest: None, error: Some(error.into()) }
+            .sanitized()
+    }
+
+    /// Bounds the texts and removes their control characters.
+    #[must_use]
+    pub fn sanitized(self) -> Self {
+        let error = self.error.map(|error| printable(&error, ERROR_BYTES_MAX));
+        Self { error, manifest: self.manifest.filter(|digest| is_digest(digest)), ..self }
+    }
+}
+
+/// The key of a member's [`Part`] in [`PARTS`].
+pub fn part_key(id: OrderId) -> String {
+    id.to_string()
+}
+
+/// At most `bytes_max` bytes of `text`, with spaces in place of control characters.
+fn printable(text: &str, bytes_max: usize) -> String {
+    let mut result = String::new();
+    for character in text.chars().map(|character| if character.is_control() { ' ' } else { character }) {
+        if result.len() + character.len_utf8() > bytes_max {
+            break;
+        }
+        result.push(character);
+    }
+    result
+}
+
+fn is_text(text: &str, bytes_max: usize) -> bool {
+    (1..=bytes_max).contains(&text.len()) && !text.contains(char::is_control)
+}
+
+fn is_digest(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+const NAME_BYTES_MAX: usize = 255;
+const ERROR_BYTES_MAX: usize = 400;
