@@ -52,6 +52,7 @@ pub mod client;
 mod cluster;
 mod config;
 mod deadline;
+mod fleet;
 mod health;
 mod history;
 mod incoming;
@@ -98,6 +99,10 @@ pub use config::{
 };
 pub use deadline::{DeadlineState, TransferDeadline};
 pub use dwcp_abi::wire::FILTERS_MAX;
+pub use fleet::orders::{
+    OnMiss, Order, OrderAction, OrderChange, OrderList, OrderPart, OrderPartState, OrderPurpose, OrderQuery,
+    OrderRequest, OrderState,
+};
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,
     LatencyMs, Live, PartHealth, Performance, Ready, RecentError,

@@ -125,6 +125,15 @@ pub const INCOMING: &str = "/api/v1/dwcp/incoming";
 /// Route pattern of one [`crate::IncomingTransfer`].
 pub const INCOMING_PATTERN: &str = "/api/v1/dwcp/incoming/{id}";
 
+/// List (GET) and create (POST) orders.
+pub const ORDERS: &str = "/api/v1/dwcp/orders";
+/// Route pattern of one order: show (GET), change (PATCH) and cancel (DELETE).
+pub const ORDER_PATTERN: &str = "/api/v1/dwcp/orders/{id}";
+/// Route pattern that ends this node's part of an order (POST).
+pub const ORDER_WITHDRAW_PATTERN: &str = "/api/v1/dwcp/orders/{id}/withdraw";
+/// Route pattern of one order's server-sent events.
+pub const ORDER_EVENTS_PATTERN: &str = "/api/v1/dwcp/orders/{id}/events";
+
 /// Tunnels: list (GET), add (POST), remove (DELETE).
 pub const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 
@@ -194,7 +203,7 @@ pub const ALL: [&str; 42] = [
     CLUSTER_STATE,
 ];
 
-const NEWER: &[&str] = &[COMPRESSION_SELECT, PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN];
+const NEWER: &[&str] = &[COMPRESSION_SELECT, PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN, ORDERS];
 
 /// All routes without parameters.
 pub fn fixed() -> impl Iterator<Item = &'static str> {
@@ -223,6 +232,12 @@ pub fn transfer_resume(id: TransferId) -> String {
 #[must_use]
 pub fn transfer_events(id: TransferId) -> String {
     format!("{TRANSFERS}/{id}/events")
+}
+
+/// Path of one order; the `Location` of a created one.
+#[must_use]
+pub fn order(id: u64) -> String {
+    format!("{ORDERS}/{id}")
 }
 
 /// Path of one incoming transfer.

@@ -39,6 +39,8 @@ impl Problem {
     pub const UNKNOWN_PEER: &str = "urn:dwcp:problem:unknown-peer";
     /// `type`: no transfer has this id.
     pub const UNKNOWN_TRANSFER: &str = "urn:dwcp:problem:unknown-transfer";
+    /// `type`: no order has this id.
+    pub const UNKNOWN_ORDER: &str = "urn:dwcp:problem:unknown-order";
     /// `type`: no tunnel listens at this address.
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
     /// `type`: no API key has this id.

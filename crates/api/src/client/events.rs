@@ -1,4 +1,4 @@
-//! Server-sent events of one transfer (WHATWG HTML, section 9.2), read line by line with every length bounded.
+//! Server-sent events (WHATWG HTML, section 9.2), read line by line with every length bounded.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -20,8 +20,7 @@ pub enum TransferEvent {
 /// The stream of reports of one transfer.
 #[derive(Debug)]
 pub struct TransferEvents {
-    body: Incoming,
-    lines: Lines,
+    messages: Messages,
 }
 
 impl TransferEvents {
@@ -29,7 +28,7 @@ impl TransferEvents {
     pub const IDLE_MAX: Duration = Duration::from_secs(60);
 
     pub(super) fn new(body: Incoming) -> Self {
-        Self { body, lines: Lines::default() }
+        Self { messages: Messages::new(body) }
     }
 
     /// The next report; `None` when the daemon closed the stream.
@@ -37,16 +36,38 @@ impl TransferEvents {
     /// # Errors
     /// Any [`ClientError`]; the stream is then of no further use.
     pub async fn next(&mut self) -> Result<Option<TransferEvent>, ClientError> {
-        loop {
-            while let Some(message) = self.lines.messages.pop_front() {
-                if let Some(event) = message.parse()? {
-                    return Ok(Some(event));
-                }
+        while let Some(message) = self.messages.next().await? {
+            if let Some(event) = message.parse()? {
+                return Ok(Some(event));
             }
-            let frame = match tokio::time::timeout(Self::IDLE_MAX, self.body.frame()).await {
+        }
+        Ok(None)
+    }
+}
+
+/// The messages of a response.
+#[derive(Debug)]
+pub(super) struct Messages {
+    body: Incoming,
+    lines: Lines,
+}
+
+impl Messages {
+    pub(super) fn new(body: Incoming) -> Self {
+        Self { body, lines: Lines::default() }
+    }
+
+    /// The next message; `None` when the daemon closed the stream.
+    pub(super) async fn next(&mut self) -> Result<Option<Message>, ClientError> {
+        loop {
+            if let Some(message) = self.lines.messages.pop_front() {
+                return Ok(Some(message));
+            }
+            let idle_max = TransferEvents::IDLE_MAX;
+            let frame = match tokio::time::timeout(idle_max, self.body.frame()).await {
                 Ok(Some(frame)) => frame.map_err(ClientError::Lost)?,
                 Ok(None) => return Ok(None),
-                Err(_elapsed) => return Err(ClientError::Timeout { seconds: Self::IDLE_MAX.as_secs_f64() }),
+                Err(_elapsed) => return Err(ClientError::Timeout { seconds: idle_max.as_secs_f64() }),
             };
             if let Some(bytes) = frame.data_ref() {
                 self.lines.feed(bytes)?;
@@ -57,9 +78,9 @@ impl TransferEvents {
 
 /// One message: its event name and its data.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Message {
-    event: Vec<u8>,
-    data: Vec<u8>,
+pub(super) struct Message {
+    pub(super) event: Vec<u8>,
+    pub(super) data: Vec<u8>,
 }
 
 impl Message {

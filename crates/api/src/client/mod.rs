@@ -8,6 +8,7 @@ mod https;
 mod incoming;
 mod models;
 mod node;
+mod orders;
 mod prediction;
 mod reports;
 mod streams;
@@ -25,6 +26,7 @@ use serde::de::DeserializeOwned;
 pub use error::ClientError;
 pub use events::{TransferEvent, TransferEvents};
 pub use https::{Https, Login, Trust};
+pub use orders::OrderEvents;
 pub use reports::Reports;
 pub use streams::Streaming;
 
@@ -258,13 +260,16 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn follow_transfer(&self, id: TransferId) -> Result<TransferEvents, ClientError> {
-        let path = paths::transfer_events(id);
-        let opening = connection::open(&self.endpoint, Method::GET, &path, None);
+        Ok(TransferEvents::new(self.open_events(&paths::transfer_events(id)).await?))
+    }
+
+    async fn open_events(&self, path: &str) -> Result<hyper::body::Incoming, ClientError> {
+        let opening = connection::open(&self.endpoint, Method::GET, path, None);
         let response = self.within(opening).await?;
         if response.status() != StatusCode::OK {
             return Err(self.within(Reply::read(response)).await?.into_error());
         }
-        Ok(TransferEvents::new(response.into_body()))
+        Ok(response.into_body())
     }
 
     /// Like [`Self::follow_transfer`], but reconnects for up to `return_timeout` if the daemon restarts.

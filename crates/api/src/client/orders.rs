@@ -1,0 +1,101 @@
+//! Requests for orders.
+use hyper::{Method, StatusCode};
+
+use super::events::Messages;
+use super::{Client, ClientError, check, from_json, to_json};
+use crate::paths::{self, percent_encode};
+use crate::{EVENT_FINISHED, EVENT_PROGRESS, Order, OrderChange, OrderList, OrderQuery, OrderRequest};
+
+impl Client {
+    /// `POST /api/v1/dwcp/orders`: once this returns, the cluster has recorded the order. The source scans the data
+    /// first, so the client's timeout must allow for that. If the idempotency key was used before at this node, nothing
+    /// is created and the existing order is returned.
+    ///
+    /// # Errors
+    /// Any [`ClientError`]; after a timeout, a lost connection or status 503 the order may exist.
+    pub async fn create_order(
+        &self,
+        request: &OrderRequest,
+        key: Option<&str>,
+    ) -> Result<Order, ClientError> {
+        let reply = self.exchange_under(key, Method::POST, paths::ORDERS, Some(to_json(request)?)).await?;
+        check(reply.parse_with(&[StatusCode::CREATED])?)
+    }
+
+    /// `GET /api/v1/dwcp/orders`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn orders(&self, query: &OrderQuery) -> Result<OrderList, ClientError> {
+        let pairs = [
+            query.state.map(|state| format!("state={}", state.name())),
+            query.member.as_ref().map(|member| format!("member={}", percent_encode(member))),
+            query.limit.map(|limit| format!("limit={limit}")),
+        ];
+        let pairs: Vec<String> = pairs.into_iter().flatten().collect();
+        let separator = if pairs.is_empty() { "" } else { "?" };
+        self.document(&format!("{}{separator}{}", paths::ORDERS, pairs.join("&"))).await
+    }
+
+    /// `GET /api/v1/dwcp/orders/{id}`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn order(&self, id: u64) -> Result<Order, ClientError> {
+        self.document(&paths::order(id)).await
+    }
+
+    /// `PATCH /api/v1/dwcp/orders/{id}`: changes, pauses, resumes or cancels an order.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn change_order(&self, id: u64, change: &OrderChange) -> Result<Order, ClientError> {
+        let reply = self.exchange(Method::PATCH, &paths::order(id), Some(to_json(change)?)).await?;
+        check(reply.parse_with(&[StatusCode::OK])?)
+    }
+
+    /// `DELETE /api/v1/dwcp/orders/{id}`: cancels an order.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn cancel_order(&self, id: u64) -> Result<Order, ClientError> {
+        let reply = self.exchange(Method::DELETE, &paths::order(id), None).await?;
+        check(reply.parse_with(&[StatusCode::OK])?)
+    }
+
+    /// `POST …/{id}/withdraw`: ends this node's part of an order. It needs no quorum.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn withdraw_order(&self, id: u64) -> Result<Order, ClientError> {
+        let reply = self.exchange(Method::POST, &format!("{}/withdraw", paths::order(id)), None).await?;
+        check(reply.parse_with(&[StatusCode::OK])?)
+    }
+
+    /// `GET …/{id}/events`: streams the order's state until it ends.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn follow_order(&self, id: u64) -> Result<OrderEvents, ClientError> {
+        Ok(OrderEvents(Messages::new(self.open_events(&format!("{}/events", paths::order(id))).await?)))
+    }
+}
+
+/// The stream of reports of one order. The last report has a final state.
+#[derive(Debug)]
+pub struct OrderEvents(Messages);
+
+impl OrderEvents {
+    /// The next report; `None` when the daemon closed the stream.
+    ///
+    /// # Errors
+    /// Any [`ClientError`]; the stream is then of no further use.
+    pub async fn next(&mut self) -> Result<Option<Order>, ClientError> {
+        while let Some(message) = self.0.next().await? {
+            if [EVENT_PROGRESS, EVENT_FINISHED].iter().any(|name| message.event == name.as_bytes()) {
+                return check(from_json(&message.data)?).map(Some);
+            }
+        }
+        Ok(None)
+    }
+}

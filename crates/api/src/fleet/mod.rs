@@ -1,0 +1,2 @@
+//! Types of the routes that concern the whole cluster.
+pub(crate) mod orders;
