@@ -154,7 +154,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "wan",
         arguments: "--there LINK [--back LINK] [--server COMMAND] [-- COMMAND...]",
-        summary: "emulate a long link between two network namespaces; see `cargo xtask wan -- --help`",
+        summary: "emulate a long link between two network namespaces, or a star of sites; see `cargo xtask wan -- --help`",
         run: wan::run,
     },
     Command {

@@ -5,6 +5,7 @@
 //! rate` and is delivered `delay` later. The queue holds `(busy - now) * rate` bytes, and a segment that does not fit
 //! in the buffer is dropped. With a trace, the integral of the rate takes the place of these products.
 use std::collections::{BinaryHeap, VecDeque};
+use std::num::NonZeroU64;
 
 use crate::counters::Counters;
 use crate::loss::Losses;
@@ -31,6 +32,7 @@ pub struct Departure {
 #[derive(Debug)]
 pub struct Direction {
     spec: Spec,
+    round_trip_ns: u64,
     scaled_trace: Option<Trace>,
     buffer_bytes: Option<u64>,
     /// When the bottleneck will have drained its queue.
@@ -51,6 +53,7 @@ impl Direction {
     #[must_use]
     pub fn new(spec: Spec, round_trip_ns: u64, seed: u64) -> Self {
         Self {
+            round_trip_ns,
             scaled_trace: spec.scaled_trace(),
             buffer_bytes: spec.buffer_bytes(round_trip_ns),
             busy_until_ns: 0,
@@ -67,49 +70,56 @@ impl Direction {
 
     /// Accepts a packet. Returns how many segments will be delivered, including duplicates.
     pub fn handle_packet(&mut self, now_ns: u64, packet: PacketId, shape: &Shape) -> u32 {
-        let is_out = self.spec.outages.iter().any(|outage| outage.covers(now_ns));
-        let mut leaving = 0;
-        for segment in 0..shape.segments() {
-            let size_bytes = shape.segment_bytes(segment);
-            self.counters.segments += 1;
-            self.counters.bytes += size_bytes;
-            // Draw from each random stream once per segment, whatever its outcome.
-            let is_lost = self.losses.next();
-            let is_doubled = self.spec.duplicate > 0.0 && self.duplicates.happens(self.spec.duplicate);
-            let held_ns = self
-                .spec
-                .reorder
-                .filter(|reorder| self.reorders.happens(reorder.probability))
-                .map(|r| r.delay_ns);
-            if is_out {
-                self.counters.outage += 1;
-                continue;
-            }
-            let Some(through_ns) = self.pass_bottleneck(now_ns, size_bytes) else {
-                self.counters.dropped += 1;
-                continue;
-            };
-            if is_lost {
-                self.counters.lost += 1;
-                continue;
-            }
-            let due_ns = through_ns + self.spec.delay_ns + self.jitter.at(through_ns);
-            let flight = InFlight { due_ns, packet, segment, size_bytes: size_bytes as u16 };
-            leaving += 1;
-            self.counters.reordered += u64::from(held_ns.is_some());
-            match held_ns {
-                Some(held_ns) => {
-                    self.out_of_order.push(std::cmp::Reverse(InFlight { due_ns: due_ns + held_ns, ..flight }))
-                }
-                None => self.enqueue(flight),
-            }
-            if is_doubled {
-                self.counters.duplicated += 1;
-                leaving += 1;
-                self.out_of_order.push(std::cmp::Reverse(flight));
-            }
+        (0..shape.segments()).map(|segment| self.handle_segment(now_ns, packet, shape, segment)).sum()
+    }
+
+    /// Accepts one segment of a packet. Returns how often it will be delivered: 0, 1, or 2 if it is duplicated.
+    pub fn handle_segment(&mut self, now_ns: u64, packet: PacketId, shape: &Shape, segment: u16) -> u32 {
+        let size_bytes = shape.segment_bytes(segment);
+        self.counters.segments += 1;
+        self.counters.bytes += size_bytes;
+        // Draw from each random stream once per segment, whatever its outcome.
+        let is_lost = self.losses.next();
+        let is_doubled = self.spec.duplicate > 0.0 && self.duplicates.happens(self.spec.duplicate);
+        let held_ns = self
+            .spec
+            .reorder
+            .filter(|reorder| self.reorders.happens(reorder.probability))
+            .map(|r| r.delay_ns);
+        if self.spec.outages.iter().any(|outage| outage.covers(now_ns)) {
+            self.counters.outage += 1;
+            return 0;
         }
-        leaving
+        let Some(through_ns) = self.pass_bottleneck(now_ns, size_bytes) else {
+            self.counters.dropped += 1;
+            return 0;
+        };
+        if is_lost {
+            self.counters.lost += 1;
+            return 0;
+        }
+        let due_ns = through_ns + self.spec.delay_ns + self.jitter.at(through_ns);
+        let flight = InFlight { due_ns, packet, segment, size_bytes: size_bytes as u16 };
+        self.counters.reordered += u64::from(held_ns.is_some());
+        match held_ns {
+            Some(held_ns) => {
+                self.out_of_order.push(std::cmp::Reverse(InFlight { due_ns: due_ns + held_ns, ..flight }))
+            }
+            None => self.enqueue(flight),
+        }
+        if is_doubled {
+            self.counters.duplicated += 1;
+            self.out_of_order.push(std::cmp::Reverse(flight));
+        }
+        1 + u32::from(is_doubled)
+    }
+
+    /// Changes the rate, or the mean rate of a trace. Queued segments keep their departure times. An existing buffer
+    /// keeps its size, as a router's would.
+    pub fn set_rate(&mut self, rate_bits_per_s: NonZeroU64) {
+        self.spec.rate_bits_per_s = Some(rate_bits_per_s.get());
+        self.scaled_trace = self.spec.scaled_trace();
+        self.buffer_bytes = self.buffer_bytes.or_else(|| self.spec.buffer_bytes(self.round_trip_ns));
     }
 
     /// Returns the next segments that are due. Call it until it returns `None` whenever time advances.

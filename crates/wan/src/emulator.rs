@@ -185,9 +185,9 @@ fn arena_bytes(spec: &Spec, round_trip_ns: u64) -> usize {
     ((in_flight + buffered) * 1.5) as usize + ARENA_BYTES_SPARE
 }
 
-const DEVICE: &str = "wan0";
-/// Device queue length. The relay drains it every 0.1 ms.
-const DEVICE_PACKETS: u32 = 10_000;
+pub(crate) const DEVICE: &str = "wan0";
+/// Device queue length. The relay drains it at least every 0.5 ms.
+pub(crate) const DEVICE_PACKETS: u32 = 10_000;
 const IPV6_MTU_BYTES_MIN: u16 = 1_280;
 const ARENA_BYTES_SPARE: usize = 4 << 20;
 const ARENA_BYTES_UNLIMITED: usize = 256 << 20;

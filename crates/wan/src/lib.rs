@@ -6,7 +6,7 @@
 //! Around it, [`relay`] moves the bytes, [`namespace`] holds the ends and [`emulator`] sets everything up.
 //!
 //! It emulates one bottleneck per direction, whose rate is constant or follows a [`trace`]. The only cross traffic is
-//! what the user starts.
+//! what the user starts. [`star`] combines such directions into a network of many sites.
 #[cfg(test)]
 mod accuracy_tests;
 mod arena;
@@ -19,6 +19,7 @@ pub mod packet;
 mod relay;
 mod rng;
 pub mod spec;
+pub mod star;
 pub mod trace;
 mod units;
 

@@ -1,19 +1,21 @@
-//! `cargo xtask wan`: an emulated link for manual use. Prints how to enter its ends, or runs a command at the first
-//! one, and then prints the link's counters as JSON.
-use std::io::Write as _;
+//! `cargo xtask wan`: an emulated link or star for manual use. Prints how to enter its namespaces, or runs a command
+//! in the first one, and then prints the counters as JSON.
+use std::error::Error;
+use std::num::NonZeroU64;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode};
 use std::time::Duration;
 
 use clap::Parser;
 use dwcp_wan::emulator::Offload;
+use dwcp_wan::star::{Star, Topology};
 use dwcp_wan::{Emulator, Link, Namespace, Spec, unavailable};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-/// Emulate a WAN link between two network namespaces, 10.78.0.1 and 10.78.0.2 (fd78::1, fd78::2). Requires root and
-/// /dev/net/tun.
+/// Emulate a WAN link between two network namespaces, 10.78.0.1 and 10.78.0.2 (fd78::1, fd78::2), or a star of
+/// sites with the addresses 10.79.0.1 and up. Requires root and /dev/net/tun.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask wan", after_help = EXAMPLES)]
 struct Arguments {
@@ -21,11 +23,23 @@ struct Arguments {
     /// Gilbert-Elliott: TO_BAD%/TO_GOOD%/LOSS_GOOD%/LOSS_BAD%) reorder=1%@5ms duplicate=0.1%
     /// buffer=1bdp|256kib outage=3s+500ms trace=FILE (lines of "seconds Mbit/s"; rate= scales them to that
     /// mean), separated by commas
-    #[arg(long, value_name = "LINK")]
-    there: Spec,
+    #[arg(long, value_name = "LINK", required_unless_present = "sites")]
+    there: Option<Spec>,
     /// From the second end to the first; defaults to --there
     #[arg(long, value_name = "LINK")]
     back: Option<Spec>,
+    /// Emulate a star of this many sites instead of a link
+    #[arg(long, value_name = "N", conflicts_with_all = ["there", "back", "no_offload"])]
+    sites: Option<usize>,
+    /// The uplink of every site, or of one; repeatable, and later values add to earlier ones
+    #[arg(long, value_name = "[SITE:]LINK", requires = "sites", conflicts_with = "there")]
+    up: Vec<String>,
+    /// The downlink of every site, or of one
+    #[arg(long, value_name = "[SITE:]LINK", requires = "sites", conflicts_with = "there")]
+    down: Vec<String>,
+    /// Each direction between all sites, between one site and all others, or between two sites
+    #[arg(long, value_name = "[SITE[-SITE]:]LINK", requires = "sites", conflicts_with = "there")]
+    path: Vec<String>,
     /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -35,10 +49,10 @@ struct Arguments {
     /// Disable segmentation offload, so that the kernel segments packets before the link
     #[arg(long)]
     no_offload: bool,
-    /// Shell command to run in the background at the second end, such as a server
+    /// Shell command to run in the background at the second end, or at every site except the first
     #[arg(long, value_name = "COMMAND")]
     server: Option<String>,
-    /// Command to run at the first end; without one, the link stays up until standard input closes
+    /// Command to run at the first end or site; without one, the network stays up until standard input closes
     #[arg(last = true)]
     command: Vec<String>,
 }
@@ -49,65 +63,113 @@ fn main() -> ExitCode {
         eprintln!("wan: skipped: {reason}");
         return ExitCode::from(77);
     }
-    match run(arguments) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("wan: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let result = match arguments.sites {
+        Some(sites) => run_star(sites, &arguments),
+        None => run_link(&arguments),
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("wan: {error}");
+        ExitCode::FAILURE
+    })
 }
 
-fn run(arguments: Arguments) -> Result<ExitCode, Box<dyn std::error::Error>> {
+fn run_link(arguments: &Arguments) -> Result<ExitCode, Box<dyn Error>> {
+    let there = arguments.there.clone().unwrap_or_default();
     let link = Link {
-        back: arguments.back.unwrap_or_else(|| arguments.there.clone()),
-        there: arguments.there,
+        back: arguments.back.clone().unwrap_or_else(|| there.clone()),
+        there,
         seed: arguments.seed,
         mtu_bytes: arguments.mtu,
         offload: if arguments.no_offload { Offload::Off } else { Offload::On },
     };
     let emulator = Emulator::start(&link)?;
-    let shell = |line: String| {
-        // Use a separate process group, so that the shell's children can be killed with it.
-        spawn_in(emulator.second(), Command::new("sh").args(["-c", &line]).process_group(0))
-    };
-    let mut server = arguments.server.map(shell).transpose()?;
-    let ended = if arguments.command.is_empty() {
-        run_interactively(&emulator)?;
-        ExitCode::SUCCESS
-    } else {
-        // Give the server time to start, or it would refuse its first client.
-        std::thread::sleep(Duration::from_millis(if server.is_some() { 300 } else { 0 }));
-        let mut command = Command::new(&arguments.command[0]);
-        let status = spawn_in(emulator.first(), command.args(&arguments.command[1..]))?.wait()?;
-        ExitCode::from(status.code().unwrap_or(1) as u8)
-    };
-    if let Some(server) = &mut server {
-        // The group no longer exists if the server has already exited.
-        killpg(Pid::from_raw(server.id().cast_signed()), Signal::SIGKILL).unwrap_or_default();
-        server.wait()?;
-    }
+    let ends = [("first end".to_owned(), emulator.first()), ("second end".to_owned(), emulator.second())];
+    let code = run_commands(arguments, &ends, |_| Err("only the rates of a star can be changed".into()))?;
     println!("{}", emulator.stop()?.json());
-    Ok(ended)
+    Ok(code)
+}
+
+fn run_star(sites: usize, arguments: &Arguments) -> Result<ExitCode, Box<dyn Error>> {
+    let mut topology = Topology::new(sites)?;
+    (topology.seed, topology.mtu_bytes) = (arguments.seed, arguments.mtu);
+    for (kind, rules) in [("up", &arguments.up), ("path", &arguments.path), ("down", &arguments.down)] {
+        rules.iter().try_for_each(|rule| topology.apply(kind, rule))?;
+    }
+    let star = Star::start(&topology)?;
+    let site = |site| (format!("site {} ({})", site + 1, Star::address(site)), star.site(site));
+    let ends: Vec<_> = (0..sites).map(site).collect();
+    let code = run_commands(arguments, &ends, |line| {
+        let (kind, rule) = line.split_once(' ').ok_or(CHANGE_EXPECTED)?;
+        let (hops, text) = topology.select(kind, rule)?;
+        let spec: Spec = text.parse()?;
+        let rate = spec.rate_bits_per_s.and_then(NonZeroU64::new).ok_or(CHANGE_EXPECTED)?;
+        if (Spec { rate_bits_per_s: None, ..spec }) != Spec::default() {
+            return Err(CHANGE_EXPECTED.into());
+        }
+        Ok(hops.into_iter().try_for_each(|hop| star.set_rate(hop, rate))?)
+    })?;
+    println!("{}", star.stop()?.json());
+    Ok(code)
+}
+
+/// Runs the server at every end except the first, and the command at the first. Without a command, passes each line of
+/// standard input to `change`.
+fn run_commands(
+    arguments: &Arguments,
+    ends: &[(String, &Namespace)],
+    change: impl Fn(&str) -> Result<(), Box<dyn Error>>,
+) -> std::io::Result<ExitCode> {
+    let mut servers = Vec::new();
+    if let Some(line) = &arguments.server {
+        for (_, end) in &ends[1..] {
+            servers.push(Server(spawn_in(end, Command::new("sh").args(["-c", line]).process_group(0))?));
+        }
+    }
+    let Some((program, words)) = arguments.command.split_first() else {
+        let process = std::process::id();
+        for (name, end) in ends {
+            println!("{name}:  nsenter --net=/proc/{process}/fd/{}", end.as_fd().as_raw_fd());
+        }
+        println!("the network stays up until standard input closes (Ctrl-D)");
+        for line in std::io::stdin().lines() {
+            if let Some(Err(error)) = Some(line?.trim()).filter(|line| !line.is_empty()).map(&change) {
+                eprintln!("wan: {error}");
+            }
+        }
+        return Ok(ExitCode::SUCCESS);
+    };
+    // Give the servers time to start, or they would refuse their first client.
+    std::thread::sleep(Duration::from_millis(if servers.is_empty() { 0 } else { 300 }));
+    let status = spawn_in(ends[0].1, Command::new(program).args(words))?.wait()?;
+    Ok(ExitCode::from(status.code().unwrap_or(1) as u8))
+}
+
+/// A shell in its own process group, which is killed with its children on drop.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // The group no longer exists if the server has already exited.
+        killpg(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGKILL).unwrap_or_default();
+        drop(self.0.wait());
+    }
 }
 
 fn spawn_in(end: &Namespace, command: &mut Command) -> std::io::Result<Child> {
-    end.run(|| command.spawn())
+    let named = |error: std::io::Error, command: &Command| {
+        std::io::Error::new(
+            error.kind(),
+            format!("cannot start {}: {error}", command.get_program().display()),
+        )
+    };
+    end.run(|| command.spawn()).map_err(|error| named(error, command))
 }
 
-/// Prints how to enter the ends, and waits until standard input closes.
-fn run_interactively(emulator: &Emulator) -> std::io::Result<()> {
-    let process = std::process::id();
-    for (name, end) in [("first", emulator.first()), ("second", emulator.second())] {
-        println!("{name} end:  nsenter --net=/proc/{process}/fd/{}", end.as_fd().as_raw_fd());
-    }
-    println!("the link stays up until standard input closes (Ctrl-D)");
-    std::io::stdout().flush()?;
-    Command::new("cat").stdout(Stdio::null()).status()?;
-    Ok(())
-}
-
+const CHANGE_EXPECTED: &str = "expected a new rate, such as: up 2:rate=5mbit";
 const EXAMPLES: &str = "Examples:
   cargo xtask wan --there rate=100mbit,delay=40ms,loss=0.1% -- ping -c 5 10.78.0.2
   cargo xtask wan --there rate=1gbit,delay=50ms --server 'iperf3 -s -1' -- iperf3 -c 10.78.0.2 -P 8
-  cargo xtask wan --there rate=1gbit,delay=10ms      (then nsenter with the commands that it prints)";
+  cargo xtask wan --there rate=1gbit,delay=10ms      (then nsenter with the commands that it prints)
+  cargo xtask wan --sites 4 --up rate=50mbit --down rate=100mbit --path delay=20ms --path 1-4:loss=1% -- ping -c 5 10.79.0.4
+
+Without a command, a star reads new rates from standard input, such as: up 2:rate=5mbit";

@@ -2,6 +2,7 @@
 //! packets: one set of headers and the payload of many segments. The segment size is in the preceding
 //! `struct virtio_net_hdr`. Payload checksums are never computed, because both ends offload them to the virtual device.
 //! Called by `relay`; `direction` needs only the [`Shape`].
+use std::net::Ipv4Addr;
 use std::ops::Range;
 
 /// How a packet divides into segments.
@@ -70,6 +71,14 @@ pub fn parse(bytes: &[u8]) -> Parsed {
         return Parsed::Multicast;
     }
     shape(&VirtioNetHeader::parse(virtual_header), packet).map_or(Parsed::Malformed, Parsed::Packet)
+}
+
+/// The destination of an IPv4 packet that starts with its `virtio_net_hdr`.
+#[must_use]
+pub fn destination(bytes: &[u8]) -> Option<Ipv4Addr> {
+    let packet = bytes.get(VirtioNetHeader::BYTES..)?;
+    let address: [u8; 4] = packet.get(16..IPV4_BYTES)?.try_into().ok()?;
+    (packet[0] >> 4 == 4).then(|| address.into())
 }
 
 /// Whether the destination is a multicast address; `None` if this is not an IP packet.

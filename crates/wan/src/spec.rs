@@ -87,6 +87,25 @@ pub enum SpecError {
 }
 
 impl Spec {
+    /// Applies the keys of a text specification, and keeps the values of all other keys.
+    pub(crate) fn extend(&mut self, text: &str) -> Result<(), SpecError> {
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            let (key, value) = part.split_once('=').ok_or_else(|| SpecError::UnknownKey(part.to_owned()))?;
+            if key == "trace" {
+                self.trace = Some(read_trace(value)?);
+                continue;
+            }
+            self.set(key, value).map_err(|expected| match expected {
+                UNKNOWN => SpecError::UnknownKey(key.to_owned()),
+                expected => SpecError::Value(part.to_owned(), expected),
+            })?;
+            if self.outages.len() > OUTAGES_MAX {
+                return Err(SpecError::TooManyOutages);
+            }
+        }
+        Ok(())
+    }
+
     /// The trace with the rates that the link has.
     pub(crate) fn scaled_trace(&self) -> Option<Trace> {
         let trace = self.trace.as_ref()?;
@@ -130,20 +149,7 @@ impl FromStr for Spec {
 
     fn from_str(text: &str) -> Result<Self, SpecError> {
         let mut spec = Self::default();
-        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let (key, value) = part.split_once('=').ok_or_else(|| SpecError::UnknownKey(part.to_owned()))?;
-            if key == "trace" {
-                spec.trace = Some(read_trace(value)?);
-                continue;
-            }
-            spec.set(key, value).map_err(|expected| match expected {
-                UNKNOWN => SpecError::UnknownKey(key.to_owned()),
-                expected => SpecError::Value(part.to_owned(), expected),
-            })?;
-            if spec.outages.len() > OUTAGES_MAX {
-                return Err(SpecError::TooManyOutages);
-            }
-        }
+        spec.extend(text)?;
         Ok(spec)
     }
 }

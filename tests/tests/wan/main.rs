@@ -3,6 +3,7 @@
 mod accuracy;
 mod directions;
 mod losses;
+mod star;
 mod stream;
 
 use std::ops::Deref;
