@@ -3,6 +3,8 @@
 //! test -p dwcp-abi --test golden`, and review the diff.
 #[path = "golden/shm.rs"]
 mod shm;
+#[path = "golden/swarm.rs"]
+mod swarm;
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -11,6 +11,7 @@ mod incoming;
 mod paths;
 mod setup;
 mod stream;
+pub mod swarm;
 
 pub use command::{
     BaselinesQuery, CancelJob, Command, FetchJob, ForgetJob, JobOptions, LeaseShare, PauseJob, Ping, SendJob,

@@ -126,6 +126,10 @@ pub const FEATURE_ARCHIVES: u64 = 1024;
 /// Feature bit: as a receiver, this end honours [`super::Safeguards`].
 pub const FEATURE_SAFEGUARDS: u64 = 1 << 11;
 
+/// Feature bit: the lane carries the frames of [`super::swarm`] instead of job frames. It is negotiated like
+/// [`FEATURE_TUNNEL`].
+pub const FEATURE_SWARM: u64 = 1 << 12;
+
 /// Feature bit: this end accepts [`super::FLAG_URGENT`].
 pub const FEATURE_URGENT: u64 = 1 << 17;
 

@@ -34,6 +34,7 @@ mod ranges;
 pub mod rdma;
 mod safeguards;
 mod stream;
+pub mod swarm;
 mod tunnel;
 
 pub use ack::{Ack, RANGES_MAX, SequenceRange};

@@ -1,0 +1,341 @@
+//! The messages on the Unix socket [`SOCKET`], over which control declares this node's parts in orders and the swarm
+//! thread reports on them. Each message is a `u32` length, at most [`MESSAGE_BYTES_MAX`], and one [`Command`] or
+//! [`Report`]. Lists of names are as in [`super::strings`]. Parts keep running while control is disconnected.
+use crate::codec::{codes, messages, records};
+use crate::wire::{ErrorCode, TreeOptions};
+
+messages! {
+    /// A message from control.
+    pub enum Command<'a> {
+        /// The first message: control's [`super::IPC_VERSION`].
+        Version(u32) = 1,
+        /// Starts or updates a part.
+        Declare(Part<'a>) = 2,
+        /// Ends every part whose order is not among these 16-byte keys, and deletes its state.
+        Retain(&'a [u8]) = 3,
+        /// Sets the members that a part pulls from.
+        Partners(Partners<'a>) = 4,
+        /// Limits a part's rates for a while.
+        Lease(Lease) = 5,
+        /// Asks for a [`Report::Scanned`].
+        Scan(Scan<'a>) = 6,
+        /// Asks for a [`Report::Space`].
+        Space(PathQuery<'a>) = 7,
+        /// Asks for a [`Report::Probed`].
+        Probe(Probe<'a>) = 8,
+        /// Reads pieces back from another member's copy.
+        Audit(Audit<'a>) = 9,
+        /// Deletes a copy from a pool.
+        RemoveCopy(PathQuery<'a>) = 10,
+        /// Asks for a [`Report::Copy`] of each copy in a pool.
+        ListCopies(PathQuery<'a>) = 11,
+    }
+}
+
+messages! {
+    /// A message from the dataplane. A query gets its results, if it has any, and then [`Report::Done`].
+    pub enum Report<'a> {
+        /// One partner of the part that is reported next.
+        Partner(PartnerReport<'a>) = 1,
+        /// The state of a part.
+        Part(PartReport<'a>) = 2,
+        /// The node's counters.
+        Totals(Totals) = 3,
+        /// The end of a query.
+        Done(Done<'a>) = 4,
+        /// The result of a scan.
+        Scanned(Scanned) = 5,
+        /// The size of a file system.
+        Space(Space) = 6,
+        /// The result of a probe.
+        Probed(Probed) = 7,
+        /// A copy in a pool.
+        Copy(StoredCopy<'a>) = 8,
+    }
+}
+
+codes! {
+    /// What a node does in an order.
+    pub enum Role: u8 {
+        /// It reads the tree and signs the manifest.
+        Source = 1,
+        /// It receives the tree.
+        Receiver = 2,
+        /// It serves a copy from a pool.
+        Holder = 3,
+    }
+
+    /// The state of a part.
+    pub enum PartState: u8 {
+        /// Its storage is being opened.
+        Starting = 1,
+        /// It is hashing or receiving.
+        Running = 2,
+        /// It has every piece, and keeps serving.
+        Complete = 3,
+        /// It has failed, and stays so until its attempt number changes.
+        Failed = 4,
+    }
+}
+
+records! {
+    /// A local path, with the rights that the order's author has there.
+    pub struct LocalPath<'a> {
+        /// The directory of the export or pool that confines `path`; empty = `path` is absolute and unconfined.
+        pub export: &'a [u8],
+        /// The path below the export, or the name of a copy in the pool.
+        pub path: &'a [u8],
+        /// 1 = the author may also set owners and set-user-ID bits, and create devices.
+        pub privileged: bool,
+        /// 0 = existing files are not compared with, announced or served.
+        pub may_read: bool,
+    }
+
+    /// This node's part in an order. Only `participants`, `is_paused` and `weight` can change within an attempt.
+    pub struct Part<'a> {
+        /// The order's key, which is the same at every participant.
+        pub order: [u8; 16],
+        /// Another number restarts the part.
+        pub attempt: u32,
+        /// This node's role.
+        pub role: Role,
+        /// The source or the destination.
+        pub path: LocalPath<'a>,
+        /// At the source, the order's destination. At a receiver, the order's source path; empty for a data set.
+        pub remote_path: &'a [u8],
+        /// How the tree is treated.
+        pub options: TreeOptions,
+        /// Filter rules, as in [`crate::wire::filter_rules`].
+        pub filters: &'a [u8],
+        /// The source's peer name; empty for a data set.
+        pub source: &'a [u8],
+        /// The source's fingerprint, or the root of a data set's manifest.
+        pub trust_anchor: [u8; 32],
+        /// The peer names of all other participants.
+        pub participants: &'a [u8],
+        /// This node's index among the receivers.
+        pub rank: u16,
+        /// 1 = `path` names a copy in a pool.
+        pub is_stored: bool,
+        /// The rule that is stored next to that copy.
+        pub rule: &'a [u8],
+        /// The most content that a receiver accepts.
+        pub bytes_max: u64,
+        /// 0 = a receiver serves no pieces.
+        pub forwards: bool,
+        /// 1 = the part has no links.
+        pub is_paused: bool,
+        /// The part's share of a rate limit, relative to other parts.
+        pub weight: u8,
+    }
+
+    /// The members that a part pulls from.
+    pub struct Partners<'a> {
+        /// The order's key.
+        pub order: [u8; 16],
+        /// Peer names; empty = the dataplane chooses.
+        pub names: &'a [u8],
+    }
+
+    /// Rate limits that expire, so that they do not survive control.
+    pub struct Lease {
+        /// The order's key.
+        pub order: [u8; 16],
+        /// 0 = unlimited.
+        pub send_bytes_per_s: u64,
+        /// 0 = unlimited.
+        pub receive_bytes_per_s: u64,
+        /// How long the limits apply.
+        pub duration_ms: u32,
+    }
+
+    /// A query about a source tree.
+    pub struct Scan<'a> {
+        /// Echoed in the reports.
+        pub token: u64,
+        /// The source.
+        pub path: LocalPath<'a>,
+        /// How the tree is treated.
+        pub options: TreeOptions,
+        /// Filter rules.
+        pub filters: &'a [u8],
+    }
+
+    /// A query about a path.
+    pub struct PathQuery<'a> {
+        /// Echoed in the reports.
+        pub token: u64,
+        /// The path.
+        pub path: LocalPath<'a>,
+    }
+
+    /// A measurement of the goodput between this node and a member.
+    pub struct Probe<'a> {
+        /// Echoed in the reports.
+        pub token: u64,
+        /// The member's peer name.
+        pub peer: &'a [u8],
+        /// 1 = this node sends, 0 = the member sends.
+        pub sends: bool,
+        /// At most [`crate::wire::swarm::PROBE_MS_MAX`].
+        pub duration_ms: u32,
+    }
+
+    /// A check of random pieces of a member's copy against this node's manifest.
+    pub struct Audit<'a> {
+        /// Echoed in the reports.
+        pub token: u64,
+        /// An order in which both nodes have a complete part.
+        pub order: [u8; 16],
+        /// The member's peer name.
+        pub peer: &'a [u8],
+        /// How many pieces to read.
+        pub pieces: u32,
+    }
+
+    /// Bytes of items as they are coded, since the part started, and their recent rates.
+    pub struct Traffic {
+        /// Sent.
+        pub sent_bytes: u64,
+        /// Received.
+        pub received_bytes: u64,
+        /// The send rate.
+        pub send_bytes_per_s: u64,
+        /// The receive rate.
+        pub receive_bytes_per_s: u64,
+    }
+
+    /// A part's exchange with one member.
+    pub struct PartnerReport<'a> {
+        /// The member's peer name.
+        pub name: &'a [u8],
+        /// 1 = there is a link in either direction.
+        pub is_connected: bool,
+        /// 1 = the member has served an item that failed verification.
+        pub is_banned: bool,
+        /// The minimum RTT; 0 = unknown.
+        pub rtt_us: u32,
+        /// The traffic with the member.
+        pub traffic: Traffic,
+    }
+
+    /// The state of a part.
+    pub struct PartReport<'a> {
+        /// The order's key.
+        pub order: [u8; 16],
+        /// The attempt number.
+        pub attempt: u32,
+        /// The state.
+        pub state: PartState,
+        /// Why the part has failed.
+        pub error: ErrorCode,
+        /// The cause and the fix.
+        pub text: &'a [u8],
+        /// The root of the manifest; zero until the manifest is complete.
+        pub root: [u8; 32],
+        /// The size of the content.
+        pub total_bytes: u64,
+        /// The number of files.
+        pub files: u64,
+        /// The content that is hashed or verified here.
+        pub verified_bytes: u64,
+        /// The traffic with all partners.
+        pub traffic: Traffic,
+        /// The number of pieces that are known so far.
+        pub pieces: u32,
+        /// The number of pieces that this node has.
+        pub pieces_held: u32,
+        /// The pieces that a receiver can reach, or that forwarders have confirmed to the source.
+        pub pieces_available: u32,
+        /// 1 = the manifest and every piece have left the source.
+        pub source_can_leave: bool,
+        /// The number of links on which the network limited sending since the previous report.
+        pub blocked_links: u16,
+    }
+
+    /// Counters since the dataplane started.
+    #[derive(Default)]
+    pub struct Totals {
+        /// Bytes of items that were sent.
+        pub sent_bytes: u64,
+        /// The part of `sent_bytes` that this node sent as a receiver.
+        pub forwarded_bytes: u64,
+        /// Bytes of items that were received.
+        pub received_bytes: u64,
+        /// Pieces and segments that failed verification.
+        pub rejected_pieces: u64,
+        /// The lanes that are open now.
+        pub lanes: u32,
+    }
+
+    /// The end of a query.
+    pub struct Done<'a> {
+        /// The query's token.
+        pub token: u64,
+        /// The result.
+        pub error: ErrorCode,
+        /// The cause and the fix of an error.
+        pub text: &'a [u8],
+    }
+
+    /// The size of a source tree.
+    pub struct Scanned {
+        /// The query's token.
+        pub token: u64,
+        /// The size of the content.
+        pub bytes: u64,
+        /// The number of files.
+        pub files: u64,
+        /// 1 = the path is a directory.
+        pub is_directory: bool,
+        /// The estimated size as coded, in thousandths of `bytes`.
+        pub coded_thousandths: u16,
+    }
+
+    /// The size of a file system.
+    pub struct Space {
+        /// The query's token.
+        pub token: u64,
+        /// The space that is available to unprivileged users.
+        pub free_bytes: u64,
+        /// The capacity.
+        pub total_bytes: u64,
+    }
+
+    /// The result of a probe.
+    pub struct Probed {
+        /// The query's token.
+        pub token: u64,
+        /// The goodput.
+        pub bytes_per_s: u64,
+        /// The minimum RTT.
+        pub rtt_us: u32,
+    }
+
+    /// A copy of a data set in a pool.
+    pub struct StoredCopy<'a> {
+        /// The query's token.
+        pub token: u64,
+        /// Its name in the pool.
+        pub name: &'a [u8],
+        /// The rule that is stored next to it.
+        pub rule: &'a [u8],
+        /// The root of its manifest; zero if the copy is incomplete.
+        pub root: [u8; 32],
+        /// The size of its content.
+        pub bytes: u64,
+        /// The number of files.
+        pub files: u64,
+    }
+}
+
+/// Maximum length of a message.
+pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
+/// Maximum number of parts on a node.
+pub const PARTS_MAX: usize = 64;
+/// Maximum number of [`Report::Partner`]s for one part.
+pub const PARTNER_REPORTS_MAX: usize = 128;
+/// Maximum number of queries in progress.
+pub const QUERIES_MAX: usize = 32;
+/// Name of the socket in the runtime directory.
+pub const SOCKET: &str = "swarms.sock";
