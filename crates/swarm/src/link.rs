@@ -1,0 +1,153 @@
+//! A receiver's link to one upstream member: the pieces that the member has, the requests that are outstanding, and
+//! the rate that sizes the request pipeline.
+use std::collections::VecDeque;
+
+use crate::bitmap::Bitmap;
+use crate::{Local, MILLISECOND, Member, PIPELINE_MAX, Request, SECOND, Time};
+
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) member: Member,
+    pub(crate) is_source: bool,
+    pub(crate) rtt: Time,
+    pub(crate) has: Bitmap,
+    pub(crate) segments: u32,
+    /// No word below this one has a piece that is both available here and wanted.
+    pub(crate) first_word: u32,
+    /// Requested pieces, oldest first.
+    pub(crate) pending: VecDeque<u32>,
+    /// Outstanding requests for a piece of the source's choice.
+    pub(crate) fresh_pending: u32,
+    /// Whether the source may still have pieces that it has never sent.
+    pub(crate) has_fresh: bool,
+    /// The link is being replaced and gets no new requests.
+    pub(crate) is_draining: bool,
+    /// When data last arrived.
+    pub(crate) progress_at: Time,
+    /// The link gets no requests before this time, because it has left requests unanswered.
+    pub(crate) suspended_until: Time,
+    /// When the member could start on the oldest outstanding request.
+    head_since: Time,
+    timeout: Time,
+    /// Exponentially decayed sums of the pieces received and of the time spent waiting for them.
+    received: f64,
+    waited: f64,
+}
+
+impl Link {
+    pub(crate) fn new(member: Member, source: Option<Member>, rtt: Time) -> Self {
+        let is_source = source == Some(member);
+        Self {
+            member,
+            is_source,
+            rtt: rtt.min(RTT_MAX),
+            has: Bitmap::default(),
+            segments: 0,
+            first_word: 0,
+            pending: VecDeque::new(),
+            fresh_pending: 0,
+            has_fresh: is_source,
+            is_draining: false,
+            progress_at: 0,
+            suspended_until: 0,
+            head_since: 0,
+            timeout: TIMEOUT_MIN,
+            received: 1.0,
+            waited: INITIAL_INTERVAL as f64,
+        }
+    }
+
+    pub(crate) fn outstanding(&self) -> u32 {
+        self.pending.len() as u32 + self.fresh_pending
+    }
+
+    pub(crate) fn is_usable(&self, now: Time) -> bool {
+        !self.is_draining && now >= self.suspended_until
+    }
+
+    /// Whether the pipeline has a free slot. It covers two RTTs and a margin for queues and storage, plus the piece
+    /// that is arriving. A link that needs seconds for one piece gets only one request, which keeps rare pieces from
+    /// queueing there.
+    pub(crate) fn has_free_slot(&self) -> bool {
+        let depth = (2 * self.rtt + PIPELINE_MARGIN) as f64 / self.interval() as f64 + 1.75;
+        self.outstanding() < (depth as u32).min(PIPELINE_MAX)
+    }
+
+    pub(crate) fn request(&mut self, local: &mut Local, piece: u32) {
+        self.start_request(local.now);
+        self.pending.push_back(piece);
+        local.request(self.member, Request::Piece(piece));
+    }
+
+    pub(crate) fn request_fresh(&mut self, local: &mut Local) {
+        self.start_request(local.now);
+        self.fresh_pending += 1;
+        local.request(self.member, Request::Fresh);
+    }
+
+    fn start_request(&mut self, now: Time) {
+        if self.outstanding() == 0 {
+            self.head_since = now;
+        }
+    }
+
+    /// Updates the rate for a piece that has arrived.
+    pub(crate) fn handle_piece(&mut self, now: Time) {
+        let waited = now.saturating_sub(self.head_since) as f64;
+        let decay = (RATE_WINDOW as f64 / (RATE_WINDOW as f64 + waited)).max(0.75);
+        self.received = self.received * decay + 1.0;
+        self.waited = self.waited * decay + waited;
+        (self.head_since, self.progress_at, self.timeout) = (now, now, TIMEOUT_MIN);
+    }
+
+    /// Withdraws the request at `position`. If it was being served, its age is a lower bound of the time per piece.
+    /// Recording that keeps two slow links from taking a piece from each other indefinitely.
+    pub(crate) fn withdraw(&mut self, position: usize, now: Time) {
+        self.pending.remove(position);
+        if position == 0 {
+            self.waited = self.waited.max(now.saturating_sub(self.head_since) as f64 * self.received);
+            self.head_since = now;
+        }
+    }
+
+    /// The expected wait for the request at `position`. An overdue piece is assumed to take as long again.
+    pub(crate) fn remaining(&self, position: usize, now: Time) -> Time {
+        let (interval, age) = (self.interval(), now.saturating_sub(self.head_since));
+        let head = if age < interval { interval - age } else { age };
+        head + position as Time * interval.max(age)
+    }
+
+    /// The expected wait for a request that is made now.
+    pub(crate) fn next_wait(&self) -> Time {
+        self.rtt + Time::from(self.outstanding() + 1) * self.interval()
+    }
+
+    /// Whether no data has arrived for too long after a request that was made at `since`.
+    pub(crate) fn is_silent(&self, since: Time, now: Time) -> bool {
+        now.saturating_sub(since.max(self.progress_at)) > self.timeout
+    }
+
+    /// Whether the member answers keepalives but not its requests, as it does if its storage hangs.
+    pub(crate) fn is_stalled(&self, now: Time) -> bool {
+        !self.pending.is_empty() && self.is_silent(self.head_since, now)
+    }
+
+    /// Suspends the link. The timeout doubles, so that a member with a very low rate limit can still finish a piece.
+    pub(crate) fn suspend(&mut self, now: Time) {
+        self.suspended_until = now + TIMEOUT_MIN;
+        self.timeout = (2 * self.timeout).min(TIMEOUT_MAX);
+    }
+
+    /// The mean time per piece while requests are outstanding. Counting pieces instead of bytes also suits deltas,
+    /// whose size is unknown in advance.
+    fn interval(&self) -> Time {
+        ((self.waited / self.received) as Time).max(1)
+    }
+}
+
+const INITIAL_INTERVAL: Time = 250 * MILLISECOND;
+const PIPELINE_MARGIN: Time = 200 * MILLISECOND;
+const RATE_WINDOW: Time = 500 * MILLISECOND;
+const RTT_MAX: Time = 2 * SECOND;
+const TIMEOUT_MIN: Time = 4 * SECOND;
+const TIMEOUT_MAX: Time = 256 * SECOND;
