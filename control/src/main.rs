@@ -30,6 +30,8 @@ mod settings;
 mod state;
 mod stats;
 mod store;
+#[expect(dead_code, reason = "the fleet does not use every query and status field yet")]
+mod swarm;
 mod tasks;
 mod tunnels;
 mod util;

@@ -42,6 +42,7 @@ use crate::settings::ActiveConfig;
 use crate::state::NodeState;
 use crate::stats::HttpStats;
 use crate::store::{LastBackup, Recovered, Store, StoreError};
+use crate::swarm::Swarms;
 use crate::tunnels::Tunnels;
 use crate::util::{Now, lock, unix_ms};
 use baselines::PendingBaselineLists;
@@ -69,6 +70,7 @@ pub(crate) struct App {
     pub(crate) models: Models,
     pub(crate) selector: Selector,
     pub(crate) nic_speeds: NicSpeeds,
+    pub(crate) swarms: Swarms,
     pub(crate) predictions: Predictions,
     pub(crate) log_buffer: Arc<LogBuffer>,
     /// This node's cluster membership, if any.
@@ -131,6 +133,7 @@ impl App {
             models: Models::open(&files.state_dir, &settings.config),
             selector: Selector::new(),
             nic_speeds: NicSpeeds::default(),
+            swarms: Swarms::default(),
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             log_buffer,
             cluster: Cluster::new(&files.state_dir),

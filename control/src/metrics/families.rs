@@ -174,6 +174,11 @@ families! {
     "dwcp_pba_etas_total" Counter "Successful transfers, by whether they ended inside the interval of one of their ETAs.";
     "dwcp_pba_forecast_bytes_per_second" Gauge "Forecast of a link's capacity over the prediction horizon: the median and the ends of its interval.";
     "dwcp_pba_measured_bytes_per_second" Gauge "Rate of a busy link on the wire, over about 20 seconds.";
+    "dwcp_swarm_bytes_sent_total" Counter "Bytes of pieces and manifests sent for orders, as coded.";
+    "dwcp_swarm_bytes_forwarded_total" Counter "Bytes that this node sent for orders as a receiver, and so spared the source.";
+    "dwcp_swarm_bytes_received_total" Counter "Bytes of pieces and manifests received for orders, as coded.";
+    "dwcp_swarm_pieces_rejected_total" Counter "Pieces and manifest segments from other members that failed verification.";
+    "dwcp_swarm_lanes" Gauge "Open lanes of orders.";
     "dwcp_ass_sync_latency_seconds" Summary "Time from a gossip request to its complete response, over the last 512 exchanges.";
     "dwcp_ass_sync_duration_seconds" Histogram "Time from a gossip request to its complete response, as a histogram for aggregation across nodes.";
     "dwcp_ass_exchanges_total" Counter "Gossip requests, by whether the response arrived before the next request.";

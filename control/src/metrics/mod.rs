@@ -12,5 +12,6 @@ mod node;
 mod page;
 mod prediction;
 mod selector;
+mod swarm;
 
 pub(crate) use collector::render;

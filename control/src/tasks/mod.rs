@@ -8,6 +8,7 @@ mod models;
 pub(crate) mod monitor;
 pub(crate) mod prediction;
 mod selector_log;
+mod swarm;
 pub(crate) mod training;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));
+    tokio::spawn(swarm::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(models::run(Arc::clone(app)));
     tokio::spawn(prediction::run(Arc::clone(app)));

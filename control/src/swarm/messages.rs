@@ -1,0 +1,117 @@
+//! Converts between control's types and the messages on the swarm socket. Text from the dataplane is sanitised.
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
+use dwcp_abi::ipc::swarm::{self as ipc, Command, MESSAGE_BYTES_MAX};
+use dwcp_abi::wire::ErrorCode;
+
+use super::{Lease, LocalPath, OrderKey, Origin, Part, PartState, PartStatus, PartnerStatus, SwarmError};
+use crate::util::clean;
+
+/// Encodes a command with its length prefix.
+pub(super) fn encode(command: &Command<'_>) -> Result<Vec<u8>, SwarmError> {
+    let mut buffer = vec![0; MESSAGE_BYTES_MAX];
+    let length = command.encode(&mut buffer).map_err(|_| {
+        let text = format!(
+            "a path, the filters or the list of participants exceeds the limit of {SHORT_BYTES_MAX} bytes; shorten it"
+        );
+        SwarmError::new(ErrorCode::Protocol, text)
+    })?;
+    Ok([&(length as u32).to_le_bytes(), &buffer[..length]].concat())
+}
+
+pub(super) fn declare(part: &Part) -> Result<Vec<u8>, SwarmError> {
+    let (source, trust_anchor) = match &part.origin {
+        Origin::Member { name, fingerprint } => (name.as_bytes(), *fingerprint),
+        Origin::Stored { root } => (&[][..], *root),
+    };
+    encode(&Command::Declare(ipc::Part {
+        order: part.key,
+        attempt: part.attempt,
+        role: part.role,
+        path: local_path(&part.path),
+        remote_path: &part.remote_path,
+        options: part.options.tree,
+        filters: &part.options.filters,
+        source,
+        trust_anchor,
+        participants: &join_names(&part.participants),
+        rank: part.rank,
+        is_stored: part.stored.is_some(),
+        rule: part.stored.as_ref().map_or(&[], |stored| &stored.rule),
+        bytes_max: part.stored.as_ref().map_or(u64::MAX, |stored| stored.bytes_max),
+        forwards: part.forwards,
+        is_paused: part.paused,
+        weight: part.weight,
+    }))
+}
+
+pub(super) fn partners(order: OrderKey, names: &[String]) -> Result<Vec<u8>, SwarmError> {
+    encode(&Command::Partners(ipc::Partners { order, names: &join_names(names) }))
+}
+
+pub(super) fn lease(order: OrderKey, lease: &Lease) -> Result<Vec<u8>, SwarmError> {
+    // In the message, 0 means unlimited.
+    let rate = |limit: Option<u64>| limit.map_or(0, |rate| rate.max(1));
+    encode(&Command::Lease(ipc::Lease {
+        order,
+        send_bytes_per_s: rate(lease.send_bytes_per_s),
+        receive_bytes_per_s: rate(lease.receive_bytes_per_s),
+        duration_ms: milliseconds(lease.duration),
+    }))
+}
+
+pub(super) fn local_path(path: &LocalPath) -> ipc::LocalPath<'_> {
+    let export = path.export.as_ref().map_or(&[][..], |export| export.as_os_str().as_bytes());
+    ipc::LocalPath { export, path: &path.path, privileged: path.privileged, may_read: path.may_read }
+}
+
+pub(super) fn milliseconds(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+pub(super) fn part_status(report: &ipc::PartReport<'_>, partners: Vec<PartnerStatus>) -> PartStatus {
+    let is_failed = report.state == PartState::Failed;
+    PartStatus {
+        state: report.state,
+        failure: is_failed.then(|| SwarmError::new(report.error, clean(report.text))),
+        root: root(report.root),
+        total_bytes: report.total_bytes,
+        files: report.files,
+        verified_bytes: report.verified_bytes,
+        sent_bytes: report.traffic.sent_bytes,
+        received_bytes: report.traffic.received_bytes,
+        send_bytes_per_s: report.traffic.send_bytes_per_s,
+        receive_bytes_per_s: report.traffic.receive_bytes_per_s,
+        pieces: report.pieces,
+        pieces_held: report.pieces_held,
+        pieces_available: report.pieces_available,
+        source_can_leave: report.source_can_leave,
+        blocked_links: report.blocked_links,
+        partners,
+        age: Duration::ZERO,
+    }
+}
+
+pub(super) fn partner_status(report: &ipc::PartnerReport<'_>) -> PartnerStatus {
+    PartnerStatus {
+        name: clean(report.name),
+        is_connected: report.is_connected,
+        sent_bytes: report.traffic.sent_bytes,
+        received_bytes: report.traffic.received_bytes,
+        send_bytes_per_s: report.traffic.send_bytes_per_s,
+        receive_bytes_per_s: report.traffic.receive_bytes_per_s,
+        rtt_us: report.rtt_us,
+        is_banned: report.is_banned,
+    }
+}
+
+pub(super) fn root(bytes: [u8; 32]) -> Option<[u8; 32]> {
+    (bytes != [0; 32]).then_some(bytes)
+}
+
+/// A name whose length does not fit its prefix makes the list too long to encode.
+fn join_names(names: &[String]) -> Vec<u8> {
+    names.iter().flat_map(|name| (name.len() as u16).to_le_bytes().into_iter().chain(name.bytes())).collect()
+}

@@ -1,0 +1,267 @@
+//! The declared parts, their statuses, and the pending queries. The table decides which commands the dataplane still
+//! needs, and interprets its reports. It performs no I/O.
+use std::collections::{BTreeMap, HashMap};
+use std::time::Instant;
+
+use dwcp_abi::ipc::IPC_VERSION;
+use dwcp_abi::ipc::swarm::{Command, PARTNER_REPORTS_MAX, QUERIES_MAX, Report};
+use dwcp_abi::wire::ErrorCode;
+use tokio::sync::oneshot;
+
+use super::messages::{self, encode};
+use super::{
+    Lease, OrderKey, PARTS_MAX, Part, PartState, PartStatus, PartnerStatus, Probe, Scan, Space, StoredCopy,
+    SwarmError, Totals,
+};
+use crate::util::clean;
+
+#[derive(Default)]
+pub(super) struct Table {
+    parts: BTreeMap<OrderKey, Entry>,
+    /// Until the first declaration, the dataplane keeps the parts that it got from a previous control.
+    is_declared: bool,
+    is_set_sent: bool,
+    is_connected: bool,
+    is_version_sent: bool,
+    /// The partners of the part that is reported next.
+    partners: Vec<PartnerStatus>,
+    queries: HashMap<u64, Query>,
+    last_token: u64,
+    pub(super) totals: Totals,
+}
+
+struct Entry {
+    part: Part,
+    is_sent: bool,
+    /// The dataplane has [`PARTS_MAX`] other parts, so this one waits.
+    is_waiting: bool,
+    upstream: Vec<String>,
+    is_upstream_sent: bool,
+    /// A lease that has not been sent yet.
+    lease: Option<Lease>,
+    status: Option<(PartStatus, Instant)>,
+}
+
+struct Query {
+    /// The command, until it is sent.
+    command: Option<Vec<u8>>,
+    results: Results,
+    reply: oneshot::Sender<Result<Results, SwarmError>>,
+}
+
+/// Everything that the dataplane has reported for a query.
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    pub(super) scan: Option<Scan>,
+    pub(super) space: Option<Space>,
+    pub(super) probe: Option<Probe>,
+    pub(super) copies: Vec<StoredCopy>,
+}
+
+impl Table {
+    pub(super) fn set_parts(&mut self, parts: Vec<Part>) {
+        let mut previous = std::mem::take(&mut self.parts);
+        let mut keys = Vec::new();
+        for part in parts {
+            let mut entry = previous.remove(&part.key).unwrap_or_else(|| Entry::new(part.clone()));
+            if entry.part.attempt != part.attempt {
+                entry.status = None;
+            }
+            entry.is_sent &= entry.part == part;
+            keys.push(part.key);
+            self.parts.insert(part.key, Entry { part, ..entry });
+        }
+        self.is_set_sent &= previous.is_empty();
+        self.is_declared = true;
+        let mut running = self.parts.values().filter(|entry| !entry.is_waiting).count();
+        for key in keys {
+            if let Some(entry) =
+                self.parts.get_mut(&key).filter(|entry| entry.is_waiting && running < PARTS_MAX)
+            {
+                (entry.is_waiting, self.is_set_sent, running) = (false, false, running + 1);
+            }
+        }
+    }
+
+    pub(super) fn set_partners(&mut self, key: OrderKey, upstream: Vec<String>) {
+        if let Some(entry) = self.parts.get_mut(&key).filter(|entry| entry.upstream != upstream) {
+            (entry.upstream, entry.is_upstream_sent) = (upstream, false);
+        }
+    }
+
+    pub(super) fn set_lease(&mut self, key: OrderKey, lease: Lease) {
+        if let Some(entry) = self.parts.get_mut(&key).filter(|_| self.is_connected) {
+            entry.lease = Some(lease);
+        }
+    }
+
+    pub(super) fn status(&self, key: OrderKey) -> Option<PartStatus> {
+        let (status, at) = self.parts.get(&key)?.status.as_ref()?;
+        Some(PartStatus { age: at.elapsed(), ..status.clone() })
+    }
+
+    pub(super) fn statuses(&self) -> Vec<(OrderKey, PartStatus)> {
+        self.parts.keys().filter_map(|&key| Some((key, self.status(key)?))).collect()
+    }
+
+    /// Queues the command that `command` builds for a new token.
+    pub(super) fn start_query<'a>(
+        &mut self,
+        command: impl FnOnce(u64) -> Command<'a>,
+    ) -> Result<oneshot::Receiver<Result<Results, SwarmError>>, SwarmError> {
+        if !self.is_connected {
+            return Err(no_dataplane());
+        }
+        self.queries.retain(|_, query| !query.reply.is_closed());
+        if self.queries.len() >= QUERIES_MAX {
+            let text =
+                format!("{QUERIES_MAX} scans and probes are in progress, which is the limit; retry later");
+            return Err(SwarmError::new(ErrorCode::Busy, text));
+        }
+        self.last_token += 1;
+        let command = Some(encode(&command(self.last_token))?);
+        let (reply, response) = oneshot::channel();
+        self.queries.insert(self.last_token, Query { command, results: Results::default(), reply });
+        Ok(response)
+    }
+
+    pub(super) fn handle_connected(&mut self) {
+        (self.is_connected, self.is_version_sent, self.is_set_sent) = (true, false, false);
+        for entry in self.parts.values_mut() {
+            // An empty list is not resent, because the dataplane may still have the plan of a previous control.
+            (entry.is_sent, entry.is_upstream_sent) = (false, entry.upstream.is_empty());
+        }
+    }
+
+    pub(super) fn handle_disconnected(&mut self) {
+        (self.is_connected, self.totals.lanes) = (false, 0);
+        self.partners.clear();
+        for (_, query) in self.queries.drain() {
+            // The caller may have timed out.
+            drop(query.reply.send(Err(no_dataplane())));
+        }
+    }
+
+    /// Returns the commands that the dataplane has not been sent yet.
+    pub(super) fn take_commands(&mut self) -> Vec<u8> {
+        let mut commands = Vec::new();
+        if !std::mem::replace(&mut self.is_version_sent, true) {
+            commands.push(encode(&Command::Version(IPC_VERSION)));
+        }
+        let running = self.parts.values_mut().filter(|entry| !entry.is_waiting);
+        let running: Vec<&mut Entry> = running.collect();
+        if self.is_declared && !std::mem::replace(&mut self.is_set_sent, true) {
+            let keys: Vec<u8> = running.iter().flat_map(|entry| entry.part.key).collect();
+            commands.push(encode(&Command::Retain(&keys)));
+        }
+        let mut bytes: Vec<u8> = commands.into_iter().flatten().flatten().collect();
+        for entry in running {
+            if let Err(error) = entry.take_commands(&mut bytes) {
+                entry.status = Some((PartStatus::failed(error), Instant::now()));
+            }
+        }
+        bytes.extend(self.queries.values_mut().filter_map(|query| query.command.take()).flatten());
+        bytes
+    }
+
+    /// Returns whether the state of a part has changed.
+    pub(super) fn handle_report(&mut self, report: &Report<'_>) -> bool {
+        match *report {
+            Report::Partner(partner) if self.partners.len() < PARTNER_REPORTS_MAX => {
+                self.partners.push(messages::partner_status(&partner));
+            }
+            Report::Partner(_) => {}
+            Report::Part(part) => {
+                let status = messages::part_status(&part, std::mem::take(&mut self.partners));
+                let entry =
+                    self.parts.get_mut(&part.order).filter(|entry| entry.part.attempt == part.attempt);
+                return entry.is_some_and(|entry| entry.set_status(status) != Some(part.state));
+            }
+            Report::Totals(totals) => self.totals = totals,
+            Report::Done(done) => {
+                if let Some(query) = self.queries.remove(&done.token) {
+                    let error = SwarmError::new(done.error, clean(done.text));
+                    // The caller may have timed out.
+                    drop(query.reply.send(if done.error == ErrorCode::Ok {
+                        Ok(query.results)
+                    } else {
+                        Err(error)
+                    }));
+                }
+            }
+            Report::Scanned(scan) => self.with_results(scan.token, |results| {
+                let (bytes, files, is_directory) = (scan.bytes, scan.files, scan.is_directory);
+                results.scan =
+                    Some(Scan { bytes, files, is_directory, coded_thousandths: scan.coded_thousandths });
+            }),
+            Report::Space(space) => self.with_results(space.token, |results| {
+                results.space = Some(Space { free_bytes: space.free_bytes, total_bytes: space.total_bytes });
+            }),
+            Report::Probed(probe) => self.with_results(probe.token, |results| {
+                results.probe = Some(Probe { bytes_per_s: probe.bytes_per_s, rtt_us: probe.rtt_us });
+            }),
+            Report::Copy(copy) => self.with_results(copy.token, |results| {
+                let (name, rule, root) = (clean(copy.name), copy.rule.to_vec(), messages::root(copy.root));
+                if results.copies.len() < COPIES_MAX {
+                    results.copies.push(StoredCopy {
+                        name,
+                        rule,
+                        root,
+                        bytes: copy.bytes,
+                        files: copy.files,
+                    });
+                }
+            }),
+        }
+        false
+    }
+
+    fn with_results(&mut self, token: u64, update: impl FnOnce(&mut Results)) {
+        if let Some(query) = self.queries.get_mut(&token) {
+            update(&mut query.results);
+        }
+    }
+}
+
+impl Entry {
+    fn new(part: Part) -> Self {
+        let upstream = Vec::new();
+        Self {
+            part,
+            is_sent: false,
+            is_waiting: true,
+            upstream,
+            is_upstream_sent: true,
+            lease: None,
+            status: None,
+        }
+    }
+
+    fn take_commands(&mut self, bytes: &mut Vec<u8>) -> Result<(), SwarmError> {
+        if !std::mem::replace(&mut self.is_sent, true) {
+            bytes.extend(messages::declare(&self.part)?);
+        }
+        if !std::mem::replace(&mut self.is_upstream_sent, true) {
+            bytes.extend(messages::partners(self.part.key, &self.upstream)?);
+        }
+        if let Some(lease) = self.lease.take() {
+            bytes.extend(messages::lease(self.part.key, &lease)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the previous state.
+    fn set_status(&mut self, status: PartStatus) -> Option<PartState> {
+        self.status.replace((status, Instant::now())).map(|(previous, _)| previous.state)
+    }
+}
+
+fn no_dataplane() -> SwarmError {
+    SwarmError::new(ErrorCode::Again, "the dataplane is not running; see `dwcp status` on that node")
+}
+
+/// Maximum number of copies in the listing of a pool.
+const COPIES_MAX: usize = 65_536;
+
+#[cfg(test)]
+mod tests;
