@@ -14,6 +14,7 @@ mod configuration;
 mod health;
 mod ipc_signals;
 mod listeners;
+mod membership;
 mod persist;
 mod pings;
 mod placement;

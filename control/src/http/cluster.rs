@@ -15,8 +15,8 @@ use dwcp_api::{
     ConsensusSuspects, Problem, paths,
 };
 use dwcp_cluster::{
-    ClusterError, CommandResponse, JoinToken, Latency, LocalMember, MemberStatus, NodeInfo, Outcome,
-    ROLLOUT_PERCENT, SETTINGS, SubmitError, advertise_address, is_key,
+    ClusterError, CommandResponse, JoinPermit, JoinToken, Latency, LocalMember, MemberStatus, NodeInfo,
+    Outcome, ROLLOUT_PERCENT, SETTINGS, SubmitError, WriteError, advertise_address, is_key,
 };
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
@@ -43,7 +43,8 @@ pub(super) async fn init(
     let (protocol, rotation) = algorithm(&app, consensus.algorithm.as_str())?;
     app.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
     let local = app.cluster.member().map_err(failure)?;
-    local.read("").await.map_err(|error| failure(error.into()))?;
+    local.announce(&app.data_address(&about.address)).await.map_err(|error| failure(error.into()))?;
+    app.cluster.create_owner_key(None).await.map_err(failure)?;
     Ok(json(StatusCode::CREATED, &members(&local)))
 }
 
@@ -73,7 +74,8 @@ pub(super) async fn join(
     let ClusterJoinRequest { node_id, address, region, .. } = request;
     let about = about(&app, ClusterNode { node_id, address, region }, &[request.peer.as_str()]).await?;
     let listen = app.settings().config.consensus.listen;
-    app.cluster.join(&about, listen, &request.peer, &token).await.map_err(failure)?;
+    let permit = JoinPermit::Token { peer: request.peer.clone(), token };
+    app.cluster.join(&about, listen, &permit, &app.data_address(&about.address)).await.map_err(failure)?;
     let local = app.cluster.member().map_err(failure)?;
     Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", request.peer)))
 }
@@ -463,7 +465,7 @@ fn status(local: &LocalMember) -> ConsensusStatus {
     }
 }
 
-fn failure(error: ClusterError) -> ApiError {
+pub(super) fn failure(error: ClusterError) -> ApiError {
     let detail = error.to_string();
     match error {
         ClusterError::NotMember => {
@@ -472,7 +474,12 @@ fn failure(error: ClusterError) -> ApiError {
         ClusterError::Member => {
             ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Already a member", detail)
         }
-        ClusterError::Impossible(_) | ClusterError::Refused(_) => ApiError::unprocessable(detail),
+        ClusterError::Write(WriteError::Conflict | WriteError::Unsupported(_)) => {
+            ApiError::new(StatusCode::CONFLICT, Problem::CONFLICT, "Conflict", detail)
+        }
+        ClusterError::Impossible(_)
+        | ClusterError::Refused(_)
+        | ClusterError::Write(WriteError::Rejected(_)) => ApiError::unprocessable(detail),
         ClusterError::Submit(SubmitError::TooLarge) => {
             ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Problem::INVALID_REQUEST, "Too large", detail)
         }
@@ -482,6 +489,9 @@ fn failure(error: ClusterError) -> ApiError {
         | ClusterError::Listen { .. }
         | ClusterError::Peer { .. }
         | ClusterError::Foreign(_)
+        | ClusterError::NoContact(_)
+        | ClusterError::OwnerKeyFile { .. }
+        | ClusterError::Write(WriteError::NoQuorum(_) | WriteError::InDoubt(_))
         | ClusterError::Submit(_)
         | ClusterError::LeaveFailed(_)
         | ClusterError::Random(_)

@@ -26,6 +26,17 @@ pub async fn advertise_address(listen: SocketAddr, others: &[&str]) -> Option<So
     is_reached.then(|| SocketAddr::new(own.ip, listen.port()))
 }
 
+/// Returns the source address of this host's route to `member`, with the port of `listen`. The joining node may
+/// advertise it, because the member dials back before it admits the node. No packet is sent.
+pub async fn address_towards(listen: SocketAddr, member: &str) -> Option<SocketAddr> {
+    let mut resolved = tokio::net::lookup_host(member).await.ok()?;
+    let target = resolved.find(|target| target.is_ipv4() || listen.is_ipv6())?;
+    let any = if target.is_ipv4() { IpAddr::from([0_u8; 4]) } else { IpAddr::from([0_u8; 16]) };
+    let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    Some(SocketAddr::new(socket.local_addr().ok()?.ip(), listen.port()))
+}
+
 /// Chooses the family for a listener on `[::]`, which accepts both. IPv4 is preferred, unless this host has no IPv4
 /// address or the other members only have IPv6 addresses.
 async fn prefers_ipv4(addresses: &[HostAddress], others: &[&str]) -> bool {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
-use dwcp_abi::wire::{MemberInfo, ReplicatedCandidate, ReplicatedCommand, ReplicatedProtocol};
+use dwcp_abi::wire::{
+    MemberInfo, ReplicatedCandidate, ReplicatedCommand, ReplicatedProtocol, SignedInvitation,
+};
 use dwcp_config::{Config, Mode};
 use dwcp_consensus::{EpochConfig, ProtocolKind, ReplicaId};
 
@@ -54,12 +56,19 @@ impl Approver {
         config: &Config,
         view: &MemberStatus,
     ) -> bool {
+        // The state machine has verified the invitation, but cannot check its expiry.
+        if let ReplicatedCommand::Enroll(enrollment) = command
+            && let Ok(invitation) = SignedInvitation::decode(enrollment.credentials.invitation)
+        {
+            return join::unix_s() <= invitation.terms.expires_at && join::is_fresh(&enrollment.candidate);
+        }
         // Datacenter mode assumes crash faults only, as `consensus.adaptive_mode` does.
         if config.mode == Mode::Datacenter {
             return true;
         }
         match command {
             ReplicatedCommand::Admit(candidate) => self.may_admit(candidate, config, view),
+            ReplicatedCommand::Enroll(enrollment) => self.may_admit(&enrollment.candidate, config, view),
             ReplicatedCommand::Remove(replica) => {
                 let member = ReplicaId(*replica);
                 let is_removable = || keeps_fault_tolerance_without(view, member).unwrap_or(false);
@@ -70,7 +79,8 @@ impl Approver {
             ReplicatedCommand::Put(_)
             | ReplicatedCommand::Delete(_)
             | ReplicatedCommand::Noop(_)
-            | ReplicatedCommand::Identified(_) => false,
+            | ReplicatedCommand::Identified(_)
+            | ReplicatedCommand::Signed(_) => false,
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream;
 
-use crate::tls::Tls;
+use crate::tls::{Tls, speaks_fleet};
 
 /// All connections of a member.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ struct Outgoing {
     address: String,
     queue: mpsc::Sender<Frame>,
     queued_bytes: Arc<AtomicUsize>,
-    /// `DOWN`, `UP` or `REFUSED`.
+    /// `DOWN`, `UP`, `REFUSED` or `OUTDATED`.
     status: Arc<AtomicU8>,
     task: JoinHandle<()>,
     runtime: tokio::runtime::Handle,
@@ -67,6 +67,8 @@ const DOWN: u8 = 0;
 const UP: u8 = 1;
 /// The remote side reports that this node is not a member.
 const REFUSED: u8 = 2;
+/// The connection is up, and the remote side runs version 0.1.0.
+const OUTDATED: u8 = 3;
 
 impl Drop for Outgoing {
     /// Lets the task send its queued messages before it ends. A member that is being removed needs these last votes to
@@ -127,18 +129,33 @@ impl ConnectionPool {
 
     /// Members with an established connection.
     pub(crate) fn reached(&self) -> Vec<ReplicaId> {
-        self.with_status(UP)
+        self.with_status(&[UP, OUTDATED])
+    }
+
+    /// Connected members that run version 0.1.0.
+    pub(crate) fn outdated(&self) -> Vec<ReplicaId> {
+        self.with_status(&[OUTDATED])
+    }
+
+    /// Whether a member's queue is so long that the rest must be left for consensus messages.
+    pub(crate) fn is_congested(&self, to: ReplicaId) -> bool {
+        let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
+        outgoing.get(&to).is_some_and(|connection| {
+            connection.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX / 4
+                || connection.queue.capacity() < QUEUE_MAX / 2
+        })
     }
 
     /// Members that report that this node is not a member.
     pub(crate) fn refusing(&self) -> Vec<ReplicaId> {
-        self.with_status(REFUSED)
+        self.with_status(&[REFUSED])
     }
 
-    fn with_status(&self, status: u8) -> Vec<ReplicaId> {
+    fn with_status(&self, statuses: &[u8]) -> Vec<ReplicaId> {
         let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
-        let matching =
-            outgoing.iter().filter(|(_, connection)| connection.status.load(Ordering::Relaxed) == status);
+        let matching = outgoing
+            .iter()
+            .filter(|(_, connection)| statuses.contains(&connection.status.load(Ordering::Relaxed)));
         matching.map(|(replica, _)| *replica).collect()
     }
 
@@ -194,7 +211,8 @@ impl Dialler {
         loop {
             let (status, error) = match connect(&self.tls, self.fingerprint, &self.address).await {
                 Ok(stream) => {
-                    if self.status.swap(UP, Ordering::Relaxed) != REFUSED {
+                    let status = if speaks_fleet(stream.get_ref().1) { UP } else { OUTDATED };
+                    if self.status.swap(status, Ordering::Relaxed) != REFUSED {
                         tracing::info!(component = "acp", address = self.address, "connected to member");
                         last_error.clear();
                     }
@@ -257,6 +275,11 @@ impl Dialler {
     async fn write(&self, writer: &mut (impl AsyncWriteExt + Unpin), frame: &Frame) -> std::io::Result<()> {
         let Frame { kind, bytes } = frame;
         self.queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
+        // Version 0.1.0 would close the connection. The frame may have been queued before a downgrade.
+        let is_call = matches!(kind, ClusterFrameKind::Call | ClusterFrameKind::Reply);
+        if is_call && self.status.load(Ordering::Relaxed) == OUTDATED {
+            return Ok(());
+        }
         let header = cluster_frame_header(*kind, bytes.len());
         let header = header.map_err(|_| std::io::ErrorKind::InvalidData)?;
         writer.write_all(&header).await?;

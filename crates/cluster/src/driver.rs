@@ -21,11 +21,13 @@ use crate::command_id;
 use crate::connections::ConnectionPool;
 use crate::error::SubmitError;
 use crate::ingress_quota::Permit;
+use crate::outcome::Outcome;
 use crate::pending::{CommandResponse, PendingCommands, Submission};
 use crate::proposals::{Proposal, Voters};
-use crate::state_machine::{OrderedCommand, Outcome, ROLLOUT_PERCENT, State, is_common_value};
+use crate::state_machine::{OrderedCommand, ROLLOUT_PERCENT, State, affects_views, is_common_value};
 use crate::status::MemberStatus;
 use crate::store::{Change, Identity, Store, StoreError};
+use crate::views::Publisher;
 
 /// A request to the driver thread.
 #[derive(Debug)]
@@ -50,6 +52,9 @@ pub(crate) struct Driver {
     pub(crate) proposals: watch::Sender<Vec<Proposal>>,
     /// The cluster-wide settings; `None` until this member has caught up.
     pub(crate) settings: watch::Sender<Option<Overrides>>,
+    pub(crate) publisher: Publisher,
+    /// Dropped once the state in the local records is published, or has failed to load.
+    pub(crate) loading: Option<oneshot::Sender<()>>,
     /// The client ID of this process. Each incarnation has a different one.
     pub(crate) client: u64,
 }
@@ -91,6 +96,10 @@ struct Incarnation {
     has_written: bool,
     /// Whether the cluster-wide settings may have changed since they were last published.
     settings_changed: bool,
+    /// Whether the roster or the records may have changed since they were last published.
+    views_changed: bool,
+    /// Whether a probe has succeeded since the replica started.
+    is_caught_up: bool,
     /// When the current fault was first seen.
     fault: Option<Instant>,
     view_changes: u64,
@@ -113,6 +122,7 @@ impl Driver {
             match self.run_replica(start, &mut sessions) {
                 Ok(()) => return,
                 Err(error) => {
+                    self.loading = None;
                     let mut view = self.view();
                     let before = view.error.replace(error.to_string());
                     view.is_deciding = false;
@@ -173,6 +183,8 @@ impl Driver {
             next_probe: Instant::now(),
             has_written: false,
             settings_changed: true,
+            views_changed: true,
+            is_caught_up: false,
             fault: None,
             view_changes: 0,
         };
@@ -184,6 +196,8 @@ impl Driver {
     /// Runs the event loop until the thread must stop or the disk fails.
     fn work(&mut self, incarnation: &mut Incarnation, start: Instant) -> Result<(), StoreError> {
         self.dispatch_outputs(incarnation, start)?;
+        incarnation.publish_views(&self.publisher);
+        self.loading = None;
         loop {
             let now = time(start);
             let due = incarnation.epochs.poll_timeout().min(now + 50 * MILLISECOND);
@@ -256,7 +270,7 @@ impl Driver {
     ) -> Result<(), StoreError> {
         match output {
             Output::Send { to, bytes } => self.connections.send(to, ClusterFrameKind::Message, bytes),
-            Output::Apply(apply) => incarnation.apply(&apply, &self.view),
+            Output::Apply(apply) => incarnation.apply(&apply, self),
             Output::TakeSnapshot { position } => {
                 let state = incarnation.state.snapshot().into();
                 incarnation.epochs.handle(time(start), Input::Snapshot { position, state });
@@ -267,7 +281,7 @@ impl Driver {
                     Some(state) => State::from_snapshot(&state)
                         .map_err(|_| incarnation.store.damaged("invalid checkpoint"))?,
                 };
-                incarnation.settings_changed = true;
+                (incarnation.settings_changed, incarnation.views_changed) = (true, true);
                 tracing::info!(component = "acp", position, "state restored from a checkpoint");
             }
             Output::Refused { transaction, refusal } => {
@@ -330,6 +344,10 @@ impl Driver {
         }
         let is_deciding = view.is_deciding;
         drop(view);
+        if is_deciding && !incarnation.is_caught_up {
+            (incarnation.is_caught_up, incarnation.views_changed) = (true, true);
+        }
+        incarnation.publish_views(&self.publisher);
         self.proposals.send_if_modified(|proposals| {
             let is_new = *proposals != incarnation.state.proposals.open();
             if is_new {
@@ -387,18 +405,30 @@ impl Incarnation {
         }
     }
 
-    fn apply(&mut self, apply: &Apply, view: &Mutex<MemberStatus>) {
-        let author = apply.batch.name().author;
+    fn publish_views(&mut self, publisher: &Publisher) {
+        if std::mem::take(&mut self.views_changed) {
+            publisher.publish(&self.state, self.is_caught_up);
+        }
+    }
+
+    fn apply(&mut self, apply: &Apply, driver: &Driver) {
+        let (cluster, author) = (&driver.identity.cluster, apply.batch.name().author);
         let (mut count, mut waited) = (0, Vec::new());
         for (name, command) in apply.transactions() {
-            let ordered = OrderedCommand { position: apply.position, author, voters: &self.voters, command };
+            let ordered =
+                OrderedCommand { cluster, position: apply.position, author, voters: &self.voters, command };
             let outcome = self.state.apply(&ordered);
             count += 1;
             self.settings_changed |= matches!(outcome, Outcome::Done(_)) && is_common_value(command);
+            self.views_changed |= affects_views(command);
+            // The submitter must find its own write when it gets the response.
+            if self.sessions.is_waiting(&name) {
+                self.publish_views(&driver.publisher);
+            }
             waited.extend(self.sessions.handle_applied(&name, command, &outcome, &self.state));
         }
         let protocol = self.epochs.epoch_config().protocol as usize;
-        let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view = driver.view();
         view.applied[protocol] += count;
         waited.into_iter().for_each(|took| view.latency[protocol].observe(took));
         if let Some(since) = self.fault.take() {

@@ -44,6 +44,9 @@ pub enum ClusterError {
         /// The underlying error.
         error: std::io::Error,
     },
+    /// No member that the invitation lists is reachable. The field lists their addresses and errors.
+    #[error("cannot contact any member that the invitation lists ({0}). Open these ports to this node")]
+    NoContact(String),
     /// The service at this address is not a cluster member.
     #[error("another service answers at {0}: members listen at `consensus.listen`, usually port 6000")]
     Foreign(String),
@@ -53,6 +56,17 @@ pub enum ClusterError {
     /// A command has no result.
     #[error("{0}")]
     Submit(#[from] SubmitError),
+    /// A signed action failed.
+    #[error("{0}")]
+    Write(#[from] WriteError),
+    /// The owner key's file cannot be read or written.
+    #[error("cannot access the owner key in {file}: {error}")]
+    OwnerKeyFile {
+        /// The file.
+        file: String,
+        /// The underlying error.
+        error: std::io::Error,
+    },
     /// The other members did not confirm the removal of this node.
     #[error(
         "{0}. `dwcp cluster leave --force` leaves anyway; this node then counts towards the quorum until it is removed"
@@ -102,4 +116,55 @@ pub enum SubmitError {
     /// This node is no longer a member.
     #[error("this node was removed from the cluster; run `dwcp cluster leave`, then join again")]
     Removed,
+}
+
+/// Why a record write or another signed action failed.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    /// A condition does not hold. The local records already show the newer state.
+    #[error("another change was applied first; retry")]
+    Conflict,
+    /// These members have not announced support for signed actions.
+    #[error(
+        "this needs a newer version than 0.1.0 on every member; upgrade or start {0}, or use `dwcp cluster remove`"
+    )]
+    Unsupported(String),
+    /// The action is invalid, for this reason.
+    #[error("{0}")]
+    Rejected(&'static str),
+    /// The action was not submitted, for this reason. It will not be applied.
+    #[error("{0}. Nothing was changed")]
+    NoQuorum(String),
+    /// The action has no result, and may still be applied.
+    #[error("{0}")]
+    InDoubt(SubmitError),
+}
+
+/// Why a call to a member has no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// No member has this replica ID.
+    #[error("the node is not a member of the cluster")]
+    UnknownMember,
+    /// The member runs version 0.1.0.
+    #[error("the member runs version 0.1.0; upgrade it")]
+    Unsupported,
+    /// There is no connection to the member.
+    #[error("the member is unreachable")]
+    Unreachable,
+    /// The member does not run the service.
+    #[error("the member does not offer this service; it may still be starting")]
+    NoService,
+    /// A quota is used up.
+    #[error("too many calls to the member are unanswered (the limit is 32); retry later")]
+    Busy,
+    /// The request or the answer exceeds its limit.
+    #[error("the call exceeds the limit of 256 KiB for a request or 512 KiB for an answer")]
+    TooLarge,
+    /// The service dropped the call.
+    #[error("the member discarded the request")]
+    Dropped,
+    /// No answer arrived in time.
+    #[error("the member did not answer in time")]
+    Timeout,
 }

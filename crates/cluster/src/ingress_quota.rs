@@ -29,6 +29,8 @@ struct MemberQuota {
     permits: Arc<Semaphore>,
     /// For gossip messages.
     gossip: Arc<Semaphore>,
+    /// For calls that have no answer yet.
+    calls: Arc<Semaphore>,
     connections: Connections,
 }
 
@@ -55,6 +57,12 @@ impl IngressQuotas {
         Some(Permit { _permit: Some(permits.try_acquire_owned().ok()?) })
     }
 
+    /// Acquires a permit for a call, if the member has one left.
+    pub(crate) fn try_acquire_call(&self, member: ReplicaId) -> Option<Permit> {
+        let permits = self.with(member, |quota| Arc::clone(&quota.calls));
+        Some(Permit { _permit: Some(permits.try_acquire_owned().ok()?) })
+    }
+
     /// Acquires a permit for one of this node's commands, if one is left.
     pub(crate) fn try_acquire_own(&self) -> Option<Permit> {
         let permit = Arc::clone(&self.own).try_acquire_owned().ok()?;
@@ -78,6 +86,7 @@ impl IngressQuotas {
         let new = || MemberQuota {
             permits: Arc::new(Semaphore::new(MEMBER_PERMITS)),
             gossip: Arc::new(Semaphore::new(GOSSIP_PERMITS)),
+            calls: Arc::new(Semaphore::new(CALL_PERMITS)),
             connections: Connections::new(),
         };
         work(members.entry(member).or_insert_with(new))
@@ -101,6 +110,7 @@ const PERMIT_BYTES: usize = 256 << 10;
 const GOSSIP_PERMITS: usize = 16;
 /// The capacity for the gossip messages of all members.
 pub(crate) const GOSSIP_QUEUE_MAX: usize = REPLICAS_MAX * GOSSIP_PERMITS;
+const CALL_PERMITS: usize = 32;
 const OWN_PERMITS: usize = 256;
 const CONNECTIONS_PER_MEMBER_MAX: usize = 3;
 const UNAUTHENTICATED_MAX: usize = 256;

@@ -4,20 +4,23 @@ use std::time::{Duration, SystemTime};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterFrameKind, ClusterJoin, MemberInfo, ReplicatedCandidate,
-    ReplicatedNode, cluster_frame_header,
+    CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterEnroll, ClusterFrameKind, ClusterJoin, Credentials,
+    MemberInfo, ReplicatedCandidate, ReplicatedNode,
 };
 use dwcp_consensus::{Anchor, Ed25519, PublicKeys};
 use dwcp_sys::identity::{Fingerprint, Identity, has_signed};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
+use crate::encoding::to_vec;
 use crate::error::ClusterError;
-use crate::frame::read_frame;
+use crate::frame::{read_frame, write_frame};
+use crate::invitation::Invitation;
 use crate::join_token::JoinToken;
-use crate::tls::Tls;
-use crate::{connections, store};
+use crate::signature::SecretKey;
+use crate::tls::{Tls, speaks_fleet};
+use crate::{announcement, connections, store};
 
 /// The description that this node gives to a cluster.
 #[derive(Debug, Clone)]
@@ -28,6 +31,20 @@ pub struct NodeInfo {
     pub address: String,
     /// The node's region; may be empty.
     pub region: String,
+}
+
+/// The permission with which a node joins.
+#[derive(Debug, Clone)]
+pub enum JoinPermit {
+    /// A token of one member. From four members on, the others must approve the node too.
+    Token {
+        /// The `host:port` of the member that issued it.
+        peer: String,
+        /// The token.
+        token: JoinToken,
+    },
+    /// An invitation, which all members accept.
+    Invitation(Invitation),
 }
 
 /// Secret and public keys of a replica.
@@ -42,6 +59,7 @@ pub(crate) struct Keys {
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     pub(crate) keys: Keys,
+    fingerprint: [u8; 32],
     about: Vec<u8>,
     requested_at: u64,
     signature: [u8; 64],
@@ -87,7 +105,7 @@ impl Candidate {
         let signature = statement.and_then(|statement| node.sign(&statement));
         let signature =
             signature.ok_or_else(|| ClusterError::Impossible("cannot sign with the node's key".into()))?;
-        Ok(Self { keys, about, requested_at, signature })
+        Ok(Self { keys, fingerprint: node.fingerprint().0, about, requested_at, signature })
     }
 
     /// Whether this request can be reused. Approvals add up only if all members submit the identical request.
@@ -101,47 +119,100 @@ impl Candidate {
         ClusterJoin { secret, signing, random, about, requested_at: *requested_at, signature: *signature }
     }
 
-    /// Sends the request to the member that issued the token, and returns its response. Both sides first check that the
+    /// The announcement, and the proof that this node holds `invitation`.
+    pub(crate) fn credentials<'a>(
+        &self,
+        data_address: &'a str,
+        invitation: Option<&'a Invitation>,
+    ) -> Credentials<'a> {
+        let (signing, random) = self.keys.public;
+        let node = ReplicatedNode { signing, random, about: &self.about };
+        Credentials {
+            announcement: announcement::sign(&SecretKey(self.keys.signing), &self.fingerprint, data_address),
+            invitation: invitation.map_or(&[], |invitation| &invitation.signed),
+            proof: invitation.map_or([0; 64], |invitation| invitation.prove(&node)),
+        }
+    }
+
+    /// Sends the request to a member, and returns the body of its `Admitted` frame. Both sides first check that the
     /// advertised addresses are reachable, because all members will use them. This node connects to the member's
     /// advertised address, and the member dials back before it responds.
     pub(crate) async fn request_join(
         &self,
         tls: &Tls,
         listener: TcpListener,
-        peer: &str,
-        token: &JoinToken,
-    ) -> Result<(ClusterFrameKind, Vec<u8>), ClusterError> {
+        permit: &JoinPermit,
+        data_address: &str,
+    ) -> Result<Vec<u8>, ClusterError> {
         let acceptor = tls.acceptor()?;
-        let join = self.join(token.secret);
-        let failed = |error| {
-            let peer = peer.to_owned();
-            if is_other_protocol(&error) {
-                ClusterError::Foreign(peer)
-            } else {
-                ClusterError::Peer { peer, error }
+        let (join, invitation, Contacted { member, address, stream }) = match permit {
+            JoinPermit::Token { peer, token } => {
+                (self.join(token.secret), None, self.contact_issuer(tls, peer, token).await?)
+            }
+            JoinPermit::Invitation(invitation) => {
+                (self.join([0; 16]), Some(invitation), contact_any(tls, invitation).await?)
             }
         };
-        let stream = connections::connect(tls, token.fingerprint, peer).await.map_err(failed)?;
-        let address_query = ClusterJoin { about: &[], ..join };
-        let response = exchange(&address_query, stream).await.map_err(failed)?;
-        if response.0 != ClusterFrameKind::Admitted {
-            return Ok(response);
+        let (kind, body) = if speaks_fleet(stream.get_ref().1) {
+            let credentials = self.credentials(data_address, invitation);
+            (ClusterFrameKind::Enroll, to_vec(&ClusterEnroll { join, credentials }))
+        } else {
+            (ClusterFrameKind::Join, to_vec(&join))
+        };
+        let mut response = std::pin::pin!(exchange(kind, &body, stream, &address));
+        tokio::select! {
+            response = &mut response => response,
+            () = accept_dial_back(listener, acceptor, member) => response.await,
         }
-        let address = crate::text::clean(&response.1);
-        let stream = connections::connect(tls, token.fingerprint, &address).await.map_err(|error| {
+    }
+
+    /// Queries the advertised address of the token's issuer, and connects to it.
+    async fn contact_issuer(
+        &self,
+        tls: &Tls,
+        peer: &str,
+        token: &JoinToken,
+    ) -> Result<Contacted, ClusterError> {
+        let member = token.fingerprint;
+        let stream =
+            connections::connect(tls, member, peer).await.map_err(|error| unreachable(peer, error))?;
+        let address_query = to_vec(&ClusterJoin { about: &[], ..self.join(token.secret) });
+        let address =
+            crate::text::clean(&exchange(ClusterFrameKind::Join, &address_query, stream, peer).await?);
+        let stream = connections::connect(tls, member, &address).await.map_err(|error| {
             ClusterError::Refused(format!(
                 "this node cannot reach the member at its advertised address {address}: {error}. Open that port \
                  to this node, or change the address: on that member, run `dwcp cluster leave`, then `dwcp \
                  cluster init` or `join` with --address HOST:PORT"
             ))
         })?;
-        let mut response = std::pin::pin!(exchange(&join, stream));
-        let response = tokio::select! {
-            response = &mut response => response,
-            () = accept_dial_back(listener, acceptor, token.fingerprint) => response.await,
-        };
-        response.map_err(failed)
+        Ok(Contacted { member, address, stream })
     }
+}
+
+/// A connection to a member's advertised address.
+struct Contacted {
+    member: Fingerprint,
+    address: String,
+    stream: tokio_rustls::client::TlsStream<tokio::net::TcpStream>,
+}
+
+/// Connects to the first reachable member that the invitation lists.
+async fn contact_any(tls: &Tls, invitation: &Invitation) -> Result<Contacted, ClusterError> {
+    let mut errors = Vec::new();
+    for contact in &invitation.contacts {
+        let (member, address) = (Fingerprint(contact.fingerprint), contact.address.clone());
+        match connections::connect(tls, member, &address).await {
+            Ok(stream) => return Ok(Contacted { member, address, stream }),
+            Err(error) => errors.push(format!("{address}: {error}")),
+        }
+    }
+    Err(ClusterError::NoContact(errors.join("; ")))
+}
+
+fn unreachable(peer: &str, error: std::io::Error) -> ClusterError {
+    let peer = peer.to_owned();
+    if is_other_protocol(&error) { ClusterError::Foreign(peer) } else { ClusterError::Peer { peer, error } }
 }
 
 /// Whether the remote side speaks no TLS, or another protocol over TLS (as the dataplane does).
@@ -154,17 +225,22 @@ fn is_other_protocol(error: &std::io::Error) -> bool {
     )
 }
 
+/// Sends one frame to the member at `peer`, and returns the body of its `Admitted` frame.
 async fn exchange(
-    join: &ClusterJoin<'_>,
+    kind: ClusterFrameKind,
+    body: &[u8],
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-) -> std::io::Result<(ClusterFrameKind, Vec<u8>)> {
-    let body = encoded(join).map_err(std::io::Error::other)?;
-    let header = cluster_frame_header(ClusterFrameKind::Join, body.len()).map_err(std::io::Error::other)?;
-    stream.write_all(&header).await?;
-    stream.write_all(&body).await?;
-    stream.flush().await?;
-    let response = tokio::time::timeout(JOIN_TIMEOUT, read_frame(&mut stream, JOIN_RESPONSE_BYTES_MAX)).await;
-    response.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))?
+    peer: &str,
+) -> Result<Vec<u8>, ClusterError> {
+    let exchanged = tokio::time::timeout(JOIN_TIMEOUT, async {
+        write_frame(&mut stream, kind, body).await?;
+        read_frame(&mut stream, JOIN_RESPONSE_BYTES_MAX).await
+    });
+    match exchanged.await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
+        Ok((ClusterFrameKind::Admitted, body)) => Ok(body),
+        Ok((_, reason)) => Err(ClusterError::Refused(crate::text::clean(&reason))),
+        Err(error) => Err(unreachable(peer, error)),
+    }
 }
 
 /// Accepts connections until the member has dialled back once, then closes the listener. Messages for the admitted node
@@ -240,7 +316,7 @@ fn encoded<'a>(record: &impl Encoded<'a>) -> Result<Vec<u8>, ClusterError> {
     Ok(bytes)
 }
 
-fn unix_s() -> u64 {
+pub(crate) fn unix_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
 }
 
@@ -252,7 +328,7 @@ fn is_recent(at: u64, within: Duration) -> bool {
 const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 const ADMITTED_BYTES: usize = 34;
 const JOIN_RESPONSE_BYTES_MAX: usize = 1 << 20;
-const JOIN_TIMEOUT: Duration = Duration::from_secs(45);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(70);
 /// Timeout for one handshake. Without it, a silent client could block the listener until the member's dial-back has
 /// timed out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

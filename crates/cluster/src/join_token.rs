@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use dwcp_sys::identity::Fingerprint;
 
+use crate::text::from_hex;
+
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
@@ -30,17 +32,8 @@ impl FromStr for JoinToken {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const NO_TOKEN: &str =
-            "a token is `dwcp1-` and 96 hexadecimal digits, as `dwcp cluster token` prints it";
-        let digits = text.trim().strip_prefix(PREFIX).ok_or(NO_TOKEN)?.as_bytes();
-        if digits.len() != 2 * (16 + 32) {
-            return Err(NO_TOKEN);
-        }
-        let mut bytes = [0; 48];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            let digit = |character: u8| char::from(character).to_digit(16).ok_or(NO_TOKEN);
-            *byte = (digit(pair[0])? << 4 | digit(pair[1])?) as u8;
-        }
+        const NO_TOKEN: &str = "a token starts with `dwcp2-`, or is `dwcp1-` and 96 hexadecimal digits, as `dwcp cluster token` prints it";
+        let bytes: [u8; 48] = text.trim().strip_prefix(PREFIX).and_then(from_hex).ok_or(NO_TOKEN)?;
         let (mut secret, mut fingerprint) = ([0; 16], [0; 32]);
         secret.copy_from_slice(&bytes[..16]);
         fingerprint.copy_from_slice(&bytes[16..]);

@@ -1,55 +1,80 @@
-//! Cluster membership. The members of a cluster replicate the member list, the protocol and a key-value map. Membership
-//! is optional; everything else works the same without it.
+//! Cluster membership. The members of a cluster replicate the member list, the protocol, a key-value map and owned
+//! records. Membership is optional; transfers between configured peers work the same without it.
 //!
 //! [`Cluster`] creates, joins and leaves a cluster, and passes commands to the driver thread, which runs one
 //! `dwcp_consensus` replica and stores its records. [`LocalMember`] submits commands and reports the status. Control is
 //! the only user of this crate; the crate knows nothing about jobs or HTTP.
 mod advertise_address;
+mod announcement;
 mod approver;
+mod attributes;
 mod command_id;
 mod connections;
 #[cfg(test)]
 mod connections_tests;
 mod driver;
+mod encoding;
 mod error;
+mod fleet_state;
 mod frame;
 mod gossip_inbox;
 mod ingress_quota;
+mod invitation;
+mod invite;
 mod join;
 mod join_token;
 mod kv;
 mod member;
+mod outcome;
+mod owner_key;
+mod ownership;
 mod pending;
 mod proposals;
+mod record_write;
+mod records;
+mod roster;
+mod signature;
 mod state_machine;
 mod status;
 mod store;
 mod text;
 mod tls;
+mod views;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dwcp_abi::wire::{ClusterAdmitted, ClusterFrameKind};
+use dwcp_abi::wire::ClusterAdmitted;
 use dwcp_consensus::{Anchor, Digest, EpochConfig, Member, ProtocolKind, ReplicaId, Rotation};
 use dwcp_sys::identity::Identity;
+use tokio::sync::{Notify, watch};
 
-pub use advertise_address::advertise_address;
+pub use advertise_address::{address_towards, advertise_address};
 pub use approver::Approver;
-pub use error::{ClusterError, SubmitError};
+pub use attributes::Attributes;
+pub use error::{CallError, ClusterError, SubmitError, WriteError};
 pub use gossip_inbox::GossipMessage;
 pub use ingress_quota::Permit;
-pub use join::NodeInfo;
+pub use invitation::{Contact, Invitation, Terms};
+pub use invite::{Invitee, ReceivedInvitation};
 use join::{Candidate, Keys};
+pub use join::{JoinPermit, NodeInfo};
 pub use join_token::JoinToken;
 pub use kv::{SETTINGS, Value};
 pub use member::LocalMember;
+pub use member::calls::{CALL_REPLY_BYTES_MAX, CALL_REQUEST_BYTES_MAX, Call};
 use member::listener;
+pub use outcome::Outcome;
+pub use owner_key::{OwnerKey, owner_key_text};
+pub use ownership::CreatedOwnerKey;
 pub use pending::CommandResponse;
 pub use proposals::{Approvals, Proposal};
-pub use state_machine::{Outcome, ROLLOUT_PERCENT, is_key};
+pub use record_write::{Condition, RecordId, RecordPut, RecordWrite, WRITE_OPERATIONS_MAX};
+pub use records::{RECORD_VALUE_BYTES_MAX, Record, Records, TABLES};
+pub use roster::{Roster, RosterMember};
+pub use state_machine::{ROLLOUT_PERCENT, is_key};
 pub use status::{LATENCY_BOUNDS_S, Latency, MESSAGE_KINDS, MemberStatus};
 pub use store::StoreError;
 use tls::Tls;
@@ -64,13 +89,15 @@ pub mod transport {
 #[derive(Debug)]
 pub struct Cluster {
     directory: PathBuf,
-    local: Mutex<Option<Arc<LocalMember>>>,
+    local: watch::Sender<Option<Arc<LocalMember>>>,
     /// The last join request, until it is accepted.
     join_request: Mutex<Option<Candidate>>,
     /// The error that currently prevents this member from starting.
     start_error: Mutex<Option<String>>,
     /// Serialises init, join and leave.
     changing: tokio::sync::Mutex<()>,
+    /// Ends the wait for an invitation, which holds `changing` and the cluster port.
+    interrupt: Notify,
 }
 
 /// The state of consensus, for health checks.
@@ -89,10 +116,11 @@ impl Cluster {
     pub fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
-            local: Mutex::default(),
+            local: watch::Sender::default(),
             join_request: Mutex::default(),
             start_error: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
+            interrupt: Notify::new(),
         }
     }
 
@@ -100,13 +128,29 @@ impl Cluster {
         self.directory.join("cluster.db")
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Arc<LocalMember>>> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+    fn running(&self) -> Option<Arc<LocalMember>> {
+        self.local.borrow().clone()
+    }
+
+    /// Subscribes to the start and the end of this node's member.
+    pub fn watch_member(&self) -> watch::Receiver<Option<Arc<LocalMember>>> {
+        self.local.subscribe()
+    }
+
+    /// Waits for any other change of this node's membership, and interrupts a wait for an invitation.
+    async fn begin_change(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let mut lock = std::pin::pin!(self.changing.lock());
+        loop {
+            self.interrupt.notify_waiters();
+            if let Ok(guard) = tokio::time::timeout(Duration::from_millis(100), &mut lock).await {
+                return guard;
+            }
+        }
     }
 
     /// Returns the running member, or the reason why there is none.
     pub fn member(&self) -> Result<Arc<LocalMember>, ClusterError> {
-        self.slot().clone().ok_or_else(|| match self.start_error() {
+        self.running().ok_or_else(|| match self.start_error() {
             Some(start_error) => self.start_failed(start_error),
             None => ClusterError::NotMember,
         })
@@ -122,7 +166,7 @@ impl Cluster {
     }
 
     async fn start_if_member(&self, listen: SocketAddr) -> Result<(), ClusterError> {
-        let local = self.slot().clone();
+        let local = self.running();
         if let Some(local) = local {
             // Its records were deleted, so the node is no longer a member.
             if local.has_ended() {
@@ -152,7 +196,7 @@ impl Cluster {
         protocol: ProtocolKind,
         rotation: Option<Rotation>,
     ) -> Result<(), ClusterError> {
-        let _one_at_a_time = self.changing.lock().await;
+        let _one_at_a_time = self.begin_change().await;
         self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
         let (Keys { signing, random, public }, cluster) = (Keys::generate()?, join::secret()?);
@@ -172,24 +216,46 @@ impl Cluster {
         started
     }
 
-    /// Joins a cluster through the member that issued `token`.
+    /// Listens on the cluster port until a member sends an invitation that is signed with `owner_key`. Returns `None` if
+    /// another operation needs the port.
+    pub async fn await_invitation(
+        &self,
+        listen: SocketAddr,
+        owner_key: [u8; 32],
+    ) -> Result<Option<ReceivedInvitation>, ClusterError> {
+        let _one_at_a_time = self.changing.lock().await;
+        self.ensure_not_member()?;
+        let node = Identity::load_or_create(&self.directory)?;
+        let (listener, acceptor) = (listener::bind(listen).await?, Tls::new(&node).acceptor()?);
+        tokio::select! {
+            received = invite::receive(listener, acceptor, node.fingerprint().0, owner_key) => Ok(Some(received)),
+            () = self.interrupt.notified() => Ok(None),
+        }
+    }
+
+    /// Joins a cluster. `data_address` is the `host:port` of this node's dataplane.
     pub async fn join(
         &self,
         about: &NodeInfo,
         listen: SocketAddr,
-        peer: &str,
-        token: &JoinToken,
+        permit: &JoinPermit,
+        data_address: &str,
     ) -> Result<(), ClusterError> {
-        let _one_at_a_time = self.changing.lock().await;
+        let _one_at_a_time = self.begin_change().await;
         self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
+        if text::printable(data_address.as_bytes()).is_none() {
+            return Err(ClusterError::Impossible(
+                "the data address must be at most 128 printable bytes".into(),
+            ));
+        }
         let candidate = self.candidate(&node, about.encoded(node.fingerprint())?)?;
         let listener = listener::bind(listen).await?;
-        let (admitted, anchor) = match candidate.request_join(&Tls::new(&node), listener, peer, token).await?
-        {
-            (ClusterFrameKind::Admitted, body) => join::read_admitted(&body)?,
-            (_, reason) => return Err(ClusterError::Refused(String::from_utf8_lossy(&reason).into_owned())),
-        };
+        let response = candidate.request_join(&Tls::new(&node), listener, permit, data_address).await?;
+        let (admitted, anchor) = join::read_admitted(&response)?;
+        if matches!(permit, JoinPermit::Invitation(invitation) if invitation.cluster != admitted.cluster) {
+            return Err(ClusterError::Refused("the member answered for another cluster".into()));
+        }
         let Keys { signing, random, public } = candidate.keys;
         let own_entry =
             anchor.epoch_config.members.iter().find(|member| member.replica.0 == admitted.replica);
@@ -224,7 +290,7 @@ impl Cluster {
     /// Asks the other members to remove this node, and leaves if they do so in time. The last member simply deletes the
     /// cluster.
     pub async fn leave(&self, timeout: Duration) -> Result<(), ClusterError> {
-        let _one_at_a_time = self.changing.lock().await;
+        let _one_at_a_time = self.begin_change().await;
         let local = self.member()?;
         let members = local.view().epoch_config.map_or(0, |epoch_config| epoch_config.members.len());
         if members > 1 && !local.is_removed() {
@@ -249,8 +315,8 @@ impl Cluster {
     /// Leaves without notifying the others, whether or not the member is running. This is how to leave a cluster that
     /// has lost its quorum.
     pub async fn forget(&self) -> Result<(), ClusterError> {
-        let _one_at_a_time = self.changing.lock().await;
-        if self.slot().is_none() && !self.file().exists() {
+        let _one_at_a_time = self.begin_change().await;
+        if self.running().is_none() && !self.file().exists() {
             return Err(ClusterError::NotMember);
         }
         self.end()
@@ -266,7 +332,7 @@ impl Cluster {
 
     /// Stops the threads; the node remains a member.
     pub fn stop(&self) {
-        let local = self.slot().take();
+        let local = self.local.send_replace(None);
         if let Some(local) = local {
             local.stop();
         }
@@ -274,7 +340,7 @@ impl Cluster {
 
     /// The state of consensus, or `None` if this node is not in a cluster.
     pub fn health(&self) -> Option<ClusterHealth> {
-        let Some(local) = self.slot().clone() else { return self.start_error().map(ClusterHealth::Failing) };
+        let Some(local) = self.running() else { return self.start_error().map(ClusterHealth::Failing) };
         let view = local.view();
         Some(match (view.error, view.is_deciding, view.failures) {
             (Some(error), ..) => ClusterHealth::Failing(error),
@@ -292,7 +358,7 @@ impl Cluster {
     /// Fails if this node has member records, even if the member is not running. They are never overwritten, because
     /// they hold the keys by which the other members identify this node.
     fn ensure_not_member(&self) -> Result<(), ClusterError> {
-        if self.slot().is_some() {
+        if self.running().is_some() {
             return Err(ClusterError::Member);
         }
         match store::Store::open(&self.file())? {
@@ -305,7 +371,7 @@ impl Cluster {
 
     async fn run(&self, identity: store::Identity, listen: SocketAddr) -> Result<(), ClusterError> {
         let node = Identity::load_or_create(&self.directory)?;
-        *self.slot() = Some(LocalMember::start(&self.file(), identity, &node, listen).await?);
+        self.local.send_replace(Some(LocalMember::start(&self.file(), identity, &node, listen).await?));
         Ok(())
     }
 }

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 
 use crate::error::SubmitError;
 use crate::kv::Value;
-use crate::state_machine::{Outcome, State};
+use crate::outcome::Outcome;
+use crate::state_machine::State;
 
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +51,7 @@ struct Waiting {
     command: Vec<u8>,
     replies: Vec<(Option<String>, Reply)>,
     since: Instant,
-    submitted_at: Time,
+    resubmit_at: Time,
 }
 
 /// A command that is waiting for approvals.
@@ -93,7 +94,7 @@ impl PendingCommands {
             command,
             replies: Vec::new(),
             since: Instant::now(),
-            submitted_at: now,
+            resubmit_at: now + RESUBMIT_INTERVAL,
         });
         waiting.replies.push((then, reply));
         (waiting.replies.len() == 1).then_some(name)
@@ -129,10 +130,9 @@ impl PendingCommands {
                 drop(reply.send(Ok(CommandResponse::Outcome(wanted.outcome.clone()))));
             });
         }
-        let late =
-            self.waiting.iter_mut().filter(|(_, waiting)| waiting.submitted_at + RESUBMIT_INTERVAL <= now);
+        let late = self.waiting.iter_mut().filter(|(_, waiting)| waiting.resubmit_at <= now);
         late.map(|(name, waiting)| {
-            waiting.submitted_at = now;
+            waiting.resubmit_at = now + RESUBMIT_INTERVAL;
             *name
         })
         .collect()
@@ -177,10 +177,12 @@ impl PendingCommands {
             RejectReason::TooLarge => Err(SubmitError::TooLarge),
             RejectReason::Busy => Err(SubmitError::Busy),
         };
-        // A command that was refused as `Busy` stays pending and is resubmitted.
-        if refusal != RejectReason::Busy
-            && let Some(waiting) = self.waiting.remove(name)
-        {
+        if refusal == RejectReason::Busy {
+            // The command stays pending. It was not sent, so it is submitted again sooner than a lost one.
+            if let Some(waiting) = self.waiting.get_mut(name) {
+                waiting.resubmit_at = waiting.resubmit_at.saturating_sub(RESUBMIT_INTERVAL - BUSY_INTERVAL);
+            }
+        } else if let Some(waiting) = self.waiting.remove(name) {
             waiting.replies.into_iter().for_each(|(_, reply)| drop(reply.send(response())));
         }
     }
@@ -189,6 +191,7 @@ impl PendingCommands {
 /// The most commands that may be pending.
 const WAITING_MAX: usize = 128;
 const RESUBMIT_INTERVAL: Time = 2000 * MILLISECOND;
+const BUSY_INTERVAL: Time = 200 * MILLISECOND;
 /// How long a proposal waits for automatic approvals. After that, the requester is told how many are missing.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(3);
 

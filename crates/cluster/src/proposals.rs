@@ -3,22 +3,28 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use dwcp_consensus::{Committee, EpochConfig, ReplicaId};
+use dwcp_consensus::{Committee, EpochConfig, Member, ReplicaId};
 
 /// The members whose approvals count in an epoch.
 #[derive(Debug, Clone)]
 pub(crate) struct Voters {
     epoch: u64,
     committee: Committee,
+    /// All members that execute the epoch's commands, including those that do not vote.
+    pub(crate) members: Vec<Member>,
 }
 
 impl Voters {
     /// Returns `None` if the epoch configuration is invalid.
     pub(crate) fn of(epoch_config: &EpochConfig) -> Option<Self> {
-        Some(Self { epoch: epoch_config.epoch, committee: epoch_config.voters()? })
+        Some(Self {
+            epoch: epoch_config.epoch,
+            committee: epoch_config.voters()?,
+            members: epoch_config.members.clone(),
+        })
     }
 
-    fn approvals(&self, members: &BTreeSet<ReplicaId>) -> Approvals {
+    pub(crate) fn approvals(&self, members: &BTreeSet<ReplicaId>) -> Approvals {
         let given = members.iter().filter(|member| self.committee.contains(**member)).count();
         Approvals { given, needed: self.committee.one_correct() }
     }
@@ -121,7 +127,7 @@ const APPROVAL_COST: usize = 512;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dwcp_consensus::{Member, ProtocolKind};
+    use dwcp_consensus::ProtocolKind;
 
     fn voters(epoch: u64) -> Voters {
         let member =

@@ -3,20 +3,24 @@
 //!
 //! Each command arrives in the batch of one member, which may be Byzantine. A cluster-wide change is therefore only a
 //! proposal until enough members submit the same command ([`proposals`](crate::proposals)). A member may remove itself
-//! without approval.
+//! without approval. The state that version 0.1.0 does not have is in [`fleet_state`](crate::fleet_state).
 use std::collections::BTreeMap;
 
-use dwcp_abi::codec::{CodecError, Encoded, Reader, Writer};
+use dwcp_abi::codec::{CodecError, Encoded, Reader};
 use dwcp_abi::wire::{
-    MemberInfo, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate, ReplicatedCommand,
-    ReplicatedMember, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol, ReplicatedPut, ReplicatedValue,
-    SnapshotRecord,
+    Enrollment, MemberInfo, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
+    ReplicatedCommand, ReplicatedMember, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol,
+    ReplicatedPut, ReplicatedValue, SignedAction, SnapshotRecord,
 };
 use dwcp_consensus::{Ed25519, EpochConfig, Member, ProtocolKind, REPLICAS_MAX, ReplicaId, Rotation};
 
+use crate::announcement;
+use crate::encoding::append;
+use crate::fleet_state::{Admission, FleetState};
 use crate::join::is_proven;
 use crate::kv::{Limits, SETTINGS, Value, Values};
-use crate::proposals::{Approvals, Proposals, Voters};
+use crate::outcome::Outcome;
+use crate::proposals::{Proposals, Voters};
 
 /// The state after some position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,11 +30,14 @@ pub(crate) struct State {
     pub(crate) members: BTreeMap<ReplicaId, Member>,
     pub(crate) values: Values,
     pub(crate) proposals: Proposals,
+    /// `None` until the first signed action. Until then, the state and its snapshot are those of version 0.1.0.
+    pub(crate) fleet: Option<FleetState>,
 }
 
 /// A command and its position in the log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OrderedCommand<'a> {
+    pub(crate) cluster: &'a [u8; 32],
     pub(crate) position: u64,
     /// The member that submitted it.
     pub(crate) author: ReplicaId,
@@ -39,27 +46,13 @@ pub(crate) struct OrderedCommand<'a> {
     pub(crate) command: &'a [u8],
 }
 
-/// The outcome of a command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
-    /// Applied at this position.
-    Done(u64),
-    /// The node was admitted with this replica ID.
-    Admitted(ReplicaId),
-    /// The value has this version instead of the expected one.
-    Changed(u64),
-    /// Rejected, for this reason.
-    Rejected(&'static str),
-    /// The command needs more approvals.
-    NeedsApproval(Approvals),
-}
-
 /// The effect of a valid command.
 enum Change<'a> {
     Nothing,
     Put(&'a str, &'a [u8]),
     Delete(&'a str),
     Seat(Member),
+    Enroll(Member, Box<Admission>),
     Remove(ReplicaId),
     Protocol(ProtocolKind, Option<Rotation>),
 }
@@ -67,12 +60,19 @@ enum Change<'a> {
 /// The key of the rollout percentage, for use by deployment tools.
 pub const ROLLOUT_PERCENT: &str = "rollout/percent";
 
+/// The refusal of a node of version 0.1.0.
+pub(crate) const UPGRADE_TO_JOIN: &str =
+    "this cluster uses features that version 0.1.0 does not have; upgrade the joining node, and join again";
+
 /// Whether a command is a cluster-wide change, which needs approvals.
 pub(crate) fn needs_approval(command: &ReplicatedCommand<'_>) -> bool {
     match command {
-        ReplicatedCommand::Admit(_) | ReplicatedCommand::Remove(_) | ReplicatedCommand::Protocol(_) => true,
+        ReplicatedCommand::Admit(_)
+        | ReplicatedCommand::Enroll(_)
+        | ReplicatedCommand::Remove(_)
+        | ReplicatedCommand::Protocol(_) => true,
         ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key) => is_common(key),
-        ReplicatedCommand::Noop(_) | ReplicatedCommand::Identified(_) => false,
+        ReplicatedCommand::Noop(_) | ReplicatedCommand::Identified(_) | ReplicatedCommand::Signed(_) => false,
     }
 }
 
@@ -83,6 +83,17 @@ pub(crate) fn is_common_value(command: &[u8]) -> bool {
             is_common(key)
         }
         _ => false,
+    }
+}
+
+/// Whether a command can change the roster or the records.
+pub(crate) fn affects_views(command: &[u8]) -> bool {
+    match read(command) {
+        Some(ReplicatedCommand::Put(ReplicatedPut { key, .. }) | ReplicatedCommand::Delete(key)) => {
+            key.starts_with(announcement::PREFIX.as_bytes())
+        }
+        Some(ReplicatedCommand::Noop(_) | ReplicatedCommand::Protocol(_)) | None => false,
+        Some(_) => true,
     }
 }
 
@@ -104,8 +115,15 @@ impl State {
     /// The initial state of a cluster.
     pub(crate) fn of_epoch(epoch_config: &EpochConfig) -> Self {
         let members = epoch_config.members.iter().map(|member| (member.replica, member.clone())).collect();
-        let (values, proposals) = Default::default();
-        Self { protocol: epoch_config.protocol, rotation: epoch_config.rotation, members, values, proposals }
+        let (values, proposals, fleet) = Default::default();
+        Self {
+            protocol: epoch_config.protocol,
+            rotation: epoch_config.rotation,
+            members,
+            values,
+            proposals,
+            fleet,
+        }
     }
 
     /// Applies a command.
@@ -113,7 +131,10 @@ impl State {
         let Some(command) = read(ordered.command) else {
             return Outcome::Rejected("unknown command");
         };
-        let change = match self.validate(ordered.position, &command) {
+        if let ReplicatedCommand::Signed(signed) = &command {
+            return self.apply_signed(ordered, signed).err().unwrap_or(Outcome::Done(ordered.position));
+        }
+        let change = match self.validate(ordered, &command) {
             Ok(change) => change,
             Err(outcome) => return outcome,
         };
@@ -130,8 +151,36 @@ impl State {
         self.commit(ordered.position, change)
     }
 
+    /// Applies a signed action. The first authentic one creates the fleet state.
+    fn apply_signed(
+        &mut self,
+        ordered: &OrderedCommand<'_>,
+        signed: &SignedAction<'_>,
+    ) -> Result<(), Outcome> {
+        let (signer, fleet) = if let Some(fleet) = &mut self.fleet {
+            (fleet.authenticate(signed, ordered.cluster, &self.members)?, fleet)
+        } else {
+            // A removed member executes commands until the epoch ends, and it may run version 0.1.0.
+            if !self.members.values().eq(&ordered.voters.members) {
+                return Err(Outcome::Rejected("the membership is changing; retry"));
+            }
+            let mut fleet = FleetState::from_announcements(&self.members, &self.values).ok_or(
+                Outcome::Rejected("a member has not announced support for this command; upgrade it"),
+            )?;
+            let signer = fleet.authenticate(signed, ordered.cluster, &self.members)?;
+            (0..REPLICAS_MAX as u16)
+                .for_each(|number| self.values.remove(&announcement::key(ReplicaId(number))));
+            (signer, self.fleet.insert(fleet))
+        };
+        fleet.perform(signer, signed.action.0, &mut self.members, ordered.voters)
+    }
+
     /// Returns the change that a command would make, or its outcome if it changes nothing.
-    fn validate<'a>(&self, position: u64, command: &ReplicatedCommand<'a>) -> Result<Change<'a>, Outcome> {
+    fn validate<'a>(
+        &self,
+        ordered: &OrderedCommand<'_>,
+        command: &ReplicatedCommand<'a>,
+    ) -> Result<Change<'a>, Outcome> {
         match command {
             ReplicatedCommand::Noop(_) => Ok(Change::Nothing),
             ReplicatedCommand::Put(put) => self.validate_put(put),
@@ -139,7 +188,9 @@ impl State {
                 let known = key(name).filter(|key| self.values.get(key).is_some());
                 known.map(Change::Delete).ok_or(Outcome::Rejected("there is no such value"))
             }
-            ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate),
+            ReplicatedCommand::Admit(_) if self.fleet.is_some() => Err(Outcome::Rejected(UPGRADE_TO_JOIN)),
+            ReplicatedCommand::Admit(candidate) => self.validate_candidate(candidate).map(Change::Seat),
+            ReplicatedCommand::Enroll(enrollment) => self.validate_enrollment(enrollment, ordered.cluster),
             ReplicatedCommand::Remove(_) if self.members.len() == 1 => {
                 Err(Outcome::Rejected("the last member cannot be removed"))
             }
@@ -149,9 +200,11 @@ impl State {
                 gone.ok_or(Outcome::Rejected("there is no such member"))
             }
             ReplicatedCommand::Protocol(next_epoch_config) => {
-                self.validate_protocol(position, *next_epoch_config)
+                self.validate_protocol(ordered.position, *next_epoch_config)
             }
-            ReplicatedCommand::Identified(_) => Err(Outcome::Rejected("named commands cannot be nested")),
+            ReplicatedCommand::Identified(_) | ReplicatedCommand::Signed(_) => {
+                Err(Outcome::Rejected("commands cannot be nested"))
+            }
         }
     }
 
@@ -167,7 +220,17 @@ impl State {
                 self.members.insert(replica, member);
                 return Outcome::Admitted(replica);
             }
-            Change::Remove(replica) => drop(self.members.remove(&replica)),
+            Change::Enroll(member, admission) => {
+                if let Some(fleet) = &mut self.fleet {
+                    fleet.admit(*admission, position);
+                }
+                return self.commit(position, Change::Seat(member));
+            }
+            Change::Remove(replica) => {
+                if let (Some(member), Some(fleet)) = (self.members.remove(&replica), &mut self.fleet) {
+                    fleet.remove(&member);
+                }
+            }
             Change::Protocol(protocol, rotation) => (self.protocol, self.rotation) = (protocol, rotation),
         }
         Outcome::Done(position)
@@ -192,8 +255,19 @@ impl State {
         Ok(Change::Put(key, put.value))
     }
 
+    fn validate_enrollment<'a>(
+        &self,
+        enrollment: &Enrollment<'_>,
+        cluster: &[u8; 32],
+    ) -> Result<Change<'a>, Outcome> {
+        let fleet = self.fleet.as_ref().ok_or(Outcome::Rejected("unknown command"))?;
+        let member = self.validate_candidate(&enrollment.candidate)?;
+        let admission = fleet.validate_enrollment(enrollment, &member, cluster).map_err(Outcome::Rejected)?;
+        Ok(Change::Enroll(member, Box::new(admission)))
+    }
+
     /// An existing member that lost its keys keeps its replica ID and gets the new keys.
-    fn validate_candidate<'a>(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Change<'a>, Outcome> {
+    fn validate_candidate(&self, candidate: &ReplicatedCandidate<'_>) -> Result<Member, Outcome> {
         let node = &candidate.node;
         let about = MemberInfo::decode(node.about)
             .map_err(|_| Outcome::Rejected("the node's description is invalid"))?;
@@ -223,7 +297,7 @@ impl State {
         if EpochConfig::new(0, self.protocol, members.into_values().collect(), self.rotation).is_none() {
             return Err(Outcome::Rejected("adding this member would make the epoch invalid"));
         }
-        Ok(Change::Seat(member))
+        Ok(member)
     }
 
     fn validate_protocol<'a>(
@@ -266,22 +340,25 @@ impl State {
             positions: rotation.positions,
             seats: rotation.seats,
         };
-        let mut bytes = fact(&SnapshotRecord::Protocol(protocol));
+        let mut bytes = Vec::new();
+        append(&mut bytes, &SnapshotRecord::Protocol(protocol));
         for member in self.members.values() {
             let (signing, random) = member.keys;
             let node = ReplicatedNode { signing, random, about: &member.about };
-            bytes.extend(fact(&SnapshotRecord::Member(ReplicatedMember { replica: member.replica.0, node })));
+            append(&mut bytes, &SnapshotRecord::Member(ReplicatedMember { replica: member.replica.0, node }));
         }
         for (key, value) in self.values.iter() {
             let value = ReplicatedValue { key: key.as_bytes(), version: value.version, value: &value.bytes };
-            bytes.extend(fact(&SnapshotRecord::Value(value)));
+            append(&mut bytes, &SnapshotRecord::Value(value));
         }
         for (member, epoch, command) in self.proposals.approvals() {
-            bytes.extend(fact(&SnapshotRecord::Proposal(ReplicatedProposal {
-                replica: member.0,
-                epoch,
-                command,
-            })));
+            append(
+                &mut bytes,
+                &SnapshotRecord::Proposal(ReplicatedProposal { replica: member.0, epoch, command }),
+            );
+        }
+        if let Some(fleet) = &self.fleet {
+            fleet.write_snapshot(&mut bytes);
         }
         bytes
     }
@@ -297,6 +374,7 @@ impl State {
             members: BTreeMap::new(),
             values: Values::default(),
             proposals: Proposals::default(),
+            fleet: None,
         };
         let mut reader = Reader::new(bytes);
         while reader.remaining() > 0 {
@@ -326,6 +404,7 @@ impl State {
                 SnapshotRecord::Proposal(proposal) => {
                     state.proposals.add(ReplicaId(proposal.replica), proposal.epoch, proposal.command);
                 }
+                SnapshotRecord::Fleet(record) => state.fleet.get_or_insert_default().restore(&record)?,
             }
         }
         Ok(state)
@@ -344,23 +423,14 @@ pub fn is_key(text: &str) -> bool {
     (1..=REPLICATED_KEY_BYTES_MAX).contains(&text.len()) && text.chars().all(usable)
 }
 
-fn fact(fact: &SnapshotRecord<'_>) -> Vec<u8> {
-    let mut bytes = vec![0; FACT_BYTES_MAX];
-    let mut writer = Writer::new(&mut bytes);
-    // Sizes are checked before anything enters the state, so every record fits.
-    let length = fact.write(&mut writer).map_or(0, |()| writer.written());
-    bytes.truncate(length);
-    bytes
-}
-
 /// The largest value, plus its key and framing.
 const PROPOSAL_BYTES_MAX: usize = REPLICATED_VALUE_BYTES_MAX + 1024;
-const FACT_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::join::{Candidate, NodeInfo, replicated_candidate};
+    use crate::proposals::Approvals;
     use dwcp_abi::wire::IdentifiedCommand;
     use dwcp_sys::identity::Identity;
 
@@ -407,7 +477,13 @@ mod tests {
 
         fn apply(&mut self, author: u16, position: u64, command: &[u8]) -> Outcome {
             let author = ReplicaId(author);
-            self.state.apply(&OrderedCommand { position, author, voters: &self.voters, command })
+            self.state.apply(&OrderedCommand {
+                cluster: &[0; 32],
+                position,
+                author,
+                voters: &self.voters,
+                command,
+            })
         }
     }
 

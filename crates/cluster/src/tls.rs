@@ -2,7 +2,7 @@
 //! The user of the connection decides what that fingerprint is authorised to do.
 use std::sync::Arc;
 
-use dwcp_abi::wire::CLUSTER_ALPN;
+use dwcp_abi::wire::{CLUSTER_ALPN, CLUSTER_ALPN_FLEET};
 use dwcp_sys::cert_pinning::{Accept, PinnedVerifier};
 use dwcp_sys::identity::{Fingerprint, Identity};
 use rustls::crypto::CryptoProvider;
@@ -33,7 +33,7 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.verifier(Some(expected))))
             .with_client_cert_resolver(Arc::clone(&self.presented) as _);
-        config.alpn_protocols = vec![CLUSTER_ALPN.to_vec()];
+        config.alpn_protocols = protocols();
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_sni = false;
         Ok(TlsConnector::from(Arc::new(config)))
@@ -45,7 +45,7 @@ impl Tls {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(self.verifier(None)))
             .with_cert_resolver(Arc::clone(&self.presented) as _);
-        config.alpn_protocols = vec![CLUSTER_ALPN.to_vec()];
+        config.alpn_protocols = protocols();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(TlsAcceptor::from(Arc::new(config)))
@@ -54,6 +54,16 @@ impl Tls {
     fn verifier(&self, expected: Option<Fingerprint>) -> PinnedVerifier<ExpectedFingerprint> {
         PinnedVerifier::new(ExpectedFingerprint(expected), self.provider.signature_verification_algorithms)
     }
+}
+
+/// Whether the remote side of a connection is newer than version 0.1.0.
+pub(crate) fn speaks_fleet(connection: &rustls::ClientConnection) -> bool {
+    connection.alpn_protocol() == Some(CLUSTER_ALPN_FLEET)
+}
+
+/// The ALPN protocol IDs in order of preference.
+fn protocols() -> Vec<Vec<u8>> {
+    vec![CLUSTER_ALPN_FLEET.to_vec(), CLUSTER_ALPN.to_vec()]
 }
 
 /// The expected fingerprint; `None` accepts any.

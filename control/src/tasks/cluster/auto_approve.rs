@@ -43,11 +43,13 @@ pub(crate) async fn run(app: Arc<App>) {
 
 async fn approve(local: &LocalMember, command: &ReplicatedCommand<'_>) {
     let what = match command {
-        ReplicatedCommand::Admit(_) => "admit a node",
+        ReplicatedCommand::Admit(_) | ReplicatedCommand::Enroll(_) => "admit a node",
         ReplicatedCommand::Remove(_) => "remove a member",
         ReplicatedCommand::Protocol(_) => "change the protocol",
         ReplicatedCommand::Put(_) | ReplicatedCommand::Delete(_) => "change a cluster-wide setting",
-        ReplicatedCommand::Noop(_) | ReplicatedCommand::Identified(_) => return,
+        ReplicatedCommand::Noop(_) | ReplicatedCommand::Identified(_) | ReplicatedCommand::Signed(_) => {
+            return;
+        }
     };
     match local.submit(command, None).await {
         Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),

@@ -1,4 +1,5 @@
 //! The tasks that connect this node's cluster member to its configuration.
+pub(super) mod announce;
 pub(super) mod auto_approve;
 pub(super) mod config_sync;
 pub(super) mod protocol_switch;

@@ -9,6 +9,10 @@
 //! A member sends only on connections that it has dialled; the other direction uses a separate connection. A joining
 //! node sends one [`ClusterJoin`] and gets one reply. Before that, it uses the same exchange to query the advertised
 //! address of the member that it contacts.
+//!
+//! Version 0.1.0 closes a connection on which it receives a frame kind above 4. Those kinds are therefore sent only if
+//! the handshake selected [`CLUSTER_ALPN_FLEET`].
+use super::cluster_fleet::{Credentials, LongBytes};
 use crate::codec::{CodecError, Encoded, Reader, codes, records};
 
 codes! {
@@ -24,6 +28,28 @@ codes! {
         Refused = 3,
         /// Gossiped node state, as `crates/crdt` writes it.
         State = 4,
+        /// A [`ClusterEnroll`].
+        Enroll = 5,
+        /// A [`ClusterInvite`].
+        Invite = 6,
+        /// A [`ClusterCall`].
+        Call = 7,
+        /// A [`ClusterReply`].
+        Reply = 8,
+    }
+
+    /// The result of a [`ClusterCall`].
+    pub enum ClusterCallStatus: u8 {
+        /// The service has answered.
+        Answered = 0,
+        /// The member does not run this service.
+        NoService = 1,
+        /// The caller has too many unanswered calls, or the connection is congested.
+        Busy = 2,
+        /// The request or the reply exceeds its limit.
+        TooLarge = 3,
+        /// The service dropped the call without an answer.
+        Dropped = 4,
     }
 }
 
@@ -35,6 +61,8 @@ pub const CLUSTER_FRAME_BYTES_MAX: usize = 8 << 20;
 pub const CLUSTER_REASON_BYTES_MAX: usize = 1024;
 /// The ALPN protocol ID of cluster connections.
 pub const CLUSTER_ALPN: &[u8] = b"dwcp-cluster/1";
+/// The ALPN protocol ID of nodes that also understand calls, invitations and signed actions.
+pub const CLUSTER_ALPN_FLEET: &[u8] = b"dwcp-cluster/2";
 /// Longest name, region and address of a member.
 pub const CLUSTER_TEXT_BYTES_MAX: usize = 128;
 
@@ -102,7 +130,7 @@ records! {
         pub name: &'a [u8],
         /// The `host:port` on which its control daemon listens for members.
         pub address: &'a [u8],
-        /// Its region, for display only.
+        /// Its region, as the node states it.
         pub region: &'a [u8],
     }
 
@@ -112,5 +140,47 @@ records! {
         pub cluster: [u8; 32],
         /// The new member's number.
         pub replica: u16,
+    }
+
+    /// A request to join, from a node that understands signed actions.
+    pub struct ClusterEnroll<'a> {
+        /// The request. Its secret is ignored if the node has an invitation.
+        pub join: ClusterJoin<'a>,
+        /// The node's announcement and invitation.
+        pub credentials: Credentials<'a>,
+    }
+
+    /// Asks a node that is in no cluster to join. It answers with an empty `Admitted` frame, or with `Refused`.
+    pub struct ClusterInvite<'a> {
+        /// An encoded [`super::InvitationToken`] and its contacts.
+        pub token: &'a [u8],
+        /// The name under which the node joins; empty for its configured name.
+        pub name: &'a [u8],
+        /// The `host:port` at which the sender reached the node.
+        pub address: &'a [u8],
+        /// The owner key's signature over the node's fingerprint and the fields above.
+        pub signature: [u8; 64],
+    }
+
+    /// A request to a service of another member.
+    pub struct ClusterCall<'a> {
+        /// The number that the reply repeats.
+        pub id: u64,
+        /// How long the caller waits.
+        pub timeout_ms: u32,
+        /// The service's name.
+        pub service: &'a [u8],
+        /// The request, which only the service interprets.
+        pub request: LongBytes<'a>,
+    }
+
+    /// The reply to a [`ClusterCall`]. It travels on the connection that the answering member has dialled.
+    pub struct ClusterReply<'a> {
+        /// The call's number.
+        pub id: u64,
+        /// Whether the service has answered.
+        pub status: ClusterCallStatus,
+        /// The answer.
+        pub answer: LongBytes<'a>,
     }
 }

@@ -1,5 +1,6 @@
 //! The commands of the cluster's replicated log, and the records that make up a state snapshot. Every member must
 //! produce identical bytes, so golden files pin them.
+use super::cluster_fleet::{Enrollment, FleetSnapshotRecord, SignedAction};
 use crate::codec::{messages, records};
 
 /// Longest key of a replicated value.
@@ -24,6 +25,10 @@ messages! {
         Protocol(ReplicatedProtocol) = 5,
         /// Wraps one of the other commands with an ID for deduplication.
         Identified(IdentifiedCommand<'a>) = 6,
+        /// Replaces `Admit` once the cluster has applied a signed action.
+        Enroll(Enrollment<'a>) = 7,
+        /// An action that its author has signed.
+        Signed(SignedAction<'a>) = 8,
     }
 }
 
@@ -38,6 +43,8 @@ messages! {
         Value(ReplicatedValue<'a>) = 2,
         /// A member's proposal that does not have enough approvals yet.
         Proposal(ReplicatedProposal<'a>) = 3,
+        /// Part of the state that signed actions create. Version 0.1.0 cannot read it.
+        Fleet(FleetSnapshotRecord<'a>) = 4,
     }
 }
 

@@ -17,6 +17,7 @@ mod changes;
 mod chunk;
 mod cluster;
 mod cluster_commands;
+mod cluster_fleet;
 mod delta;
 mod dictionary;
 mod entry;
@@ -49,14 +50,21 @@ pub use changes::{
 };
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
-    CLUSTER_ALPN, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES, CLUSTER_REASON_BYTES_MAX,
-    CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterFrameKind, ClusterJoin, MemberInfo, cluster_frame_header,
-    read_cluster_frame_header,
+    CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES,
+    CLUSTER_REASON_BYTES_MAX, CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterCall, ClusterCallStatus,
+    ClusterEnroll, ClusterFrameKind, ClusterInvite, ClusterJoin, ClusterReply, MemberInfo,
+    cluster_frame_header, read_cluster_frame_header,
 };
 pub use cluster_commands::{
     IdentifiedCommand, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,
     ReplicatedCommand, ReplicatedMember, ReplicatedNode, ReplicatedProposal, ReplicatedProtocol,
     ReplicatedPut, ReplicatedValue, SnapshotRecord,
+};
+pub use cluster_fleet::{
+    Announcement, AttributeChange, ClusterAction, Credentials, Enrollment, FleetHead, FleetInvitation,
+    FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, InvitationContact, InvitationTerms,
+    InvitationToken, LongBytes, MemberAttributes, RecordContent, RecordName, RecordOperation, RecordVersion,
+    SIGNER_OWNER_KEY, SignedAction, SignedInvitation, TableVersion,
 };
 pub use delta::{
     DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,

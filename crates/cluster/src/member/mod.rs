@@ -1,9 +1,13 @@
 //! The running local member: the channels to its driver, and its status. [`Cluster`](crate::Cluster) starts and stops
 //! it, and the HTTP API queries it.
+mod actions;
+mod admission;
+pub(crate) mod calls;
 pub(crate) mod listener;
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,12 +25,16 @@ use crate::driver::{Driver, Request};
 use crate::error::{ClusterError, SubmitError};
 use crate::ingress_quota::{IngressQuotas, QUEUE_MAX};
 use crate::kv::Value;
+use crate::outcome::Outcome;
 use crate::pending::{CommandResponse, Submission};
 use crate::proposals::Proposal;
-use crate::state_machine::{Outcome, needs_approval};
+use crate::records::Records;
+use crate::roster::Roster;
+use crate::signature::SecretKey;
+use crate::state_machine::{State, needs_approval};
 use crate::status::MemberStatus;
 use crate::tls::Tls;
-use crate::{command_id, gossip_inbox, join, store};
+use crate::{command_id, gossip_inbox, join, store, views};
 
 /// This node as a running cluster member.
 #[derive(Debug)]
@@ -41,7 +49,16 @@ pub struct LocalMember {
     anchor: watch::Receiver<Anchor>,
     proposals: watch::Receiver<Vec<Proposal>>,
     settings: watch::Receiver<Option<Overrides>>,
-    pub(crate) tokens: listener::Tokens,
+    views: views::Views,
+    fingerprint: [u8; 32],
+    /// The replica's signing key, which also signs this member's actions.
+    key: SecretKey,
+    /// The lowest sequence number that this process has not used.
+    sequence: AtomicU64,
+    /// Serialises announcements, so that a second one sees the result of the first.
+    announcing: tokio::sync::Mutex<()>,
+    calls: calls::Calls,
+    pub(crate) tokens: admission::Tokens,
     /// Incoming gossip.
     pub(crate) gossip: gossip_inbox::GossipInbox,
     listener_task: Mutex<Option<JoinHandle<()>>>,
@@ -67,7 +84,12 @@ impl LocalMember {
         let epoch_config = Some(identity.anchor.epoch_config.clone());
         let view = Arc::new(Mutex::new(MemberStatus { epoch_config, ..MemberStatus::default() }));
         let [a, b, c, d, e, f, g, h, ..] = join::secret()?;
+        let random = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
         let (me, cluster) = (ReplicaId(identity.replica), identity.cluster);
+        let (fingerprint, key) = (node.fingerprint().0, SecretKey(identity.signing));
+        let state = State::of_epoch(&identity.anchor.epoch_config);
+        let ((publisher, views), (loading, loaded)) =
+            (views::channels(&state, cluster, fingerprint), oneshot::channel());
         let driver = Driver {
             file: file.to_owned(),
             identity,
@@ -77,7 +99,9 @@ impl LocalMember {
             anchor: anchor_sender,
             proposals: proposals_sender,
             settings: settings_sender,
-            client: command_id::of_incarnation(me, u64::from_le_bytes([a, b, c, d, e, f, g, h])),
+            publisher,
+            loading: Some(loading),
+            client: command_id::of_incarnation(me, random),
         };
         let thread = std::thread::Builder::new().name("cluster".into()).spawn(move || driver.run());
         let thread = thread
@@ -92,13 +116,21 @@ impl LocalMember {
             anchor,
             proposals,
             settings,
-            tokens: listener::Tokens::default(),
+            views,
+            fingerprint,
+            key,
+            sequence: AtomicU64::new(0),
+            announcing: tokio::sync::Mutex::default(),
+            calls: calls::Calls::new(random),
+            tokens: admission::Tokens::default(),
             gossip: gossip_inbox::GossipInbox::default(),
             listener_task: Mutex::default(),
             thread: Mutex::new(Some(thread)),
         });
         let task = tokio::spawn(listener::serve(listener, acceptor, Arc::clone(&local)));
         *local.listener_task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        // Readers should not see the roster of the first epoch after a restart, because they would close lanes.
+        drop(tokio::time::timeout(LOAD_TIMEOUT, loaded).await);
         let (replica, address) = (me.0, listen.to_string());
         tracing::info!(component = "acp", replica, address, "cluster member started");
         Ok(local)
@@ -107,6 +139,31 @@ impl LocalMember {
     /// A snapshot of the member's status.
     pub fn view(&self) -> MemberStatus {
         self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// SHA-256 of this node's certificate.
+    pub fn fingerprint(&self) -> [u8; 32] {
+        self.fingerprint
+    }
+
+    /// The members, as far as this member has applied the log.
+    pub fn roster(&self) -> Arc<Roster> {
+        Arc::clone(&self.views.roster.borrow())
+    }
+
+    /// Subscribes to changes of the roster. The channel closes when the member stops.
+    pub fn watch_roster(&self) -> watch::Receiver<Arc<Roster>> {
+        self.views.roster.clone()
+    }
+
+    /// The owned records, as far as this member has applied the log.
+    pub fn records(&self) -> Arc<Records> {
+        Arc::clone(&self.views.records.borrow())
+    }
+
+    /// Subscribes to changes of the records. The channel closes when the member stops.
+    pub fn watch_records(&self) -> watch::Receiver<Arc<Records>> {
+        self.views.records.clone()
     }
 
     /// The proposals that still lack approvals.
@@ -283,6 +340,7 @@ impl LocalMember {
         // Close only after the thread has exited: a final epoch would open new connections, and the others would keep
         // sending to this node.
         self.connections.close();
+        self.calls.close();
     }
 }
 
@@ -305,4 +363,5 @@ fn encoded(command: &ReplicatedCommand<'_>) -> Result<Vec<u8>, SubmitError> {
 
 const COMMAND_BYTES_MAX: usize = 16 << 10;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 const EPOCH_TIMEOUT: Duration = Duration::from_secs(20);

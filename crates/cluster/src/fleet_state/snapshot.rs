@@ -1,0 +1,97 @@
+//! Converts the fleet state to and from snapshot records.
+use dwcp_abi::codec::CodecError;
+use dwcp_abi::wire::{
+    FleetHead, FleetInvitation, FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, LongBytes,
+    RecordContent, RecordName, SnapshotRecord, TableVersion,
+};
+
+use super::{FleetState, Profile, Sequences};
+use crate::attributes::Attributes;
+use crate::encoding::append;
+use crate::records::{Record, table_named};
+use crate::text::clean;
+
+impl FleetState {
+    /// Appends the state to a snapshot.
+    pub(crate) fn write_snapshot(&self, bytes: &mut Vec<u8>) {
+        let mut write = |record: FleetSnapshotRecord<'_>| append(bytes, &SnapshotRecord::Fleet(record));
+        let (owner_key, sequences) = (optional(self.owner_key.as_ref()), &packed(&self.owner_sequences));
+        write(FleetSnapshotRecord::Head(FleetHead { owner_key, sequences }));
+        for (fingerprint, profile) in &self.profiles {
+            profile.attributes.with_wire(|attributes| {
+                write(FleetSnapshotRecord::Profile(FleetProfile {
+                    fingerprint: *fingerprint,
+                    admitted_at: profile.admitted_at,
+                    data_address: profile.data_address.as_bytes(),
+                    attributes,
+                    approved_key: optional(profile.approved_key.as_ref()),
+                    sequences: &packed(&profile.sequences),
+                }));
+            });
+        }
+        for (expires_at, key) in self.invitations.iter() {
+            write(FleetSnapshotRecord::Invitation(FleetInvitation { expires_at, key }));
+        }
+        for (name, table) in &self.store.records().tables {
+            let counters = TableVersion { table: name.as_bytes(), version: table.version };
+            write(FleetSnapshotRecord::Table(FleetTable { table: counters, last_serial: table.last_serial }));
+            for record in table.records.values() {
+                let Record { owner, serial, version, by_owner_key, .. } = **record;
+                let name = RecordName { table: name.as_bytes(), owner, key: record.key.as_bytes() };
+                let content = RecordContent { name, value: LongBytes(&record.value) };
+                write(FleetSnapshotRecord::Record(FleetRecord { content, serial, version, by_owner_key }));
+            }
+        }
+    }
+
+    /// Adds one snapshot record to the state.
+    pub(crate) fn restore(&mut self, record: &FleetSnapshotRecord<'_>) -> Result<(), CodecError> {
+        let table = |name| table_named(name).ok_or(CodecError::Unknown { field: "table", value: 0 });
+        match *record {
+            FleetSnapshotRecord::Head(head) => {
+                (self.owner_key, self.owner_sequences) =
+                    (head.owner_key.try_into().ok(), unpacked(head.sequences));
+            }
+            FleetSnapshotRecord::Profile(stored) => {
+                let profile = Profile {
+                    admitted_at: stored.admitted_at,
+                    data_address: clean(stored.data_address),
+                    attributes: Attributes::from_wire(&stored.attributes),
+                    approved_key: stored.approved_key.try_into().ok(),
+                    sequences: unpacked(stored.sequences),
+                };
+                self.profiles.insert(stored.fingerprint, profile);
+            }
+            FleetSnapshotRecord::Invitation(used) => {
+                self.invitations.insert((used.expires_at, used.key));
+            }
+            FleetSnapshotRecord::Table(stored) => {
+                let table = self.store.table_mut(table(stored.table.table)?);
+                (table.version, table.last_serial) = (stored.table.version, stored.last_serial);
+            }
+            FleetSnapshotRecord::Record(FleetRecord { content, serial, version, by_owner_key }) => {
+                let (owner, key, value) =
+                    (content.name.owner, clean(content.name.key), content.value.0.into());
+                let record = Record { owner, key, serial, version, value, by_owner_key };
+                self.store.insert(table(content.name.table)?, record);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn optional(key: Option<&[u8; 32]>) -> &[u8] {
+    key.map_or(&[], |key| key)
+}
+
+fn packed(sequences: &Sequences) -> Vec<u8> {
+    sequences.iter().flat_map(u64::to_le_bytes).collect()
+}
+
+fn unpacked(bytes: &[u8]) -> Sequences {
+    let mut sequences = Sequences::default();
+    for chunk in bytes.as_chunks().0 {
+        sequences.insert(u64::from_le_bytes(*chunk));
+    }
+    sequences
+}

@@ -1,0 +1,194 @@
+//! The member's side of a join: checks the node's token or invitation, and submits its admission to consensus.
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{
+    ClusterAdmitted, ClusterEnroll, ClusterFrameKind, ClusterJoin, Credentials, Enrollment, MemberInfo,
+    ReplicatedCommand,
+};
+use dwcp_consensus::{ReplicaId, Wire};
+use dwcp_sys::identity::Fingerprint;
+
+use super::LocalMember;
+use crate::encoding::to_vec;
+use crate::outcome::Outcome;
+use crate::pending::CommandResponse;
+use crate::state_machine::UPGRADE_TO_JOIN;
+use crate::text::clean;
+use crate::{invitation, join};
+
+/// Outstanding join tokens. Each is valid once, for one hour.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens {
+    /// Keyed by the secret's hash, so that a memory dump reveals no usable token.
+    valid: Mutex<BTreeMap<[u8; 32], Instant>>,
+}
+
+impl Tokens {
+    pub(crate) fn add(&self, secret: &[u8; 16]) {
+        let mut valid = self.valid.lock().unwrap_or_else(PoisonError::into_inner);
+        valid.retain(|_, issued| issued.elapsed() < TOKEN_LIFETIME);
+        while valid.len() >= TOKENS_MAX {
+            valid.pop_first();
+        }
+        valid.insert(*blake3::hash(secret).as_bytes(), Instant::now());
+    }
+
+    fn holds(&self, secret: &[u8; 16]) -> bool {
+        let valid = self.valid.lock().unwrap_or_else(PoisonError::into_inner);
+        valid.get(blake3::hash(secret).as_bytes()).is_some_and(|issued| issued.elapsed() < TOKEN_LIFETIME)
+    }
+
+    fn take(&self, secret: &[u8; 16]) -> bool {
+        let mut valid = self.valid.lock().unwrap_or_else(PoisonError::into_inner);
+        let issued = valid.remove(blake3::hash(secret).as_bytes());
+        issued.is_some_and(|issued| issued.elapsed() < TOKEN_LIFETIME)
+    }
+}
+
+/// A decoded `Join` or `Enroll` frame.
+struct JoinRequest<'a> {
+    join: ClusterJoin<'a>,
+    /// `None` if the node runs version 0.1.0, or only queries this member's address.
+    credentials: Option<Credentials<'a>>,
+    certificate: &'a [u8],
+}
+
+impl<'a> JoinRequest<'a> {
+    fn enrollment(&self) -> Option<Enrollment<'a>> {
+        let candidate = join::replicated_candidate(&self.join, self.certificate);
+        Some(Enrollment { candidate, credentials: self.credentials? })
+    }
+
+    fn invited(&self) -> Option<Enrollment<'a>> {
+        self.enrollment().filter(|enrollment| !enrollment.credentials.invitation.is_empty())
+    }
+}
+
+/// Admits the node that sent this frame, and waits for the first epoch that includes it. Returns the body of the
+/// `Admitted` frame, or the reason for a refusal.
+pub(super) async fn process_join(
+    local: &LocalMember,
+    certificate: &[u8],
+    kind: ClusterFrameKind,
+    body: &[u8],
+) -> Result<Vec<u8>, String> {
+    let decoded = if kind == ClusterFrameKind::Enroll {
+        ClusterEnroll::decode(body).map(|enroll| (enroll.join, Some(enroll.credentials)))
+    } else {
+        ClusterJoin::decode(body).map(|join| (join, None))
+    };
+    let (join, credentials) = decoded.map_err(|error| format!("invalid join request: {error}"))?;
+    // The node only asks for this member's address, which does not consume the token.
+    if join.about.is_empty() && local.tokens.holds(&join.secret) {
+        let address = local.address().map(String::into_bytes);
+        return address
+            .ok_or_else(|| "this member was removed from the cluster; join through another one".into());
+    }
+    let request = JoinRequest { join, credentials, certificate };
+    authorize(local, &request)?;
+    let about = MemberInfo::decode(join.about).map_err(|error| error.to_string())?;
+    dial_back(local, certificate, about.address).await?;
+    let replica = submit_admission(local, &request).await?;
+    let anchor = local
+        .wait_for_admission(replica, &join)
+        .await
+        .ok_or("the cluster admitted the node, but its first epoch did not start in time")?;
+    let mut response = to_vec(&ClusterAdmitted { cluster: local.cluster, replica: replica.0 });
+    response.extend(anchor.encoded());
+    let (name, invited) = (clean(about.name), request.invited().is_some());
+    tracing::info!(component = "acp", name, replica = replica.0, invited, "node admitted");
+    Ok(response)
+}
+
+/// Checks the invitation, or consumes the token. Nothing is dialled or submitted for a node that has neither.
+fn authorize(local: &LocalMember, request: &JoinRequest<'_>) -> Result<(), &'static str> {
+    let roster = local.roster();
+    if let Some(enrollment) = request.invited() {
+        let terms = invitation::verify(&enrollment, &local.cluster, roster.owner_key.as_ref())?;
+        if terms.expires_at < join::unix_s() {
+            return Err("the invitation has expired; create another with `dwcp cluster token`");
+        }
+        return Ok(());
+    }
+    if roster.is_fleet_enabled && request.credentials.is_none() && local.tokens.holds(&request.join.secret) {
+        return Err(UPGRADE_TO_JOIN);
+    }
+    if local.tokens.take(&request.join.secret) {
+        Ok(())
+    } else {
+        Err("the token is unknown, used or older than an hour; create one with `dwcp cluster token`")
+    }
+}
+
+async fn submit_admission(local: &LocalMember, request: &JoinRequest<'_>) -> Result<ReplicaId, String> {
+    // A node that was admitted but missed the response is already a voter. Do not submit its admission again, because
+    // there may be no quorum without it.
+    let keys = (request.join.signing, request.join.random);
+    let presented = local.connections.member(&Fingerprint::of_certificate(request.certificate));
+    let is_member = local.view().epoch_config.is_some_and(|epoch_config| {
+        epoch_config.members.iter().any(|member| Some(member.replica) == presented && member.keys == keys)
+    });
+    if let Some(replica) = presented.filter(|_| is_member) {
+        return Ok(replica);
+    }
+    let command = match request.enrollment().filter(|_| local.roster().is_fleet_enabled) {
+        Some(enrollment) => ReplicatedCommand::Enroll(enrollment),
+        None => ReplicatedCommand::Admit(join::replicated_candidate(&request.join, request.certificate)),
+    };
+    let (is_invited, start) = (request.invited().is_some(), Instant::now());
+    if is_invited {
+        // Without this check, a refused node could be admitted when the quorum returns, and would then never vote.
+        let deadline = tokio::time::Instant::now() + super::actions::CHANGE_TIMEOUT;
+        local.await_quorum(deadline).await.map_err(|error| error.to_string())?;
+    }
+    loop {
+        let CommandResponse::Outcome(outcome) =
+            local.submit(&command, None).await.map_err(|error| error.to_string())?
+        else {
+            return Err("this member missed the cluster's decision; run the command again".into());
+        };
+        return match outcome {
+            Outcome::Admitted(replica) => Ok(replica),
+            Outcome::Rejected(why) => Err(why.into()),
+            // Approvals expire with their epoch, and each concurrent join starts a new one.
+            Outcome::NeedsApproval(_) if is_invited && start.elapsed() < APPROVAL_TIMEOUT => continue,
+            Outcome::NeedsApproval(approvals) if is_invited => Err(format!(
+                "only {} of {} required members approved the invitation; check the clocks of the members and of this \
+                 node, and run the command again",
+                approvals.given, approvals.needed
+            )),
+            Outcome::NeedsApproval(approvals) => Err(format!(
+                "{approvals} (run `dwcp cluster token` there, and join through it within five minutes). An \
+                 invitation from the member that has the owner key needs no further approval"
+            )),
+            Outcome::Done(_) | Outcome::Changed(_) => Err("unexpected response from the cluster".into()),
+        };
+    }
+}
+
+/// Checks that the node is reachable at its advertised address. An unreachable member would still count towards the
+/// quorum, and a cluster of two could not even remove it.
+async fn dial_back(local: &LocalMember, certificate: &[u8], address: &[u8]) -> Result<(), String> {
+    let fingerprint = Fingerprint::of_certificate(certificate);
+    // Skip the check for an existing member that lost its records or missed the response. It already counts towards the
+    // quorum.
+    if local.connections.member(&fingerprint).is_some() {
+        return Ok(());
+    }
+    let address = clean(address);
+    local.connections.try_reach(fingerprint, &address).await.map_err(|error| {
+        format!(
+            "the member cannot reach the joining node at {address}: {error}. Open that port to the members, or \
+             specify an address that they can reach (--address HOST:PORT), and join again. An invitation stays \
+             valid; a `dwcp1-` token needs a new one (`dwcp cluster token`)"
+        )
+    })
+}
+
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+const TOKENS_MAX: usize = 64;
+/// How long the admission of an invited node is submitted again while it lacks approvals.
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15);

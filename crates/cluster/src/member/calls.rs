@@ -1,0 +1,216 @@
+//! Requests and replies between the control daemons of two members, over the authenticated member connections. A call is
+//! sent once: if the connection breaks, the caller gets a timeout.
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::{ClusterCall, ClusterCallStatus, ClusterFrameKind, ClusterReply, LongBytes};
+use dwcp_consensus::ReplicaId;
+use tokio::sync::{mpsc, oneshot};
+
+use super::LocalMember;
+use crate::encoding::to_vec;
+use crate::error::CallError;
+
+/// A request to one of this member's services.
+#[derive(Debug)]
+pub struct Call {
+    /// The authenticated caller.
+    pub from: ReplicaId,
+    /// The request, which the service must validate.
+    pub request: Vec<u8>,
+    /// The channel for the answer. It closes when the caller's timeout is over.
+    pub reply: oneshot::Sender<Vec<u8>>,
+}
+
+/// The services of this member, and its calls that await a reply.
+#[derive(Debug)]
+pub(crate) struct Calls {
+    services: Mutex<BTreeMap<Vec<u8>, mpsc::Sender<Call>>>,
+    /// By called member and ID, so that no other member can answer a call.
+    waiting: Mutex<BTreeMap<(ReplicaId, u64), oneshot::Sender<Answer>>>,
+    next_id: AtomicU64,
+}
+
+type Answer = Result<Vec<u8>, ClusterCallStatus>;
+
+impl Calls {
+    /// `first_id` must be random, so that a late reply to an earlier process matches no call.
+    pub(crate) fn new(first_id: u64) -> Self {
+        Self { services: Mutex::default(), waiting: Mutex::default(), next_id: AtomicU64::new(first_id) }
+    }
+
+    /// Closes the channels of all services.
+    pub(crate) fn close(&self) {
+        lock(&self.services).clear();
+    }
+
+    /// Passes a request to its service, and returns the channel of the answer.
+    fn dispatch(
+        &self,
+        from: ReplicaId,
+        service: &[u8],
+        request: Vec<u8>,
+    ) -> Result<oneshot::Receiver<Vec<u8>>, ClusterCallStatus> {
+        if request.len() > CALL_REQUEST_BYTES_MAX {
+            return Err(ClusterCallStatus::TooLarge);
+        }
+        let (reply, answer) = oneshot::channel();
+        let services = lock(&self.services);
+        match services.get(service).map(|service| service.try_send(Call { from, request, reply })) {
+            Some(Ok(())) => Ok(answer),
+            Some(Err(mpsc::error::TrySendError::Full(_))) => Err(ClusterCallStatus::Busy),
+            Some(Err(mpsc::error::TrySendError::Closed(_))) | None => Err(ClusterCallStatus::NoService),
+        }
+    }
+
+    /// Delivers a reply frame to its caller.
+    pub(crate) fn handle_reply(&self, from: ReplicaId, body: &[u8]) {
+        let Ok(ClusterReply { id, status, answer }) = ClusterReply::decode(body) else { return };
+        let Some(caller) = lock(&self.waiting).remove(&(from, id)) else { return };
+        let answer =
+            if status == ClusterCallStatus::Answered { bounded(answer.0.to_vec()) } else { Err(status) };
+        // The caller may have stopped waiting.
+        drop(caller.send(answer));
+    }
+}
+
+impl LocalMember {
+    /// Receives the calls to a service, replacing any previous receiver. The channel closes when the member stops.
+    pub fn serve(&self, service: &str) -> mpsc::Receiver<Call> {
+        let (sender, receiver) = mpsc::channel(SERVICE_QUEUE_MAX);
+        lock(&self.calls.services).insert(service.into(), sender);
+        receiver
+    }
+
+    /// Calls a service of a member, which may be this one, and returns its answer. Needs no quorum.
+    pub async fn call(
+        &self,
+        to: ReplicaId,
+        service: &str,
+        request: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CallError> {
+        if request.len() > CALL_REQUEST_BYTES_MAX {
+            return Err(CallError::TooLarge);
+        }
+        let deadline = tokio::time::Instant::now() + timeout.min(TIMEOUT_MAX);
+        let answer = if to == self.me {
+            let answer = self.calls.dispatch(to, service.as_bytes(), request);
+            tokio::time::timeout_at(deadline, async { await_answer(answer?).await }).await
+        } else {
+            self.await_connection(to, timeout.min(CONNECT_TIMEOUT)).await?;
+            let answer = self.send_call(to, service, &request, deadline)?;
+            tokio::time::timeout_at(deadline, async {
+                answer.await.unwrap_or(Err(ClusterCallStatus::Dropped))
+            })
+            .await
+        };
+        answer.map_err(|_| CallError::Timeout)?.map_err(|status| match status {
+            ClusterCallStatus::NoService => CallError::NoService,
+            ClusterCallStatus::Busy => CallError::Busy,
+            ClusterCallStatus::TooLarge => CallError::TooLarge,
+            ClusterCallStatus::Dropped | ClusterCallStatus::Answered => CallError::Dropped,
+        })
+    }
+
+    /// Waits briefly, because a member that has just joined or restarted is not connected yet.
+    async fn await_connection(&self, to: ReplicaId, timeout: Duration) -> Result<(), CallError> {
+        if self.roster().by_replica(to).is_none() {
+            return Err(CallError::UnknownMember);
+        }
+        let deadline = tokio::time::Instant::now() + timeout;
+        while !self.connections.reached().contains(&to) {
+            if tokio::time::Instant::now() >= deadline {
+                return Err(CallError::Unreachable);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if self.connections.outdated().contains(&to) { Err(CallError::Unsupported) } else { Ok(()) }
+    }
+
+    fn send_call(
+        &self,
+        to: ReplicaId,
+        service: &str,
+        request: &[u8],
+        deadline: tokio::time::Instant,
+    ) -> Result<oneshot::Receiver<Answer>, CallError> {
+        let id = self.calls.next_id.fetch_add(1, Ordering::Relaxed);
+        let timeout_ms =
+            deadline.saturating_duration_since(tokio::time::Instant::now()).as_millis() as u32 + 1;
+        let frame =
+            to_vec(&ClusterCall { id, timeout_ms, service: service.as_bytes(), request: LongBytes(request) });
+        let mut waiting = lock(&self.calls.waiting);
+        waiting.retain(|_, caller| !caller.is_closed());
+        if waiting.len() >= WAITING_MAX || self.connections.is_congested(to) {
+            return Err(CallError::Busy);
+        }
+        let (caller, answer) = oneshot::channel();
+        waiting.insert((to, id), caller);
+        self.connections.send(to, ClusterFrameKind::Call, frame.into());
+        Ok(answer)
+    }
+
+    /// Passes a call frame to its service, and sends the reply when the service has answered.
+    pub(crate) fn handle_call(self: &Arc<Self>, from: ReplicaId, body: &[u8]) {
+        let Ok(ClusterCall { id, timeout_ms, service, request }) = ClusterCall::decode(body) else { return };
+        let Some(permit) = self.quotas.try_acquire_call(from) else {
+            return self.send_reply(from, id, &Err(ClusterCallStatus::Busy));
+        };
+        let answer = match self.calls.dispatch(from, service, request.0.to_vec()) {
+            Ok(answer) => answer,
+            Err(status) => return self.send_reply(from, id, &Err(status)),
+        };
+        let timeout = Duration::from_millis(timeout_ms.into()).min(TIMEOUT_MAX);
+        let fingerprint =
+            move |local: &Self| local.roster().by_replica(from).map(|member| member.fingerprint);
+        let (caller, local) = (fingerprint(self), Arc::downgrade(self));
+        tokio::spawn(async move {
+            let answer = tokio::time::timeout(timeout, await_answer(answer)).await;
+            drop(permit);
+            // Another node may have been admitted with the caller's replica ID in the meantime.
+            if let (Ok(answer), Some(local)) =
+                (answer, local.upgrade().filter(|local| fingerprint(local) == caller))
+            {
+                local.send_reply(from, id, &answer);
+            }
+        });
+    }
+
+    fn send_reply(&self, to: ReplicaId, id: u64, answer: &Answer) {
+        let (status, answer) = match answer {
+            Ok(_) if self.connections.is_congested(to) => (ClusterCallStatus::Busy, &[][..]),
+            Ok(answer) => (ClusterCallStatus::Answered, &answer[..]),
+            Err(status) => (*status, &[][..]),
+        };
+        let frame = to_vec(&ClusterReply { id, status, answer: LongBytes(answer) });
+        self.connections.send(to, ClusterFrameKind::Reply, frame.into());
+    }
+}
+
+async fn await_answer(answer: oneshot::Receiver<Vec<u8>>) -> Answer {
+    bounded(answer.await.map_err(|_| ClusterCallStatus::Dropped)?)
+}
+
+fn bounded(answer: Vec<u8>) -> Answer {
+    if answer.len() > CALL_REPLY_BYTES_MAX { Err(ClusterCallStatus::TooLarge) } else { Ok(answer) }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The longest request of a call.
+pub const CALL_REQUEST_BYTES_MAX: usize = 256 << 10;
+/// The longest answer to a call.
+pub const CALL_REPLY_BYTES_MAX: usize = 512 << 10;
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// Longer than the pause between two attempts to connect.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The calls that one service may leave unread. This is the quota of eight members.
+const SERVICE_QUEUE_MAX: usize = 256;
+const WAITING_MAX: usize = 4096;

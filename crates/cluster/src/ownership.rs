@@ -1,0 +1,89 @@
+//! The operations of [`Cluster`] that create or use the owner key.
+use std::path::PathBuf;
+
+use dwcp_sys::identity::Identity;
+
+use crate::error::ClusterError;
+use crate::invitation::{CONTACTS_MAX, Contact, Invitation, Terms};
+use crate::invite::{self, Invitee};
+use crate::member::LocalMember;
+use crate::owner_key::{self, OwnerKey, owner_key_text};
+use crate::proposals::Approvals;
+use crate::signature::SecretKey;
+use crate::tls::Tls;
+use crate::{Cluster, join};
+
+/// An owner key that this node has generated.
+#[derive(Debug, Clone, Copy)]
+pub struct CreatedOwnerKey {
+    /// Its public half.
+    pub public: [u8; 32],
+    /// The count of approvals, if the cluster needs more before it uses the key.
+    pub pending: Option<Approvals>,
+}
+
+impl Cluster {
+    /// Returns the cluster's owner key. `passed` is the content of a key file; without it, the key is read from the
+    /// state directory.
+    pub fn owner_key(&self, passed: Option<&str>) -> Result<OwnerKey, ClusterError> {
+        let public = self.member()?.roster().owner_key.ok_or_else(|| {
+            ClusterError::Impossible(
+                "the cluster has no owner key; create one with `dwcp cluster owner-key create`".into(),
+            )
+        })?;
+        let key = passed.map_or_else(|| OwnerKey::load(&self.directory, &public), str::parse)?;
+        if key.public() == public {
+            return Ok(key);
+        }
+        let (found, wanted) = (owner_key_text(&key.public()), owner_key_text(&public));
+        Err(ClusterError::Impossible(format!(
+            "this is the key {found}, but the cluster's owner key is {wanted}"
+        )))
+    }
+
+    /// The file in which this node stores the owner key with this public half, if it has that key.
+    pub fn owner_key_file(&self, public: &[u8; 32]) -> Option<PathBuf> {
+        Some(owner_key::file(&self.directory, public)).filter(|file| file.exists())
+    }
+
+    /// Generates and stores a key, and proposes it as the owner key. With the `current` key, it needs no approvals.
+    pub async fn create_owner_key(
+        &self,
+        current: Option<&OwnerKey>,
+    ) -> Result<CreatedOwnerKey, ClusterError> {
+        let local = self.member()?;
+        local.ensure_support()?;
+        let key = OwnerKey(SecretKey(join::secret()?));
+        // Store the key first, because the cluster may adopt it even if no result arrives.
+        key.store(&self.directory)?;
+        Ok(CreatedOwnerKey {
+            public: key.public(),
+            pending: local.set_owner_key(current, key.public()).await?,
+        })
+    }
+
+    /// Sends an invitation to a node whose `fleet.expect` names this owner key, and returns once it has joined.
+    pub async fn send_invitation(
+        &self,
+        key: &OwnerKey,
+        invitation: &Invitation,
+        invitee: &Invitee,
+    ) -> Result<(), ClusterError> {
+        invite::send(&Tls::new(&Identity::load_or_create(&self.directory)?), key, invitation, invitee).await
+    }
+}
+
+impl LocalMember {
+    /// Signs an invitation. It lists this member and up to two connected others as contacts. Needs no quorum.
+    pub fn invite(&self, key: &OwnerKey, terms: &Terms) -> Result<Invitation, ClusterError> {
+        terms.attributes.validate().map_err(|rule| ClusterError::Impossible(rule.into()))?;
+        let roster = self.roster();
+        let own = roster.by_replica(self.me).ok_or(crate::SubmitError::Removed)?;
+        let others = self.reached().into_iter().filter_map(|replica| roster.by_replica(replica));
+        let contacts = std::iter::once(own).chain(others).take(CONTACTS_MAX);
+        let contacts = contacts
+            .map(|member| Contact { fingerprint: member.fingerprint, address: member.address.clone() })
+            .filter(|contact| crate::text::printable(contact.address.as_bytes()).is_some());
+        Ok(Invitation::new(key, self.cluster, SecretKey(join::secret()?), terms, contacts.collect()))
+    }
+}

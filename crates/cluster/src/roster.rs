@@ -1,0 +1,153 @@
+//! The members of the cluster with their attributes and data addresses, as control reads them.
+use std::collections::BTreeMap;
+
+use dwcp_abi::codec::Encoded;
+use dwcp_abi::wire::MemberInfo;
+use dwcp_consensus::{Member, ReplicaId};
+
+use crate::announcement;
+use crate::attributes::Attributes;
+use crate::fleet_state::Profile;
+use crate::signature::Statement;
+use crate::state_machine::State;
+use crate::text::clean;
+
+/// The members at one position of the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Roster {
+    /// The cluster ID.
+    pub cluster: [u8; 32],
+    /// The public owner key.
+    pub owner_key: Option<[u8; 32]>,
+    /// The members, including this node, sorted by replica ID.
+    pub members: Vec<RosterMember>,
+    /// Whether the cluster has applied a signed action. Version 0.1.0 cannot take part afterwards.
+    pub is_fleet_enabled: bool,
+    /// Whether a command of this process has been decided. Until then, the roster may be older than it was before a
+    /// restart.
+    pub is_caught_up: bool,
+}
+
+/// One member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RosterMember {
+    /// Its name.
+    pub name: String,
+    /// SHA-256 of its certificate.
+    pub fingerprint: [u8; 32],
+    /// Its replica ID, which another node may get after this one leaves.
+    pub replica: ReplicaId,
+    /// The `host:port` on which it accepts other members.
+    pub address: String,
+    /// The `host:port` of its dataplane, once it has published one.
+    pub data_address: Option<String>,
+    /// Its site; the default is its name.
+    pub site: String,
+    /// Its region; may be empty.
+    pub region: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Whether it has announced that it understands records and calls.
+    pub supports_fleet: bool,
+    /// The public key of its replica.
+    pub signing_key: [u8; 32],
+}
+
+impl Roster {
+    pub(crate) fn of(state: &State, cluster: [u8; 32], is_caught_up: bool) -> Self {
+        Self {
+            cluster,
+            owner_key: state.fleet.as_ref().and_then(|fleet| fleet.owner_key),
+            members: state.members.values().filter_map(|member| RosterMember::of(state, member)).collect(),
+            is_fleet_enabled: state.fleet.is_some(),
+            is_caught_up,
+        }
+    }
+
+    /// The members that have not announced support for records. No record can be written while there are any.
+    pub fn unsupported(&self) -> Vec<&RosterMember> {
+        self.members.iter().filter(|member| !member.supports_fleet).collect()
+    }
+
+    /// The member with this name.
+    pub fn by_name(&self, name: &str) -> Option<&RosterMember> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// The member with this fingerprint.
+    pub fn by_fingerprint(&self, fingerprint: &[u8; 32]) -> Option<&RosterMember> {
+        self.members.iter().find(|member| member.fingerprint == *fingerprint)
+    }
+
+    /// The member with this replica ID.
+    pub fn by_replica(&self, replica: ReplicaId) -> Option<&RosterMember> {
+        self.members.iter().find(|member| member.replica == replica)
+    }
+
+    /// Verifies a signature of [`OwnerKey::sign`](crate::OwnerKey::sign) against the current owner key.
+    pub fn is_signed_by_owner(&self, domain: &str, bytes: &[u8], signature: &[u8; 64]) -> bool {
+        let statement = Statement::application(&self.cluster, domain, bytes);
+        self.owner_key.is_some_and(|key| statement.is_signed_by(&key, signature))
+    }
+
+    /// Verifies a signature of [`LocalMember::sign`](crate::LocalMember::sign) against a member's current key.
+    pub fn is_signed_by(
+        &self,
+        fingerprint: &[u8; 32],
+        domain: &str,
+        bytes: &[u8],
+        signature: &[u8; 64],
+    ) -> bool {
+        let statement = Statement::application(&self.cluster, domain, bytes);
+        self.by_fingerprint(fingerprint)
+            .is_some_and(|member| statement.is_signed_by(&member.signing_key, signature))
+    }
+}
+
+impl RosterMember {
+    fn of(state: &State, member: &Member) -> Option<Self> {
+        let about = MemberInfo::decode(&member.about).ok()?;
+        let profile = match &state.fleet {
+            Some(fleet) => fleet.profiles.get(&about.fingerprint).cloned(),
+            None => announcement::stored(&state.values, member).map(|address| Profile::new(&about, address)),
+        };
+        let supports_fleet = profile.is_some();
+        let Profile { data_address, attributes, .. } = profile.unwrap_or_else(|| Profile::new(&about, ""));
+        let (name, Attributes { site, region, labels }) = (clean(about.name), attributes);
+        Some(Self {
+            site: if site.is_empty() { name.clone() } else { site },
+            name,
+            fingerprint: about.fingerprint,
+            replica: member.replica,
+            address: clean(about.address),
+            data_address: Some(data_address).filter(|address| !address.is_empty()),
+            region,
+            labels,
+            supports_fleet,
+            signing_key: member.keys.0,
+        })
+    }
+
+    /// Its attributes, in the form that [`LocalMember::set_attributes`](crate::LocalMember::set_attributes) takes.
+    pub fn attributes(&self) -> Attributes {
+        let site = if self.site == self.name { String::new() } else { self.site.clone() };
+        Attributes { site, region: self.region.clone(), labels: self.labels.clone() }
+    }
+}
+
+impl Default for RosterMember {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            fingerprint: [0; 32],
+            replica: ReplicaId(0),
+            address: String::new(),
+            data_address: None,
+            site: String::new(),
+            region: String::new(),
+            labels: BTreeMap::new(),
+            supports_fleet: false,
+            signing_key: [0; 32],
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Publishes the roster and the records from the driver thread, so that readers never block the driver.
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::fleet_state::Sequences;
+use crate::records::Records;
+use crate::roster::Roster;
+use crate::state_machine::State;
+
+/// The driver's side of the channels.
+#[derive(Debug)]
+pub(crate) struct Publisher {
+    cluster: [u8; 32],
+    fingerprint: [u8; 32],
+    roster: watch::Sender<Arc<Roster>>,
+    records: watch::Sender<Arc<Records>>,
+    counters: watch::Sender<SigningCounters>,
+}
+
+/// The readers' side of the channels.
+#[derive(Debug)]
+pub(crate) struct Views {
+    pub(crate) roster: watch::Receiver<Arc<Roster>>,
+    pub(crate) records: watch::Receiver<Arc<Records>>,
+    pub(crate) counters: watch::Receiver<SigningCounters>,
+}
+
+/// The replicated numbers on which this member's next signature depends.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SigningCounters {
+    pub(crate) admitted_at: u64,
+    pub(crate) last_sequence: u64,
+    pub(crate) last_owner_sequence: u64,
+}
+
+/// Creates the channels for the member with this fingerprint.
+pub(crate) fn channels(state: &State, cluster: [u8; 32], fingerprint: [u8; 32]) -> (Publisher, Views) {
+    let publisher = Publisher {
+        cluster,
+        fingerprint,
+        roster: watch::Sender::new(Arc::new(Roster::of(state, cluster, false))),
+        records: watch::Sender::default(),
+        counters: watch::Sender::default(),
+    };
+    let views = Views {
+        roster: publisher.roster.subscribe(),
+        records: publisher.records.subscribe(),
+        counters: publisher.counters.subscribe(),
+    };
+    (publisher, views)
+}
+
+impl Publisher {
+    /// Publishes `state`. A watcher is notified only if its view has changed. The roster comes last, so that a task
+    /// that waits for it finds the other views up to date.
+    pub(crate) fn publish(&self, state: &State, is_caught_up: bool) {
+        let fleet = state.fleet.as_ref();
+        let own = fleet.and_then(|fleet| fleet.profiles.get(&self.fingerprint));
+        let last = |sequences: &Sequences| sequences.iter().next_back().unwrap_or(0);
+        self.counters.send_replace(SigningCounters {
+            admitted_at: own.map_or(0, |own| own.admitted_at),
+            last_sequence: own.map_or(0, |own| last(&own.sequences)),
+            last_owner_sequence: fleet.map_or(0, |fleet| last(&fleet.owner_sequences)),
+        });
+        let records = fleet.map(|fleet| fleet.store.records().clone()).unwrap_or_default();
+        let is_current = |old: &Records| old.is_caught_up == is_caught_up && old.has_versions_of(&records);
+        if !is_current(&self.records.borrow()) {
+            self.records.send_replace(Arc::new(Records { is_caught_up, ..records }));
+        }
+        let roster = Roster::of(state, self.cluster, is_caught_up);
+        if **self.roster.borrow() != roster {
+            self.roster.send_replace(Arc::new(roster));
+        }
+    }
+}
