@@ -12,6 +12,7 @@ pub const TABLES: &[&str] = &[
     "reservations",
     "datasets",
     "copies",
+    "pools",
     "rollouts",
 ];
 

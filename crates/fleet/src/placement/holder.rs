@@ -1,0 +1,401 @@
+//! Decides what a member does with the copies in its own pool: record, check, replace, move and delete them.
+use std::collections::BTreeMap;
+
+use super::catalog::{DataSet, Names, RecordedCopy};
+use super::record::CopyRecord;
+use super::view::{SILENT_MS, View};
+
+/// The copies in a pool by the ID of their data set, each with the digest of its manifest if it is complete.
+pub type Disk = BTreeMap<String, Option<String>>;
+
+/// One member's decisions about its copies. It holds only what may be lost in a restart.
+#[derive(Debug)]
+pub struct Holder {
+    name: String,
+    repair_after_ms: u64,
+    sets: BTreeMap<String, Memory>,
+}
+
+/// An action on one data set. No other is started for that data set until [`Holder::handle_outcome`] is called.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    /// The ID of the data set.
+    pub set: String,
+    /// What to do.
+    pub action: Action,
+}
+
+/// What the driver must do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Write this member's record, if it still has this version; 0 means that it is absent.
+    Record {
+        /// The new value.
+        record: CopyRecord,
+        /// The expected version.
+        version: u64,
+    },
+    /// Delete this member's record, because the copy is not on disk.
+    Withdraw,
+    /// Delete this member's record if the witnesses' records and the table of pools are unchanged. Only if that
+    /// succeeds, remove the copy from disk.
+    Delete {
+        /// The copies that satisfy the rule without this one; empty if the data set has ended.
+        witnesses: Vec<Witness>,
+        /// The expected version of the table of pools.
+        pools_version: u64,
+    },
+    /// Submit an order that copies the data set from this member to the pools of `targets`.
+    Transfer {
+        /// The receivers.
+        targets: Vec<String>,
+        /// Whether the new copies replace lost ones, as opposed to copies that will be deleted.
+        is_repair: bool,
+        /// Whether an earlier choice for these copies has failed.
+        is_retry: bool,
+    },
+    /// Read random pieces from another holder, and check them against this member's manifest.
+    ReadBack {
+        /// The other holder.
+        holder: String,
+        /// The serial number of its record.
+        serial: u64,
+        /// The number of pieces.
+        pieces: u32,
+    },
+}
+
+/// Another holder's copy that a deletion relies on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Witness {
+    /// The holder.
+    pub holder: String,
+    /// The version of its record.
+    pub version: u64,
+}
+
+/// The result of a [`Step`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// It succeeded.
+    Done,
+    /// It failed at this member or in the cluster, for example for lack of a quorum.
+    Postponed,
+    /// These members refused it or did not answer.
+    Refused(Vec<String>),
+    /// A read-back showed that the other copy is wrong or absent.
+    Corrupt,
+}
+
+#[derive(Debug, Default)]
+struct Memory {
+    is_busy: bool,
+    retry_at_ms: u64,
+    /// Since when the data set has needed a new copy.
+    short_since_ms: Option<u64>,
+    /// The last read-back from each other holder.
+    checks: BTreeMap<String, Check>,
+    /// The targets that have refused or failed, and until when they are avoided.
+    avoided: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Check {
+    /// The serial number of the record that was checked.
+    serial: u64,
+    at_ms: u64,
+    result: Checked,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Checked {
+    Passed { pieces: u32 },
+    Unanswered { since_ms: u64 },
+    Corrupt,
+}
+
+impl Holder {
+    /// Creates the holder of the member `name`.
+    pub fn new(name: &str, repair_after_ms: u64) -> Self {
+        Self { name: name.to_owned(), repair_after_ms, sets: BTreeMap::new() }
+    }
+
+    /// Sets the time after which the copies of a silent member are replaced.
+    pub fn set_repair_after(&mut self, repair_after_ms: u64) {
+        self.repair_after_ms = repair_after_ms;
+    }
+
+    /// The steps to start now. `now_ms` is monotonic. `disk` must have been listed after the last deletion ended.
+    pub fn poll(&mut self, view: &View, disk: &Disk, now_ms: u64) -> Vec<Step> {
+        let name = &self.name;
+        self.sets.retain(|id, memory| memory.is_busy || disk.contains_key(id) || memory.retry_at_ms > now_ms);
+        let busy = self.sets.values().filter(|memory| memory.is_busy).count();
+        let own = view
+            .transfers
+            .iter()
+            .filter(|transfer| transfer.author == *name && transfer.sources == [name.as_str()]);
+        let mut transfers = own.count() + busy;
+        let mut steps = Vec::new();
+        for set in
+            view.catalog.sets.values().filter(|set| disk.contains_key(&set.id) || set.copy_at(name).is_some())
+        {
+            let memory = self.sets.entry(set.id.clone()).or_default();
+            if memory.is_busy || now_ms < memory.retry_at_ms {
+                continue;
+            }
+            memory.avoided.retain(|_, until_ms| *until_ms > now_ms);
+            memory
+                .checks
+                .retain(|holder, check| set.copy_at(holder).is_some_and(|copy| copy.serial == check.serial));
+            let may_transfer = transfers < TRANSFERS_MAX;
+            let context =
+                Context { name, view, set, now_ms, repair_after_ms: self.repair_after_ms, may_transfer };
+            if let Some(action) = context.decide(disk.get(&set.id), memory) {
+                transfers += usize::from(matches!(action, Action::Transfer { .. }));
+                steps.push(Step { set: set.id.clone(), action });
+            }
+        }
+        // Routine checks must not delay repairs.
+        steps.sort_by_key(|step| matches!(step.action, Action::ReadBack { pieces: AUDIT_PIECES, .. }));
+        let audits = steps
+            .iter()
+            .position(|step| matches!(step.action, Action::ReadBack { pieces: AUDIT_PIECES, .. }));
+        let with_audits = audits.unwrap_or(steps.len()).max(AUDITS_MAX.saturating_sub(busy));
+        steps.truncate(with_audits.min(STEPS_MAX.saturating_sub(busy)));
+        for step in &steps {
+            self.sets.entry(step.set.clone()).or_default().is_busy = true;
+        }
+        steps
+    }
+
+    /// Ends a step.
+    pub fn handle_outcome(&mut self, step: &Step, outcome: &Outcome, now_ms: u64) {
+        let memory = self.sets.entry(step.set.clone()).or_default();
+        memory.is_busy = false;
+        if *outcome == Outcome::Postponed {
+            memory.retry_at_ms = now_ms + RETRY_MS;
+        } else if let Action::ReadBack { holder, serial, pieces } = &step.action {
+            let result = match (outcome, memory.checks.get(holder).map(|check| check.result)) {
+                (Outcome::Done, _) => Checked::Passed { pieces: *pieces },
+                (Outcome::Corrupt, _) | (_, Some(Checked::Corrupt)) => Checked::Corrupt,
+                (_, Some(unanswered @ Checked::Unanswered { .. })) => unanswered,
+                (_, Some(Checked::Passed { .. }) | None) => Checked::Unanswered { since_ms: now_ms },
+            };
+            memory.checks.insert(holder.clone(), Check { serial: *serial, at_ms: now_ms, result });
+        } else if let Outcome::Refused(targets) = outcome {
+            targets.iter().for_each(|target| self.handle_failed_copy(&step.set, target, now_ms));
+        }
+    }
+
+    /// Notes that an order of this member did not create a copy on `target`.
+    pub fn handle_failed_copy(&mut self, set: &str, target: &str, now_ms: u64) {
+        self.sets.entry(set.to_owned()).or_default().avoided.insert(target.to_owned(), now_ms + AVOID_MS);
+    }
+
+    /// Whether `member` may read pieces of this member's copy to check it. A record alone is only a claim, so the
+    /// member must also be one that may hold a copy, or one that has shown that it has the data.
+    pub fn may_read_back(&self, set: &DataSet, member: &str) -> bool {
+        let check = self.sets.get(&set.id).and_then(|memory| memory.checks.get(member));
+        let has_data = check.is_some_and(|check| matches!(check.result, Checked::Passed { .. }));
+        set.copy_at(member).is_some() && (set.eligible.contains(member) || has_data)
+    }
+}
+
+/// The inputs of the decision about one data set.
+struct Context<'a> {
+    name: &'a str,
+    view: &'a View,
+    set: &'a DataSet,
+    now_ms: u64,
+    repair_after_ms: u64,
+    may_transfer: bool,
+}
+
+impl Context<'_> {
+    fn decide(&self, on_disk: Option<&Option<String>>, memory: &mut Memory) -> Option<Action> {
+        let own = self.set.copy_at(self.name);
+        let Some(manifest) = on_disk else { return own.map(|_| Action::Withdraw) };
+        if self.set.has_ended(self.view.unix_ms) {
+            return Some(self.delete(&[]));
+        }
+        let Some(manifest) = manifest else { return own.map(|_| Action::Withdraw) };
+        let mut record = CopyRecord { manifest: manifest.clone(), ..CopyRecord::default() };
+        let Some(own) = own else { return Some(Action::Record { record, version: 0 }) };
+        record.distrusts = self.distrusts(own, memory);
+        record.move_to = own.record.move_to.clone().filter(|target| self.is_move_alive(target, memory));
+        if record != own.record {
+            return Some(Action::Record { record, version: own.version });
+        }
+        if !self.set.is_genuine(own) {
+            return None;
+        }
+        let action = self.replace(own, memory).or_else(|| self.start_move(own));
+        action.or_else(|| self.release(own, memory)).or_else(|| self.audit(memory))
+    }
+
+    /// The record carries a distrust across restarts, until the next read-back.
+    fn distrusts(&self, own: &RecordedCopy, memory: &Memory) -> Names {
+        let patience_ms = self.repair_after_ms.max(PATIENCE_MS_MIN);
+        let has_failed = |holder: &&String| match memory.checks.get(*holder) {
+            Some(Check { result: Checked::Corrupt, .. }) => true,
+            Some(Check { result: Checked::Passed { .. }, .. }) => false,
+            // A member that sends heartbeats but never serves its copy is no better than a silent one.
+            Some(Check { result: Checked::Unanswered { since_ms }, at_ms, .. })
+                if at_ms - since_ms >= patience_ms =>
+            {
+                true
+            }
+            Some(_) | None => own.record.distrusts.contains(*holder),
+        };
+        self.set.copies.iter().map(|copy| &copy.holder).filter(has_failed).cloned().collect()
+    }
+
+    /// The copies that this member has no reason to doubt, and whose holders were heard within `limit_ms`.
+    fn trusted<'a>(&'a self, own: &'a RecordedCopy, limit_ms: u64) -> impl Iterator<Item = &'a RecordedCopy> {
+        self.set.copies.iter().filter(move |copy| {
+            self.set.is_genuine(copy)
+                && !own.record.distrusts.contains(&copy.holder)
+                && self.view.is_heard(&copy.holder, limit_ms)
+        })
+    }
+
+    /// Orders new copies if the rule is not met without lost copies and those that are being evacuated.
+    fn replace(&self, own: &RecordedCopy, memory: &mut Memory) -> Option<Action> {
+        let Self { view, set, name, .. } = *self;
+        let present = || self.trusted(own, self.repair_after_ms).map(|copy| copy.holder.as_str());
+        let incoming = || {
+            view.incoming(set)
+                .filter(|transfer| !transfer.is_stalled)
+                .filter_map(|transfer| transfer.target.as_deref())
+        };
+        let staying = present().filter(|holder| !view.catalog.evacuating.contains(*holder));
+        let holders = view.sufficient(set, staying.chain(incoming()));
+        if holders.len() == usize::from(set.rule.copies) {
+            memory.short_since_ms = None;
+            return None;
+        }
+        // The holders take turns, so that they do not all repair, and so that none can block the repair.
+        let since_ms = *memory.short_since_ms.get_or_insert(self.now_ms);
+        let mut turns: Vec<&str> = self.trusted(own, SILENT_MS).map(|copy| copy.holder.as_str()).collect();
+        turns.sort_by_key(|holder| {
+            (view.nodes[*holder].is_draining, !view.catalog.evacuating.contains(*holder))
+        });
+        let turn = turns.iter().position(|holder| *holder == name)? as u64;
+        if self.now_ms < since_ms + SETTLE_MS + turn * TURN_MS || !self.may_transfer {
+            return None;
+        }
+        let targets = view.choose(set, name, &holders, &memory.avoided.keys().cloned().collect());
+        let is_repair =
+            view.sufficient(set, present().chain(incoming())).len() < usize::from(set.rule.copies);
+        (!targets.is_empty()).then_some(Action::Transfer {
+            targets,
+            is_repair,
+            is_retry: !memory.avoided.is_empty(),
+        })
+    }
+
+    /// Whether the move of a rebalance can still lead to the deletion of this copy.
+    fn is_move_alive(&self, target: &str, memory: &Memory) -> bool {
+        let Self { view, set, name, .. } = *self;
+        if set.copy_at(target).is_some() {
+            // If the new copy turned out to be needed in addition, this one stays.
+            return set.copies.len() > usize::from(set.rule.copies) && set.distrust_of(target) == 0;
+        }
+        self.is_receiving(target) || !memory.avoided.contains_key(target) && view.can_take(set, name, target)
+    }
+
+    fn is_receiving(&self, target: &str) -> bool {
+        self.view.incoming(self.set).any(|transfer| transfer.target.as_deref() == Some(target))
+    }
+
+    fn start_move(&self, own: &RecordedCopy) -> Option<Action> {
+        let target = own.record.move_to.as_ref()?;
+        let is_due = self.may_transfer && self.set.copy_at(target).is_none() && !self.is_receiving(target);
+        is_due.then(|| Action::Transfer { targets: vec![target.clone()], is_repair: false, is_retry: false })
+    }
+
+    /// Deletes this copy if other copies satisfy the rule, after reading back from each of them.
+    fn release(&self, own: &RecordedCopy, memory: &Memory) -> Option<Action> {
+        let Self { view, set, name, .. } = *self;
+        let is_reliable =
+            |copy: &&RecordedCopy| view.is_staying(&copy.holder) && set.distrust_of(&copy.holder) == 0;
+        let mut copies: Vec<&RecordedCopy> = self.trusted(own, SILENT_MS).filter(is_reliable).collect();
+        // Copies that a rebalance has replaced come last. The sort is stable, so otherwise older copies are preferred.
+        copies.sort_by_key(|copy| copy.record.move_to.as_ref().map(|target| set.copy_at(target).is_some()));
+        let keepers = view.sufficient(set, copies.iter().map(|copy| copy.holder.as_str()));
+        let is_read = view.transfers.iter().any(|transfer| {
+            let has_arrived = transfer.target.as_ref().is_some_and(|target| set.copy_at(target).is_some());
+            transfer.set == set.id
+                && !transfer.is_stalled
+                && !has_arrived
+                && transfer.sources.iter().any(|source| source == name)
+        });
+        if keepers.len() < usize::from(set.rule.copies) || keepers.contains(&name) || is_read {
+            return None;
+        }
+        copies.retain(|copy| keepers.contains(&copy.holder.as_str()));
+        let is_proven = |copy: &RecordedCopy| {
+            memory.checks.get(&copy.holder).is_some_and(|check| {
+                check.result == Checked::Passed { pieces: PROOF_PIECES }
+                    && self.now_ms < check.at_ms + PROOF_MS
+            })
+        };
+        let Some(unproven) = copies.iter().find(|copy| !is_proven(copy)) else {
+            return Some(self.delete(&copies));
+        };
+        let is_waiting = memory.checks.get(&unproven.holder).is_some_and(|check| {
+            matches!(check.result, Checked::Unanswered { .. }) && self.now_ms < check.at_ms + RETRY_MS
+        });
+        (!is_waiting).then(|| read_back(unproven, PROOF_PIECES))
+    }
+
+    /// Samples the other holders' copies, so that a false claim or a damaged copy does not prevent a repair.
+    fn audit(&self, memory: &Memory) -> Option<Action> {
+        let is_due = |copy: &&RecordedCopy| {
+            let due_ms = memory.checks.get(&copy.holder).map_or(0, |check| match check.result {
+                Checked::Passed { .. } => check.at_ms + AUDIT_INTERVAL_MS,
+                Checked::Unanswered { .. } => check.at_ms + AUDIT_RETRY_MS,
+                // Another sample could miss the damage.
+                Checked::Corrupt => u64::MAX,
+            });
+            copy.holder != self.name && self.view.is_heard(&copy.holder, SILENT_MS) && self.now_ms >= due_ms
+        };
+        let copy = self.set.copies.iter().filter(|copy| self.set.is_genuine(copy)).find(is_due)?;
+        // A distrusted copy must pass the thorough check to count again.
+        let is_distrusted =
+            self.set.copy_at(self.name).is_some_and(|own| own.record.distrusts.contains(&copy.holder));
+        Some(read_back(copy, if is_distrusted { PROOF_PIECES } else { AUDIT_PIECES }))
+    }
+
+    fn delete(&self, witnesses: &[&RecordedCopy]) -> Action {
+        let witnesses =
+            witnesses.iter().map(|copy| Witness { holder: copy.holder.clone(), version: copy.version });
+        Action::Delete { witnesses: witnesses.collect(), pools_version: self.view.catalog.pools_version }
+    }
+}
+
+fn read_back(copy: &RecordedCopy, pieces: u32) -> Action {
+    Action::ReadBack { holder: copy.holder.clone(), serial: copy.serial, pieces }
+}
+
+/// The pieces that are read from each witness before a deletion.
+const PROOF_PIECES: u32 = 16;
+/// How long such a read-back is valid.
+const PROOF_MS: u64 = 10 * 60_000;
+const AUDIT_PIECES: u32 = 2;
+const AUDIT_INTERVAL_MS: u64 = 24 * 3_600_000;
+const AUDIT_RETRY_MS: u64 = 30_000;
+/// The shortest time after which unanswered read-backs count as failed.
+const PATIENCE_MS_MIN: u64 = 60_000;
+const RETRY_MS: u64 = 3_000;
+/// How long a target is avoided for a data set after a failure.
+const AVOID_MS: u64 = 60_000;
+/// The wait before the first holder repairs. It covers the delay between records, orders and gossip.
+const SETTLE_MS: u64 = 2_000;
+/// The additional wait of each further holder.
+const TURN_MS: u64 = 15_000;
+/// The copies that one holder sends at a time.
+const TRANSFERS_MAX: usize = 4;
+const STEPS_MAX: usize = 8;
+/// Audits start only while fewer steps than this are running.
+const AUDITS_MAX: usize = 2;
