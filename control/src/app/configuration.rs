@@ -20,7 +20,6 @@ impl App {
     }
 
     /// Makes these members the data peers and stores them. It blocks on disk.
-    #[expect(dead_code, reason = "the task that follows the roster will be the first caller")]
     pub(crate) fn apply_membership(self: &Arc<Self>, membership: Membership) {
         let _one_at_a_time = self.config.begin_change();
         if let Err(error) = self.mesh.save(&membership) {

@@ -23,6 +23,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::protocol_switch::run(Arc::clone(app)));
     tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
     tokio::spawn(cluster::announce::run(Arc::clone(app)));
+    tokio::spawn(cluster::mesh::run(Arc::clone(app)));
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));

@@ -2,5 +2,6 @@
 pub(super) mod announce;
 pub(super) mod auto_approve;
 pub(super) mod config_sync;
+pub(super) mod mesh;
 pub(super) mod protocol_switch;
 pub(super) mod rejoin;
