@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Change, change_key, current};
-use super::record::{End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, Part, Terms, part_key};
+use super::record::{End, Intent, Invalid, OnMiss, Order, OrderId, Outcome, Part, Role, Terms, part_key};
 use super::retention::RUNNING_PER_AUTHOR_MAX;
 
 /// A valid order, with its current terms and the ends of its parts.
@@ -29,15 +29,6 @@ pub struct Ledger {
 
 /// The ledgers of all orders in the records.
 pub type Ledgers = BTreeMap<OrderId, Arc<Ledger>>;
-
-/// A participant's role in an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// It has the data.
-    Source,
-    /// It receives the data, and may forward it.
-    Receiver,
-}
 
 /// The state of an order according to its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,9 +78,18 @@ impl Ledger {
 
     /// The role of a member, if it is a participant.
     pub fn role(&self, name: &str) -> Option<Role> {
-        let is_listed = |names: &[String]| names.iter().any(|listed| listed == name);
-        let source = is_listed(&self.order.sources).then_some(Role::Source);
-        source.or_else(|| is_listed(&self.order.receivers).then_some(Role::Receiver))
+        self.order.role(name)
+    }
+
+    /// The key by which the participants' dataplanes identify the order. It covers everything that the rights depend on,
+    /// so participants that read different versions of a rewritten record exchange nothing.
+    pub fn swarm_key(&self) -> [u8; 16] {
+        let Order { sources, from, receivers, into, dataset, delete, created_ms, .. } = &self.order;
+        let fields = (self.id, &self.author, created_ms, sources, from, receivers, into, dataset, delete);
+        let mut key = [0; 16];
+        let mut hasher = blake3::Hasher::new_derive_key("dwcp order key");
+        hasher.update(&serde_json::to_vec(&fields).unwrap_or_default()).finalize_xof().fill(&mut key);
+        key
     }
 
     /// The sources whose parts have not ended.
@@ -150,8 +150,6 @@ pub struct RawRecord<'a> {
     pub key: &'a str,
     /// The record's serial number in its table.
     pub serial: u64,
-    /// Whether the record was changed after its creation.
-    pub is_rewritten: bool,
     /// Whether the owner key, and not the record's owner, wrote the value.
     pub is_by_owner_key: bool,
     /// The untrusted value.
@@ -215,12 +213,12 @@ fn read_ledger(
     membership: &impl Membership,
     known: Option<&Ledger>,
 ) -> Result<Ledger, Invalid> {
-    // Otherwise the owner key could use the author's rights for another transfer.
-    if record.is_rewritten || record.is_by_owner_key {
-        return Err(Invalid::Rewritten);
-    }
     let (id, author) = (record.serial, record.owner);
     let order = Order::decode(record.value, author)?;
+    // Otherwise the owner key could use the author's rights for another transfer.
+    if record.is_by_owner_key || known.is_some_and(|known| known.order != order) {
+        return Err(Invalid::Rewritten);
+    }
     let is_authorized = |owner, change: &Change| owner == author || change.is_signed_by_owner(id, membership);
     let changes = parse::<Change>(parts, &change_key(id)).filter(|entry| is_authorized(entry.0, &entry.1));
     let known_change = known.map(|known| Change::new(known.revision, known.terms));

@@ -12,11 +12,11 @@ mod retention;
 mod tests;
 
 pub use change::{Change, SIGNATURE_DOMAIN, change_key};
-pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, Role, State, read_ledgers};
+pub use ledger::{Ledger, Ledgers, Membership, RawRecord, Rejected, State, read_ledgers};
 pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_action};
 pub use progress::{Phase, Progress};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
-    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Terms, part_key,
+    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Role, Terms, part_key,
 };
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};

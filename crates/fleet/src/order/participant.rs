@@ -1,6 +1,6 @@
 //! Decides what a member does next about an order.
-use super::ledger::{Ledger, Role, State};
-use super::record::{End, OnMiss, Outcome};
+use super::ledger::{Ledger, State};
+use super::record::{End, OnMiss, Outcome, Role};
 
 /// How long a receiver may be unreachable, or wait without receiving anything, before its part fails.
 pub const WAIT_MS_MAX: u64 = 24 * 3600 * 1000;
@@ -14,6 +14,8 @@ pub struct Observation {
     pub denial: Option<String>,
     /// The result that the dataplane reports, if the part has ended there.
     pub result: Option<End>,
+    /// Whether the part is declared to the dataplane.
+    pub is_running: bool,
     /// How long the part has been running without progress.
     pub stalled_ms: u64,
     /// Whether the part waits for disk space.
@@ -50,7 +52,10 @@ pub fn next_action(ledger: &Ledger, name: &str, observation: &Observation) -> Ac
         return Action::End(result.clone());
     }
     if state.is_final() {
-        return Action::Stop;
+        // The end of a source records how much it has sent.
+        let has_served =
+            role == Role::Source && observation.is_running && ledger.active_receivers().next().is_none();
+        return if has_served { Action::End(End::done(observation.now_ms)) } else { Action::Stop };
     }
     let end = |outcome, error: &str| Action::End(End::new(outcome, observation.now_ms, error));
     if let Some(denial) = &observation.denial {

@@ -28,6 +28,9 @@ pub struct Progress {
     /// The end of the part. It lets the other members see an end that cannot be recorded without a quorum.
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,
+    /// The participant's signature of `end`.
+    #[serde(rename = "g", skip_serializing_if = "Vec::is_empty")]
+    pub signature: Vec<u8>,
     /// The time since the participant was last heard from. The reader fills it in.
     #[serde(skip)]
     pub age_ms: u64,

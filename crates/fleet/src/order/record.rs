@@ -64,6 +64,15 @@ pub enum Purpose {
     Fetch,
 }
 
+/// A participant's role in an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It has the data.
+    Source,
+    /// It receives the data, and may forward it.
+    Receiver,
+}
+
 /// The location of an order's data at a participant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -178,7 +187,7 @@ pub struct End {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Everything is verified and durable.
+    /// A receiver has everything, verified and durable, or a source is no longer needed.
     Done,
     /// An error ended the part.
     Failed,
@@ -262,6 +271,13 @@ impl Order {
         self.sources.iter().chain(&self.receivers).map(String::as_str)
     }
 
+    /// The role of a member, if it is a participant.
+    pub fn role(&self, name: &str) -> Option<Role> {
+        let is_listed = |names: &[String]| names.iter().any(|listed| listed == name);
+        let source = is_listed(&self.sources).then_some(Role::Source);
+        source.or_else(|| is_listed(&self.receivers).then_some(Role::Receiver))
+    }
+
     /// Whether both orders request the same transfer. Sizes, times and terms may differ between two submissions of
     /// one request.
     pub fn is_same_request(&self, other: &Self) -> bool {
@@ -298,10 +314,14 @@ impl Dataset {
 }
 
 impl End {
-    /// An end without any bytes.
+    /// A successful end, without its counters.
+    pub fn done(at_ms: u64) -> Self {
+        Self { outcome: Outcome::Done, at_ms, bytes: 0, bytes_sent: 0, manifest: None, error: None }
+    }
+
+    /// An unsuccessful end, without its counters.
     pub fn new(outcome: Outcome, at_ms: u64, error: impl Into<String>) -> Self {
-        Self { outcome, at_ms, bytes: 0, bytes_sent: 0, manifest: None, error: Some(error.into()) }
-            .sanitized()
+        Self { outcome, error: Some(error.into()), ..Self::done(at_ms) }.sanitized()
     }
 
     /// Bounds the texts and removes their control characters.

@@ -89,14 +89,7 @@ impl Tables {
     }
 
     fn read_with(&self, membership: &Without, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
-        let raw = |owner, key, serial, value| RawRecord {
-            owner,
-            key,
-            serial,
-            is_rewritten: false,
-            is_by_owner_key: false,
-            value,
-        };
+        let raw = |owner, key, serial, value| RawRecord { owner, key, serial, is_by_owner_key: false, value };
         let orders: Vec<_> = self.orders.iter().zip(1..).map(|(it, id)| raw(&it.0, "k", id, &it.1)).collect();
         let parts: Vec<_> = self.parts.iter().map(|(key, value)| raw(&key.0, &key.1, 0, value)).collect();
         read_ledgers(&orders, &parts, membership, previous)
@@ -139,23 +132,24 @@ fn malformed_orders_are_rejected() {
 #[test]
 fn the_owner_key_cannot_speak_for_a_member() {
     let (order, part) = (serde_json::to_vec(&order()).unwrap(), br#"{"end":{"outcome":"done","at_ms":1}}"#);
-    let valid = RawRecord {
-        owner: "rome",
-        key: "k",
-        serial: 1,
-        is_rewritten: false,
-        is_by_owner_key: false,
-        value: &order,
-    };
+    let valid = RawRecord { owner: "rome", key: "k", serial: 1, is_by_owner_key: false, value: &order };
     let read = |order, parts: &[RawRecord<'_>]| read_ledgers(&[order], parts, &Without(&[]), &Ledgers::new());
-    for forged in [RawRecord { is_rewritten: true, ..valid }, RawRecord { is_by_owner_key: true, ..valid }] {
-        let (ledgers, rejected) = read(forged, &[]);
-        assert_eq!((ledgers.len(), &rejected[0].reason), (0, &Invalid::Rewritten));
-    }
+    let (ledgers, rejected) = read(RawRecord { is_by_owner_key: true, ..valid }, &[]);
+    assert_eq!((ledgers.len(), &rejected[0].reason), (0, &Invalid::Rewritten));
     for is_by_owner_key in [false, true] {
         let part = RawRecord { owner: "lima", key: "1", is_by_owner_key, value: part, ..valid };
         assert_eq!(read(valid, &[part]).0[&1].ends.is_empty(), is_by_owner_key);
     }
+}
+
+#[test]
+fn an_author_cannot_redirect_a_running_order() {
+    let mut tables = Tables::with_order();
+    let (previous, _) = tables.read_with(&Without(&[]), &Ledgers::new());
+    let other = Order { from: Location::Export("public".into()), ..order() };
+    tables.orders[0].1 = serde_json::to_vec(&other).unwrap();
+    assert_eq!(tables.read_with(&Without(&[]), &previous).1[0].reason, Invalid::Rewritten);
+    assert_ne!(tables.first().swarm_key(), previous[&1].swarm_key());
 }
 
 #[test]
@@ -339,7 +333,7 @@ fn members_agree_on_the_end_despite_faults() {
         for member in &members {
             assert_eq!((&member.ledger, &member.action), (&agreed, &Action::Stop), "seed {seed}");
             let is_done = agreed.ends.get(&member.name).is_some_and(|end| end.outcome == Outcome::Done);
-            assert_eq!(is_done, member.pieces == PIECES, "seed {seed}");
+            assert!(member.name == "paris" || is_done == (member.pieces == PIECES), "seed {seed}");
         }
         states.push(agreed.state());
     }
@@ -374,10 +368,14 @@ impl Member {
         if let Some(end) = &self.end {
             ledger.add_end(&self.name, end.clone());
         }
+        let is_running = self.action != Action::Stop;
         let denial = self.is_denied.then(|| "revoked".to_owned());
         let result = (self.pieces == PIECES).then(|| end(Outcome::Done));
-        self.action =
-            next_action(&ledger, &self.name, &Observation { denial, result, ..Observation::default() });
+        self.action = next_action(
+            &ledger,
+            &self.name,
+            &Observation { denial, result, is_running, ..Observation::default() },
+        );
         assert!(!(self.is_denied && matches!(self.action, Action::Run | Action::Forward)));
         match &self.action {
             Action::Run => self.pieces += u32::from(ledger.role(&self.name) == Some(Role::Receiver)),
