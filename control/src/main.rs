@@ -20,6 +20,7 @@ mod metrics;
 mod models;
 mod nic_speed;
 mod offline_backup;
+mod orders;
 mod path_status;
 mod peers;
 mod prediction;

@@ -36,6 +36,7 @@ use crate::log_buffer::LogBuffer;
 use crate::mesh::ActiveMesh;
 use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
+use crate::orders::Orders;
 use crate::prediction::Predictions;
 use crate::roots::Roots;
 use crate::selector::Selector;
@@ -78,6 +79,7 @@ pub(crate) struct App {
     pub(crate) cluster: Cluster,
     /// State gossiped between cluster members.
     pub(crate) gossip: Gossip,
+    pub(crate) orders: Orders,
     /// Token signing keys. Their lock is held while their file is written.
     tokens: Mutex<Keyring>,
     state: Mutex<NodeState>,
@@ -139,6 +141,7 @@ impl App {
             log_buffer,
             cluster: Cluster::new(&files.state_dir),
             gossip: Gossip::default(),
+            orders: Orders::new(&files.state_dir),
             tokens: Mutex::new(Keyring::open(&files.state_dir)),
             files,
             state: Mutex::new(state),

@@ -68,7 +68,7 @@ pub(crate) fn new_key(
     (ApiKey { id, name, role, digest, created_ms, expires_ms }, text)
 }
 
-/// The role that a request needs: read for queries, operate for transfers, breakers and draining, and admin for
+/// The role that a request needs: read for queries, operate for transfers, orders, breakers and draining, and admin for
 /// everything else.
 pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
     use dwcp_api::paths;
@@ -81,6 +81,7 @@ pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
         return Role::Read;
     }
     let is_operational = path.starts_with(paths::TRANSFERS)
+        || path.starts_with(paths::ORDERS)
         || (method == axum::http::Method::POST && path.starts_with(paths::PEERS))
         || [paths::BREAKER_RESET, paths::DRAIN].contains(&path);
     if is_operational { Role::Operate } else { Role::Admin }

@@ -1,6 +1,5 @@
 //! Facts: small JSON values that a member publishes under a topic, such as its capacities or its progress in an order.
 //! They are advice. A member can publish anything, so readers must bound what they take from a value.
-#![cfg_attr(not(test), expect(dead_code, reason = "the fleet's tasks publish and read facts"))]
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -25,14 +25,22 @@ pub(super) async fn follow(
 ) -> Result<Response, ApiError> {
     let id = parse_id(&id)?;
     find(&app, id).await?;
+    stream(move |events| async move { send_all(&app, id, &events).await })
+}
+
+/// Responds with the events that `produce` sends from its own task.
+pub(super) fn stream<F: Future<Output = ()> + Send + 'static>(
+    produce: impl FnOnce(mpsc::Sender<Result<Event, Infallible>>) -> F,
+) -> Result<Response, ApiError> {
     let Some(permit) = Permit::take() else {
         return Err(ApiError::refused(format!(
-            "{FOLLOWERS_MAX} transfers are being followed, which is the limit"
+            "{FOLLOWERS_MAX} transfers and orders are being followed, which is the limit"
         )));
     };
     let (events, receiver) = mpsc::channel(EVENTS_WAITING_MAX);
+    let producing = produce(events);
     tokio::spawn(async move {
-        send_all(&app, id, &events).await;
+        producing.await;
         drop(permit);
     });
     let stream = Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));

@@ -109,7 +109,8 @@ fn is_long_poll(query: &str) -> bool {
 
 /// Whether the route's latency depends on other hosts or on the size of a backup.
 fn is_excluded_from_latency(route: &str) -> bool {
-    let remote_routes = [paths::PING_PATTERN, paths::CLUSTER_VALUE_PATTERN, paths::CONSENSUS_PATTERN];
+    let remote_routes =
+        [paths::PING_PATTERN, paths::ORDER_PATTERN, paths::CLUSTER_VALUE_PATTERN, paths::CONSENSUS_PATTERN];
     timeout_of(route) != REQUEST_TIMEOUT || remote_routes.contains(&route)
 }
 
@@ -224,9 +225,9 @@ fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Backups can be large, and joining a cluster waits for a new epoch.
+/// Backups can be large, joining a cluster waits for a new epoch, and an order waits for the scan of its source.
 fn timeout_of(path: &str) -> Duration {
-    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS].contains(&path);
+    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS, paths::ORDERS].contains(&path);
     if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
 }
 

@@ -15,6 +15,7 @@ mod connection_limits;
 mod deadlines;
 mod ebpf;
 mod events;
+mod fleet;
 mod history;
 mod incoming;
 mod latency;
@@ -215,6 +216,10 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(events::follow))
         .routes(routes!(incoming::list))
         .routes(routes!(incoming::show))
+        .routes(routes!(fleet::orders::list, fleet::orders::create))
+        .routes(routes!(fleet::orders::show, fleet::orders::change, fleet::orders::cancel))
+        .routes(routes!(fleet::orders::withdraw))
+        .routes(routes!(fleet::orders::follow))
         .routes(routes!(tunnels::list, tunnels::add, tunnels::remove))
         .routes(routes!(breakers::list))
         .routes(routes!(breakers::state))

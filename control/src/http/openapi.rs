@@ -28,6 +28,7 @@ pub(super) async fn description() -> Response {
         (name = "probes", description = "For load balancers and monitors; no authentication required"),
         (name = "node", description = "Status, statistics and logs"),
         (name = "transfers", description = "Submit, monitor and cancel transfers"),
+        (name = "orders", description = "Transfers between members of a cluster"),
         (name = "tunnels", description = "TCP connections forwarded through a peer"),
         (name = "configuration", description = "Show, validate and change the configuration"),
         (name = "access", description = "API keys and the audit log"),

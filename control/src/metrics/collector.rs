@@ -65,6 +65,7 @@ impl Collector for NodeCollector {
         cluster::cluster(&mut page, &app.cluster);
         prediction::prediction(&mut page, &app.predictions, now);
         gossip::gossip(&mut page, &app.gossip);
+        super::orders::orders(&mut page, app);
         super::swarm::swarm(&mut page, &app.swarms);
         super::models::models(&mut page, &app.models);
         page.finish()

@@ -179,6 +179,8 @@ families! {
     "dwcp_swarm_bytes_received_total" Counter "Bytes of pieces and manifests received for orders, as coded.";
     "dwcp_swarm_pieces_rejected_total" Counter "Pieces and manifest segments from other members that failed verification.";
     "dwcp_swarm_lanes" Gauge "Open lanes of orders.";
+    "dwcp_orders" Gauge "Orders that this node knows, by state. Ended orders count for as long as they are in its archive.";
+    "dwcp_orders_unrecorded_ends" Gauge "Parts of orders that have ended on this node but are not in the cluster's records, usually for lack of a quorum.";
     "dwcp_ass_sync_latency_seconds" Summary "Time from a gossip request to its complete response, over the last 512 exchanges.";
     "dwcp_ass_sync_duration_seconds" Histogram "Time from a gossip request to its complete response, as a histogram for aggregation across nodes.";
     "dwcp_ass_exchanges_total" Counter "Gossip requests, by whether the response arrived before the next request.";
@@ -257,6 +259,8 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_acp_byzantine_suspects",
     "dwcp_acp_trust",
     "dwcp_acp_peers_reached",
+    "dwcp_orders",
+    "dwcp_orders_unrecorded_ends",
     "dwcp_backup_last_success_timestamp_seconds",
     "dwcp_backup_size_bytes",
     "dwcp_tls_certificate_expiry_timestamp_seconds",

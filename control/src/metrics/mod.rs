@@ -9,6 +9,7 @@ mod gossip;
 mod incoming;
 mod models;
 mod node;
+mod orders;
 mod page;
 mod prediction;
 mod selector;

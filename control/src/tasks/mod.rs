@@ -2,6 +2,7 @@
 //! HTTP layer.
 mod allocator;
 mod cluster;
+mod fleet;
 mod gossip;
 pub(crate) mod ipc;
 mod models;
@@ -29,6 +30,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(selector_log::run(Arc::clone(app)));
     tokio::spawn(swarm::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
+    tokio::spawn(fleet::orders::run(Arc::clone(app)));
     tokio::spawn(models::run(Arc::clone(app)));
     tokio::spawn(prediction::run(Arc::clone(app)));
     tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(notifier)));

@@ -124,6 +124,11 @@ impl Cluster {
         }
     }
 
+    /// Whether this node belongs to a cluster, even if its member is not running.
+    pub fn has_records(&self) -> bool {
+        self.file().try_exists().unwrap_or(true)
+    }
+
     fn file(&self) -> PathBuf {
         self.directory.join("cluster.db")
     }

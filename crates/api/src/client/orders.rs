@@ -30,6 +30,7 @@ impl Client {
         let pairs = [
             query.state.map(|state| format!("state={}", state.name())),
             query.member.as_ref().map(|member| format!("member={}", percent_encode(member))),
+            query.local.map(|local| format!("local={local}")),
             query.limit.map(|limit| format!("limit={limit}")),
         ];
         let pairs: Vec<String> = pairs.into_iter().flatten().collect();

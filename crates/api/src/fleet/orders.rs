@@ -311,6 +311,8 @@ pub struct OrderQuery {
     pub state: Option<OrderState>,
     /// Only orders in which this member is a source or a receiver.
     pub member: Option<String>,
+    /// Only orders in which this node is a source or a receiver.
+    pub local: Option<bool>,
     /// The maximum number of orders; the default is 50.
     #[param(minimum = 1, maximum = 1000)]
     pub limit: Option<u16>,

@@ -1,0 +1,47 @@
+//! Checks the author's right to this node's part of an order, and finds the part's local paths. The same check runs at
+//! submission and for as long as the part does.
+use dwcp_abi::wire::TreeOptions;
+use dwcp_fleet::order::{Location, Order, Role};
+
+use crate::fleet::rights::{self, Grant, Operation};
+use crate::mesh::{Member, Mesh};
+use crate::swarm::{LocalPath, PartOptions, Stored};
+
+/// The local paths of a part.
+#[derive(Debug, Clone)]
+pub(crate) struct Access {
+    /// The source or the destination.
+    pub(crate) data: LocalPath,
+    /// Set if `data` is a copy in a pool.
+    pub(crate) stored: Option<Stored>,
+}
+
+/// Resolves this node's part with the author's rights.
+///
+/// # Errors
+/// The author lacks a right. The text names the command that grants it.
+pub(crate) fn access(mesh: &Mesh, author: &Member, order: &Order, role: Role) -> Result<Access, String> {
+    let (location, operation) = match role {
+        Role::Source => (&order.from, Operation::Read),
+        Role::Receiver => (&order.into, Operation::Write),
+    };
+    match location {
+        Location::Export(path) | Location::Local(path) => {
+            let grant = rights::resolve(mesh, &author.fingerprint, path.as_bytes(), operation);
+            let grant = grant.map_err(|refusal| refusal.0)?;
+            if role == Role::Source {
+                for receiver in order.receivers.iter().filter_map(|name| mesh.member_named(name)) {
+                    grant.check_within(receiver).map_err(|refusal| refusal.0)?;
+                }
+            }
+            let Grant { root, path, may_read, privileged, .. } = grant;
+            Ok(Access { data: LocalPath { export: root, path, privileged, may_read }, stored: None })
+        }
+        Location::Pool => Err("this node does not store data sets".to_owned()),
+    }
+}
+
+/// The options that the source and the receivers use.
+pub(crate) fn part_options(order: &Order) -> PartOptions {
+    PartOptions { tree: TreeOptions::NONE.with(TreeOptions::DELETE, order.delete), ..PartOptions::default() }
+}

@@ -1,0 +1,45 @@
+//! Audit entries for what orders do at this node. Requests to this node's own API are audited by the middleware.
+use dwcp_api::paths;
+use dwcp_fleet::order::{End, Ledger, OrderId, Outcome};
+
+use crate::app::App;
+use crate::auth::api_keys::AuditRecord;
+use crate::util::clean;
+
+/// Records an event of an order, or of a submission that has no ID yet. `status` is the closest HTTP status.
+pub(crate) fn audit(app: &App, id: Option<OrderId>, author: &str, status: u16, detail: &str) {
+    let record = AuditRecord {
+        number: 0,
+        at_ms: app.now().unix_ms,
+        who: format!("member {}", clean(author.as_bytes())),
+        role: String::new(),
+        method: "ORDER".to_owned(),
+        path: id.map_or_else(|| paths::ORDERS.to_owned(), paths::order),
+        status,
+        request_id: String::new(),
+        detail: clean(detail.as_bytes()),
+    };
+    let AuditRecord { who, path, detail, .. } = &record;
+    tracing::info!(component = "audit", who, path, status, detail, "order");
+    app.store.audit(record, |result| {
+        if let Err(error) = result {
+            tracing::error!(component = "audit", %error, "cannot write the audit log");
+        }
+    });
+}
+
+/// Records the end of this node's part.
+pub(crate) fn audit_end(app: &App, ledger: &Ledger, end: &End) {
+    let status = match end.outcome {
+        Outcome::Done => 200,
+        Outcome::Denied => 403,
+        Outcome::Withdrawn => 410,
+        Outcome::Failed => 500,
+        Outcome::Expired | Outcome::Missed => 504,
+        Outcome::NoSpace => 507,
+    };
+    let (bytes, sent) = (end.bytes, end.bytes_sent);
+    let result = end.error.as_deref().unwrap_or("done");
+    let detail = format!("part ended with {bytes} bytes stored and {sent} sent: {result}");
+    audit(app, Some(ledger.id), &ledger.author, status, &detail);
+}

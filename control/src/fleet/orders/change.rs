@@ -1,0 +1,96 @@
+//! Changes an order's terms, or withdraws this node from it.
+use std::sync::Arc;
+
+use dwcp_cluster::{Condition, OwnerKey, RecordId, RecordPut, RecordWrite, WriteError};
+use dwcp_fleet::order::{Change, End, Ledger, OrderId, Outcome, PARTS, SIGNATURE_DOMAIN, Terms, change_key};
+
+use super::audit::audit_end;
+use super::error::OrderError;
+use super::progress::{progress, with_unrecorded_ends};
+use super::records::{refresh, writable_member};
+use crate::app::App;
+
+/// Applies `edit` to the order's terms. At any member but the author, this needs the owner key.
+pub(crate) async fn change(
+    app: &Arc<App>,
+    id: OrderId,
+    owner_key: Option<&OwnerKey>,
+    edit: impl Fn(&mut Terms),
+) -> Result<(), OrderError> {
+    let local = writable_member(app).await?;
+    for _ in 0..ATTEMPTS_MAX {
+        let record = RecordId::new(PARTS, local.fingerprint(), change_key(id));
+        let version =
+            local.records().get(PARTS, &record.owner, &record.key).map_or(0, |record| record.version);
+        refresh(app, &local).await;
+        let ledger = unfinished(app, id)?;
+        let mut terms = ledger.terms;
+        edit(&mut terms);
+        let change = Change::new(ledger.revision.saturating_add(1), terms);
+        let change = match owner_key {
+            Some(key) => {
+                change.signed(id, |bytes| key.sign(&local.roster().cluster, SIGNATURE_DOMAIN, bytes))
+            }
+            None if ledger.author == app.orders.lock().name => change,
+            None => return Err(OrderError::Denied(vec![needs_owner_key(&ledger)])),
+        };
+        if terms == ledger.terms {
+            return Ok(());
+        }
+        let write = RecordWrite {
+            conditions: vec![Condition::Record { id: record.clone(), version }],
+            puts: vec![RecordPut { id: record, value: serde_json::to_vec(&change).unwrap_or_default() }],
+            deletes: Vec::new(),
+        };
+        match local.write_records(write).await {
+            Ok(_) | Err(WriteError::Conflict) => {}
+            Err(error) => return Err(error.into()),
+        }
+        refresh(app, &local).await;
+        // A concurrent change with the same revision may have won.
+        if app.orders.ledger(id).is_some_and(|ledger| ledger.terms == terms) {
+            return Ok(());
+        }
+    }
+    Err(OrderError::Conflict(format!("order {id} is being changed by another request; retry")))
+}
+
+fn needs_owner_key(ledger: &Ledger) -> String {
+    let Ledger { id, author, .. } = ledger;
+    format!(
+        "only the author of order {id} or the owner key can change it: run the command on {author}, or add \
+         --owner-key FILE. `dwcp orders withdraw {id}` ends only this node's part"
+    )
+}
+
+/// Ends this node's part. The end is stored locally first, so this needs no quorum.
+pub(crate) async fn withdraw(app: &App, id: OrderId) -> Result<(), OrderError> {
+    let ledger = unfinished(app, id)?;
+    let name = app.orders.lock().name.clone();
+    if ledger.role(&name).is_none() {
+        return Err(OrderError::Conflict(format!(
+            "this node has no part in order {id}; run the command on a participant, or cancel the order"
+        )));
+    }
+    if with_unrecorded_ends(app, &ledger).ends.contains_key(&name) {
+        return Err(OrderError::Finished(format!("this node's part of order {id} has ended already")));
+    }
+    let progress = progress(app, id).remove(&name).unwrap_or_default();
+    let end = End::new(Outcome::Withdrawn, app.now().unix_ms, "its operator withdrew it");
+    let end = End { bytes: progress.bytes_done, bytes_sent: progress.bytes_sent, ..end };
+    audit_end(app, &ledger, &end);
+    app.orders.lock().own.ends.insert(id, end);
+    app.orders.notify();
+    app.orders.save().await;
+    Ok(())
+}
+
+fn unfinished(app: &App, id: OrderId) -> Result<Arc<Ledger>, OrderError> {
+    let ledger = app.orders.ledger(id).ok_or(OrderError::Unknown(id))?;
+    if ledger.state().is_final() {
+        return Err(OrderError::Finished(format!("order {id} has ended already")));
+    }
+    Ok(ledger)
+}
+
+const ATTEMPTS_MAX: usize = 5;

@@ -1,0 +1,124 @@
+//! The call by which an author asks each participant, before it submits an order, whether the participant would run its
+//! part. The answer only makes a refusal immediate: every participant checks the recorded order again.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_abi::wire::ErrorCode;
+use dwcp_cluster::LocalMember;
+use dwcp_consensus::ReplicaId;
+use dwcp_fleet::order::{Location, Order, Role};
+use serde::{Deserialize, Serialize};
+
+use super::access::{access, part_options};
+use super::audit::audit;
+use crate::app::App;
+use crate::swarm::SwarmError;
+use crate::util::clean;
+
+/// The name of the service. A request is an [`Order`] in JSON, and the caller is its author.
+pub(crate) const CHECK_SERVICE: &str = "order check";
+
+/// A participant's answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Answer {
+    /// A source has scanned the data.
+    Scanned { bytes: u64, files: u64, coded_thousandths: u16 },
+    /// A source holds the data set, whose size the author knows.
+    Holds,
+    /// A receiver would accept the data.
+    Accepts { free_bytes: u64 },
+    /// The author lacks a right.
+    Denied(String),
+    /// The path cannot be used.
+    Invalid(String),
+    /// The participant cannot start a part at present.
+    Unavailable(String),
+}
+
+/// Asks one participant. A member that does not answer is unavailable.
+pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, order: Arc<Order>) -> Answer {
+    let unavailable = |reason: &str| Answer::Unavailable(format!("{name} {reason}"));
+    let Some(replica) = local.roster().by_name(&name).map(|member| member.replica) else {
+        return Answer::Invalid(format!("{name} is not a member (`dwcp cluster members` lists them)"));
+    };
+    let timeout = if order.sources.contains(&name) { SCAN_TIMEOUT } else { SPACE_TIMEOUT };
+    let request = serde_json::to_vec(order.as_ref()).unwrap_or_default();
+    let reply = tokio::select! {
+        biased;
+        reply = local.call(replica, CHECK_SERVICE, request, timeout) => reply,
+        () = silence(&app, &name) => return unavailable("is unreachable"),
+    };
+    let text = |text: String| clean(text.as_bytes());
+    match reply.map(|reply| serde_json::from_slice(&reply)) {
+        Ok(Ok(Answer::Denied(reason))) => Answer::Denied(text(reason)),
+        Ok(Ok(Answer::Invalid(reason))) => Answer::Invalid(text(reason)),
+        Ok(Ok(Answer::Unavailable(reason))) => Answer::Unavailable(text(reason)),
+        Ok(Ok(answer)) => answer,
+        Ok(Err(_)) => unavailable("sent an answer that this version does not understand"),
+        Err(error) => unavailable(&format!("did not answer: {error}")),
+    }
+}
+
+/// Returns when the member's heartbeats stop. A scan may take minutes, but nothing should wait that long for a dead node.
+async fn silence(app: &App, name: &str) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if app.gossip.ages().get(name).is_some_and(|age| *age >= SILENCE_MAX) {
+            return;
+        }
+    }
+}
+
+/// Answers the request of the member `from`.
+pub(crate) async fn answer_check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Vec<u8> {
+    serde_json::to_vec(&check(app, local, from, request).await).unwrap_or_default()
+}
+
+async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) -> Answer {
+    let (mesh, roster) = (app.mesh(), local.roster());
+    let author = roster.by_replica(from).and_then(|member| mesh.member(&member.fingerprint));
+    let (Some(author), Some(node)) = (author, mesh.local().map(|member| &member.name)) else {
+        return Answer::Unavailable("a participant has not yet learned that the author is a member".into());
+    };
+    let order = match Order::decode(request, &author.name) {
+        Ok(order) => order,
+        Err(invalid) => return Answer::Invalid(format!("{node}: {invalid}")),
+    };
+    let Some(role) = order.role(node) else { return Answer::Invalid(format!("{node} is not a participant")) };
+    let location = if role == Role::Source { &order.from } else { &order.into };
+    let path = match access(&mesh, author, &order, role) {
+        Ok(access) => access.data,
+        Err(reason) => {
+            audit(app, None, &author.name, 403, &format!("refused: {reason}"));
+            return Answer::Denied(reason);
+        }
+    };
+    if !mesh.config.enabled || app.lock().jobs.is_draining() {
+        return Answer::Unavailable(format!("{node} is draining or disabled"));
+    }
+    let result = match role {
+        Role::Source if *location == Location::Pool => Ok(Answer::Holds),
+        Role::Source => app.swarms.scan(&path, &part_options(&order)).await.map(|scan| Answer::Scanned {
+            bytes: scan.bytes,
+            files: scan.files,
+            coded_thousandths: scan.coded_thousandths,
+        }),
+        Role::Receiver => {
+            app.swarms.space(&path).await.map(|space| Answer::Accepts { free_bytes: space.free_bytes })
+        }
+    };
+    result.unwrap_or_else(|error: SwarmError| {
+        let reason = format!("{node}:{}: {error}", location.path().unwrap_or("pool"));
+        match error.code {
+            ErrorCode::Forbidden => Answer::Denied(reason),
+            ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout => Answer::Unavailable(reason),
+            _ => Answer::Invalid(reason),
+        }
+    })
+}
+
+/// Shorter than the HTTP timeout of a submission.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(9 * 60);
+const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
+const SILENCE_MAX: Duration = Duration::from_secs(10);

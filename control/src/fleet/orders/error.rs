@@ -1,0 +1,60 @@
+//! The reasons why an order, or a change of one, is refused.
+use dwcp_cluster::{ClusterError, WriteError};
+use dwcp_fleet::order::{Invalid, OrderId};
+
+/// Why a request about an order was refused. Each text names the cause and the fix.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OrderError {
+    /// This node is not a running member of a cluster.
+    #[error(transparent)]
+    NotMember(#[from] ClusterError),
+    /// The request is malformed, or names something that does not exist.
+    #[error("{0}")]
+    Invalid(String),
+    /// Some members run a release without orders.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The author lacks a right. There is one text for each participant that refuses.
+    #[error("{}", summarize(.0))]
+    Denied(Vec<String>),
+    /// There is one text for each receiver that lacks disk space.
+    #[error("{}", summarize(.0))]
+    NoSpace(Vec<String>),
+    /// The quorum or a necessary participant is missing at present.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The request contradicts a concurrent or earlier one.
+    #[error("{0}")]
+    Conflict(String),
+    /// The order, or this node's part of it, has ended.
+    #[error("{0}")]
+    Finished(String),
+    #[error("no order has the number {0} (`dwcp orders` lists them)")]
+    Unknown(OrderId),
+}
+
+impl From<Invalid> for OrderError {
+    fn from(invalid: Invalid) -> Self {
+        Self::Invalid(invalid.to_string())
+    }
+}
+
+impl From<WriteError> for OrderError {
+    fn from(error: WriteError) -> Self {
+        let text = error.to_string();
+        match error {
+            WriteError::Conflict => Self::Conflict(text),
+            WriteError::Unsupported(_) => Self::Unsupported(text),
+            WriteError::Rejected(_) => Self::Invalid(text),
+            WriteError::NoQuorum(_) | WriteError::InDoubt(_) => Self::Unavailable(text),
+        }
+    }
+}
+
+fn summarize(refusals: &[String]) -> String {
+    match refusals {
+        [] => String::new(),
+        [only] => only.clone(),
+        [first, ..] => format!("{} members refuse the order; the first is {first}", refusals.len()),
+    }
+}

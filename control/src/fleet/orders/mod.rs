@@ -1,0 +1,23 @@
+//! Submits, changes and describes orders. The rules are in `dwcp_fleet::order`, the state is in `crate::orders`, and
+//! `tasks::fleet::orders` runs this node's parts.
+mod access;
+mod audit;
+mod change;
+mod check;
+mod error;
+mod progress;
+mod records;
+mod request;
+mod status;
+mod submit;
+
+pub(crate) use access::{Access, access, part_options};
+pub(crate) use audit::{audit, audit_end};
+pub(crate) use change::{change, withdraw};
+pub(crate) use check::{CHECK_SERVICE, answer_check};
+pub(crate) use error::OrderError;
+pub(crate) use progress::{publish_progress, retract_progress, with_unrecorded_ends};
+pub(crate) use records::{has_quorum, refresh};
+pub(crate) use request::{on_miss, parse_deadline, priority, resolve};
+pub(crate) use status::{list, status};
+pub(crate) use submit::{Submission, Submitted, replayed, submit};

@@ -1,0 +1,69 @@
+//! The progress of orders as gossip facts. Members relay each other's facts and could alter them, so the end of a part
+//! counts only with the participant's signature.
+use std::collections::BTreeMap;
+
+use dwcp_cluster::LocalMember;
+use dwcp_fleet::order::{End, Ledger, OrderId, Progress};
+
+use crate::app::App;
+
+/// Publishes this node's progress in an order.
+pub(crate) fn publish_progress(app: &App, local: &LocalMember, id: OrderId, mut progress: Progress) {
+    if let Some(end) = &progress.end {
+        progress.signature = local.sign(END_DOMAIN, &signed_bytes(id, end)).to_vec();
+    }
+    if let Err(error) = app.gossip.publish(&topic(id), &progress) {
+        tracing::debug!(component = "fleet", order = id, %error, "cannot publish the progress of an order");
+    }
+}
+
+pub(crate) fn retract_progress(app: &App, id: OrderId) {
+    app.gossip.retract(&topic(id));
+}
+
+/// What each member reports about its part, by name. The values are untrusted.
+pub(crate) fn progress(app: &App, id: OrderId) -> BTreeMap<String, Progress> {
+    let facts = app.gossip.facts::<Progress>(&topic(id)).into_iter();
+    facts.map(|fact| (fact.member, Progress { age_ms: fact.age.as_millis() as u64, ..fact.value })).collect()
+}
+
+/// The ledger with the ends that are not recorded yet: this node's own, and those that it has received by gossip.
+pub(crate) fn with_unrecorded_ends(app: &App, recorded: &Ledger) -> Ledger {
+    let mut ledger = recorded.clone();
+    let (name, own) = {
+        let book = app.orders.lock();
+        (book.name.clone(), book.own.ends.get(&ledger.id).cloned())
+    };
+    if let Some(end) = own {
+        ledger.add_end(&name, end);
+    }
+    let Some(local) = app.cluster.member().ok().filter(|_| !recorded.state().is_final()) else {
+        return ledger;
+    };
+    let roster = local.roster();
+    for (name, progress) in progress(app, ledger.id) {
+        let Some(end) = progress.end.filter(|_| !ledger.ends.contains_key(&name)) else { continue };
+        if let (Some(member), Ok(signature)) =
+            (roster.by_name(&name), <[u8; 64]>::try_from(progress.signature))
+            && roster.is_signed_by(
+                &member.fingerprint,
+                END_DOMAIN,
+                &signed_bytes(ledger.id, &end),
+                &signature,
+            )
+        {
+            ledger.add_end(&name, end);
+        }
+    }
+    ledger
+}
+
+fn signed_bytes(id: OrderId, end: &End) -> Vec<u8> {
+    serde_json::to_vec(&(id, end)).unwrap_or_default()
+}
+
+fn topic(id: OrderId) -> String {
+    format!("order/{id}")
+}
+
+const END_DOMAIN: &str = "order end";

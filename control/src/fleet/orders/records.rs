@@ -1,0 +1,103 @@
+//! Reads the order records into `app.orders`, and tells whether the records can be trusted to be current.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dwcp_cluster::{ClusterHealth, LocalMember, Record, Records, Roster, SubmitError};
+use dwcp_fleet::order::{
+    Ledgers, Membership, ORDERS, PARTS, RawRecord, Rejected, SIGNATURE_DOMAIN, read_ledgers,
+};
+
+use super::audit::audit;
+use super::error::OrderError;
+use crate::app::App;
+
+/// Reads the records, unless the member has not caught up since its start. They may then be older than the journal.
+/// Returns whether it read them.
+pub(crate) async fn refresh(app: &App, local: &LocalMember) -> bool {
+    let _reading = app.orders.reading.lock().await;
+    let (name, ledgers, rejected) = loop {
+        let (records, roster) = (local.records(), local.roster());
+        let name = roster.by_replica(local.me).map(|member| member.name.clone());
+        let Some(name) = name.filter(|_| records.is_caught_up() && roster.is_caught_up) else { return false };
+        let (previous, members) = (app.orders.all(), Arc::clone(&roster));
+        let reading = tokio::task::spawn_blocking(move || read(&records, &members, &previous));
+        let Ok((ledgers, rejected)) = reading.await else { return false };
+        // The member publishes its roster after its records. With an older roster, a new member's part would fail.
+        if Arc::ptr_eq(&roster, &local.roster()) {
+            break (name, ledgers, rejected);
+        }
+    };
+    let known = {
+        let mut book = app.orders.lock();
+        book.name = name;
+        book.replace_ledgers(ledgers);
+        std::mem::replace(&mut book.rejected, rejected.clone())
+    };
+    let newest = known.last().map_or(0, |rejected| rejected.id);
+    for Rejected { id, author, reason } in rejected.iter().filter(|it| it.id > newest).take(AUDITS_MAX) {
+        tracing::warn!(component = "fleet", order = id, author, %reason, "ignoring an invalid order");
+        audit(app, Some(*id), author, 422, &format!("ignored: {reason}"));
+    }
+    app.orders.notify();
+    true
+}
+
+fn read(records: &Records, roster: &Roster, previous: &Ledgers) -> (Ledgers, Vec<Rejected>) {
+    let names = roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
+    let table = |table| records.table(table).map(|record| raw(record, &names)).collect::<Vec<_>>();
+    read_ledgers(&table(ORDERS), &table(PARTS), &Members(roster), previous)
+}
+
+fn raw<'a>(record: &'a Record, names: &BTreeMap<[u8; 32], &'a str>) -> RawRecord<'a> {
+    RawRecord {
+        owner: names.get(&record.owner).copied().unwrap_or_default(),
+        key: &record.key,
+        serial: record.serial,
+        is_by_owner_key: record.by_owner_key,
+        value: &record.value,
+    }
+}
+
+struct Members<'a>(&'a Roster);
+
+impl Membership for Members<'_> {
+    fn is_member(&self, name: &str) -> bool {
+        self.0.by_name(name).is_some()
+    }
+
+    fn is_signed_by_owner(&self, bytes: &[u8], signature: &[u8; 64]) -> bool {
+        self.0.is_signed_by_owner(SIGNATURE_DOMAIN, bytes, signature)
+    }
+}
+
+/// Whether the member has caught up, and the cluster can decide commands.
+pub(crate) fn has_quorum(app: &App, local: &LocalMember) -> bool {
+    let is_failing = matches!(app.cluster.health(), Some(ClusterHealth::Failing(_)));
+    local.records().is_caught_up() && !is_failing && missing_quorum(local).is_none()
+}
+
+fn missing_quorum(local: &LocalMember) -> Option<SubmitError> {
+    Some(local.timeout_error())
+        .filter(|error| matches!(error, SubmitError::NoQuorum { .. } | SubmitError::Removed))
+}
+
+/// This node's member, if it can write records. It waits briefly for a member that has just started.
+pub(super) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, OrderError> {
+    let local = app.cluster.member()?;
+    let mut records = local.watch_records();
+    let caught_up = async { records.wait_for(|records| records.is_caught_up()).await.is_ok() };
+    let is_caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await == Ok(true);
+    if let Some(error) = missing_quorum(&local) {
+        return Err(OrderError::Unavailable(format!("orders cannot be submitted or changed now: {error}")));
+    }
+    if !is_caught_up || !refresh(app, &local).await {
+        return Err(OrderError::Unavailable(
+            "this member is still catching up with the cluster; retry".into(),
+        ));
+    }
+    Ok(local)
+}
+
+/// Limits the entries that one member's invalid records can add to the audit log at a time.
+const AUDITS_MAX: usize = 8;
+const CATCH_UP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);

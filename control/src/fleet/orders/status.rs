@@ -1,0 +1,225 @@
+//! Describes orders for the API, from their ledgers and the participants' gossip.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dwcp_api::{OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
+use dwcp_fleet::order::{
+    End, Ledger, Location, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role, State,
+};
+
+use super::progress::{progress, with_unrecorded_ends};
+use crate::app::App;
+use crate::gossip::facts::SILENT_AFTER;
+
+/// One order, from the records or the archive.
+pub(crate) fn status(app: &App, id: OrderId) -> Option<dwcp_api::Order> {
+    Some(describe(app, app.orders.ledger(id)?.as_ref(), &app.gossip.ages()))
+}
+
+/// All orders: the unfinished ones, then the ended ones, each group with the newest first. Orders are described as the
+/// iterator advances, so a caller that needs only the first few does not pay for the archive.
+pub(crate) fn list(app: &App) -> impl Iterator<Item = dwcp_api::Order> {
+    let mut ledgers: Vec<_> = app.orders.all().into_values().rev().collect();
+    ledgers.sort_by_cached_key(|ledger| ledger.state().is_final());
+    let ages = app.gossip.ages();
+    ledgers.into_iter().map(move |ledger| describe(app, &ledger, &ages))
+}
+
+fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> dwcp_api::Order {
+    let ledger = with_unrecorded_ends(app, recorded);
+    let stale_s = app.orders.lock().stale_s();
+    View { state: ledger.state(), ledger: &ledger, recorded, progress: &progress(app, ledger.id), ages }
+        .order(stale_s)
+}
+
+/// Everything that is known about one order.
+struct View<'a> {
+    /// Includes the ends that are not recorded yet.
+    ledger: &'a Ledger,
+    state: State,
+    recorded: &'a Ledger,
+    progress: &'a BTreeMap<String, Progress>,
+    ages: &'a BTreeMap<String, Duration>,
+}
+
+impl View<'_> {
+    fn order(&self, stale_s: Option<u64>) -> dwcp_api::Order {
+        let Ledger { id, author, order, terms, .. } = self.ledger;
+        let bytes_total = self.bytes_total();
+        let parts =
+            |names: &[String], role| names.iter().map(|name| self.part(name, role, bytes_total)).collect();
+        let (sources, receivers): (Vec<_>, Vec<_>) =
+            (parts(&order.sources, Role::Source), parts(&order.receivers, Role::Receiver));
+        let (state, notice) = self.state(&sources, &receivers);
+        let dataset = order.dataset.as_ref().map(|dataset| dataset.name.clone());
+        let place = |location: &Location| {
+            location
+                .path()
+                .map_or_else(|| format!("@{}", dataset.as_deref().unwrap_or_default()), str::to_owned)
+        };
+        let has_ended_by_parts = state.is_final() && terms.intent != dwcp_fleet::order::Intent::Cancel;
+        dwcp_api::Order {
+            schema: dwcp_api::Order::SCHEMA,
+            id: *id,
+            purpose: purpose(order.purpose),
+            state,
+            notice,
+            author: author.clone(),
+            path: place(&order.from),
+            into: place(&order.into),
+            dataset,
+            delete: order.delete,
+            priority: match terms.priority {
+                Priority::High => dwcp_api::Priority::High,
+                Priority::Normal => dwcp_api::Priority::Normal,
+                Priority::Low => dwcp_api::Priority::Low,
+            },
+            deadline: terms.deadline_ms.map(Timestamp::from_unix_ms),
+            on_miss: match terms.on_miss {
+                OnMiss::Continue => dwcp_api::OnMiss::Continue,
+                OnMiss::Cancel => dwcp_api::OnMiss::Cancel,
+            },
+            bytes_total,
+            entries_total: order.entries,
+            bytes_done: mean_bytes_done(&receivers),
+            created_at: Timestamp::from_unix_ms(order.created_ms),
+            ended_at: self.ledger.last_end_ms().filter(|_| has_ended_by_parts).map(Timestamp::from_unix_ms),
+            stale_s,
+            sources,
+            receivers,
+        }
+    }
+
+    /// The size that a source has hashed. It differs from the scan at submission if the data has changed since.
+    fn bytes_total(&self) -> u64 {
+        let sizes = self.ledger.order.sources.iter().flat_map(|name| {
+            let end = self.ledger.ends.get(name).filter(|end| end.outcome == Outcome::Done);
+            [end.map(|end| end.bytes), self.progress.get(name).map(|progress| progress.bytes_total)]
+        });
+        sizes.flatten().find(|&bytes| bytes > 0).unwrap_or(self.ledger.order.bytes)
+    }
+
+    fn part(&self, name: &str, role: Role, bytes_total: u64) -> OrderPart {
+        let (end, progress) = (self.ledger.ends.get(name), self.progress.get(name));
+        let (state, error) = end.map_or_else(|| self.unfinished(name, role), ended);
+        let reported = progress.cloned().unwrap_or_default();
+        let bytes_done = match (role, state) {
+            (Role::Source, _) => 0,
+            (Role::Receiver, OrderPartState::Done) => bytes_total,
+            (Role::Receiver, _) => end.map_or(reported.bytes_done, |end| end.bytes).min(bytes_total),
+        };
+        OrderPart {
+            name: name.to_owned(),
+            state,
+            bytes_done,
+            rate_bytes_per_s: if state == OrderPartState::Running { reported.rate_bytes_per_s } else { 0 },
+            bytes_sent: end.map_or(0, |end| end.bytes_sent).max(reported.bytes_sent),
+            error,
+            ended_at: end.map(|end| Timestamp::from_unix_ms(end.at_ms)),
+            is_recorded: end.is_some() && end == self.recorded.ends.get(name),
+        }
+    }
+
+    /// The state of a part that has no end of its own.
+    fn unfinished(&self, name: &str, role: Role) -> (OrderPartState, Option<String>) {
+        let has_source = self.ledger.active_sources().next().is_some();
+        match (self.state, role) {
+            (State::Cancelled, _) => return (OrderPartState::Cancelled, None),
+            (State::Done | State::Partial | State::Failed, Role::Source) => {
+                return (OrderPartState::Done, None);
+            }
+            (State::Done | State::Partial | State::Failed, Role::Receiver) if !has_source => {
+                return (OrderPartState::Failed, Some("the source's part has ended".to_owned()));
+            }
+            _ => {}
+        }
+        if let Some(age) = self.ages.get(name).filter(|age| **age >= SILENT_AFTER) {
+            return (OrderPartState::Unreachable, Some(format!("no heartbeat for {} s", age.as_secs())));
+        }
+        if self.state == State::Paused {
+            return (OrderPartState::Paused, None);
+        }
+        let waiting = |reason: &str| (OrderPartState::Waiting, Some(reason.to_owned()));
+        match self.progress.get(name).map(|progress| progress.phase).unwrap_or_default() {
+            Phase::Starting => (OrderPartState::Pending, None),
+            Phase::Running => (OrderPartState::Running, None),
+            Phase::DiskFull => waiting("its disk is full"),
+            Phase::Queued => waiting("it runs as many orders as it can"),
+            Phase::Held => waiting("it is draining or disabled"),
+            Phase::NoDataplane => waiting("its dataplane is not running"),
+        }
+    }
+
+    fn state(&self, sources: &[OrderPart], receivers: &[OrderPart]) -> (OrderState, Option<String>) {
+        let is_lost = |part: &&OrderPart| part.state.is_final() && part.state != OrderPartState::Done;
+        let cause = || reason(sources.iter().chain(receivers).filter(is_lost));
+        match self.state {
+            State::Done => (OrderState::Done, None),
+            State::Partial => (OrderState::Partial, cause()),
+            State::Failed => (OrderState::Failed, cause()),
+            State::Cancelled => (OrderState::Cancelled, cause()),
+            State::Paused => (OrderState::Paused, None),
+            State::Running => self.running_state(sources, receivers),
+        }
+    }
+
+    fn running_state(&self, sources: &[OrderPart], receivers: &[OrderPart]) -> (OrderState, Option<String>) {
+        let is_live =
+            |part: &&OrderPart| matches!(part.state, OrderPartState::Pending | OrderPartState::Running);
+        let is_unfinished = |part: &&OrderPart| !part.state.is_final();
+        let live: Vec<&OrderPart> = receivers.iter().filter(is_live).collect();
+        if live.is_empty() {
+            return (OrderState::Waiting, reason(receivers.iter().filter(is_unfinished)));
+        }
+        if sources.iter().any(|part| is_live(&part)) {
+            return (OrderState::Running, None);
+        }
+        let reported = live.iter().filter_map(|part| self.progress.get(&part.name));
+        let permille = reported.map(|progress| progress.available_permille.min(1000)).max().unwrap_or(0);
+        let source = reason(sources.iter().filter(is_unfinished)).unwrap_or_default();
+        let notice = format!(
+            "the source is not sending ({source}); the receivers have {} % of the data",
+            permille / 10
+        );
+        let can_progress = permille == 1000 || live.iter().any(|part| part.rate_bytes_per_s > 0);
+        (if can_progress { OrderState::Running } else { OrderState::Waiting }, Some(notice))
+    }
+}
+
+fn ended(end: &End) -> (OrderPartState, Option<String>) {
+    let state = match end.outcome {
+        Outcome::Done => OrderPartState::Done,
+        Outcome::Denied => OrderPartState::Denied,
+        Outcome::Withdrawn => OrderPartState::Withdrawn,
+        Outcome::Missed => OrderPartState::Cancelled,
+        Outcome::Failed | Outcome::NoSpace | Outcome::Expired => OrderPartState::Failed,
+    };
+    (state, end.error.clone())
+}
+
+/// The first part's error, with the part's name.
+fn reason<'a>(mut parts: impl Iterator<Item = &'a OrderPart>) -> Option<String> {
+    parts.find_map(|part| {
+        let error = part.error.as_ref()?;
+        // A refusal starts with `NAME:PATH`.
+        let has_name = error.strip_prefix(&part.name).is_some_and(|rest| rest.starts_with(':'));
+        Some(if has_name { error.clone() } else { format!("{}: {error}", part.name) })
+    })
+}
+
+fn mean_bytes_done(receivers: &[OrderPart]) -> u64 {
+    let counted =
+        || receivers.iter().filter(|part| !part.state.is_final() || part.state == OrderPartState::Done);
+    let sum: u128 = counted().map(|part| u128::from(part.bytes_done)).sum();
+    (sum / counted().count().max(1) as u128) as u64
+}
+
+fn purpose(purpose: Purpose) -> OrderPurpose {
+    match purpose {
+        Purpose::Copy => OrderPurpose::Copy,
+        Purpose::Store => OrderPurpose::Store,
+        Purpose::Repair => OrderPurpose::Repair,
+        Purpose::Move => OrderPurpose::Move,
+        Purpose::Fetch => OrderPurpose::Fetch,
+    }
+}

@@ -1,0 +1,235 @@
+//! Submits an order with this node as its author: asks the participants, then writes the record.
+use std::sync::Arc;
+
+use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
+use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX};
+use ring::rand::SecureRandom;
+
+use super::check::{Answer, ask};
+use super::error::OrderError;
+use super::records::{refresh, writable_member};
+use crate::app::App;
+
+/// A request to record an order.
+#[derive(Debug)]
+pub(crate) struct Submission {
+    /// The order. Its time, and its size unless the source is a pool, are filled in.
+    pub(crate) order: Order,
+    /// An idempotency key: letters, digits, `-`, `_` and `.`.
+    pub(crate) key: Option<String>,
+}
+
+/// A recorded order.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Submitted {
+    pub(crate) id: OrderId,
+    /// Whether an earlier submission with the same key created it.
+    pub(crate) is_replay: bool,
+}
+
+/// Records an order. When this returns, `app.orders` has its ledger.
+pub(crate) async fn submit(app: &Arc<App>, submission: Submission) -> Result<Submitted, OrderError> {
+    let Submission { order, key } = submission;
+    let local = writable_member(app).await?;
+    let key = key.map_or_else(random_key, Ok)?;
+    if let Some(submitted) = replayed(app, &key, &order)? {
+        return Ok(submitted);
+    }
+    check_limit(app)?;
+    record(app, &local, &key, &prepare(app, order).await?).await
+}
+
+/// Records an order that is already prepared. It retries if a concurrent write invalidates a condition.
+async fn record(
+    app: &Arc<App>,
+    local: &LocalMember,
+    key: &str,
+    order: &Order,
+) -> Result<Submitted, OrderError> {
+    let mut attempts = 1;
+    loop {
+        let result = commit(local, key, order, RecordWrite::default()).await;
+        refresh(app, local).await;
+        match result {
+            Ok(id) if app.orders.ledger(id).is_some() => return Ok(Submitted { id, is_replay: false }),
+            // A concurrent submission took the last free slot.
+            Ok(_) => return Err(too_many_orders()),
+            Err(WriteError::Conflict) => {
+                if let Some(submitted) = replayed(app, key, order)? {
+                    return Ok(submitted);
+                }
+                if attempts == ATTEMPTS_MAX {
+                    return Err(WriteError::Conflict.into());
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        attempts += 1;
+    }
+}
+
+async fn commit(
+    local: &LocalMember,
+    key: &str,
+    order: &Order,
+    mut write: RecordWrite,
+) -> Result<OrderId, WriteError> {
+    let id = RecordId::new(ORDERS, local.fingerprint(), key);
+    write.conditions.push(Condition::Record { id: id.clone(), version: 0 });
+    write.puts.push(RecordPut { id, value: serde_json::to_vec(order).unwrap_or_default() });
+    let records = local.write_records(write).await?;
+    records.get(ORDERS, &local.fingerprint(), key).map(|record| record.serial).ok_or(WriteError::Conflict)
+}
+
+/// The order that this node has already submitted with `key`, if any.
+pub(crate) fn replayed(app: &App, key: &str, order: &Order) -> Result<Option<Submitted>, OrderError> {
+    let name = app.orders.lock().name.clone();
+    let ledgers = app.orders.all();
+    match ledgers.values().rfind(|ledger| ledger.author == name && ledger.key == key) {
+        None => Ok(None),
+        Some(first) if first.order.is_same_request(order) => {
+            Ok(Some(Submitted { id: first.id, is_replay: true }))
+        }
+        Some(first) => Err(OrderError::Conflict(format!(
+            "this idempotency key was used for order {}, which has other paths or receivers: use a new key",
+            first.id
+        ))),
+    }
+}
+
+fn check_limit(app: &App) -> Result<(), OrderError> {
+    let book = app.orders.lock();
+    let running = book.ledgers.values().filter(|it| it.author == book.name && !it.state().is_final());
+    if running.count() >= RUNNING_PER_AUTHOR_MAX { Err(too_many_orders()) } else { Ok(()) }
+}
+
+fn too_many_orders() -> OrderError {
+    OrderError::Unavailable(format!("the order is refused: {}", Invalid::TooManyOrders))
+}
+
+/// A key that no client can choose, because of its first character.
+fn random_key() -> Result<String, OrderError> {
+    let mut bytes = [0; 16];
+    let filled = ring::rand::SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| OrderError::Unavailable("the system's random number generator failed".into()))?;
+    Ok(format!("~{:032x}", u128::from_le_bytes(bytes)))
+}
+
+/// Validates an order, asks all participants for rights and disk space, and fills in its size and time.
+pub(crate) async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, OrderError> {
+    let local = app.cluster.member()?;
+    let roster = local.roster();
+    let unsupported: Vec<&str> = roster.unsupported().iter().map(|member| member.name.as_str()).collect();
+    if !roster.is_fleet_enabled && !unsupported.is_empty() {
+        return Err(OrderError::Unsupported(format!(
+            "orders need a newer release on every member: upgrade {}",
+            crate::util::clean(unsupported.join(", ").as_bytes())
+        )));
+    }
+    order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
+    let shared = Arc::new(order);
+    let mut calls = tokio::task::JoinSet::new();
+    for (index, name) in shared.participants().enumerate() {
+        let call = ask(Arc::clone(app), Arc::clone(&local), name.to_owned(), Arc::clone(&shared));
+        calls.spawn(async move { (index, call.await) });
+    }
+    let mut answers = calls.join_all().await;
+    answers.sort_by_key(|answer| answer.0);
+    let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
+    evaluate(Order { created_ms: app.now().unix_ms, ..Order::clone(&shared) }, &answers)
+}
+
+/// Accepts or refuses an order, given the answers of its sources and then its receivers.
+fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
+    let denied: Vec<String> = answers
+        .iter()
+        .filter_map(|answer| if let Answer::Denied(reason) = answer { Some(reason.clone()) } else { None })
+        .collect();
+    if !denied.is_empty() {
+        return Err(OrderError::Denied(denied));
+    }
+    if let Some(Answer::Invalid(reason)) = answers.iter().find(|answer| matches!(answer, Answer::Invalid(_)))
+    {
+        return Err(OrderError::Invalid(reason.clone()));
+    }
+    let (sources, receivers) = answers.split_at(order.sources.len());
+    let is_ready = |answer: &&Answer| !matches!(answer, Answer::Unavailable(_));
+    match sources.iter().find(is_ready).or(sources.first()) {
+        Some(&Answer::Scanned { bytes, files, coded_thousandths }) => {
+            (order.bytes, order.entries, order.coded_thousandths) = (bytes, files, coded_thousandths);
+        }
+        Some(Answer::Holds) => {}
+        Some(Answer::Unavailable(reason)) => return Err(OrderError::Unavailable(reason.clone())),
+        Some(_) | None => {
+            return Err(OrderError::Invalid("the source did not report the size of the data".into()));
+        }
+    }
+    // An ordinary order waits for a receiver that is down or full. A new copy in a pool can go elsewhere instead, and a
+    // deadline cannot be promised without the space.
+    let is_placed = order.into == Location::Pool;
+    let needs_space = is_placed || (order.terms.deadline_ms.is_some() && !order.terms.best_effort);
+    let mut full = Vec::new();
+    for (name, answer) in order.receivers.iter().zip(receivers) {
+        match answer {
+            Answer::Unavailable(reason) if is_placed => return Err(OrderError::Unavailable(reason.clone())),
+            Answer::Accepts { free_bytes } if needs_space && *free_bytes < order.bytes => full.push(format!(
+                "{name}: the order needs {} bytes, but only {free_bytes} are free; free some space{}",
+                order.bytes,
+                if is_placed { "" } else { ", or add --best-effort" }
+            )),
+            _ => {}
+        }
+    }
+    if full.is_empty() { Ok(order) } else { Err(OrderError::NoSpace(full)) }
+}
+
+const ATTEMPTS_MAX: u32 = 5;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_fleet::order::{Purpose, Terms};
+
+    use super::*;
+
+    fn order(terms: Terms) -> Order {
+        Order {
+            purpose: Purpose::Copy,
+            sources: vec!["paris".into()],
+            from: Location::Export("builds/a".into()),
+            receivers: vec!["lima".into(), "oslo".into()],
+            into: Location::Export("data/".into()),
+            dataset: None,
+            delete: false,
+            bytes: 0,
+            entries: 0,
+            coded_thousandths: 1000,
+            created_ms: 0,
+            terms,
+        }
+    }
+
+    const SCANNED: Answer = Answer::Scanned { bytes: 100, files: 2, coded_thousandths: 500 };
+    const FULL: Answer = Answer::Accepts { free_bytes: 99 };
+
+    fn down() -> Answer {
+        Answer::Unavailable("down".into())
+    }
+
+    #[test]
+    fn an_order_waits_for_receivers_but_not_for_its_source() {
+        assert_eq!(evaluate(order(Terms::default()), &[SCANNED, FULL, down()]).unwrap().bytes, 100);
+        let result = evaluate(order(Terms::default()), &[down(), FULL, FULL]);
+        assert!(matches!(result, Err(OrderError::Unavailable(_))));
+    }
+
+    #[test]
+    fn a_promise_or_a_pool_needs_the_space_at_submission() {
+        let promise = Terms { deadline_ms: Some(1), ..Terms::default() };
+        let answers = [SCANNED, FULL, Answer::Accepts { free_bytes: 100 }];
+        for order in [order(promise), Order { into: Location::Pool, ..order(Terms::default()) }] {
+            let Err(OrderError::NoSpace(full)) = evaluate(order, &answers) else { panic!("accepted") };
+            assert!(full.len() == 1 && full[0].starts_with("lima: "), "{full:?}");
+        }
+        assert!(evaluate(order(Terms { best_effort: true, ..promise }), &answers).is_ok());
+    }
+}

@@ -1,0 +1,2 @@
+//! Routes that concern the whole cluster.
+pub(super) mod orders;

@@ -1,0 +1,2 @@
+//! The fleet's background work.
+pub(super) mod orders;

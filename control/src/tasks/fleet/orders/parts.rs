@@ -1,0 +1,208 @@
+//! Applies the order rules to this node's parts, declares the result to the dataplane, and publishes the progress.
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use dwcp_cluster::LocalMember;
+use dwcp_fleet::order::{
+    Action, Intent, Ledger, Location, Observation, OrderId, Phase, Priority, Progress, Role, State,
+    next_action,
+};
+
+use super::run::Run;
+use crate::app::App;
+use crate::fleet::orders::{self, Access};
+use crate::mesh::Mesh;
+use crate::swarm::{self, Origin, PARTS_MAX, Part};
+
+/// This node's parts.
+pub(super) struct Parts<'a> {
+    app: &'a App,
+    /// The parts that are declared to the dataplane.
+    runs: BTreeMap<OrderId, Run>,
+    /// The orders for which this node publishes a fact, and when each fact was last needed.
+    published: BTreeMap<OrderId, Instant>,
+}
+
+/// The inputs of one update.
+struct Round<'a> {
+    mesh: &'a Mesh,
+    name: &'a str,
+    now: Instant,
+    now_ms: u64,
+    /// Whether the node is draining or disabled. It then starts no part and forwards nothing.
+    is_held: bool,
+}
+
+impl<'a> Parts<'a> {
+    pub(super) fn new(app: &'a App) -> Self {
+        Self { app, runs: BTreeMap::new(), published: BTreeMap::new() }
+    }
+
+    pub(super) fn update(&mut self, local: &LocalMember) {
+        let app = self.app;
+        let (mesh, now) = (app.mesh(), Instant::now());
+        let is_held = !mesh.config.enabled || app.lock().jobs.is_draining();
+        let (name, ledgers, own) = {
+            let book = app.orders.lock();
+            (book.name.clone(), std::sync::Arc::clone(&book.ledgers), book.own.clone())
+        };
+        let round = Round { mesh: &mesh, name: &name, now, now_ms: app.now().unix_ms, is_held };
+        let mut previous = std::mem::take(&mut self.runs);
+        let is_open = |it: &&Ledger| {
+            !it.state().is_final() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id)
+        };
+        let mut open: Vec<&Ledger> = ledgers.values().map(AsRef::as_ref).filter(is_open).collect();
+        // The dataplane removes the partial files of a part that is left out, so started parts keep their slots.
+        open.sort_by_key(|ledger| !own.started.contains(&ledger.id));
+        let mut declared = Vec::new();
+        for ledger in open {
+            let Some(role) = ledger.role(&name) else { continue };
+            let is_started = own.started.contains(&ledger.id);
+            let resumed =
+                || (is_started && !ledger.state().is_final()).then(|| Run::new(role, ledger.terms, now));
+            let run = previous.remove(&ledger.id).or_else(resumed);
+            let progress = self.step(&round, ledger, run, &mut declared);
+            orders::publish_progress(app, local, ledger.id, progress);
+            self.published.insert(ledger.id, now);
+        }
+        app.swarms.set_parts(declared);
+        self.published.retain(|id, needed_at| {
+            let is_kept = now.duration_since(*needed_at) < FACT_LINGER;
+            if !is_kept {
+                orders::retract_progress(app, *id);
+            }
+            is_kept
+        });
+    }
+
+    /// Takes the next action in one order, and returns the part's progress.
+    fn step(
+        &mut self,
+        round: &Round<'_>,
+        recorded: &Ledger,
+        mut run: Option<Run>,
+        declared: &mut Vec<Part>,
+    ) -> Progress {
+        let (app, id) = (self.app, recorded.id);
+        let mut ledger = orders::with_unrecorded_ends(app, recorded);
+        let (Some(role), Some(author)) = (ledger.role(round.name), round.mesh.member_named(&ledger.author))
+        else {
+            // The mesh follows the roster with a short delay, so this is not a denial.
+            return Progress::default();
+        };
+        let access = orders::access(round.mesh, author, &ledger.order, role);
+        let mut observation = Observation { now_ms: round.now_ms, ..Observation::default() };
+        if let Some(run) = &mut run {
+            run.handle_status(app.swarms.status(ledger.swarm_key()), round.now);
+            if std::mem::replace(&mut run.terms, ledger.terms) != ledger.terms {
+                orders::audit(app, Some(id), &ledger.author, 200, &describe_terms(&ledger));
+            }
+            observation = run.observe(round.now, round.now_ms);
+        }
+        observation.denial = access.as_ref().err().cloned();
+        let mut action = next_action(&ledger, round.name, &observation);
+        if let Action::End(end) = action {
+            let end = run.as_ref().map_or(end.clone(), |run| run.complete(&ledger, end));
+            orders::audit_end(app, &ledger, &end);
+            ledger.add_end(round.name, end.clone());
+            app.orders.lock().own.ends.insert(id, end);
+            app.orders.notify();
+            action = next_action(&ledger, round.name, &observation);
+        }
+        let mut progress = run.as_ref().map(|run| run.progress(&ledger, round.now)).unwrap_or_default();
+        progress.end = ledger.ends.get(round.name).cloned();
+        let (Action::Run | Action::Pause | Action::Forward, Ok(access)) = (action, access) else {
+            app.orders.lock().own.started.remove(&id);
+            return progress;
+        };
+        if run.is_none() && (round.is_held || declared.len() >= PARTS_MAX) {
+            return Progress { phase: if round.is_held { Phase::Held } else { Phase::Queued }, ..progress };
+        }
+        let mut run = run.unwrap_or_else(|| {
+            app.orders.lock().own.started.insert(id);
+            orders::audit(app, Some(id), &ledger.author, 202, &describe_part(&ledger, role));
+            Run::new(role, ledger.terms, round.now)
+        });
+        if ledger.state() == State::Paused {
+            run.handle_pause(round.now);
+        }
+        declared.extend(part(round, &ledger, role, access).map(|part| Part { attempt: run.attempt, ..part }));
+        self.runs.insert(id, run);
+        progress
+    }
+}
+
+impl Drop for Parts<'_> {
+    /// The facts would otherwise reach the next cluster that this node joins.
+    fn drop(&mut self) {
+        self.published.keys().for_each(|id| orders::retract_progress(self.app, *id));
+    }
+}
+
+/// The part as the dataplane runs it. Returns `None` while the source has no data address.
+fn part(round: &Round<'_>, ledger: &Ledger, role: Role, access: Access) -> Option<Part> {
+    let (mesh, order) = (round.mesh, &ledger.order);
+    let peer_name = |name: &str| Some(mesh.peer_name(&mesh.member_named(name)?.fingerprint)?.to_owned());
+    let remote = if role == Role::Source { &order.into } else { &order.from };
+    let (role, origin) = if order.from == Location::Pool {
+        let root = blake3::Hash::from_hex(order.dataset.as_ref()?.manifest.as_ref()?).ok()?;
+        let role = if role == Role::Source { swarm::Role::Holder } else { swarm::Role::Receiver };
+        (role, Origin::Stored { root: root.into() })
+    } else {
+        let source = mesh.member_named(order.sources.first()?)?;
+        let (role, name) = match role {
+            Role::Source => (swarm::Role::Source, source.name.clone()),
+            Role::Receiver => (swarm::Role::Receiver, peer_name(&source.name)?),
+        };
+        (role, Origin::Member { name, fingerprint: source.fingerprint })
+    };
+    let rank = order.receivers.iter().position(|name| name == round.name);
+    Some(Part {
+        key: ledger.swarm_key(),
+        attempt: 0,
+        role,
+        path: access.data,
+        remote_path: remote.path().filter(|_| order.dataset.is_none()).unwrap_or_default().into(),
+        options: orders::part_options(order),
+        origin,
+        participants: ledger.swarm().filter(|name| *name != round.name).filter_map(peer_name).collect(),
+        rank: rank.unwrap_or(0) as u16,
+        stored: access.stored,
+        forwards: rank.is_none() || (mesh.config.fleet.forward && !round.is_held),
+        paused: ledger.state() == State::Paused,
+        weight: match ledger.terms.priority {
+            Priority::High => 16,
+            Priority::Normal => 4,
+            Priority::Low => 1,
+        },
+    })
+}
+
+fn describe_part(ledger: &Ledger, role: Role) -> String {
+    let order = &ledger.order;
+    let place = |location: &Location| location.path().unwrap_or("the pool").to_owned();
+    let (from, into, sources) = (place(&order.from), place(&order.into), order.sources.join(","));
+    match role {
+        Role::Source => format!("part started: send {from} to {}", order.receivers.join(", ")),
+        Role::Receiver if order.delete => {
+            format!("part started: receive {sources}:{from} into {into}, with deletion")
+        }
+        Role::Receiver => format!("part started: receive {sources}:{from} into {into}"),
+    }
+}
+
+fn describe_terms(ledger: &Ledger) -> String {
+    let terms = ledger.terms;
+    let deadline = terms
+        .deadline_ms
+        .map_or_else(|| "none".to_owned(), |ms| dwcp_api::Timestamp::from_unix_ms(ms).to_string());
+    let priority = format!("{:?}", terms.priority).to_lowercase();
+    match terms.intent {
+        Intent::Run => format!("terms changed: running, priority {priority}, deadline {deadline}"),
+        Intent::Pause => format!("terms changed: paused, priority {priority}, deadline {deadline}"),
+        Intent::Cancel => "terms changed: cancelled".to_owned(),
+    }
+}
+
+/// A fact stays this long after its order has ended, so that members whose records lag still see the end.
+const FACT_LINGER: Duration = Duration::from_secs(10);

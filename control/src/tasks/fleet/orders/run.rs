@@ -1,0 +1,150 @@
+//! Follows one part that the dataplane runs: retries transient failures, and converts its status to the terms of the
+//! order rules.
+use std::time::{Duration, Instant};
+
+use dwcp_abi::wire::ErrorCode;
+use dwcp_fleet::order::{End, Ledger, Observation, Outcome, Phase, Progress, Role, Terms};
+
+use crate::swarm::{PartState, PartStatus};
+
+/// The state of one part since control declared it.
+#[derive(Debug)]
+pub(super) struct Run {
+    role: Role,
+    /// A new value makes the dataplane start the part again.
+    pub(super) attempt: u32,
+    /// The terms that are in the audit log.
+    pub(super) terms: Terms,
+    status: Option<PartStatus>,
+    declared_at: Instant,
+    retry_at: Option<Instant>,
+    retry_delay: Duration,
+    /// The most bytes that the part has had, and when it reached them or was last paused.
+    bytes_max: u64,
+    progress_at: Instant,
+}
+
+impl Run {
+    pub(super) fn new(role: Role, terms: Terms, now: Instant) -> Self {
+        let (status, retry_at, retry_delay) = (None, None, RETRY_DELAY_MIN);
+        Self {
+            role,
+            attempt: 0,
+            terms,
+            status,
+            declared_at: now,
+            retry_at,
+            retry_delay,
+            bytes_max: 0,
+            progress_at: now,
+        }
+    }
+
+    pub(super) fn handle_status(&mut self, status: Option<PartStatus>, now: Instant) {
+        self.status = status;
+        let bytes = self.status.as_ref().map_or(0, |status| status.verified_bytes);
+        if bytes > self.bytes_max {
+            (self.bytes_max, self.progress_at, self.retry_delay) = (bytes, now, RETRY_DELAY_MIN);
+        }
+        match self.retry_at {
+            _ if !self.failure().is_some_and(is_transient) => self.retry_at = None,
+            None => self.retry_at = Some(now + self.retry_delay),
+            Some(due) if now < due => {}
+            Some(_) => {
+                self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY_MAX);
+                (self.attempt, self.retry_at) = (self.attempt.wrapping_add(1), None);
+            }
+        }
+    }
+
+    /// A paused part is not stalled.
+    pub(super) fn handle_pause(&mut self, now: Instant) {
+        self.progress_at = now;
+    }
+
+    /// The part's state for the order rules, without the author's right.
+    pub(super) fn observe(&self, now: Instant, now_ms: u64) -> Observation {
+        Observation {
+            now_ms,
+            denial: None,
+            result: self.result(now_ms),
+            is_running: true,
+            stalled_ms: now.duration_since(self.progress_at).as_millis() as u64,
+            is_disk_full: self.failure() == Some(ErrorCode::NoSpace),
+        }
+    }
+
+    fn result(&self, now_ms: u64) -> Option<End> {
+        // An old status may be that of a dataplane that has died since.
+        let status = self.status.as_ref().filter(|status| status.age < STATUS_AGE_MAX)?;
+        match (&status.failure, status.state) {
+            (Some(failure), PartState::Failed) if !is_transient(failure.code) => {
+                let outcome =
+                    if failure.code == ErrorCode::Forbidden { Outcome::Denied } else { Outcome::Failed };
+                Some(End::new(outcome, now_ms, failure.to_string()))
+            }
+            // A source is complete when it has hashed everything, and then still has to send it.
+            (_, PartState::Complete) if self.role == Role::Receiver => Some(End::done(now_ms)),
+            _ => None,
+        }
+    }
+
+    /// Adds the part's counters to its end.
+    pub(super) fn complete(&self, ledger: &Ledger, end: End) -> End {
+        let Some(status) = &self.status else { return end };
+        let bytes = if self.role == Role::Source { status.total_bytes } else { status.verified_bytes };
+        let root = status.root.filter(|_| end.outcome == Outcome::Done && ledger.order.dataset.is_some());
+        let manifest = root.map(|root| blake3::Hash::from_bytes(root).to_hex().to_string());
+        End { bytes, bytes_sent: status.sent_bytes, manifest, ..end }
+    }
+
+    pub(super) fn progress(&self, ledger: &Ledger, now: Instant) -> Progress {
+        let Some(status) = &self.status else {
+            let is_overdue = now.duration_since(self.declared_at) >= STATUS_AGE_MAX;
+            return Progress {
+                phase: if is_overdue { Phase::NoDataplane } else { Phase::Starting },
+                ..Progress::default()
+            };
+        };
+        let phase = match status.state {
+            _ if status.age >= STATUS_AGE_MAX => Phase::NoDataplane,
+            PartState::Failed if self.failure() == Some(ErrorCode::NoSpace) => Phase::DiskFull,
+            PartState::Starting | PartState::Failed => Phase::Starting,
+            PartState::Running | PartState::Complete => Phase::Running,
+        };
+        let is_source = self.role == Role::Source;
+        Progress {
+            phase,
+            bytes_done: if is_source { 0 } else { status.verified_bytes },
+            bytes_total: if status.root.is_some() { status.total_bytes } else { 0 },
+            rate_bytes_per_s: if is_source { status.send_bytes_per_s } else { status.receive_bytes_per_s },
+            bytes_sent: status.sent_bytes,
+            available_permille: available_permille(status, ledger.order.bytes),
+            ..Progress::default()
+        }
+    }
+
+    fn failure(&self) -> Option<ErrorCode> {
+        let status = self.status.as_ref().filter(|status| status.state == PartState::Failed)?;
+        status.failure.as_ref().map(|failure| failure.code)
+    }
+}
+
+fn is_transient(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::NoSpace | ErrorCode::Again | ErrorCode::Busy | ErrorCode::Timeout)
+}
+
+/// An incomplete manifest lists only the first pieces, so their share is scaled by the size at submission.
+fn available_permille(status: &PartStatus, order_bytes: u64) -> u16 {
+    let listed = f64::from(status.pieces_available) / f64::from(status.pieces.max(1));
+    let known = if status.root.is_some() {
+        1.0
+    } else {
+        (status.total_bytes as f64 / order_bytes.max(1) as f64).min(0.999)
+    };
+    (listed.min(1.0) * known * 1000.0) as u16
+}
+
+const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
