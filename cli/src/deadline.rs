@@ -11,6 +11,11 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     clock().parse_deadline(text).map(Timestamp::from_unix_ms)
 }
 
+/// A time in this process's time zone.
+pub(crate) fn local_time(at: Timestamp) -> String {
+    clock().show(at.unix_ms())
+}
+
 fn clock() -> LocalClock {
     let now_ms = Timestamp::from(SystemTime::now()).unix_ms();
     LocalClock { now_ms, utc_offset_s: dwcp_sys::clock::utc_offset_s }

@@ -20,7 +20,7 @@ pub(crate) enum Code {
     Timeout = 4,
     /// The daemon refuses in its present state.
     Refused = 5,
-    /// Some entries of a transfer failed.
+    /// Some entries of a transfer, or some receivers of an order, failed.
     Partial = 6,
     /// Not permitted.
     Permission = 7,

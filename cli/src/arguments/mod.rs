@@ -8,6 +8,7 @@ mod config;
 mod host;
 mod ml;
 mod node;
+mod orders;
 mod peers;
 mod transfers;
 
@@ -31,6 +32,9 @@ pub(crate) use ml::{AnyComponent, Eval, Export, Ml, Retrain};
 pub(crate) use node::{
     CircuitBreaker, Debug, DebugLatency, Doctor, Events, Flows, History, HistorySubject, HostRole, Level,
     Report, Stats, StatsSubject, StatusArguments, Top, TransportMode, WaitFor,
+};
+pub(crate) use orders::{
+    ChangeOrder, CopyOrder, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 use transfers::priority_parser;
@@ -119,6 +123,12 @@ pub(crate) enum Command {
         #[arg(value_name = "RATE|SCHEDULE")]
         limit: String,
     },
+    /// Copy a file or directory from one member of the cluster to another
+    Copy(CopyOrder),
+    /// Copy a file or directory from one member of the cluster to many
+    Replicate(Replicate),
+    /// List, show, follow and change the cluster's orders, which `copy` and `replicate` submit
+    Orders(Orders),
     /// List or delete baselines: stored versions of sent files, used for delta transfer
     #[command(subcommand)]
     Baseline(Baseline),
@@ -298,7 +308,8 @@ First steps:
 
 Exit codes:
   0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
-  6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
+  6 some entries or receivers failed   7 not permitted   78 wrong configuration
+  130 Ctrl-C   143 SIGTERM
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 #[cfg(test)]

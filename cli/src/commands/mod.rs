@@ -14,6 +14,7 @@ mod debug;
 mod drain;
 mod events;
 mod exports;
+mod fleet;
 mod flows;
 mod generate;
 mod history;
@@ -54,6 +55,9 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,
+        Command::Copy(arguments) => fleet::orders::copy(&context, &arguments).await,
+        Command::Replicate(arguments) => fleet::orders::replicate(&context, &arguments).await,
+        Command::Orders(arguments) => fleet::orders::run(&context, arguments).await,
         Command::Pause { id } => transfers::pause(&context, id).await,
         Command::Resume { id } => transfers::resume(&context, id).await,
         Command::Priority { id, priority } => {

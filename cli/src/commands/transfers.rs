@@ -64,6 +64,9 @@ async fn list(context: &Context, wanted: TransfersList) -> Result<Code, CliError
         output::result(if page.transfers.is_empty() { "" } else { "\n" })?;
         print_incoming(context, list)?;
     }
+    if let Some(note) = super::fleet::orders::local_parts_note(&client).await {
+        context.note(&note);
+    }
     Ok(Code::Ok)
 }
 

@@ -10,7 +10,7 @@ use crate::output::{self, plain};
 use crate::units;
 
 /// A progress output mode and its state.
-pub(super) enum Display {
+pub(crate) enum Display {
     Bar(ProgressBar),
     Lines(Lines),
     Json,
@@ -18,7 +18,7 @@ pub(super) enum Display {
 }
 
 impl Display {
-    pub(super) fn new(context: &Context, wanted: Progress) -> Self {
+    pub(crate) fn new(context: &Context, wanted: Progress) -> Self {
         match wanted {
             Progress::Json => Self::Json,
             Progress::None => Self::Silent,
@@ -32,7 +32,7 @@ impl Display {
         }
     }
 
-    pub(super) fn is_json(&self) -> bool {
+    pub(crate) fn is_json(&self) -> bool {
         matches!(self, Self::Json)
     }
 
@@ -51,8 +51,29 @@ impl Display {
         Ok(())
     }
 
+    /// Like [`Self::progress`], for a report that is not a transfer.
+    pub(crate) fn show(
+        &mut self,
+        report: &impl serde::Serialize,
+        done: u64,
+        total: u64,
+        text: String,
+    ) -> Result<(), CliError> {
+        match self {
+            Self::Bar(bar) => {
+                bar.set_length(total.max(1));
+                bar.set_position(done);
+                bar.set_message(text);
+            }
+            Self::Lines(lines) => lines.latest = Some(text),
+            Self::Json => output::json_line(report)?,
+            Self::Silent => {}
+        }
+        Ok(())
+    }
+
     /// Called once per second.
-    pub(super) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         if let Self::Lines(lines) = self
             && let Some(text) = lines.due()
         {
@@ -81,7 +102,7 @@ impl Display {
     }
 
     /// Notes that the daemon is unreachable, and discards the stale report.
-    pub(super) fn away(&mut self, context: &Context, text: &str) {
+    pub(crate) fn away(&mut self, context: &Context, text: &str) {
         if let Self::Lines(lines) = self {
             *lines = Lines::default();
         }
@@ -89,7 +110,7 @@ impl Display {
     }
 
     /// Removes the bar.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if let Self::Bar(bar) = self {
             bar.finish_and_clear();
         }
@@ -107,7 +128,7 @@ impl Display {
 
 /// Line output, suitable for logs: at most one line per second, and an unchanged line only once per minute.
 #[derive(Default)]
-pub(super) struct Lines {
+pub(crate) struct Lines {
     /// The latest report.
     latest: Option<String>,
     /// The last line shown, and the ticks since.

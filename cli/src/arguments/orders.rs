@@ -1,0 +1,171 @@
+//! Arguments of `copy`, `replicate` and `orders`.
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use dwcp_api::{OnMiss, OrderQuery, OrderState, Priority, Timestamp};
+
+use super::transfers::{Following, priority_parser};
+
+/// Arguments of `copy`.
+#[derive(Debug, Args)]
+pub(crate) struct CopyOrder {
+    /// Member and path to copy from, such as paris:builds/a.img
+    #[arg(value_name = "MEMBER:SRC")]
+    pub(crate) source: OsString,
+    /// Member and path to copy to, such as tokyo:data/
+    #[arg(value_name = "MEMBER:DEST")]
+    pub(crate) destination: OsString,
+    #[command(flatten)]
+    pub(crate) options: OrderOptions,
+}
+
+/// Arguments of `replicate`.
+#[derive(Debug, Args)]
+pub(crate) struct Replicate {
+    /// Member and path to copy from, such as paris:builds/v42
+    #[arg(value_name = "MEMBER:SRC")]
+    pub(crate) source: OsString,
+    /// Receivers: all, names such as lyon,tokyo, or terms that must all hold such as tier=edge,region=eu
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) to: String,
+    /// Destination at each receiver, such as data/ for the export `data`
+    #[arg(long, value_name = "PATH")]
+    pub(crate) into: String,
+    #[command(flatten)]
+    pub(crate) options: OrderOptions,
+}
+
+/// Options common to `copy` and `replicate`.
+#[derive(Debug, Args)]
+pub(crate) struct OrderOptions {
+    /// Deadline, in local time: 06:00, 'tomorrow 6am', '2026-12-27 06:00', or a duration such as 90m. The order is
+    /// refused unless the deadline can be promised
+    #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
+    pub(crate) by: Option<Timestamp>,
+    /// Accept the order even if its deadline cannot be promised
+    #[arg(long, requires = "by")]
+    pub(crate) best_effort: bool,
+    /// What happens when the deadline passes [default: continue]
+    #[arg(long, value_name = "ACTION", requires = "by", value_parser = on_miss_parser())]
+    pub(crate) on_miss: Option<OnMiss>,
+    /// Priority relative to the other orders and transfers that share a link
+    #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
+    pub(crate) priority: Priority,
+    /// After everything has arrived, delete entries of the transferred directories that the source does not have
+    #[arg(long)]
+    pub(crate) delete: bool,
+    /// If this node has already submitted an order with this KEY, follow it instead of submitting another. Up to 64
+    /// letters, digits, `-`, `_` or `.`
+    #[arg(long, value_name = "KEY")]
+    pub(crate) idempotency_key: Option<String>,
+    /// Print the order's ID and exit; the order continues in the cluster
+    #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
+    pub(crate) detach: bool,
+    #[command(flatten)]
+    pub(crate) following: Following,
+}
+
+/// Arguments of `orders`.
+#[derive(Debug, Args)]
+pub(crate) struct Orders {
+    #[command(subcommand)]
+    pub(crate) command: Option<OrdersCommand>,
+    #[command(flatten)]
+    pub(crate) list: OrdersList,
+}
+
+/// Subcommands of `orders`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum OrdersCommand {
+    /// List the cluster's orders, unfinished ones first (the default)
+    List(OrdersList),
+    /// Show one order, with a row for each participant
+    Show {
+        /// Order ID
+        id: u64,
+    },
+    /// Follow an order until it ends
+    Follow {
+        /// Order ID
+        id: u64,
+        #[command(flatten)]
+        following: Following,
+    },
+    /// Change the priority or the deadline of an order
+    Change(ChangeOrder),
+    /// Pause an order; data already received is kept
+    Pause(OwnedOrder),
+    /// Resume a paused order
+    Resume(OwnedOrder),
+    /// Cancel an order; completed files stay at the receivers
+    Cancel(OwnedOrder),
+    /// End this node's part of an order, even without a quorum; the other participants continue
+    Withdraw {
+        /// Order ID
+        id: u64,
+    },
+}
+
+/// An order to change, and the authority to do so.
+#[derive(Debug, Args)]
+pub(crate) struct OwnedOrder {
+    /// Order ID
+    pub(crate) id: u64,
+    /// The cluster's owner key, to change an order that another member submitted [default: this node's copy, if any]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) owner_key: Option<PathBuf>,
+}
+
+/// Arguments of `orders change`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("terms").required(true).multiple(true))]
+pub(crate) struct ChangeOrder {
+    #[command(flatten)]
+    pub(crate) order: OwnedOrder,
+    /// New priority
+    #[arg(long, group = "terms", value_name = "PRIORITY", value_parser = priority_parser())]
+    pub(crate) priority: Option<Priority>,
+    /// New deadline, as in `dwcp replicate`
+    #[arg(long, group = "terms", visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]
+    pub(crate) by: Option<Timestamp>,
+    /// Remove the deadline
+    #[arg(long, group = "terms", conflicts_with = "by")]
+    pub(crate) no_deadline: bool,
+    /// Accept the new deadline even if it cannot be promised
+    #[arg(long, requires = "by")]
+    pub(crate) best_effort: bool,
+    /// What happens when the deadline passes
+    #[arg(long, group = "terms", value_name = "ACTION", value_parser = on_miss_parser())]
+    pub(crate) on_miss: Option<OnMiss>,
+}
+
+/// Which orders to list.
+#[derive(Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct OrdersList {
+    /// Only orders in this state
+    #[arg(long, value_name = "STATE", value_parser = state_parser())]
+    pub(crate) state: Option<OrderState>,
+    /// Only orders in which this member is a source or a receiver
+    #[arg(long, value_name = "NAME")]
+    pub(crate) member: Option<String>,
+    /// Only orders in which this node is a source or a receiver
+    #[arg(long)]
+    pub(crate) local: bool,
+    /// Maximum number of orders [default: 50]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(OrderQuery::LIMIT_MAX)))]
+    pub(crate) limit: Option<u16>,
+}
+
+fn on_miss_parser() -> impl TypedValueParser<Value = OnMiss> {
+    let parse = |name: String| if name == "cancel" { OnMiss::Cancel } else { OnMiss::Continue };
+    PossibleValuesParser::new(["continue", "cancel"]).map(parse)
+}
+
+fn state_parser() -> impl TypedValueParser<Value = OrderState> {
+    PossibleValuesParser::new(OrderState::ALL.map(OrderState::name)).map(|name| {
+        // The preceding parser accepts only valid names.
+        OrderState::ALL.into_iter().find(|state| state.name() == name).unwrap_or(OrderState::Running)
+    })
+}

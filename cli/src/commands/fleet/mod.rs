@@ -1,0 +1,2 @@
+//! Commands that concern the whole cluster.
+pub(super) mod orders;

@@ -1,0 +1,146 @@
+//! Follows an order until it ends, across restarts of the daemon. The order survives this command.
+use std::time::{Duration, Instant};
+
+use dwcp_api::client::{Client, ClientError};
+use dwcp_api::{Order, OrderPartState, OrderState, Problem};
+use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
+
+use super::text;
+use crate::arguments::Following;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output;
+use crate::progress::Display;
+use crate::signals::Interrupts;
+
+/// One item of the report stream. `Ok(None)` means that the connection was lost and is being retried.
+type Report = Result<Option<Order>, ClientError>;
+
+/// Shows the progress of an order, prints its outcome and returns its exit code.
+pub(crate) async fn follow(context: &Context, id: u64, following: Following) -> Result<Code, CliError> {
+    let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
+    let (sender, mut reports) = mpsc::channel(1);
+    tokio::spawn(read_reports(client.clone(), id, context.return_timeout(), sender));
+    let (mut display, mut cancelled) = (Display::new(context, following.progress), None);
+    let mut ticks = tokio::time::interval(Duration::from_secs(1));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let ended = loop {
+        tokio::select! {
+            report = reports.recv() => match report {
+                Some(Ok(Some(order))) if order.state.is_final() => break Ok(order),
+                Some(Ok(Some(order))) => {
+                    let shown = display.show(&order, order.bytes_done, order.bytes_total, text::progress(&order));
+                    // If stdout is closed before the outcome is known, the command must not report success.
+                    shown.map_err(|error| CliError { code: Code::General, ..error })?;
+                }
+                Some(Ok(None)) => display.away(context, "lost the connection to the daemon; the order continues"),
+                Some(Err(error)) => break Err(lost(id, error)),
+                None => break Err(CliError::general("following ended without a report")),
+            },
+            code = interrupts.next() => {
+                if !following.cancel_on_interrupt || cancelled.replace(code).is_some() {
+                    display.clear();
+                    context.note(&format!(
+                        "order {id} continues\n  follow it: dwcp orders follow {id}\n  cancel it: dwcp orders cancel {id}"
+                    ));
+                    return Ok(code);
+                }
+                match client.cancel_order(id).await {
+                    Err(ClientError::Refused(problem)) if problem.kind == Problem::FINISHED => {}
+                    Err(error) => break Err(error.into()),
+                    Ok(_) => {}
+                }
+            }
+            _ = ticks.tick() => display.tick(),
+        }
+    };
+    display.clear();
+    let order = ended?;
+    let code =
+        cancelled.filter(|_| order.state == OrderState::Cancelled).unwrap_or_else(|| exit_code(&order));
+    let printed = match (display.is_json(), context.json) {
+        (true, _) => output::json_line(&order),
+        (false, true) => output::json(&order),
+        (false, false) => print_outcome(context, &order),
+    };
+    // A closed stdout must not change the exit code.
+    printed.or_else(|error| if error.code == Code::Ok { Ok(()) } else { Err(error) })?;
+    if code == Code::Ok {
+        return Ok(code);
+    }
+    Err(CliError::new(code, text::outcome(&order))
+        .with_hint(format!("`dwcp orders show {id}` shows each receiver")))
+}
+
+fn print_outcome(context: &Context, order: &Order) -> Result<(), CliError> {
+    text::failures(order).for_each(|line| output::error(&format!("dwcp: {line}")));
+    if order.state == OrderState::Done {
+        context.result(&format!("{}\n", text::outcome(order)))
+    } else {
+        Ok(())
+    }
+}
+
+/// 6 if only some receivers have the data, and 7 if none has because the author lacks a right.
+fn exit_code(order: &Order) -> Code {
+    let is_denied =
+        |parts: &[dwcp_api::OrderPart]| parts.iter().all(|part| part.state == OrderPartState::Denied);
+    match order.state {
+        OrderState::Done => Code::Ok,
+        OrderState::Partial => Code::Partial,
+        OrderState::Failed if is_denied(&order.sources) || is_denied(&order.receivers) => Code::Permission,
+        OrderState::Failed
+        | OrderState::Cancelled
+        | OrderState::Running
+        | OrderState::Waiting
+        | OrderState::Paused => Code::General,
+    }
+}
+
+fn lost(id: u64, error: ClientError) -> CliError {
+    let error = CliError::from(error);
+    if error.code != Code::Unreachable {
+        return error;
+    }
+    error.with_hint(format!(
+        "the order continues without this node; run `dwcp orders follow {id}` at any member"
+    ))
+}
+
+/// Delivers reports until the order ends, or the daemon has been unreachable for `return_timeout`.
+async fn read_reports(client: Client, id: u64, return_timeout: Duration, reports: mpsc::Sender<Report>) {
+    let (mut has_report, mut lost_at) = (false, None::<Instant>);
+    let error = loop {
+        let stream = async {
+            let mut events = client.follow_order(id).await?;
+            while let Some(order) = events.next().await? {
+                (has_report, lost_at) = (true, None);
+                let is_last = order.state.is_final();
+                if reports.send(Ok(Some(order))).await.is_err() || is_last {
+                    return Ok(true);
+                }
+            }
+            Ok::<_, ClientError>(false)
+        };
+        match stream.await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) if has_report && error.is_passing() => {}
+            // A restarted daemon knows the order only once it has caught up with the cluster.
+            Err(ClientError::Refused(problem)) if has_report && problem.kind == Problem::UNKNOWN_ORDER => {}
+            Err(error) => break error,
+        }
+        if lost_at.is_none() && reports.send(Ok(None)).await.is_err() {
+            return;
+        }
+        if lost_at.get_or_insert_with(Instant::now).elapsed() >= return_timeout {
+            break ClientError::Gone { seconds: return_timeout.as_secs_f64() };
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
+    // The command may have been interrupted.
+    drop(reports.send(Err(error)).await);
+}
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -1,0 +1,93 @@
+//! `dwcp copy` and `dwcp replicate`: submit an order, then follow it.
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use dwcp_api::OrderRequest;
+use dwcp_api::client::ClientError;
+
+use super::following::follow;
+use super::text;
+use crate::arguments::{CopyOrder, OrderOptions, Replicate};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::remote_path::Remote;
+
+pub(crate) async fn copy(context: &Context, arguments: &CopyOrder) -> Result<Code, CliError> {
+    let Place { member, path } = Place::parse(&arguments.destination)?;
+    let request = request(Place::parse(&arguments.source)?, member, path, &arguments.options);
+    submit(context, &request, &arguments.options).await
+}
+
+pub(crate) async fn replicate(context: &Context, arguments: &Replicate) -> Result<Code, CliError> {
+    let Replicate { source, to, into, options } = arguments;
+    submit(context, &request(Place::parse(source)?, to.clone(), into.clone(), options), options).await
+}
+
+/// A `MEMBER:PATH` argument.
+struct Place {
+    member: String,
+    path: String,
+}
+
+impl Place {
+    fn parse(argument: &OsStr) -> Result<Self, CliError> {
+        let hint =
+            "write MEMBER:EXPORT/PATH, such as paris:builds/v42; `dwcp cluster members` lists the members";
+        let Remote { peer, path } = Remote::parse(argument).map_err(|error| error.with_hint(hint))?;
+        let text = String::from_utf8(path.as_bytes().to_vec());
+        Ok(Self {
+            member: peer,
+            path: text.map_err(|_| CliError::usage(format!("the path '{path}' is not UTF-8")))?,
+        })
+    }
+}
+
+fn request(source: Place, to: String, into: String, options: &OrderOptions) -> OrderRequest {
+    OrderRequest {
+        source: source.member,
+        path: source.path,
+        to,
+        into,
+        by: options.by.map(|by| by.to_string()),
+        priority: options.priority,
+        best_effort: options.best_effort,
+        on_miss: options.on_miss.unwrap_or_default(),
+        delete: options.delete,
+    }
+}
+
+async fn submit(context: &Context, request: &OrderRequest, options: &OrderOptions) -> Result<Code, CliError> {
+    let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
+    let order = client.create_order(request, options.idempotency_key.as_deref()).await.map_err(refusal)?;
+    context.note(&text::accepted(&order));
+    if !options.detach {
+        return follow(context, order.id, options.following).await;
+    }
+    if context.json {
+        output::json(&order)?;
+    } else {
+        output::result(&format!("{}\n", order.id))?;
+        context.note(&format!("  follow it at any member: dwcp orders follow {}", order.id));
+    }
+    Ok(Code::Ok)
+}
+
+/// The message has the first member's refusal, and the hint gets those of the others.
+fn refusal(error: ClientError) -> CliError {
+    let hint = match &error {
+        ClientError::Refused(problem) => {
+            let others: Vec<String> = problem.errors.iter().skip(1).map(|refusal| plain(refusal)).collect();
+            Some(others.join("\n      ")).filter(|hint| !hint.is_empty())
+        }
+        ClientError::Timeout { .. } | ClientError::Lost(_) => {
+            Some("the order may have been accepted: see `dwcp orders`".to_owned())
+        }
+        _ => None,
+    };
+    let error = CliError::from(error);
+    CliError { hint: hint.or(error.hint.clone()), ..error }
+}
+
+/// The source scans the data before the daemon responds.
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(600);

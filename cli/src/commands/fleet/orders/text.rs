@@ -1,0 +1,193 @@
+//! Orders as text. Names, paths and errors come from other members, so their control characters are escaped.
+use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState};
+
+use crate::output::plain;
+use crate::table::{Align, Table};
+use crate::{deadline, units};
+
+/// `order 17: 186 GiB in 1200 files to 12 nodes`
+pub(super) fn accepted(order: &Order) -> String {
+    let files = units::count(order.entries_total, "file", "files");
+    format!("order {}: {} in {files} to {}", order.id, units::bytes(order.bytes_total), receivers(order))
+}
+
+/// `order 17 running: 44 % of 186 GiB, 3 of 12 receivers done, 120 MiB/s`
+pub(super) fn progress(order: &Order) -> String {
+    let (id, state, total) = (order.id, order.state.name(), units::bytes(order.bytes_total));
+    let mut text = format!("order {id} {state}: {} of {total}", percent(order.bytes_done, order.bytes_total));
+    if order.receivers.len() > 1 {
+        text.push_str(&format!(
+            ", {} of {} receivers done",
+            count(order, OrderPartState::Done),
+            order.receivers.len()
+        ));
+    }
+    let rates = order.receivers.iter().map(|part| part.rate_bytes_per_s);
+    text.push_str(&format!(", {}", units::rate(rates.fold(0, u64::saturating_add))));
+    let is_delayed =
+        |part: &&OrderPart| matches!(part.state, OrderPartState::Waiting | OrderPartState::Unreachable);
+    let delayed: Vec<&OrderPart> = order.receivers.iter().filter(is_delayed).collect();
+    match (&order.notice, &delayed[..]) {
+        (Some(notice), _) => text.push_str(&format!(" ({})", plain(notice))),
+        (None, []) => {}
+        (None, [part]) => text.push_str(&format!(" ({} is {})", plain(&part.name), part.state.name())),
+        (None, parts) => text.push_str(&format!(" ({} receivers are waiting or unreachable)", parts.len())),
+    }
+    text
+}
+
+/// One line about an order that has ended.
+pub(super) fn outcome(order: &Order) -> String {
+    let (id, done) = (order.id, count(order, OrderPartState::Done));
+    if order.state == OrderState::Done {
+        let elapsed_ms =
+            order.ended_at.map_or(0, |at| at.unix_ms().saturating_sub(order.created_at.unix_ms()));
+        let elapsed = units::elapsed(elapsed_ms as f64 / 1000.0);
+        return format!(
+            "order {id} done: {} to {} in {elapsed}",
+            units::bytes(order.bytes_total),
+            receivers(order)
+        );
+    }
+    format!(
+        "order {id} {}: {done} of {} done",
+        order.state.name(),
+        units::count(order.receivers.len() as u64, "receiver", "receivers")
+    )
+}
+
+/// One line for each participant that ended without success, by its own report.
+pub(super) fn failures(order: &Order) -> impl Iterator<Item = String> {
+    let parts = order.sources.iter().chain(&order.receivers).filter(|part| part.ended_at.is_some());
+    parts.filter_map(|part| {
+        Some(format!("{} {}: {}", plain(&part.name), part.state.name(), plain(part.error.as_ref()?)))
+    })
+}
+
+pub(super) fn table(orders: &[Order]) -> String {
+    let mut table = Table::new(&[
+        ("ID", Align::Right),
+        ("STATE", Align::Left),
+        ("PROGRESS", Align::Right),
+        ("DONE", Align::Right),
+        ("SIZE", Align::Right),
+        ("FROM", Align::Left),
+        ("TO", Align::Left),
+        ("AUTHOR", Align::Left),
+    ]);
+    for order in orders {
+        table.row([
+            order.id.to_string(),
+            order.state.name().to_owned(),
+            if order.state.is_final() {
+                "-".to_owned()
+            } else {
+                percent(order.bytes_done, order.bytes_total)
+            },
+            format!("{}/{}", count(order, OrderPartState::Done), order.receivers.len()),
+            units::bytes(order.bytes_total),
+            source(order),
+            format!("{}:{}", receivers(order), plain(&order.into)),
+            plain(&order.author),
+        ]);
+    }
+    table.render()
+}
+
+pub(super) fn details(order: &Order) -> String {
+    let time = deadline::local_time;
+    let on_miss = if order.on_miss == OnMiss::Cancel { ", cancelled if missed" } else { "" };
+    let deletion = if order.delete { ", with deletion" } else { "" };
+    let lines = [
+        ("Order", Some(order.id.to_string())),
+        ("State", Some(order.state.name().to_owned())),
+        ("Reason", order.notice.as_deref().map(plain)),
+        ("From", Some(source(order))),
+        ("Into", Some(format!("{}{deletion}", plain(&order.into)))),
+        (
+            "Size",
+            Some(format!(
+                "{} in {}",
+                units::bytes(order.bytes_total),
+                units::count(order.entries_total, "file", "files")
+            )),
+        ),
+        ("Priority", Some(order.priority.name().to_owned())),
+        ("Deadline", order.deadline.map(|at| format!("{}{on_miss}", time(at)))),
+        ("Submitted", Some(format!("{} at {}", time(order.created_at), plain(&order.author)))),
+        ("Ended", order.ended_at.map(time)),
+        ("Warning", order.stale_s.map(staleness)),
+    ];
+    let lines = lines
+        .into_iter()
+        .filter_map(|(label, value)| Some(format!("{:<11}{}\n", format!("{label}:"), value?)));
+    format!("{}\n{}", lines.collect::<String>(), parts_table(order))
+}
+
+fn parts_table(order: &Order) -> String {
+    let mut table = Table::new(&[
+        ("MEMBER", Align::Left),
+        ("ROLE", Align::Left),
+        ("STATE", Align::Left),
+        ("PROGRESS", Align::Right),
+        ("RATE", Align::Right),
+        ("SENT", Align::Right),
+        ("NOTE", Align::Left),
+    ]);
+    let sources = order.sources.iter().map(|part| (part, "source", "-".to_owned()));
+    let receivers = order.receivers.iter().map(|part| {
+        let is_done = part.state == OrderPartState::Done;
+        (part, "receiver", if is_done { percent(1, 1) } else { percent(part.bytes_done, order.bytes_total) })
+    });
+    for (part, role, progress) in sources.chain(receivers) {
+        let is_unrecorded = part.ended_at.is_some() && !part.is_recorded;
+        let notes = part
+            .error
+            .as_deref()
+            .map(plain)
+            .into_iter()
+            .chain(is_unrecorded.then(|| "not recorded yet".to_owned()));
+        table.row([
+            plain(&part.name),
+            role.to_owned(),
+            part.state.name().to_owned(),
+            progress,
+            if part.state == OrderPartState::Running {
+                units::rate(part.rate_bytes_per_s)
+            } else {
+                "-".to_owned()
+            },
+            units::bytes(part.bytes_sent),
+            notes.collect::<Vec<_>>().join("; "),
+        ]);
+    }
+    table.render()
+}
+
+pub(super) fn staleness(stale_s: u64) -> String {
+    format!(
+        "this node has had no quorum for {}, so newer orders and changes may be missing",
+        units::seconds(stale_s)
+    )
+}
+
+fn source(order: &Order) -> String {
+    let names: Vec<&str> = order.sources.iter().map(|part| part.name.as_str()).collect();
+    plain(&format!("{}:{}", names.join(","), order.path))
+}
+
+fn receivers(order: &Order) -> String {
+    match &order.receivers[..] {
+        [only] => plain(&only.name),
+        all => format!("{} nodes", all.len()),
+    }
+}
+
+fn count(order: &Order, state: OrderPartState) -> usize {
+    order.receivers.iter().filter(|part| part.state == state).count()
+}
+
+/// Rounded down, so that 100 % means complete.
+fn percent(done: u64, total: u64) -> String {
+    format!("{} %", (u128::from(done) * 100 / u128::from(total.max(1))).min(100))
+}
