@@ -1,13 +1,18 @@
 //! On-disk formats: the resume map of a [`partial`] file, the metadata of a stored [`version`], a job's pinned roots,
-//! and the header of an [`encrypted`] file. Data on disk may be torn, foreign or forged, and is validated like a peer's
-//! input.
+//! the files of [`orders`], and the header of an [`encrypted`] file. Data on disk may be torn, foreign or forged, and
+//! is validated like a peer's input.
 mod encrypted;
+mod orders;
 mod partial;
 mod pins;
 mod version;
 
 pub use encrypted::{
     SEALED_HEADER_BYTES, SEALED_ITERATIONS, SEALED_SEGMENT_BYTES, SEALED_TAG_BYTES, SealedHeader,
+};
+pub use orders::{
+    HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot, MANIFEST_MAGIC,
+    PieceMark, RULE_MAGIC, ReceiverResult,
 };
 pub use partial::{
     CHUNK_WRITTEN, PARTIAL_CHUNKS_MAX, PARTIAL_CHUNKS_MIN, PARTIAL_HEADER_BYTES, PARTIAL_VERSION,

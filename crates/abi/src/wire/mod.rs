@@ -27,6 +27,7 @@ mod filter;
 mod frame;
 pub mod hello;
 mod job;
+pub mod manifest;
 mod options;
 mod pack;
 mod patch;

@@ -1,0 +1,68 @@
+//! The files in which `crates/pieces` stores an order's manifest, a receiver's progress, the source's history of
+//! earlier versions, and the rule of a stored copy.
+use crate::codec::{codes, records};
+
+/// The first bytes of a manifest file. Each segment follows with a `u32` length before it.
+pub const MANIFEST_MAGIC: [u8; 8] = *b"DWCPMAN1";
+
+/// The first bytes of a stored copy's rule file. The rule follows.
+pub const RULE_MAGIC: [u8; 8] = *b"DWCPRUL1";
+
+/// [`HistoryHeader::magic`].
+pub const HISTORY_MAGIC: [u8; 8] = *b"DWCPHIS1";
+
+/// The offset of the first [`HistorySlot`] in a history file. Signatures follow the last slot.
+pub const HISTORY_TABLE_AT: u64 = 512;
+
+/// Bytes of a [`HistorySlot`].
+pub const HISTORY_SLOT_BYTES: usize = 60;
+
+records! {
+    /// The start of a history file, which describes the files of one order.
+    pub struct HistoryHeader<'a> {
+        /// [`HISTORY_MAGIC`].
+        pub magic: [u8; 8],
+        /// The number of slots in the hash table.
+        pub slots: u64,
+        /// The last component of the order's source.
+        pub name: &'a [u8],
+    }
+
+    /// One file in a history's hash table, which uses linear probing.
+    pub struct HistorySlot {
+        /// The first half of the BLAKE3 hash of the file's path; all zeros in a free slot.
+        pub key: [u8; 16],
+        /// The file's content ID.
+        pub content: [u8; 16],
+        /// Its size.
+        pub length: u64,
+        /// Its mtime in nanoseconds.
+        pub modified_ns: i64,
+        /// The offset of its signature in the history file.
+        pub signature_at: u64,
+        /// The signature's length, which is 0 for a tiny file.
+        pub signature_bytes: u32,
+    }
+
+    /// The result of a receiver that has finished.
+    pub struct ReceiverResult<'a> {
+        /// Deleted entries.
+        pub deleted: u64,
+        /// Failed entries.
+        pub failed: u64,
+        /// Lines of UTF-8: the first failures, then notes.
+        pub lines: &'a [u8],
+    }
+}
+
+codes! {
+    /// A receiver records one of these bytes per piece. It is only a hint: a restarted receiver verifies the piece.
+    pub enum PieceMark: u8 {
+        /// The piece was not written.
+        Missing = 0,
+        /// The piece was written to a partial file.
+        Written = 1,
+        /// This order has given the piece's files their final names.
+        Placed = 2,
+    }
+}
