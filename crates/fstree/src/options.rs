@@ -55,6 +55,10 @@ pub struct Options {
     pub specials: bool,
     /// The job is a stream: parts of one file instead of a tree.
     pub stream: bool,
+    /// The caller verifies content and tracks which ranges it has written, as an order's receiver does. Partial files
+    /// then have no resume map and stay until the job is abandoned. An existing file is kept only for an offered entry
+    /// with its size and mtime.
+    pub caller_verifies: bool,
     /// The limit on open objects; further ones are refused.
     pub objects_max: usize,
     /// The number of directories that are kept open.
@@ -90,6 +94,7 @@ impl Default for Options {
             devices: false,
             specials: false,
             stream: false,
+            caller_verifies: false,
             objects_max: 256,
             directories_max: 32,
             dir_metadata_memory_max: 64 << 20,

@@ -5,6 +5,7 @@ use crate::metadata::{change_mode, kind_of, mode, open_up};
 use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::temp_name::is_temporary;
+use crate::paths::tree_reader::TreeReader;
 use dwcp_abi::wire::{EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -34,6 +35,19 @@ pub enum Root {
 }
 
 impl Root {
+    /// Creates a reader for the files that a receiver with this tag writes here.
+    ///
+    /// # Errors
+    /// The process has too many open files.
+    pub fn reader(&self, tag: [u8; 8]) -> Result<TreeReader, Errno> {
+        Ok(match self {
+            Self::Export { directory, destination } => {
+                TreeReader::of_destination(Some(directory.try_clone()?), destination.clone(), tag)
+            }
+            Self::Local { destination } => TreeReader::of_destination(None, destination.clone(), tag),
+        })
+    }
+
     /// Drops the path below an export, for a peer that must not learn whether it exists.
     pub(crate) fn whole(self) -> Self {
         match self {

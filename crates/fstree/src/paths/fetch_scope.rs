@@ -17,7 +17,8 @@ impl FetchScope {
     }
 
     /// Whether an entry with this path may arrive.
-    pub(crate) fn covers(&self, path: &[u8]) -> bool {
+    #[must_use]
+    pub fn covers(&self, path: &[u8]) -> bool {
         let first = || path.split(|&byte| byte == b'/').next().unwrap_or_default();
         self.0.as_ref().is_none_or(|names| names.contains(first()))
     }

@@ -5,3 +5,4 @@ pub(crate) mod fetch_scope;
 pub(crate) mod inode_search;
 pub(crate) mod regular;
 pub(crate) mod temp_name;
+pub(crate) mod tree_reader;

@@ -106,6 +106,13 @@ impl NameBuffer {
     }
 }
 
+/// Returns the key of an object's temporary name, and the hash that it is taken from. `path` is the entry's name, and
+/// `leaf` is the file's final name.
+pub(crate) fn object_key(path: &[u8], leaf: &[u8]) -> (u128, [u8; 32]) {
+    let hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
+    (hash.first_chunk().map_or(0, |key| u128::from_be_bytes(*key)), hash)
+}
+
 /// Whether a component is a temporary name of any job. Peers may not use such names, and the scanner skips them.
 pub(crate) fn is_temporary(component: &[u8]) -> bool {
     let rest = component.strip_prefix(PREFIX.as_bytes()).and_then(|rest| rest.split_at_checked(TAG_DIGITS));

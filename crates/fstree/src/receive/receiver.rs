@@ -154,7 +154,7 @@ impl Receiver {
             policy: Policy::new(options.special_bits, options.owner, options.group),
             directories,
             staged: Staged::default(),
-            objects: Objects::new(options.abandoned_before),
+            objects: Objects::new(&options),
             dir_metadata_list: DirMetadata::new(options.dir_metadata_memory_max),
             waiting: DeferredRenames::default(),
             backups: Backups::default(),
@@ -338,6 +338,13 @@ impl Receiver {
                 }
                 Err(error(entry_error, &open.path, Some(object)))
             }
+        }
+    }
+
+    /// Closes an object without removing its partial file. Announcing the object again reopens it.
+    pub fn close(&mut self, object: u64) {
+        if let Some(open) = self.objects.take(object) {
+            open.leave(&self.names);
         }
     }
 

@@ -6,6 +6,7 @@ use crate::paths::beneath::{self, Links};
 use crate::paths::export::{Cursor, ExportDirectory};
 use crate::paths::regular::regular_file;
 use crate::paths::temp_name::{Escaped, split};
+use crate::paths::tree_reader::TreeReader;
 use dwcp_abi::wire::{EntryHeader, EntryKind, ErrorCode};
 use nix::dir::Type;
 use nix::errno::Errno;
@@ -50,6 +51,16 @@ impl Source {
             Ok(OpenedSource::Entry(directory, leaf)) => regular_file(&directory, &leaf),
             Ok(OpenedSource::Contents(_)) | Err(_) => None,
         }
+    }
+
+    /// Creates a reader for the files that a scan of this source lists.
+    ///
+    /// # Errors
+    /// The code and message for the requester.
+    pub fn reader(&self) -> Result<TreeReader, (ErrorCode, String)> {
+        let (OpenedSource::Contents(directory) | OpenedSource::Entry(directory, _)) =
+            self.open().map_err(|entry_error| (entry_error.code, entry_error.text))?;
+        Ok(TreeReader::of_source(directory))
     }
 
     /// Opens the source's parent directory, or the source itself if its contents are meant.
@@ -121,12 +132,14 @@ impl Source {
     }
 
     /// The name under which it arrives; empty if its contents are sent.
-    pub(crate) fn arrives_as(&self) -> &[u8] {
+    #[must_use]
+    pub fn arrives_as(&self) -> &[u8] {
         if beneath::names_directory(&self.path) { b"" } else { split(&self.path).1 }
     }
 
-    /// The name that a failure of the whole source is reported under.
-    pub(crate) fn name(&self) -> Vec<u8> {
+    /// The source's last component. A failure of the whole source is reported under this name.
+    #[must_use]
+    pub fn name(&self) -> Vec<u8> {
         let components = beneath::components(&self.path, Links::Follow).unwrap_or_default();
         match components.last() {
             Some(&name) if dwcp_abi::wire::check_name(name).is_ok() => name.to_vec(),

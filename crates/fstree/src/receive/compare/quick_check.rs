@@ -27,14 +27,19 @@ pub(crate) fn find_unchanged(
     leaf: &[u8],
     entry: &Entry<'_>,
 ) -> Option<Same> {
-    if !options.skip_unchanged && !options.checksum && options.placed_since.is_none() {
+    let may_keep = if options.caller_verifies {
+        entry.header.kind == EntryKind::Offered
+    } else {
+        options.skip_unchanged || options.checksum || options.placed_since.is_some()
+    };
+    if !may_keep {
         return None;
     }
     let stat = fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok().filter(is_regular)?;
     // A rename sets the ctime, and no process can set it back. `--checksum` trusts no timestamp, even in a retry.
     let placed = !options.checksum
         && options.placed_since.is_some_and(|since| (stat.st_ctime, stat.st_ctime_nsec) >= since);
-    if (options.skip_unchanged || placed)
+    if (options.skip_unchanged || options.caller_verifies || placed)
         && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
     {
         return Some(Same { stat, compared: None });

@@ -7,8 +7,9 @@ use crate::destination::orphans::{Orphans, lock, unlock};
 use crate::error::EntryError;
 use crate::metadata::Policy;
 use crate::metadata::xattr::Attributes;
-use crate::paths::regular::regular_file;
-use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames};
+use crate::options::Options;
+use crate::paths::regular::{is_regular, regular_file};
+use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
 use crate::storage::durable::sync_shared;
 use crate::storage::extents::{Zeros, clear_outside};
 use crate::storage::free_space::FreeSpaceCheck;
@@ -21,7 +22,6 @@ use nix::unistd::ftruncate;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 /// The metadata of an announced file.
 #[derive(Debug, Clone, Copy)]
@@ -63,7 +63,8 @@ pub enum Opening {
 pub struct OpenPartial {
     /// The file. Everything outside `held` is a hole.
     pub file: Arc<OwnedFd>,
-    /// The ordered ranges of whole chunks that an earlier attempt has written.
+    /// The ordered ranges of whole chunks that an earlier attempt has written. With
+    /// [`crate::Options::caller_verifies`], this is the whole file if the file already existed.
     pub held: Vec<(u64, u64)>,
     /// The resume map in which writes are recorded. `None` if the file cannot be resumed.
     pub partial: Option<Arc<Partial>>,
@@ -87,6 +88,8 @@ pub(crate) struct Objects {
     pub(crate) spool: SpoolDirectory,
     /// The number of partial files that could not be resumed because their source has changed.
     pub(crate) changed: u64,
+    /// See [`crate::Options::caller_verifies`].
+    caller_verifies: bool,
 }
 
 /// An object to open.
@@ -114,6 +117,8 @@ pub(crate) struct OpenObject {
     mode: Mode,
     open_partial: OpenPartial,
     temporary: Temporary,
+    /// The caller tracks the written ranges, so the file can be resumed without a map.
+    is_unmapped: bool,
     header: EntryHeader,
     pub(crate) path: Vec<u8>,
     leaf: Vec<u8>,
@@ -139,9 +144,13 @@ impl Temporary {
 }
 
 impl Objects {
-    /// Partial files of other jobs are removed if their ctime is before `abandoned_before`.
-    pub(crate) fn new(abandoned_before: Option<SystemTime>) -> Self {
-        Self { orphans: Orphans::new(abandoned_before), ..Self::default() }
+    /// Creates an empty table for a job with these options.
+    pub(crate) fn new(options: &Options) -> Self {
+        Self {
+            orphans: Orphans::new(options.abandoned_before),
+            caller_verifies: options.caller_verifies,
+            ..Self::default()
+        }
     }
 
     /// Number of open objects.
@@ -178,13 +187,14 @@ impl Objects {
         self.orphans.visit(&directory, names);
         let holder = spool.as_ref().unwrap_or(&directory);
         self.orphans.visit(holder, names);
-        let hash = *blake3::Hasher::new().update(path).update(b"\0").update(leaf).finalize().as_bytes();
-        let key = hash.first_chunk().map_or(0, |key| u128::from_be_bytes(*key));
+        let (key, hash) = object_key(path, leaf);
         let keyed = !self.keys.contains(&key);
         let temporary = if keyed { Temporary::Keyed(key) } else { Temporary::Numbered(header.object) };
         let mut space = NameBuffer::new();
         let name = temporary.name(names, &mut space);
-        let resumed = if keyed { find(holder, name, &header, path, hash, &mut self.changed)? } else { None };
+        let is_mapped = keyed && !self.caller_verifies;
+        let resumed =
+            if is_mapped { find(holder, name, &header, path, hash, &mut self.changed)? } else { None };
         // If the old file holds no chunks, a new one costs nothing and has no stale data.
         let resumed = resumed.filter(|found| !found.held.is_empty());
         let zeros = Zeros::of(header.size, extra);
@@ -204,6 +214,9 @@ impl Objects {
                     zeros,
                 }
             }
+            None if self.caller_verifies => {
+                OpenPartial { zeros, ..open_unmapped(holder, name, mode, header.size)? }
+            }
             None => OpenPartial { zeros, ..make(holder, name, mode, &header, hash)? },
         };
         open_partial.is_persistent = keeps;
@@ -216,7 +229,19 @@ impl Objects {
         }
         let opening = Opening::Write(open_partial.clone());
         let (path, leaf, extra) = (path.to_vec(), leaf.to_vec(), extra.to_vec());
-        let open = OpenObject { directory, spool, mode, open_partial, temporary, header, path, leaf, extra };
+        let is_unmapped = self.caller_verifies;
+        let open = OpenObject {
+            directory,
+            spool,
+            mode,
+            open_partial,
+            temporary,
+            is_unmapped,
+            header,
+            path,
+            leaf,
+            extra,
+        };
         self.open.insert(open.header.object, open);
         Ok(opening)
     }
@@ -339,6 +364,32 @@ fn make(
     Ok(OpenPartial { file, held, partial, is_persistent: false, old_version: None, zeros })
 }
 
+/// Opens the partial file of an object that has no resume map, or creates it.
+fn open_unmapped(directory: &Directory, name: &[u8], mode: Mode, size: u64) -> Result<OpenPartial, Errno> {
+    let length = i64::try_from(size).map_err(|_| Errno::EFBIG)?;
+    let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    // Another user or another name could change the file after it has been verified.
+    let is_usable =
+        |stat| is_regular(&stat) && directory.is_own(&stat) && stat.st_nlink == 1 && stat.st_size == length;
+    let (file, held) = match openat(directory, name, flags, Mode::empty()) {
+        Ok(file) if fstat(&file).is_ok_and(is_usable) => (file, vec![(0, size)]),
+        Ok(_) | Err(_) => {
+            let file = create_exclusive(directory, name, mode, Access::ReadWrite)?;
+            ftruncate(&file, length).inspect_err(|_| remove(directory, name))?;
+            (file, Vec::new())
+        }
+    };
+    let file = Arc::new(file);
+    Ok(OpenPartial {
+        file,
+        held,
+        partial: None,
+        is_persistent: false,
+        old_version: None,
+        zeros: Zeros::Written,
+    })
+}
+
 impl OpenObject {
     /// Sets the file's metadata, makes it durable and gives it its final name. Returns its size.
     pub(crate) fn commit(
@@ -392,6 +443,7 @@ impl OpenObject {
     pub(crate) fn leave(&self, names: &TemporaryNames) {
         match &self.open_partial.partial {
             Some(partial) if matches!(self.temporary, Temporary::Keyed(_)) && partial.leave() => {}
+            None if matches!(self.temporary, Temporary::Keyed(_)) && self.is_unmapped => {}
             Some(_) | None => self.discard(names),
         }
     }

@@ -353,8 +353,11 @@ impl Store<'_> {
                 self.objects.free_space.lacking(&open_partial.file, size, held, checked_min, entry.extra)
             };
             if let Some(lack) = lack {
-                if let Some(open) = self.objects.take(object) {
-                    open.leave(self.names);
+                match self.objects.take(object) {
+                    // A file without a map would count as held when it is reopened, and would not be checked again.
+                    Some(open) if self.options.caller_verifies && held == 0 => open.discard(self.names),
+                    Some(open) => open.leave(self.names),
+                    None => {}
                 }
                 let entry_error = EntryError::new(ErrorCode::NoSpace, entry.name, &lack);
                 // If a resumed file lacks space, the job stops. Otherwise new files would use up any space that is

@@ -1,0 +1,146 @@
+//! Opens the files of a source or destination by their entry names, in any order. `crates/pieces` reads the pieces of
+//! an order with it. No symlink inside the tree is followed, and only regular files are opened.
+use super::beneath::{self, Links};
+use super::export::{Cursor, ExportDirectory};
+use super::regular::is_regular;
+use super::temp_name::{NameBuffer, TemporaryNames, has_temporary, object_key, split};
+use dwcp_abi::wire::{FLAG_ONLY_ENTRY, check_name};
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{Mode, fstat, fstatat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+/// Reads a tree. It caches the last directory, so use a new clone for each batch of files.
+///
+/// The methods take an entry's name and flags. They fail with `ENXIO` if the file is not a regular file.
+#[derive(Debug, Clone)]
+pub struct TreeReader {
+    top: Arc<Top>,
+    last: Option<(Vec<u8>, Arc<OwnedFd>)>,
+}
+
+#[derive(Debug)]
+enum Top {
+    /// The directory that a source's entry names are relative to.
+    Source(OwnedFd),
+    /// A destination is resolved for each use, because the receiver may create it later.
+    Destination { export: Option<ExportDirectory>, path: Vec<u8>, names: TemporaryNames },
+}
+
+impl TreeReader {
+    pub(crate) fn of_source(directory: OwnedFd) -> Self {
+        Self { top: Arc::new(Top::Source(directory)), last: None }
+    }
+
+    pub(crate) fn of_destination(export: Option<ExportDirectory>, path: Vec<u8>, tag: [u8; 8]) -> Self {
+        Self { top: Arc::new(Top::Destination { export, path, names: TemporaryNames::new(tag) }), last: None }
+    }
+
+    /// Opens the file that has the entry's final name.
+    pub fn open(&mut self, name: &[u8], flags: u8) -> Result<OwnedFd, Errno> {
+        let (directory, leaf) = self.locate(name, flags)?;
+        open_file(&directory, &leaf)
+    }
+
+    /// Opens the partial file of an object at the destination.
+    pub fn open_partial(&mut self, name: &[u8], flags: u8) -> Result<OwnedFd, Errno> {
+        let (directory, temporary) = self.locate_partial(name, flags)?;
+        open_file(&directory, &temporary)
+    }
+
+    /// Removes the partial file of an object at the destination.
+    pub fn remove_partial(&mut self, name: &[u8], flags: u8) -> Result<(), Errno> {
+        let (directory, temporary) = self.locate_partial(name, flags)?;
+        unlinkat(&directory, temporary.as_slice(), UnlinkatFlags::NoRemoveDir)
+    }
+
+    /// Whether nothing has the entry's name. For the empty name, whether the destination is missing or empty.
+    pub fn is_vacant(&mut self, name: &[u8], flags: u8) -> bool {
+        let is_vacant = if name.is_empty() {
+            self.top.open().and_then(|top| {
+                let mut listing =
+                    Dir::openat(&top, c".", OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
+                Ok(listing.iter().flatten().all(|entry| matches!(entry.file_name().to_bytes(), b"." | b"..")))
+            })
+        } else {
+            let located = self.locate(name, flags);
+            located
+                .and_then(|(parent, leaf)| fstatat(&parent, &*leaf, AtFlags::AT_SYMLINK_NOFOLLOW))
+                .map(|_| false)
+        };
+        matches!(is_vacant, Ok(true) | Err(Errno::ENOENT))
+    }
+
+    /// Opens the tree's directory with `O_PATH`, or its nearest ancestor that exists.
+    pub(crate) fn nearest_directory(&self) -> Option<OwnedFd> {
+        let Top::Destination { export, path, .. } = &*self.top else { return self.top.open().ok() };
+        let components = components(export.as_ref(), path).ok()?;
+        (0..=components.len())
+            .rev()
+            .find_map(|depth| Cursor::new(export.as_ref()).ok()?.walk(&components[..depth]).ok())
+    }
+
+    fn locate_partial(&mut self, name: &[u8], flags: u8) -> Result<(Arc<OwnedFd>, Vec<u8>), Errno> {
+        let (directory, leaf) = self.locate(name, flags)?;
+        let Top::Destination { names, .. } = &*self.top else { return Err(Errno::ENOENT) };
+        Ok((directory, names.keyed(object_key(name, &leaf).0, &mut NameBuffer::new()).to_vec()))
+    }
+
+    /// Returns the directory that holds an entry, and the entry's name in it.
+    fn locate(&mut self, name: &[u8], flags: u8) -> Result<(Arc<OwnedFd>, Vec<u8>), Errno> {
+        if check_name(name).is_err() || has_temporary(name) {
+            return Err(Errno::EINVAL);
+        }
+        let (parent, leaf) = split(name);
+        if let Some((_, directory)) = self.last.as_ref().filter(|(path, _)| path == parent) {
+            return Ok((Arc::clone(directory), leaf.to_vec()));
+        }
+        let top = match (self.top.open(), &*self.top) {
+            // A job's only entry takes the name of a destination that is not a directory.
+            (Err(_), Top::Destination { export, path, .. })
+                if flags & FLAG_ONLY_ENTRY != 0 && !beneath::names_directory(path) =>
+            {
+                let components = components(export.as_ref(), path)?;
+                let (leaf, parents) = components.split_last().ok_or(Errno::ENOENT)?;
+                return Ok((Arc::new(Cursor::new(export.as_ref())?.walk(parents)?), leaf.to_vec()));
+            }
+            (top, _) => top?,
+        };
+        let directory = Arc::new(beneath::open_inside(top, parent)?);
+        self.last = Some((parent.to_vec(), Arc::clone(&directory)));
+        Ok((directory, leaf.to_vec()))
+    }
+}
+
+impl Top {
+    fn open(&self) -> Result<OwnedFd, Errno> {
+        match self {
+            Self::Source(directory) => beneath::walk(directory, &[], Links::Refuse),
+            Self::Destination { export, path, .. } => {
+                Cursor::new(export.as_ref())?.walk(&components(export.as_ref(), path)?)
+            }
+        }
+    }
+}
+
+fn components<'a>(export: Option<&ExportDirectory>, path: &'a [u8]) -> Result<Vec<&'a [u8]>, Errno> {
+    beneath::components(path, if export.is_some() { Links::Refuse } else { Links::Follow })
+        .ok_or(Errno::EINVAL)
+}
+
+/// The type is checked first, because opening a FIFO or device has side effects.
+fn open_file(directory: &OwnedFd, leaf: &[u8]) -> Result<OwnedFd, Errno> {
+    if !is_regular(&fstatat(directory, leaf, AtFlags::AT_SYMLINK_NOFOLLOW)?) {
+        return Err(Errno::ENXIO);
+    }
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let file = match openat(directory, leaf, flags | OFlag::O_NOATIME, Mode::empty()) {
+        // Only the owner may use `O_NOATIME` (open(2)).
+        Err(Errno::EPERM) => openat(directory, leaf, flags, Mode::empty()),
+        opened => opened,
+    }?;
+    if is_regular(&fstat(&file)?) { Ok(file) } else { Err(Errno::ENXIO) }
+}
