@@ -1,1 +1,33 @@
 //! The storage of forwarded orders: manifests, encoding and verifying pieces, and assembling trees. Blocking I/O.
+//!
+//! An [`Origin`] scans and hashes an order's source, and signs its manifest. A [`Sink`] verifies manifest segments and
+//! pieces from any partner, and builds the tree through `dwcp_fstree`. A [`Pool`] holds stored copies. All three serve
+//! segments and pieces through [`Holder`], as opaque bytes. See `docs/design/pieces.md`.
+mod bitmap;
+mod block;
+mod codec;
+mod content;
+mod delta_spool;
+mod error;
+mod filters;
+mod holder;
+mod manifest;
+mod pool;
+mod receiver;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub use dwcp_abi::wire::manifest::{
+    BLOCK_BYTES_MAX, PIECE_BYTES_MAX, PIECES_MAX, SEGMENT_BYTES_MAX, SEGMENTS_MAX,
+};
+pub use error::Error;
+pub use holder::{Encoding, Holder, ManifestId, Status};
+pub use pool::{CopyInfo, Pool, RULE_BYTES_MAX, StoredCopy};
+pub use receiver::{Destination, Sink, SinkSpec, Summary};
+pub use source::{Deltas, Estimate, Origin, OriginSpec, Tree, estimate};
+
+/// Locks a mutex. A panic ends the process, so a poisoned lock can occur only in tests.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -1,0 +1,57 @@
+//! Reads the content of a piece from files. Nothing here is verified; callers compare the result with the manifest.
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt as _;
+
+use dwcp_abi::wire::EntryHeader;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::sys::stat::fstat;
+
+use crate::manifest::{Extent, Piece};
+
+/// Reads a piece from the files that `open` returns. Returns `None` if one is missing, too short or unreadable.
+pub(crate) fn read(
+    piece: &Piece<'_>,
+    mut open: impl FnMut(&Extent<'_>) -> Option<OwnedFd>,
+) -> Option<Vec<u8>> {
+    let mut content = vec![0; piece.length as usize];
+    for extent in &piece.extents {
+        let file = File::from(open(extent)?);
+        file.read_exact_at(&mut content[extent.range.clone()], extent.offset).ok()?;
+    }
+    Some(content)
+}
+
+/// Fills `out` from an offset. Returns false if the file ends first.
+pub(crate) fn fill(file: &File, out: &mut [u8], offset: u64) -> io::Result<bool> {
+    match file.read_exact_at(out, offset) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+        other => other.map(|()| true),
+    }
+}
+
+/// Whether a file has the entry's size.
+pub(crate) fn has_size(file: impl AsFd, header: &EntryHeader) -> bool {
+    fstat(file).is_ok_and(|stat| stat.st_size.unsigned_abs() == header.size)
+}
+
+/// Whether a file has the entry's size and mtime.
+pub(crate) fn has_size_and_time(file: impl AsFd, header: &EntryHeader) -> bool {
+    let expected = (header.size, header.mtime_s, i64::from(header.mtime_ns));
+    fstat(file).is_ok_and(|stat| (stat.st_size.unsigned_abs(), stat.st_mtime, stat.st_mtime_nsec) == expected)
+}
+
+/// Drops an extent from the page cache, so that the next read shows what the disk holds. After a failed writeback, the
+/// cache still serves data that never reached the disk.
+pub(crate) fn drop_cached(file: impl AsFd, extent: &Extent<'_>) -> nix::Result<()> {
+    // The kernel ignores partial pages, and a length of 0 extends to the end of the file.
+    let is_last = extent.offset + extent.range.len() as u64 == extent.entry.header.size;
+    let length = if is_last { 0 } else { extent.range.len() as i64 };
+    posix_fadvise(file, extent.offset as i64, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED)
+}
+
+/// Whether all bytes are zero.
+pub(crate) fn is_zero(content: &[u8]) -> bool {
+    dwcp_fstree::next_data(content, 0).0 as usize == content.len()
+}

@@ -1,0 +1,80 @@
+//! The crate's error type. Each variant calls for a different reaction from the caller.
+use std::io;
+
+use dwcp_abi::wire::ErrorCode;
+use dwcp_fstree::{TreeError, refusal};
+use nix::errno::Errno;
+
+/// Why a call failed. After [`Error::NoSpace`] or [`Error::Failed`], a part makes no further progress until it is
+/// opened again.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A segment or block is forged or damaged. The partner that sent it is at fault.
+    #[error("a partner sent invalid data: {0}")]
+    Corrupt(&'static str),
+    /// A genuine delta does not fit this node's old file. The piece must be requested again without a delta.
+    #[error("the existing file differs from the version that a delta refers to")]
+    NeedsPlain,
+    /// This node does not have the piece or segment, or cannot read it any more.
+    #[error("the piece or segment is not available at this node")]
+    Unavailable,
+    /// A disk is full. The part can continue once there is free space.
+    #[error("{0}")]
+    NoSpace(String),
+    /// The part has failed. If the code is [`ErrorCode::Again`], it can be opened again immediately.
+    #[error("{text}")]
+    Failed {
+        /// The machine-readable cause.
+        code: ErrorCode,
+        /// The cause and the fix.
+        text: String,
+    },
+}
+
+impl Error {
+    /// The code to report for a part that ends with this error.
+    #[must_use]
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Corrupt(_) | Self::NeedsPlain => ErrorCode::Integrity,
+            Self::Unavailable => ErrorCode::NotFound,
+            Self::NoSpace(_) => ErrorCode::NoSpace,
+            Self::Failed { code, .. } => *code,
+        }
+    }
+
+    pub(crate) fn new(code: ErrorCode, text: impl Into<String>) -> Self {
+        if code == ErrorCode::NoSpace {
+            Self::NoSpace(text.into())
+        } else {
+            Self::Failed { code, text: text.into() }
+        }
+    }
+
+    /// The error of a system call that tried to `action` the path.
+    pub(crate) fn system(error: impl Into<io::Error>, action: &str, path: &[u8]) -> Self {
+        let errno = error.into().raw_os_error().map_or(Errno::EIO, Errno::from_raw);
+        let (code, text) = refusal(errno, action, path);
+        Self::new(code, text)
+    }
+
+    /// The error of a system call on a file in the part's directory.
+    pub(crate) fn state(error: impl Into<io::Error>) -> Self {
+        Self::system(error, "store or read the order's state", b"the state directory")
+    }
+
+    pub(crate) fn removed() -> Self {
+        Self::new(ErrorCode::Cancelled, "the order has ended at this node")
+    }
+
+    /// Whether the error stops the part, as opposed to one request.
+    pub(crate) fn is_fatal(&self) -> bool {
+        matches!(self, Self::NoSpace(_) | Self::Failed { .. })
+    }
+}
+
+impl From<TreeError> for Error {
+    fn from(error: TreeError) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}

@@ -1,0 +1,231 @@
+//! Places verified pieces into their files, and completes each file when it has all of its pieces.
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Mutex;
+
+use dwcp_abi::disk::PieceMark;
+use dwcp_abi::wire::ErrorCode;
+use dwcp_fstree::{Escaped, TreeReader};
+
+use super::ledger::{Ledger, Via};
+use super::state::State;
+use super::tree::{PartialFile, TreeWriter};
+use crate::bitmap::Bitmap;
+use crate::block::Withdrawn;
+use crate::error::Error;
+use crate::manifest::{Extent, Manifest, Piece};
+use crate::{content, lock};
+
+/// The parts of a receiver that all of its threads share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) manifest: Manifest,
+    pub(super) state: State,
+    pub(super) reader: TreeReader,
+    pub(super) ledger: Mutex<Ledger>,
+    /// The author may read the destination, so its existing files may be compared with pieces.
+    pub(super) may_read: bool,
+}
+
+/// Writes pieces. One thread uses it at a time.
+#[derive(Debug)]
+pub(super) struct Assembler {
+    pub(super) tree: TreeWriter,
+    /// The first piece of each large file that has failed.
+    failed: Bitmap,
+    unpublished_bytes: usize,
+}
+
+impl Assembler {
+    pub(super) fn new(tree: TreeWriter) -> Self {
+        Self { tree, failed: Bitmap::default(), unpublished_bytes: 0 }
+    }
+
+    /// Places a piece whose content has been verified.
+    pub(super) fn place(
+        &mut self,
+        shared: &Shared,
+        piece: &Piece<'_>,
+        plain: &[u8],
+        via: Via,
+    ) -> Result<(), Error> {
+        if piece.large_file.is_none() {
+            return self.place_files(shared, piece, plain, via, |_| false);
+        }
+        let offset = piece.extents[0].offset;
+        self.place_range(shared, piece, via, |partial| partial.write(offset, plain).map(|()| true)).map(drop)
+    }
+
+    /// Places a piece of zeros.
+    pub(super) fn place_zeros(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<(), Error> {
+        if piece.large_file.is_none() {
+            return self.place(shared, piece, &vec![0; piece.length as usize], Via::OtherFiles);
+        }
+        let write = |partial: &mut PartialFile| {
+            partial.write_zeros(piece.extents[0].offset, piece.length).map(|()| true)
+        };
+        self.place_range(shared, piece, Via::OtherFiles, write).map(drop)
+    }
+
+    /// Takes over a piece that an earlier process has written to a partial file. Returns false if the file does not
+    /// have it, as after a power failure.
+    pub(super) fn resume(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<bool, Error> {
+        let (head, extent, mut plain) =
+            (shared.manifest.head()?, &piece.extents[0], vec![0; piece.length as usize]);
+        self.place_range(shared, piece, Via::OtherFiles, |partial| {
+            let is_read = content::drop_cached(&partial.file, extent).is_ok()
+                && partial.file.read_exact_at(&mut plain, extent.offset).is_ok();
+            Ok(is_read && head.matches(piece, &plain))
+        })
+    }
+
+    /// Places the remaining files of a piece, and fails those that the source has withdrawn.
+    pub(super) fn place_rest(
+        &mut self,
+        shared: &Shared,
+        piece: &Piece<'_>,
+        plain: &[u8],
+        withdrawn: Withdrawn,
+    ) -> Result<(), Error> {
+        if piece.large_file.is_some() {
+            self.withdraw(shared, piece)?;
+        } else {
+            self.place_files(shared, piece, plain, Via::Partner, |file| withdrawn.contains(file))?;
+        }
+        let mut ledger = lock(&shared.ledger);
+        // Beyond the limit, partners must get further withdrawals from the source.
+        if ledger.withdrawals.len() < WITHDRAWALS_MAX {
+            ledger.withdrawals.insert(piece.number, withdrawn);
+        }
+        Ok(())
+    }
+
+    /// Fails all files of a piece, because they have changed at the source.
+    pub(super) fn withdraw(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<(), Error> {
+        if !self.has_failed(piece) {
+            piece.extents.iter().try_for_each(|extent| self.tree.withdraw(&extent.entry))?;
+        }
+        self.give_up(shared, piece)
+    }
+
+    /// Whether the piece belongs to a large file that has failed.
+    pub(super) fn has_failed(&self, piece: &Piece<'_>) -> bool {
+        piece.large_file.as_ref().is_some_and(|pieces| self.failed.contains(pieces.start))
+    }
+
+    /// Gives the staged small files their names.
+    pub(super) fn publish(&mut self, shared: &Shared) -> Result<(), Error> {
+        self.tree.publish()?;
+        self.unpublished_bytes = 0;
+        let published = std::mem::take(&mut lock(&shared.ledger).unpublished);
+        published.into_keys().for_each(|piece| shared.state.mark(piece..piece + 1, PieceMark::Placed));
+        Ok(())
+    }
+
+    fn place_files(
+        &mut self,
+        shared: &Shared,
+        piece: &Piece<'_>,
+        plain: &[u8],
+        via: Via,
+        is_withdrawn: impl Fn(usize) -> bool,
+    ) -> Result<(), Error> {
+        let (mut reader, mut is_staged) = (shared.reader.clone(), false);
+        for (index, extent) in piece.extents.iter().enumerate() {
+            let content = &plain[extent.range.clone()];
+            if is_withdrawn(index) {
+                self.tree.withdraw(&extent.entry)?;
+                continue;
+            }
+            let is_there =
+                via == Via::FinalFiles || shared.may_read && is_unchanged(&mut reader, extent, content);
+            if !(is_there && self.tree.keep_file(&extent.entry)?) {
+                self.tree.add_file(&extent.entry, content)?;
+                is_staged = true;
+            }
+        }
+        let mut ledger = lock(&shared.ledger);
+        ledger.hold(piece.number, piece.length.into(), via);
+        if is_staged {
+            ledger.unpublished.insert(piece.number, plain.into());
+            self.unpublished_bytes += plain.len();
+        }
+        drop(ledger);
+        if self.unpublished_bytes >= UNPUBLISHED_BYTES_MAX { self.publish(shared) } else { Ok(()) }
+    }
+
+    /// Holds a piece of a large file if `write` returns true, and commits the file if that completes it. Returns
+    /// whether the piece is held.
+    fn place_range(
+        &mut self,
+        shared: &Shared,
+        piece: &Piece<'_>,
+        via: Via,
+        write: impl FnOnce(&mut PartialFile) -> Result<bool, Error>,
+    ) -> Result<bool, Error> {
+        let (Some(pieces), entry) = (&piece.large_file, &piece.extents[0].entry) else { return Ok(false) };
+        let Some(partial) = self.tree.partial(object(pieces), entry)? else {
+            return self.give_up(shared, piece).map(|()| true);
+        };
+        if partial.is_new && lock(&shared.ledger).held.count(pieces) > 0 {
+            let text = format!("{}: its partial file was removed; it is received again", Escaped(entry.name));
+            return Err(Error::new(ErrorCode::Again, text));
+        }
+        if !write(partial)? {
+            return Ok(false);
+        }
+        shared.state.mark(piece.number..piece.number + 1, PieceMark::Written);
+        let is_complete = {
+            let mut ledger = lock(&shared.ledger);
+            ledger.hold(piece.number, piece.length.into(), via);
+            ledger.held.contains(pieces.end - 1) && ledger.held.count(pieces) as usize == pieces.len()
+        };
+        if is_complete && self.tree.commit(object(pieces))? {
+            shared.state.mark(pieces.clone(), PieceMark::Placed);
+        }
+        Ok(true)
+    }
+
+    /// Stops receiving a piece's files. The examined pieces of a large file then count as held; its other pieces are
+    /// given up when they are examined.
+    pub(super) fn give_up(&mut self, shared: &Shared, piece: &Piece<'_>) -> Result<(), Error> {
+        let (entry, piece_bytes) = (&piece.extents[0].entry, u64::from(shared.manifest.head()?.piece_bytes));
+        if let Some(pieces) = &piece.large_file
+            && self.failed.insert(pieces.start)
+        {
+            self.tree.discard(object(pieces));
+            // The partial file is usually open and has just been removed, or was never created.
+            let _removed = shared.reader.clone().remove_partial(entry.name, entry.header.flags);
+            let mut ledger = lock(&shared.ledger);
+            for number in pieces.start..pieces.end.min(ledger.examined) {
+                let offset = u64::from(number - pieces.start) * piece_bytes;
+                ledger.hold(number, (entry.header.size - offset).min(piece_bytes), Via::Failure);
+            }
+        }
+        lock(&shared.ledger).hold(piece.number, piece.length.into(), Via::Failure);
+        Ok(())
+    }
+}
+
+/// The object number of the large file with these pieces.
+fn object(pieces: &Range<u32>) -> u64 {
+    u64::from(pieces.start) + 1
+}
+
+/// Whether a small file's final name already has its size, mtime and content.
+fn is_unchanged(reader: &mut TreeReader, extent: &Extent<'_>, content: &[u8]) -> bool {
+    let header = &extent.entry.header;
+    let file = reader
+        .open(extent.entry.name, header.flags)
+        .ok()
+        .filter(|file| content::has_size_and_time(file, header));
+    file.is_some_and(|file| {
+        let mut existing = vec![0; content.len()];
+        File::from(file).read_exact_at(&mut existing, 0).is_ok() && existing == content
+    })
+}
+
+/// Pieces are served from memory until their files have their names.
+const UNPUBLISHED_BYTES_MAX: usize = 8 << 20;
+const WITHDRAWALS_MAX: usize = 16_384;

@@ -1,0 +1,131 @@
+//! Finds the content of pieces in the files that the destination already has.
+use std::cell::RefCell;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
+
+use dwcp_abi::wire::Entry;
+use dwcp_abi::wire::manifest::{OLD_FILE_SHIFT, PieceContent};
+use dwcp_fstree::TreeReader;
+use dwcp_hde::{Baseline, BaselineError, ContentId};
+
+use crate::manifest::{Extent, Head, Piece};
+use crate::{codec, content};
+
+/// Reads one piece's files at the destination. Every result has been verified against the manifest.
+pub(super) struct Existing<'a> {
+    head: &'a Head,
+    piece: &'a Piece<'a>,
+    reader: RefCell<TreeReader>,
+}
+
+impl<'a> Existing<'a> {
+    pub(super) fn new(head: &'a Head, piece: &'a Piece<'a>, reader: &TreeReader) -> Self {
+        Self { head, piece, reader: RefCell::new(reader.clone()) }
+    }
+
+    /// Opens the file that has an entry's final name.
+    pub(super) fn open_final(&self, entry: &Entry<'_>) -> Option<OwnedFd> {
+        self.reader.borrow_mut().open(entry.name, entry.header.flags).ok()
+    }
+
+    /// Reads the piece from its final names. A small file must also have the right size.
+    pub(super) fn in_final_files(&self) -> Option<Vec<u8>> {
+        let fits = |file: &OwnedFd, entry: &Entry<'_>| {
+            self.piece.large_file.is_some() || content::has_size(file, &entry.header)
+        };
+        self.verified(content::read(self.piece, |extent| {
+            self.open_final(&extent.entry).filter(|file| fits(file, &extent.entry))
+        }))
+    }
+
+    /// Reads the piece from the previous version, if the manifest places it at another name or offset there.
+    pub(super) fn in_previous_version(&self) -> Option<Vec<u8>> {
+        let first = &self.piece.extents[0];
+        let PieceContent::Moved { shift, .. } = self.piece.content else {
+            self.head.previous_path(first.entry.name)?;
+            return self.verified(content::read(self.piece, |extent| self.open_previous(extent)));
+        };
+        let mut plain = vec![0; self.piece.length as usize];
+        File::from(self.open_previous(first)?)
+            .read_exact_at(&mut plain, first.offset.checked_add_signed(shift)?)
+            .ok()?;
+        self.verified(Some(plain))
+    }
+
+    /// Whether the piece has a delta that may apply here.
+    pub(super) fn may_have_baseline(&self) -> bool {
+        matches!(self.piece.content, PieceContent::Delta { .. })
+            && self.piece.extents.iter().any(|extent| self.open_previous(extent).is_some())
+    }
+
+    /// Applies the piece's delta to the previous version.
+    pub(super) fn apply(&self, delta: &[u8]) -> Option<Vec<u8>> {
+        self.verified(codec::decode_delta(delta, self.piece.length, self))
+    }
+
+    fn verified(&self, plain: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        plain.filter(|plain| self.head.matches(self.piece, plain))
+    }
+
+    fn open_previous(&self, extent: &Extent<'_>) -> Option<OwnedFd> {
+        let Entry { name, header, .. } = extent.entry;
+        self.reader
+            .borrow_mut()
+            .open(self.head.previous_path(name).as_deref().unwrap_or(name), header.flags)
+            .ok()
+    }
+
+    /// Reads as much of `out` as the old file has. The decoder also reads the gaps between nearby copies, and these may
+    /// belong to files that are new, so a missing file is not an error.
+    fn read_old(&self, extent: &Extent<'_>, offset: u64, out: &mut [u8]) {
+        let Some(file) = self.open_previous(extent).map(File::from) else { return };
+        let mut done = 0;
+        while let Ok(count @ 1..) = file.read_at(&mut out[done..], offset.saturating_add(done as u64)) {
+            done += count;
+        }
+    }
+}
+
+/// The previous version as the baseline of the piece's delta; see [`OLD_FILE_SHIFT`].
+impl Baseline for Existing<'_> {
+    fn id(&self) -> ContentId {
+        ContentId([0; 16])
+    }
+
+    /// A delta's compression context depends on the length of its baseline, so a single file has its real length.
+    fn length(&self) -> u64 {
+        match &self.piece.extents[..] {
+            [only] => self
+                .open_previous(only)
+                .and_then(|file| File::from(file).metadata().ok())
+                .map_or(0, |found| found.len()),
+            extents => (extents.len() as u64 + 1) << OLD_FILE_SHIFT,
+        }
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BaselineError> {
+        out.fill(0);
+        match (&self.piece.extents[..], (offset >> OLD_FILE_SHIFT) as usize) {
+            ([only], _) => self.read_old(only, offset, out),
+            (extents, 0) => {
+                let (start, end) = (offset as usize, offset as usize + out.len());
+                for extent in extents {
+                    let (from, to) = (extent.range.start.max(start), extent.range.end.min(end));
+                    if from < to {
+                        self.read_old(
+                            extent,
+                            (from - extent.range.start) as u64,
+                            &mut out[from - start..to - start],
+                        );
+                    }
+                }
+            }
+            (extents, number) => {
+                let extent = extents.get(number - 1).ok_or(BaselineError { offset, length: out.len() })?;
+                self.read_old(extent, offset % (1 << OLD_FILE_SHIFT), out);
+            }
+        }
+        Ok(())
+    }
+}

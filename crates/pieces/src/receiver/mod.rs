@@ -1,0 +1,411 @@
+//! A receiver of an order. It verifies segments and pieces from any partner, builds the tree, and serves what it holds.
+mod assembler;
+mod examiner;
+mod existing;
+mod ledger;
+mod state;
+mod tree;
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use dwcp_abi::wire::{EntryKind, ErrorCode, TreeOptions};
+use dwcp_fstree::{Escaped, FetchScope, Root};
+use dwcp_hde::Choice;
+
+pub use state::Summary;
+
+use self::assembler::{Assembler, Shared};
+use self::examiner::Examiner;
+use self::existing::Existing;
+use self::ledger::Via;
+use self::state::State;
+use self::tree::{Rules, TreeWriter};
+use crate::block::{self, Verified, Withdrawn};
+use crate::content;
+use crate::delta_spool::DeltaSpool;
+use crate::error::Error;
+use crate::holder::{Encoding, Holder, ManifestId, Status};
+use crate::lock;
+use crate::manifest::{Manifest, Piece, Segment, remove_state};
+use crate::pool::{IncomingCopy, Pool};
+
+/// Where a receiver puts the tree.
+#[derive(Debug)]
+pub enum Destination {
+    /// A path, with the same rules as the destination of `dwcp send`.
+    Path(Root),
+    /// A stored copy.
+    Pool {
+        /// The pool that holds it.
+        pool: Pool,
+        /// The name of its directory.
+        name: String,
+        /// Opaque bytes that are stored beside the data.
+        rule: Vec<u8>,
+    },
+}
+
+/// The parameters of a [`Sink`].
+#[derive(Debug)]
+pub struct SinkSpec {
+    /// The manifest to accept.
+    pub manifest: ManifestId,
+    /// A directory for this part alone. It is created if it is missing.
+    pub directory: PathBuf,
+    /// Where the tree goes.
+    pub destination: Destination,
+    /// The order's source as `export/path`. As in a fetch, the source may then send only that name.
+    pub source_path: Option<Vec<u8>>,
+    /// The order's options. Content is always compared, so `--checksum` and `--skip-unchanged` have no effect.
+    pub options: TreeOptions,
+    /// The filter rules and safeguards, in the format of a job's `filters` field.
+    pub filters: Vec<u8>,
+    /// The author may read the destination. Otherwise existing files are not compared, announced or served.
+    pub may_read: bool,
+    /// The author may set owners, set-ID bits and privileged attributes, and create devices.
+    pub privileged: bool,
+    /// The limit on the total size of the files, such as a pool's reservation.
+    pub bytes_max: u64,
+    /// The codec for compressible pieces that this node serves.
+    pub compression: Choice,
+}
+
+/// A receiver's part of an order. If it is dropped, its partial files stay and the next [`Sink::open`] resumes them.
+#[derive(Debug)]
+pub struct Sink {
+    shared: Shared,
+    spool: DeltaSpool,
+    work: Mutex<Work>,
+    directory: PathBuf,
+    copy: Option<IncomingCopy>,
+    scope: FetchScope,
+    bytes_max: u64,
+    compression: Choice,
+}
+
+/// The state that changes files. It stays locked during writes and flushes.
+#[derive(Debug)]
+struct Work {
+    examiner: Examiner,
+    /// `None` once the receiver has finished.
+    assembler: Option<Assembler>,
+    summary: Option<Summary>,
+    /// The error that has stopped the part.
+    failure: Option<Error>,
+}
+
+impl Sink {
+    /// Opens the destination, and loads the segments that an earlier process has stored.
+    ///
+    /// # Errors
+    /// The destination or the part's directory cannot be used, or an option is not supported.
+    pub fn open(spec: SinkSpec) -> Result<Self, Error> {
+        let SinkSpec { directory, options, may_read, privileged, bytes_max, compression, .. } = spec;
+        let manifest = Manifest::open_in(&directory, spec.manifest)?;
+        let state = State::open(&directory)?;
+        let summary = state.result().filter(|_| manifest.tail().is_complete);
+        let (root, copy) = match spec.destination {
+            Destination::Path(root) => (root, None),
+            Destination::Pool { pool, name, rule } => {
+                let copy = pool.begin(&name, &rule)?;
+                (copy.destination()?, Some(copy))
+            }
+        };
+        let reader =
+            root.reader(state.tag).map_err(|errno| Error::system(errno, "open it", b"the destination"))?;
+        let rules = Rules { options, filters: &spec.filters, may_read, privileged };
+        let tree =
+            summary.is_none().then(|| TreeWriter::open(root, &rules, &state, &directory)).transpose()?;
+        Ok(Self {
+            shared: Shared { manifest, state, reader, ledger: Mutex::default(), may_read },
+            spool: DeltaSpool::open(&directory)?,
+            work: Mutex::new(Work {
+                examiner: Examiner::new(),
+                assembler: tree.map(Assembler::new),
+                summary,
+                failure: None,
+            }),
+            directory,
+            copy,
+            scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
+            bytes_max,
+            compression,
+        })
+    }
+
+    /// Verifies and stores the segment whose number is [`Status::segments`]. A known segment is ignored.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] if the source has not signed the bytes as that segment. [`Error::Failed`] if it has, but the
+    /// segment is invalid or exceeds what the order allows.
+    pub fn add_segment(&self, bytes: &[u8]) -> Result<Status, Error> {
+        self.shared.manifest.append(bytes, |segment| self.admit(segment))?;
+        Ok(self.status())
+    }
+
+    /// Whether [`Sink::step`] has something to do. This call performs no I/O.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        let segments = self.shared.manifest.tail().segments;
+        segments > 1 && lock(&self.shared.ledger).examined_segments < segments
+    }
+
+    /// Looks for a few more pieces in existing and partial files, which raises [`Status::pieces`]. Returns the pieces
+    /// that have become held.
+    ///
+    /// # Errors
+    /// The destination is full or unusable.
+    pub fn step(&self) -> Result<Vec<u32>, Error> {
+        self.work(|work| {
+            work.examiner.step(&self.shared, work.assembler.as_mut())?;
+            Ok(self.take_newly_held())
+        })
+    }
+
+    /// The encoding to request for a missing piece. This call performs no I/O.
+    #[must_use]
+    pub fn encoding(&self, piece: u32) -> Encoding {
+        if lock(&self.shared.ledger).has_baseline.contains(piece) { Encoding::Delta } else { Encoding::Plain }
+    }
+
+    /// Verifies a partner's block and writes its piece. Returns the pieces that have become held: none for a duplicate,
+    /// and several if a file has failed or if earlier pieces had to be examined first.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`], [`Error::NeedsPlain`], or [`Error::Unavailable`] if the piece's segment has not arrived.
+    /// Other errors stop the part.
+    pub fn accept(&self, piece: u32, block: &[u8]) -> Result<Vec<u32>, Error> {
+        let (segment, head) = (self.shared.manifest.segment_of(piece)?, self.shared.manifest.head()?);
+        let piece = segment.piece(piece);
+        let (plain, withdrawn) = match block::verify(head, &piece, block)? {
+            Verified::Plain(plain) => {
+                if block.len() < plain.len() {
+                    lock(&self.shared.ledger).cache(piece.number, block.into());
+                }
+                (plain, None)
+            }
+            Verified::Withdrawn(plain, withdrawn) => (plain, Some(withdrawn)),
+            Verified::Delta(_) if self.is_held(piece.number) => return Ok(Vec::new()),
+            Verified::Delta(delta) => (self.apply(&piece, delta)?, None),
+        };
+        self.work(|work| {
+            while lock(&self.shared.ledger).examined <= piece.number {
+                if !self.has_work() {
+                    // The piece's file is being compared, and continues in a segment that has not arrived.
+                    return Err(Error::Unavailable);
+                }
+                work.examiner.step(&self.shared, work.assembler.as_mut())?;
+            }
+            match (work.assembler.as_mut().filter(|_| !self.is_held(piece.number)), withdrawn) {
+                (Some(assembler), None) => assembler.place(&self.shared, &piece, &plain, Via::Partner)?,
+                (Some(assembler), Some(withdrawn)) => {
+                    assembler.place_rest(&self.shared, &piece, &plain, withdrawn)?
+                }
+                (None, _) => {}
+            }
+            Ok(self.take_newly_held())
+        })
+    }
+
+    /// Gives waiting small files their names, and writes partial files to the disk. Call it about once a second.
+    ///
+    /// # Errors
+    /// The destination is full or has failed.
+    pub fn flush(&self) -> Result<(), Error> {
+        let written = self.work(|work| {
+            let Some(assembler) = &mut work.assembler else { return Ok(Vec::new()) };
+            assembler.publish(&self.shared)?;
+            Ok(assembler.tree.take_written())
+        })?;
+        // This shortens the flush before the rename. Each open file description reports a writeback error separately
+        // (fsync(2)), so that flush still sees any error that is ignored here.
+        let mut reader = self.shared.reader.clone();
+        for (name, flags) in written {
+            let _flushed = reader.open_partial(&name, flags).map(|file| File::from(file).sync_data());
+        }
+        Ok(())
+    }
+
+    /// Whether the manifest is complete and every piece is held. This call performs no I/O.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let status = self.status();
+        status.is_final && status.pieces_held == status.pieces
+    }
+
+    /// Completes the tree: hard links, `--delete` unless an entry has failed, directory metadata, and the final flush.
+    /// A stored copy gets its manifest if no entry has failed. Later calls return the same result, also after a restart.
+    ///
+    /// # Errors
+    /// Pieces are missing, or the destination is full or has failed.
+    pub fn finish(&self) -> Result<Summary, Error> {
+        self.work(|work| {
+            if !self.is_complete() {
+                return Err(Error::Unavailable);
+            }
+            if let Some(assembler) = &mut work.assembler {
+                assembler.publish(&self.shared)?;
+            }
+            if let Some(assembler) = work.assembler.take() {
+                let summary = assembler.tree.finish()?;
+                if let Some(copy) = self.copy.as_ref().filter(|_| summary.failed == 0) {
+                    copy.complete(&self.shared.manifest)?;
+                }
+                self.shared.manifest.sync()?;
+                self.shared.state.store_result(&summary)?;
+                work.summary = Some(summary);
+            }
+            let Status { files_total: files, bytes_total: bytes, .. } = self.status();
+            Ok(Summary { files, bytes, ..work.summary.clone().unwrap_or_default() })
+        })
+    }
+
+    /// Ends the part. It removes the partial files, an incomplete stored copy, and the part's directory. Files that
+    /// have their final names stay.
+    pub fn remove(&self) {
+        let mut work = lock(&self.work);
+        work.failure = Some(Error::removed());
+        if let Some(assembler) = work.assembler.take() {
+            assembler.tree.abandon();
+        }
+        if work.summary.is_none() {
+            self.remove_partial_files();
+        }
+        if let Some(copy) = &self.copy {
+            copy.remove_if_incomplete();
+        }
+        remove_state(&self.directory);
+    }
+
+    /// Runs `change` under the lock, unless the part has stopped.
+    fn work<T>(&self, change: impl FnOnce(&mut Work) -> Result<T, Error>) -> Result<T, Error> {
+        let mut work = lock(&self.work);
+        if let Some(failure) = &work.failure {
+            return Err(failure.clone());
+        }
+        change(&mut work).inspect_err(|error| work.failure = Some(error.clone()).filter(Error::is_fatal))
+    }
+
+    /// Checks a valid segment against what the order allows.
+    fn admit(&self, segment: &Segment) -> Result<(), Error> {
+        let head = self.shared.manifest.head()?;
+        if let Some(copy) = &self.copy {
+            copy.admit(head.root)?;
+        }
+        if head.bytes.max(segment.end.bytes) > self.bytes_max {
+            let text = format!(
+                "the source has grown beyond the {} bytes that were reserved; place the order again",
+                self.bytes_max
+            );
+            return Err(Error::new(ErrorCode::Changed, text));
+        }
+        let mut entries = segment.entries().filter(|entry| entry.header.kind != EntryKind::Failed);
+        let foreign = entries.find(|entry| {
+            !self.scope.covers(entry.name)
+                || entry.header.kind == EntryKind::HardLink && !self.scope.covers(entry.content)
+        });
+        foreign.map_or(Ok(()), |entry| {
+            let text = format!(
+                "{}: the source sent a name that was not ordered; check the source node",
+                Escaped(entry.name)
+            );
+            Err(Error::new(ErrorCode::Forbidden, text))
+        })
+    }
+
+    /// Stores a genuine delta for partners, and applies it.
+    fn apply(&self, piece: &Piece<'_>, delta: &[u8]) -> Result<Vec<u8>, Error> {
+        self.spool.store(piece.delta_offset, delta);
+        let existing = Existing::new(self.shared.manifest.head()?, piece, &self.shared.reader);
+        let plain = if self.shared.may_read { existing.apply(delta) } else { None };
+        plain.ok_or_else(|| {
+            lock(&self.shared.ledger).has_baseline.remove(piece.number);
+            Error::NeedsPlain
+        })
+    }
+
+    fn is_held(&self, piece: u32) -> bool {
+        lock(&self.shared.ledger).held.contains(piece)
+    }
+
+    fn take_newly_held(&self) -> Vec<u32> {
+        std::mem::take(&mut lock(&self.shared.ledger).newly_held)
+    }
+
+    /// Reads a held piece from its partial or final files, with zeros for withdrawn files. The result is not verified.
+    fn read(&self, piece: &Piece<'_>, withdrawn: Option<&Withdrawn>) -> Option<Vec<u8>> {
+        let (mut reader, mut plain) = (self.shared.reader.clone(), vec![0; piece.length as usize]);
+        for (index, extent) in piece.extents.iter().enumerate() {
+            if withdrawn.is_some_and(|withdrawn| withdrawn.contains(index)) {
+                continue;
+            }
+            let (name, flags) = (extent.entry.name, extent.entry.header.flags);
+            let partial = piece.large_file.as_ref().and_then(|_| reader.open_partial(name, flags).ok());
+            let file = partial.or_else(|| reader.open(name, flags).ok())?;
+            content::fill(&file.into(), &mut plain[extent.range.clone()], extent.offset).ok()?;
+        }
+        Some(plain)
+    }
+
+    /// Removes the partial files by name, because a search of the destination stops after a limit.
+    fn remove_partial_files(&self) {
+        let (manifest, mut reader) = (&self.shared.manifest, self.shared.reader.clone());
+        let piece_bytes = u64::from(manifest.status().piece_bytes);
+        for segment in (1..manifest.tail().segments).filter_map(|number| manifest.segment(number).ok()) {
+            for entry in segment.entries().filter(|entry| entry.header.size > piece_bytes) {
+                // Most files have no partial file.
+                let _removed = reader.remove_partial(entry.name, entry.header.flags);
+            }
+        }
+    }
+}
+
+impl Holder for Sink {
+    fn status(&self) -> Status {
+        let (manifest, ledger) = (self.shared.manifest.status(), lock(&self.shared.ledger));
+        Status {
+            pieces: ledger.examined,
+            is_final: manifest.has_manifest && ledger.examined_segments == manifest.segments,
+            pieces_held: ledger.pieces_held,
+            bytes_held: ledger.bytes_held,
+            bytes_reused: ledger.bytes_reused,
+            ..manifest
+        }
+    }
+
+    fn check(&self, piece: u32, block: &[u8]) -> Result<(), Error> {
+        block::check(&self.shared.manifest, piece, block)
+    }
+
+    fn segment(&self, number: u32) -> Result<Vec<u8>, Error> {
+        self.shared.manifest.segment_bytes(number)
+    }
+
+    fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error> {
+        let (cached, unpublished, withdrawn) = {
+            let ledger = lock(&self.shared.ledger);
+            if !ledger.held.contains(piece) {
+                return Err(Error::Unavailable);
+            }
+            (
+                ledger.cached(piece),
+                ledger.unpublished.get(&piece).cloned(),
+                ledger.withdrawals.get(&piece).cloned(),
+            )
+        };
+        let (segment, head) = (self.shared.manifest.segment_of(piece)?, self.shared.manifest.head()?);
+        let piece = segment.piece(piece);
+        let delta = if encoding == Encoding::Delta { self.spool.block(head, &piece) } else { None };
+        if let Some(block) = delta.or_else(|| cached.map(|block| block.to_vec())) {
+            return Ok(block);
+        }
+        let plain = unpublished.map(|plain| plain.to_vec()).or_else(|| self.read(&piece, withdrawn.as_ref()));
+        match (plain, withdrawn) {
+            (Some(plain), Some(withdrawn)) if withdrawn.matches(head, &plain) => Ok(withdrawn.block(&plain)),
+            (Some(plain), None) if head.matches(&piece, &plain) => Ok(block::plain(&plain, self.compression)),
+            _ => Err(Error::Unavailable),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Hands verified entries and content to the `dwcp_fstree` receiver, which confines, flushes and renames them. Pieces
+//! arrive in any order, so only the most recently written large files stay open.
+use std::collections::VecDeque;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use dwcp_abi::wire::{
+    ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, ErrorCode, PACK_DIGEST_BYTES, PackWriter, TreeOptions,
+};
+use dwcp_fstree::{
+    DigestKind, Escaped, Failure, Opening, Options, Receiver, Root, TreeError, Unpacked, Zeros, next_data,
+};
+
+use super::state::{State, Summary};
+use crate::error::Error;
+use crate::filters::parse_filters;
+
+/// What the order asks for, and what its author may do at the destination.
+pub(super) struct Rules<'a> {
+    pub(super) options: TreeOptions,
+    pub(super) filters: &'a [u8],
+    pub(super) may_read: bool,
+    pub(super) privileged: bool,
+}
+
+/// The tree that is being built.
+#[derive(Debug)]
+pub(super) struct TreeWriter {
+    receiver: Receiver,
+    /// Open partial files, most recently used last.
+    open: VecDeque<PartialFile>,
+    pack: Vec<u8>,
+    lines: Vec<String>,
+    omitted: u64,
+}
+
+/// The partial file of a large file.
+#[derive(Debug)]
+pub(super) struct PartialFile {
+    object: u64,
+    name: Vec<u8>,
+    flags: u8,
+    pub(super) file: File,
+    zeros: Zeros,
+    is_persistent: bool,
+    /// The file was created when it was opened, so it holds no earlier piece.
+    pub(super) is_new: bool,
+    /// The file was written since [`TreeWriter::take_written`] last returned it.
+    is_written: bool,
+}
+
+impl TreeWriter {
+    /// Opens the destination. Records that exceed their memory limit spill to a file in `directory`.
+    pub(super) fn open(
+        root: Root,
+        rules: &Rules<'_>,
+        state: &State,
+        directory: &Path,
+    ) -> Result<Self, Error> {
+        let (safeguards, filters) = parse_filters(rules.options, rules.filters)?;
+        let forbidden = |text| Err(Error::new(ErrorCode::Forbidden, text));
+        if rules.options.has(TreeOptions::DRY_RUN)
+            || rules.options.has(TreeOptions::STREAM)
+            || !safeguards.backup_dir.is_empty()
+        {
+            return forbidden(
+                "an order cannot be a dry run or a stream, and cannot use --backup-dir; use `dwcp send`",
+            );
+        }
+        // The author could test whether any name matches its patterns by checking whether the limit is exceeded.
+        if !rules.may_read && safeguards.limit().is_some() && !filters.is_empty() {
+            return forbidden(
+                "a write-only export does not accept --max-delete together with --include or --exclude",
+            );
+        }
+        let wanted = Options::of(rules.options);
+        let options = Options {
+            caller_verifies: true,
+            skip_unchanged: false,
+            checksum: false,
+            digest_kind: DIGEST,
+            write_only: !rules.may_read,
+            max_delete: safeguards.limit(),
+            placed_since: Some(state.started),
+            dir_metadata_memory_max: DIRECTORY_MEMORY_MAX,
+            ..if rules.privileged { wanted } else { wanted.unprivileged() }
+        };
+        let mut receiver =
+            Receiver::open(root, state.tag, options)?.with_filters(filters).spilling_to(directory);
+        if rules.privileged {
+            receiver.allow_privileged_attributes();
+        } else if wanted.needs_privilege() {
+            receiver.note(UNPRIVILEGED);
+        }
+        Ok(Self { receiver, open: VecDeque::new(), pack: Vec::new(), lines: Vec::new(), omitted: 0 })
+    }
+
+    /// Stages an entry that is not a regular file.
+    pub(super) fn add(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
+        self.stage(entry).map(drop)
+    }
+
+    /// Stages a small file. It gets its name in [`TreeWriter::publish`].
+    pub(super) fn add_file(&mut self, entry: &Entry<'_>, content: &[u8]) -> Result<(), Error> {
+        let header = EntryHeader { kind: EntryKind::InlineFile, object: 0, ..entry.header };
+        self.add(&Entry { header, content, ..*entry })
+    }
+
+    /// Keeps an existing file whose content the caller has verified, and updates its metadata. Returns false if the
+    /// file must be written again, for example because it has another mtime.
+    pub(super) fn keep_file(&mut self, entry: &Entry<'_>) -> Result<bool, Error> {
+        let header = EntryHeader { kind: EntryKind::Offered, object: 1, ..entry.header };
+        self.stage(&Entry { header, ..*entry }).map(|unpacked| unpacked.skipped + unpacked.lost > 0)
+    }
+
+    /// Reports a file that the source has withdrawn. After that, `--delete` removes nothing.
+    pub(super) fn withdraw(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
+        let text = format!("{}: {WITHDRAWN}", Escaped(&entry.name[..entry.name.len().min(NAME_SHOWN_MAX)]));
+        let header = EntryHeader::bare(EntryKind::Failed);
+        self.add(&Entry { header, name: entry.name, extra: &[], content: text.as_bytes() })
+    }
+
+    /// Opens or creates a large file's partial file. Returns `None` if that file has failed.
+    pub(super) fn partial(
+        &mut self,
+        object: u64,
+        entry: &Entry<'_>,
+    ) -> Result<Option<&mut PartialFile>, Error> {
+        if let Some(mut partial) = self.take_open(object) {
+            partial.is_new = false;
+            self.open.push_back(partial);
+            return Ok(self.open.back_mut());
+        }
+        if self.open.len() >= OPEN_MAX
+            && let Some(oldest) = self.open.pop_front()
+        {
+            // The kernel may forget a writeback error once the file is closed.
+            if oldest.is_persistent {
+                oldest
+                    .file
+                    .sync_data()
+                    .map_err(|error| Error::system(error, "flush it to disk", &oldest.name))?;
+            }
+            self.receiver.close(oldest.object);
+        }
+        let header = EntryHeader { object, ..entry.header };
+        let opened = self.stage(&Entry { header, ..*entry })?.opened.pop();
+        let Some(Opening::Write(partial)) = opened.map(|opened| opened.opening) else { return Ok(None) };
+        self.open.push_back(PartialFile {
+            object,
+            name: entry.name.to_vec(),
+            flags: header.flags,
+            file: partial
+                .file
+                .try_clone()
+                .map_err(|error| Error::system(error, "open it", entry.name))?
+                .into(),
+            zeros: partial.zeros,
+            is_persistent: partial.is_persistent,
+            is_new: partial.held.is_empty(),
+            is_written: false,
+        });
+        Ok(self.open.back_mut())
+    }
+
+    /// Flushes a complete, open large file and gives it its name. Returns false if that file has failed.
+    pub(super) fn commit(&mut self, object: u64) -> Result<bool, Error> {
+        self.take_open(object);
+        match self.receiver.commit(object) {
+            Ok(()) => Ok(true),
+            Err(TreeError::Entry(failure)) => self.report(&[failure]).map(|()| false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Removes a large file's partial file, if it is open.
+    pub(super) fn discard(&mut self, object: u64) {
+        self.take_open(object);
+        self.receiver.leave_out(object);
+    }
+
+    /// Flushes and renames the staged files.
+    pub(super) fn publish(&mut self) -> Result<(), Error> {
+        let failures = self.receiver.publish()?;
+        self.report(&failures)
+    }
+
+    /// Returns the entry names and flags of the partial files that were written since the last call.
+    pub(super) fn take_written(&mut self) -> Vec<(Vec<u8>, u8)> {
+        let written = self.open.iter_mut().filter_map(|partial| {
+            (std::mem::take(&mut partial.is_written) && partial.is_persistent)
+                .then(|| (partial.name.clone(), partial.flags))
+        });
+        written.collect()
+    }
+
+    /// Creates hard links, deletes if the order asks for it and nothing has failed, and makes everything durable.
+    pub(super) fn finish(mut self) -> Result<Summary, Error> {
+        let totals = self.receiver.finish()?;
+        let room = LINES_MAX.saturating_sub(self.lines.len());
+        self.lines.extend(totals.failures.iter().take(room).map(Failure::line));
+        self.lines.extend(totals.changes.notes.as_str().lines().map(str::to_owned));
+        let (deleted, failed) = (totals.changes.deleted, totals.failed - self.omitted);
+        Ok(Summary { deleted, failed, lines: self.lines, ..Summary::default() })
+    }
+
+    /// Removes the temporary files.
+    pub(super) fn abandon(self) {
+        self.receiver.abandon_all();
+    }
+
+    fn take_open(&mut self, object: u64) -> Option<PartialFile> {
+        self.open.remove(self.open.iter().rposition(|partial| partial.object == object)?)
+    }
+
+    fn stage(&mut self, entry: &Entry<'_>) -> Result<Unpacked, Error> {
+        let Entry { header, name, extra, content } = *entry;
+        let bytes = PACK_DIGEST_BYTES + ENTRY_HEADER_BYTES + name.len() + 4 + extra.len() + content.len();
+        self.pack.resize(self.pack.len().max(bytes), 0);
+        let mut pack = PackWriter::new(&mut self.pack);
+        pack.append_with(header, name, extra, content).map_err(TreeError::Malformed)?;
+        let length = pack.finish(|entries| DIGEST.of_pack(entries));
+        let unpacked = self.receiver.stage(&self.pack[..length], None)?;
+        self.omitted += unpacked.omitted;
+        self.report(&unpacked.failures)?;
+        Ok(unpacked)
+    }
+
+    /// Records the failures of single entries. A lack of space stops the part, so that it can be retried.
+    fn report(&mut self, failures: &[Failure]) -> Result<(), Error> {
+        let room = LINES_MAX.saturating_sub(self.lines.len());
+        self.lines.extend(failures.iter().take(room).map(Failure::line));
+        let lack = failures.iter().find(|failure| failure.code == ErrorCode::NoSpace);
+        lack.map_or(Ok(()), |lack| Err(Error::NoSpace(lack.text.clone())))
+    }
+}
+
+impl PartialFile {
+    /// Writes a verified piece.
+    pub(super) fn write(&mut self, offset: u64, content: &[u8]) -> Result<(), Error> {
+        self.is_written = true;
+        let write = |from: u32, to: u32| {
+            let written =
+                self.file.write_all_at(&content[from as usize..to as usize], offset + u64::from(from));
+            written.map_err(|error| Error::system(error, "write it", &self.name))
+        };
+        if self.zeros == Zeros::Written {
+            return write(0, content.len() as u32);
+        }
+        let (mut from, mut to) = next_data(content, 0);
+        while from < to {
+            write(from, to)?;
+            (from, to) = next_data(content, to);
+        }
+        Ok(())
+    }
+
+    /// Writes a piece of zeros, unless the file is sparse.
+    pub(super) fn write_zeros(&mut self, offset: u64, length: u32) -> Result<(), Error> {
+        if self.zeros == Zeros::Skipped { Ok(()) } else { self.write(offset, &vec![0; length as usize]) }
+    }
+}
+
+/// These packs never leave the process, so the cheapest digest suffices.
+const DIGEST: DigestKind = DigestKind::Crc32c;
+/// Each open file takes up to three descriptors.
+const OPEN_MAX: usize = 64;
+const LINES_MAX: usize = 100;
+/// An escaped byte takes four characters, and the text of an entry is limited to 4,095 bytes.
+const NAME_SHOWN_MAX: usize = 900;
+const DIRECTORY_MEMORY_MAX: u32 = 16 << 20;
+const WITHDRAWN: &str =
+    "changed or became unreadable during the order; place the order again when nothing writes to it";
+const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
+    `exports` at the receiver)";

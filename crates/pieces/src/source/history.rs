@@ -1,0 +1,223 @@
+//! The source's record of the files in its earlier orders, against which it encodes the next version.
+//!
+//! Each order writes one file: a hash table from path to content ID and signature. When the order's manifest is
+//! complete, that file is linked into the node's history directory under three keys, from which later orders choose the
+//! most specific one. A wrong or damaged history only causes more data to be sent, so errors here never fail an order.
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use dwcp_abi::codec::{Encoded as _, Reader};
+use dwcp_abi::disk::{HISTORY_MAGIC, HISTORY_SLOT_BYTES, HISTORY_TABLE_AT, HistoryHeader, HistorySlot};
+use dwcp_baselines::SenderCache;
+use dwcp_fstree::Source;
+use dwcp_hde::SIGNATURE_BYTES_MAX;
+use nix::sys::statvfs::statvfs;
+
+use super::scan::Totals;
+use crate::codec::{append_record, half};
+use crate::manifest::{split_top, without_digits};
+
+/// What a source needs to send next versions as deltas.
+#[derive(Clone)]
+pub struct Deltas {
+    /// The node's history directory. It must be on the same file system as the part's directory.
+    pub history: PathBuf,
+    /// The order's destination. Only orders with the same destination are versions of each other.
+    pub destination: Vec<u8>,
+    /// The node's baseline store. Without a stored baseline, a delta is made from a signature and is larger.
+    pub baselines: Arc<SenderCache>,
+}
+
+/// The history files of one order.
+#[derive(Debug, Clone)]
+pub(super) struct Lineage {
+    directory: PathBuf,
+    /// Paths in `directory` for the same source name, the same name without digits, and any name.
+    keys: [PathBuf; 3],
+    name: Vec<u8>,
+    /// The source arrives under its name, as opposed to its contents.
+    is_named: bool,
+    /// A link to the previous version's file, so that a restarted source uses the same one.
+    previous: PathBuf,
+    next: PathBuf,
+}
+
+impl Lineage {
+    pub(super) fn new(deltas: &Deltas, source: &Source, part: &Path) -> Self {
+        let (name, is_named) = (source.name(), !source.arrives_as().is_empty());
+        let key = |kind: u8, name: &[u8]| {
+            let hash = blake3::hash(&[&[kind, u8::from(is_named)], name, b"/", &deltas.destination].concat());
+            deltas.history.join(&hash.to_hex()[..32])
+        };
+        let keys = [key(0, &name), key(1, &without_digits(&name)), key(2, b"")];
+        let (previous, next) = (part.join("previous-history"), part.join("history"));
+        Self { directory: deltas.history.clone(), keys, name, is_named, previous, next }
+    }
+
+    /// Chooses the previous version, and creates this order's file. Returns the previous version's name if it differs from
+    /// this version's name at most in its digits.
+    pub(super) fn begin(&self, totals: Totals) -> Option<Vec<u8>> {
+        remove(&self.previous);
+        remove(&self.next);
+        if let Err(error) = self.create(totals) {
+            tracing::warn!(%error, "cannot record an order's files; its next version may send more data");
+            remove(&self.next);
+        }
+        self.keys.iter().find(|key| fs::hard_link(key, &self.previous).is_ok())?;
+        Some(self.previous()?.name).filter(|name| without_digits(name) == without_digits(&self.name))
+    }
+
+    pub(super) fn previous(&self) -> Option<History> {
+        History::open(File::open(&self.previous).ok()?, self.is_named)
+    }
+
+    pub(super) fn next(&self) -> Option<History> {
+        History::open(File::options().read(true).write(true).open(&self.next).ok()?, self.is_named)
+    }
+
+    /// Makes this order the previous version of later orders.
+    pub(super) fn commit(&self) {
+        let linked = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
+        let linked = linked.and_then(|()| self.keys.iter().try_for_each(|key| relink(&self.next, key)));
+        if let Err(error) = linked.and_then(|()| evict(&self.directory)) {
+            tracing::debug!(%error, "cannot update the history of orders");
+        }
+    }
+
+    /// Reverts [`Lineage::commit`], because the receivers still have the previous version.
+    pub(super) fn revert(&self) {
+        let inode = |path: &Path| fs::metadata(path).ok().map(|found| found.ino());
+        let Some(own) = inode(&self.next) else { return };
+        for key in self.keys.iter().filter(|key| inode(key) == Some(own)) {
+            if relink(&self.previous, key).is_err() {
+                remove(key);
+            }
+        }
+    }
+
+    fn create(&self, totals: Totals) -> io::Result<()> {
+        let slots = totals.files * 2 + 1;
+        let table_end = HISTORY_TABLE_AT + slots * SLOT_BYTES;
+        let signatures = (totals.data_bytes / 100).min(totals.files * SIGNATURE_BYTES_MAX as u64);
+        if !dwcp_sys::fs::has_room(&statvfs(dwcp_sys::fs::parent(&self.next))?, table_end + signatures) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let mut header = Vec::new();
+        append_record(
+            &mut header,
+            &HistoryHeader { magic: HISTORY_MAGIC, slots, name: &self.name },
+            self.name.len(),
+        );
+        let file = File::create_new(&self.next)?;
+        file.write_all_at(&header, 0)?;
+        file.set_len(table_end)
+    }
+}
+
+/// One order's history file.
+#[derive(Debug)]
+pub(super) struct History {
+    file: File,
+    slots: u64,
+    name: Vec<u8>,
+    is_named: bool,
+    length: u64,
+}
+
+impl History {
+    fn open(file: File, is_named: bool) -> Option<Self> {
+        let mut bytes = [0; HISTORY_TABLE_AT as usize];
+        file.read_exact_at(&mut bytes, 0).ok()?;
+        let HistoryHeader { magic, slots, name } = HistoryHeader::read(&mut Reader::new(&bytes)).ok()?;
+        let length = file.metadata().ok()?.len();
+        let is_valid = magic == HISTORY_MAGIC && (1..=length / SLOT_BYTES).contains(&slots);
+        is_valid.then(|| Self { file, slots, name: name.to_vec(), is_named, length })
+    }
+
+    /// Looks up a file by its entry's name.
+    pub(super) fn find(&self, name: &[u8]) -> Option<HistorySlot> {
+        let key = self.key(name);
+        self.probe(key).map(|(_, slot)| slot).filter(|slot| slot.key == key)
+    }
+
+    /// Reads a file's signature, if it has one.
+    pub(super) fn signature(&self, slot: &HistorySlot) -> Option<Vec<u8>> {
+        let mut signature = vec![0; (slot.signature_bytes as usize).min(SIGNATURE_BYTES_MAX)];
+        self.file.read_exact_at(&mut signature, slot.signature_at).ok()?;
+        (!signature.is_empty()).then_some(signature)
+    }
+
+    /// Records a file. The slot's key and signature fields are set here.
+    pub(super) fn insert(&mut self, name: &[u8], slot: HistorySlot, signature: &[u8]) -> io::Result<()> {
+        let key = self.key(name);
+        let Some((at, _)) = self.probe(key) else { return Ok(()) };
+        self.file.write_all_at(signature, self.length)?;
+        let slot =
+            HistorySlot { key, signature_at: self.length, signature_bytes: signature.len() as u32, ..slot };
+        self.length += signature.len() as u64;
+        let mut bytes = Vec::new();
+        append_record(&mut bytes, &slot, 0);
+        self.file.write_all_at(&bytes, at)
+    }
+
+    /// The key omits the source's own name, which may differ between versions.
+    fn key(&self, name: &[u8]) -> [u8; 16] {
+        half(blake3::hash(if self.is_named { split_top(name).1 } else { name }))
+    }
+
+    /// Returns the offset and content of the slot that has this key, or of the first free slot.
+    fn probe(&self, key: [u8; 16]) -> Option<(u64, HistorySlot)> {
+        let first = u128::from_le_bytes(key) as u64 % self.slots;
+        (first..first + PROBES_MAX).find_map(|index| {
+            let (at, mut bytes) =
+                (HISTORY_TABLE_AT + index % self.slots * SLOT_BYTES, [0; HISTORY_SLOT_BYTES]);
+            self.file.read_exact_at(&mut bytes, at).ok()?;
+            HistorySlot::decode(&bytes)
+                .ok()
+                .filter(|slot| slot.key == key || slot.key == [0; 16])
+                .map(|slot| (at, slot))
+        })
+    }
+}
+
+/// Makes `key` a link to `file`. The key is briefly missing, which only hides it from a concurrent order.
+fn relink(file: &Path, key: &Path) -> io::Result<()> {
+    fs::metadata(file)?;
+    remove(key);
+    fs::hard_link(file, key)
+}
+
+fn remove(path: &Path) {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::debug!(%error, "cannot remove a history file");
+    }
+}
+
+/// Removes the oldest files beyond the limits. The newest file always stays.
+fn evict(directory: &Path) -> io::Result<()> {
+    let listed = fs::read_dir(directory)?.filter_map(|entry| {
+        let entry = entry.ok()?;
+        Some((entry.metadata().ok()?, entry.path()))
+    });
+    let mut files: Vec<_> = listed.collect();
+    files.sort_by_key(|(found, _)| std::cmp::Reverse((found.mtime(), found.mtime_nsec(), found.ino())));
+    let mut bytes = 0;
+    for (index, links) in files.chunk_by(|one, other| one.0.ino() == other.0.ino()).enumerate() {
+        bytes += links[0].0.len();
+        if index >= FILES_MAX || index > 0 && bytes > BYTES_MAX {
+            links.iter().for_each(|(_, path)| remove(path));
+        }
+    }
+    Ok(())
+}
+
+const SLOT_BYTES: u64 = HISTORY_SLOT_BYTES as u64;
+/// The table is at most half full, so a longer run is practically impossible.
+const PROBES_MAX: u64 = 128;
+const FILES_MAX: usize = 256;
+const BYTES_MAX: u64 = 4 << 30;

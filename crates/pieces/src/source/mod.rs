@@ -1,0 +1,293 @@
+//! The source of an order. It lists the tree, then hashes it and publishes the manifest segment by segment, and serves
+//! pieces from the source files. Its state in the part's directory survives a restart.
+mod builder;
+mod delta;
+mod estimate;
+mod hasher;
+mod history;
+mod large_file;
+mod scan;
+mod signature;
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use dwcp_abi::wire::manifest::{MANIFEST_VERSION, ManifestHead, PIECE_BYTES_MAX, PIECE_BYTES_MIN};
+use dwcp_fstree::TreeReader;
+use dwcp_hde::{Choice, content_id};
+use dwcp_sys::identity::Identity;
+use nix::errno::Errno;
+
+pub use estimate::{Estimate, estimate};
+pub use history::Deltas;
+pub use scan::Tree;
+
+use self::builder::{Builder, End, head_segment};
+use self::delta::Versions;
+use self::hasher::Hasher;
+use self::history::Lineage;
+use self::scan::{Listing, Scan, Totals};
+use crate::block::{self, Withdrawn};
+use crate::delta_spool::DeltaSpool;
+use crate::error::Error;
+use crate::holder::{Encoding, Holder, ManifestId, Status};
+use crate::manifest::{Extent, Manifest, open_state_file, remove_state, sign};
+use crate::{content, lock};
+
+/// The parameters of an [`Origin`].
+pub struct OriginSpec {
+    /// The order's key.
+    pub order: [u8; 16],
+    /// The node's identity, which signs the manifest.
+    pub identity: Identity,
+    /// A directory for this part alone. It is created if it is missing.
+    pub directory: PathBuf,
+    /// The files to send.
+    pub tree: Tree,
+    /// The codec for compressible pieces.
+    pub compression: Choice,
+    /// `None` disables deltas.
+    pub deltas: Option<Deltas>,
+}
+
+/// The source's part of an order.
+pub struct Origin {
+    spec: OriginSpec,
+    manifest: Manifest,
+    reader: TreeReader,
+    spool: DeltaSpool,
+    /// The content ID of each packed file, by entry index. It shows which files of a piece have changed.
+    content_ids: File,
+    lineage: Option<Lineage>,
+    phase: Mutex<Phase>,
+}
+
+enum Phase {
+    /// The next step starts or resumes the work.
+    Idle,
+    Scanning(Box<Scan>, File),
+    Hashing(Box<Hasher>),
+    Failed(Error),
+}
+
+impl Origin {
+    /// Opens the source, and loads the segments that an earlier process has published.
+    ///
+    /// # Errors
+    /// The source's directory or the part's directory cannot be opened.
+    pub fn open(spec: OriginSpec) -> Result<Self, Error> {
+        let reader = spec.tree.source.reader().map_err(|(code, text)| Error::new(code, text))?;
+        let id = ManifestId::Signed { order: spec.order, source: spec.identity.fingerprint() };
+        Ok(Self {
+            manifest: Manifest::open_in(&spec.directory, id)?,
+            reader,
+            spool: DeltaSpool::open(&spec.directory)?,
+            content_ids: open_state_file(&spec.directory.join("content-ids"))?,
+            lineage: spec
+                .deltas
+                .as_ref()
+                .map(|deltas| Lineage::new(deltas, &spec.tree.source, &spec.directory)),
+            phase: Mutex::new(Phase::Idle),
+            spec,
+        })
+    }
+
+    /// Lists a few thousand entries or publishes one segment. Call it until [`Status::is_final`] is set.
+    ///
+    /// # Errors
+    /// The source has no readable entry, the order exceeds a limit, or its state cannot be stored. A file that cannot
+    /// be read is not an error here; the manifest lists it as failed.
+    pub fn step(&self) -> Result<Status, Error> {
+        let mut phase = lock(&self.phase);
+        match self.advance(std::mem::replace(&mut *phase, Phase::Idle)) {
+            Ok(next) => *phase = next,
+            Err(error) => {
+                *phase = Phase::Failed(error.clone());
+                return Err(error);
+            }
+        }
+        Ok(self.status())
+    }
+
+    /// Removes the part's directory after the order has ended.
+    pub fn remove(&self) {
+        *lock(&self.phase) = Phase::Failed(Error::removed());
+        remove_state(&self.spec.directory);
+    }
+
+    /// As [`Origin::remove`], for an order that did not arrive. The next order is encoded against the version before
+    /// this one.
+    pub fn cancel(&self) {
+        *lock(&self.phase) = Phase::Failed(Error::removed());
+        if let Some(lineage) = &self.lineage {
+            lineage.revert();
+        }
+        self.remove();
+    }
+
+    fn advance(&self, phase: Phase) -> Result<Phase, Error> {
+        let (tail, listing) = (self.manifest.tail(), self.spec.directory.join("listing"));
+        match phase {
+            Phase::Idle if tail.is_complete => Ok(Phase::Idle),
+            Phase::Idle if tail.segments == 0 => {
+                let scan = Scan::new(&self.spec.tree, Some(&self.spec.directory))?;
+                Ok(Phase::Scanning(Box::new(scan), File::create(listing).map_err(Error::state)?))
+            }
+            Phase::Idle => {
+                let hasher = Hasher::new(
+                    &self.manifest,
+                    Listing::open(&listing)?,
+                    self.reader.clone(),
+                    self.versions(),
+                )?;
+                self.hash(Box::new(hasher))
+            }
+            Phase::Scanning(scan, listing) => self.scan(scan, listing),
+            Phase::Hashing(hasher) => self.hash(hasher),
+            Phase::Failed(error) => Err(error),
+        }
+    }
+
+    /// The listing is durable before segment 0 is published, so a restarted source can continue it.
+    fn scan(&self, mut scan: Box<Scan>, mut listing: File) -> Result<Phase, Error> {
+        if let Some(entries) = scan.next_entries()? {
+            listing
+                .write_all(&[&(entries.len() as u32).to_le_bytes(), entries].concat())
+                .map_err(Error::state)?;
+            return Ok(Phase::Scanning(scan, listing));
+        }
+        let directory = File::open(&self.spec.directory).map_err(Error::state)?;
+        let written = listing.write_all(&Listing::END).and_then(|()| listing.sync_data());
+        written.and_then(|()| directory.sync_all()).map_err(Error::state)?;
+        let OriginSpec { order, identity, .. } = &self.spec;
+        let Totals { files, bytes, data_bytes, .. } = scan.totals;
+        let previous_name = self.lineage.as_ref().and_then(|lineage| lineage.begin(scan.totals));
+        let piece_bytes_min =
+            if previous_name.is_some() { NEXT_VERSION_PIECE_BYTES_MIN } else { PIECE_BYTES_MIN };
+        let name = self.spec.tree.source.arrives_as();
+        let head = ManifestHead {
+            version: MANIFEST_VERSION,
+            order: *order,
+            // Only the holder of the key can compute this signature, so the salt is unpredictable.
+            salt: *blake3::hash(&sign(identity, SALT_DOMAIN, order, &[])?).as_bytes(),
+            piece_bytes: piece_bytes(bytes, data_bytes).max(piece_bytes_min),
+            files,
+            bytes,
+            data_bytes,
+            previous_name: previous_name
+                .as_deref()
+                .filter(|previous| !name.is_empty() && *previous != name)
+                .unwrap_or_default(),
+            certificate: identity.certificate_der(),
+        };
+        self.manifest.publish(&head_segment(identity, &head)?)?;
+        Ok(Phase::Idle)
+    }
+
+    fn hash(&self, mut hasher: Box<Hasher>) -> Result<Phase, Error> {
+        let tail = self.manifest.tail();
+        let mut builder = Builder::new(self.manifest.head()?, &self.spool, tail);
+        let end = hasher.fill(&mut builder)?;
+        let at = tail.position.entries * CONTENT_ID_BYTES;
+        self.content_ids.write_all_at(builder.content_ids.as_flattened(), at).map_err(Error::state)?;
+        // The history is committed first, because the next order may follow as soon as this one is complete.
+        if let Some(lineage) = self.lineage.as_ref().filter(|_| end == End::Last) {
+            lineage.commit();
+        }
+        self.manifest.publish(&builder.finish(&self.spec.identity, end)?)?;
+        Ok(if end == End::Last { Phase::Idle } else { Phase::Hashing(hasher) })
+    }
+
+    fn versions(&self) -> Option<Versions> {
+        let (lineage, baselines) =
+            (self.lineage.as_ref()?, Arc::clone(&self.spec.deltas.as_ref()?.baselines));
+        let node = self.spec.identity.fingerprint();
+        Some(Versions { previous: lineage.previous(), next: lineage.next(), baselines, node })
+    }
+
+    /// Whether a packed file's content is the one that was hashed.
+    fn is_unchanged(&self, extent: &Extent<'_>, content: &[u8]) -> bool {
+        let mut hashed = [0; CONTENT_ID_BYTES as usize];
+        let is_read = self.content_ids.read_exact_at(&mut hashed, extent.index * CONTENT_ID_BYTES).is_ok();
+        is_read && content_id(content).0 == hashed
+    }
+}
+
+impl Holder for Origin {
+    fn status(&self) -> Status {
+        self.manifest.status()
+    }
+
+    fn check(&self, piece: u32, block: &[u8]) -> Result<(), Error> {
+        block::check(&self.manifest, piece, block)
+    }
+
+    fn segment(&self, number: u32) -> Result<Vec<u8>, Error> {
+        self.manifest.segment_bytes(number)
+    }
+
+    /// If files of the piece have changed since they were hashed, the block withdraws them.
+    fn block(&self, piece: u32, encoding: Encoding) -> Result<Vec<u8>, Error> {
+        let (segment, head) = (self.manifest.segment_of(piece)?, self.manifest.head()?);
+        let piece = segment.piece(piece);
+        if encoding == Encoding::Delta
+            && let Some(block) = self.spool.block(head, &piece)
+        {
+            return Ok(block);
+        }
+        let (mut reader, mut plain) = (self.reader.clone(), vec![0; piece.length as usize]);
+        for extent in &piece.extents {
+            read_extent(&mut reader, extent, &mut plain[extent.range.clone()])?;
+        }
+        if head.matches(&piece, &plain) {
+            return Ok(block::plain(&plain, self.spec.compression));
+        }
+        let has_changed = |extent: &Extent<'_>| !self.is_unchanged(extent, &plain[extent.range.clone()]);
+        let changed: Vec<bool> = piece.extents.iter().map(has_changed).collect();
+        for (extent, _) in piece.extents.iter().zip(&changed).filter(|(_, changed)| **changed) {
+            plain[extent.range.clone()].fill(0);
+        }
+        Ok(Withdrawn::sign(&self.spec.identity, head, piece.number, &plain, &changed)?.block(&plain))
+    }
+}
+
+/// Reads an extent. If its file is gone or too short, `out` stays incomplete and the piece will not match.
+fn read_extent(reader: &mut TreeReader, extent: &Extent<'_>, out: &mut [u8]) -> Result<(), Error> {
+    let read = match reader.open(extent.entry.name, 0) {
+        Ok(file) => content::fill(&file.into(), out, extent.offset).map(drop),
+        Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP | Errno::ENXIO | Errno::EACCES) => Ok(()),
+        // The piece may be readable later.
+        Err(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => return Err(Error::Unavailable),
+        Err(errno) => Err(errno.into()),
+    };
+    read.map_err(|error| Error::system(error, "read it", extent.entry.name))
+}
+
+/// Chooses the largest piece size that gives at least 1,024 pieces of data. Holes take no time to send, but their
+/// pieces must not make the manifest huge.
+fn piece_bytes(bytes: u64, data_bytes: u64) -> u32 {
+    let wanted = (data_bytes >> 10).max(bytes >> 16).clamp(PIECE_BYTES_MIN.into(), PIECE_BYTES_MAX.into());
+    1 << wanted.ilog2()
+}
+
+/// Every piece costs a digest, and every delta a header. With smaller pieces, that would exceed the size of small changes.
+const NEXT_VERSION_PIECE_BYTES_MIN: u32 = 256 << 10;
+const SALT_DOMAIN: &[u8] = b"dwcp manifest salt\0";
+const CONTENT_ID_BYTES: u64 = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn orders_of_32_mib_or_more_have_a_thousand_pieces() {
+        for bytes in [32 << 20, 100 << 20, 256 << 20, (512 << 20) - 1, 2 << 40] {
+            assert!(bytes / u64::from(piece_bytes(bytes, bytes)) >= 1024, "{bytes}");
+        }
+        assert_eq!(piece_bytes(256 << 20, 256 << 20), 256 << 10);
+        assert_eq!((piece_bytes(0, 0), piece_bytes(2 << 40, 1)), (PIECE_BYTES_MIN, PIECE_BYTES_MAX));
+    }
+}

@@ -1,0 +1,107 @@
+//! Source files that change during an order fail at every receiver, and no other file does.
+use std::os::unix::fs::{FileExt as _, symlink};
+
+use super::*;
+use crate::Encoding;
+
+/// Changes a byte and restores the mtime.
+fn change_secretly(world: &World, path: &str, offset: u64) {
+    let file = File::options().read(true).write(true).open(world.path(path)).unwrap();
+    let (before, mut byte) = (file.metadata().unwrap(), [0]);
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[!byte[0]], offset).unwrap();
+    // The ctime may have a resolution of several milliseconds.
+    let ctime = |found: &fs::Metadata| (found.ctime(), found.ctime_nsec());
+    loop {
+        file.set_modified(before.modified().unwrap()).unwrap();
+        if ctime(&file.metadata().unwrap()) != ctime(&before) {
+            break;
+        }
+    }
+}
+
+#[test]
+fn files_that_change_after_hashing_fail_at_every_receiver() {
+    let world = World::new();
+    write_tree(&world, "source");
+    let origin = world.origin("");
+    change_secretly(&world, "source/large", 20 * PIECE as u64);
+    change_secretly(&world, "source/d1/small5", 3);
+    fs::remove_file(world.path("source/d2/small6")).unwrap();
+    let spec = |node: &str| {
+        world.write(&format!("{node}/large"), b"old");
+        world.write(&format!("{node}/extra"), b"extra");
+        SinkSpec { options: TreeOptions::DELETE, ..world.sink_spec(node, "") }
+    };
+    let (first, second, mut traffic) =
+        (Sink::open(spec("a")).unwrap(), Sink::open(spec("b")).unwrap(), Traffic::default());
+    missing(&origin, &second, &mut traffic);
+    for piece in missing(&origin, &first, &mut traffic) {
+        if !first.accept(piece, &origin.block(piece, Encoding::Plain).unwrap()).unwrap().is_empty() {
+            first.flush().unwrap();
+            carry(&first, &second, &[piece], &mut traffic);
+        }
+    }
+    for (sink, node) in [(&first, "a"), (&second, "b")] {
+        let summary = sink.finish().unwrap();
+        let changed = summary.lines.iter().filter(|line| line.contains("changed or became unreadable"));
+        assert_eq!((summary.failed, changed.count(), summary.deleted), (3, 3, 0), "{summary:?}");
+        assert_eq!(world.read(&format!("{node}/large")), b"old");
+        let mut expected = world.names("source");
+        expected.retain(|name| name != "d1/small5");
+        expected.insert(expected.len() - 1, "extra".into());
+        assert_eq!(world.names(node), expected);
+        world.assert_same("source/d3", &format!("{node}/d3"));
+    }
+}
+
+#[test]
+fn file_that_changes_while_it_is_hashed_is_never_mixed() {
+    for restarts in [false, true] {
+        let world = World::new();
+        world.write("source/large", &random(70 * PIECE, 1));
+        let (mut origin, sink) = (Origin::open(world.origin_spec("large")).unwrap(), world.sink("a", ""));
+        while origin.step().unwrap().pieces == 0 {}
+        let mut traffic = Traffic::default();
+        carry(&origin, &sink, &missing(&origin, &sink, &mut traffic), &mut traffic);
+        change_secretly(&world, "source/large", 0);
+        change_secretly(&world, "source/large", 69 * PIECE as u64);
+        if restarts {
+            origin = Origin::open(world.origin_spec("large")).unwrap();
+        }
+        while !origin.step().unwrap().is_final {}
+        assert_eq!(deliver(&origin, &sink).0.failed, 1);
+        assert_eq!(world.names("a"), [""; 0]);
+    }
+}
+
+#[test]
+fn changes_between_scan_and_hashing_are_taken_as_they_are() {
+    let world = World::new();
+    for name in ["grows", "vanishes", "stays"] {
+        world.write(&format!("source/{name}"), b"content");
+    }
+    let origin = Origin::open(world.origin_spec("")).unwrap();
+    while origin.step().unwrap().segments == 0 {}
+    world.write("source/grows", &random(2 * PIECE, 1));
+    fs::remove_file(world.path("source/vanishes")).unwrap();
+    while !origin.step().unwrap().is_final {}
+    let (summary, _) = deliver(&origin, &world.sink("a", ""));
+    assert_eq!((summary.files, summary.failed), (2, 0));
+    assert!(summary.lines[0].contains("removed since the scan"), "{summary:?}");
+    world.assert_same("source", "a");
+}
+
+#[test]
+fn forwarder_never_serves_what_replaced_a_file() {
+    let world = World::new();
+    world.write("source/tree/large", &random(2 * PIECE, 1));
+    let sink = world.sink("a", "");
+    deliver_all(&world.origin("tree"), &sink);
+    change_secretly(&world, "a/tree/large", 0);
+    assert_eq!(sink.block(0, Encoding::Plain), Err(Error::Unavailable));
+    assert!(sink.block(1, Encoding::Plain).is_ok());
+    fs::rename(world.path("a/tree"), world.path("outside")).unwrap();
+    symlink(world.path("outside"), world.path("a/tree")).unwrap();
+    assert_eq!(sink.block(1, Encoding::Plain), Err(Error::Unavailable));
+}
