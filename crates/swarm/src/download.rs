@@ -5,7 +5,7 @@ use crate::bitmap::{Bitmap, mask_below, words_of};
 use crate::link::Link;
 use crate::picker::{latest_request, rarest};
 use crate::random::Random;
-use crate::{Config, Input, Item, Local, Member, Notice, Output, PIPELINE_MAX, Request, Time};
+use crate::{Config, Input, Item, Local, Member, Notice, Output, PARTNERS_MAX, PIPELINE_MAX, Request, Time};
 
 #[derive(Debug)]
 pub(crate) struct Download {
@@ -18,6 +18,8 @@ pub(crate) struct Download {
     verifying: BTreeSet<u32>,
     segments: Option<SegmentFetch>,
     window: u32,
+    /// With few participants a link has several lanes, and each needs a request.
+    depth_min: u32,
     /// The link that is offered a request first. It rotates, so that links share a small window.
     next_link: usize,
     random: Random,
@@ -44,6 +46,7 @@ impl Download {
             verifying: BTreeSet::new(),
             segments: None,
             window: PIPELINE_MAX,
+            depth_min: 1,
             next_link: 0,
             random: Random(config.seed),
         }
@@ -60,6 +63,9 @@ impl Download {
                 Some(_) => {}
                 None => self.segments = None,
             },
+            Input::Participants(ref others) => {
+                self.depth_min = ((PARTNERS_MAX + 1) / others.len().max(1)) as u32
+            }
             Input::Window(window) => self.window = window,
             Input::Notice { from, notice } => self.handle_notice(local, from, notice),
             Input::Progress { from } => {
@@ -143,7 +149,7 @@ impl Download {
         // The source may hold requests for fresh pieces back, so they must not take the whole window.
         let fresh_max = if self.links.len() > 1 { self.window.div_ceil(2) } else { self.window };
         let link = &mut self.links[index];
-        if !link.is_usable(local.now) || !link.has_free_slot() {
+        if !link.is_usable(local.now) || !link.has_free_slot(self.depth_min) {
             return false;
         }
         if link.has_fresh && link.fresh_pending < fresh_max && self.known > 0 {

@@ -68,9 +68,9 @@ impl Link {
     /// Whether the pipeline has a free slot. It covers two RTTs and a margin for queues and storage, plus the piece
     /// that is arriving. A link that needs seconds for one piece gets only one request, which keeps rare pieces from
     /// queueing there.
-    pub(crate) fn has_free_slot(&self) -> bool {
+    pub(crate) fn has_free_slot(&self, depth_min: u32) -> bool {
         let depth = (2 * self.rtt + PIPELINE_MARGIN) as f64 / self.interval() as f64 + 1.75;
-        self.outstanding() < (depth as u32).min(PIPELINE_MAX)
+        self.outstanding() < (depth as u32).clamp(depth_min, PIPELINE_MAX)
     }
 
     pub(crate) fn request(&mut self, local: &mut Local, piece: u32) {
