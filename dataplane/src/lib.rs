@@ -5,6 +5,7 @@
 //!   jobs to their clients.
 //! - [`connector`]: establishes lanes. Its [`listeners`] survive a restart.
 //! - [`tunnel`]: one thread for all tunnelled connections.
+//! - [`swarm`]: one thread for the lanes of all orders.
 //! - [`ipc`]: the connection to control.
 //! - [`bpf`]: the eBPF programs.
 //! - [`recv_mode`]: selects the receive mode.
@@ -32,6 +33,7 @@ pub mod recv_mode;
 pub mod runtime_config;
 pub mod shared;
 pub mod stalls;
+pub mod swarm;
 pub mod tls_record;
 pub mod tunnel;
 pub mod worker;

@@ -299,6 +299,14 @@ impl RuntimeConfig {
         access: Access,
     ) -> Result<(&Export, ExportDirectory, &'a [u8]), Refusal> {
         let (export, below) = self.covering(peer, path, access)?;
+        Ok((export, self.open_export(&export.path, path)?, below))
+    }
+
+    /// Opens the directory of an export or a pool. An error names `path`.
+    ///
+    /// # Errors
+    /// The refusal to send to the peer.
+    pub fn open_export(&self, export: &[u8], path: &[u8]) -> Result<ExportDirectory, Refusal> {
         let (outer, inside) = self.outermost(export);
         let directory = Path::new(std::ffi::OsStr::new(
             <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(outer),
@@ -310,15 +318,15 @@ impl RuntimeConfig {
             let action = "open the nested export's directory at the peer without following symlinks";
             refusal(errno, action, path)
         })?;
-        Ok((export, ExportDirectory::new(directory, &export.path), below))
+        Ok(ExportDirectory::new(directory, export))
     }
 
     /// Splits an export's path into a trusted prefix and the rest. If it is nested in a writable export, a peer may
     /// have replaced part of the rest with a symlink that leads out of all exports.
-    fn outermost<'a>(&'a self, export: &'a Export) -> (&'a [u8], &'a [u8]) {
+    fn outermost<'a>(&'a self, export: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let written = self.exports.iter().filter(|outer| outer.access != Access::Read);
-        let enclosing = written.filter_map(|outer| Some((&outer.path[..], outer.below(&export.path)?)));
-        enclosing.max_by_key(|(_, inside)| inside.len()).unwrap_or((&export.path, b""))
+        let enclosing = written.filter_map(|outer| Some((&outer.path[..], outer.below(export)?)));
+        enclosing.max_by_key(|(_, inside)| inside.len()).unwrap_or((export, b""))
     }
 
     /// Finds the export that covers a path and checks the peer's access. Also returns the path relative to the export.

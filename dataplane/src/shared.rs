@@ -60,7 +60,7 @@ pub struct SharedState {
     /// The clock used to expire abandoned data.
     pub clock: SteadyClock,
     /// Baselines of previously sent data.
-    pub sender_cache: SenderCache,
+    pub sender_cache: Arc<SenderCache>,
     /// Cached content hashes of local files.
     pub hash_cache: HashCache,
     /// Received files, used as baselines for files with other names.
@@ -162,7 +162,7 @@ impl SharedState {
             packs: PackTable::default(),
             first_seen,
             clock: SteadyClock::default(),
-            sender_cache,
+            sender_cache: Arc::new(sender_cache),
             hash_cache: HashCache::default(),
             received_catalog,
             dictionaries,

@@ -93,6 +93,7 @@ const WIRE: &[Check] = values![
     wire::TunnelOpen<'_>,
     wire::TunnelAck,
     wire::TunnelReset<'_>,
+    wire::swarm::Frame<'_>,
     wire::ClusterJoin<'_>,
     wire::MemberInfo<'_>,
     wire::ClusterAdmitted,
@@ -120,6 +121,8 @@ const LINK: &[Check] = values![
     ipc::Event<'_>,
     ipc::BaselineObject<'_>,
     ipc::StreamHello,
+    ipc::swarm::Command<'_>,
+    ipc::swarm::Report<'_>,
     disk::VersionMetadata<'_>,
 ];
 

@@ -51,6 +51,23 @@ macro_rules! check_mutations {
 }
 
 #[test]
+fn swarm_frames_and_messages() {
+    use dwcp_abi::ipc::swarm as ipc;
+    use dwcp_abi::wire::swarm::{Begin, Frame, Item, Join, LinkKind, Notice, Request, RequestFrame};
+    let (order, path) =
+        ([1; 16], ipc::LocalPath { export: b"/e", path: b"p", privileged: false, may_read: true });
+    check_mutations!(&mut Rng::new(25),
+        Frame<'_>: Frame::Join(Join { order, link: 2, kind: LinkKind::Audit, duration_ms: 3 }),
+        Frame<'_>: Frame::Request(RequestFrame { request: Request::Have { word: 1, bits: 2 }, accepts_delta: true }),
+        Frame<'_>: Frame::Notice(Notice::Unavailable(7)),
+        Frame<'_>: Frame::Begin(Begin { item: Item::Fresh(1), length: 2 }),
+        Frame<'_>: Frame::Data(b"bytes"),
+        ipc::Command<'_>: ipc::Command::Scan(ipc::Scan { token: 1, path, options: TreeOptions::DELETE, filters: b"" }),
+        ipc::Report<'_>: ipc::Report::Done(ipc::Done { token: 1, error: ErrorCode::Io, text: b"why" }),
+    );
+}
+
+#[test]
 fn wire_frames() {
     let mut rng = Rng::new(1);
     let mut ack = Ack::new(77);

@@ -140,7 +140,7 @@ pub(super) fn may_be_elsewhere(error: &HandshakeError) -> bool {
 fn kind(error: &HandshakeError) -> DialFailure {
     match error {
         HandshakeError::Identity { .. } => DialFailure::WrongIdentity,
-        HandshakeError::Version { .. } | HandshakeError::NoTunnels => DialFailure::Version,
+        HandshakeError::Version { .. } | HandshakeError::Unsupported(_) => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_VERSION => DialFailure::Version,
         HandshakeError::Refused { code, .. } if *code == REFUSE_CLONE => DialFailure::Cloned,
         HandshakeError::StaleIncarnation(stale) if stale.is_clone() => DialFailure::Cloned,

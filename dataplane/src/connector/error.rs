@@ -29,8 +29,8 @@ pub(super) enum HandshakeError {
     Protocol(&'static str),
     #[error("no version in common: this node speaks {ours}, the other end {theirs}")]
     Version { ours: VersionRange, theirs: VersionRange },
-    #[error("the other end's version does not support tunnels: update it")]
-    NoTunnels,
+    #[error("the other end's version does not support {0}: update it")]
+    Unsupported(&'static str),
     #[error(transparent)]
     StaleIncarnation(#[from] StaleIncarnation),
     #[error("refused by the other end: {text}")]

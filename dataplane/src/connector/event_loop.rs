@@ -267,7 +267,7 @@ impl EventLoop {
             self.parts.counters.count_over_limit();
             return self.warn(|| tracing::warn!(%remote, "too many incomplete handshakes from one source"));
         }
-        let params = self.params(Purpose::Tunnels);
+        let params = self.params(Purpose::ALL_FEATURES);
         let handshake = match Handshake::accept(
             &self.tls,
             &stream,
@@ -351,7 +351,7 @@ impl EventLoop {
     ) {
         let (expected, token, purpose) = (dial.peer.fingerprint, dial.token, dial.purpose);
         let rdma = &self.config.rdma;
-        let mut params = self.params(purpose);
+        let mut params = self.params(purpose.features());
         if purpose == Purpose::Jobs && rdma.offers(&dial.peer.name, Instant::now()) {
             params.features |= FEATURE_RDMA;
         }
@@ -437,10 +437,10 @@ impl EventLoop {
     }
 
     /// The parameters to offer. A dialler offers the features of one purpose; an acceptor offers all of them.
-    fn params(&self, purpose: Purpose) -> LocalParams {
+    fn params(&self, purpose_features: u64) -> LocalParams {
         LocalParams {
             versions: self.config.versions,
-            features: self.config.features | purpose.features(),
+            features: self.config.features | purpose_features,
             instance: self.config.instance,
             chunk_length_max: self.config.chunk_length_max,
             payload: self.peer_config.payload,

@@ -457,7 +457,11 @@ impl Handshake {
         purpose: Purpose,
     ) -> Result<Negotiated, HandshakeError> {
         if Purpose::of(welcome.features & self.params.features) != purpose {
-            return Err(HandshakeError::NoTunnels);
+            return Err(HandshakeError::Unsupported(if purpose == Purpose::Swarm {
+                "orders"
+            } else {
+                "tunnels"
+            }));
         }
         let ours = self.params.versions;
         let chosen = VersionRange { min: welcome.version, max: welcome.version };

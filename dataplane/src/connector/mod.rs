@@ -36,7 +36,7 @@ use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY, FEATURE_OFFERS,
     FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
-    FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
+    FEATURE_SWARM, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -144,28 +144,40 @@ pub enum Purpose {
     Jobs,
     /// Frames of tunnelled connections.
     Tunnels,
+    /// Pieces of orders.
+    Swarm,
 }
 
 impl Purpose {
+    /// The feature bits that an acceptor offers, so that the dialler can choose the purpose.
+    const ALL_FEATURES: u64 = Self::Tunnels.features() | Self::Swarm.features();
+
     /// The feature bits to offer in the handshake.
     const fn features(self) -> u64 {
         match self {
             Self::Jobs => 0,
             Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY,
+            Self::Swarm => FEATURE_SWARM,
         }
     }
 
     /// The DSCP of dialled lanes. It is set from the first packet, so that the eBPF programs can classify them.
     const fn dscp(self) -> u8 {
         match self {
-            Self::Jobs => 0,
+            Self::Jobs | Self::Swarm => 0,
             Self::Tunnels => TUNNEL_DSCP,
         }
     }
 
     /// Derives the purpose from the negotiated feature bits.
     const fn of(features: u64) -> Self {
-        if features & FEATURE_TUNNEL == 0 { Self::Jobs } else { Self::Tunnels }
+        if features & FEATURE_TUNNEL != 0 {
+            Self::Tunnels
+        } else if features & FEATURE_SWARM != 0 {
+            Self::Swarm
+        } else {
+            Self::Jobs
+        }
     }
 }
 

@@ -114,7 +114,7 @@ pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool)
     manager.notifier.send("READY=1");
     let mut server = Server {
         identity,
-        state: paths.state.clone(),
+        paths: paths.clone(),
         instance: instance(),
         running: None,
         control: None,
@@ -133,7 +133,7 @@ pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool)
 
 struct Server {
     identity: Identity,
-    state: PathBuf,
+    paths: Paths,
     instance: u64,
     running: Option<Running>,
     /// The attached control, and the configuration that it is sending.
@@ -237,7 +237,7 @@ impl Server {
                 &attach,
                 &self.identity,
                 self.instance,
-                &self.state,
+                &self.paths,
                 &self.listeners,
                 &self.streams,
             )

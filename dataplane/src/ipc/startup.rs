@@ -1,7 +1,6 @@
-//! Starts the workers, the connector and the tunnel thread with the settings in control's first `Attach`.
+//! Starts the workers, the connector, the tunnel thread and the swarm thread with the settings in control's first `Attach`.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -14,7 +13,7 @@ use dwcp_sys::proactor::{BackendChoice, Options};
 use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use super::server::ServeError;
+use super::server::{Paths, ServeError};
 use crate::connector::{Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose};
 use crate::identity::Identity;
 use crate::kernel_features::WorkerUp;
@@ -23,6 +22,7 @@ use crate::peer::PeerName;
 use crate::pipes::Streams;
 use crate::recv_mode::RecvMode;
 use crate::shared::{FirstSeen, Inbox, RoundRobin, SharedState, Stores, TunnelMessage, Tunnels};
+use crate::swarm::{self, Swarms};
 use crate::tunnel;
 use crate::worker::{WorkerConfig, start};
 use dwcp_baselines::dictionaries::Dictionaries;
@@ -35,6 +35,7 @@ pub(super) struct Running {
     pub(super) connector: Connector,
     pub(super) workers: Vec<WorkerUp>,
     pub(super) tunnels: Tunnels,
+    pub(super) swarms: Swarms,
     pub(super) recv_mode: RecvMode,
     /// Signalled when a new peer address is seen.
     pub(super) new_address: Arc<EventFd>,
@@ -55,10 +56,11 @@ impl Running {
         attach: &Attach<'_>,
         identity: &Identity,
         instance: u64,
-        state: &Path,
+        paths: &Paths,
         listeners: &Arc<Listeners>,
         streams: &Arc<Streams>,
     ) -> Result<Self, ServeError> {
+        let state = &paths.state;
         let topology = Topology::of_this_process()?;
         let cores = cores(attach, &topology);
         let count = cores.len() as u16;
@@ -79,17 +81,25 @@ impl Running {
         node.rdma.set_numa_nodes(memory_nodes(&topology, &cores));
         let link = Link::create(count, instance)?;
         let (tunnels, tunnel_inbox) = Tunnels::channel()?;
+        let (swarms, swarm_inbox) = Swarms::channel()?;
         let new_address = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let new_address = Arc::new(new_address.map_err(io::Error::from)?);
         let (round_robin, bell) = (RoundRobin::default(), Arc::clone(&new_address));
-        let sink = Sink { node: Arc::clone(&node), round_robin, tunnels: tunnels.clone(), new_address: bell };
+        let sink = Sink {
+            node: Arc::clone(&node),
+            round_robin,
+            tunnels: tunnels.clone(),
+            swarms: swarms.clone(),
+            new_address: bell,
+        };
         let mut config = ConnectorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
         config.listeners = Arc::clone(listeners);
         config.rdma = Arc::clone(&node.rdma);
         let connector = Connector::open(config, identity, Box::new(sink))?;
         let recv_mode = RecvMode::open(state);
         let (workers, threads) = (Vec::new(), Vec::new());
-        let mut running = Self { node, link, connector, workers, tunnels, recv_mode, new_address, threads };
+        let mut running =
+            Self { node, link, connector, workers, tunnels, swarms, recv_mode, new_address, threads };
         for (worker, core) in (0..count).zip(cores) {
             let config = WorkerConfig {
                 worker,
@@ -112,11 +122,13 @@ impl Running {
         let (connector, node) = (running.connector.handle(), Arc::clone(&running.node));
         // This is the only place that sets it.
         drop(node.tunnels.set(running.tunnels.clone()));
-        running.threads.push(tunnel::start(tunnel_inbox, connector, node)?);
+        running.threads.push(tunnel::start(tunnel_inbox, connector.clone(), Arc::clone(&node))?);
+        let resources = swarm::Resources { connector, node, identity, state, runtime: &paths.runtime };
+        running.threads.push(swarm::start(swarm_inbox, resources)?);
         Ok(running)
     }
 
-    /// Whether a worker or the tunnel thread has exited, which is fatal for the process.
+    /// Whether a worker, the tunnel thread or the swarm thread has exited, which is fatal for the process.
     pub(super) fn is_broken(&self) -> bool {
         self.threads.iter().any(JoinHandle::is_finished)
     }
@@ -124,12 +136,13 @@ impl Running {
     /// Stops the workers, and waits for them and for pending baseline writes.
     pub(super) fn stop(self) {
         self.tunnels.post(TunnelMessage::Stop);
+        self.swarms.stop();
         for worker in 0..self.node.worker_count() {
             self.node.post(worker, Inbox::Stop);
         }
         for thread in self.threads {
             if thread.join().is_err() {
-                tracing::error!("a worker or the tunnel thread panicked");
+                tracing::error!("a worker, the tunnel thread or the swarm thread panicked");
             }
         }
         self.node.sender_cache.stop();
@@ -188,6 +201,7 @@ struct Sink {
     node: Arc<SharedState>,
     round_robin: RoundRobin,
     tunnels: Tunnels,
+    swarms: Swarms,
     new_address: Arc<EventFd>,
 }
 
@@ -201,8 +215,10 @@ impl LaneSink for Sink {
 
     fn lane_ready(&mut self, lane: LaneReady) {
         self.dialling(lane.remote);
-        if lane.purpose == Purpose::Tunnels {
-            return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
+        match lane.purpose {
+            Purpose::Jobs => {}
+            Purpose::Tunnels => return self.tunnels.post(TunnelMessage::Lane(Box::new(lane))),
+            Purpose::Swarm => return self.swarms.add_lane(lane),
         }
         let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -235,8 +251,10 @@ impl LaneSink for Sink {
     }
 
     fn dial_failed(&mut self, failed: DialFailed) {
-        if failed.purpose == Purpose::Tunnels {
-            return self.tunnels.post(TunnelMessage::DialFailed(failed));
+        match failed.purpose {
+            Purpose::Jobs => {}
+            Purpose::Tunnels => return self.tunnels.post(TunnelMessage::DialFailed(failed)),
+            Purpose::Swarm => return self.swarms.dial_failed(failed),
         }
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let is_known = pool.is_failing(&failed.peer);

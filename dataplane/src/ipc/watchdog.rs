@@ -1,5 +1,5 @@
 //! Feeds the service manager's watchdog (sd_notify(3), WATCHDOG=1) while all event loops make progress: the main
-//! thread, which calls this, the workers, the connector and the tunnel thread. If one hangs, feeding stops and the
+//! thread, which calls this, the workers, the connector, and the tunnel and swarm threads. If one hangs, feeding stops and the
 //! manager kills the process. An attached control notices a hang sooner.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -71,7 +71,12 @@ fn heartbeats(running: &Running) -> Vec<u64> {
         // A page that is being written is read again on the next call.
         worker.region.stats().map_or(0, |stats| stats.value(WorkerCounter::HeartbeatNs))
     });
-    workers.chain([running.connector.counters().iterations(), running.tunnels.iterations()]).collect()
+    let threads = [
+        running.connector.counters().iterations(),
+        running.tunnels.iterations(),
+        running.swarms.iterations(),
+    ];
+    workers.chain(threads).collect()
 }
 
 const FEED_INTERVAL: Duration = Duration::from_millis(500);

@@ -67,6 +67,8 @@ struct Path {
     lanes: HashMap<u16, Lanes>,
     /// The tunnels' rate in bytes per second, and when it was reported.
     tunnels: Option<(u64, Instant)>,
+    /// The same for swarm lanes.
+    swarm: Option<(u64, Instant)>,
     reported: (PathMode, Option<u16>, Reason, Congestion),
     reported_rate: ReportedRate,
     /// Whether control has received a status from a period in which the path was in use.
@@ -155,6 +157,24 @@ impl Paths {
             .min()
     }
 
+    /// Records the rate of the swarm lanes to a peer, in bytes per second. Returns the limits for all swarm lanes and for
+    /// those to the peer. Swarm lanes get what tunnels leave, or half of that while jobs are sending too.
+    pub fn report_swarm(
+        &mut self,
+        peer: PeerId,
+        bytes_per_s: u64,
+        limits: &PathLimits,
+        now: Instant,
+    ) -> (Option<u64>, Option<u64>) {
+        self.paths.entry(peer).or_insert_with(|| Path::new(now)).swarm = Some((bytes_per_s, now));
+        let share = |rate: u64, of_peer: Option<PeerId>| {
+            let mut paths = self.paths.iter().filter(|(id, _)| of_peer.is_none_or(|peer| **id == peer));
+            let bulk = bulk_share(rate, paths.clone().map(|(_, path)| path.tunnels_use(now)).sum());
+            if paths.any(|(_, path)| path.claim(now).lanes > 0) { bulk / 2 } else { bulk }.max(1)
+        };
+        (limits.total.map(|rate| share(rate, None)), limits.peer.map(|rate| share(rate, Some(peer))))
+    }
+
     /// Computes a peer's share of the configured limits.
     fn share(&self, peer: PeerId, now: Instant) -> Share {
         let none = Share { rates: Rates { sharing: None, idle: None }, all: None };
@@ -162,8 +182,10 @@ impl Paths {
             return none;
         };
         let tunnels = self.paths.values().map(|path| path.tunnels_use(now)).sum();
-        let total = path.limits.total.map(|rate| bulk_share(rate, tunnels));
-        let own = path.limits.peer.map(|rate| bulk_share(rate, path.tunnels_use(now)));
+        let swarm = self.paths.values().map(|path| recent(path.swarm, now)).sum();
+        let total = path.limits.total.map(|rate| job_share(rate, tunnels, swarm));
+        let own =
+            path.limits.peer.map(|rate| job_share(rate, path.tunnels_use(now), recent(path.swarm, now)));
         let claims = self.paths.values().map(|path| path.claim(now));
         let lanes = path.claim(now).lanes;
         let sending = claims.clone().map(|claim| claim.lanes).sum();
@@ -193,6 +215,17 @@ impl Paths {
 /// The part of `rate` that tunnels leave to bulk.
 fn bulk_share(rate: u64, tunnels: u64) -> u64 {
     rate.saturating_sub(tunnels).max(rate / BULK_MIN_DIVISOR)
+}
+
+/// The part of `rate` that tunnels and swarm lanes leave to jobs.
+fn job_share(rate: u64, tunnels: u64, swarm: u64) -> u64 {
+    let bulk = bulk_share(rate, tunnels);
+    bulk - swarm.min(bulk / 2)
+}
+
+/// A reported rate, or 0 if the report is stale.
+fn recent(report: Option<(u64, Instant)>, now: Instant) -> u64 {
+    report.filter(|&(_, seen)| now.saturating_duration_since(seen) < STALE).map_or(0, |(rate, _)| rate)
 }
 
 /// Lanes that start or stop between measurements exceed their share by about 3% (measured over loopback).
@@ -226,6 +259,7 @@ impl Path {
             limits: PathLimits::default(),
             lanes: HashMap::new(),
             tunnels: None,
+            swarm: None,
             reported,
             reported_rate: ReportedRate::new(now),
             has_reported: false,
@@ -253,8 +287,7 @@ impl Path {
     }
 
     fn tunnels_use(&self, now: Instant) -> u64 {
-        let is_new = |seen: Instant| now.saturating_duration_since(seen) < STALE;
-        self.tunnels.filter(|&(_, seen)| is_new(seen)).map_or(0, |(rate, _)| rate)
+        recent(self.tunnels, now)
     }
 
     fn step(&mut self, peer: PeerId, interval_ns: u64, now: Instant) {

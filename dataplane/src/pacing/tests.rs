@@ -113,6 +113,18 @@ fn tunnels_go_first_and_leave_the_rest_to_bulk() {
 }
 
 #[test]
+fn swarm_lanes_and_jobs_halve_a_limit_while_both_send() {
+    let (mut paths, now) = (Paths::default(), Instant::now());
+    let limits = PathLimits { total: Some(10_000_000), peer: Some(8_000_000), ..PathLimits::default() };
+    assert_eq!(paths.report_swarm(PeerId(1), 8_000_000, &limits, now), (Some(10_000_000), Some(8_000_000)));
+    let job_lane_rate =
+        |paths: &mut Paths| paths.report(PeerId(2), 0, &busy(2), &limits, now).rates(false).of(true);
+    assert_eq!(job_lane_rate(&mut paths), Some(with_margin(2_500_000)));
+    assert_eq!(paths.report_swarm(PeerId(1), 3_000_000, &limits, now), (Some(5_000_000), Some(8_000_000)));
+    assert_eq!(job_lane_rate(&mut paths), Some(with_margin(3_500_000)), "jobs get what swarm lanes leave");
+}
+
+#[test]
 fn a_binding_rate_limit_is_reported() {
     // Two MiB arrive in the first second.
     for (total, limit) in [(2_200_000, PathLimit::Configured), (4_000_000, PathLimit::Short)] {

@@ -82,8 +82,11 @@ impl HostilePeer {
 
     /// Dials a new lane to the victim.
     pub(crate) fn dial(&self) -> Line {
-        let request =
-            DialRequest { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose: Purpose::Jobs };
+        self.dial_for(Purpose::Jobs)
+    }
+
+    pub(crate) fn dial_for(&self, purpose: Purpose) -> Line {
+        let request = DialRequest { peer: PeerName::from("victim"), lanes: 1, token: 0, purpose };
         self.connector.handle().dial(request).unwrap();
         self.line()
     }

@@ -1,4 +1,4 @@
-//! Tests of two real dataplanes over loopback, with the test acting as control.
+//! Tests of real dataplanes over loopback, with the test acting as control.
 mod commands;
 mod compression;
 mod data;
@@ -38,6 +38,7 @@ mod sparse;
 mod stall;
 mod stalled_storage;
 mod streams;
+mod swarms;
 mod throttle_proxy;
 mod tunnels;
 

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use crate::data::{assert_same, bytes, tree};
 use crate::events::ObservedEvent;
 use crate::node::{CLEAR, Node, Shape, TIMEOUT, address, pair, whole};
+use crate::swarms::member::{Declaration, SOURCE, members, receiver};
 use crate::tunnels::echo;
 
 const EPOLL: Shape = Shape { backend: 2, ..CLEAR };
@@ -253,4 +254,28 @@ fn a_fetch_from_an_export_that_cannot_be_opened_holds_up_nothing_else() {
     fixture.assert_recovers(1);
     assert_eq!(fs::read(file).unwrap(), b"content");
     assert_eq!(fixture.near.end_of(2).outcome, Outcome::Failed);
+}
+
+#[test]
+fn a_stalled_destination_holds_up_only_its_own_order() {
+    if !geteuid().is_root() {
+        return println!("skipped: mounting needs root");
+    }
+    let (directory, [a, mut b]) = members(CLEAR);
+    let mount = Mount::ext4(&directory.path().join("image"), b.node.export().join("frozen"));
+    let source = a.node.export().join("tree");
+    tree(&source, &[4 << 20]);
+    a.declare(Declaration { participants: &["b"], ..SOURCE });
+    a.lease(1, 500_000);
+    b.declare(Declaration { path: "frozen/", ..receiver(&["a"]) });
+    b.status(1, "the first piece", |status| status.pieces_held > 0);
+    mount.freeze();
+    a.lease(1, 0);
+    a.declare(Declaration { order: 2, participants: &["b"], ..SOURCE });
+    b.declare(Declaration { order: 2, ..receiver(&["a"]) });
+    b.complete(2);
+    b.status(1, "the stalled order is still reported", |status| status.pieces_held < status.pieces);
+    mount.thaw();
+    b.complete(1);
+    assert_same(&source, &mount.path.join("tree"));
 }

@@ -153,6 +153,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/delta.md",
     "docs/design/ebpf.md",
     "docs/design/engine.md",
+    "docs/design/forwarding.md",
     "docs/design/predictor.md",
     "docs/design/rate-control.md",
     "docs/design/rdma.md",

@@ -1,0 +1,148 @@
+//! The swarm socket and the connection to control on it. A new connection replaces the previous one.
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
+use dwcp_abi::ipc::IPC_VERSION;
+use dwcp_abi::ipc::swarm::{Command, Done, MESSAGE_BYTES_MAX, Report, SOCKET, StoredCopy};
+use dwcp_abi::wire::ErrorCode;
+use dwcp_sys::fd_passing::peer_credentials;
+use nix::sys::epoll::EpollFlags;
+
+use super::poller::{Poller, Readiness};
+use super::queries::Answer;
+use super::stream::{LinkError, Stream};
+use crate::runtime_config::Refusal;
+
+pub(super) struct Control {
+    listener: UnixListener,
+    readiness: Arc<Readiness>,
+    stream: Option<Stream>,
+    has_version: bool,
+}
+
+impl Control {
+    pub(super) fn listen(runtime: &Path, poller: &mut Poller) -> io::Result<Self> {
+        let path = runtime.join(SOCKET);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let listener = UnixListener::bind(&path)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+        listener.set_nonblocking(true)?;
+        let readiness = poller.add(&listener, EpollFlags::EPOLLIN)?;
+        Ok(Self { listener, readiness, stream: None, has_version: false })
+    }
+
+    /// Returns whether there is a new connection.
+    pub(super) fn accept(&mut self, poller: &mut Poller) -> bool {
+        let mut is_new = false;
+        while self.readiness.readable.is_set() {
+            let socket = match self.listener.accept() {
+                Ok((socket, _)) => socket,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.readiness.readable.clear();
+                    break;
+                }
+                // The process is out of descriptors. The next iteration tries again.
+                Err(_) => break,
+            };
+            let uid = peer_credentials(socket.as_fd()).map(|credentials| credentials.uid());
+            if !uid.is_ok_and(|uid| uid == 0 || uid == nix::unistd::geteuid().as_raw()) {
+                tracing::warn!("refused a connection to the swarm socket from another user");
+                continue;
+            }
+            self.stream = Stream::new(socket.into(), None, MESSAGE_BYTES_MAX, poller).ok();
+            (self.has_version, is_new) = (false, true);
+        }
+        is_new
+    }
+
+    /// Returns the next message, which decodes as a [`Command`].
+    pub(super) fn receive(&mut self) -> Option<Vec<u8>> {
+        let received = self.stream.as_mut()?.receive().and_then(|message| {
+            let Some(message) = message else { return Ok(None) };
+            if let Command::Version(version) = Command::decode(message)? {
+                self.has_version = version == IPC_VERSION;
+            }
+            if !self.has_version {
+                return Err(LinkError::Violation("control uses another IPC version"));
+            }
+            Ok(Some(message.to_vec()))
+        });
+        received.unwrap_or_else(|error| {
+            self.close(&error);
+            None
+        })
+    }
+
+    /// Whether control has read the earlier reports. If not, periodic reports are skipped.
+    pub(super) fn is_ready(&self) -> bool {
+        self.has_version && self.stream.as_ref().is_some_and(|stream| stream.backlog() == 0)
+    }
+
+    pub(super) fn report(&mut self, report: &Report<'_>) {
+        let variable_bytes = match report {
+            Report::Partner(partner) => partner.name.len(),
+            Report::Part(part) => part.text.len(),
+            Report::Done(done) => done.text.len(),
+            Report::Copy(copy) => copy.name.len() + copy.rule.len(),
+            Report::Totals(_) | Report::Scanned(_) | Report::Space(_) | Report::Probed(_) => 0,
+        };
+        if let Some(stream) = &mut self.stream {
+            stream.send(report, FIELDS_BYTES_MAX + variable_bytes);
+        }
+    }
+
+    pub(super) fn answer(&mut self, token: u64, result: &Result<Answer, Refusal>) {
+        match result {
+            Ok(Answer::Done) | Err(_) => {}
+            Ok(Answer::Scanned(scanned)) => self.report(&Report::Scanned(*scanned)),
+            Ok(Answer::Space(space)) => self.report(&Report::Space(*space)),
+            Ok(Answer::Probed(probed)) => self.report(&Report::Probed(*probed)),
+            Ok(Answer::Copies(copies)) => {
+                for copy in copies.iter().filter(|copy| copy.rule.len() <= SHORT_BYTES_MAX) {
+                    let (name, rule, root) =
+                        (copy.name.as_bytes(), &copy.rule[..], copy.root.unwrap_or_default());
+                    self.report(&Report::Copy(StoredCopy {
+                        token,
+                        name,
+                        rule,
+                        root,
+                        bytes: copy.bytes,
+                        files: copy.files,
+                    }));
+                }
+            }
+        }
+        let (error, text) = error_fields(result.as_ref().err());
+        self.report(&Report::Done(Done { token, error, text }));
+    }
+
+    pub(super) fn flush(&mut self) {
+        if let Some(Err(error)) = self.stream.as_mut().map(Stream::flush) {
+            self.close(&error);
+        }
+    }
+
+    fn close(&mut self, error: &LinkError) {
+        tracing::debug!(%error, "control left the swarm socket; orders continue");
+        self.stream = None;
+    }
+}
+
+/// The code and the bounded text of a report.
+pub(super) fn error_fields(failure: Option<&Refusal>) -> (ErrorCode, &[u8]) {
+    failure.map_or((ErrorCode::Ok, &[]), |(code, text)| {
+        (*code, &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)])
+    })
+}
+
+/// The largest report, apart from its byte strings.
+const FIELDS_BYTES_MAX: usize = 256;
+const TEXT_BYTES_MAX: usize = 2048;

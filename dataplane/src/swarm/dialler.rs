@@ -1,0 +1,55 @@
+//! Requests swarm lanes from the connector. A dial to a dead peer occupies one of the connector's few slots until it
+//! times out, so a peer that has not answered recently gets only one dial at a time.
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use crate::connector::{ConnectorHandle, DialRequest, Purpose};
+use crate::peer::PeerName;
+
+pub(super) struct Dialler {
+    connector: ConnectorHandle,
+    peers: HashMap<PeerName, Dials>,
+}
+
+#[derive(Default)]
+struct Dials {
+    outstanding: u16,
+    answered_at: Option<Instant>,
+}
+
+impl Dialler {
+    pub(super) fn new(connector: ConnectorHandle) -> Self {
+        Self { connector, peers: HashMap::new() }
+    }
+
+    /// Dials up to `wanted` lanes for a link, and returns how many.
+    pub(super) fn dial(&mut self, peer: &PeerName, link: u64, wanted: usize, now: Instant) -> usize {
+        self.peers.retain(|_, dials| dials.outstanding > 0 || dials.is_responsive(now));
+        let dials = self.peers.entry(peer.clone()).or_default();
+        let limit = if dials.is_responsive(now) { OUTSTANDING_MAX } else { 1 };
+        let lanes = limit.saturating_sub(dials.outstanding).min(wanted as u16);
+        let request = DialRequest { peer: peer.clone(), lanes, token: link, purpose: Purpose::Swarm };
+        if lanes == 0 || self.connector.dial(request).is_err() {
+            return 0;
+        }
+        dials.outstanding += lanes;
+        lanes.into()
+    }
+
+    /// Counts dials that have ended. `answered_at` is `None` if they failed.
+    pub(super) fn handle_ended(&mut self, peer: &PeerName, lanes: u16, answered_at: Option<Instant>) {
+        if let Some(dials) = self.peers.get_mut(peer) {
+            *dials = Dials { outstanding: dials.outstanding.saturating_sub(lanes), answered_at };
+        }
+    }
+}
+
+impl Dials {
+    fn is_responsive(&self, now: Instant) -> bool {
+        self.answered_at.is_some_and(|at| now.saturating_duration_since(at) < RESPONSIVE_FOR)
+    }
+}
+
+/// Half of the handshakes that a peer accepts from one address. The rest is left to jobs and tunnels.
+const OUTSTANDING_MAX: u16 = 8;
+const RESPONSIVE_FOR: Duration = Duration::from_secs(3);

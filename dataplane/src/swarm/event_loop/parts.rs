@@ -1,0 +1,79 @@
+//! The set of parts, and the division of memory and sending opportunities among them.
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Weak;
+
+use dwcp_abi::ipc::swarm::{self as ipc, PARTS_MAX};
+
+use crate::swarm::context::Context;
+use crate::swarm::part::Part;
+use crate::swarm::storage::sweep;
+
+#[derive(Default)]
+pub(super) struct Parts {
+    pub(super) by_order: BTreeMap<[u8; 16], Part>,
+    /// Threads that may still use the directory of an ended part.
+    closing: HashMap<[u8; 16], Vec<Weak<()>>>,
+    /// The deletion of state that a previous process left, once it has started.
+    sweep: Option<Weak<()>>,
+    /// The virtual time of the part that sent last.
+    clock: u64,
+}
+
+impl Parts {
+    pub(super) fn declare(&mut self, declared: &ipc::Part<'_>, cx: &mut Context) {
+        let order = declared.order;
+        if self.by_order.get(&order).is_none_or(|part| part.attempt != declared.attempt) {
+            let mut users = self.by_order.remove(&order).map(|part| part.close(true)).unwrap_or_default();
+            if self.by_order.len() >= PARTS_MAX {
+                return tracing::warn!("control declared more than {PARTS_MAX} parts");
+            }
+            users.extend(self.closing.remove(&order).into_iter().flatten().chain(self.sweep.clone()));
+            self.by_order.insert(order, Part::new(declared, users, cx));
+        }
+        self.by_order.entry(order).and_modify(|part| part.update(declared, cx));
+    }
+
+    pub(super) fn retain(&mut self, orders: &[[u8; 16]], cx: &Context) {
+        if self.by_order.is_empty() {
+            self.sweep.get_or_insert_with(|| sweep(&cx.state_directory, orders));
+        }
+        self.closing.retain(|_, users| users.iter().any(|user| user.strong_count() > 0));
+        for (order, part) in self.by_order.extract_if(.., |order, _| !orders.contains(order)) {
+            self.closing.insert(order, part.close(false));
+        }
+    }
+
+    /// Divides the memory for pieces. A part whose storage is stalled may hold more than its current share, which the
+    /// reserve absorbs.
+    pub(super) fn divide_memory(&mut self, cx: &mut Context) {
+        let parts = || self.by_order.values();
+        let buffered = |part: &Part| part.serving.buffered() * part.piece_bytes();
+        let receive_share = BUDGET_BYTES / parts().filter(|part| part.is_receiving()).count().max(1);
+        let send_share = BUDGET_BYTES / parts().filter(|part| !part.serving.is_empty()).count().max(1);
+        let spare = |used: usize| (BUDGET_BYTES + RESERVE_BYTES).saturating_sub(used);
+        let receive_spare = spare(parts().map(Part::in_flight_bytes).sum());
+        let send_spare = spare(parts().map(buffered).sum());
+        for part in self.by_order.values_mut() {
+            part.set_window(receive_share.min(part.in_flight_bytes() + receive_spare), cx);
+            part.load(send_share.min(buffered(part) + send_spare), cx);
+            part.serving.compete(cx);
+        }
+    }
+
+    /// Lets the part that is furthest behind its weight send one batch, as in start-time fair queueing (Goyal, Vin and
+    /// Cheng, 1996). Returns false if no part can send.
+    pub(super) fn send_batch(&mut self, cx: &mut Context) -> bool {
+        let ready = self.by_order.values_mut().filter(|part| part.serving.next_link(&cx.limits).is_some());
+        let Some(part) = ready.min_by_key(|part| part.serving.virtual_time) else { return false };
+        self.clock = self.clock.max(part.serving.virtual_time);
+        part.serving.virtual_time = part.serving.virtual_time.max(self.clock.saturating_sub(CREDIT_MAX));
+        part.send_batch(cx);
+        true
+    }
+}
+
+/// The memory for pieces in each direction.
+const BUDGET_BYTES: usize = 48 << 20;
+/// A part keeps this much credit while it waits for requests: 1 MiB at weight 1.
+const CREDIT_MAX: u64 = 16 << 20;
+const RESERVE_BYTES: usize = 16 << 20;

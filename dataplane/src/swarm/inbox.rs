@@ -1,0 +1,89 @@
+//! The channel to the swarm thread.
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use super::queries::Answer;
+use super::storage::Completion;
+use crate::connector::{DialFailed, LaneReady};
+use crate::runtime_config::Refusal;
+
+/// A handle to the swarm thread, usable from any thread.
+#[derive(Clone)]
+pub struct Swarms {
+    messages: Sender<Message>,
+    pub(super) wake: Arc<EventFd>,
+    pub(super) iterations: Arc<AtomicU64>,
+}
+
+/// The receiving side of [`Swarms`].
+pub struct SwarmInbox {
+    pub(super) messages: Receiver<Message>,
+    pub(super) handle: Swarms,
+}
+
+/// The connector bounds its handshakes, and every other message answers work that the swarm thread has started.
+pub(super) enum Message {
+    Lane(Box<LaneReady>),
+    DialFailed(DialFailed),
+    /// A storage job of the part with this serial number has finished.
+    Stored {
+        serial: u64,
+        completion: Completion,
+    },
+    /// A piece of an audit has been checked.
+    Checked {
+        token: u64,
+        result: Result<(), dwcp_pieces::Error>,
+    },
+    Answered {
+        token: u64,
+        result: Result<Answer, Refusal>,
+    },
+    Stop,
+}
+
+impl Swarms {
+    /// Creates both sides of the channel.
+    ///
+    /// # Errors
+    /// Fails if the eventfd cannot be created.
+    pub fn channel() -> io::Result<(Self, SwarmInbox)> {
+        let wake = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
+        let (sender, messages) = unbounded();
+        let handle = Self { messages: sender, wake, iterations: Arc::default() };
+        Ok((handle.clone(), SwarmInbox { messages, handle }))
+    }
+
+    /// Iterations of the event loop. It runs at least once a second, so an unchanged value means that it hangs.
+    #[must_use]
+    pub fn iterations(&self) -> u64 {
+        // Relaxed: the counter guards no other data.
+        self.iterations.load(Ordering::Relaxed)
+    }
+
+    /// Hands over an established swarm lane.
+    pub fn add_lane(&self, lane: LaneReady) {
+        self.post(Message::Lane(Box::new(lane)));
+    }
+
+    /// Reports swarm lanes that could not be established.
+    pub fn dial_failed(&self, failed: DialFailed) {
+        self.post(Message::DialFailed(failed));
+    }
+
+    /// Makes the thread exit. Its parts keep their state on disk.
+    pub fn stop(&self) {
+        self.post(Message::Stop);
+    }
+
+    pub(super) fn post(&self, message: Message) {
+        // Sending fails only if the thread has exited. A full eventfd counter wakes it anyway.
+        if self.messages.send(message).is_ok() {
+            let _ = self.wake.write(1);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Resolves the local paths that control names for orders. Every function may block on the file system.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path};
+use std::sync::Arc;
+
+use dwcp_abi::ipc::swarm::LocalPath;
+use dwcp_abi::wire::ErrorCode;
+use dwcp_fstree::{Base, ExportDirectory, Root, Source, refusal};
+use nix::errno::Errno;
+use nix::sys::statvfs::{Statvfs, statvfs};
+
+use crate::runtime_config::{Refusal, RuntimeConfig};
+
+/// An owned [`LocalPath`].
+#[derive(Debug, Clone)]
+pub(super) struct Location {
+    export: Vec<u8>,
+    path: Vec<u8>,
+    pub(super) privileged: bool,
+    pub(super) may_read: bool,
+    config: Arc<RuntimeConfig>,
+}
+
+impl Location {
+    pub(super) fn new(path: &LocalPath<'_>, config: &Arc<RuntimeConfig>) -> Self {
+        let LocalPath { export, path, privileged, may_read } = *path;
+        Self {
+            export: export.to_vec(),
+            path: path.to_vec(),
+            privileged,
+            may_read,
+            config: Arc::clone(config),
+        }
+    }
+
+    pub(super) fn source(&self) -> Result<Source, Refusal> {
+        let base = match self.directory()?.map(Arc::new) {
+            None => Base::Local,
+            Some(directory) if self.privileged => Base::PrivilegedExport(directory),
+            Some(directory) => Base::Export(directory),
+        };
+        Ok(Source { base, path: self.path.clone() })
+    }
+
+    pub(super) fn root(&self) -> Result<Root, Refusal> {
+        let destination = self.path.clone();
+        Ok(match self.directory()? {
+            None => Root::Local { destination },
+            Some(directory) => Root::Export { directory, destination },
+        })
+    }
+
+    pub(super) fn pool(&self) -> Result<dwcp_pieces::Pool, Refusal> {
+        let outside = || (ErrorCode::Forbidden, "a stored copy must be inside a pool".to_owned());
+        Ok(dwcp_pieces::Pool::new(Arc::new(self.directory()?.ok_or_else(outside)?)))
+    }
+
+    /// The name of a copy in its pool.
+    pub(super) fn name(&self) -> String {
+        String::from_utf8_lossy(&self.path).into_owned()
+    }
+
+    /// The file system of the path's nearest existing ancestor. The export itself must exist.
+    pub(super) fn file_system(&self) -> Result<Statvfs, Refusal> {
+        self.directory()?;
+        let below = Path::new(OsStr::from_bytes(&self.path)).components();
+        let below = below.filter(|component| *component != Component::RootDir);
+        let mut path = Path::new("/").join(OsStr::from_bytes(&self.export));
+        path.extend(
+            below.take_while(|component| self.export.is_empty() || *component != Component::ParentDir),
+        );
+        let found = path
+            .ancestors()
+            .map(statvfs)
+            .find(|result| !matches!(result, Err(Errno::ENOENT | Errno::ENOTDIR)));
+        found
+            .unwrap_or(Err(Errno::ENOENT))
+            .map_err(|errno| refusal(errno, "determine the free space", &self.path))
+    }
+
+    fn directory(&self) -> Result<Option<ExportDirectory>, Refusal> {
+        match (self.export.is_empty(), self.path.starts_with(b"/")) {
+            (true, true) => Ok(None),
+            (true, false) => {
+                Err((ErrorCode::Forbidden, "a path outside the exports must be absolute".to_owned()))
+            }
+            (false, _) => self.config.open_export(&self.export, &self.path).map(Some),
+        }
+    }
+}
+
+/// Converts an error of the storage into the code and text for control.
+pub(super) fn refusal_of(error: &dwcp_pieces::Error) -> Refusal {
+    (error.code(), error.to_string())
+}

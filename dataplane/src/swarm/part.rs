@@ -1,0 +1,411 @@
+//! This node's part in one order. It connects the core to its links and its storage, and keeps the state that control
+//! sees.
+mod partner;
+mod pulling;
+mod serving;
+
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use dwcp_abi::ipc::strings;
+use dwcp_abi::ipc::swarm::{self as ipc, PartReport, PartState, Report, Role};
+use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::swarm::{Item, Join, LinkKind};
+use dwcp_pieces::{Error, Summary};
+use dwcp_swarm::{Config, Input, Member, Output, Swarm};
+
+use super::context::Context;
+use super::control::{Control, error_fields};
+use super::link::{Lane, Link};
+use super::locations::refusal_of;
+use super::storage::{Completion, Disposal, Spec, Step, Storage, directory_name};
+use crate::peer::PeerName;
+use crate::runtime_config::Refusal;
+use partner::Partners;
+use pulling::Pulling;
+pub(super) use serving::Serving;
+
+pub(super) struct Part {
+    pub(super) attempt: u32,
+    spec: Spec,
+    pub(super) storage: Storage,
+    /// Users of the part's directory that must end before it is opened; `None` once opening has started.
+    predecessors: Option<Vec<Weak<()>>>,
+    core: Swarm,
+    partners: Partners,
+    pulling: Pulling,
+    pub(super) serving: Serving,
+    state: PartState,
+    failure: Option<Refusal>,
+    is_paused: bool,
+    /// Whether a step, a flush or the finish is queued or running.
+    is_busy: bool,
+    /// When the oldest piece that has not been flushed was stored.
+    unflushed_since: Option<Instant>,
+    lease_expires_at: Option<Instant>,
+    /// Whether control should get a report before the next periodic one.
+    pub(super) is_report_due: bool,
+}
+
+impl Part {
+    pub(super) fn new(declared: &ipc::Part<'_>, predecessors: Vec<Weak<()>>, cx: &mut Context) -> Self {
+        let spec = Spec::new(declared, cx);
+        let mut partners = Partners::new(cx.now);
+        let is_pulled = declared.role == Role::Receiver && !declared.source.is_empty();
+        let core = Swarm::new(Config {
+            role: if declared.role == Role::Source {
+                dwcp_swarm::Role::Source
+            } else {
+                dwcp_swarm::Role::Receiver
+            },
+            source: if is_pulled { partners.add(declared.source) } else { None },
+            rank: declared.rank,
+            forwards: declared.forwards || declared.role == Role::Holder,
+            seed: cx.next_serial(),
+        });
+        tracing::info!(order = directory_name(&spec.order), role = ?spec.role, "part of an order started");
+        Self {
+            attempt: declared.attempt,
+            storage: Storage::new(&spec, cx),
+            spec,
+            predecessors: Some(predecessors),
+            core,
+            partners,
+            pulling: Pulling::new(
+                if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf },
+                declared.order,
+            ),
+            serving: Serving::default(),
+            state: PartState::Starting,
+            failure: None,
+            is_paused: false,
+            is_busy: false,
+            unflushed_since: None,
+            lease_expires_at: None,
+            is_report_due: true,
+        }
+    }
+
+    /// Applies the settings that can change within an attempt.
+    pub(super) fn update(&mut self, declared: &ipc::Part<'_>, cx: &mut Context) {
+        (self.is_paused, self.serving.weight) = (declared.is_paused, declared.weight);
+        let participants = self.partners.set_participants(strings(declared.participants).flatten());
+        self.handle(Input::Participants(participants), cx);
+        // The first tick dials the partners.
+        self.tick_core(cx);
+    }
+
+    pub(super) fn set_partners(&mut self, names: &[u8], cx: &mut Context) {
+        let members = strings(names).flatten().filter_map(|name| self.partners.add(name)).collect();
+        self.handle(Input::Partners(members), cx);
+    }
+
+    pub(super) fn set_lease(&mut self, lease: &ipc::Lease, now: Instant) {
+        self.serving.lease.bytes_per_s = Some(lease.send_bytes_per_s).filter(|&rate| rate > 0);
+        self.pulling.lease.bytes_per_s = Some(lease.receive_bytes_per_s).filter(|&rate| rate > 0);
+        self.lease_expires_at = Some(now + Duration::from_millis(lease.duration_ms.into()));
+    }
+
+    /// Closes the links and the storage. Returns the users of the part's directory that may still be running.
+    pub(super) fn close(self, will_resume: bool) -> Vec<Weak<()>> {
+        let disposal = match (will_resume, self.core.source_can_leave()) {
+            (true, _) => Disposal::Keep,
+            (false, true) => Disposal::Remove,
+            (false, false) => Disposal::Cancel,
+        };
+        tracing::info!(order = directory_name(&self.spec.order), ?disposal, "part of an order ended");
+        let mut users = self.predecessors.unwrap_or_default();
+        users.push(self.storage.close(disposal));
+        users
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.state == PartState::Complete
+    }
+
+    /// Whether the part has links. A receiver of which only some files failed keeps serving.
+    fn is_active(&self) -> bool {
+        let is_receiver_done = self.spec.role == Role::Receiver && self.core.is_complete();
+        !self.is_paused && (self.state != PartState::Failed || is_receiver_done)
+    }
+
+    pub(super) fn is_receiving(&self) -> bool {
+        self.spec.role == Role::Receiver && self.is_active() && !self.core.is_complete()
+    }
+
+    /// Whether a member may open this link.
+    pub(super) fn admits(&self, peer: &PeerName, join: &Join) -> bool {
+        let is_ready = join.kind != LinkKind::Audit || self.is_complete();
+        self.is_active() && is_ready && self.partners.participant(peer).is_some()
+    }
+
+    /// Starts the link of a member that [`Self::admits`] it.
+    pub(super) fn accept(&mut self, join: &Join, lane: Lane, cx: &mut Context) {
+        let Some(from) = self.partners.participant(&lane.peer) else { return };
+        let is_audit = join.kind == LinkKind::Audit;
+        let has_replaced = self.serving.add(Link::accept(join.link, lane, cx.now), from, is_audit);
+        if !is_audit {
+            if has_replaced {
+                self.handle(Input::Left { from }, cx);
+            }
+            self.handle(Input::Joined { from, forwards: join.kind == LinkKind::Forwarder }, cx);
+        }
+    }
+
+    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.pulling.links().chain(self.serving.links())
+    }
+
+    /// Handles the frames that have arrived. Returns whether more may be waiting.
+    pub(super) fn receive(&mut self, cx: &mut Context) -> bool {
+        let mut has_more = self.pulling.receive(&mut self.core, &mut self.partners, cx);
+        self.perform_outputs(cx);
+        let mut requests = Vec::new();
+        has_more |= self.serving.receive(cx.now, &mut requests);
+        for (from, frame) in requests {
+            self.serving.set_encoding(from, &frame);
+            self.handle(Input::Request { from, request: frame.request }, cx);
+        }
+        has_more
+    }
+
+    pub(super) fn refill(&mut self, elapsed: Duration) {
+        self.serving.lease.refill(elapsed);
+        self.pulling.lease.refill(elapsed);
+    }
+
+    pub(super) fn is_waiting_for_lease(&self) -> bool {
+        !self.serving.lease.is_open() || !self.pulling.lease.is_open()
+    }
+
+    /// The memory that one piece may need.
+    pub(super) fn piece_bytes(&self) -> usize {
+        self.pulling.piece_bytes
+    }
+
+    /// The memory that requested and unverified pieces may need.
+    pub(super) fn in_flight_bytes(&self) -> usize {
+        self.core.pieces_in_flight() as usize * self.piece_bytes()
+    }
+
+    /// Limits [`Self::in_flight_bytes`].
+    pub(super) fn set_window(&mut self, bytes: usize, cx: &mut Context) {
+        if let Some(window) = self.pulling.update_window(bytes) {
+            self.handle(Input::Window(window), cx);
+        }
+    }
+
+    /// Starts loads, so that the part buffers at most about `bytes`.
+    pub(super) fn load(&mut self, bytes: usize, cx: &mut Context) {
+        self.serving.load(bytes / self.piece_bytes(), &self.storage, cx);
+    }
+
+    /// Sends one batch on the link that [`Serving::next_link`] chose.
+    pub(super) fn send_batch(&mut self, cx: &mut Context) {
+        let Some((member, bytes)) = self.serving.send_batch(cx) else { return };
+        self.partners.count_sent(member, bytes);
+        cx.totals.sent_bytes += bytes as u64;
+        if self.spec.role == Role::Receiver {
+            cx.totals.forwarded_bytes += bytes as u64;
+        }
+    }
+
+    /// Drops the links that have failed or are no longer allowed, flushes the others, and starts storage jobs.
+    pub(super) fn maintain(&mut self, cx: &mut Context) {
+        let (is_active, partners) = (self.is_active(), &self.partners);
+        let is_allowed = |member| is_active && partners.is_participant(member);
+        let mut lost = self.pulling.maintain(is_allowed, cx);
+        lost.extend(self.serving.maintain(is_allowed, cx));
+        lost.into_iter().for_each(|input| self.handle(input, cx));
+        self.start_storage_job(cx);
+    }
+
+    pub(super) fn handle_tick(&mut self, cx: &mut Context) {
+        if self.lease_expires_at.take_if(|at| cx.now >= *at).is_some() {
+            (self.serving.lease.bytes_per_s, self.pulling.lease.bytes_per_s) = (None, None);
+        }
+        self.storage.handle_tick();
+        self.serving.handle_tick();
+        self.tick_core(cx);
+    }
+
+    /// A holder must not pull while its storage is being opened, and the core cannot know that it will be complete.
+    fn tick_core(&mut self, cx: &mut Context) {
+        if self.is_active() && self.state != PartState::Starting {
+            self.handle(Input::Tick, cx);
+        }
+    }
+
+    fn start_storage_job(&mut self, cx: &Context) {
+        if self.is_busy || self.is_paused || matches!(self.state, PartState::Complete | PartState::Failed) {
+            return;
+        }
+        let is_flush_due = |since: &mut Instant| cx.now >= *since + FLUSH_INTERVAL;
+        if let Some(predecessors) = &self.predecessors {
+            if predecessors.iter().any(|user| user.strong_count() > 0) {
+                return;
+            }
+            self.predecessors = None;
+            self.storage.open(self.spec.clone(), cx);
+        } else if self.core.is_complete() {
+            self.storage.finish();
+        } else if self.unflushed_since.take_if(is_flush_due).is_some() {
+            self.storage.flush();
+        } else if self.storage.has_work() {
+            self.storage.step();
+        } else {
+            return;
+        }
+        self.is_busy = true;
+    }
+
+    pub(super) fn handle_completion(&mut self, completion: Completion, cx: &mut Context) {
+        self.is_busy &= matches!(completion, Completion::Verified { .. } | Completion::Loaded { .. });
+        match completion {
+            Completion::Stepped(Ok(step)) => self.handle_step(step, cx),
+            Completion::Verified { from, item, result } => self.handle_verified(from, item, result, cx),
+            Completion::Loaded { result: Err(error), .. } if self.spec.role == Role::Source => {
+                self.fail(refusal_of(&error))
+            }
+            Completion::Loaded { serial, result } => self.serving.handle_loaded(serial, result),
+            Completion::Flushed(Ok(())) => {}
+            Completion::Finished(Ok(summary)) => self.handle_finished(&summary),
+            Completion::Stepped(Err(error))
+            | Completion::Flushed(Err(error))
+            | Completion::Finished(Err(error)) => {
+                self.fail(refusal_of(&error));
+            }
+        }
+    }
+
+    fn handle_step(&mut self, step: Step, cx: &mut Context) {
+        for run in step.held.chunk_by(|piece, next| piece + 1 == *next) {
+            self.handle(Input::Stored { first: run[0], count: run.len() as u32 }, cx);
+        }
+        let Some(status) = step.status else { return };
+        if status.piece_bytes > 0 {
+            self.pulling.piece_bytes = status.piece_bytes as usize;
+        }
+        if self.spec.role != Role::Receiver {
+            let first = self.core.pieces_held();
+            self.handle(Input::Stored { first, count: status.pieces.saturating_sub(first) }, cx);
+        }
+        self.handle(
+            Input::Manifest {
+                segments: status.segments,
+                pieces: status.pieces,
+                is_complete: status.is_final,
+            },
+            cx,
+        );
+        if self.state == PartState::Starting {
+            self.set_state(PartState::Running);
+            self.tick_core(cx);
+        }
+        if self.spec.role != Role::Receiver && status.is_final && self.state == PartState::Running {
+            self.set_state(PartState::Complete);
+        }
+    }
+
+    fn handle_verified(&mut self, from: Member, item: Item, result: Result<Step, Error>, cx: &mut Context) {
+        match result {
+            Ok(mut step) => {
+                // The storage does not list a piece that it already had.
+                step.held.extend(item.piece().filter(|piece| !step.held.contains(piece)));
+                self.unflushed_since.get_or_insert(cx.now);
+                self.handle_step(step, cx);
+            }
+            Err(Error::NeedsPlain) if self.pulling.accepts_another_encoding(item) => {
+                self.handle(Input::Discarded { from, item }, cx);
+            }
+            Err(error @ (Error::Corrupt(_) | Error::NeedsPlain)) => {
+                let (order, peer) = (directory_name(&self.spec.order), self.partners.ban(from));
+                tracing::warn!(order, %peer, ?item, %error, "a member served wrong data; asking other members");
+                cx.totals.rejected_pieces += 1;
+                self.is_report_due = true;
+                self.handle(Input::Invalid { from, item }, cx);
+            }
+            Err(error) => self.fail(refusal_of(&error)),
+        }
+    }
+
+    fn handle_finished(&mut self, summary: &Summary) {
+        if summary.failed == 0 {
+            return self.set_state(PartState::Complete);
+        }
+        let entries = if summary.failed == 1 { "entry" } else { "entries" };
+        self.fail((
+            ErrorCode::Io,
+            format!("{} {entries} failed: {}", summary.failed, summary.lines.join("; ")),
+        ));
+    }
+
+    fn fail(&mut self, failure: Refusal) {
+        if self.failure.is_none() {
+            tracing::warn!(
+                order = directory_name(&self.spec.order),
+                error = failure.1,
+                "part of an order failed"
+            );
+            self.failure = Some(failure);
+            self.set_state(PartState::Failed);
+        }
+    }
+
+    fn set_state(&mut self, state: PartState) {
+        (self.state, self.is_report_due) = (state, true);
+    }
+
+    fn handle(&mut self, input: Input, cx: &mut Context) {
+        self.core.handle(cx.time(), input);
+        self.perform_outputs(cx);
+    }
+
+    fn perform_outputs(&mut self, cx: &mut Context) {
+        while let Some(output) = self.core.poll_output() {
+            match output {
+                Output::Connect { to } => self.pulling.connect(to, &self.partners, cx),
+                Output::Disconnect { to } => self.pulling.disconnect(to),
+                Output::Request { to, request } => self.pulling.request(to, request, &self.storage),
+                Output::Verify { from, item } => self.pulling.verify(from, item, &self.storage),
+                Output::Notice { to, notice } => self.serving.notify(to, notice),
+                Output::Upload { to, item } => self.serving.upload(to, item),
+                Output::Abort { to, item } => self.serving.abort(to, item),
+                Output::Evict { from } => self.serving.evict(from),
+            }
+        }
+    }
+
+    /// Updates the rates, and adapts the links to them.
+    pub(super) fn measure(&mut self, now: Instant) {
+        self.partners.update_rates(now);
+        self.pulling.measure(&mut self.partners);
+        self.serving.measure(&mut self.partners);
+    }
+
+    pub(super) fn report(&mut self, control: &mut Control) {
+        self.is_report_due = false;
+        self.partners
+            .report(|member| self.pulling.is_connected(member) || self.serving.is_connected(member), control);
+        let (status, (error, text)) = (self.storage.status(), error_fields(self.failure.as_ref()));
+        control.report(&Report::Part(PartReport {
+            order: self.spec.order,
+            attempt: self.attempt,
+            state: self.state,
+            error,
+            text,
+            root: status.root.filter(|_| status.has_manifest).unwrap_or_default(),
+            total_bytes: status.bytes_total,
+            files: status.files_total,
+            verified_bytes: status.bytes_held,
+            traffic: self.partners.traffic(),
+            pieces: status.pieces,
+            pieces_held: self.core.pieces_held(),
+            pieces_available: self.core.pieces_available(),
+            source_can_leave: self.core.source_can_leave(),
+            blocked_links: self.serving.blocked_links,
+        }));
+    }
+}
+
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);

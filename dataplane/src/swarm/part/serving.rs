@@ -1,0 +1,215 @@
+//! A part's links to its downstream members, and the choice of the link that sends next.
+use std::time::Instant;
+
+use dwcp_abi::wire::swarm::{Frame, Item, Notice, Request, RequestFrame};
+use dwcp_pieces::{Encoding, Error};
+use dwcp_swarm::{Input, Member};
+
+use super::partner::Partners;
+use crate::swarm::context::Context;
+use crate::swarm::downstream::Downstream;
+use crate::swarm::limits::{Bucket, Limits, cost};
+use crate::swarm::link::Link;
+use crate::swarm::storage::Storage;
+use crate::swarm::stream::LinkError;
+
+#[derive(Default)]
+pub(in crate::swarm) struct Serving {
+    links: Vec<Downstream>,
+    /// Whether the request that the core is handling permits a delta.
+    accepts_delta: bool,
+    /// Reads in progress, including those of links that have been closed.
+    loading: usize,
+    pub(super) lease: Bucket,
+    pub(super) weight: u8,
+    /// Bytes sent, scaled by the weight. The part with the lowest value sends next.
+    pub(in crate::swarm) virtual_time: u64,
+    ticks: u32,
+    pub(super) blocked_links: u16,
+}
+
+impl Serving {
+    pub(super) fn links(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.links.iter_mut().map(|downstream| &mut downstream.link)
+    }
+
+    pub(in crate::swarm) fn is_empty(&self) -> bool {
+        self.links.is_empty()
+    }
+
+    pub(super) fn is_connected(&self, member: Member) -> bool {
+        self.links.iter().any(|downstream| downstream.member == member)
+    }
+
+    /// The number of items that are in memory or being loaded.
+    pub(in crate::swarm) fn buffered(&self) -> usize {
+        self.links.iter().map(Downstream::buffered).sum::<usize>().max(self.loading)
+    }
+
+    /// A member has one link for pulling and one for an audit. Returns whether it had such a link before.
+    pub(super) fn add(&mut self, link: Link, member: Member, is_audit: bool) -> bool {
+        let count = self.links.len();
+        self.links.retain(|downstream| downstream.member != member || downstream.is_audit != is_audit);
+        self.links.push(Downstream::new(link, member, is_audit));
+        self.links.len() == count
+    }
+
+    /// Appends the requests for the core, and queues those of audits. Returns whether more frames may be waiting.
+    pub(super) fn receive(&mut self, now: Instant, requests: &mut Vec<(Member, RequestFrame)>) -> bool {
+        let (mut has_more, mut frames) = (false, Vec::new());
+        for downstream in &mut self.links {
+            has_more |= downstream.receive(now, &mut frames);
+            for frame in frames.drain(..) {
+                match frame.request {
+                    _ if !downstream.is_audit => requests.push((downstream.member, frame)),
+                    Request::Piece(piece) => downstream.push(Item::Piece(piece), Encoding::Plain),
+                    _ => downstream.link.fail(LinkError::Violation("an audit may request only pieces")),
+                }
+            }
+        }
+        has_more
+    }
+
+    /// Must precede passing the request to the core.
+    pub(super) fn set_encoding(&mut self, from: Member, frame: &RequestFrame) {
+        self.accepts_delta = frame.accepts_delta;
+        if let Some(downstream) = self.of(from).filter(|_| frame.request == Request::Fresh) {
+            downstream.fresh_encoding = encoding(frame.accepts_delta);
+        }
+    }
+
+    pub(super) fn upload(&mut self, to: Member, item: Item) {
+        let requested = encoding(self.accepts_delta);
+        if let Some(downstream) = self.of(to) {
+            downstream.push(
+                item,
+                if matches!(item, Item::Fresh(_)) { downstream.fresh_encoding } else { requested },
+            );
+        }
+    }
+
+    pub(super) fn notify(&mut self, to: Member, notice: Notice) {
+        self.of(to).into_iter().for_each(|downstream| downstream.link.send(&Frame::Notice(notice)));
+    }
+
+    pub(super) fn abort(&mut self, to: Member, item: Item) {
+        self.of(to).into_iter().for_each(|downstream| downstream.abort(item));
+    }
+
+    pub(super) fn evict(&mut self, from: Member) {
+        let error = || LinkError::Violation("a request is not valid");
+        self.of(from).into_iter().for_each(|downstream| downstream.link.fail(error()));
+    }
+
+    /// Starts loads while the part has fewer than `slots` items buffered. The links share the slots equally.
+    pub(super) fn load(&mut self, slots: usize, storage: &Storage, cx: &mut Context) {
+        let mut free = slots.max(SLOTS_MIN).saturating_sub(self.buffered());
+        let each = (slots / self.links.len().max(1)).max(1);
+        self.links.sort_unstable_by_key(|downstream| downstream.served_at);
+        for downstream in &mut self.links {
+            while free > 0 {
+                let serial = cx.next_serial();
+                let Some((item, encoding)) = downstream.start_load(each, serial) else { break };
+                storage.load(serial, item, encoding);
+                (self.loading, free) = (self.loading + 1, free - 1);
+            }
+        }
+    }
+
+    pub(super) fn handle_loaded(&mut self, serial: u64, result: Result<Vec<u8>, Error>) {
+        self.loading -= 1;
+        let is_loaded = result.is_ok();
+        let mut bytes = result.inspect_err(|error| tracing::debug!(%error, "cannot serve an item")).ok();
+        for downstream in &mut self.links {
+            match downstream.end_load(serial, &mut bytes) {
+                None => continue,
+                Some(_) if is_loaded => {}
+                Some(Item::Piece(piece)) => downstream.link.send(&Frame::Notice(Notice::Unavailable(piece))),
+                // These requests cannot be declined, so the member must find another partner.
+                Some(Item::Segment(_) | Item::Fresh(_)) => {
+                    downstream.link.fail(std::io::Error::other("cannot read an item").into())
+                }
+            }
+            return;
+        }
+    }
+
+    /// Registers the links with the rate limits for this iteration.
+    pub(in crate::swarm) fn compete(&mut self, cx: &mut Context) {
+        for downstream in &mut self.links {
+            cx.limits.keep(&downstream.link.peer, &cx.node, cx.now);
+            if self.lease.is_open() && downstream.has_data() {
+                cx.limits.compete(&downstream.link.peer, &mut downstream.virtual_time);
+            }
+        }
+    }
+
+    /// The indexes of a link and a lane that can send now, preferring the link that has waited longest.
+    pub(in crate::swarm) fn next_link(&self, limits: &Limits) -> Option<(usize, usize)> {
+        let ready = self.links.iter().enumerate().filter(|_| self.lease.is_open()).filter_map(
+            |(index, downstream)| {
+                let (lane, peer) = (downstream.ready_lane()?, &downstream.link.peer);
+                (limits.is_open(peer) && limits.is_turn_of(peer, downstream.virtual_time))
+                    .then_some((index, lane))
+            },
+        );
+        ready.min_by_key(|(index, _)| self.links[*index].served_at)
+    }
+
+    /// Returns the member and the number of bytes.
+    pub(super) fn send_batch(&mut self, cx: &mut Context) -> Option<(Member, usize)> {
+        let (index, lane) = self.next_link(&cx.limits)?;
+        let downstream = &mut self.links[index];
+        let bytes = downstream.send_batch(lane);
+        downstream.served_at = cx.next_serial();
+        downstream.virtual_time += cost(bytes, self.weight);
+        self.virtual_time += cost(bytes, self.weight);
+        self.lease.charge(bytes);
+        cx.limits.charge(&downstream.link.peer, bytes);
+        Some((downstream.member, bytes))
+    }
+
+    /// Returns an input for each link of the core that it drops.
+    pub(super) fn maintain(&mut self, is_allowed: impl Fn(Member) -> bool, cx: &mut Context) -> Vec<Input> {
+        let is_lost = |downstream: &mut Downstream| {
+            let link = &mut downstream.link;
+            !is_allowed(downstream.member)
+                || link
+                    .maintain(cx)
+                    .inspect_err(|error| tracing::debug!(peer = %link.peer, %error, "downstream link lost"))
+                    .is_err()
+        };
+        let lost = self.links.extract_if(.., is_lost).filter(|downstream| !downstream.is_audit);
+        lost.map(|downstream| Input::Left { from: downstream.member }).collect()
+    }
+
+    pub(super) fn handle_tick(&mut self) {
+        self.ticks += 1;
+        for downstream in &mut self.links {
+            let is_blocked = downstream.link.lanes.iter().any(|lane| !lane.stream.is_drained());
+            downstream.blocked_ticks += u32::from(is_blocked);
+        }
+    }
+
+    pub(super) fn measure(&mut self, partners: &mut Partners) {
+        let ticks = std::mem::take(&mut self.ticks);
+        self.blocked_links = 0;
+        for downstream in &mut self.links {
+            self.blocked_links += u16::from(2 * std::mem::take(&mut downstream.blocked_ticks) > ticks);
+            let partner = partners.get_mut(downstream.member);
+            partner.rtt_us = downstream.link.rtt_us();
+            downstream.link.size_send_queues(partner.sent.bytes_per_s);
+        }
+    }
+
+    fn of(&mut self, member: Member) -> Option<&mut Downstream> {
+        self.links.iter_mut().find(|downstream| downstream.member == member && !downstream.is_audit)
+    }
+}
+
+fn encoding(accepts_delta: bool) -> Encoding {
+    if accepts_delta { Encoding::Delta } else { Encoding::Plain }
+}
+
+/// Every part may buffer this many items, even if stalled parts hold the node's budget.
+const SLOTS_MIN: usize = 2;

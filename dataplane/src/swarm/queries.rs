@@ -1,0 +1,105 @@
+//! Answers control's queries about local storage, each on its own thread, because a file system may hang.
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use dwcp_abi::ipc::swarm::{PathQuery, QUERIES_MAX, Scan, Scanned, Space};
+use dwcp_abi::wire::ErrorCode;
+use dwcp_pieces::{CopyInfo, Tree};
+
+use super::context::Context;
+use super::inbox::Message;
+use super::locations::{Location, refusal_of};
+use crate::runtime_config::Refusal;
+
+/// The result of a query.
+pub(super) enum Answer {
+    Done,
+    Scanned(Scanned),
+    Space(Space),
+    Probed(dwcp_abi::ipc::swarm::Probed),
+    Copies(Vec<CopyInfo>),
+}
+
+#[derive(Default)]
+pub(super) struct Queries {
+    /// Each running query holds a clone.
+    running: Arc<()>,
+    /// Set when the control that asked has disconnected. Its tokens mean nothing to the next one.
+    is_abandoned: Arc<AtomicBool>,
+}
+
+impl Queries {
+    pub(super) fn scan(&self, scan: &Scan<'_>, cx: &Context) {
+        let Scan { token, options, .. } = *scan;
+        let (location, filters) = (Location::new(&scan.path, &cx.config), scan.filters.to_vec());
+        let stop = Arc::clone(&self.is_abandoned);
+        self.start(token, cx, move || {
+            let tree = Tree { source: location.source()?, options, filters };
+            let found = dwcp_pieces::estimate(&tree, &stop).map_err(|error| refusal_of(&error))?;
+            let coded = (u128::from(found.coded_bytes) * 1000).checked_div(found.bytes.into());
+            let coded_thousandths = coded.unwrap_or(1000).clamp(1, 1000) as u16;
+            let (bytes, files, is_directory) = (found.bytes, found.files, found.is_directory);
+            Ok(Answer::Scanned(Scanned { token, bytes, files, is_directory, coded_thousandths }))
+        });
+    }
+
+    pub(super) fn space(&self, query: &PathQuery<'_>, cx: &Context) {
+        let (token, location) = (query.token, Location::new(&query.path, &cx.config));
+        self.start(token, cx, move || {
+            let found = location.file_system()?;
+            let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+            let (free_bytes, total_bytes) = (bytes(found.blocks_available()), bytes(found.blocks()));
+            Ok(Answer::Space(Space { token, free_bytes, total_bytes }))
+        });
+    }
+
+    pub(super) fn remove_copy(&self, query: &PathQuery<'_>, cx: &Context) {
+        let location = Location::new(&query.path, &cx.config);
+        self.start(query.token, cx, move || {
+            location
+                .pool()?
+                .remove(&location.name())
+                .map(|()| Answer::Done)
+                .map_err(|error| refusal_of(&error))
+        });
+    }
+
+    pub(super) fn list_copies(&self, query: &PathQuery<'_>, cx: &Context) {
+        let location = Location::new(&query.path, &cx.config);
+        self.start(query.token, cx, move || {
+            location.pool()?.list().map(Answer::Copies).map_err(|error| refusal_of(&error))
+        });
+    }
+
+    /// Stops the scans, and suppresses the answers of all running queries.
+    pub(super) fn abandon(&mut self) {
+        // Relaxed: the flag guards no other data.
+        std::mem::take(&mut self.is_abandoned).store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    fn start(
+        &self,
+        token: u64,
+        cx: &Context,
+        query: impl FnOnce() -> Result<Answer, Refusal> + Send + 'static,
+    ) {
+        let refuse = |text| cx.inbox.post(Message::Answered { token, result: Err((ErrorCode::Busy, text)) });
+        if Arc::strong_count(&self.running) > QUERIES_MAX {
+            return refuse(format!(
+                "{QUERIES_MAX} queries wait for storage, which is the limit; retry later"
+            ));
+        }
+        let (slot, is_abandoned) = (Arc::clone(&self.running), Arc::clone(&self.is_abandoned));
+        let inbox = cx.inbox.clone();
+        let spawned = std::thread::Builder::new().name("dwcp-query".to_owned()).spawn(move || {
+            let result = query();
+            drop(slot);
+            if !is_abandoned.load(std::sync::atomic::Ordering::Relaxed) {
+                inbox.post(Message::Answered { token, result });
+            }
+        });
+        if let Err(error) = spawned {
+            refuse(format!("cannot start a thread: {error}; retry later"));
+        }
+    }
+}

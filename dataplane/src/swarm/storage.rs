@@ -1,0 +1,377 @@
+//! A part's storage ([`dwcp_pieces`]) and the threads that use it. Each method queues a job, whose [`Completion`]
+//! arrives in the swarm thread's inbox. Reads have their own threads, so that serving never waits for a write.
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+
+use dwcp_abi::ipc::Transport;
+use dwcp_abi::ipc::swarm::{self as ipc, Role};
+use dwcp_abi::wire::swarm::Item;
+use dwcp_abi::wire::{BlockCodec, TreeOptions};
+use dwcp_hde::Choice;
+use dwcp_pieces::{
+    Deltas, Destination, Encoding, Error, Holder, ManifestId, Origin, OriginSpec, Sink, SinkSpec, Status,
+    StoredCopy, Summary, Tree,
+};
+use dwcp_swarm::Member;
+
+use super::context::Context;
+use super::inbox::{Message, Swarms};
+use super::locations::Location;
+use super::pool::Pool;
+use crate::identity::Fingerprint;
+
+pub(super) struct Storage {
+    shared: Arc<Shared>,
+    /// Opens, scans, adds segments, flushes and finishes, one job after the other.
+    manifest: Pool,
+    writers: Pool,
+    readers: Pool,
+}
+
+/// The result of a job.
+pub(super) enum Completion {
+    /// Opening or a step has ended.
+    Stepped(Result<Step, Error>),
+    Verified {
+        from: Member,
+        item: Item,
+        result: Result<Step, Error>,
+    },
+    Loaded {
+        serial: u64,
+        result: Result<Vec<u8>, Error>,
+    },
+    Flushed(Result<(), Error>),
+    Finished(Result<Summary, Error>),
+}
+
+/// What a job has added.
+pub(super) struct Step {
+    /// Pieces that a receiver now has.
+    pub(super) held: Vec<u32>,
+    /// Taken on the manifest's thread, so that it covers no piece that `held` of a later job reports as present.
+    pub(super) status: Option<Status>,
+}
+
+/// What happens to a part's files when its last job has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disposal {
+    /// The part will resume.
+    Keep,
+    /// The order has ended after the data left the source.
+    Remove,
+    /// The order has ended earlier, so its version is no baseline for the next one.
+    Cancel,
+}
+
+/// The settings that are fixed for an attempt.
+#[derive(Debug, Clone)]
+pub(super) struct Spec {
+    pub(super) order: [u8; 16],
+    pub(super) role: Role,
+    location: Location,
+    remote_path: Vec<u8>,
+    options: TreeOptions,
+    filters: Vec<u8>,
+    manifest: ManifestId,
+    trust_anchor: [u8; 32],
+    rule: Option<Vec<u8>>,
+    bytes_max: u64,
+}
+
+struct Shared {
+    serial: u64,
+    inbox: Swarms,
+    directory: PathBuf,
+    opened: OnceLock<Opened>,
+    disposal: OnceLock<Disposal>,
+    /// It is dropped last, and so shows when the directory may be opened again.
+    in_use: Arc<()>,
+}
+
+enum Opened {
+    Origin(Box<Origin>),
+    Sink(Box<Sink>),
+    Copy(Box<StoredCopy>),
+}
+
+impl Spec {
+    pub(super) fn new(part: &ipc::Part<'_>, cx: &Context) -> Self {
+        let signed = ManifestId::Signed { order: part.order, source: Fingerprint(part.trust_anchor) };
+        Self {
+            order: part.order,
+            role: part.role,
+            location: Location::new(&part.path, &cx.config),
+            remote_path: part.remote_path.to_vec(),
+            options: part.options,
+            filters: part.filters.to_vec(),
+            manifest: if part.source.is_empty() { ManifestId::Root(part.trust_anchor) } else { signed },
+            trust_anchor: part.trust_anchor,
+            rule: part.is_stored.then(|| part.rule.to_vec()),
+            bytes_max: part.bytes_max,
+        }
+    }
+
+    fn origin(
+        self,
+        identity: crate::identity::Identity,
+        directory: PathBuf,
+        compression: Choice,
+        deltas: Option<Deltas>,
+    ) -> Result<Opened, Error> {
+        let tree = Tree {
+            source: self.location.source().map_err(failed)?,
+            options: self.options,
+            filters: self.filters,
+        };
+        let spec = OriginSpec { order: self.order, identity, directory, tree, compression, deltas };
+        Ok(Opened::Origin(Box::new(Origin::open(spec)?)))
+    }
+
+    fn sink(self, directory: PathBuf, compression: Choice) -> Result<Opened, Error> {
+        let location = &self.location;
+        let destination = match self.rule {
+            Some(rule) => {
+                Destination::Pool { pool: location.pool().map_err(failed)?, name: location.name(), rule }
+            }
+            None => Destination::Path(location.root().map_err(failed)?),
+        };
+        Ok(Opened::Sink(Box::new(Sink::open(SinkSpec {
+            manifest: self.manifest,
+            directory,
+            destination,
+            source_path: Some(self.remote_path).filter(|path| !path.is_empty()),
+            options: self.options,
+            filters: self.filters,
+            may_read: location.may_read,
+            privileged: location.privileged,
+            bytes_max: self.bytes_max,
+            compression,
+        })?)))
+    }
+
+    fn copy(self, compression: Choice) -> Result<Opened, Error> {
+        let pool = self.location.pool().map_err(failed)?;
+        Ok(Opened::Copy(Box::new(pool.open(&self.location.name(), self.trust_anchor, compression)?)))
+    }
+}
+
+impl Storage {
+    /// Creates the storage without touching the disk.
+    pub(super) fn new(spec: &Spec, cx: &mut Context) -> Self {
+        let directory = orders_directory(&cx.state_directory).join(directory_name(&spec.order));
+        let (opened, disposal, in_use) = Default::default();
+        let shared =
+            Shared { serial: cx.next_serial(), inbox: cx.inbox.clone(), directory, opened, disposal, in_use };
+        Self {
+            shared: Arc::new(shared),
+            manifest: Pool::new(1),
+            writers: Pool::new(THREADS),
+            readers: Pool::new(THREADS),
+        }
+    }
+
+    pub(super) fn serial(&self) -> u64 {
+        self.shared.serial
+    }
+
+    /// Does not block.
+    pub(super) fn status(&self) -> Status {
+        self.shared.holder().map(Holder::status).unwrap_or_default()
+    }
+
+    /// Whether [`Self::step`] has anything to do. Does not block.
+    pub(super) fn has_work(&self) -> bool {
+        match self.shared.opened.get() {
+            Some(Opened::Origin(origin)) => !origin.status().is_final,
+            Some(Opened::Sink(sink)) => sink.has_work(),
+            Some(Opened::Copy(_)) | None => false,
+        }
+    }
+
+    /// The encoding in which a receiver should request a piece. Does not block.
+    pub(super) fn encoding(&self, piece: u32) -> Encoding {
+        self.shared.sink().map_or(Encoding::Plain, |sink| sink.encoding(piece))
+    }
+
+    pub(super) fn open(&self, spec: Spec, cx: &Context) {
+        let (identity, compression) = (cx.identity.clone(), compression(&cx.config.transport));
+        let deltas = cx.config.transport.deltas.then(|| Deltas {
+            history: cx.state_directory.join("order-history"),
+            destination: spec.remote_path.clone(),
+            baselines: Arc::clone(&cx.node.sender_cache),
+        });
+        self.submit(&self.manifest, move |shared| {
+            let directory = shared.directory.clone();
+            let opened = match spec.role {
+                Role::Source => spec.origin(identity, directory, compression, deltas),
+                Role::Receiver => spec.sink(directory, compression),
+                Role::Holder => spec.copy(compression),
+            };
+            Completion::Stepped(
+                opened.map(|opened| shared.opened.get_or_init(|| opened)).map(|_| shared.step(Vec::new())),
+            )
+        });
+    }
+
+    /// Hashes more of the source, or examines more of the destination.
+    pub(super) fn step(&self) {
+        self.submit(&self.manifest, |shared| {
+            let held = match shared.opened.get() {
+                Some(Opened::Origin(origin)) => origin.step().map(|_| Vec::new()),
+                Some(Opened::Sink(sink)) => sink.step(),
+                Some(Opened::Copy(_)) | None => Ok(Vec::new()),
+            };
+            Completion::Stepped(held.map(|held| shared.step(held)))
+        });
+    }
+
+    pub(super) fn verify(&self, from: Member, item: Item, bytes: Vec<u8>) {
+        let pool = if item.piece().is_some() { &self.writers } else { &self.manifest };
+        self.submit(pool, move |shared| {
+            let result = shared.sink().and_then(|sink| match item {
+                Item::Segment(index) if sink.add_segment(&bytes)?.segments > index => {
+                    Ok(shared.step(Vec::new()))
+                }
+                Item::Segment(_) => Err(Error::Corrupt("the segment is not the one that was requested")),
+                Item::Piece(piece) | Item::Fresh(piece) => {
+                    Ok(Step { held: sink.accept(piece, &bytes)?, status: None })
+                }
+            });
+            Completion::Verified { from, item, result }
+        });
+    }
+
+    pub(super) fn load(&self, serial: u64, item: Item, encoding: Encoding) {
+        self.submit(&self.readers, move |shared| {
+            let result = shared.holder().and_then(|holder| match item {
+                Item::Segment(index) => holder.segment(index),
+                Item::Piece(piece) | Item::Fresh(piece) => holder.block(piece, encoding),
+            });
+            Completion::Loaded { serial, result }
+        });
+    }
+
+    /// Checks a piece from another member's copy, for the audit `token`.
+    pub(super) fn check(&self, token: u64, piece: u32, bytes: Vec<u8>) {
+        let shared = Arc::clone(&self.shared);
+        self.writers.submit(move || {
+            let result = shared.holder().and_then(|holder| holder.check(piece, &bytes));
+            shared.inbox.post(Message::Checked { token, result });
+        });
+    }
+
+    pub(super) fn flush(&self) {
+        self.submit(&self.manifest, |shared| Completion::Flushed(shared.sink().and_then(Sink::flush)));
+    }
+
+    pub(super) fn finish(&self) {
+        self.submit(&self.manifest, |shared| Completion::Finished(shared.sink().and_then(Sink::finish)));
+    }
+
+    /// Starts threads that could not be started earlier.
+    pub(super) fn handle_tick(&self) {
+        [&self.manifest, &self.writers, &self.readers].into_iter().for_each(Pool::start_thread);
+    }
+
+    /// Closes the storage once its running jobs have ended. The result has no strong references after that.
+    pub(super) fn close(self, disposal: Disposal) -> Weak<()> {
+        let in_use = Arc::downgrade(&self.shared.in_use);
+        self.shared.disposal.get_or_init(|| disposal);
+        [&self.manifest, &self.writers, &self.readers].into_iter().for_each(Pool::clear);
+        // The last reference may block when it is dropped, so the swarm thread must not hold it.
+        self.manifest.submit(move || drop(self.shared));
+        in_use
+    }
+
+    fn submit(&self, pool: &Pool, job: impl FnOnce(&Shared) -> Completion + Send + 'static) {
+        let shared = Arc::clone(&self.shared);
+        pool.submit(move || {
+            shared.inbox.post(Message::Stored { serial: shared.serial, completion: job(&shared) })
+        });
+    }
+}
+
+impl Shared {
+    fn holder(&self) -> Result<&dyn Holder, Error> {
+        Ok(match self.opened.get().ok_or(Error::Unavailable)? {
+            Opened::Origin(origin) => &**origin,
+            Opened::Sink(sink) => &**sink,
+            Opened::Copy(copy) => &**copy,
+        })
+    }
+
+    fn sink(&self) -> Result<&Sink, Error> {
+        match self.opened.get() {
+            Some(Opened::Sink(sink)) => Ok(sink),
+            Some(Opened::Origin(_) | Opened::Copy(_)) | None => Err(Error::Unavailable),
+        }
+    }
+
+    fn step(&self, held: Vec<u32>) -> Step {
+        Step { held, status: self.holder().ok().map(Holder::status) }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        match (self.disposal.get(), self.opened.get()) {
+            (None | Some(Disposal::Keep), _) => {}
+            (Some(Disposal::Cancel), Some(Opened::Origin(origin))) => origin.cancel(),
+            (Some(Disposal::Remove), Some(Opened::Origin(origin))) => origin.remove(),
+            (Some(_), Some(Opened::Sink(sink))) => sink.remove(),
+            (Some(_), Some(Opened::Copy(_)) | None) => remove_directory(&self.directory),
+        }
+    }
+}
+
+/// Deletes the state of the orders that ended while no dataplane ran. The result has no strong references after that.
+pub(super) fn sweep(state_directory: &Path, retained: &[[u8; 16]]) -> Weak<()> {
+    let (orders, running) = (orders_directory(state_directory), Arc::new(()));
+    let retained: Vec<String> = retained.iter().map(directory_name).collect();
+    let in_progress = Arc::downgrade(&running);
+    Pool::new(1).submit(move || {
+        // The directory does not exist before the first order.
+        for entry in std::fs::read_dir(orders).into_iter().flatten().flatten() {
+            if !retained.iter().any(|name| entry.file_name() == name.as_str()) {
+                remove_directory(&entry.path());
+            }
+        }
+        drop(running);
+    });
+    in_progress
+}
+
+fn remove_directory(directory: &Path) {
+    match std::fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            tracing::warn!(directory = %directory.display(), %error, "cannot delete the state of an ended order");
+        }
+        Ok(()) | Err(_) => {}
+    }
+}
+
+fn orders_directory(state_directory: &Path) -> PathBuf {
+    state_directory.join("swarms")
+}
+
+/// An order's key in hexadecimal.
+pub(super) fn directory_name(order: &[u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(*order))
+}
+
+fn compression(transport: &Transport) -> Choice {
+    match transport.codec {
+        1 => Choice::LZ4,
+        2 => Choice::SNAPPY,
+        3 => Choice::new(BlockCodec::Zstd, transport.codec_level).unwrap_or(Choice::ZSTD_3),
+        _ => Choice::RAW,
+    }
+}
+
+fn failed(refusal: crate::runtime_config::Refusal) -> Error {
+    Error::Failed { code: refusal.0, text: refusal.1 }
+}
+
+/// The number of threads that write a part's pieces, and the number that read them.
+const THREADS: usize = 4;
