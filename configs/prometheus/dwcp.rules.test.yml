@@ -120,6 +120,55 @@ tests:
           - {labels: '{alertname="DWCPCpuHigh", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPHighErrorRate", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPLowSavings", instance="a"}', value: 1}
+  - name: resources count against their limits, and late metrics, a slow data path and a single recovery are reported
+    interval: 30s
+    input_series:
+      - {series: 'process_cpu_seconds_total{job="dwcp-manager",instance="a"}', values: '0+3x60'}
+      - {series: 'dwcp_dataplane_cpu_seconds_total{job="dwcp-manager",instance="a"}', values: '0+105x60'}
+      - {series: 'dwcp_cpu_limit_cores{job="dwcp-manager",instance="a"}', values: '4x60'}
+      - {series: 'process_resident_memory_bytes{job="dwcp-manager",instance="a"}', values: '100000000x60'}
+      - {series: 'dwcp_dataplane_resident_memory_bytes{job="dwcp-manager",instance="a"}', values: '800000000x60'}
+      - {series: 'dwcp_memory_limit_bytes{job="dwcp-manager",instance="a"}', values: '1000000000x60'}
+      - {series: 'process_cpu_seconds_total{job="dwcp-manager",instance="b"}', values: '0+3x60'}
+      - {series: 'dwcp_dataplane_cpu_seconds_total{job="dwcp-manager",instance="b"}', values: '0+105x60'}
+      - {series: 'dwcp_cpu_limit_cores{job="dwcp-manager",instance="b"}', values: '16x60'}
+      - {series: 'process_resident_memory_bytes{job="dwcp-manager",instance="b"}', values: '100000000x60'}
+      - {series: 'dwcp_dataplane_resident_memory_bytes{job="dwcp-manager",instance="b"}', values: '800000000x60'}
+      - {series: 'dwcp_memory_limit_bytes{job="dwcp-manager",instance="b"}', values: '4000000000x60'}
+      - {series: 'dwcp_metrics_age_seconds{job="dwcp-manager",instance="a"}', values: '30x60'}
+      - {series: 'dwcp_metrics_age_seconds{job="dwcp-manager",instance="b"}', values: '1x60'}
+      - {series: 'scrape_duration_seconds{job="dwcp-manager",instance="c"}', values: '7x60'}
+      - {series: 'up{job="dwcp-manager",instance="c"}', values: '1x60'}
+      - {series: 'dwcp_data_latency_p99_ms{job="dwcp-manager",instance="a"}', values: '250x60'}
+      - {series: 'dwcp_data_latency_p99_ms{job="dwcp-manager",instance="b"}', values: '50x60'}
+      - {series: 'dwcp_manager_recovery_attempts_total{job="dwcp-manager",instance="c"}', values: '0x48 1x12'}
+      - {series: 'dwcp_throughput_bytes{job="dwcp-manager",instance="d"}', values: '900000000x60'}
+      - {series: 'dwcp_link_capacity_bytes_per_second{job="dwcp-manager",instance="d",device="eth0"}', values: '1250000000x60'}
+      - {series: 'dwcp_transport_backlogged{job="dwcp-manager",instance="d"}', values: '1x60'}
+      - {series: 'dwcp_mode_info{job="dwcp-manager",instance="d",mode="datacenter"}', values: '1x60'}
+      - {series: 'dwcp_throughput_bytes{job="dwcp-manager",instance="e"}', values: '1100000000x60'}
+      - {series: 'dwcp_link_capacity_bytes_per_second{job="dwcp-manager",instance="e",device="eth0"}', values: '1250000000x60'}
+      - {series: 'dwcp_transport_backlogged{job="dwcp-manager",instance="e"}', values: '1x60'}
+      - {series: 'dwcp_mode_info{job="dwcp-manager",instance="e",mode="datacenter"}', values: '1x60'}
+      - {series: 'dwcp_throughput_bytes{job="dwcp-manager",instance="f"}', values: '1000000x60'}
+      - {series: 'dwcp_link_capacity_bytes_per_second{job="dwcp-manager",instance="f",device="eth0"}', values: '1250000000x60'}
+      - {series: 'dwcp_transport_backlogged{job="dwcp-manager",instance="f"}', values: '1x60'}
+      - {series: 'dwcp_mode_info{job="dwcp-manager",instance="f",mode="datacenter"}', values: '1x60'}
+      - {series: 'kube_pod_container_status_restarts_total{instance="k",pod="dwcp-0",container="dwcp-v3"}', values: '0x30 1x5 2x25'}
+      - {series: 'kube_pod_container_status_restarts_total{instance="l",pod="dwcp-1",container="dwcp-v3"}', values: '0x30 1x30'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="DWCPCpuHigh", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPMemoryHigh", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPMetricsDelayed", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPMetricsDelayed", instance="c"}', value: 1}
+          - {labels: '{alertname="DWCPHighDataLatency", instance="a"}', value: 1}
+          - {labels: '{alertname="DWCPRecoveryInProgress", instance="c"}', value: 1}
+          - {labels: '{alertname="DWCPLowDatacenterThroughput", instance="d"}', value: 1}
+          - {labels: '{alertname="DWCPLowDatacenterThroughput", instance="f"}', value: 1}
+          - {labels: '{alertname="DWCPPodCrashLoop", instance="k"}', value: 1}
   - name: a member of a cluster whose port is taken, and one that has just been started
     interval: 30s
     input_series:

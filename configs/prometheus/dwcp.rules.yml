@@ -89,6 +89,13 @@ groups:
         annotations:
           summary: "The p99 API latency of {{ $labels.instance }} exceeds 100 ms"
           runbook_url: docs/runbook.md#dwcphighlatency
+      - alert: DWCPHighDataLatency
+        expr: dwcp_data_latency_p99_ms > 100
+        for: 10m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "The p99 latency of the data path of {{ $labels.instance }} exceeds 100 ms"
+          runbook_url: docs/runbook.md#dwcphighdatalatency
       - alert: DWCPNoActiveStreams
         expr: dwcp_amst_active_streams == 0 and on (instance, job) max_over_time(dwcp_transport_backlogged[2m]) == 1
         for: 3m
@@ -110,8 +117,19 @@ groups:
         annotations:
           summary: "Compression on {{ $labels.instance }} saves less than 75 % in internet mode"
           runbook_url: docs/runbook.md#dwcplowcompressionratio
+      - alert: DWCPLowDatacenterThroughput
+        expr: >-
+          dwcp_throughput_bytes < on (instance, job) (0.8 * max by (instance, job) (dwcp_link_capacity_bytes_per_second))
+          and on (instance, job) dwcp_transport_backlogged == 1 and on (instance, job) dwcp_mode_info{mode="datacenter"} == 1
+        for: 15m
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Transfers of {{ $labels.instance }} use less than 80 % of its interface speed in datacenter mode"
+          runbook_url: docs/runbook.md#dwcplowthroughput
       - alert: DWCPLowThroughput
-        expr: dwcp_throughput_bytes < on (instance, job) (0.1 * max by (instance, job) (dwcp_link_capacity_bytes_per_second)) and on (instance, job) dwcp_transport_backlogged == 1
+        expr: >-
+          dwcp_throughput_bytes < on (instance, job) (0.1 * max by (instance, job) (dwcp_link_capacity_bytes_per_second))
+          and on (instance, job) dwcp_transport_backlogged == 1 unless on (instance, job) dwcp_mode_info{mode="datacenter"} == 1
         for: 15m
         labels: {severity: info, priority: P2}
         annotations:
@@ -145,6 +163,13 @@ groups:
         annotations:
           summary: "Control of {{ $labels.instance }} was started more than once within 15 minutes"
           runbook_url: docs/runbook.md#dwcprestarting
+      - alert: DWCPPodCrashLoop
+        # The metric comes from kube-state-metrics, and also covers a pod that fails before its first scrape.
+        expr: increase(kube_pod_container_status_restarts_total{container="dwcp-v3"}[15m]) > 1.5
+        labels: {severity: critical, priority: P0}
+        annotations:
+          summary: "Pod {{ $labels.pod }} was restarted more than once within 15 minutes"
+          runbook_url: docs/runbook.md#dwcprestarting
       - alert: DWCPDataplaneRestarting
         expr: increase(dwcp_dataplane_restarts_total[15m]) > 1.5
         labels: {severity: critical, priority: P0}
@@ -167,6 +192,14 @@ groups:
         annotations:
           summary: "The circuit breaker of {{ $labels.instance }} is open: its dataplane keeps failing and transfers are waiting"
           runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
+      - alert: DWCPRecoveryInProgress
+        expr: >-
+          increase(dwcp_manager_recovery_attempts_total[2m]) > 0
+          unless on (instance, job) ALERTS{alertstate="firing", alertname=~"DWCPTransportFailed|DWCPComponentUnhealthy|DWCPRecoveryStorm|DWCPDataplaneRestarting|DWCPDataplaneStuck|DWCPCircuitBreakerOpen"}
+        labels: {severity: info, priority: P2}
+        annotations:
+          summary: "{{ $labels.instance }} is recovering a component, or has just done so"
+          runbook_url: docs/runbook.md#dwcprecoverystorm
       - alert: DWCPCircuitBreakerHalfOpen
         expr: dwcp_manager_circuit_breaker_state == 1
         for: 1m
@@ -174,6 +207,13 @@ groups:
         annotations:
           summary: "The circuit breaker of {{ $labels.instance }} is half-open"
           runbook_url: docs/runbook.md#dwcpcircuitbreakeropen
+      - alert: DWCPMetricsDelayed
+        expr: dwcp_metrics_age_seconds > 10 or on (instance, job) scrape_duration_seconds{job=~"dwcp.*"} > 5 and on (instance, job) up == 1
+        for: 2m
+        labels: {severity: info, priority: P2}
+        annotations:
+          summary: "The metrics of {{ $labels.instance }} are sampled or served late"
+          runbook_url: docs/runbook.md#dwcpmetricsdelayed
       - alert: DWCPConsensusDegraded
         # A member that cannot start exports no consensus metrics, so this rule uses component health.
         expr: dwcp_manager_component_healthy{component="consensus"} == 0
@@ -191,7 +231,7 @@ groups:
       - alert: DWCPHighSyncLatency
         expr: dwcp_ass_sync_latency_seconds{quantile="0.99"} > 1
         for: 5m
-        labels: {severity: warning, priority: P1}
+        labels: {severity: critical, priority: P0}
         annotations:
           summary: "Gossip responses to {{ $labels.instance }} are slow; its view of other members is stale"
           runbook_url: docs/runbook.md#dwcphighsynclatency
@@ -254,16 +294,21 @@ groups:
           summary: "{{ $labels.instance }} detected digest or checksum mismatches; the affected data was discarded"
           runbook_url: docs/runbook.md#dwcpdatacorruption
       - alert: DWCPCpuHigh
-        expr: rate(process_cpu_seconds_total{job=~"dwcp.*"}[5m]) > 0.8
+        expr: >-
+          (rate(process_cpu_seconds_total[5m]) + rate(dwcp_dataplane_cpu_seconds_total[5m])) / dwcp_cpu_limit_cores > 0.8
+          or rate(process_cpu_seconds_total{job=~"dwcp.*"}[5m]) > 0.8
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "Control of {{ $labels.instance }} uses more than 80 % of one CPU"
+          summary: "{{ $labels.instance }} uses more than 80 % of its CPUs, or its control more than 80 % of one"
           runbook_url: docs/runbook.md#dwcpcpuhigh
       - alert: DWCPMemoryHigh
-        expr: dwcp_dataplane_resident_memory_bytes > 512 * 1024 * 1024
+        # Older nodes do not export their limit, so 512 MiB applies to their dataplane.
+        expr: >-
+          (dwcp_dataplane_resident_memory_bytes + process_resident_memory_bytes) / dwcp_memory_limit_bytes > 0.85
+          or (dwcp_dataplane_resident_memory_bytes > 512 * 1024 * 1024 unless dwcp_memory_limit_bytes)
         for: 5m
         labels: {severity: warning, priority: P1}
         annotations:
-          summary: "The dataplane of {{ $labels.instance }} uses more than 512 MiB"
+          summary: "{{ $labels.instance }} is close to its memory limit"
           runbook_url: docs/runbook.md#dwcpmemoryhigh

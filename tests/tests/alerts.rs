@@ -57,3 +57,26 @@ fn an_invalid_rule_is_detected() {
     let Some((succeeded, text)) = run_promtool(&["check", "rules"], &file) else { return };
     assert!(!succeeded, "{text}");
 }
+
+#[test]
+fn prometheus_accepts_every_query_of_the_dashboards() {
+    let mut queries = Vec::new();
+    for entry in std::fs::read_dir(rules().join("../grafana")).unwrap() {
+        let file: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(entry.unwrap().path()).unwrap()).unwrap();
+        for panel in file.get("dashboard").unwrap_or(&file)["panels"].as_array().unwrap() {
+            for target in panel["targets"].as_array().unwrap() {
+                let query = target["expr"].as_str().unwrap();
+                let query = query.replace("$__rate_interval", "5m").replace("$before", "1d");
+                queries.push(serde_json::json!({"record": format!("query{}", queries.len()), "expr": query}));
+            }
+        }
+    }
+    assert!(queries.len() > 80, "{}", queries.len());
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("queries.yml");
+    std::fs::write(&file, serde_json::json!({"groups": [{"name": "a", "rules": queries}]}).to_string())
+        .unwrap();
+    let Some((succeeded, text)) = run_promtool(&["check", "rules"], &file) else { return };
+    assert!(succeeded, "{text}");
+}
