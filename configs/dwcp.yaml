@@ -69,6 +69,9 @@ monitoring:
   metrics_path: /metrics
   log_level: info # trace, debug, info, warn, error
   # health_check_interval: 10s in production, 30s in staging, 1m in development
+  enable_tracing: false # export OpenTelemetry traces of transfers
+  tracing_sample_rate: 0.01
+  tracing_endpoint: http://localhost:4318/v1/traces
 
 security:
   enable_tls: true # disable only on trusted links
@@ -126,6 +129,8 @@ consensus: # only while this node is a member of a cluster (dwcp cluster init, j
   adaptive_mode: false
   committee_size: 10 # tpbft only
   epoch_positions: 1000 # tpbft only
+  election_timeout: 1s
+  heartbeat_interval: 200ms # raft only
 
 sync: # status gossip between cluster members, if enabled (dwcp cluster state)
   sync_interval: 1s
@@ -147,6 +152,11 @@ dataplane:
   backend: auto # auto, io_uring, epoll
   buffer_memory: 64MiB
   hugepages: auto # auto, never
+
+resources: # upper limits on what other keys may use; 0: no limit
+  cpu: {limit: 0} # cores
+  memory: {limit: 0}
+  network: {bandwidth_limit: 0, connections_max: 0}
 
 # eBPF programs, loaded if the kernel and privileges allow: per-class counters, `dwcp flows`, classes and guard.
 ebpf:

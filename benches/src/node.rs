@@ -141,6 +141,8 @@ impl Node {
             backend: crate::setting("DWCP_BENCH_BACKEND", 0) as u8,
             hugepages: true,
             buffer_bytes: BUFFER_BYTES,
+            workers_max: 0,
+            lanes_max: 0,
             listen: listen.as_bytes(),
         };
         let (attached, link) = Link::request(&socket, attach)?;

@@ -11,7 +11,7 @@ fn every_spelling_of_validate_names_keys_without_effect() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let file = path("config.yaml");
-    std::fs::write(&file, "resources:\n  network:\n    bandwidth_limit: 100Mbps\n").unwrap();
+    std::fs::write(&file, "cache:\n  redis_url: a\n").unwrap();
     for (name, arguments) in [
         ("dwcp", &["config", "validate", &file][..]),
         ("dwcp-manager", &["--config", &file, "--validate"]),
@@ -26,13 +26,13 @@ fn every_spelling_of_validate_names_keys_without_effect() {
             .env("DWCP_STATE_DIR", path("none"));
         let ran = Ran::from(command.output().unwrap());
         assert_eq!((ran.code, ran.stdout), (0, format!("{file}: valid\n")), "{name}");
-        assert!(ran.stderr.contains("config.yaml:1:1 resources: has no effect"), "{name}: {}", ran.stderr);
+        assert!(ran.stderr.contains("config.yaml:1:1 cache: has no effect"), "{name}: {}", ran.stderr);
 
         let verdict: Value = serde_json::from_slice(&command.arg("--json").output().unwrap().stdout).unwrap();
         assert_eq!((&verdict["valid"], &verdict["findings"]), (&json!(true), &json!([])));
         assert_eq!(
             (&verdict["warnings"][0]["key"], &verdict["warnings"][0]["line"]),
-            (&json!("resources"), &json!(1))
+            (&json!("cache"), &json!(1))
         );
     }
 }

@@ -38,6 +38,9 @@ pub(crate) struct Arguments {
     /// Verify or restore a backup from standard input and exit; used by `dwcp`
     #[arg(long, alias = "copy", value_enum, hide = true)]
     pub(crate) backup: Option<BackupCommand>,
+    /// Convert the state database to this earlier schema and exit; 15 is that of version 0.1.0
+    #[arg(long, value_name = "SCHEMA", conflicts_with_all = ["validate", "backup"])]
+    pub(crate) downgrade: Option<usize>,
 }
 
 /// What to do with a backup.

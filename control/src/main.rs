@@ -11,6 +11,7 @@ mod gossip;
 mod health;
 mod history;
 mod http;
+mod http_post;
 mod incoming;
 mod jobs;
 mod log;
@@ -34,6 +35,7 @@ mod store;
 #[expect(dead_code, reason = "the fleet does not use every query and status field yet")]
 mod swarm;
 mod tasks;
+mod traces;
 mod tunnels;
 mod util;
 
@@ -90,6 +92,9 @@ fn main() -> ExitCode {
         settings.warnings.iter().for_each(|warning| eprintln!("note: {warning}"));
         return ExitCode::SUCCESS;
     }
+    if let Some(schema) = arguments.downgrade {
+        return downgrade(&arguments, &settings.config.state, schema);
+    }
     let log_buffer = Arc::new(LogBuffer::new(SystemTime::now().into()));
     let level = log::start(settings.config.monitoring.log_level, Arc::clone(&log_buffer));
     match run(&arguments, ActiveConfig::new(settings, sources, level), log_buffer) {
@@ -116,10 +121,26 @@ fn run_backup_command(command: BackupCommand, arguments: &Arguments) -> ExitCode
     }
 }
 
+fn downgrade(arguments: &Arguments, state: &dwcp_config::State, schema: usize) -> ExitCode {
+    let location = store_location(state, arguments.state_dir.join(arguments::STORE_NAME));
+    match location.and_then(|location| Ok(store::downgrade(&location, schema)?)) {
+        Ok(0) => {}
+        Ok(ended) => {
+            println!("transfers that failed because the earlier version lacks their options: {ended}")
+        }
+        Err(error) => {
+            eprintln!("{error:#}");
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
+}
+
 fn run(arguments: &Arguments, config: ActiveConfig, log_buffer: Arc<LogBuffer>) -> anyhow::Result<()> {
     let settings = config.settings();
     let locations = Locations::new(arguments, &settings.config)?;
-    let (store, recovered) = store::Store::open(store_location(&settings.config.state, &locations)?)?;
+    let (store, recovered) =
+        store::Store::open(store_location(&settings.config.state, locations.store.clone())?)?;
     match &recovered {
         Ok(recovered) => {
             let (unfinished, next_job) = (recovered.unfinished.len(), recovered.next_id);
@@ -188,8 +209,7 @@ fn resume_previous_run(app: &App) {
 }
 
 /// The store backend that the configuration selects.
-fn store_location(state: &dwcp_config::State, locations: &Locations) -> anyhow::Result<store::Location> {
-    let file = locations.store.clone();
+fn store_location(state: &dwcp_config::State, file: PathBuf) -> anyhow::Result<store::Location> {
     Ok(match state.backend {
         dwcp_config::StateBackend::Embedded => store::Location::File(file),
         dwcp_config::StateBackend::Postgres => {

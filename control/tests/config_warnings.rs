@@ -14,20 +14,20 @@ fn set(control: &Control, changes: &Value) -> support::Response {
 #[test]
 fn warnings_are_printed_by_validate_and_logged_at_the_start() {
     let site = Site::new();
-    let text = "resources: {network: {bandwidth_limit: 100Mbps}}\n";
+    let text = "cache: {redis_url: a}\n";
     site.configure(text);
     let output = site.command().arg("--validate").env("GOGC", "200").output().unwrap();
     let notes = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && notes.contains("resources: has no effect"), "{notes}");
+    assert!(output.status.success() && notes.contains("cache: has no effect"), "{notes}");
     assert!(notes.contains("GOGC: has no effect"), "{notes}");
 
     let control = site.start();
     let events = control.get("/api/v1/dwcp/events").text();
-    assert!(events.contains("resources: has no effect"), "{events}");
+    assert!(events.contains("cache: has no effect"), "{events}");
     let verdict =
         control.request("POST", "/api/v1/dwcp/config/validate", &json!({"text": text}).to_string()).json();
     assert_eq!((&verdict["valid"], &verdict["findings"]), (&json!(true), &json!([])));
-    assert!(verdict["warnings"][0].as_str().unwrap().contains("resources: has no effect"), "{verdict}");
+    assert!(verdict["warnings"][0].as_str().unwrap().contains("cache: has no effect"), "{verdict}");
 }
 
 #[test]
@@ -40,8 +40,8 @@ fn a_change_reports_only_the_warnings_that_concern_it() {
     };
     assert_eq!(warnings(json!({"mode": "internet"})), [""; 0]);
     for (changes, expected) in [
-        (json!({"resources.cpu.limit": 4}), "resources.cpu.limit: has no effect"),
-        (json!({"resources.cpu.limit": 8}), "resources.cpu.limit: has no effect"),
+        (json!({"resources.cpu.reservation": 4}), "resources.cpu.reservation: has no effect"),
+        (json!({"resources.cpu.reservation": 8}), "resources.cpu.reservation: has no effect"),
         (json!({"transport.enable_pacing": false}), "transport.bandwidth_limit: has no effect"),
         (json!({"security.enable_tls": true}), "control's environment sets it"),
     ] {

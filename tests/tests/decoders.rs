@@ -281,6 +281,8 @@ fn setup_messages() {
         backend: 1,
         hugepages: true,
         buffer_bytes: 3,
+        workers_max: 0,
+        lanes_max: 0,
         listen: b":7433",
     };
     let kernel = Ebpf {

@@ -42,9 +42,10 @@ use crate::roots::Roots;
 use crate::selector::Selector;
 use crate::settings::ActiveConfig;
 use crate::state::NodeState;
-use crate::stats::HttpStats;
+use crate::stats::{HostLimits, HttpStats};
 use crate::store::{LastBackup, Recovered, Store, StoreError};
 use crate::swarm::Swarms;
+use crate::traces::Traces;
 use crate::tunnels::Tunnels;
 use crate::util::{Now, lock, unix_ms};
 use baselines::PendingBaselineLists;
@@ -72,6 +73,8 @@ pub(crate) struct App {
     pub(crate) models: Models,
     pub(crate) selector: Selector,
     pub(crate) nic_speeds: NicSpeeds,
+    pub(crate) host_limits: HostLimits,
+    pub(crate) traces: Traces,
     pub(crate) swarms: Swarms,
     pub(crate) predictions: Predictions,
     pub(crate) log_buffer: Arc<LogBuffer>,
@@ -136,10 +139,12 @@ impl App {
             models: Models::open(&files.state_dir, &settings.config),
             selector: Selector::new(),
             nic_speeds: NicSpeeds::default(),
+            host_limits: HostLimits::read(),
+            traces: Traces::default(),
             swarms: Swarms::default(),
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             log_buffer,
-            cluster: Cluster::new(&files.state_dir),
+            cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config)),
             gossip: Gossip::default(),
             orders: Orders::new(&files.state_dir),
             tokens: Mutex::new(Keyring::open(&files.state_dir)),

@@ -11,6 +11,9 @@ impl App {
     pub(super) fn write_job(self: &Arc<Self>, record: JobRecord, then: AfterCommit) {
         let change = if matches!(then, AfterCommit::Created(_)) { Change::Insert } else { Change::Update };
         let (app, id) = (Arc::clone(self), record.id);
+        if matches!(then, AfterCommit::End) {
+            self.traces.record(&self.settings().config.tracing, &self.node_id, &record);
+        }
         self.store.write(record, change, move |result| app.handle_stored(id, then, result));
     }
 

@@ -104,6 +104,7 @@ pub(super) fn process(page: &mut Page, state: &NodeState) {
     page.one("dwcp_dataplane_heartbeat_age_seconds", age.map(|age| age.as_secs_f64()));
     page.one("dwcp_dataplane_events_garbage_total", state.dataplane.totals().invalid_events);
     page.one("dwcp_dataplane_resident_memory_bytes", node.value(NodeCounter::ResidentBytes));
+    page.one("dwcp_dataplane_cpu_seconds_total", node.value(NodeCounter::CpuNs) as f64 / 1e9);
     page.family("dwcp_dataplane_handshakes_total");
     for (result, counter) in [
         ("ok", NodeCounter::HandshakesOk),

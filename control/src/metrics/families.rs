@@ -110,6 +110,7 @@ families! {
     "dwcp_dataplane_heartbeat_age_seconds" Gauge "Age of the oldest dataplane heartbeat; NaN if no dataplane is attached.";
     "dwcp_dataplane_events_garbage_total" Counter "Dataplane events that were malformed or unexpected.";
     "dwcp_dataplane_resident_memory_bytes" Gauge "Resident memory of the dataplane.";
+    "dwcp_dataplane_cpu_seconds_total" Counter "User and system CPU time of the dataplane.";
     "dwcp_dataplane_handshakes_total" Counter "Lane handshakes by result.";
     "dwcp_dataplane_io_backend" Gauge "1 for the I/O backend that the workers use.";
     "dwcp_dataplane_core_streams" Gauge "Open lanes per worker.";
@@ -210,6 +211,9 @@ families! {
     "dwcp_memory_allocated_bytes" Gauge "Heap memory allocated by control.";
     "dwcp_memory_resident_bytes" Gauge "Resident memory of control.";
     "dwcp_memory_mapped_bytes" Gauge "Virtual memory size of control.";
+    "dwcp_memory_limit_bytes" Gauge "Memory that the node may use: the lowest of resources.memory.limit, its cgroup's limit and the host's memory.";
+    "dwcp_cpu_limit_cores" Gauge "Cores that the node may use: the lowest of resources.cpu.limit, its cgroup's quota and its CPUs.";
+    "dwcp_metrics_age_seconds" Gauge "Time since control last sampled its health.";
     "process_start_time_seconds" Gauge "Unix time at which control started.";
     "process_cpu_seconds_total" Counter "User and system CPU time of control.";
     "process_resident_memory_bytes" Gauge "Resident memory of control.";
@@ -341,7 +345,8 @@ mod tests {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/grafana");
         for entry in std::fs::read_dir(directory).unwrap() {
             let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
-            let dashboard: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let file: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let dashboard = file.get("dashboard").unwrap_or(&file);
             assert!(dashboard["uid"].is_string() && dashboard["title"].is_string());
             for panel in dashboard["panels"].as_array().unwrap() {
                 let targets = panel["targets"].as_array().unwrap();

@@ -170,6 +170,15 @@ pub(super) fn requests(page: &mut Page, app: &App) {
     page.one("dwcp_latency_p99_ms", app.http.latency_ms(app.now().uptime, 0.99));
 }
 
+pub(super) fn resources(page: &mut Page, app: &App, config: &dwcp_config::Config, uptime: Duration) {
+    page.one("dwcp_cpu_limit_cores", app.host_limits.cores(&config.resources));
+    page.one("dwcp_memory_limit_bytes", app.host_limits.memory_bytes(&config.resources));
+    page.one(
+        "dwcp_metrics_age_seconds",
+        uptime.as_secs().saturating_sub(app.health.latest().health.uptime_seconds),
+    );
+}
+
 pub(super) fn process(page: &mut Page, uptime: Duration, dialect: &str) {
     // `cargo xtask build` sets these variables.
     let revision = option_env!("DWCP_REVISION").unwrap_or("unknown");

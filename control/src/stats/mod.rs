@@ -1,6 +1,7 @@
 //! Snapshots of the dataplane's statistics pages, and rates derived from them. The monitor takes one snapshot per
 //! second and requests are served from it, so they add no load to the dataplane. The submodules hold
 //! control's own statistics.
+mod host_limits;
 mod http;
 pub(crate) mod process;
 
@@ -14,6 +15,7 @@ pub(crate) use dwcp_sys::clock::monotonic_ns;
 use dwcp_sys::ipc::WorkerRegion;
 
 use crate::jobs::{FinishedCounts, RateMeter};
+pub(crate) use host_limits::HostLimits;
 pub(crate) use http::{HttpStats, HttpTotals};
 
 /// The statistics regions of an attached dataplane, shared with other threads.

@@ -4,6 +4,7 @@ mod access;
 mod allocations;
 mod backup;
 mod database;
+mod downgrade;
 mod id_counter;
 mod in_doubt;
 mod incoming;
@@ -29,6 +30,7 @@ use crate::history::{Allocation, Horizon, Sample};
 use crate::jobs::JobRecord;
 pub(crate) use backup::{BACKUP_BYTES_MAX, TempFile, forget_pending, inspect, is_in_use, stage_restore};
 use database::{Database, Fault};
+pub(crate) use downgrade::downgrade;
 pub(crate) use open::Location;
 pub(crate) use postgres::Server;
 

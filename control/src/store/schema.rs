@@ -41,7 +41,10 @@ pub(super) fn for_postgres(sql: &str) -> String {
 pub(super) const TABLES: [&str; 7] =
     ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming"];
 
-const MIGRATIONS: [&str; 18] = [
+/// The number of migrations. Each new one needs its inverse in `downgrade`.
+pub(super) const NEWEST: usize = 18;
+
+pub(super) const MIGRATIONS: [&str; NEWEST] = [
     JOBS,
     KEYS,
     RESUMED,

@@ -10,6 +10,7 @@ pub(crate) mod monitor;
 pub(crate) mod prediction;
 mod selector_log;
 mod swarm;
+mod trace_export;
 pub(crate) mod training;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));
+    tokio::spawn(trace_export::run(Arc::clone(app)));
     tokio::spawn(swarm::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(fleet::orders::run(Arc::clone(app)));

@@ -289,6 +289,8 @@ fn setup() {
         backend: 2,
         hugepages: true,
         buffer_bytes: 0x1112_1314_1516_1718,
+        workers_max: 0x2122,
+        lanes_max: 0x3132,
         listen: b"[::]:9000",
     };
     let export = Export {

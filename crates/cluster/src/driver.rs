@@ -27,6 +27,7 @@ use crate::proposals::{Proposal, Voters};
 use crate::state_machine::{OrderedCommand, ROLLOUT_PERCENT, State, affects_views, is_common_value};
 use crate::status::MemberStatus;
 use crate::store::{Change, Identity, Store, StoreError};
+use crate::timeouts::Timeouts;
 use crate::views::Publisher;
 
 /// A request to the driver thread.
@@ -43,6 +44,7 @@ pub(crate) enum Request {
 /// The state of the driver thread.
 pub(crate) struct Driver {
     pub(crate) file: PathBuf,
+    pub(crate) timeouts: Timeouts,
     pub(crate) identity: Identity,
     pub(crate) inbox: Receiver<Request>,
     pub(crate) connections: Arc<ConnectionPool>,
@@ -62,6 +64,7 @@ pub(crate) struct Driver {
 /// Provides the configuration and keys for each epoch.
 #[derive(Debug)]
 struct EpochFactory {
+    timeouts: Timeouts,
     identity: Identity,
 }
 
@@ -73,6 +76,7 @@ impl ReplicaFactory for EpochFactory {
             binding,
             Digest(self.identity.cluster),
         )
+        .map(|config| self.timeouts.apply(config))
     }
 
     fn crypto(&self, epoch_config: &EpochConfig) -> Box<dyn Crypto> {
@@ -164,7 +168,7 @@ impl Driver {
         let found = if records.is_empty() { Start::Fresh } else { Start::Resume(records) };
         let parts = EpochParts {
             me: ReplicaId(identity.replica),
-            maker: Box::new(EpochFactory { identity: identity.clone() }),
+            maker: Box::new(EpochFactory { timeouts: self.timeouts, identity: identity.clone() }),
             anchor: identity.anchor.clone(),
             start: found,
         };

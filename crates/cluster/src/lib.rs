@@ -38,6 +38,7 @@ mod state_machine;
 mod status;
 mod store;
 mod text;
+mod timeouts;
 mod tls;
 mod views;
 
@@ -77,6 +78,7 @@ pub use roster::{Roster, RosterMember};
 pub use state_machine::{ROLLOUT_PERCENT, is_key};
 pub use status::{LATENCY_BOUNDS_S, Latency, MESSAGE_KINDS, MemberStatus};
 pub use store::StoreError;
+pub use timeouts::Timeouts;
 use tls::Tls;
 
 /// The authenticated connections between members. They are public so that a test can run its own replica over them.
@@ -89,6 +91,7 @@ pub mod transport {
 #[derive(Debug)]
 pub struct Cluster {
     directory: PathBuf,
+    timeouts: Timeouts,
     local: watch::Sender<Option<Arc<LocalMember>>>,
     /// The last join request, until it is accepted.
     join_request: Mutex<Option<Candidate>>,
@@ -113,8 +116,9 @@ pub enum ClusterHealth {
 
 impl Cluster {
     /// Creates the handle for the records in `directory`. Does not start the member.
-    pub fn new(directory: &Path) -> Self {
+    pub fn new(directory: &Path, timeouts: Timeouts) -> Self {
         Self {
+            timeouts,
             directory: directory.to_owned(),
             local: watch::Sender::default(),
             join_request: Mutex::default(),
@@ -376,7 +380,9 @@ impl Cluster {
 
     async fn run(&self, identity: store::Identity, listen: SocketAddr) -> Result<(), ClusterError> {
         let node = Identity::load_or_create(&self.directory)?;
-        self.local.send_replace(Some(LocalMember::start(&self.file(), identity, &node, listen).await?));
+        self.local.send_replace(Some(
+            LocalMember::start(&self.file(), identity, &node, listen, self.timeouts).await?,
+        ));
         Ok(())
     }
 }

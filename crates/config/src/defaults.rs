@@ -54,6 +54,8 @@ impl Default for Config {
                 log_level: LogLevel::Info,
                 health_check_interval: Environment::Production.health_check_interval(),
             },
+            tracing: crate::Tracing::default(),
+            resources: crate::Resources::default(),
             security: Security {
                 enable_tls: true,
                 trust_loopback: true,
@@ -86,6 +88,8 @@ impl Default for Config {
                 adaptive_mode: false,
                 committee_size: 10,
                 epoch_positions: 1000,
+                election_timeout: Duration::from_secs(1),
+                heartbeat_interval: Duration::from_millis(200),
             },
             sync: Sync {
                 enabled: false,

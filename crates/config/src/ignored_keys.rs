@@ -7,6 +7,9 @@ use crate::aliases::canonical;
 pub fn instead(name: &str) -> Option<&'static str> {
     let canonical = canonical(name);
     let name = canonical.as_deref().unwrap_or(name);
+    if crate::KEYS.iter().any(|key| key.name == name) {
+        return None;
+    }
     TABLE.iter().find(|(known, _)| is_at_or_below(name, known)).map(|(_, instead)| *instead)
 }
 
@@ -15,7 +18,16 @@ pub fn instead(name: &str) -> Option<&'static str> {
 pub(crate) fn was_ignored(name: &str) -> bool {
     let canonical = canonical(name);
     let name = canonical.as_deref().unwrap_or(name);
-    ["prediction", "compression.ml_enabled"].iter().any(|known| is_at_or_below(name, known))
+    let keys = [
+        "compression.ml_enabled",
+        "consensus.election_timeout",
+        "consensus.heartbeat_interval",
+        "monitoring.enable_tracing",
+        "monitoring.tracing_sample_rate",
+        "prediction",
+        "resources",
+    ];
+    keys.iter().any(|known| is_at_or_below(name, known))
 }
 
 fn is_at_or_below(name: &str, known: &str) -> bool {
@@ -24,9 +36,13 @@ fn is_at_or_below(name: &str, known: &str) -> bool {
 
 /// Ignored keys and whole sections, with the advice for each.
 pub(crate) const TABLE: &[(&str, &str)] = &[
-    ("resources.cpu", "use `dataplane.workers` and the limits of the systemd units"),
-    ("resources.memory", "use `dataplane.buffer_memory` and the limits of the systemd units"),
-    ("resources.network.bandwidth_limit", "use `transport.bandwidth_limit`"),
+    (
+        "resources.cpu.reservation",
+        "use `dataplane.cores`, and the CPU weight of the systemd slice or the container",
+    ),
+    ("resources.memory.reservation", "use the memory protection of the systemd slice or the container"),
+    ("resources.memory.ml_cache", "the models are small and always loaded"),
+    ("resources.memory.compression_buffer", "use `dataplane.buffer_memory`"),
     ("resources", "use the limits of the systemd units"),
     ("transport.enable_ecn", "use the sysctl `net.ipv4.tcp_ecn`"),
     (
@@ -37,8 +53,6 @@ pub(crate) const TABLE: &[(&str, &str)] = &[
     ("compression.baseline_sync_interval", "each node stores baselines as it sends and receives files"),
     ("compression.enable_pruning", "`compression.baseline_store_size` limits the baseline store"),
     ("compression.pruning_interval", "`compression.baseline_store_size` limits the baseline store"),
-    ("monitoring.enable_tracing", "chunk latency is always measured; see `dwcp debug latency`"),
-    ("monitoring.tracing_sample_rate", "chunk latency is always measured; see `dwcp debug latency`"),
     ("monitoring.compat_metrics", "all metric names are always exported"),
     ("monitoring.metrics_interval", "metrics are sampled every second"),
     ("consensus.enabled", "use `dwcp cluster init` or `dwcp cluster join`"),
@@ -46,8 +60,6 @@ pub(crate) const TABLE: &[(&str, &str)] = &[
     ("consensus.replica_count", "it is derived from the membership"),
     ("consensus.raft_port", "use `consensus.listen`"),
     ("consensus.pbft_port", "use `consensus.listen`"),
-    ("consensus.election_timeout", "timeouts are the same for every member of a cluster"),
-    ("consensus.heartbeat_interval", "timeouts are the same for every member of a cluster"),
     ("sync.mechanism", "ordered state uses consensus, and other state uses gossip"),
     ("sync.enable_versioning", "values are always versioned"),
     ("sync.timeout", "use `sync.sync_interval`"),
@@ -61,7 +73,7 @@ mod tests {
     #[test]
     fn real_keys_are_not_listed_and_replacements_exist() {
         for key in crate::KEYS {
-            assert_eq!(instead(key.name), None, "{}", key.name);
+            assert!(TABLE.iter().all(|entry| entry.0 != key.name), "{}", key.name);
         }
         let named = TABLE.iter().flat_map(|(_, text)| text.split('`').skip(1).step_by(2));
         for name in named.filter(|name| !name.contains(' ') && !name.starts_with("net.")) {
@@ -71,7 +83,7 @@ mod tests {
 
     #[test]
     fn section_entries_cover_their_keys() {
-        assert_eq!(instead("resources.cpu.limit"), instead("resources.cpu"));
+        assert_eq!(instead("cache.redis.url"), instead("cache"));
         assert!(instead("resources.disk").is_some() && instead("resourceful").is_none());
         assert!(instead("transport.enable_ec").is_none());
         assert_eq!(instead("hde.enable_pruning"), instead("compression.enable_pruning"));

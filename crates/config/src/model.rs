@@ -10,7 +10,9 @@ use crate::access::{CipherSuites, Mechanisms, SubjectRole, Subjects, TlsVersion}
 use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
 use crate::member_selector::MemberSelector;
+use crate::resources::Resources;
 use crate::schedule::Schedule;
+use crate::tracing::Tracing;
 use crate::traffic_match::Selectors;
 use crate::tunnels::Tunnels;
 use crate::units::{ByteSize, Rate};
@@ -41,6 +43,10 @@ pub struct Config {
     pub selector: SelectorService,
     /// Metrics and logs.
     pub monitoring: Monitoring,
+    /// Trace export.
+    pub tracing: Tracing,
+    /// Upper limits on CPUs, memory and the network.
+    pub resources: Resources,
     /// TLS, authentication and roles.
     pub security: Security,
     /// Circuit breaker thresholds.
@@ -210,6 +216,8 @@ pub struct Consensus {
     pub adaptive_mode: bool,
     pub committee_size: u16,
     pub epoch_positions: u32,
+    pub election_timeout: Duration,
+    pub heartbeat_interval: Duration,
 }
 
 /// `sync.*`

@@ -24,10 +24,7 @@ fn the_first_dialect() {
     assert_eq!((config.transport.initial_streams, config.transport.max_streams), (64, 256));
     assert_eq!(config.transport.pacing_rate.bytes_per_s(), 1_250_000_000);
     assert_eq!(config.environment.as_str(), "production");
-    assert_eq!(
-        without_effect(&loaded),
-        ["compression.adaptive_threshold", "monitoring.enable_tracing", "monitoring.tracing_sample_rate"]
-    );
+    assert_eq!(without_effect(&loaded), ["compression.adaptive_threshold"]);
 }
 
 const FIRST: &str = "\
@@ -150,7 +147,7 @@ fn the_third_dialect() {
     assert_eq!(config.consensus.algorithm, ConsensusAlgorithm::Pbft);
     assert!(config.security.enable_tls);
     let ignored = without_effect(&loaded);
-    for name in ["sync.mechanism", "consensus.replica_count", "resources"] {
+    for name in ["sync.mechanism", "consensus.replica_count", "resources.cpu.reservation"] {
         assert!(ignored.contains(&name), "{name}: {ignored:?}");
     }
 }

@@ -72,8 +72,8 @@ fn settings_that_do_not_take_effect_are_named() {
         ),
         ("security.authentication.allowed_subjects: CN=a", "because `security.enable_mtls` is false"),
         (
-            "resources: {network: {bandwidth_limit: 1Gbps}}",
-            "network.bandwidth_limit: has no effect here: use `transport.",
+            "resources: {memory: {compression_buffer: 2GB}}",
+            "memory.compression_buffer: has no effect here: use `dataplane.",
         ),
         ("security.tls.ca_file: /ca.crt", "ca_file: has no effect"),
         (

@@ -44,6 +44,8 @@ pub struct Config {
     pub leader_timeout: Time,
     /// Upper limit of the doubled leader timeout.
     pub leader_timeout_max: Time,
+    /// Interval between a Raft leader's heartbeats; `None` = a fifth of `leader_timeout`.
+    pub heartbeat_interval: Option<Time>,
     /// ProBFT's sample and quorum sizes, and the minimum committee size for sampling.
     pub sampling: SamplingRule,
     /// How long a ProBFT leader collects pieces (parts of a block that a sampled quorum has decided) before it proposes
@@ -103,6 +105,7 @@ impl Config {
             retry: 200 * MILLISECOND,
             leader_timeout: 1000 * MILLISECOND,
             leader_timeout_max: 16_000 * MILLISECOND,
+            heartbeat_interval: None,
             sampling: SamplingRule::default(),
             seal_delay: 100 * MILLISECOND,
             idle_delay: 1000 * MILLISECOND,

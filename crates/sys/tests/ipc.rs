@@ -26,6 +26,8 @@ const ATTACH: Attach<'_> = Attach {
     backend: 0,
     hugepages: true,
     buffer_bytes: 1 << 26,
+    workers_max: 0,
+    lanes_max: 0,
     listen: b"",
 };
 

@@ -347,6 +347,7 @@ impl Server {
         let counted = [
             (NodeCounter::StartUnixNs, start_unix_ns()),
             (NodeCounter::ResidentBytes, dwcp_sys::process::resident_bytes().unwrap_or(0)),
+            (NodeCounter::CpuNs, cpu_ns()),
             (NodeCounter::ConfigGeneration, running.node.config().generation),
             (NodeCounter::HandshakesOk, connector.succeeded),
             (NodeCounter::HandshakesFailed, connector.failed),
@@ -372,6 +373,12 @@ impl Server {
         running.link.node.stats_writer().publish(&stats);
         Ok(())
     }
+}
+
+/// The CPU time of this process. Control cannot read it from procfs, which hides a process that has capabilities.
+fn cpu_ns() -> u64 {
+    let time = nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID.now();
+    time.map_or(0, |time| std::time::Duration::from(time).as_nanos() as u64)
 }
 
 /// Locks the runtime directory against other dataplanes. Returns `None` if it cannot be locked.

@@ -107,7 +107,7 @@ impl Running {
                 core,
                 proactor: Options { paths: running.recv_mode.paths(), ..proactor(attach) },
                 buffer_bytes: attach.buffer_bytes / u64::from(count),
-                lanes_max: (LANES_MAX / count).max(LANES_OF_WORKER_MIN),
+                lanes_max: (capped(LANES_MAX, attach.lanes_max) / count).max(LANES_OF_WORKER_MIN),
             };
             let (up, thread) = start(
                 config,
@@ -173,8 +173,14 @@ fn cores(attach: &Attach<'_>, topology: &Topology) -> Vec<Option<usize>> {
         (0, named) => named,
         (workers, _) => workers.min(usize::from(dwcp_abi::shm::WORKERS_MAX)),
     };
+    let workers = capped(workers, attach.workers_max.into());
     let chosen = if named.is_empty() { topology.choose_cores(workers, 1) } else { named };
     (0..workers).map(|worker| chosen.get(worker).copied()).collect()
+}
+
+/// Applies an upper limit, of which zero means none.
+fn capped<T: Ord + Default>(value: T, limit: T) -> T {
+    if limit == T::default() { value } else { value.min(limit) }
 }
 
 /// The NUMA nodes of the workers' buffers, which are allocated on first touch.

@@ -21,6 +21,8 @@ fn log_level_follows_the_configuration() {
         backend: 0,
         hugepages: false,
         buffer_bytes: 64 << 20,
+        workers_max: 0,
+        lanes_max: 0,
         listen: b"",
     };
     let (_, link) = Link::request(&socket, attach).unwrap();

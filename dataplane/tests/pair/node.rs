@@ -248,6 +248,8 @@ impl Node {
             backend: self.shape.backend,
             hugepages: true,
             buffer_bytes: 64 << 20,
+            workers_max: 0,
+            lanes_max: 0,
             listen: self.listen.as_bytes(),
         };
         let (attached, link) = Link::request(&socket, attach).unwrap();

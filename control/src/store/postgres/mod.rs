@@ -143,7 +143,10 @@ impl Database for Postgres {
 
     fn migrate(&mut self, step: &str, number: usize) -> Result<(), Fault> {
         let step = schema::for_postgres(step);
-        let whole = format!("BEGIN; {step}; INSERT INTO dwcp_layout VALUES ({number}); COMMIT");
+        let whole = format!(
+            "BEGIN; {step}; DELETE FROM dwcp_layout WHERE number >= {number}; \
+             INSERT INTO dwcp_layout VALUES ({number}); COMMIT"
+        );
         self.run(&whole).inspect_err(|_| self.rollback())
     }
 

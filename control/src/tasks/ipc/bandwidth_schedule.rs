@@ -52,14 +52,15 @@ impl LimitWatcher {
 impl Limits {
     /// The limits at the given Unix time.
     pub(super) fn at(config: &Config, unix_seconds: u64) -> Self {
+        let ceiling = config.resources.bandwidth.bytes_per_s();
         if !config.transport.enable_pacing {
-            return Self { total: 0, peers: vec![0; config.peers.len()] };
+            return Self { total: ceiling, peers: vec![0; config.peers.len()] };
         }
         let now = week_time(unix_seconds);
         let limit = |timetable: &Schedule| timetable.limit_at(now).map_or(0, dwcp_config::Rate::bytes_per_s);
         let (fixed, timed) =
             (config.transport.pacing_rate.bytes_per_s(), limit(&config.transport.bandwidth_limit));
-        let total = [fixed, timed].into_iter().filter(|&rate| rate > 0).min().unwrap_or(0);
+        let total = [fixed, timed, ceiling].into_iter().filter(|&rate| rate > 0).min().unwrap_or(0);
         Self { total, peers: config.peers.iter().map(|peer| limit(&peer.bandwidth_limit)).collect() }
     }
 }

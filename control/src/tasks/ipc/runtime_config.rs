@@ -101,7 +101,13 @@ pub(super) fn attach<'a>(config: &Config, cores: &'a [u8], listen: &'a str) -> A
             Backend::Epoll => 2,
         },
         hugepages: config.dataplane.hugepages == Hugepages::Auto,
-        buffer_bytes: config.dataplane.buffer_memory.0,
+        buffer_bytes: config
+            .dataplane
+            .buffer_memory
+            .0
+            .min(config.resources.buffer_bytes_max().unwrap_or(u64::MAX)),
+        workers_max: config.resources.workers_max().unwrap_or(0),
+        lanes_max: config.resources.lanes_max().unwrap_or(0),
         listen: listen.as_bytes(),
     }
 }

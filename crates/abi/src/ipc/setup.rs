@@ -146,6 +146,10 @@ records! {
         pub hugepages: bool,
         /// Total buffer memory of all workers.
         pub buffer_bytes: u64,
+        /// An upper limit on the workers, however their number is chosen; 0 = none.
+        pub workers_max: u16,
+        /// An upper limit on the lanes of all workers; 0 = only the built-in one.
+        pub lanes_max: u16,
         /// The `address:port` to listen on for peers; empty = this node only dials.
         pub listen: &'a [u8],
     }

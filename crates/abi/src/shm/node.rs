@@ -65,6 +65,8 @@ counters! {
         TunnelMemoryBytes = 22, "tunnel_memory_bytes", Gauge;
         /// When accept last failed for lack of descriptors or memory, on the monotonic clock; 0 = never.
         AcceptFailedNs = 23, "accept_failed_ns", Gauge;
+        /// User and system CPU time of the dataplane.
+        CpuNs = 24, "cpu_ns", Counter;
     }
 }
 

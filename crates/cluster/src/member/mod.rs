@@ -72,6 +72,7 @@ impl LocalMember {
         identity: store::Identity,
         node: &Identity,
         listen: SocketAddr,
+        timeouts: crate::Timeouts,
     ) -> Result<Arc<Self>, ClusterError> {
         let tls = Tls::new(node);
         let acceptor = tls.acceptor()?;
@@ -92,6 +93,7 @@ impl LocalMember {
             (views::channels(&state, cluster, fingerprint), oneshot::channel());
         let driver = Driver {
             file: file.to_owned(),
+            timeouts,
             identity,
             inbox: requests,
             connections: Arc::clone(&connections),

@@ -17,14 +17,10 @@ impl Loader {
         let Some(directory) = path.ancestors().nth(if is_v3 { 2 } else { 1 }) else { return };
         let candidates = USUAL_FILES.iter().map(|name| directory.join(name));
         for unread in candidates.filter(|file| !files.contains(file) && file.is_file()) {
-            let mut message = format!("is not read because the configuration is {}", path.display());
-            if is_v3 && unread == directory.join("config.yaml") {
-                message.push_str(
-                    "; note that the shipped systemd units select /etc/dwcp/config.yaml with --config",
-                );
-            } else {
-                message.push_str("; move its settings there");
-            }
+            let message = format!(
+                "is not read because the configuration is {}; move its settings there",
+                path.display()
+            );
             self.file = unread.display().to_string();
             self.warn(None, "", message);
         }

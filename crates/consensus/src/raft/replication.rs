@@ -54,7 +54,8 @@ impl Raft {
         if *heartbeat_at > core.now {
             return;
         }
-        *heartbeat_at = core.now + core.config.leader_timeout / HEARTBEATS_PER_TIMEOUT;
+        *heartbeat_at = core.now
+            + core.config.heartbeat_interval.unwrap_or(core.config.leader_timeout / HEARTBEATS_PER_TIMEOUT);
         for follower in followers.values_mut() {
             if follower.matched == follower.matched_at_heartbeat {
                 follower.next = follower.matched + 1;

@@ -4,4 +4,5 @@
 mod data;
 mod harness;
 mod member;
+mod resources;
 mod setup;

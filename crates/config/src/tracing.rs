@@ -1,0 +1,64 @@
+//! The settings of trace export.
+use crate::value::Value;
+
+/// `monitoring.enable_tracing` and its related keys.
+#[derive(Debug, Clone, PartialEq)]
+#[expect(missing_docs, reason = "the key table documents every field where operators read it")]
+pub struct Tracing {
+    pub enabled: bool,
+    pub sample_rate: Fraction,
+    pub endpoint: HttpUrl,
+}
+
+impl Default for Tracing {
+    fn default() -> Self {
+        let endpoint = HttpUrl("http://localhost:4318/v1/traces".into());
+        Self { enabled: false, sample_rate: Fraction(0.01), endpoint }
+    }
+}
+
+/// A number from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Fraction(pub f64);
+
+impl Value for Fraction {
+    fn kind() -> String {
+        "number, 0 to 1".into()
+    }
+    fn parse(text: &str) -> Result<Self, String> {
+        let number = match text.strip_suffix('%') {
+            Some(percent) => percent.trim_end().parse().map(|percent: f64| percent / 100.0),
+            None => text.parse(),
+        };
+        let number = number.ok().filter(|number| (0.0..=1.0).contains(number));
+        number.map(Self).ok_or_else(|| "expected a number from 0 to 1, or a percentage such as 5%".into())
+    }
+    fn show(&self) -> String {
+        self.0.to_string()
+    }
+    fn json(&self) -> serde_json::Value {
+        self.0.into()
+    }
+}
+
+/// An `http` or `https` URL without credentials.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpUrl(pub String);
+
+impl Value for HttpUrl {
+    fn kind() -> String {
+        "URL".into()
+    }
+    fn parse(text: &str) -> Result<Self, String> {
+        let text = String::parse(text)?;
+        let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+        let authority = rest.and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();
+        if authority.is_empty() || authority.contains('@') || text.contains(' ') {
+            return Err("expected a URL without a password, such as http://collector:4318/v1/traces".into());
+        }
+        Ok(Self(text))
+    }
+    fn show(&self) -> String {
+        self.0.clone()
+    }
+}
