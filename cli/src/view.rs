@@ -80,5 +80,5 @@ fn explain(path: &Path) -> String {
 }
 
 /// What to do about a difference.
-pub(crate) const FIX: &str = "use a directory that both see, such as one below /srv, or share it with BindPaths= in dwcp-dataplane.service";
+pub(crate) const FIX: &str = "run `sudo dwcp grant PATH`, with --write for a destination, or use a directory that both see, such as one below /srv";
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -10,6 +10,7 @@ mod ml;
 mod node;
 mod orders;
 mod peers;
+mod service;
 mod transfers;
 
 use std::ffi::OsString;
@@ -37,6 +38,7 @@ pub(crate) use orders::{
     ChangeOrder, CopyOrder, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
+pub(crate) use service::{Grant, Upgrade};
 use transfers::priority_parser;
 pub(crate) use transfers::{
     AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
@@ -212,6 +214,12 @@ pub(crate) enum Command {
     /// Restore a backup at the next start (drain or stop first)
     #[command(subcommand)]
     Restore(Restore),
+    /// Install a new package, and return to the current one unless the node is healthy within 90s or --timeout
+    Upgrade(Upgrade),
+    /// Return to the version from before the last `dwcp upgrade`, keeping the transfers
+    Rollback,
+    /// Let the packaged service read or write a path, or preserve owners
+    Grant(Grant),
     /// Print the fingerprint that peers list as this node's identity
     Identity,
     /// Show measurements of the network path to a peer, and its bottleneck

@@ -58,7 +58,7 @@ impl View<'_> {
             }
             Err(_) if below(&self.host.path(""), &export.path).exists() => {
                 let why = format!("{path}: the service does not see it (PrivateTmp=, ProtectHome=)");
-                Check::fail(id, why, "use another location, such as /srv")
+                Check::fail(id, why, format!("{}, or use another location, such as /srv", granting(export)))
             }
             Err(error) => Check::fail(id, format!("{path}: {error}"), self.making(&export.path)),
         }
@@ -90,7 +90,7 @@ impl View<'_> {
         let system = statvfs(&below(&self.root, &export.path));
         let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
         (is_read_only && wanted & WRITE != 0).then(|| {
-            let next = format!("systemctl edit dwcp-dataplane: ReadWritePaths={path} below [Service]");
+            let next = granting(export);
             (format!("{path} is read-only for the dataplane"), next)
         })
     }
@@ -108,6 +108,12 @@ impl View<'_> {
         let name = self.user.as_ref().map_or(SERVICE_USER, |user| &user.name);
         format!("install -d -o {name} {}", shown(path))
     }
+}
+
+/// The command that lets the service use an export.
+fn granting(export: &Export) -> String {
+    let option = if export.access == Access::Read { "" } else { "--write " };
+    format!("dwcp grant {option}{}", shown(&export.path))
 }
 
 /// The credentials of a process.

@@ -125,8 +125,8 @@ impl EntryError {
 
     /// The error of a system call that tried to `action` the path.
     pub(crate) fn system(errno: Errno, action: &str, path: &[u8]) -> Self {
-        let (cause, hint, sandbox_hint) = (errno.desc(), hint(errno), sandbox_hint(errno, path));
-        let text = format!("{}: cannot {action}: {cause}{hint}{sandbox_hint}", shortened(path));
+        let (cause, hint) = (errno.desc(), sandbox_hint(errno, path).unwrap_or(hint(errno)));
+        let text = format!("{}: cannot {action}: {cause}{hint}", shortened(path));
         Self { code: code(errno), text, stops_job: false, omitted: false }
     }
 
@@ -176,16 +176,16 @@ fn code(errno: Errno) -> ErrorCode {
 }
 
 /// A hint for paths that a user's shell can see but a service cannot (systemd.exec(5): `PrivateTmp=`, `ProtectHome=`).
-fn sandbox_hint(errno: Errno, path: &[u8]) -> &'static str {
+fn sandbox_hint(errno: Errno, path: &[u8]) -> Option<&'static str> {
     let is_below = |places: [&[u8]; 2]| places.iter().any(|place| path.starts_with(place));
     match errno {
-        Errno::ENOENT if is_below([b"/tmp/", b"/var/tmp/"]) => {
-            "; the service has a private /tmp: use another directory, such as /srv"
-        }
-        Errno::ENOENT | Errno::EACCES if is_below([b"/home/", b"/root/"]) => {
-            "; the service has no access to home directories: use another directory, such as /srv"
-        }
-        _ => "",
+        Errno::ENOENT if is_below([b"/tmp/", b"/var/tmp/"]) => Some(
+            "; check the path; the service has a private /tmp: share a directory with `sudo dwcp grant [--write] PATH`",
+        ),
+        Errno::ENOENT | Errno::EACCES if is_below([b"/home/", b"/root/"]) => Some(
+            "; check the path; the service has no access to home directories without `sudo dwcp grant [--write] PATH`",
+        ),
+        _ => None,
     }
 }
 
@@ -194,9 +194,11 @@ fn hint(errno: Errno) -> &'static str {
         Errno::ENOSPC => "; free space or choose another destination",
         Errno::EDQUOT => "; raise the quota or choose another destination",
         Errno::EROFS => {
-            "; mount it writable, let the service write there (ReadWritePaths=), or choose another destination"
+            "; mount it writable, run `sudo dwcp grant --write PATH` on that node, or choose another destination"
         }
-        Errno::EACCES => "; give the user that runs dwcp-dataplane permission",
+        Errno::EACCES => {
+            "; give the user that runs dwcp-dataplane permission, for the service with `sudo dwcp grant [--write] PATH`"
+        }
         // The operation is forbidden even for root, or allowed only for the owner.
         Errno::EPERM => {
             "; it or its directory may be immutable (check with `lsattr`, clear with `chattr -i`), or the user that \

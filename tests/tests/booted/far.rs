@@ -19,7 +19,7 @@ impl RemoteNode {
             "peer: {{listen: \"{LISTEN}\"}}\napi: {{listen: \"127.0.0.1:0\"}}\nmonitoring: {{metrics_port: 0}}\n\
              dataplane: {{workers: 1, buffer_memory: 16MiB}}\nebpf: {{enabled: false}}\n\
              peers: [{{name: near, identity: \"{}\"}}]\n\
-             exports: [{{name: incoming, path: {HOME}/incoming, access: write, peers: near}}]\n",
+             exports: [{{name: incoming, path: {HOME}/incoming, access: read-write, privileged: true, peers: near}}]\n",
             near.trim()
         );
         fs::write(at("config.yaml"), configuration).unwrap();

@@ -2,7 +2,9 @@
 //! the system, so it is skipped unless `DWCP_TEST_PACKAGE` names a package. `cargo xtask test` runs it as root in a
 //! virtual machine with systemd as PID 1.
 mod far;
+mod grant;
 mod system;
+mod upgrade;
 
 use std::{
     fs,
@@ -59,9 +61,12 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     step("a dataplane that fails again and again");
     restarts_after_repeated_failures();
     step("upgrade in mid-transfer");
-    upgrade_in_mid_transfer(package);
+    let far = upgrade_in_mid_transfer(package);
     step("upgrade to another dataplane");
-    upgrade(package);
+    upgrade::in_mid_transfer(package);
+    step("grant");
+    grant::backup_and_restore();
+    drop(far);
     step("stop");
     let pids = DAEMONS.map(main_pid);
     run("systemctl", &["stop", "dwcp.service"]);
@@ -199,9 +204,9 @@ fn restarts_after_repeated_failures() {
 }
 
 /// dpkg treats a reinstallation like an upgrade. The dataplane binary is unchanged, so only control restarts and the
-/// lanes stay open.
-fn upgrade_in_mid_transfer(package: &str) {
-    let (_far, peer) = RemoteNode::start();
+/// lanes stay open. Returns the peer, and leaves the sent file for later steps.
+fn upgrade_in_mid_transfer(package: &str) -> RemoteNode {
+    let (far, peer) = RemoteNode::start();
     fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{peer}")).unwrap();
     dwcp(&["config", "reload"]);
     let mut content = Vec::new();
@@ -225,24 +230,7 @@ fn upgrade_in_mid_transfer(package: &str) {
     until("it has arrived", || transfer()["state"] == "done");
     assert_eq!(transfer()["attempt"], 1);
     assert!(RemoteNode::received("content") == content);
-    fs::remove_file("/srv/content").unwrap();
-}
-
-/// Upgrades to a different dataplane binary. Both daemons restart, and sockets and settings are preserved.
-fn upgrade(package: &str) {
-    run("sh", &["-c", "cp -p \"$0\" \"$0.old\" && echo >> \"$0.old\" && mv \"$0.old\" \"$0\"", PROGRAM]);
-    run("systemctl", &["restart", DATAPLANE]);
-    dwcp(&["wait", "ready", "--timeout", "60s"]);
-    let before = DAEMONS.map(main_pid);
-    let socket_handovers = socket_handovers();
-    let configuration = fs::read_to_string("/etc/dwcp/config.yaml").unwrap();
-    dpkg(&["--install", package]);
-    dwcp(&["wait", "ready", "--timeout", "60s"]);
-    for (unit, before) in DAEMONS.into_iter().zip(before) {
-        assert!(![0, before].contains(&main_pid(unit)), "{unit} still runs the old version");
-    }
-    assert_eq!(fs::read_to_string("/etc/dwcp/config.yaml").unwrap(), configuration);
-    assert_eq!(self::socket_handovers(), socket_handovers + 1);
+    far
 }
 
 /// Older packages kept the state in the parent directory.

@@ -25,7 +25,7 @@ const SEARCH_ROOTS: [(&str, usize); 11] = [
     ("/var/lib", 1),
     ("/var/log", 1),
 ];
-const DATABASE: &str = "/run/dpkg-of-the-test";
+pub(crate) const DATABASE: &str = "/run/dpkg-of-the-test";
 
 /// Runs a command, asserts that it succeeds, and returns its output.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> String {

@@ -465,8 +465,8 @@ const GONE: &str =
     "the destination was removed while the job ran, with the files received until then; send them again";
 const UNSEEN: &str =
     "the export is write-only, so every entry is counted as new and deletions are not listed";
-const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not change file owners; give its service \
-    CAP_CHOWN, CAP_FOWNER and CAP_FSETID, as the example owners.conf in dwcp's documentation does, or omit --owner";
+const NO_OWNERS: &str = "owners are not kept: dwcp-dataplane may not change file owners; run \
+    `sudo dwcp grant --owners` on the receiving node, or omit --owner";
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,252 @@
+//! `dwcp grant`: gives the hardened dataplane service access to more paths, or the right to preserve owners.
+mod drop_in;
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use nix::unistd::User;
+use serde_json::json;
+
+use crate::arguments::Grant;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain, quoted};
+use crate::service::{self, DATAPLANE, file_error};
+use crate::table::{Align, Table};
+use drop_in::{Access, Grants, is_below};
+
+pub(crate) fn run(context: &Context, arguments: &Grant) -> Result<Code, CliError> {
+    let before = load()?;
+    if arguments.paths.is_empty() && !arguments.owners {
+        if arguments.revoke {
+            return Err(CliError::usage("--revoke needs a path or --owners"));
+        }
+        return list(context, &before);
+    }
+    service::require(context, "`dwcp server` needs no grant: it has the rights of the user who starts it")?;
+    let user = service::user()?;
+    let mut grants = before.clone();
+    if arguments.owners {
+        grants.owners = !arguments.revoke;
+    }
+    for path in &arguments.paths {
+        let name = resolve(path)?;
+        if !arguments.revoke {
+            let access = check(&name, arguments.write, user.uid.as_raw())?;
+            grants.paths.insert(name, access);
+        } else if grants.paths.remove(&name).is_none() {
+            return Err(
+                CliError::usage(format!("{name} is not granted")).with_hint("`dwcp grant` lists the grants")
+            );
+        }
+    }
+    if arguments.dry_run {
+        output::result(&grants.render())?;
+        return Ok(Code::Ok);
+    }
+    if arguments.write {
+        arguments.paths.iter().filter(|path| !path.exists()).try_for_each(|path| create(path, &user))?;
+    }
+    if grants != before {
+        context.note("restarting the dataplane; transfers will resume");
+        if let Err(error) = apply(&grants) {
+            apply(&before)?;
+            let message =
+                format!("the dataplane does not start with this grant, so it was undone: {}", error.message);
+            return Err(CliError::general(message).with_hint("see `journalctl -u dwcp-dataplane`"));
+        }
+    }
+    list(context, &grants)
+}
+
+/// The canonical form of a path whose last component may be missing.
+fn resolve(path: &Path) -> Result<String, CliError> {
+    let absolute = std::path::absolute(path).map_err(file_error(path))?;
+    let resolved = match (absolute.canonicalize(), absolute.parent().zip(absolute.file_name())) {
+        (Err(error), Some((parent, name)))
+            if error.kind() == ErrorKind::NotFound && !absolute.is_symlink() =>
+        {
+            parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name)
+        }
+        (resolved, _) => resolved.map_err(file_error(path))?,
+    };
+    let name = resolved.to_str().filter(|name| !name.contains(char::is_control)).ok_or_else(|| {
+        CliError::usage(format!("systemd cannot express the name {}", plain(&resolved.to_string_lossy())))
+            .with_hint("grant a directory above it")
+    })?;
+    Ok(name.to_owned())
+}
+
+/// Decides what a path needs, or refuses a grant that would expose the system itself.
+fn check(name: &str, write: bool, service_uid: u32) -> Result<Access, CliError> {
+    let path = Path::new(name);
+    let refuse = |why: &str, hint: &str| Err(CliError::usage(format!("{name}: {why}")).with_hint(hint));
+    if drop_in::PRIVATE.contains(&name) {
+        return refuse("the service has its own copy of this directory", "grant a directory below it");
+    }
+    let is_system = |system: &&str| is_below(name, system) || is_below(system, name);
+    if write && SYSTEM.iter().any(is_system) && !is_below(name, "/run/media") {
+        return refuse(
+            "writing there would give the service control of this host",
+            "choose a directory for data",
+        );
+    }
+    let owner = match path.metadata() {
+        Ok(found) if is_below(name, "/dev") && !found.file_type().is_block_device() => {
+            return refuse("only block devices can be granted there", "name a disk, a partition or a volume");
+        }
+        Ok(found) => found.uid(),
+        Err(error)
+            if write && error.kind() == ErrorKind::NotFound && path.parent().is_some_and(Path::is_dir) =>
+        {
+            service_uid
+        }
+        Err(error) => return Err(file_error(path)(error)),
+    };
+    // systemd resolves the path at each start, so the owner of a directory above it could redirect it with a link.
+    let is_replaceable = |parent: &&Path| {
+        parent
+            .metadata()
+            .is_ok_and(|found| found.uid() != 0 || found.mode() & 0o022 != 0 && found.mode() & 0o1000 == 0)
+    };
+    if let Some(parent) = path.ancestors().skip(1).filter(is_replaceable).last().filter(|_| write) {
+        let hint = format!("run `dwcp grant --write {}` instead", quoted(&parent.to_string_lossy()));
+        return refuse("a user other than root could replace it with a link", &hint);
+    }
+    let is_closed = |parent: &Path| {
+        parent.metadata().is_ok_and(|found| found.uid() != service_uid && found.mode() & 0o001 == 0)
+    };
+    Ok(Access { write, foreign: owner != service_uid || path.ancestors().skip(1).any(is_closed) })
+}
+
+fn create(path: &Path, user: &User) -> Result<(), CliError> {
+    let created = fs::create_dir(path);
+    let (uid, gid) = (Some(user.uid.as_raw()), Some(user.gid.as_raw()));
+    created.and_then(|()| std::os::unix::fs::lchown(path, uid, gid)).map_err(file_error(path))
+}
+
+fn load() -> Result<Grants, CliError> {
+    match fs::read_to_string(DROP_IN) {
+        Ok(text) => Grants::parse(&text).ok_or_else(|| {
+            CliError::general(format!("{DROP_IN} was not written by this command"))
+                .with_hint("rename it to keep its settings, or remove it")
+        }),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Grants::default()),
+        Err(error) => Err(file_error(DROP_IN.as_ref())(error)),
+    }
+}
+
+fn apply(grants: &Grants) -> Result<(), CliError> {
+    let was_stopped = service::property(DATAPLANE, "ActiveState")? == "inactive";
+    store(grants, Path::new(DROP_IN)).map_err(file_error(DROP_IN.as_ref()))?;
+    service::systemctl(&["daemon-reload"])?;
+    if !was_stopped {
+        service::systemctl(&["restart", DATAPLANE])?;
+    }
+    Ok(())
+}
+
+fn store(grants: &Grants, path: &Path) -> std::io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    if *grants == Grants::default() {
+        fs::remove_file(path)?;
+        // The directory stays if it has other drop-ins.
+        drop(fs::remove_dir(directory));
+        return Ok(());
+    }
+    fs::create_dir_all(directory)?;
+    let mut draft = tempfile::NamedTempFile::new_in(directory)?;
+    draft.write_all(grants.render().as_bytes())?;
+    draft.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
+    draft.as_file().sync_all()?;
+    draft.persist(path).map(drop).map_err(|error| error.error)
+}
+
+fn list(context: &Context, grants: &Grants) -> Result<Code, CliError> {
+    let word = |access: &Access| if access.write { "read-write" } else { "read" };
+    let capabilities = Vec::from_iter(grants.capabilities());
+    if context.json {
+        let paths: Vec<_> =
+            grants.paths.iter().map(|entry| json!({"path": entry.0, "access": word(entry.1)})).collect();
+        let owners = grants.owners;
+        output::json(
+            &json!({"schema": "dwcp.grants/1", "paths": paths, "owners": owners, "capabilities": capabilities}),
+        )?;
+        return Ok(Code::Ok);
+    }
+    if *grants == Grants::default() {
+        context.note(
+            "no grants: the service writes only below /srv, and reads only what the user dwcp may read",
+        );
+        return Ok(Code::Ok);
+    }
+    let mut table = Table::new(&[("ACCESS", Align::Left), ("PATH", Align::Left)]);
+    for (path, access) in &grants.paths {
+        table.row([word(access).to_owned(), plain(path)]);
+    }
+    if grants.owners {
+        table.row(["owners", "(any writable path)"].map(String::from));
+    }
+    output::result(&table.render())?;
+    if !capabilities.is_empty() {
+        context.note(&format!(
+            "note: the dataplane has {}, so file permissions do not restrict what it reads. Peers still reach only \
+             exports, but a local user with the role operate can send any file that the service sees.",
+            capabilities.join(", ")
+        ));
+    }
+    Ok(Code::Ok)
+}
+
+const DROP_IN: &str = "/etc/systemd/system/dwcp-dataplane.service.d/grants.conf";
+/// Neither these directories nor their parents can be made writable.
+const SYSTEM: [&str; 13] = [
+    "/bin",
+    "/boot",
+    "/dev",
+    "/etc",
+    "/lib",
+    "/proc",
+    "/run",
+    "/sbin",
+    "/sys",
+    "/usr",
+    "/var/backups/dwcp",
+    "/var/lib/dpkg",
+    "/var/spool/cron",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_directories_can_be_read_but_not_written() {
+        for name in ["/", "/etc", "/usr/bin", "/var", "/var/lib"] {
+            assert_eq!(check(name, false, 999).unwrap(), Access { write: false, foreign: true }, "{name}");
+            assert!(check(name, true, 999).unwrap_err().message.contains("control of this host"), "{name}");
+        }
+        assert!(check("/dev/null", false, 999).unwrap_err().message.contains("block devices"));
+        assert!(check("/tmp", false, 999).unwrap_err().message.contains("own copy"));
+    }
+
+    #[test]
+    fn only_a_directory_to_write_may_be_missing() {
+        assert_eq!(check("/no-such-directory", true, 999).unwrap(), Access { write: true, foreign: false });
+        assert!(check("/no-such-directory", false, 999).is_err() && check("/no/such", true, 999).is_err());
+    }
+
+    #[test]
+    fn names_are_resolved_and_must_not_be_replaceable() {
+        let directory = tempfile::tempdir().unwrap();
+        let top = directory.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink(&top, top.join("link")).unwrap();
+        let name = resolve(&top.join("link/new/")).unwrap();
+        assert_eq!(Path::new(&name), top.join("new"));
+        assert!(resolve(&top.join("a\nExecStart=b")).unwrap_err().message.contains("cannot express"));
+        fs::set_permissions(&top, fs::Permissions::from_mode(0o777)).unwrap();
+        assert!(check(&name, true, 999).unwrap_err().message.contains("could replace it"));
+    }
+}

@@ -1,0 +1,82 @@
+//! `dwcp upgrade` and `dwcp rollback`: replace the installed package, and return to the previous one.
+mod health;
+mod host;
+mod package;
+mod procedure;
+mod saved;
+
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::arguments::Upgrade;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::{output, service};
+use host::Host;
+use saved::Store;
+
+pub(crate) async fn upgrade(context: &Context, arguments: &Upgrade) -> Result<Code, CliError> {
+    let new = package::inspect(&arguments.package)?;
+    service::require(context, WITHOUT_UNITS)?;
+    let from = package::installed_version()?;
+    if package::is_older(&new.version, &from) {
+        let message = format!("version {} is older than the installed {from}", new.version);
+        return Err(CliError::usage(message).with_hint("`dwcp rollback` returns to the previous version"));
+    }
+    let store = Store::lock(saved::DIRECTORY.as_ref())?;
+    context.note(&format!("saving version {from} and its state in {}", saved::DIRECTORY));
+    let previous = store.save(context, from.clone()).await?;
+    ignore_signals()?;
+    let outcome = procedure::upgrade(&mut Host { context, previous: &previous }, &new.file).await;
+    match outcome {
+        procedure::Outcome::Upgraded => store.keep(previous)?,
+        procedure::Outcome::RolledBack(cause) => {
+            previous.remove()?;
+            let message = format!("the upgrade failed, and version {from} runs again: {}", cause.message);
+            return Err(CliError::general(message).with_hint(JOURNAL));
+        }
+        procedure::Outcome::Stranded { cause, rollback } => {
+            let message = format!(
+                "the upgrade failed: {}; the rollback failed too: {}",
+                cause.message, rollback.message
+            );
+            return Err(CliError::general(message).with_hint(format!("{JOURNAL}; then run `dwcp rollback`")));
+        }
+    }
+    report(context, "upgraded", &from, &new.version)
+}
+
+pub(crate) async fn rollback(context: &Context) -> Result<Code, CliError> {
+    service::require(context, WITHOUT_UNITS)?;
+    let store = Store::lock(saved::DIRECTORY.as_ref())?;
+    let previous = store.latest()?;
+    let (from, to) = (package::installed_version()?, previous.record.version.clone());
+    ignore_signals()?;
+    let result = procedure::roll_back(&mut Host { context, previous: &previous }).await;
+    result.map_err(|error| error.with_hint(format!("{JOURNAL}; then repeat the command")))?;
+    previous.remove()?;
+    report(context, "rolled back", &from, &to)
+}
+
+/// Once the installation changes, the procedure must finish even if the terminal closes. A handler stays installed after
+/// its stream is dropped.
+fn ignore_signals() -> Result<(), CliError> {
+    for kind in [SignalKind::hangup(), SignalKind::interrupt()] {
+        let stream = signal(kind);
+        drop(stream.map_err(|error| CliError::general(format!("cannot handle signals: {error}")))?);
+    }
+    Ok(())
+}
+
+fn report(context: &Context, action: &str, from: &str, to: &str) -> Result<Code, CliError> {
+    if context.json {
+        output::json(&json!({"schema": "dwcp.upgrade/1", "from": from, "to": to}))?;
+    } else {
+        output::result(&format!("{action} from {from} to {to}; the node is ready\n"))?;
+    }
+    Ok(Code::Ok)
+}
+
+const WITHOUT_UNITS: &str =
+    "replace the programs by hand, as \"Upgrade and roll back\" in docs/guide/operations.md describes";
+const JOURNAL: &str = "see `journalctl -u dwcp-manager -u dwcp-dataplane`";

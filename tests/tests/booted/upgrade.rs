@@ -1,0 +1,95 @@
+//! `dwcp upgrade` and `dwcp rollback` while a transfer runs: a good package, the way back, and a package that fails.
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use crate::far::RemoteNode;
+use crate::system::{DATABASE, dwcp, main_pid, run, until};
+use crate::{DAEMONS, DATAPLANE, PROGRAM, step};
+
+pub(crate) fn in_mid_transfer(package: &str) {
+    // A trailing byte distinguishes the installed dataplane from the package's.
+    let packaged = size();
+    run("sh", &["-c", "cp -p \"$0\" \"$0.old\" && echo >> \"$0.old\" && mv \"$0.old\" \"$0\"", PROGRAM]);
+    run("systemctl", &["restart", DATAPLANE]);
+    dwcp(&["wait", "ready", "--timeout", "60s"]);
+    let configuration = fs::read_to_string("/etc/dwcp/config.yaml").unwrap();
+    let send = |name: &str| {
+        let target = format!("far:incoming/{name}");
+        dwcp(&["send", "--detach", "--bwlimit", "100kbps", "/srv/content", &target]).trim().to_owned()
+    };
+    let before = send("before");
+    until("bytes move", || transfer(&before)["counts"]["bytes_done"].as_u64() > Some(0));
+
+    let (pids, handovers) = (DAEMONS.map(main_pid), crate::socket_handovers());
+    assert_success(&command(&["upgrade", package]));
+    assert_eq!(size(), packaged);
+    for (unit, pid) in DAEMONS.into_iter().zip(pids) {
+        assert!(![0, pid].contains(&main_pid(unit)), "{unit} still runs the old version");
+    }
+    assert_eq!(crate::socket_handovers(), handovers + 1);
+    let after = send("after");
+
+    step("rollback");
+    assert_success(&command(&["rollback"]));
+    assert_eq!(size(), packaged + 1);
+    assert_eq!(command(&["rollback"]).status.code(), Some(5), "there is nothing more to return to");
+
+    step("upgrade to a version that fails");
+    let failed = command(&["upgrade", &failing_package()]);
+    let errors = String::from_utf8_lossy(&failed.stderr);
+    assert!(failed.status.code() == Some(1) && errors.contains("runs again"), "{errors}");
+    assert!(errors.contains("restoring the backup"), "{errors}");
+    assert_eq!(size(), packaged + 1);
+    assert_eq!(fs::read_to_string("/etc/dwcp/config.yaml").unwrap(), configuration);
+
+    for (id, name) in [(before, "before"), (after, "after")] {
+        dwcp(&["limit", &id, "off"]);
+        until("it has arrived", || transfer(&id)["state"] == "done");
+        assert!(RemoteNode::received(name) == fs::read("/srv/content").unwrap());
+    }
+}
+
+fn size() -> u64 {
+    fs::metadata(PROGRAM).unwrap().len()
+}
+
+fn transfer(id: &str) -> serde_json::Value {
+    serde_json::from_str(&dwcp(&["--json", "transfers", "show", id])).unwrap()
+}
+
+/// Runs `dwcp` with the test's dpkg database.
+fn command(arguments: &[&str]) -> Output {
+    let mut dwcp = Command::new("/usr/bin/dwcp");
+    dwcp.env("DPKG_ADMINDIR", DATABASE).env("DPKG_FORCE", "depends,unsafe-io");
+    dwcp.args(["--timeout", "240s"]).args(arguments).output().unwrap()
+}
+
+fn assert_success(output: &Output) {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// A later version whose programs exit at once. Its control first marks the database as having schema 99.
+fn failing_package() -> String {
+    let root = Path::new("/run/failing");
+    let write = |name: &str, text: &str| {
+        let path = root.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    };
+    let migrate = "cd /var/lib/dwcp/state; rm -f control.db-wal; \
+                   printf '\\0\\0\\0c' | dd of=control.db bs=1 seek=60 conv=notrunc";
+    write("usr/libexec/dwcp/dwcp-control", &format!("#!/bin/sh\n{migrate}\nexit 1\n"));
+    write("usr/libexec/dwcp/dwcp-dataplane", "#!/bin/sh\nexit 1\n");
+    write("usr/bin/dwcp", "#!/bin/sh\nexit 1\n");
+    let architecture = run("dpkg", &["--print-architecture"]);
+    let fields = "Package: dwcp\nVersion: 99\nMaintainer: a <a@localhost>\nDescription: fails";
+    write("DEBIAN/control", &format!("{fields}\nArchitecture: {architecture}"));
+    write("DEBIAN/postinst", &fs::read_to_string(format!("{DATABASE}/info/dwcp.postinst")).unwrap());
+    let kept = "/usr/lib/systemd/system/dwcp* /usr/lib/sysusers.d/dwcp.conf /usr/lib/tmpfiles.d/dwcp.conf";
+    run("sh", &["-c", &format!("cp --parents {kept} /run/failing")]);
+    run("dpkg-deb", &["-Znone", "--build", "/run/failing", "/run/failing.deb"]);
+    "/run/failing.deb".to_owned()
+}
