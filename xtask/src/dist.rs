@@ -1,5 +1,5 @@
-//! `dist`: builds a Debian package of the release build. `install` fills a staging root and dpkg-deb packs it. The
-//! maintainer scripts are in this file. Nothing is published.
+//! `dist`: builds the [tarball](crate::tarball) and a Debian package of the release build. `install` fills a staging
+//! root and dpkg-deb packs it. The maintainer scripts are in this file. Nothing is published.
 use std::{
     collections::BTreeSet,
     fs,
@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::{Outcome, build, install, shell};
+use crate::{Outcome, build, install, shell, tarball};
 
 /// Entry point of the command.
 ///
@@ -21,12 +21,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         eprintln!("xtask dist: unknown argument '{argument}'; it takes none");
         return Ok(Outcome::Usage);
     }
+    let (built, directory) = (build::shipped()?, shell::target().join("dist"));
+    println!("dist: {}", tarball::pack(&built, &directory)?.display());
     if shell::find("dpkg-deb").is_none() {
-        println!("dist: skipped: this system has no dpkg-deb");
+        println!("dist: the Debian package is skipped: this system has no dpkg-deb");
         return Ok(Outcome::Skipped);
     }
-    let package = package(&build::shipped()?, &shell::target().join("dist"), "xz")?;
-    println!("dist: {}", package.display());
+    println!("dist: {}", package(&built, &directory, "xz")?.display());
     Ok(Outcome::Done)
 }
 
@@ -170,7 +171,9 @@ const POSTRM: &str = "\
 #!/bin/sh
 set -e
 if [ \"$1\" = purge ]; then
-    rm -rf /var/lib/dwcp /run/dwcp /sys/fs/bpf/dwcp
+    rm -rf /var/lib/dwcp /var/backups/dwcp /run/dwcp /sys/fs/bpf/dwcp
+    rm -f /etc/systemd/system/dwcp-dataplane.service.d/grants.conf
+    rmdir /etc/systemd/system/dwcp-dataplane.service.d 2>/dev/null || true
     rmdir --ignore-fail-on-non-empty /etc/dwcp/certs /etc/dwcp 2>/dev/null || true
     # The empty mount point for pinned objects, left by the unit's BindPaths.
     rmdir /run/dwcp-bpf 2>/dev/null || true

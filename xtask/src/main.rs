@@ -1,6 +1,7 @@
 //! `cargo xtask COMMAND`: the developer commands. This file dispatches to one module per command. It is not shipped.
 mod bench;
 mod build;
+mod dashboards;
 mod demo;
 mod dist;
 mod ebpf;
@@ -11,6 +12,7 @@ mod processes;
 mod setup;
 mod shell;
 mod suggest;
+mod tarball;
 mod test;
 mod train;
 mod vm;
@@ -111,7 +113,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--full | --quick | --checks | --demo | --interface | --links | --lints | --machine | --package | --trainer]",
+        arguments: "[FILTER] [--full | --quick | --checks | --demo | --image | --interface | --links | --lints | --machine | --package | --trainer]",
         summary: "lints and tests; --full adds the demos, the virtual machine, loom, fuzz targets and the trainer; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
     },
@@ -136,7 +138,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "dist",
         arguments: "",
-        summary: "release build, then a Debian package in target/dist",
+        summary: "release build, then a Debian package and a tarball in target/dist",
         run: dist::run,
     },
     Command {

@@ -1,6 +1,8 @@
 //! The list of installed files and their locations, used by `install` and `install --uninstall`.
 use std::path::{Path, PathBuf};
 
+use crate::dashboards::{self, Form};
+
 /// The location of an installation.
 #[derive(Debug)]
 pub(super) struct Layout {
@@ -8,12 +10,19 @@ pub(super) struct Layout {
     pub(super) root: PathBuf,
     /// `/usr`, `/usr/local`, `/opt/dwcp`.
     pub(super) prefix: PathBuf,
+    /// Whether the daemons are next to the command, as they are in the tarball.
+    pub(super) is_flat: bool,
 }
 
 impl Layout {
+    /// The usual layout below `prefix`.
+    pub(super) fn new(root: impl Into<PathBuf>, prefix: impl Into<PathBuf>) -> Self {
+        Self { root: root.into(), prefix: prefix.into(), is_flat: false }
+    }
+
     /// The directory for programs that the operator does not run directly.
     pub(super) fn libexec(&self) -> PathBuf {
-        self.prefix.join("libexec/dwcp")
+        self.prefix.join(if self.is_flat { "bin" } else { "libexec/dwcp" })
     }
 
     /// Architecture-independent files: completions, manual pages and examples.
@@ -63,6 +72,8 @@ pub(super) enum Content {
     Default(&'static str),
     /// A file from the workspace, in which `@libexec@`, `@bin@` and `@share@` are replaced.
     Template(&'static str),
+    /// A Grafana dashboard.
+    Dashboard(&'static str, Form),
 }
 
 /// One file of the installation.
@@ -116,8 +127,46 @@ pub(super) fn pieces(layout: &Layout) -> Vec<Piece> {
     for (source, name) in UNITS {
         pieces.push(piece(Content::Template(source), units.join(name), 0o644));
     }
+    for source in SAMPLES {
+        pieces.push(piece(Content::Template(source), share.join("dwcp").join(source), 0o644));
+    }
+    for name in dashboards::NAMES {
+        for form in Form::ALL {
+            let target = share.join("dwcp").join(form.directory()).join(name);
+            pieces.push(piece(Content::Dashboard(name, form), target, 0o644));
+        }
+    }
     pieces
 }
+
+/// The files of the tarball. Their targets are relative to its top directory, and `layout` is where they are meant to be
+/// copied.
+pub(super) fn tarball_pieces(layout: &Layout) -> Vec<Piece> {
+    let moves = [
+        (layout.prefix.join("bin"), "bin"),
+        (layout.share().join("dwcp"), ""),
+        (layout.share().join("doc/dwcp"), "doc"),
+        (PathBuf::from("/etc/systemd"), "systemd"),
+        (PathBuf::from("/etc/sysusers.d"), "sysusers.d"),
+        (PathBuf::from("/etc/tmpfiles.d"), "tmpfiles.d"),
+        (PathBuf::from("/etc/sysctl.d"), "sysctl.d"),
+    ];
+    let moved = |piece: Piece| {
+        let below = |entry: &(PathBuf, &str)| {
+            Some(Path::new(entry.1).join(piece.target.strip_prefix(&entry.0).ok()?))
+        };
+        Some(Piece { target: moves.iter().find_map(below)?, ..piece })
+    };
+    let production = Piece {
+        content: Content::Template("configs/dwcp.production.yaml"),
+        target: "configs/production.yaml".into(),
+        mode: 0o644,
+    };
+    pieces(layout).into_iter().filter_map(moved).chain([production]).collect()
+}
+
+/// The sample configurations. Only `/etc/dwcp/config.yaml` is active, so the search order is never ambiguous.
+const SAMPLES: [&str; 3] = ["configs/dwcp.yaml", "configs/dwcp.staging.yaml", "configs/dwcp.production.yaml"];
 
 /// Earlier command names that runbooks and scripts still use. `dwcp` dispatches on the name that it is called by.
 const LEGACY_NAMES: [&str; 3] = ["dwcp-manager", "dwcp-api-server", "dwcp-config-validator"];
@@ -131,6 +180,9 @@ const DOCUMENTS: &[&str] = &[
     "LICENSE",
     "README.md",
     "configs/grafana/dwcp-node.json",
+    "configs/grafana/dwcp-staging-dashboard.json",
+    "configs/grafana/dwcp-v3-deployment.json",
+    "configs/grafana/dwcp-v3-overview.json",
     "configs/prometheus/dwcp.rules.yml",
     "docs/benchmarks.md",
     "docs/benchmarks/agreement.svg",
@@ -171,6 +223,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/bandwidth.md",
     "docs/guide/cluster.md",
     "docs/guide/compression.md",
+    "docs/guide/containers.md",
     "docs/guide/forecasts.md",
     "docs/guide/install.md",
     "docs/guide/learning.md",

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use manifest::{Content, Layout, Piece};
 
-use crate::{Outcome, build, shell, suggest};
+use crate::{Outcome, build, dashboards, shell, suggest};
 
 /// Entry point of the command.
 ///
@@ -74,7 +74,7 @@ impl Request {
                 }
             }
         }
-        Ok(Self { action, layout: Layout { root, prefix } })
+        Ok(Self { action, layout: Layout::new(root, prefix) })
     }
 }
 
@@ -83,7 +83,19 @@ impl Request {
 /// # Errors
 /// A program is missing, or a file cannot be written.
 pub(crate) fn stage(root: &Path, built: &Path) -> Result<()> {
-    install(&Layout { root: root.to_owned(), prefix: "/usr".into() }, built)
+    install(&Layout::new(root, "/usr"), built)
+}
+
+/// Fills the top directory of the tarball, whose files are meant for `/usr/local`, with the programs in `built`.
+///
+/// # Errors
+/// A program is missing, or a file cannot be written.
+pub(crate) fn stage_tarball(top: &Path, built: &Path) -> Result<()> {
+    let layout = Layout { is_flat: true, ..Layout::new(top, "/usr/local") };
+    for piece in manifest::tarball_pieces(&layout) {
+        place(&piece, built, built, &layout, &top.join(&piece.target))?;
+    }
+    Ok(())
 }
 
 fn install(layout: &Layout, built: &Path) -> Result<()> {
@@ -165,6 +177,9 @@ fn place(piece: &Piece, built: &Path, generated: &Path, layout: &Layout, target:
         Content::Link(name) => link(Path::new(name), target)?,
         Content::Default(_) if target.exists() => return Ok(Placed::Kept),
         Content::Default(path) => copy(&shell::root().join(path), target, piece.mode)?,
+        Content::Dashboard(name, form) => {
+            write(target, dashboards::render(name, form)?.as_bytes(), piece.mode)?;
+        }
         Content::Template(path) => {
             let source = shell::root().join(path);
             let text = fs::read_to_string(&source).with_context(|| source.display().to_string())?;
@@ -255,7 +270,7 @@ mod tests {
     #[test]
     fn a_configuration_is_never_overwritten() {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-install-{}", std::process::id()));
-        let layout = Layout { root: directory.clone(), prefix: "/usr".into() };
+        let layout = Layout::new(&directory, "/usr");
         let pieces = manifest::pieces(&layout);
         let piece = pieces.iter().find(|piece| matches!(piece.content, Content::Default(_))).unwrap();
         let target = layout.on_disk(&piece.target);
@@ -270,7 +285,7 @@ mod tests {
     #[test]
     fn legacy_names_link_to_the_command() {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-links-{}", std::process::id()));
-        let layout = Layout { root: directory.clone(), prefix: "/usr".into() };
+        let layout = Layout::new(&directory, "/usr");
         fs::create_dir_all(directory.join("usr/bin")).unwrap();
         fs::write(directory.join("usr/bin/dwcp"), "the command").unwrap();
         let none = Path::new("/nonexistent");
@@ -289,12 +304,30 @@ mod tests {
     }
 
     #[test]
+    fn the_tarball_has_programs_samples_dashboards_and_matching_units() {
+        let directory = std::env::temp_dir().join(format!("dwcp-xtask-tarball-{}", std::process::id()));
+        let (built, top) = (directory.join("built"), directory.join("top"));
+        fs::create_dir_all(&built).unwrap();
+        for name in ["dwcp", "dwcp-control", "dwcp-dataplane"] {
+            fs::write(built.join(name), name).unwrap();
+        }
+        stage_tarball(&top, &built).unwrap();
+        let read = |path: &str| fs::read_to_string(top.join(path)).expect(path);
+        assert_eq!([read("bin/dwcp-manager"), read("bin/dwcp-control")], ["dwcp", "dwcp-control"]);
+        assert_eq!(read("configs/production.yaml"), read("configs/dwcp.production.yaml"));
+        assert!(read("dashboards/dwcp-v3-overview.json").contains("\"dashboard\": {"));
+        assert!(read("systemd/system/dwcp-manager.service").contains("=/usr/local/bin/dwcp-control "));
+        assert!(read("doc/README.md").contains("DWCP") && read("sysusers.d/dwcp.conf").contains("dwcp"));
+        fs::remove_dir_all(&directory).unwrap();
+    }
+
+    #[test]
     fn zsh_finds_its_completions() {
         for (prefix, directory) in [
             ("/usr", "/usr/share/zsh/vendor-completions"),
             ("/usr/local", "/usr/local/share/zsh/site-functions"),
         ] {
-            let layout = Layout { root: "/".into(), prefix: prefix.into() };
+            let layout = Layout::new("/", prefix);
             let target = Path::new(directory).join("_dwcp");
             assert!(manifest::pieces(&layout).iter().any(|piece| piece.target == target), "{directory}");
         }
@@ -302,7 +335,7 @@ mod tests {
 
     #[test]
     fn documents_that_installed_files_name_are_installed() {
-        let layout = Layout { root: "/".into(), prefix: "/usr".into() };
+        let layout = Layout::new("/", "/usr");
         let pieces = manifest::pieces(&layout);
         for file in ["configs/dwcp.yaml", "configs/prometheus/dwcp.rules.yml"] {
             let text = fs::read_to_string(shell::root().join(file)).unwrap();
@@ -319,7 +352,7 @@ mod tests {
     #[test]
     fn units_name_the_installed_programs() {
         let directory = std::env::temp_dir().join(format!("dwcp-xtask-units-{}", std::process::id()));
-        let layout = Layout { root: directory.clone(), prefix: "/opt/dwcp".into() };
+        let layout = Layout::new(&directory, "/opt/dwcp");
         let none = Path::new("/nonexistent");
         for piece in
             manifest::pieces(&layout).iter().filter(|piece| matches!(piece.content, Content::Template(_)))

@@ -70,8 +70,8 @@ impl Group {
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.
                 "systemd",
             ],
-            // schemathesis is installed into a virtual environment.
-            Self::Full => &["python3-venv"],
+            // schemathesis is installed into a virtual environment, and buildah builds the container image.
+            Self::Full => &["python3-venv", "buildah"],
             Self::Vm => &[
                 "qemu-system-x86",
                 "busybox-static",

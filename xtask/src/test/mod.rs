@@ -2,6 +2,7 @@
 //! runner can parse: `N passed, N failed, N skipped`. A failed step does not stop the ones after it.
 mod aarch64;
 mod api_conformance;
+mod container;
 mod demo;
 mod dependencies;
 mod parallel;
@@ -46,6 +47,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
                 session.demo();
                 return Ok(session.finish());
             }
+            "--image" => scope = Scope::Image,
             "--checks" => scope = Scope::Checks,
             "--lints" => scope = Scope::Lints,
             "--trainer" => scope = Scope::Trainer,
@@ -55,7 +57,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             flag if flag.starts_with('-') => {
                 eprintln!(
                     "xtask test: unknown argument '{flag}'; expected one of: FILTER, --full, --quick, --checks, \
-                     --demo, --interface, --links, --lints, --machine, --package, --trainer"
+                     --demo, --image, --interface, --links, --lints, --machine, --package, --trainer"
                 );
                 return Ok(Outcome::Usage);
             }
@@ -73,6 +75,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         None if scope == Scope::Trainer => session.trainer(),
         None if scope == Scope::Machine => session.machine(),
         None if scope == Scope::Package => session.package(),
+        None if scope == Scope::Image => {
+            setup::prepare(&[Group::Full]);
+            session.step("binaries", binaries);
+            session.step(IMAGE_STEP, container::image);
+        }
         None if scope == Scope::Links => session.links(),
         None => session.everything(scope),
     }
@@ -127,6 +134,8 @@ enum Scope {
     Machine,
     /// Only the package test under systemd.
     Package,
+    /// Only the container image.
+    Image,
     /// Long links in virtual time.
     Links,
 }
@@ -181,6 +190,7 @@ impl Session {
             let package = parallel::Run::begin(&["test", "--package"], "package.log");
             self.demo();
             self.interface();
+            self.step(IMAGE_STEP, container::image);
             self.step(PACKAGE_STEP, || package?.end());
             self.step(MACHINE_STEP, vm::essential);
         }
@@ -313,5 +323,6 @@ fn filtered_tests(filter: &str) -> Result<Tally> {
 const FAILED: &str = "failed: ";
 const PACKAGE_STEP: &str = "package and units in the virtual machine";
 const MACHINE_STEP: &str = "eBPF programs and RDMA in the virtual machine";
+const IMAGE_STEP: &str = "container image";
 const LINKS_STEP: &str = "long links in virtual time";
 const PERFTEST_STEP: &str = "RDMA against perftest in the virtual machine";

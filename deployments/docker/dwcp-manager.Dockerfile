@@ -1,0 +1,39 @@
+# A DWCP node: both daemons under `dwcp server`. It needs no root, no capabilities and no writable root file system.
+#
+#   docker build -t dwcp -f deployments/docker/dwcp-manager.Dockerfile .
+#
+# With --build-arg PROGRAMS=prebuilt, the context is an unpacked release tarball and nothing is compiled.
+ARG BUILDER=rust:1-bookworm
+ARG BASE=debian:bookworm-slim
+ARG PROGRAMS=compiled
+
+FROM ${BUILDER} AS builder
+WORKDIR /source
+COPY . .
+RUN cargo build --locked --release --package dwcp-cli --package dwcp-control --package dwcp-dataplane \
+ && cd target/release && install -D --strip --target-directory=/programs dwcp dwcp-control dwcp-dataplane
+
+FROM scratch AS compiled
+COPY --from=builder /programs/ /bin/
+
+FROM scratch AS prebuilt
+COPY bin/ /bin/
+
+FROM ${PROGRAMS} AS programs
+# An empty directory, from which the last stage makes the volumes' mount points without running a command.
+WORKDIR /empty
+
+FROM ${BASE}
+LABEL org.opencontainers.image.title="dwcp" \
+      org.opencontainers.image.description="Moves data between sites" \
+      org.opencontainers.image.licenses="Apache-2.0"
+COPY --from=programs /bin/ /usr/local/bin/
+COPY --from=programs --chown=10001:10001 /empty /var/lib/dwcp
+COPY --from=programs --chown=10001:10001 /empty /srv/dwcp
+USER 10001:10001
+VOLUME ["/var/lib/dwcp", "/srv/dwcp"]
+# Members, HTTP API, HTTPS API, peers, metrics.
+EXPOSE 6000 8080 8443 9000 9090
+HEALTHCHECK --interval=10s --start-period=30s CMD ["/usr/local/bin/dwcp", "wait", "ready", "--timeout", "3s"]
+ENTRYPOINT ["/usr/local/bin/dwcp"]
+CMD ["server"]

@@ -1,0 +1,7 @@
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: dwcp-staging
+  labels:
+    environment: staging
+    pod-security.kubernetes.io/enforce: restricted
