@@ -117,9 +117,16 @@ impl Link {
         head + position as Time * interval.max(age)
     }
 
-    /// The expected wait for a request that is made now.
-    pub(crate) fn next_wait(&self) -> Time {
-        self.rtt + Time::from(self.outstanding() + 1) * self.interval()
+    /// The expected wait for a request that is made now. It is never less than [`Self::remaining`] will be for that
+    /// request, or two overdue links would take a piece from each other without end.
+    pub(crate) fn next_wait(&self, now: Time) -> Time {
+        let behind = self.outstanding() as usize;
+        self.rtt
+            + if behind == 0 {
+                self.interval()
+            } else {
+                self.remaining(behind, now).max((behind as Time + 1) * self.interval())
+            }
     }
 
     /// Whether no data has arrived for too long after a request that was made at `since`.

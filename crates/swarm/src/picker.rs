@@ -59,7 +59,7 @@ pub(crate) struct LateRequest {
 
 /// Finds the latest request of another link that `links[index]` would serve in less than half the time.
 pub(crate) fn latest_request(links: &[Link], index: usize, now: Time) -> Option<LateRequest> {
-    let (mut latest, mut found) = (2 * links[index].next_wait() + REASSIGN_MARGIN, None);
+    let (mut latest, mut found) = (2 * links[index].next_wait(now) + REASSIGN_MARGIN, None);
     for (link, other) in links.iter().enumerate().filter(|(link, _)| *link != index) {
         let Some(position) = other.pending.iter().rposition(|&piece| links[index].has.contains(piece)) else {
             continue;
@@ -80,6 +80,19 @@ const REASSIGN_MARGIN: Time = 100 * MILLISECOND;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_overdue_link_takes_no_piece_from_another_overdue_link() {
+        let link = |member, pending: &[u32]| {
+            let mut link = Link::new(member, Some(0), 0);
+            link.has.insert_range(0, 3);
+            link.pending.extend(pending);
+            link
+        };
+        let now = 3000 * MILLISECOND;
+        assert!(latest_request(&[link(1, &[0]), link(2, &[1, 2])], 0, now).is_none());
+        assert!(latest_request(&[link(1, &[]), link(2, &[1, 2])], 0, now).is_some());
+    }
 
     #[test]
     fn the_piece_with_the_fewest_copies_is_picked() {
