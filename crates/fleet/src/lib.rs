@@ -1,4 +1,6 @@
 //! Decisions for the whole cluster: orders, forwarding plans, deadlines, placement and rollout. Sans-io.
+pub mod calendar;
 pub mod order;
 pub mod placement;
 pub mod planner;
+pub mod quote;

@@ -83,10 +83,11 @@ impl<'a> Graph<'a> {
         self.vertices[to].upstream.push(from);
     }
 
-    /// The rate that a node can expect from its partners, as a fraction of the rate that it can use.
+    /// The rate that a node's partners offer it. Its downlink does not matter, because what it cannot take is left for
+    /// the others.
     pub(super) fn supply(&self, node: usize) -> f64 {
         let share = |&sender: &usize| self[sender].uplink / self[sender].downstream_max as f64;
-        self[node].upstream.iter().map(share).sum::<f64>() / self[node].downlink.min(2.0 * self.usual_rate)
+        self[node].upstream.iter().map(share).sum()
     }
 
     /// The one of `senders` that has the most uplink left for `node`. Every second partner is preferably from the

@@ -1,0 +1,141 @@
+//! Estimates one direction of a site's connection from probes and from the traffic of orders.
+//!
+//! The predictor needs many measurements of a full link, which a node that only takes part in orders does not have: a
+//! forwarder cannot tell whether its link or its partners limit it. Traffic is therefore a lower bound, which can raise
+//! or confirm the estimate but never lowers it. Only a probe can lower it.
+use super::report::{Forecast, Limit, Link};
+
+/// The estimate of one link. Times are seconds on any monotonic clock, and rates are bytes per second.
+#[derive(Debug, Clone, Default)]
+pub struct Meter {
+    estimate: Option<Estimate>,
+    window: Option<Window>,
+    planning_rate: Option<f64>,
+    /// A moving average of the traffic.
+    mean_rate: f64,
+}
+
+/// A log-normal distribution.
+#[derive(Debug, Clone, Copy)]
+struct Estimate {
+    rate: f64,
+    /// The variance of the logarithm of a measurement around the estimate that preceded it.
+    variance: f64,
+    probes: u32,
+    /// When a probe or the traffic last reached the estimate.
+    confirmed_s: f64,
+}
+
+/// The traffic since the start of the current window.
+#[derive(Debug, Clone, Copy)]
+struct Window {
+    start_s: f64,
+    bytes: f64,
+}
+
+impl Meter {
+    /// Adds the bytes that have crossed the link since the last call.
+    pub fn handle_traffic(&mut self, now_s: f64, bytes: f64) {
+        let Some(window) = &mut self.window else {
+            self.window = Some(Window { start_s: now_s, bytes: 0.0 });
+            return;
+        };
+        window.bytes += bytes;
+        if now_s - window.start_s < WINDOW_S {
+            return;
+        }
+        let rate = window.bytes / (now_s - window.start_s);
+        self.mean_rate += (rate - self.mean_rate) * ((now_s - window.start_s) / MEAN_RATE_S).min(1.0);
+        *window = Window { start_s: now_s, bytes: 0.0 };
+        match &mut self.estimate {
+            None if rate >= TRAFFIC_MIN_BYTES_PER_S => self.estimate = Some(Estimate::new(now_s, rate, 0)),
+            Some(estimate) if estimate.probes == 0 && rate > estimate.rate => {
+                *estimate = Estimate::new(now_s, rate, 0);
+            }
+            Some(estimate) if rate >= CONFIRMING_SHARE * estimate.rate => {
+                estimate.update(now_s, rate.max(estimate.rate), TRAFFIC_GAIN);
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    /// Adds the link's total rate during a probe.
+    pub fn handle_probe(&mut self, now_s: f64, rate: f64) {
+        let rate = rate.clamp(1.0, u64::MAX as f64);
+        match &mut self.estimate {
+            Some(estimate) if estimate.probes > 0 => {
+                estimate.update(now_s, rate, PROBE_GAIN);
+                estimate.probes = estimate.probes.saturating_add(1);
+            }
+            Some(_) | None => self.estimate = Some(Estimate::new(now_s, rate, 1)),
+        }
+    }
+
+    /// The link as it is published. `predicted` is the predictor's forecast, if it rests on recent measurements of a
+    /// full link; it takes precedence unless this meter has since seen more.
+    pub fn report(
+        &mut self,
+        now_s: f64,
+        predicted: Option<Forecast>,
+        limits: Vec<Limit>,
+        unix_s: u64,
+    ) -> Link {
+        let is_recent = |estimate: &Estimate| now_s - estimate.confirmed_s <= PROBE_AFTER_S;
+        let needs_probe =
+            predicted.is_none() && !self.estimate.is_some_and(|it| it.probes > 0 && is_recent(&it));
+        let is_outdone =
+            |it: &Forecast| self.estimate.is_some_and(|own| is_recent(&own) && own.rate > it.high as f64);
+        let forecast = predicted.filter(|it| !is_outdone(it)).or(self.estimate.map(Estimate::forecast));
+        let busy_percent =
+            forecast.map_or(0.0, |it| 100.0 * self.mean_rate / it.median.max(1) as f64).min(100.0) as u8;
+        let link = Link { forecast, limits, planning_bytes_per_s: None, busy_percent, needs_probe };
+        // A lower bound must not decide on partners: a node that had little to forward would be given even less.
+        let measured = forecast.filter(|it| !it.is_lower_bound).map_or(f64::INFINITY, |it| it.median as f64);
+        let rate = measured.min(link.lowest_limit(unix_s as f64, unix_s as f64 + 1.0));
+        if self.planning_rate.is_none_or(|planned| (rate / planned).max(planned / rate) > REPLANNING_RATIO) {
+            self.planning_rate = Some(rate.max(1.0)).filter(|rate| rate.is_finite());
+        }
+        Link { planning_bytes_per_s: self.planning_rate.map(|rate| rate as u64), ..link }
+    }
+}
+
+impl Estimate {
+    fn new(now_s: f64, rate: f64, probes: u32) -> Self {
+        Self { rate, variance: FIRST_DEVIATION.powi(2), probes, confirmed_s: now_s }
+    }
+
+    fn update(&mut self, now_s: f64, rate: f64, gain: f64) {
+        let error = (rate / self.rate).ln();
+        self.rate *= (gain * error).exp();
+        self.variance += gain * VARIANCE_GAIN * (error.powi(2).min(1.0) - self.variance);
+        self.confirmed_s = now_s;
+    }
+
+    fn forecast(self) -> Forecast {
+        let spread = (1.96 * self.variance.sqrt().max(DEVIATION_MIN)).exp();
+        Forecast {
+            low: (self.rate / spread) as u64,
+            median: self.rate as u64,
+            high: (self.rate * spread) as u64,
+            is_lower_bound: self.probes == 0,
+        }
+    }
+}
+
+/// Traffic is averaged over this time, so that a burst into empty buffers does not count.
+const WINDOW_S: f64 = 10.0;
+const MEAN_RATE_S: f64 = 3600.0;
+/// Less traffic than this shows nothing about a link.
+const TRAFFIC_MIN_BYTES_PER_S: f64 = 16_384.0;
+const CONFIRMING_SHARE: f64 = 0.9;
+/// The weights of a window of traffic and of a probe in the moving average.
+const TRAFFIC_GAIN: f64 = 0.1;
+const PROBE_GAIN: f64 = 0.5;
+/// The variance moves this much more slowly than the rate.
+const VARIANCE_GAIN: f64 = 0.3;
+/// After one measurement, the low forecast is two thirds of it.
+const FIRST_DEVIATION: f64 = 0.2;
+const DEVIATION_MIN: f64 = 0.05;
+/// An estimate that nothing has confirmed for this long is probed again before a quote.
+const PROBE_AFTER_S: f64 = 600.0;
+const REPLANNING_RATIO: f64 = 1.5;
