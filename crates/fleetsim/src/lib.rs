@@ -1,2 +1,38 @@
 //! Simulates a fleet in virtual time, with the real planner and piece picker. Not shipped.
+//!
+//! Data is a fluid that shares each site's uplink and downlink fairly. Everything that decides is the production code:
+//! the forwarding core, the planner, the meters, the calendar and the division of each link. docs/design/planner.md
+//! describes the model.
+mod campaign;
+mod foresight;
+mod network;
 pub mod placement;
+mod star;
+mod swarm;
+mod table;
+#[cfg(test)]
+mod tests;
+mod world;
+
+pub use campaign::Tally;
+pub use network::Variation;
+pub use star::{Conditions, Outcome, Star, predict};
+pub use table::{Row, mean_time_over_bound, quote_seconds, table};
+
+/// A site with one member. Its rates are goodput.
+#[derive(Debug, Clone, Copy)]
+pub struct Site {
+    /// The mean rate at which it can send.
+    pub uplink_bytes_per_s: f64,
+    /// The mean rate at which it can receive.
+    pub downlink_bytes_per_s: f64,
+    /// Whether it passes pieces on.
+    pub forwards: bool,
+}
+
+impl Site {
+    /// A site that forwards.
+    pub fn new(uplink_bytes_per_s: f64, downlink_bytes_per_s: f64) -> Self {
+        Self { uplink_bytes_per_s, downlink_bytes_per_s, forwards: true }
+    }
+}

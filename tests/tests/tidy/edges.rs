@@ -42,7 +42,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/engine", &["abi"]),
     ("crates/evaluate", &["abi", "hde", "learn"]),
     ("crates/fleet", &[]),
-    ("crates/fleetsim", &["fleet", "learn", "swarm"]),
+    ("crates/fleetsim", &["evaluate", "fleet", "swarm"]),
     ("crates/fstree", &["abi", "engine", "hde", "sys"]),
     ("crates/hde", &["abi"]),
     ("crates/learn", &["abi", "hde"]),

@@ -121,7 +121,7 @@ impl CapacityTrace {
 
     /// Draws the rates of `steps` steps, scaled so that their mean over `measured` is 1. The trace is mirrored at its
     /// ends, so it may be of any length. The measured part starts at a bin with some capacity.
-    pub(super) fn window(&self, steps: usize, measured: Range<usize>, rng: &mut StdRng) -> Vec<f64> {
+    pub fn window(&self, steps: usize, measured: Range<usize>, rng: &mut StdRng) -> Vec<f64> {
         let (length, period) = (self.bins.len(), 2 * self.bins.len() * self.steps_per_bin);
         let drawn = rng.random_range(0..length);
         let bin = (drawn..length).chain(0..drawn).find(|bin| self.bins[*bin] > 1e-9).unwrap_or(drawn);

@@ -27,6 +27,8 @@ pub struct Divider {
     capacity: f64,
     last_total: f64,
     claims: BTreeMap<u64, History>,
+    /// For each claim that has recently used the link, the rounds since it last did.
+    idle_rounds: BTreeMap<u64, u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,12 +41,33 @@ struct History {
 
 impl Divider {
     /// Returns the cap of each claim in bytes per second. The first in line is never capped, and neither is anything
-    /// else if all claims have the same rank.
+    /// else if all claims that use the link have the same rank.
     pub fn divide(&mut self, claims: &[Claim]) -> Vec<Option<f64>> {
+        let idle_rounds = |claim: &Claim| {
+            let rounds = if claim.rate > 0.0 { 0 } else { self.idle_rounds.get(&claim.key)? + 1 };
+            (rounds <= IDLE_ROUNDS_MAX).then_some((claim.key, rounds))
+        };
+        self.idle_rounds = claims.iter().filter_map(idle_rounds).collect();
+        let active: Vec<Claim> =
+            claims.iter().copied().filter(|it| self.idle_rounds.contains_key(&it.key)).collect();
+        self.divide_among(&active);
+        claims.iter().map(|claim| self.claims.get(&claim.key)?.cap).collect()
+    }
+
+    fn divide_among(&mut self, claims: &[Claim]) {
         let is_contested = claims.windows(2).any(|pair| pair[0].rank != pair[1].rank);
         let total: f64 = claims.iter().map(|claim| claim.rate).sum();
-        let mean = f64::midpoint(total, std::mem::replace(&mut self.last_total, total));
-        self.round = if is_contested { self.round % CYCLE_ROUNDS + 1 } else { 0 };
+        let last_total = std::mem::replace(&mut self.last_total, total);
+        let mean = f64::midpoint(total, last_total);
+        let has_new_claim = claims.iter().any(|claim| !self.claims.contains_key(&claim.key));
+        self.round = match self.round {
+            _ if !is_contested => 0,
+            // The link is not full while the total still grows.
+            OPEN_ROUNDS if total > GROWTH * last_total => OPEN_ROUNDS,
+            // A new claim may have capacity that the others do not share.
+            round if has_new_claim && round > CYCLE_ROUNDS / 3 => 1,
+            round => round % CYCLE_ROUNDS + 1,
+        };
         self.capacity = if self.round == OPEN_ROUNDS + 1 { mean } else { self.capacity.max(mean) };
         let before = std::mem::take(&mut self.claims);
         let is_open = self.round <= OPEN_ROUNDS;
@@ -61,7 +84,6 @@ impl Divider {
         for ((claim, history), &cap) in claims.iter().zip(histories).zip(&caps) {
             self.claims.insert(claim.key, History { cap, ..history });
         }
-        caps
     }
 
     fn caps(&self, claims: &[Claim], histories: &[History]) -> Vec<Option<f64>> {
@@ -118,6 +140,8 @@ fn water_level(
 
 const CYCLE_ROUNDS: u32 = 30;
 const OPEN_ROUNDS: u32 = 2;
+const GROWTH: f64 = 1.15;
+const IDLE_ROUNDS_MAX: u32 = 10;
 /// This share of the capacity is withheld from later claims, so that an earlier one can show that it wants more.
 const HEADROOM_SHARE: f64 = 0.05;
 /// The part of an unused demand that remains after a round.

@@ -150,6 +150,7 @@ fn a_link_is_divided_by_rank_and_does_not_idle() {
     assert!(rates[0] >= 5.0 && rates[2] > 85.0 && rates.iter().sum::<f64>() > 99.9, "{rates:?}");
     let rates = divided(&[promised(1), shared(4)], &[20.0, 999.0]);
     assert!(rates[0] > 19.9 && rates[1] > 74.0, "{rates:?}");
+    assert!(divided(&[promised(1), shared(4)], &[0.0, 999.0])[1] > 99.9);
     let rates = divided(&[shared(16), shared(4)], &[999.0; 2]);
     assert!((75.0..85.0).contains(&rates[0]) && rates[0] + rates[1] > 99.9, "{rates:?}");
     let rates = divided(&[shared(16), shared(1)], &[10.0, 999.0]);

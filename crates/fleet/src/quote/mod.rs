@@ -195,7 +195,7 @@ impl Entry {
     /// The order's own time and the time that it loses to other orders have separate intervals.
     fn span(&self, end: End) -> Option<Span> {
         let (alone, wait_s) = (&self.alone, (end.seconds - self.alone.median_s).max(0.0));
-        end.seconds.is_finite().then(|| Span {
+        end.seconds.is_finite().then_some(Span {
             low_s: alone.low_s + WAIT_LOW * wait_s + START.low_s,
             median_s: end.seconds + START.median_s,
             high_s: alone.high_s + WAIT_HIGH * wait_s + START.high_s,
