@@ -11,17 +11,22 @@ use crate::app::App;
 use crate::gossip::{GossipState, Publisher};
 use crate::stats::monotonic_ns;
 
-/// Runs gossip whenever this node is a member and `sync.enabled` is set.
+/// Runs gossip whenever this node is a member and gossip is enabled.
 pub(crate) async fn run(app: Arc<App>) {
     loop {
         match app.cluster.member() {
-            Ok(local) if app.settings().config.sync.enabled => {
+            Ok(local) if is_enabled(&app, &local) => {
                 participate(&app, &local).await;
                 *app.gossip.lock() = None;
             }
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+/// A fleet needs gossip, and has no member of a release that lacks it.
+fn is_enabled(app: &App, local: &LocalMember) -> bool {
+    app.settings().config.sync.enabled || local.roster().is_fleet_enabled
 }
 
 /// Runs until this node leaves the cluster or gossip is disabled.
@@ -46,7 +51,7 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
             () = tokio::time::sleep(pause) => {
                 let settings = app.settings();
                 let is_member = app.cluster.member().is_ok_and(|now| Arc::ptr_eq(&now, local));
-                if !is_member || !settings.config.sync.enabled {
+                if !is_member || !is_enabled(app, local) {
                     return;
                 }
                 publisher.list_baselines().await;
