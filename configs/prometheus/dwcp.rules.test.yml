@@ -354,3 +354,18 @@ tests:
           - {labels: '{alertname="DWCPErrorRatioCritical", instance="a"}', value: 1}
           - {labels: '{alertname="DWCPHighErrorRate", instance="b"}', value: 1}
           - {labels: '{alertname="DWCPErrorRatioWarning", instance="b"}', value: 1}
+  - name: a promise at risk alerts immediately, once for all members, and only while it is at risk
+    interval: 30s
+    input_series:
+      - {series: 'dwcp_order_promises_at_risk{job="dwcp-manager",instance="a"}', values: '0 0 1 1 0'}
+      - {series: 'dwcp_order_promises_at_risk{job="dwcp-manager",instance="b"}', values: '0 0 1 1 0'}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: DWCPPromiseAtRisk, exp_alerts: []}
+      - eval_time: 1m
+        alertname: DWCPPromiseAtRisk
+        exp_alerts:
+          - exp_labels: {job: dwcp-manager, severity: warning, priority: P1}
+            exp_annotations:
+              summary: "Orders that may miss their promised deadline: 1"
+              runbook_url: docs/runbook.md#dwcppromiseatrisk
+      - {eval_time: 2m, alertname: DWCPPromiseAtRisk, exp_alerts: []}

@@ -287,6 +287,13 @@ groups:
         annotations:
           summary: "The bandwidth forecasts of {{ $labels.instance }} are worse than the last value, or miss their intervals"
           runbook_url: docs/runbook.md#dwcplowpredictionaccuracy
+      - alert: DWCPPromiseAtRisk
+        # Every member reports on all orders, so one alert stands for all of them. Control has already debounced it.
+        expr: max by (job) (dwcp_order_promises_at_risk) > 0
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "Orders that may miss their promised deadline: {{ $value }}"
+          runbook_url: docs/runbook.md#dwcppromiseatrisk
       - alert: DWCPDataCorruption
         expr: increase(dwcp_integrity_failures_total[5m]) > 0
         labels: {severity: critical, priority: P0}

@@ -5,6 +5,7 @@ mod allocator;
 mod app;
 mod arguments;
 mod auth;
+mod deadlines;
 mod draining;
 mod fleet;
 mod gossip;

@@ -60,6 +60,9 @@ pub(crate) struct OrderOptions {
     /// letters, digits, `-`, `_` or `.`
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
+    /// Print the quote, with the ETA and whether the deadline can be promised, but submit nothing
+    #[arg(long, conflicts_with_all = ["detach", "idempotency_key", "progress", "cancel_on_interrupt"])]
+    pub(crate) dry_run: bool,
     /// Print the order's ID and exit; the order continues in the cluster
     #[arg(long, conflicts_with_all = ["progress", "cancel_on_interrupt"])]
     pub(crate) detach: bool,
@@ -83,6 +86,11 @@ pub(crate) enum OrdersCommand {
     List(OrdersList),
     /// Show one order, with a row for each participant
     Show {
+        /// Order ID
+        id: u64,
+    },
+    /// Show the link that limits an unfinished order, its partners, and the orders that go first
+    Explain {
         /// Order ID
         id: u64,
     },

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use dwcp_config::{Config, Schedule, WeekTime};
 use dwcp_learn::allocator::steering::Steering;
-use dwcp_learn::allocator::{Deadline, Forecast, Job, Link, Path, Priority, Queue};
+use dwcp_learn::allocator::{Deadline, FLOOR_SHARE, Forecast, Job, Link, Path, Priority, Queue};
 
 use crate::jobs::Outgoing;
 use crate::util::{Now, week_time};
@@ -17,10 +17,21 @@ pub(crate) struct Estimate {
     pub(crate) is_lower_bound: bool,
 }
 
+/// The part of the uplink that the fleet's orders take, in bytes per second.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct OrderLoad {
+    /// The rate that promised orders need. It cannot be promised again.
+    pub(crate) reserved_bytes_per_s: f64,
+    /// The most that all promised jobs together, and all other jobs together, may send now.
+    pub(crate) promised_cap: Option<f64>,
+    pub(crate) other_cap: Option<f64>,
+}
+
 /// What is known about the node's links.
 pub(crate) struct Links<'a> {
     pub(crate) config: &'a Config,
     pub(crate) now: Now,
+    pub(crate) orders: OrderLoad,
     /// Returns the forecast over a horizon for the path to a peer, or for the uplink if the peer is `None`.
     pub(crate) forecast: &'a dyn Fn(Option<&str>, Duration) -> Option<Estimate>,
 }
@@ -63,8 +74,12 @@ impl Links<'_> {
         };
         let job =
             |job: &&Outgoing| self.job(job, peers.partition_point(|peer| *peer < job.request.peer), times[0]);
+        let mut uplink = self.link(None, uplink, &times);
+        let unreserved = |rate: f64| (rate - self.orders.reserved_bytes_per_s).max(FLOOR_SHARE * rate);
+        uplink.forecast =
+            uplink.forecast.map(|it| Forecast { low: unreserved(it.low), median: unreserved(it.median) });
         let queue = Queue {
-            uplink: self.link(None, uplink, &times),
+            uplink,
             paths: peers.iter().zip(forecasts).map(path).collect(),
             jobs: jobs.iter().map(job).collect(),
         };

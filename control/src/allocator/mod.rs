@@ -17,7 +17,7 @@ use dwcp_learn::gate::SCORED_MIN;
 use tokio::sync::Notify;
 
 pub(crate) use arrivals::{ARRIVALS_MAX, arrivals_csv};
-pub(crate) use links::{Estimate, Links};
+pub(crate) use links::{Estimate, Links, OrderLoad};
 pub(crate) use planner::Planner;
 
 use crate::util::{Histogram, lock};

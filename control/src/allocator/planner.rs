@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use dwcp_api::{PathLimit, PeerPath};
 use dwcp_learn::allocator::steering::{Sample, Share, Steering};
-use dwcp_learn::allocator::{History, Queue, Rule, Weights};
+use dwcp_learn::allocator::{History, Queue, Rule, Weights, allocate};
 
-use super::links::{Links, NamedQueue};
+use super::links::{Links, NamedQueue, OrderLoad};
 use super::outlook::{Question, judge};
 use super::recorder::Recorder;
 use crate::jobs::{Outgoing, Outlook, RateMeter};
@@ -62,7 +62,8 @@ impl Planner {
         let expected = at_expected_rates(queue);
         let is_ranked = first_due_s.is_some() && running.len() > 1;
         let rule = Rule::Index(if is_ranked { weights(&expected) } else { Weights::HEURISTIC });
-        let shares = self.steering.step(links.now.uptime.as_secs_f64(), queue, peers, &rule);
+        let mut shares = self.steering.step(links.now.uptime.as_secs_f64(), queue, peers, &rule);
+        yield_to_orders(queue, &rule, links.orders, &mut shares);
         self.recorder.record(links.now.uptime, &running, &expected, peers);
         running.into_iter().zip(shares).collect()
     }
@@ -113,6 +114,20 @@ impl Planner {
 
     pub(crate) fn sharing_peers(&self) -> Vec<String> {
         self.steering.sharing_peers().map(str::to_owned).collect()
+    }
+}
+
+/// Divides the cap of each group of jobs among its members.
+fn yield_to_orders(queue: &Queue, rule: &Rule, orders: OrderLoad, shares: &mut [Share]) {
+    for (is_promised, cap) in [(true, orders.promised_cap), (false, orders.other_cap)] {
+        let Some(cap) = cap else { continue };
+        let is_member = |at: &usize| queue.jobs[*at].deadline.is_some_and(|it| it.is_promised) == is_promised;
+        let members: Vec<usize> = (0..queue.jobs.len()).filter(is_member).collect();
+        let mut group = Queue { jobs: members.iter().map(|&at| queue.jobs[at]).collect(), ..queue.clone() };
+        group.uplink.rate = group.uplink.rate.min(cap);
+        for (at, rate) in members.into_iter().zip(allocate(&group, rule)) {
+            shares[at].cap = Some(shares[at].cap.map_or(rate, |own| own.min(rate)));
+        }
     }
 }
 

@@ -45,7 +45,7 @@ fn at(seconds: u64) -> Now {
 
 /// Judges until every job has an outlook, because a round may run out of time.
 fn judge(config: &Config, estimate: Option<Estimate>, mut jobs: Vec<Outgoing>) -> Vec<Outlook> {
-    let links = Links { config, now: at(0), forecast: &|_, _| estimate };
+    let links = Links { config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| estimate };
     let (mut planner, mut outlooks) = (Planner::default(), std::collections::BTreeMap::new());
     for _ in 0..jobs.len() {
         outlooks.extend(planner.judge(&mut jobs, &links));
@@ -106,7 +106,12 @@ fn limits_and_their_schedules_count_even_without_a_forecast() {
 fn a_job_that_is_slower_than_its_link_is_at_risk() {
     let (config, mut planner) = (Config::default(), Planner::default());
     let mut state_at = |seconds| {
-        let links = Links { config: &config, now: at(seconds), forecast: &|_, _| Some(MEASURED) };
+        let links = Links {
+            config: &config,
+            now: at(seconds),
+            orders: OrderLoad::default(),
+            forecast: &|_, _| Some(MEASURED),
+        };
         planner
             .judge(&mut [Outgoing { bytes_sent: 1000 * seconds, ..job(1, 100.0, 100) }], &links)
             .remove(0)
@@ -117,9 +122,23 @@ fn a_job_that_is_slower_than_its_link_is_at_risk() {
 }
 
 #[test]
+fn jobs_get_only_what_orders_leave() {
+    let (config, mut planner) = (Config::default(), Planner::default());
+    let orders = OrderLoad { reserved_bytes_per_s: 4e6, promised_cap: None, other_cap: Some(1e6) };
+    let links = Links { config: &config, now: at(0), orders, forecast: &|_, _| Some(MEASURED) };
+    let mut jobs = [job(1, 50.0, 100), job(2, 300.0, 100)];
+    let states: Vec<DeadlineState> = planner.judge(&mut jobs, &links).iter().map(|it| it.1.state).collect();
+    assert_eq!(states, [Feasible, AtRisk]);
+    let caps: Vec<Option<f64>> =
+        planner.share(&jobs, &links, |_| Weights::HEURISTIC).iter().map(|it| it.1.cap).collect();
+    assert_eq!(caps, [None, Some(1e6)]);
+}
+
+#[test]
 fn an_hour_is_replayed_once_and_shows_the_gain_over_fair_sharing() {
     let (config, mut planner) = (Config::default(), Planner::default());
-    let links = Links { config: &config, now: at(0), forecast: &|_, _| Some(MEASURED) };
+    let links =
+        Links { config: &config, now: at(0), orders: OrderLoad::default(), forecast: &|_, _| Some(MEASURED) };
     planner.share(&[job(1, 4000.0, 500), job(2, 4000.0, 1000)], &links, |_| Weights::HEURISTIC);
     assert!(planner.poll_history(at(3599)).is_none());
     let model = Model::from_file(&ModelFile::parse(SHIPPED).unwrap()).unwrap();

@@ -29,6 +29,7 @@ use dwcp_sys::doorbell::Doorbell;
 
 use crate::allocator::Allocator;
 use crate::auth::tokens::Keyring;
+use crate::deadlines::Deadlines;
 use crate::draining::DrainMark;
 use crate::gossip::Gossip;
 use crate::health::HealthCache;
@@ -83,6 +84,7 @@ pub(crate) struct App {
     /// State gossiped between cluster members.
     pub(crate) gossip: Gossip,
     pub(crate) orders: Orders,
+    pub(crate) deadlines: Deadlines,
     /// Token signing keys. Their lock is held while their file is written.
     tokens: Mutex<Keyring>,
     state: Mutex<NodeState>,
@@ -146,6 +148,7 @@ impl App {
             log_buffer,
             cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config)),
             gossip: Gossip::default(),
+            deadlines: Deadlines::default(),
             orders: Orders::new(&files.state_dir),
             tokens: Mutex::new(Keyring::open(&files.state_dir)),
             files,

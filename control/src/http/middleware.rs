@@ -227,7 +227,8 @@ fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
 
 /// Backups can be large, joining a cluster waits for a new epoch, and an order waits for the scan of its source.
 fn timeout_of(path: &str) -> Duration {
-    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS, paths::ORDERS].contains(&path);
+    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS, paths::ORDERS, paths::ORDER_QUOTE]
+        .contains(&path);
     if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
 }
 

@@ -220,6 +220,8 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(fleet::orders::show, fleet::orders::change, fleet::orders::cancel))
         .routes(routes!(fleet::orders::withdraw))
         .routes(routes!(fleet::orders::follow))
+        .routes(routes!(fleet::deadlines::quote))
+        .routes(routes!(fleet::deadlines::explain))
         .routes(routes!(tunnels::list, tunnels::add, tunnels::remove))
         .routes(routes!(breakers::list))
         .routes(routes!(breakers::state))

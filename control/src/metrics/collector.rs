@@ -67,6 +67,7 @@ impl Collector for NodeCollector {
         prediction::prediction(&mut page, &app.predictions, now);
         gossip::gossip(&mut page, &app.gossip);
         super::orders::orders(&mut page, app);
+        super::deadlines::deadlines(&mut page, app);
         super::swarm::swarm(&mut page, &app.swarms);
         super::models::models(&mut page, &app.models);
         page.finish()

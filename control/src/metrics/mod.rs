@@ -4,6 +4,7 @@ mod allocator;
 mod cluster;
 mod collector;
 mod dataplane;
+mod deadlines;
 mod families;
 mod gossip;
 mod incoming;

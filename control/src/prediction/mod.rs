@@ -55,6 +55,13 @@ impl Predictions {
         lock(&self.table).forecast(link, horizon, now)
     }
 
+    /// Like [`Self::forecast`], but only if it rests on several bins in which the link was full.
+    pub(crate) fn measured_capacity(&self, link: &Link, horizon: Duration, now: Now) -> Option<RateForecast> {
+        let table = lock(&self.table);
+        table.history(link).filter(|history| history.trace_bins() >= table::ETA_BINS_MIN)?;
+        table.forecast(link, horizon, now).filter(|forecast| !forecast.lower_bound)
+    }
+
     /// The forecasts of all links, and their scores.
     pub(crate) fn stats(&self, now: Now) -> PredictionStats {
         lock(&self.table).stats(now)

@@ -32,6 +32,8 @@ pub(super) struct Reading {
     /// The mode in the dataplane's last report on the path, if there is one.
     pub(super) is_datacenter: Option<bool>,
     rtt_min_us: Option<u32>,
+    /// The rate of orders on a site's link. It is part of the link's samples, but not of `wire`, on which ETAs rest.
+    orders: f64,
 }
 
 /// The factor that limits a link's rate, ordered from the most to the least informative.
@@ -51,6 +53,8 @@ pub(super) enum Load {
 /// The inputs besides the traffic.
 pub(super) struct Context<'a> {
     pub(super) paths: &'a BTreeMap<String, PeerPath>,
+    /// The rates of orders on the uplink and on the downlink.
+    pub(super) order_rates: [f64; 2],
     pub(super) config: &'a Config,
     pub(super) now: Now,
     /// The expected capacity of a link, if it was ever measured.
@@ -87,25 +91,28 @@ fn read_site(site: &Link, paths: &mut BTreeMap<Link, Reading>, context: &Context
     let mut total = Reading {
         plain: paths.iter().map(|(_, path)| path.plain).sum(),
         wire: paths.iter().map(|(_, path)| path.wire).sum(),
-        is_datacenter: Some(paths.iter().all(|(_, path)| path.is_datacenter == Some(true))),
+        is_datacenter: (!paths.is_empty())
+            .then(|| paths.iter().all(|(_, path)| path.is_datacenter == Some(true))),
+        orders: context.order_rates[usize::from(*site == Link::Downlink)],
         ..Reading::default()
     };
     for (link, path) in paths.iter_mut().filter(|(_, path)| path.load == Load::Full) {
-        let is_alone = path.wire >= ALONE_SHARE * total.wire;
+        let is_alone = path.wire >= ALONE_SHARE * (total.wire + total.orders);
         if !is_alone && (context.capacity)(link).is_none_or(|own| path.wire < REACHED_SHARE * own) {
             (path.load, total.load) = (Load::SiteFull, Load::Full);
         }
     }
-    (!paths.is_empty()).then_some(total)
+    (!paths.is_empty() || total.orders > 0.0).then_some(total)
 }
 
 impl Reading {
     /// The samples for the link's series.
     pub(super) fn samples(&self) -> Vec<Sample> {
+        let rate = self.wire + self.orders;
         let rate = match self.load {
-            Load::Full => Some(Sample::Capacity(self.wire)),
+            Load::Full => Some(Sample::Capacity(rate)),
             Load::SiteFull | Load::SiteCapped | Load::Partial => {
-                (self.wire > 0.0).then_some(Sample::LowerBound(self.wire))
+                (rate > 0.0).then_some(Sample::LowerBound(rate))
             }
         };
         rate.into_iter().chain(self.rtt_min_us.map(|rtt_us| Sample::Rtt(rtt_us.into()))).collect()

@@ -24,6 +24,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) incoming: Vec<IncomingFlow>,
     /// The dataplane's last report for each peer.
     pub(crate) paths: BTreeMap<String, PeerPath>,
+    /// The rates at which orders send to and receive from other sites, in bytes per second.
+    pub(crate) order_rates: [f64; 2],
 }
 
 /// The model that runs, and the gate's choice.
@@ -102,7 +104,7 @@ impl Table {
         observation: Observation<'_>,
         active: Option<ActiveModel<'_>>,
     ) -> TickResult {
-        let Observation { now, config, jobs, completions, incoming, paths } = observation;
+        let Observation { now, config, jobs, completions, incoming, paths, order_rates } = observation;
         self.config.clone_from(&config.prediction);
         self.links.source = active.map_or(Source::Heuristic, |active| active.source);
         self.model_id = active.map(|active| active.id.to_owned());
@@ -112,8 +114,10 @@ impl Table {
         let mut traffic = self.progress.update(jobs, now.uptime);
         traffic.extend(incoming.iter().map(IncomingFlow::traffic));
         let capacity = |link: &Link| Some(self.links.capacity(link, 0.0, now)?.median);
-        let readings =
-            sampling::read(&traffic, &sampling::Context { paths: &paths, config, now, capacity: &capacity });
+        let readings = sampling::read(
+            &traffic,
+            &sampling::Context { paths: &paths, order_rates, config, now, capacity: &capacity },
+        );
         self.etas.handle_readings(&readings);
         self.add_and_remove_links(&readings, config);
         let mut result = TickResult::default();
@@ -285,7 +289,7 @@ fn seconds(now: Now) -> f64 {
 }
 
 /// ETAs use a link's forecast only if it has this many bins. With fewer, the recent rate gives a narrower interval.
-const ETA_BINS_MIN: usize = 4;
+pub(super) const ETA_BINS_MIN: usize = 4;
 /// If a link's update takes longer than this, the heuristic forecasts that link until its next bin.
 const UPDATE_TIME_MAX: Duration = Duration::from_millis(100);
 /// This keeps a response with all traces below the client's limit of 64 MiB.

@@ -27,6 +27,7 @@ struct Node {
     /// The verdict on every busy path.
     limit: PathLimit,
     wire_ratio: f64,
+    order_rates: [f64; 2],
 }
 
 impl Node {
@@ -46,6 +47,7 @@ impl Node {
             jobs: Vec::new(),
             limit: PathLimit::Queue,
             wire_ratio: 1.0,
+            order_rates: [0.0; 2],
         }
     }
 
@@ -98,8 +100,18 @@ impl Node {
         let (jobs, config) = (self.jobs.clone(), &self.config);
         let model =
             self.model.as_ref().map(|(model, source)| ActiveModel { model, id: "0123", source: *source });
-        self.predictions
-            .handle_tick(Observation { now, config, jobs, completions, incoming: Vec::new(), paths }, model)
+        self.predictions.handle_tick(
+            Observation {
+                now,
+                config,
+                jobs,
+                completions,
+                incoming: Vec::new(),
+                paths,
+                order_rates: self.order_rates,
+            },
+            model,
+        )
     }
 
     /// Runs at a constant rate, and returns the last ETAs.
@@ -318,4 +330,17 @@ fn traces_have_one_line_for_each_bin_of_the_configured_length() {
     node.tick(MB);
     assert_eq!(node.predictions.write_traces(&directory).unwrap(), 0);
     assert!(!directory.join("to-paris.txt").exists());
+}
+
+#[test]
+fn the_traffic_of_orders_counts_for_the_site_and_does_not_make_a_path_look_slow() {
+    let mut node = Node::new();
+    node.order_rates = [6.0 * MB, 3.0 * MB];
+    node.start(Direction::Send, "paris", 1e12);
+    node.run(30, 4.0 * MB);
+    node.assert_forecast("uplink", 10.0 * MB, false);
+    node.assert_forecast("to-paris", 4.0 * MB, true);
+    node.assert_forecast("downlink", 3.0 * MB, true);
+    let measured = |link| node.predictions.measured_capacity(&link, Duration::from_secs(10), node.now());
+    assert!(measured(Link::Uplink).is_some() && measured(Link::Downlink).is_none());
 }

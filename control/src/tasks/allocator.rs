@@ -66,7 +66,8 @@ impl Rounds {
                 is_lower_bound: forecast.lower_bound,
             })
         };
-        let links = Links { config: &settings.config, now, forecast: &forecast };
+        let links =
+            Links { config: &settings.config, now, orders: app.deadlines.order_load(), forecast: &forecast };
         let outlooks = self.planner.judge(&mut jobs, &links);
         let start = Instant::now();
         let shares =

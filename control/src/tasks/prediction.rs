@@ -8,6 +8,7 @@ use dwcp_learn::model::Component;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::app::App;
+use crate::fleet::deadlines::order_rates;
 use crate::prediction::{ActiveModel, IncomingFlow, Observation, TickResult};
 
 /// Runs until the process ends.
@@ -31,6 +32,7 @@ async fn repeat(app: &Arc<App>, period: Duration, work: fn(&App)) {
 
 fn tick(app: &App) {
     let (mesh, choice) = (app.mesh(), app.models.predictor());
+    let order_rates = order_rates(app);
     let mut state = app.lock();
     let now = app.now();
     let observation = Observation {
@@ -40,6 +42,7 @@ fn tick(app: &App) {
         completions: state.jobs.take_completions(),
         incoming: state.incoming.running().map(IncomingFlow::new).collect(),
         paths: state.peers.paths(),
+        order_rates,
     };
     drop(state);
     let id = choice.loaded.as_ref().map(|loaded| loaded.file.id()).unwrap_or_default();

@@ -99,6 +99,10 @@ pub use config::{
 };
 pub use deadline::{DeadlineState, TransferDeadline};
 pub use dwcp_abi::wire::FILTERS_MAX;
+pub use fleet::deadlines::{
+    ExplainedParticipant, LinkCapacity, OrderEta, OrderExplanation, OrderOutlook, OrderQuote, PromiseState,
+    QuoteVerdict,
+};
 pub use fleet::orders::{
     OnMiss, Order, OrderAction, OrderChange, OrderList, OrderPart, OrderPartState, OrderPurpose, OrderQuery,
     OrderRequest, OrderState,

@@ -127,6 +127,10 @@ pub const INCOMING_PATTERN: &str = "/api/v1/dwcp/incoming/{id}";
 
 /// List (GET) and create (POST) orders.
 pub const ORDERS: &str = "/api/v1/dwcp/orders";
+/// Quote an order without submitting it (POST).
+pub const ORDER_QUOTE: &str = "/api/v1/dwcp/orders/quote";
+/// Route pattern of the explanation of an unfinished order.
+pub const ORDER_EXPLANATION_PATTERN: &str = "/api/v1/dwcp/orders/{id}/explanation";
 /// Route pattern of one order: show (GET), change (PATCH) and cancel (DELETE).
 pub const ORDER_PATTERN: &str = "/api/v1/dwcp/orders/{id}";
 /// Route pattern that ends this node's part of an order (POST).
@@ -203,7 +207,8 @@ pub const ALL: [&str; 42] = [
     CLUSTER_STATE,
 ];
 
-const NEWER: &[&str] = &[COMPRESSION_SELECT, PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN, ORDERS];
+const NEWER: &[&str] =
+    &[COMPRESSION_SELECT, PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN, ORDERS, ORDER_QUOTE];
 
 /// All routes without parameters.
 pub fn fixed() -> impl Iterator<Item = &'static str> {

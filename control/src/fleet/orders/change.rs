@@ -9,6 +9,7 @@ use super::error::OrderError;
 use super::progress::{progress, with_unrecorded_ends};
 use super::records::{refresh, writable_member};
 use crate::app::App;
+use crate::fleet::deadlines::{self, Admission};
 
 /// Applies `edit` to the order's terms. At any member but the author, this needs the owner key.
 pub(crate) async fn change(
@@ -26,22 +27,25 @@ pub(crate) async fn change(
         let ledger = unfinished(app, id)?;
         let mut terms = ledger.terms;
         edit(&mut terms);
+        if owner_key.is_none() && ledger.author != app.orders.lock().name {
+            return Err(OrderError::Denied(vec![needs_owner_key(&ledger)]));
+        }
+        let mut write = RecordWrite::default();
+        if terms.deadline_ms != ledger.terms.deadline_ms {
+            Admission { quoted: terms.quote, write } = deadlines::requote(app, &ledger, terms).await?;
+        }
         let change = Change::new(ledger.revision.saturating_add(1), terms);
         let change = match owner_key {
             Some(key) => {
                 change.signed(id, |bytes| key.sign(&local.roster().cluster, SIGNATURE_DOMAIN, bytes))
             }
-            None if ledger.author == app.orders.lock().name => change,
-            None => return Err(OrderError::Denied(vec![needs_owner_key(&ledger)])),
+            None => change,
         };
         if terms == ledger.terms {
             return Ok(());
         }
-        let write = RecordWrite {
-            conditions: vec![Condition::Record { id: record.clone(), version }],
-            puts: vec![RecordPut { id: record, value: serde_json::to_vec(&change).unwrap_or_default() }],
-            deletes: Vec::new(),
-        };
+        write.conditions.push(Condition::Record { id: record.clone(), version });
+        write.puts.push(RecordPut { id: record, value: serde_json::to_vec(&change).unwrap_or_default() });
         match local.write_records(write).await {
             Ok(_) | Err(WriteError::Conflict) => {}
             Err(error) => return Err(error.into()),
@@ -49,6 +53,7 @@ pub(crate) async fn change(
         refresh(app, &local).await;
         // A concurrent change with the same revision may have won.
         if app.orders.ledger(id).is_some_and(|ledger| ledger.terms == terms) {
+            deadlines::refresh_outlooks(app).await;
             return Ok(());
         }
     }

@@ -2,7 +2,7 @@
 use dwcp_api::OrderRequest;
 use dwcp_cluster::{Roster, RosterMember};
 use dwcp_config::{LocalClock, MemberSelector};
-use dwcp_fleet::order::{Intent, Location, OnMiss, Order, Priority, Purpose, Terms};
+use dwcp_fleet::order::{Intent, Location, OnMiss, Order, Priority, Purpose, Quoted, Terms};
 
 use super::error::OrderError;
 use crate::app::App;
@@ -33,6 +33,7 @@ pub(crate) fn resolve(app: &App, request: &OrderRequest) -> Result<Order, OrderE
             best_effort: request.best_effort,
             on_miss: on_miss(request.on_miss),
             intent: Intent::Run,
+            quote: Quoted::default(),
         },
     })
 }

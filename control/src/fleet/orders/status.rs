@@ -2,13 +2,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dwcp_api::{OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
+use dwcp_api::{OrderEta, OrderOutlook, OrderPart, OrderPartState, OrderPurpose, OrderState, Timestamp};
 use dwcp_fleet::order::{
     End, Ledger, Location, OnMiss, OrderId, Outcome, Phase, Priority, Progress, Purpose, Role, State,
 };
 
 use super::progress::{progress, with_unrecorded_ends};
 use crate::app::App;
+use crate::fleet::deadlines;
 use crate::gossip::facts::SILENT_AFTER;
 
 /// One order, from the records or the archive.
@@ -28,8 +29,9 @@ pub(crate) fn list(app: &App) -> impl Iterator<Item = dwcp_api::Order> {
 fn describe(app: &App, recorded: &Ledger, ages: &BTreeMap<String, Duration>) -> dwcp_api::Order {
     let ledger = with_unrecorded_ends(app, recorded);
     let stale_s = app.orders.lock().stale_s();
-    View { state: ledger.state(), ledger: &ledger, recorded, progress: &progress(app, ledger.id), ages }
-        .order(stale_s)
+    let (progress, etas) = (&progress(app, ledger.id), &deadlines::receiver_etas(app, ledger.id));
+    View { state: ledger.state(), ledger: &ledger, recorded, progress, ages, etas }
+        .order(stale_s, deadlines::outlook(app, &ledger))
 }
 
 /// Everything that is known about one order.
@@ -40,10 +42,11 @@ struct View<'a> {
     recorded: &'a Ledger,
     progress: &'a BTreeMap<String, Progress>,
     ages: &'a BTreeMap<String, Duration>,
+    etas: &'a BTreeMap<String, OrderEta>,
 }
 
 impl View<'_> {
-    fn order(&self, stale_s: Option<u64>) -> dwcp_api::Order {
+    fn order(&self, stale_s: Option<u64>, outlook: OrderOutlook) -> dwcp_api::Order {
         let Ledger { id, author, order, terms, .. } = self.ledger;
         let bytes_total = self.bytes_total();
         let parts =
@@ -79,6 +82,7 @@ impl View<'_> {
                 OnMiss::Continue => dwcp_api::OnMiss::Continue,
                 OnMiss::Cancel => dwcp_api::OnMiss::Cancel,
             },
+            outlook,
             bytes_total,
             entries_total: order.entries,
             bytes_done: mean_bytes_done(&receivers),
@@ -115,6 +119,11 @@ impl View<'_> {
             rate_bytes_per_s: if state == OrderPartState::Running { reported.rate_bytes_per_s } else { 0 },
             bytes_sent: end.map_or(0, |end| end.bytes_sent).max(reported.bytes_sent),
             error,
+            eta: self
+                .etas
+                .get(name)
+                .copied()
+                .filter(|_| matches!(state, OrderPartState::Pending | OrderPartState::Running)),
             ended_at: end.map(|end| Timestamp::from_unix_ms(end.at_ms)),
             is_recorded: end.is_some() && end == self.recorded.ends.get(name),
         }

@@ -2,13 +2,14 @@
 use std::sync::Arc;
 
 use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
-use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX};
+use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Terms};
 use ring::rand::SecureRandom;
 
 use super::check::{Answer, ask};
 use super::error::OrderError;
 use super::records::{refresh, writable_member};
 use crate::app::App;
+use crate::fleet::deadlines::{self, Admission};
 
 /// A request to record an order.
 #[derive(Debug)]
@@ -48,8 +49,11 @@ async fn record(
 ) -> Result<Submitted, OrderError> {
     let mut attempts = 1;
     loop {
-        let result = commit(local, key, order, RecordWrite::default()).await;
+        let Admission { quoted, write } = deadlines::admit(app, order).await?;
+        let quoted = Order { terms: Terms { quote: quoted, ..order.terms }, ..order.clone() };
+        let result = commit(local, key, &quoted, write).await;
         refresh(app, local).await;
+        deadlines::refresh_outlooks(app).await;
         match result {
             Ok(id) if app.orders.ledger(id).is_some() => return Ok(Submitted { id, is_replay: false }),
             // A concurrent submission took the last free slot.
@@ -187,7 +191,7 @@ const ATTEMPTS_MAX: u32 = 5;
 
 #[cfg(test)]
 mod tests {
-    use dwcp_fleet::order::{Purpose, Terms};
+    use dwcp_fleet::order::Purpose;
 
     use super::*;
 

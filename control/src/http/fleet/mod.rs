@@ -1,2 +1,3 @@
 //! Routes that concern the whole cluster.
+pub(super) mod deadlines;
 pub(super) mod orders;

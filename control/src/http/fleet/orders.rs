@@ -174,6 +174,7 @@ async fn apply(
             best_effort: change.best_effort.unwrap_or(terms.best_effort),
             on_miss: change.on_miss.map_or(terms.on_miss, orders::on_miss),
             intent: intent.unwrap_or(terms.intent),
+            quote: terms.quote,
         };
     };
     orders::change(app, id, owner_key.as_ref(), edit).await?;
@@ -258,7 +259,9 @@ impl From<OrderError> for ApiError {
                     .with_errors(refusals)
             }
             OrderError::NoSpace(refusals) => conflict(Problem::REFUSED, "Refused").with_errors(refusals),
-            OrderError::NotMember(_) | OrderError::Unsupported(_) => conflict(Problem::REFUSED, "Refused"),
+            OrderError::NotMember(_) | OrderError::Unsupported(_) | OrderError::Deadline(_) => {
+                conflict(Problem::REFUSED, "Refused")
+            }
             OrderError::Conflict(_) => conflict(Problem::CONFLICT, "Conflict"),
             OrderError::Finished(_) => conflict(Problem::FINISHED, "Finished"),
             OrderError::Unavailable(_) => Self::refused(detail),

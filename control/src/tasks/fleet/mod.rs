@@ -1,2 +1,3 @@
 //! The fleet's background work.
+pub(super) mod deadlines;
 pub(super) mod orders;

@@ -4,7 +4,10 @@ use hyper::{Method, StatusCode};
 use super::events::Messages;
 use super::{Client, ClientError, check, from_json, to_json};
 use crate::paths::{self, percent_encode};
-use crate::{EVENT_FINISHED, EVENT_PROGRESS, Order, OrderChange, OrderList, OrderQuery, OrderRequest};
+use crate::{
+    EVENT_FINISHED, EVENT_PROGRESS, Order, OrderChange, OrderExplanation, OrderList, OrderQuery, OrderQuote,
+    OrderRequest,
+};
 
 impl Client {
     /// `POST /api/v1/dwcp/orders`: once this returns, the cluster has recorded the order. The source scans the data
@@ -20,6 +23,23 @@ impl Client {
     ) -> Result<Order, ClientError> {
         let reply = self.exchange_under(key, Method::POST, paths::ORDERS, Some(to_json(request)?)).await?;
         check(reply.parse_with(&[StatusCode::CREATED])?)
+    }
+
+    /// `POST /api/v1/dwcp/orders/quote`: takes as long as a submission, but creates no order.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn quote_order(&self, request: &OrderRequest) -> Result<OrderQuote, ClientError> {
+        let reply = self.exchange(Method::POST, paths::ORDER_QUOTE, Some(to_json(request)?)).await?;
+        check(reply.parse_with(&[StatusCode::OK])?)
+    }
+
+    /// `GET …/{id}/explanation`.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn explain_order(&self, id: u64) -> Result<OrderExplanation, ClientError> {
+        self.document(&format!("{}/explanation", paths::order(id))).await
     }
 
     /// `GET /api/v1/dwcp/orders`.

@@ -1,2 +1,3 @@
 //! Types of the routes that concern the whole cluster.
+pub(crate) mod deadlines;
 pub(crate) mod orders;

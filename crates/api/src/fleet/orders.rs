@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::schema::documents;
-use crate::{Priority, SchemaName, Timestamp};
+use crate::{OrderEta, OrderOutlook, Priority, SchemaName, Timestamp};
 
 documents!(Order = "dwcp.order/1", OrderList = "dwcp.orders/1");
 
@@ -130,6 +130,9 @@ pub struct Order {
     pub deadline: Option<Timestamp>,
     /// What happens when the deadline passes.
     pub on_miss: OnMiss,
+    /// The promise and the ETA.
+    #[serde(default)]
+    pub outlook: OrderOutlook,
     /// The size of one copy.
     pub bytes_total: u64,
     /// The number of files at submission.
@@ -232,6 +235,8 @@ pub struct OrderPart {
     pub bytes_sent: u64,
     /// Why the part waits or has not succeeded.
     pub error: Option<String>,
+    /// When an unfinished receiver is expected to end.
+    pub eta: Option<OrderEta>,
     /// When the part ended, by the member's clock.
     pub ended_at: Option<Timestamp>,
     /// Whether the end of the part is in the cluster's records. Without a quorum it is known only by gossip.

@@ -17,6 +17,6 @@ pub use participant::{Action, Observation, WAIT_MS_MAX, expired_receivers, next_
 pub use progress::{Phase, Progress};
 pub use record::{
     Dataset, End, Intent, Invalid, Location, ORDERS, OnMiss, Order, OrderId, Outcome, PARTICIPANTS_MAX,
-    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Role, Terms, part_key,
+    PARTS, PATH_BYTES_MAX, Part, Priority, Purpose, Quoted, Role, Terms, part_key,
 };
 pub use retention::{RUNNING_PER_AUTHOR_MAX, archivable};

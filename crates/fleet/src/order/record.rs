@@ -3,6 +3,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::quote::Eta;
+
 /// The table of orders. The owner of a record is the order's author.
 pub const ORDERS: &str = "orders";
 /// The table of each participant's [`Part`], and of changes to an order's terms.
@@ -110,6 +112,18 @@ pub struct Terms {
     pub on_miss: OnMiss,
     /// Whether the order should run.
     pub intent: Intent,
+    /// The quote under which the order, or its latest deadline, was accepted.
+    pub quote: Quoted,
+}
+
+/// The part of a quote that is recorded.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Quoted {
+    /// Whether the deadline was promised.
+    pub is_promised: bool,
+    /// The ETA at that time.
+    pub eta: Option<Eta>,
 }
 
 /// An order's share of the links.

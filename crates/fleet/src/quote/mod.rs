@@ -66,6 +66,8 @@ pub struct Outlook {
     pub bottleneck: Option<Bottleneck>,
     /// Whether other orders delay this one.
     pub is_delayed: bool,
+    /// Whether all links of the order have a forecast.
+    pub is_measured: bool,
     /// Whether the order shares a link with work that does not yield to it. Its present rate then says little.
     pub is_contended: bool,
     /// Why the order's promise is at risk. Only [`Watch`] sets it.
@@ -140,6 +142,7 @@ pub fn outlooks(calendar: &Calendar, running: &[Demand]) -> Vec<Outlook> {
             bottleneck: (entry.median.total_bytes > 0.0 && !entry.is_paused)
                 .then(|| calendar.bottleneck(unknown.unwrap_or(end.constraint))),
             is_delayed: span.is_some() && entry.is_delayed(end),
+            is_measured: unknown.is_none(),
             is_contended: entry.median.links().any(|link| match entry.median.rank {
                 Rank::Promised { .. } => users[link].iter().any(|rank| *rank < entry.median.rank),
                 Rank::Shared { .. } => users[link].len() > 1,

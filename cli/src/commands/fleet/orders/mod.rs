@@ -1,4 +1,5 @@
 //! `dwcp orders`: list, show, follow, change, pause, resume, cancel and withdraw. `copy` and `replicate` are in `submit`.
+mod deadlines;
 mod following;
 mod submit;
 mod text;
@@ -24,6 +25,7 @@ pub(crate) async fn run(context: &Context, arguments: Orders) -> Result<Code, Cl
     match arguments.command.unwrap_or(OrdersCommand::List(arguments.list)) {
         OrdersCommand::List(wanted) => list(context, wanted).await,
         OrdersCommand::Show { id } => show(context, id).await,
+        OrdersCommand::Explain { id } => deadlines::explain(context, id).await,
         OrdersCommand::Follow { id, following } => follow(context, id, following).await,
         OrdersCommand::Change(ChangeOrder { order, priority, by, no_deadline, best_effort, on_miss }) => {
             let best_effort = by.map(|_| best_effort);

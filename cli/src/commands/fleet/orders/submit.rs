@@ -6,7 +6,7 @@ use dwcp_api::OrderRequest;
 use dwcp_api::client::ClientError;
 
 use super::following::follow;
-use super::text;
+use super::{deadlines, text};
 use crate::arguments::{CopyOrder, OrderOptions, Replicate};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -59,6 +59,10 @@ fn request(source: Place, to: String, into: String, options: &OrderOptions) -> O
 
 async fn submit(context: &Context, request: &OrderRequest, options: &OrderOptions) -> Result<Code, CliError> {
     let client = context.client_with_timeout(SUBMIT_TIMEOUT)?;
+    if options.dry_run {
+        let quote = client.quote_order(request).await.map_err(refusal)?;
+        return deadlines::report_quote(context, &quote, request.best_effort);
+    }
     let order = client.create_order(request, options.idempotency_key.as_deref()).await.map_err(refusal)?;
     context.note(&text::accepted(&order));
     if !options.detach {

@@ -1,6 +1,7 @@
 //! Orders as text. Names, paths and errors come from other members, so their control characters are escaped.
 use dwcp_api::{OnMiss, Order, OrderPart, OrderPartState, OrderState};
 
+use super::deadlines;
 use crate::output::plain;
 use crate::table::{Align, Table};
 use crate::{deadline, units};
@@ -8,7 +9,8 @@ use crate::{deadline, units};
 /// `order 17: 186 GiB in 1200 files to 12 nodes`
 pub(super) fn accepted(order: &Order) -> String {
     let files = units::count(order.entries_total, "file", "files");
-    format!("order {}: {} in {files} to {}", order.id, units::bytes(order.bytes_total), receivers(order))
+    let (size, quote) = (units::bytes(order.bytes_total), deadlines::accepted(order));
+    format!("order {}: {size} in {files} to {}{quote}", order.id, receivers(order))
 }
 
 /// `order 17 running: 44 % of 186 GiB, 3 of 12 receivers done, 120 MiB/s`
@@ -24,6 +26,7 @@ pub(super) fn progress(order: &Order) -> String {
     }
     let rates = order.receivers.iter().map(|part| part.rate_bytes_per_s);
     text.push_str(&format!(", {}", units::rate(rates.fold(0, u64::saturating_add))));
+    text.push_str(&deadlines::progress(&order.outlook));
     let is_delayed =
         |part: &&OrderPart| matches!(part.state, OrderPartState::Waiting | OrderPartState::Unreachable);
     let delayed: Vec<&OrderPart> = order.receivers.iter().filter(is_delayed).collect();
@@ -44,9 +47,10 @@ pub(super) fn outcome(order: &Order) -> String {
             order.ended_at.map_or(0, |at| at.unix_ms().saturating_sub(order.created_at.unix_ms()));
         let elapsed = units::elapsed(elapsed_ms as f64 / 1000.0);
         return format!(
-            "order {id} done: {} to {} in {elapsed}",
+            "order {id} done: {} to {} in {elapsed}{}",
             units::bytes(order.bytes_total),
-            receivers(order)
+            receivers(order),
+            deadlines::outcome(&order.outlook)
         );
     }
     format!(
@@ -118,10 +122,8 @@ pub(super) fn details(order: &Order) -> String {
         ("Ended", order.ended_at.map(time)),
         ("Warning", order.stale_s.map(staleness)),
     ];
-    let lines = lines
-        .into_iter()
-        .filter_map(|(label, value)| Some(format!("{:<11}{}\n", format!("{label}:"), value?)));
-    format!("{}\n{}", lines.collect::<String>(), parts_table(order))
+    let lines = deadlines::labelled(lines.into_iter().chain(deadlines::lines(&order.outlook)));
+    format!("{lines}\n{}", parts_table(order))
 }
 
 fn parts_table(order: &Order) -> String {
@@ -132,6 +134,7 @@ fn parts_table(order: &Order) -> String {
         ("PROGRESS", Align::Right),
         ("RATE", Align::Right),
         ("SENT", Align::Right),
+        ("ETA", Align::Right),
         ("NOTE", Align::Left),
     ]);
     let sources = order.sources.iter().map(|part| (part, "source", "-".to_owned()));
@@ -158,6 +161,7 @@ fn parts_table(order: &Order) -> String {
                 "-".to_owned()
             },
             units::bytes(part.bytes_sent),
+            part.eta.map_or_else(|| "-".to_owned(), |eta| deadlines::short_time(eta.expected_at)),
             notes.collect::<Vec<_>>().join("; "),
         ]);
     }

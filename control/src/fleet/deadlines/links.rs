@@ -1,0 +1,134 @@
+//! This node's report on its links, and the reports of all members.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dwcp_config::{Config, Rate, Schedule};
+use dwcp_fleet::calendar::{Forecast, Limit, LinkReport, Member, PromisedTransfer};
+
+use crate::app::App;
+use crate::prediction::Link;
+use crate::util::week_time;
+
+/// Builds this node's report, and publishes it as a fact.
+pub(crate) fn publish_report(app: &App) -> LinkReport {
+    let (settings, now) = (app.settings(), app.now());
+    let (jobs, is_draining) = {
+        let state = app.lock();
+        (state.jobs.outgoing(), state.jobs.is_draining())
+    };
+    let transfers = jobs.iter().filter(|job| job.is_promised).filter_map(|job| {
+        let deadline_ms =
+            job.request.deadline.map(|deadline| deadline.at_ms).filter(|&at_ms| at_ms > now.unix_ms)?;
+        Some(PromisedTransfer { bytes_left: job.bytes_left as u64, deadline_ms })
+    });
+    let predicted = [Link::Uplink, Link::Downlink].map(|link| {
+        let forecast = app.predictions.measured_capacity(&link, HORIZON, now)?;
+        (forecast.age_seconds <= PREDICTION_AGE_MAX_S).then_some(Forecast {
+            low: forecast.low_bytes_per_s,
+            median: forecast.bytes_per_s,
+            high: forecast.high_bytes_per_s,
+            is_lower_bound: false,
+        })
+    });
+    let [uplink, downlink] = {
+        let board = &mut *app.deadlines.lock();
+        [0, 1].map(|direction| {
+            let limits = board.limits[direction].clone();
+            board.meters[direction].report(
+                now.uptime.as_secs_f64(),
+                predicted[direction],
+                limits,
+                now.unix_ms / 1000,
+            )
+        })
+    };
+    let forwards = settings.config.fleet.forward && settings.config.enabled && !is_draining;
+    let report =
+        LinkReport { uplink, downlink, forwards, transfers: PromisedTransfer::merge(transfers.collect()) };
+    if let Err(error) = app.gossip.publish(TOPIC, &report) {
+        tracing::debug!(component = "fleet", %error, "cannot publish the capacities of this node's links");
+    }
+    report
+}
+
+/// All members, by name. One that has not reported yet counts as a forwarder with unknown links.
+pub(crate) fn members(app: &App) -> Vec<Member> {
+    let Ok(local) = app.cluster.member() else { return Vec::new() };
+    let facts = app.gossip.facts::<LinkReport>(TOPIC).into_iter();
+    let mut reports: BTreeMap<String, LinkReport> = facts.map(|fact| (fact.member, fact.value)).collect();
+    app.deadlines.lock().probed.retain(|name, report| {
+        report.fresh().map(|report| reports.insert(name.clone(), report.clone())).is_some()
+    });
+    let member = |it: &dwcp_cluster::RosterMember| Member {
+        name: it.name.clone(),
+        site: it.site.clone(),
+        report: reports
+            .remove(&it.name)
+            .unwrap_or_else(|| LinkReport { forwards: true, ..LinkReport::default() }),
+    };
+    let mut members: Vec<Member> = local.roster().members.iter().map(member).collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members
+}
+
+/// The configured limits of the uplink and of the downlink in the week from `now_s`.
+pub(crate) fn limits(config: &Config, now_s: u64) -> [Vec<Limit>; 2] {
+    let transport = &config.transport;
+    let (mut uplink, mut fixed) = (vec![&config.fleet.uplink], 0);
+    if transport.enable_pacing {
+        uplink.push(&transport.bandwidth_limit);
+        fixed = transport.pacing_rate.bytes_per_s();
+    }
+    [merge(&uplink, fixed, now_s), merge(&[&config.fleet.downlink], 0, now_s)]
+}
+
+/// The lowest of `schedules` and `fixed_bytes_per_s`, in which 0 means no limit.
+fn merge(schedules: &[&Schedule], fixed_bytes_per_s: u64, now_s: u64) -> Vec<Limit> {
+    let is_constant = schedules.iter().all(|schedule| **schedule == Schedule::default());
+    let sample = |minute: u64| {
+        let at_s = (now_s / 60 + minute) * 60;
+        let time = week_time(at_s);
+        let rates = schedules.iter().filter_map(|schedule| schedule.limit_at(time).map(Rate::bytes_per_s));
+        // The first limit starts at 0, so that it also holds for a member whose clock is behind.
+        let from_s = if minute == 0 { 0 } else { at_s };
+        Limit { from_s, bytes_per_s: rates.chain([fixed_bytes_per_s]).filter(|&rate| rate > 0).min() }
+    };
+
+    let mut limits = Limit::merge((0..if is_constant { 1 } else { WEEK_MINUTES }).map(sample));
+    // After the week, the lowest limit holds.
+    if limits.iter().any(|limit| limit.from_s > 0) {
+        let lowest = limits.iter().filter_map(|limit| limit.bytes_per_s).min();
+        limits =
+            Limit::merge(limits.into_iter().chain([Limit { bytes_per_s: lowest, ..sample(WEEK_MINUTES) }]));
+    }
+    limits
+}
+
+const TOPIC: &str = "links";
+const HORIZON: Duration = Duration::from_secs(1800);
+/// An older forecast of the predictor is replaced by a probe.
+const PREDICTION_AGE_MAX_S: u64 = 600;
+const WEEK_MINUTES: u64 = 7 * 24 * 60;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_fleet::calendar::Link;
+
+    use super::*;
+
+    #[test]
+    fn limits_follow_the_schedule_and_end_with_its_lowest_rate() {
+        const NOW_S: u64 = 1_790_000_000;
+        let mut config = Config::default();
+        assert_eq!(limits(&config, NOW_S), [Vec::new(), Vec::new()]);
+        config.fleet.downlink = "80Mbps".parse().unwrap();
+        config.fleet.uplink = "08:00,8Mbps 18:00,off".parse().unwrap();
+        let [uplink, downlink] = limits(&config, NOW_S).map(|limits| Link { limits, ..Link::default() });
+        let at = |link: &Link, at_s: u64| link.lowest_limit(at_s as f64, at_s as f64 + 1.0);
+        for at_s in (NOW_S..NOW_S + 6 * 86_400).step_by(1500) {
+            let is_day = (8 * 60..18 * 60).contains(&week_time(at_s).minute_of_day);
+            assert_eq!(at(&uplink, at_s), if is_day { 1e6 } else { f64::INFINITY });
+        }
+        assert_eq!([at(&uplink, 2 * NOW_S), at(&downlink, NOW_S), at(&downlink, 2 * NOW_S)], [1e6, 1e7, 1e7]);
+    }
+}

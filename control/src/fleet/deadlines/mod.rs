@@ -1,0 +1,17 @@
+//! Quotes, promises and ETAs of orders. The rules are in `dwcp_fleet::{calendar, planner, quote}`; this module gives
+//! them the members' links and the orders' progress. `tasks::fleet::deadlines` runs the periodic work.
+mod admission;
+mod describe;
+mod explain;
+mod links;
+mod outlooks;
+mod probe;
+mod snapshot;
+
+pub(crate) use admission::{Admission, admit, dry_run, requote};
+pub(crate) use describe::{outlook, promise_outcome, receiver_etas};
+pub(crate) use explain::explain;
+pub(crate) use links::{limits, publish_report};
+pub(crate) use outlooks::{refresh_outlooks, update_outlooks};
+pub(crate) use probe::{PROBE_SERVICE, answer_probe};
+pub(crate) use snapshot::{Snapshot, order_rates, rank};

@@ -1,0 +1,102 @@
+//! Probes of the links that a quote needs. The member that quotes asks each participant to measure its own link, and
+//! the participant does so only if its estimate is missing or old, so no member can keep another's link busy.
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_cluster::LocalMember;
+use dwcp_fleet::calendar::{Demand, LinkReport};
+use dwcp_fleet::quote::{Direction, PROBE_PARTNERS_MAX, Probe, probe_rounds};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::links::publish_report;
+use super::snapshot::{Snapshot, order_rates};
+use crate::app::App;
+use crate::deadlines::Dated;
+use crate::swarm::ProbeDirection;
+
+/// The name of the service. A request is a [`Request`] in JSON, and the reply is the member's `LinkReport`.
+pub(crate) const PROBE_SERVICE: &str = "link probe";
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    direction: Direction,
+    partners: Vec<String>,
+}
+
+/// Has the participants of `demand` probe the links that need it. A link whose probe fails stays unknown.
+pub(super) async fn probe_links(app: &App, local: &Arc<LocalMember>, demand: &Demand) {
+    let mut reports = Vec::new();
+    for direction in [Direction::Uplink, Direction::Downlink] {
+        let Snapshot { mut members, silent, .. } = Snapshot::without_orders(app);
+        members.retain(|member| !silent.contains(&member.name));
+        for round in probe_rounds(&members, demand, direction) {
+            let calls: JoinSet<_> = round.into_iter().map(|probe| ask(Arc::clone(local), probe)).collect();
+            reports.extend(calls.join_all().await.into_iter().flatten());
+            // The earlier reports are renewed too, because a cluster without orders may not gossip yet.
+            let dated = reports
+                .iter()
+                .map(|(name, report)| (String::clone(name), Dated::new(LinkReport::clone(report))));
+            app.deadlines.lock().probed.extend(dated);
+        }
+    }
+}
+
+async fn ask(local: Arc<LocalMember>, probe: Probe) -> Option<(String, LinkReport)> {
+    let Probe { member, direction, partners } = probe;
+    let replica = local.roster().by_name(&member)?.replica;
+    let request = serde_json::to_vec(&Request { direction, partners }).ok()?;
+    let reply = local.call(replica, PROBE_SERVICE, request, CALL_TIMEOUT).await;
+    let reply = reply
+        .inspect_err(|error| tracing::debug!(component = "fleet", member, %error, "no answer to a probe"));
+    let reply = reply.ok().filter(|reply| reply.len() <= dwcp_crdt::VALUE_BYTES_MAX)?;
+    Some((member, serde_json::from_slice(&reply).ok()?))
+}
+
+/// Probes this node's link if it needs it, and returns its report. A malformed request gets the report too.
+pub(crate) async fn answer_probe(app: &Arc<App>, request: &[u8]) -> Vec<u8> {
+    if let Ok(Request { direction, partners }) = serde_json::from_slice(request) {
+        let mut ended = app.deadlines.probing[direction as usize].lock().await;
+        if publish_report(app).link(direction).needs_probe
+            && ended.is_none_or(|at| at.elapsed() >= RETRY_PAUSE)
+        {
+            measure(app, direction, &partners).await;
+            *ended = Some(Instant::now());
+        }
+    }
+    serde_json::to_vec(&publish_report(app)).unwrap_or_default()
+}
+
+/// The link's capacity is the sum of the probes and of the orders' traffic next to them.
+async fn measure(app: &Arc<App>, direction: Direction, partners: &[String]) {
+    let mesh = app.mesh();
+    let peers = partners.iter().filter_map(|name| mesh.peer_name(&mesh.member_named(name)?.fingerprint));
+    let way = if direction == Direction::Uplink { ProbeDirection::Send } else { ProbeDirection::Receive };
+    let mut probes = JoinSet::new();
+    for peer in peers.take(PROBE_PARTNERS_MAX).map(str::to_owned) {
+        let app = Arc::clone(app);
+        probes.spawn(async move {
+            let result = app.swarms.probe(&peer, way, DURATION).await;
+            result
+                .inspect_err(|error| tracing::info!(component = "fleet", peer, %error, "a probe has failed"))
+                .ok()
+        });
+    }
+    let traffic = async {
+        tokio::time::sleep(DURATION).await;
+        order_rates(app)[direction as usize]
+    };
+    let (probes, traffic) = tokio::join!(probes.join_all(), traffic);
+    let rate: f64 = probes.into_iter().flatten().map(|probe| probe.bytes_per_s as f64).sum();
+    if rate > 0.0 {
+        let bytes_per_s = (rate + traffic) as u64;
+        tracing::info!(component = "fleet", ?direction, bytes_per_s, "link probed");
+        app.deadlines.lock().meters[direction as usize]
+            .handle_probe(app.now().uptime.as_secs_f64(), rate + traffic);
+    }
+}
+
+const DURATION: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// It allows for a partner that cannot be dialled, and for a probe that another quote has started.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);

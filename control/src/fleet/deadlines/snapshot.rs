@@ -1,0 +1,147 @@
+//! One consistent view of the members and the unfinished orders, in the form that the planner and the calendar take.
+use std::collections::{BTreeMap, BTreeSet};
+
+use dwcp_fleet::calendar::{Calendar, Demand, Member, Rank};
+use dwcp_fleet::order::{Intent, Ledger, Order, OrderId, Outcome, Priority, Terms};
+use dwcp_fleet::planner::{self, Node, Plan};
+use dwcp_fleet::quote::Direction;
+
+use crate::app::App;
+use crate::fleet::orders;
+use crate::gossip::facts::SILENT_AFTER;
+
+/// The fleet as this node sees it. It rests on gossip, so it is advice.
+pub(crate) struct Snapshot {
+    pub(crate) now_ms: u64,
+    /// By name. A silent member does not forward.
+    pub(crate) members: Vec<Member>,
+    pub(crate) silent: BTreeSet<String>,
+    /// The unfinished orders, by ID.
+    pub(crate) demands: Vec<Demand>,
+    regions: BTreeMap<String, String>,
+}
+
+impl Snapshot {
+    /// Its cost grows with the orders and their participants, so it must not run on the HTTP thread.
+    pub(crate) fn take(app: &App) -> Self {
+        let ledgers = app.orders.ledgers();
+        let unfinished = ledgers.values().filter(|ledger| !ledger.state().is_final());
+        let demands =
+            unfinished.filter_map(|ledger| remaining(app, &orders::with_unrecorded_ends(app, ledger)));
+        Self { demands: demands.collect(), ..Self::without_orders(app) }
+    }
+
+    pub(super) fn without_orders(app: &App) -> Self {
+        let ages = app.gossip.ages().into_iter();
+        let silent: BTreeSet<String> =
+            ages.filter(|(_, age)| *age >= SILENT_AFTER).map(|(name, _)| name).collect();
+        let mut members = super::links::members(app);
+        members.iter_mut().for_each(|member| member.report.forwards &= !silent.contains(&member.name));
+        let roster = app.cluster.member().map(|local| local.roster()).unwrap_or_default();
+        let regions =
+            roster.members.iter().map(|member| (member.name.clone(), member.region.clone())).collect();
+        Self { now_ms: app.now().unix_ms, members, silent, demands: Vec::new(), regions }
+    }
+
+    pub(super) fn calendar(&self) -> Calendar {
+        Calendar::new(self.now_ms, &self.members)
+    }
+
+    pub(super) fn member(&self, name: &str) -> Option<&Member> {
+        self.members
+            .binary_search_by(|member| member.name.as_str().cmp(name))
+            .ok()
+            .map(|index| &self.members[index])
+    }
+
+    /// The partners of the participants that respond.
+    pub(crate) fn plan(&self, demand: &Demand) -> Plan {
+        let node = |name: &String| {
+            let member = self.member(name).filter(|_| !self.silent.contains(name))?;
+            let rate = |direction: Direction| {
+                let at_site = self.members.iter().filter(|other| other.site == member.site);
+                at_site.filter_map(|other| other.report.link(direction).planning_bytes_per_s).max()
+            };
+            Some(Node {
+                name: name.clone(),
+                site: member.site.clone(),
+                region: self.regions.get(name).cloned().unwrap_or_default(),
+                uplink_bytes_per_s: rate(Direction::Uplink),
+                downlink_bytes_per_s: rate(Direction::Downlink),
+                forwards: member.report.forwards,
+                is_complete: demand.bytes_left.get(name) == Some(&0),
+            })
+        };
+        let nodes: Vec<Node> =
+            demand.sources.iter().chain(demand.bytes_left.keys()).filter_map(node).collect();
+        planner::plan(demand.id, &demand.sources, &nodes)
+    }
+}
+
+/// An order that has not begun. Its bytes are compressed as much as its sample was.
+pub(super) fn demand(id: OrderId, order: &Order, terms: &Terms) -> Demand {
+    Demand {
+        id,
+        sources: order.sources.clone(),
+        bytes_left: order.receivers.iter().map(|name| (name.clone(), coded(order, order.bytes))).collect(),
+        weight: match terms.priority {
+            Priority::High => 16,
+            Priority::Normal => 4,
+            Priority::Low => 1,
+        },
+        deadline_ms: terms.deadline_ms,
+        is_promised: terms.quote.is_promised,
+        is_paused: terms.intent == Intent::Pause,
+    }
+}
+
+/// An order's turn on the links.
+pub(crate) fn rank(ledger: &Ledger, now_ms: u64) -> Rank {
+    demand(ledger.id, &ledger.order, &ledger.terms).rank(now_ms)
+}
+
+/// The work that remains of an order, unless it has ended.
+pub(super) fn remaining(app: &App, ledger: &Ledger) -> Option<Demand> {
+    if ledger.state().is_final() {
+        return None;
+    }
+    let (order, progress) = (&ledger.order, orders::progress(app, ledger.id));
+    // The data may have changed between the scan and the hashing.
+    let hashed = order
+        .sources
+        .iter()
+        .filter_map(|name| Some(progress.get(name)?.bytes_total))
+        .find(|&bytes| bytes > 0);
+    let left = |name: &String| match ledger.ends.get(name) {
+        Some(end) => (end.outcome == Outcome::Done).then(|| (name.clone(), 0)),
+        None => {
+            let done = progress.get(name).map_or(0, |progress| progress.bytes_done);
+            Some((name.clone(), coded(order, hashed.unwrap_or(order.bytes).saturating_sub(done))))
+        }
+    };
+    Some(Demand {
+        sources: ledger.active_sources().map(str::to_owned).collect(),
+        bytes_left: order.receivers.iter().filter_map(left).collect(),
+        ..demand(ledger.id, order, &ledger.terms)
+    })
+}
+
+/// At least one byte, because only a receiver's end makes it complete.
+fn coded(order: &Order, bytes: u64) -> u64 {
+    ((bytes as f64 * f64::from(order.coded_thousandths.min(1000)) / 1000.0) as u64).max(1)
+}
+
+/// The rates at which orders send to and receive from other sites. If the fleet has only one site, all partners count.
+pub(crate) fn order_rates(app: &App) -> [f64; 2] {
+    let (mesh, statuses) = (app.mesh(), app.swarms.statuses());
+    let (members, site) = (&mesh.membership().members, mesh.local().map(|member| &member.site));
+    let (near, far): (Vec<_>, Vec<_>) = members.iter().partition(|member| Some(&member.site) == site);
+    let is_near = |peer: &str| near.iter().any(|member| mesh.peer_name(&member.fingerprint) == Some(peer));
+    let partners = statuses
+        .iter()
+        .filter(|(_, status)| status.age < SILENT_AFTER)
+        .flat_map(|(_, status)| &status.partners);
+    partners.filter(|partner| far.is_empty() || !is_near(&partner.name)).fold([0.0; 2], |sum, partner| {
+        [sum[0] + partner.send_bytes_per_s as f64, sum[1] + partner.receive_bytes_per_s as f64]
+    })
+}
