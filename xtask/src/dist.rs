@@ -171,7 +171,7 @@ const POSTRM: &str = "\
 #!/bin/sh
 set -e
 if [ \"$1\" = purge ]; then
-    rm -rf /var/lib/dwcp /var/backups/dwcp /run/dwcp /sys/fs/bpf/dwcp
+    rm -rf /var/lib/dwcp /var/log/dwcp /var/log/dwcp.log /var/backups/dwcp /run/dwcp /sys/fs/bpf/dwcp
     rm -f /etc/systemd/system/dwcp-dataplane.service.d/grants.conf
     rmdir /etc/systemd/system/dwcp-dataplane.service.d 2>/dev/null || true
     rmdir --ignore-fail-on-non-empty /etc/dwcp/certs /etc/dwcp 2>/dev/null || true

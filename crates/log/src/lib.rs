@@ -3,6 +3,7 @@
 //! On a terminal, lines are plain text. Otherwise each line is one JSON object that starts with `timestamp` (RFC 3339,
 //! UTC, milliseconds), `level` (lower case), `component` and `message`, followed by the fields of the event.
 mod fields;
+mod file;
 mod json;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -15,6 +16,8 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::registry::LookupSpan;
 
 pub use fields::Fields;
+use file::LogFile;
+pub use file::directory;
 use json::JsonLines;
 
 /// The stream that a process logs to.
@@ -26,7 +29,8 @@ pub enum Stream {
     Stderr,
 }
 
-/// Returns the layer that writes events to `stream`. Events without a `component` field get `component`.
+/// Returns the layer that writes events to `stream`, and to the log file if there is a [`directory`] for it. Events
+/// without a `component` field get `component`.
 #[must_use]
 pub fn layer<S>(component: &'static str, stream: Stream) -> Box<dyn Layer<S> + Send + Sync>
 where
@@ -37,24 +41,33 @@ where
         Stream::Stderr => (BoxMakeWriter::new(stderr), stderr().is_terminal()),
     };
     let layer = tracing_subscriber::fmt::layer().with_writer(writer);
-    if is_terminal {
+    let layer = if is_terminal {
         layer.with_target(false).boxed()
     } else {
         layer.event_format(JsonLines { component }).boxed()
+    };
+    match directory() {
+        Some(directory) => layer.and_then(LogFile::new(directory, component)).boxed(),
+        None => layer,
     }
 }
 
-/// Writes an error to standard error, regardless of the log level and even before logging has started.
+/// Writes an error to standard error and the log file, regardless of the log level and even before logging has started.
 pub fn report_error(component: &'static str, message: &str, details: &[(&'static str, &str)]) {
+    let rest = details.iter().map(|&(name, text)| (name, text.into())).collect();
+    let fields = Fields { component: None, message: message.to_owned(), rest };
+    let json_line = json::line(Level::ERROR, component, &fields);
     let line = if stderr().is_terminal() {
         let details: String = details.iter().map(|(name, text)| format!("  {name}: {text}\n")).collect();
         format!("dwcp {component}: {message}\n{details}")
     } else {
-        let rest = details.iter().map(|&(name, text)| (name, text.into())).collect();
-        json::line(Level::ERROR, component, &Fields { component: None, message: message.to_owned(), rest })
+        json_line.clone()
     };
     // One write, so that lines of the three processes do not interleave. A failure cannot be reported anywhere.
     drop(stderr().write_all(line.as_bytes()));
+    if let Some(directory) = directory() {
+        file::append(&directory, &json_line);
+    }
 }
 
 /// Reports panics as JSON lines, unless standard error is a terminal.
