@@ -39,6 +39,7 @@ mod tasks;
 mod traces;
 mod tunnels;
 mod util;
+mod validation;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -49,6 +49,7 @@ use crate::swarm::Swarms;
 use crate::traces::Traces;
 use crate::tunnels::Tunnels;
 use crate::util::{Now, lock, unix_ms};
+use crate::validation::Validator;
 use baselines::PendingBaselineLists;
 use ipc_signals::IpcSignals;
 use listeners::ListenerStatus;
@@ -79,6 +80,7 @@ pub(crate) struct App {
     pub(crate) swarms: Swarms,
     pub(crate) predictions: Predictions,
     pub(crate) log_buffer: Arc<LogBuffer>,
+    pub(crate) validator: Validator,
     /// This node's cluster membership, if any.
     pub(crate) cluster: Cluster,
     /// State gossiped between cluster members.
@@ -147,6 +149,7 @@ impl App {
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             log_buffer,
             cluster: Cluster::new(&files.state_dir, dwcp_cluster::Timeouts::of(&settings.config)),
+            validator: Validator::default(),
             gossip: Gossip::default(),
             deadlines: Deadlines::default(),
             orders: Orders::new(&files.state_dir),

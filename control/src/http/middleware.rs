@@ -225,10 +225,11 @@ fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Backups can be large, joining a cluster waits for a new epoch, and an order waits for the scan of its source.
+/// Backups can be large, joining a cluster waits for a new epoch, an order waits for the scan of its source, and a
+/// validation runs many checks.
 fn timeout_of(path: &str) -> Duration {
-    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS, paths::ORDERS, paths::ORDER_QUOTE]
-        .contains(&path);
+    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS, paths::ORDERS].contains(&path)
+        || [paths::ORDER_QUOTE, paths::VALIDATION, paths::VALIDATION_STORE].contains(&path);
     if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
 }
 

@@ -36,6 +36,7 @@ mod tls;
 mod tokens;
 mod transfers;
 mod tunnels;
+mod validation;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -62,6 +63,7 @@ use crate::arguments::Locations;
 pub(crate) async fn start(app: &Arc<App>, locations: &Locations) -> anyhow::Result<SocketFile> {
     let router = router(app);
     let (unix, file) = bind_socket(app, locations)?;
+    app.listeners.set_socket(file.0.clone());
     let endpoint = Endpoint { address: locations.listen, what: "HTTP", key: "api.listen" };
     let tcp = endpoint.bind(app).await;
     let (address, socket) = (listeners::address_of(tcp.as_ref()), file.0.display().to_string());
@@ -71,7 +73,11 @@ pub(crate) async fn start(app: &Arc<App>, locations: &Locations) -> anyhow::Resu
     tracing::info!(component = "http", address, socket, "listening");
     tokio::spawn(connection::serve_unix(unix, router.clone(), Arc::clone(app)));
     let app = Arc::clone(app);
-    tokio::spawn(async move { connection::serve_tcp(endpoint.wait(tcp).await, router, app).await });
+    tokio::spawn(async move {
+        let listener = endpoint.wait(tcp).await;
+        app.listeners.set_http_address(listener.local_addr().ok());
+        connection::serve_tcp(listener, router, app).await
+    });
     Ok(file)
 }
 
@@ -97,7 +103,11 @@ async fn serve_tls(app: Arc<App>, endpoint: Endpoint, tls: tls::Tls, router: Rou
     tracing::info!(component = "http", address, "HTTPS listening");
     let tls = Arc::new(tls);
     tokio::spawn(Arc::clone(&tls).follow(Arc::clone(&app)));
-    tokio::spawn(async move { connection::serve_tls(endpoint.wait(listener).await, tls, router, app).await });
+    tokio::spawn(async move {
+        let listener = endpoint.wait(listener).await;
+        app.listeners.set_https_address(listener.local_addr().ok());
+        connection::serve_tls(listener, tls, router, app).await
+    });
 }
 
 /// Starts the dedicated metrics listener. Failure is not fatal, because Prometheus itself often uses this port.
@@ -234,6 +244,9 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(tokens::issue))
         .routes(routes!(tokens::keys, tokens::rotate))
         .routes(routes!(audit::audit))
+        .routes(routes!(validation::validate))
+        .routes(routes!(validation::installation))
+        .routes(routes!(validation::store))
         .routes(routes!(cluster::init))
         .routes(routes!(cluster::list, cluster::join, cluster::leave))
         .routes(routes!(cluster::token))

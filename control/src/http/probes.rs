@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dwcp_api::{Health, HealthStatus, Live, Ready, paths};
 use serde::Deserialize;
@@ -60,7 +60,11 @@ pub(super) async fn live() -> Response {
 /// Returns Prometheus metrics in text format 0.0.4.
 #[utoipa::path(get, path = paths::METRICS, tag = "probes",
     responses((status = 200, content_type = "text/plain", body = String)))]
-pub(super) async fn metrics(State(app): State<Arc<App>>) -> Response {
+pub(super) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> Response {
+    // Prometheus and compatible agents send this header with every scrape, and other clients do not.
+    if headers.contains_key("x-prometheus-scrape-timeout-seconds") {
+        app.listeners.note_scrape(std::time::SystemTime::now().into());
+    }
     let text = crate::metrics::render(&app);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }

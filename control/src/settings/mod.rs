@@ -45,6 +45,8 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// The configuration file, even if the last good configuration is used instead.
     pub(crate) source: Option<PathBuf>,
+    /// All configuration files that were read; empty for the last good configuration.
+    pub(crate) files: Vec<PathBuf>,
     pub(crate) loaded_at: Timestamp,
     /// BLAKE3 of the files' contents in order, followed by the overrides.
     pub(crate) hash: String,
@@ -150,6 +152,7 @@ fn load_layers(
     Ok(Settings {
         config: loaded.config,
         source: path.map(Path::to_owned),
+        files: loaded.files,
         loaded_at: Timestamp::from(SystemTime::now()),
         hash: hasher.finalize().to_hex().to_string(),
         warnings: loaded.warnings.iter().map(ToString::to_string).collect(),
@@ -173,6 +176,7 @@ pub(crate) fn load_last_good(sources: &Sources, load_error: Diagnostics) -> Opti
     Some(Settings {
         config,
         source: sources.file.clone(),
+        files: Vec::new(),
         loaded_at: Timestamp::from(SystemTime::now()),
         hash: blake3::hash(text.as_bytes()).to_hex().to_string(),
         warnings: unknown.iter().map(|finding| format!("ignored: {finding}")).collect(),

@@ -27,6 +27,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::announce::run(Arc::clone(app)));
     tokio::spawn(cluster::mesh::run(Arc::clone(app)));
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
+    tokio::spawn(cluster::validation::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));
     tokio::spawn(trace_export::run(Arc::clone(app)));

@@ -75,6 +75,7 @@ mod timestamp;
 mod transfer;
 mod transfer_request;
 mod tunnel;
+mod validation;
 
 pub use access::{
     AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
@@ -154,4 +155,8 @@ pub use transfer_request::{
 pub use tunnel::{
     TunnelList, TunnelOrigin, TunnelPeer, TunnelQuery, TunnelRequest, TunnelResponse, TunnelState,
     TunnelStats,
+};
+pub use validation::{
+    DeploymentEnvironment, ExpectedSettings, Installation, NodeValidation, StoreIntegrity, ValidationCheck,
+    ValidationRequest, ValidationStatus,
 };

@@ -99,6 +99,12 @@ pub const AUTH_TOKEN: &str = "/api/v1/auth/token";
 pub const AUTH_TOKEN_KEYS: &str = "/api/v1/auth/token-keys";
 /// The [`crate::AuditList`] document.
 pub const AUDIT: &str = "/api/v1/dwcp/audit";
+/// Runs all validation checks on the node or on a member of its cluster (POST).
+pub const VALIDATION: &str = "/api/v1/dwcp/validation";
+/// The [`crate::Installation`] document.
+pub const VALIDATION_INSTALLATION: &str = "/api/v1/dwcp/validation/installation";
+/// Checks the integrity of the state database (POST).
+pub const VALIDATION_STORE: &str = "/api/v1/dwcp/validation/store";
 /// Software and API versions.
 pub const VERSION: &str = "/version";
 /// This interface as OpenAPI 3.1.
@@ -207,8 +213,18 @@ pub const ALL: [&str; 42] = [
     CLUSTER_STATE,
 ];
 
-const NEWER: &[&str] =
-    &[COMPRESSION_SELECT, PLACEMENT_STATS, PREDICTION_TRACES, MODELS, RETRAIN, ORDERS, ORDER_QUOTE];
+const NEWER: &[&str] = &[
+    COMPRESSION_SELECT,
+    PLACEMENT_STATS,
+    PREDICTION_TRACES,
+    MODELS,
+    RETRAIN,
+    ORDERS,
+    ORDER_QUOTE,
+    VALIDATION,
+    VALIDATION_INSTALLATION,
+    VALIDATION_STORE,
+];
 
 /// All routes without parameters.
 pub fn fixed() -> impl Iterator<Item = &'static str> {

@@ -5,3 +5,4 @@ pub(super) mod config_sync;
 pub(super) mod mesh;
 pub(super) mod protocol_switch;
 pub(super) mod rejoin;
+pub(super) mod validation;

@@ -14,6 +14,7 @@ mod reports;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod validation;
 
 use std::fmt;
 use std::path::PathBuf;
