@@ -1,5 +1,5 @@
-//! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor` and `tune` are clients of
-//! control's HTTP API. Nothing here transfers data or decides how to.
+//! `dwcp`, the operator's command. All subcommands except `server`, `config`, `doctor`, `validate` and `tune` are
+//! clients of control's HTTP API. Nothing here transfers data or decides how to.
 mod arguments;
 mod bwlimit;
 mod commands;
@@ -27,6 +27,7 @@ mod top;
 mod tune;
 mod units;
 mod upgrade;
+mod validate;
 mod view;
 
 use std::ffi::OsString;

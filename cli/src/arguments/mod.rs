@@ -12,6 +12,7 @@ mod orders;
 mod peers;
 mod service;
 mod transfers;
+mod validate;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -43,6 +44,7 @@ use transfers::priority_parser;
 pub(crate) use transfers::{
     AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
 };
+pub(crate) use validate::Validate;
 
 /// Transfer data between sites and manage the local DWCP node.
 #[derive(Debug, Parser)]
@@ -149,6 +151,8 @@ pub(crate) enum Command {
     Flows(Flows),
     /// Diagnose problems with this host and node, and suggest fixes
     Doctor(Doctor),
+    /// Run 52 checks and decide whether the node is fit for production; exits 0 GO, 1 NO-GO, 5 needs a waiver
+    Validate(Validate),
     /// Inspect the node's internals
     #[command(subcommand)]
     Debug(Debug),

@@ -42,7 +42,7 @@ use dwcp_api::{AuditQuery, TransferChange};
 use crate::arguments::{Auth, Cli, Command};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
-use crate::{doctor, server, top, tune};
+use crate::{doctor, server, top, tune, validate};
 
 /// Dispatches to the subcommand.
 pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
@@ -76,6 +76,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Debug(part) => debug::run(&context, &part).await,
         Command::Tune(arguments) => tune::run(&context, &arguments).await,
         Command::Doctor(arguments) => doctor::run(&context, &arguments).await,
+        Command::Validate(arguments) => validate::run(&context, &arguments).await,
         Command::Bench(command) => bench::run(&context, &command),
         Command::Compress(command) => compress::run(&context, &command),
         Command::Ml(command) => ml::run(&context, command).await,

@@ -49,25 +49,30 @@ pub(super) fn apply_probe(checks: &mut [Check], features: &[Feature]) {
 }
 
 /// Reads files under a root directory.
-pub(super) struct Host {
+pub(crate) struct Host {
     root: PathBuf,
 }
 
 impl Host {
-    pub(super) fn new(root: impl Into<PathBuf>) -> Self {
+    pub(crate) fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    pub(super) fn path(&self, relative: &str) -> PathBuf {
+    pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.root.join(relative)
     }
 
     /// The trimmed contents of a file, or `None` if it cannot be read.
-    pub(super) fn text(&self, relative: &str) -> Option<String> {
+    pub(crate) fn text(&self, relative: &str) -> Option<String> {
         std::fs::read_to_string(self.path(relative)).ok().map(|text| text.trim().to_owned())
     }
 
-    fn exists(&self, relative: &str) -> bool {
+    /// The place of an absolute path under the root.
+    pub(crate) fn locate(&self, absolute: &Path) -> PathBuf {
+        self.root.join(absolute.strip_prefix("/").unwrap_or(absolute))
+    }
+
+    pub(crate) fn exists(&self, relative: &str) -> bool {
         Path::exists(&self.path(relative))
     }
 }
@@ -265,7 +270,7 @@ fn clock(host: &Host, now: SystemTime) -> Check {
 }
 
 /// The first word after `name` at the start of a line.
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()
 }
 

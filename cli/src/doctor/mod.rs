@@ -1,10 +1,11 @@
 //! `dwcp doctor`: checks the host, the configuration and the daemon, and suggests a fix for each finding. It changes
 //! nothing. Host information is read under a root directory, so that tests can supply a fake host.
+//! `dwcp validate` reuses the checks that are visible outside this module.
 mod disk_space;
 mod exports;
-mod host;
-mod node;
-mod ports;
+pub(crate) mod host;
+pub(crate) mod node;
+pub(crate) mod ports;
 mod role;
 
 use std::path::Path;
@@ -92,20 +93,20 @@ struct Report {
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Check {
+pub(crate) struct Check {
     /// Stable name.
-    id: String,
-    verdict: Verdict,
+    pub(crate) id: String,
+    pub(crate) verdict: Verdict,
     /// The finding.
-    evidence: String,
+    pub(crate) evidence: String,
     /// The suggested fix.
-    next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 /// Outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+pub(crate) enum Verdict {
     /// No problem.
     Ok,
     /// The node works, but not optimally.
@@ -158,7 +159,7 @@ impl Check {
 }
 
 /// Shell-quotes a path, because a fix may use it in a command.
-fn shown(path: &Path) -> String {
+pub(crate) fn shown(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
 

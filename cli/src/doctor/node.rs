@@ -37,7 +37,7 @@ pub(super) fn config(config: &Result<Loaded, Diagnostics>, is_closed: bool) -> C
     }
 }
 
-pub(super) fn identity(state_directory: &Path) -> Check {
+pub(crate) fn identity(state_directory: &Path) -> Check {
     let key = state_directory.join(KEY_NAME);
     let metadata = key.symlink_metadata();
     let key = shown(&key);
@@ -197,7 +197,7 @@ impl Daemon {
     }
 }
 
-fn certificate(finding: &CertificateFinding) -> Check {
+pub(crate) fn certificate(finding: &CertificateFinding) -> Check {
     let verdict = match finding.verdict {
         CertificateCheck::Ok => Verdict::Ok,
         CertificateCheck::Warn => Verdict::Warn,
@@ -282,7 +282,7 @@ fn any_not_closed(breakers: &CircuitBreakers) -> bool {
     peers.chain([breakers.node.state]).any(|state| state != BreakerState::Closed)
 }
 
-fn dataplane(status: &Status) -> Check {
+pub(crate) fn dataplane(status: &Status) -> Check {
     let dataplane = &status.dataplane;
     if !dataplane.connected {
         return Check::fail(

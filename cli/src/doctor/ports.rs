@@ -8,7 +8,7 @@ use super::Check;
 use super::host::Host;
 
 /// One check for each port of the configuration.
-pub(super) fn checks(host: &Host, config: &Config, daemon_is_reachable: bool) -> Vec<Check> {
+pub(crate) fn checks(host: &Host, config: &Config, daemon_is_reachable: bool) -> Vec<Check> {
     let mut wanted = vec![("api", config.api.listen), ("peer", config.peer_listen)];
     if config.monitoring.prometheus_enabled {
         wanted.push((METRICS, SocketAddr::new(config.api.listen.ip(), config.monitoring.metrics_port)));

@@ -5,6 +5,7 @@ mod far;
 mod grant;
 mod system;
 mod upgrade;
+mod validation;
 
 use std::{
     fs,
@@ -46,6 +47,8 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     run("systemctl", &["start", "dwcp.service"]);
     assert_ready();
     assert_privileges();
+    step("validate");
+    validation::reaches_go();
     step("reload");
     reloads();
     step("kill control");

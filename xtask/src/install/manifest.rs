@@ -236,6 +236,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/guide/transfers.md",
     "docs/guide/tuning.md",
     "docs/guide/tunnels.md",
+    "docs/guide/validation.md",
     "docs/limits.md",
     "docs/openapi.json",
     "docs/models/allocator.md",

@@ -8,6 +8,8 @@ const EXPECTED: &[&str] = &[
     "this kernel has no fq",
     "this machine has no RDMA ports",
     "it wants a system of its own",
+    // The virtual machine has D-Bus only if its host has it installed.
+    "this machine has no D-Bus",
     // CI runs as root. The scanner's test of unreadable files drops its privileges and does run.
     "this user may read every file",
     // The link emulator discards a measurement if its thread was scheduled too late.

@@ -6,3 +6,4 @@ mod harness;
 mod member;
 mod resources;
 mod setup;
+mod validation;
