@@ -21,7 +21,8 @@ fn endpoints(control: &Control) -> Vec<(String, String, Value)> {
     endpoints
 }
 
-const PUBLIC: [&str; 9] = [
+const PUBLIC: [&str; 10] = [
+    "/api/v1/dwcp/cluster/contact",
     "/health",
     "/health/live",
     "/health/ready",

@@ -99,6 +99,7 @@ const WIRE: &[Check] = values![
     wire::ClusterAdmitted,
     wire::ClusterEnroll<'_>,
     wire::ClusterInvite<'_>,
+    wire::ClusterMembershipProof<'_>,
     wire::ClusterCall<'_>,
     wire::ClusterReply<'_>,
     wire::ClusterAction<'_>,

@@ -1,21 +1,40 @@
 //! Arguments of `cluster`.
-use clap::{Args, Subcommand, ValueEnum};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use dwcp_config::{Identity, OwnerKey};
+
+use crate::units::parse_duration;
 
 /// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Create a cluster with this node as its only member
-    Init(ClusterSelf),
-    /// Join a cluster through the member that issued a join token
-    Join {
-        /// Cluster address of that member, as printed by `dwcp cluster token`
-        #[arg(long, value_name = "HOST:PORT")]
-        peer: String,
-        /// Join token
+    /// Create a cluster with this node as its only member, and its owner key
+    Init(ClusterInit),
+    /// Print invitations, each of which admits one node
+    ///
+    /// Without options, a member that does not have the owner key prints a token that is valid only at that member.
+    Token(ClusterTokens),
+    /// Join a cluster, or bring another node into this node's cluster
+    ///
+    /// On the new node, pass --token, or --peer and --owner-key. On a member, pass the new node's --address: that node
+    /// joins by itself if its fleet.expect names the owner key, and otherwise this prints the command to run there.
+    Join(ClusterJoin),
+    /// Show the members with their sites, regions and labels; needs no quorum
+    Status,
+    /// Change a member's labels, site or region
+    Label(ClusterLabel),
+    /// Show, create or approve the owner key, which signs invitations, removals and labels
+    #[command(subcommand)]
+    OwnerKey(OwnerKeyCommand),
+    /// Delete the orders and other records that former members have left
+    Purge {
+        /// Also delete the records of their data sets
         #[arg(long)]
-        token: String,
+        datasets: bool,
         #[command(flatten)]
-        node: ClusterSelf,
+        key: OwnerKeyOption,
     },
     /// Leave the cluster
     Leave {
@@ -23,17 +42,17 @@ pub(crate) enum Cluster {
         #[arg(long)]
         force: bool,
     },
-    /// Remove another member that is permanently down or proven Byzantine
+    /// Remove another member; without the owner key, other members must approve
     Remove {
         /// Member name
         node: String,
+        #[command(flatten)]
+        key: OwnerKeyOption,
     },
-    /// List the members
+    /// List the members with their cluster addresses and votes
     List,
     /// Show the state of each member as learned by gossip; needs no quorum
     State,
-    /// Issue a join token, valid for one node, at this member, for one hour
-    Token,
     /// Switch the consensus algorithm
     Algorithm {
         /// New algorithm
@@ -59,9 +78,9 @@ pub(crate) enum Cluster {
     },
 }
 
-/// How this node presents itself to a cluster.
+/// Arguments of `cluster init`.
 #[derive(Debug, Args)]
-pub(crate) struct ClusterSelf {
+pub(crate) struct ClusterInit {
     /// Member name [default: node.name, else the host name]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_id: Option<String>,
@@ -69,9 +88,129 @@ pub(crate) struct ClusterSelf {
     /// consensus.listen or this host's only address, if reachable]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) address: Option<String>,
-    /// Region of this node; informational only
+    #[command(flatten)]
+    pub(crate) attributes: ClusterAttributeOptions,
+    #[command(flatten)]
+    pub(crate) key: OwnerKeyOption,
+}
+
+/// Arguments of `cluster token`.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterTokens {
+    /// Number of invitations [default: 1]
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<u16>,
+    /// Lifetime of the invitations, up to 30d [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) expires: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) attributes: ClusterAttributeOptions,
+    #[command(flatten)]
+    pub(crate) key: OwnerKeyOption,
+}
+
+/// Arguments of `cluster join`.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterJoin {
+    /// Invitation or token from `dwcp cluster token`
+    #[arg(long, conflicts_with_all = ["site", "label", "owner_key", "fingerprint", "yes"])]
+    pub(crate) token: Option<String>,
+    /// Cluster address of a member; needed with --owner-key or a dwcp1- token
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["fingerprint", "yes"])]
+    pub(crate) peer: Option<String>,
+    /// Name of the new member [default: its node.name, else its host name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node_id: Option<String>,
+    /// On a member: the new node's HTTP address, such as 10.0.1.55:8080. On the new node: the address that it
+    /// advertises, such as lyon.example.net:6000 [default: consensus.address, else detected]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) address: Option<String>,
+    #[command(flatten)]
+    pub(crate) attributes: ClusterAttributeOptions,
+    #[command(flatten)]
+    pub(crate) key: OwnerKeyOption,
+    /// On a member: the fingerprint that `dwcp identity` prints on the new node, instead of a prompt
+    #[arg(long)]
+    pub(crate) fingerprint: Option<Identity>,
+    /// On a member: accept the fingerprint that the address reports, without a prompt
+    #[arg(long, conflicts_with = "fingerprint")]
+    pub(crate) yes: bool,
+}
+
+/// Arguments of `cluster label`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("change").required(true).multiple(true)))]
+pub(crate) struct ClusterLabel {
+    /// Member name
+    pub(crate) node: String,
+    /// Labels to set
+    #[arg(value_name = "KEY=VALUE", value_parser = parse_label, group = "change")]
+    pub(crate) labels: Vec<Label>,
+    /// Label to remove; may be repeated
+    #[arg(long, value_name = "KEY", group = "change")]
+    pub(crate) remove: Vec<String>,
+    /// New site; an empty one makes the member a site by itself
+    #[arg(long, group = "change")]
+    pub(crate) site: Option<String>,
+    /// New region
+    #[arg(long, group = "change")]
+    pub(crate) region: Option<String>,
+    #[command(flatten)]
+    pub(crate) key: OwnerKeyOption,
+}
+
+/// Subcommands of `cluster owner-key`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum OwnerKeyCommand {
+    /// Print the public key, as fleet.expect takes it
+    Show,
+    /// Create a key, store it on this node, and propose it to the cluster
+    Create {
+        /// Replace the current key; without that key, most members must approve
+        #[arg(long)]
+        replace: bool,
+        #[command(flatten)]
+        key: OwnerKeyOption,
+    },
+    /// Approve a key that another member has created
+    Approve {
+        /// The public key that `dwcp cluster owner-key create` printed
+        public_key: OwnerKey,
+    },
+}
+
+/// The attributes that a new member gets. Exports select members by them.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterAttributeOptions {
+    /// Region, such as eu
     #[arg(long)]
     pub(crate) region: Option<String>,
+    /// Site, shared by the nodes behind one uplink [default: the member's name]
+    #[arg(long)]
+    pub(crate) site: Option<String>,
+    /// Label, such as tier=edge; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub(crate) label: Vec<Label>,
+}
+
+/// The source of the owner key.
+#[derive(Debug, Args)]
+pub(crate) struct OwnerKeyOption {
+    /// File with the owner key, which the node does not store [default: the key in the node's state directory]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) owner_key: Option<PathBuf>,
+}
+
+/// One label of a member.
+#[derive(Debug, Clone)]
+pub(crate) struct Label {
+    pub(crate) key: String,
+    pub(crate) value: String,
+}
+
+fn parse_label(text: &str) -> Result<Label, &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as tier=edge")?;
+    Ok(Label { key: key.to_owned(), value: value.to_owned() })
 }
 
 /// Consensus algorithms.

@@ -27,7 +27,10 @@ use crate::units::parse_duration;
 pub(crate) use access::{Auth, AuthKey, Cert, Renew, RoleName, TokenArguments};
 pub(crate) use backup::{Backup, Restore};
 pub(crate) use baseline::{Baseline, Prune};
-pub(crate) use cluster::{Cluster, ClusterSelf};
+pub(crate) use cluster::{
+    Cluster, ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterLabel, ClusterTokens, OwnerKeyCommand,
+    OwnerKeyOption,
+};
 pub(crate) use config::Config;
 pub(crate) use host::{Analyze, Bench, Compress, Tune, TuneKind};
 pub(crate) use ml::{AnyComponent, Eval, Export, Ml, Retrain};

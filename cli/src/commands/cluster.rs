@@ -1,41 +1,34 @@
 //! `dwcp cluster` and `dwcp debug consensus`: membership, replicated values and consensus status.
 use std::time::Duration;
 
-use dwcp_api::{
-    ClusterJoinRequest, ClusterMembers, ClusterNode, ClusterPut, ConsensusChange, ConsensusStatus,
-};
+use dwcp_api::{ClusterMembers, ClusterPurgeRequest, ClusterPut, ConsensusChange, ConsensusStatus};
 
-use crate::arguments::{Cluster, ClusterSelf};
+use super::cluster_members::show;
+use super::{cluster_join, cluster_roster};
+use crate::arguments::Cluster;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::table::{Align, Table};
 
 pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, CliError> {
     let client = context.client_with_timeout(DECISION_TIMEOUT)?;
     match command {
-        Cluster::Init(node) => {
-            let is_named = node.address.is_some();
-            let members = client.init_cluster(&presented(node)).await?;
-            show(context, &members)?;
-            if let (false, Some(own)) = (is_named, members.members.first()) {
-                let address = plain(&own.address);
-                context.note(&format!(
-                    "this node advertises {address}; use --address to choose another address"
-                ));
-            }
-        }
-        Cluster::Join { peer, token, node } => {
-            let ClusterSelf { node_id, address, region } = node;
-            let request = ClusterJoinRequest { peer, token, node_id, address, region };
-            show(context, &client.join_cluster(&request).await?)?;
+        Cluster::Init(arguments) => cluster_join::init(context, &client, arguments).await?,
+        Cluster::Token(arguments) => cluster_join::token(context, &client, arguments).await?,
+        Cluster::Join(arguments) => return cluster_join::join(context, arguments).await,
+        Cluster::Status => cluster_roster::status(context, &client.cluster_roster().await?)?,
+        Cluster::Label(arguments) => cluster_roster::label(context, &client, arguments).await?,
+        Cluster::OwnerKey(command) => return cluster_roster::owner_key(context, &client, command).await,
+        Cluster::Purge { datasets, key } => {
+            let request = ClusterPurgeRequest { datasets, owner_key: cluster_roster::read_owner_key(&key)? };
+            cluster_roster::purge(context, &client, &request).await?;
         }
         Cluster::Leave { force } => {
             let before = if force { client.forget_cluster().await? } else { client.leave_cluster().await? };
             left(context, &before)?;
         }
-        Cluster::Remove { node } => {
-            let members = client.remove_from_cluster(&node).await?;
+        Cluster::Remove { node, key } => {
+            let members = cluster_roster::remove(&client, &node, &key).await?;
             let own = members.members.iter().find(|member| member.replica == members.replica);
             if own.is_some_and(|own| own.name == node) {
                 left(context, &members)?;
@@ -45,7 +38,6 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
         }
         Cluster::List => show(context, &client.cluster_members().await?)?,
         Cluster::State => super::cluster_state::nodes(context).await?,
-        Cluster::Token => token(context).await?,
         Cluster::Algorithm { algorithm } => {
             let algorithm = algorithm.name().to_owned();
             let status = client.change_consensus(&ConsensusChange { algorithm }).await?;
@@ -117,61 +109,6 @@ fn left(context: &Context, before: &ClusterMembers) -> Result<(), CliError> {
         output::json(before)?;
     }
     context.note("this node has left the cluster");
-    Ok(())
-}
-
-async fn token(context: &Context) -> Result<(), CliError> {
-    let token = context.client()?.cluster_token().await?;
-    if context.json {
-        return output::json(&token);
-    }
-    output::result(&format!("{}\n", plain(&token.token)))?;
-    context.note("the token is valid for one node and one hour; on that node, run:");
-    context.note(&format!("  dwcp cluster join --peer {} --token TOKEN", plain(&token.peer)));
-    Ok(())
-}
-
-fn presented(node: ClusterSelf) -> ClusterNode {
-    ClusterNode { node_id: node.node_id, address: node.address, region: node.region }
-}
-
-fn show(context: &Context, members: &ClusterMembers) -> Result<(), CliError> {
-    if context.json {
-        return output::json(members);
-    }
-    let columns = [
-        ("NUMBER", Align::Right),
-        ("NAME", Align::Left),
-        ("ADDRESS", Align::Left),
-        ("REGION", Align::Left),
-        ("VOTES", Align::Left),
-        ("TRUST", Align::Right),
-        ("NOTE", Align::Left),
-    ];
-    let mut table = Table::new(&columns);
-    for member in &members.members {
-        let note = match (member.suspect, member.replica == members.replica) {
-            (true, _) => "proven Byzantine",
-            (false, true) => "this node",
-            (false, false) if member.reached == Some(false) => "not reached",
-            (false, false) => "",
-        };
-        table.row([
-            member.replica.to_string(),
-            plain(&member.name),
-            plain(&member.address),
-            plain(&member.region),
-            if member.votes { "yes" } else { "no" }.to_owned(),
-            member.trust.map_or_else(String::new, |trust| format!("{trust:.3}")),
-            note.to_owned(),
-        ]);
-    }
-    output::result(&table.render())?;
-    context.note(&format!("epoch {}, {}", members.epoch, plain(&members.algorithm)));
-    if members.let_go {
-        // The table may no longer list this node.
-        context.note("this node was removed from the cluster: run `dwcp cluster leave`, then join again");
-    }
     Ok(())
 }
 

@@ -15,8 +15,8 @@ use dwcp_api::{
     ConsensusSuspects, Problem, paths,
 };
 use dwcp_cluster::{
-    ClusterError, CommandResponse, JoinPermit, JoinToken, Latency, LocalMember, MemberStatus, NodeInfo,
-    Outcome, ROLLOUT_PERCENT, SETTINGS, SubmitError, WriteError, advertise_address, is_key,
+    Attributes, ClusterError, CommandResponse, Invitation, JoinPermit, Latency, LocalMember, MemberStatus,
+    Outcome, OwnerKey, ROLLOUT_PERCENT, Roster, SETTINGS, SubmitError, WriteError, is_key,
 };
 use dwcp_consensus::{Committee, ProtocolKind, ReplicaId, Rotation};
 
@@ -26,7 +26,7 @@ use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
 
-/// Creates a cluster with this node as its only member.
+/// Creates a cluster with this node as its only member, and stores a new owner key on this node.
 #[utoipa::path(post, path = paths::CLUSTER, tag = "cluster", request_body = ClusterNode,
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -36,16 +36,43 @@ pub(super) async fn init(
     body: Body,
 ) -> Result<Response, ApiError> {
     let node: ClusterNode = read_json(&headers, body, "a node").await?;
+    let attributes = Attributes { region: node.region.clone().unwrap_or_default(), ..Attributes::default() };
+    let local = create(&app, node, None, &attributes).await?;
+    Ok(json(StatusCode::CREATED, &members(&local)))
+}
+
+/// Creates a cluster that has `key` as its owner key, or else a new key that this node stores.
+pub(super) async fn create(
+    app: &App,
+    node: ClusterNode,
+    key: Option<&OwnerKey>,
+    attributes: &Attributes,
+) -> Result<Arc<LocalMember>, ApiError> {
     let settings = app.settings();
     let peers: Vec<&str> = settings.config.peers.iter().map(|peer| peer.address.as_str()).collect();
-    let about = about(&app, node, &peers).await?;
+    let about = app.node_info(node, &peers).await.map_err(failure)?;
     let consensus = &settings.config.consensus;
-    let (protocol, rotation) = algorithm(&app, consensus.algorithm.as_str())?;
+    let (protocol, rotation) = algorithm(app, consensus.algorithm.as_str())?;
     app.cluster.init(&about, consensus.listen, protocol, rotation).await.map_err(failure)?;
-    let local = app.cluster.member().map_err(failure)?;
-    local.announce(&app.data_address(&about.address)).await.map_err(|error| failure(error.into()))?;
-    app.cluster.create_owner_key(None).await.map_err(failure)?;
-    Ok(json(StatusCode::CREATED, &members(&local)))
+    let finish = async {
+        let local = app.cluster.member()?;
+        local.announce(&app.data_address(&about.address)).await?;
+        match key {
+            Some(key) => drop(local.set_owner_key(None, key.public()).await?),
+            None => drop(app.cluster.create_owner_key(None).await?),
+        }
+        if !attributes.site.is_empty() || !attributes.labels.is_empty() {
+            let key = key.cloned().map_or_else(|| app.cluster.owner_key(None), Ok)?;
+            local.set_attributes(&key, local.fingerprint(), attributes).await?;
+        }
+        Ok(local)
+    };
+    let finished: Result<_, ClusterError> = finish.await;
+    if finished.is_err() {
+        // No other node knows this cluster yet, so the next attempt can create a new one.
+        app.cluster.forget().await.map_err(failure)?;
+    }
+    finished.map_err(failure)
 }
 
 /// Lists the members of this node's cluster.
@@ -60,7 +87,7 @@ pub(super) async fn list(State(app): State<Arc<App>>) -> Result<Response, ApiErr
     Ok(json(StatusCode::OK, &list))
 }
 
-/// Joins a cluster through the member that issued the token.
+/// Joins a cluster with an invitation, or through the member that issued a token.
 #[utoipa::path(post, path = paths::CLUSTER_MEMBERS, tag = "cluster", request_body = ClusterJoinRequest,
     responses((status = 201, body = ClusterMembers), (status = 400, body = Problem), (status = 409, body = Problem),
         (status = 413, body = Problem), (status = 415, body = Problem), (status = 422, body = Problem), (status = 503, body = Problem)))]
@@ -70,14 +97,17 @@ pub(super) async fn join(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request: ClusterJoinRequest = read_json(&headers, body, "a request to join").await?;
-    let token: JoinToken = request.token.parse().map_err(ApiError::invalid)?;
-    let ClusterJoinRequest { node_id, address, region, .. } = request;
-    let about = about(&app, ClusterNode { node_id, address, region }, &[request.peer.as_str()]).await?;
-    let listen = app.settings().config.consensus.listen;
-    let permit = JoinPermit::Token { peer: request.peer.clone(), token };
-    app.cluster.join(&about, listen, &permit, &app.data_address(&about.address)).await.map_err(failure)?;
-    let local = app.cluster.member().map_err(failure)?;
-    Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", request.peer)))
+    let ClusterJoinRequest { peer, token, node_id, address, region } = request;
+    let permit = if token.trim().starts_with(Invitation::PREFIX) {
+        JoinPermit::Invitation(token.parse().map_err(ApiError::invalid)?)
+    } else {
+        JoinPermit::Token { token: token.parse().map_err(ApiError::invalid)?, peer }
+    };
+    if permit.contact().is_empty() {
+        return Err(ApiError::invalid("a `dwcp1-` token needs the address of its issuer (--peer HOST:PORT)"));
+    }
+    let local = app.join_cluster(ClusterNode { node_id, address, region }, &permit).await.map_err(failure)?;
+    Ok(changed(json(StatusCode::CREATED, &members(&local)), format!("admitted by {}", permit.contact())))
 }
 
 /// Removes this node, or the named member, from the cluster.
@@ -105,11 +135,7 @@ pub(super) async fn leave(
         return Ok(json(StatusCode::OK, &before));
     };
     let Some(member) = before.members.iter().find(|member| member.name == name) else {
-        let name: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
-        let near = dwcp_config::nearest(&name, before.members.iter().map(|member| member.name.as_str()));
-        let detail = format!("no member is called '{name}'");
-        let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
-        return Err(failure.with_nearest(near));
+        return Err(unknown_member(&name, before.members.iter().map(|member| member.name.as_str())));
     };
     applied_position(await_decision(&local, &headers, local.remove(ReplicaId(member.replica))).await?)?;
     Ok(json(StatusCode::OK, &members(&local)))
@@ -287,23 +313,12 @@ fn member_of(app: &App, group: &str) -> Result<Arc<LocalMember>, ApiError> {
     app.cluster.member().map_err(failure)
 }
 
-/// This node's advertised name, address and region, from the request and the configuration.
-async fn about(app: &App, node: ClusterNode, others: &[&str]) -> Result<NodeInfo, ApiError> {
-    let settings = app.settings();
-    let consensus = &settings.config.consensus;
-    let configured = Some(consensus.address.clone()).filter(|address| !address.is_empty());
-    let address = match node.address.or(configured) {
-        Some(address) => Some(address),
-        None => advertise_address(consensus.listen, others).await.map(|address| address.to_string()),
-    };
-    let address = address.ok_or_else(|| {
-        ApiError::unprocessable(
-            "cannot determine the address at which other members reach this node; specify address (--address \
-         HOST:PORT) or set consensus.address",
-        )
-    })?;
-    let name = node.node_id.unwrap_or_else(|| app.node_id.clone());
-    Ok(NodeInfo { name, address, region: node.region.unwrap_or_default() })
+/// The error for a name that no member has. It suggests the nearest of `names`.
+pub(super) fn unknown_member<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> ApiError {
+    let name: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
+    let detail = format!("no member is called '{name}'");
+    let failure = ApiError::new(StatusCode::NOT_FOUND, Problem::UNKNOWN_PEER, "Unknown member", detail);
+    failure.with_nearest(dwcp_config::nearest(&name, names))
 }
 
 fn algorithm(app: &App, name: &str) -> Result<(ProtocolKind, Option<Rotation>), ApiError> {
@@ -377,8 +392,8 @@ fn applied_position(response: CommandResponse) -> Result<u64, ApiError> {
     }
 }
 
-fn members(local: &LocalMember) -> ClusterMembers {
-    let view = local.view();
+pub(super) fn members(local: &LocalMember) -> ClusterMembers {
+    let (view, roster) = (local.view(), local.roster());
     let epoch_config = view.epoch_config.as_ref();
     ClusterMembers {
         schema: ClusterMembers::SCHEMA,
@@ -388,7 +403,7 @@ fn members(local: &LocalMember) -> ClusterMembers {
         epoch: epoch_config.map_or(0, |epoch_config| epoch_config.epoch),
         algorithm: epoch_config.map_or("", |epoch_config| epoch_config.protocol.name()).into(),
         members: epoch_config
-            .map(|epoch_config| epoch_config.members.iter().map(|one| member(one, &view)).collect())
+            .map(|epoch_config| epoch_config.members.iter().map(|one| member(one, &view, &roster)).collect())
             .unwrap_or_default(),
     }
 }
@@ -399,17 +414,18 @@ fn unknown() -> ClusterMembers {
     ClusterMembers { schema: ClusterMembers::SCHEMA, cluster, replica, let_go, epoch, algorithm, members }
 }
 
-fn member(member: &dwcp_consensus::Member, view: &MemberStatus) -> ClusterMember {
+fn member(member: &dwcp_consensus::Member, view: &MemberStatus, roster: &Roster) -> ClusterMember {
     let about = MemberInfo::decode(&member.about).ok();
     let text = |part: fn(&MemberInfo<'_>) -> Vec<u8>| {
         about.as_ref().map(|about| String::from_utf8_lossy(&part(about)).into_owned()).unwrap_or_default()
     };
+    let listed = about.and_then(|about| roster.by_fingerprint(&about.fingerprint));
     let trust = view.trust.iter().find(|(replica, _)| *replica == member.replica);
     ClusterMember {
         replica: member.replica.0,
         name: text(|about| about.name.to_vec()),
         address: text(|about| about.address.to_vec()),
-        region: text(|about| about.region.to_vec()),
+        region: listed.map_or_else(|| text(|about| about.region.to_vec()), |listed| listed.region.clone()),
         identity: about.map(|about| dwcp_config::Identity(about.fingerprint).to_string()).unwrap_or_default(),
         votes: view
             .epoch_config

@@ -109,8 +109,14 @@ fn is_long_poll(query: &str) -> bool {
 
 /// Whether the route's latency depends on other hosts or on the size of a backup.
 fn is_excluded_from_latency(route: &str) -> bool {
-    let remote_routes =
-        [paths::PING_PATTERN, paths::ORDER_PATTERN, paths::CLUSTER_VALUE_PATTERN, paths::CONSENSUS_PATTERN];
+    let remote_routes = [
+        paths::PING_PATTERN,
+        paths::ORDER_PATTERN,
+        paths::CLUSTER_ROSTER_MEMBER_PATTERN,
+        paths::CLUSTER_OWNER_KEY,
+        paths::CLUSTER_VALUE_PATTERN,
+        paths::CONSENSUS_PATTERN,
+    ];
     timeout_of(route) != REQUEST_TIMEOUT || remote_routes.contains(&route)
 }
 
@@ -228,14 +234,33 @@ fn reject_cross_origin(headers: &HeaderMap) -> Result<(), ApiError> {
 /// Backups can be large, joining a cluster waits for a new epoch, an order waits for the scan of its source, and a
 /// validation runs many checks.
 fn timeout_of(path: &str) -> Duration {
-    let is_long = [paths::BACKUP, paths::RESTORE, paths::CLUSTER_MEMBERS, paths::ORDERS].contains(&path)
-        || [paths::ORDER_QUOTE, paths::VALIDATION, paths::VALIDATION_STORE].contains(&path);
+    let is_long = [
+        paths::BACKUP,
+        paths::RESTORE,
+        paths::CLUSTER_MEMBERS,
+        paths::CLUSTER_ROSTER,
+        paths::CLUSTER_ADMISSIONS,
+        paths::CLUSTER_REMOVALS,
+        paths::CLUSTER_PURGE,
+        paths::ORDERS,
+        paths::ORDER_QUOTE,
+        paths::VALIDATION,
+        paths::VALIDATION_STORE,
+    ]
+    .contains(&path);
     if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }
 }
 
 /// Whether the path needs no authentication.
 pub(super) fn is_public(path: &str) -> bool {
-    let fixed = [paths::HEALTH, paths::READY, paths::LIVE, paths::METRICS, paths::BREAKER_STATE];
+    let fixed = [
+        paths::HEALTH,
+        paths::READY,
+        paths::LIVE,
+        paths::METRICS,
+        paths::BREAKER_STATE,
+        paths::CLUSTER_CONTACT,
+    ];
     let mut all = fixed.into_iter().chain(paths::READY_ALIASES).chain(paths::LIVE_ALIASES);
     all.any(|public| public == path)
 }

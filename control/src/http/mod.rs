@@ -18,6 +18,7 @@ mod events;
 mod fleet;
 mod history;
 mod incoming;
+mod invitations;
 mod latency;
 mod listeners;
 mod middleware;
@@ -30,6 +31,7 @@ mod prediction;
 mod probes;
 mod problem;
 mod rdma;
+mod roster;
 mod selector;
 mod status;
 mod tls;
@@ -250,6 +252,14 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(cluster::init))
         .routes(routes!(cluster::list, cluster::join, cluster::leave))
         .routes(routes!(cluster::token))
+        .routes(routes!(roster::roster, invitations::enter))
+        .routes(routes!(roster::change_member))
+        .routes(routes!(roster::remove_member))
+        .routes(routes!(roster::set_owner_key))
+        .routes(routes!(roster::purge))
+        .routes(routes!(invitations::invite))
+        .routes(routes!(invitations::contact))
+        .routes(routes!(invitations::admit))
         .routes(routes!(cluster::state))
         .routes(routes!(cluster::read_value, cluster::put_value, cluster::delete_value))
         .routes(routes!(cluster::consensus, cluster::change_consensus))

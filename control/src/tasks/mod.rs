@@ -26,6 +26,8 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::config_sync::run(Arc::clone(app)));
     tokio::spawn(cluster::announce::run(Arc::clone(app)));
     tokio::spawn(cluster::mesh::run(Arc::clone(app)));
+    tokio::spawn(cluster::audit::run(Arc::clone(app)));
+    tokio::spawn(cluster::expect::run(Arc::clone(app)));
     tokio::spawn(cluster::auto_approve::run(Arc::clone(app)));
     tokio::spawn(cluster::validation::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));

@@ -62,9 +62,10 @@ pub struct ClusterMember {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterJoinRequest {
-    /// `host:port` of the member that issued the token.
+    /// `host:port` of the member that issued a `dwcp1-` token. It is ignored for an invitation, which lists members.
+    #[serde(default)]
     pub peer: String,
-    /// The token that `dwcp cluster token` printed on that member.
+    /// The invitation or token that `dwcp cluster token` printed.
     pub token: String,
     /// This node's name; the default is the configured one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -66,6 +66,7 @@ mod ping;
 mod placement;
 mod prediction;
 mod problem;
+mod roster;
 mod safeguards;
 mod schema;
 mod selector;
@@ -135,6 +136,12 @@ pub use prediction::{
     TransferEta,
 };
 pub use problem::Problem;
+pub use roster::{
+    ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
+    ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterOwnerKey,
+    ClusterOwnerKeyRequest, ClusterPurge, ClusterPurgeRequest, ClusterRemovalRequest, ClusterRoster,
+    ClusterRosterMember, OwnerKeySecret,
+};
 pub use safeguards::{SafeguardedRequest, Safeguards};
 pub use schema::{Document, SchemaName};
 pub use selector::{CodecRequest, CodecSelection, SelectorHealth};

@@ -153,6 +153,22 @@ pub const CLUSTER: &str = "/api/v1/dwcp/cluster";
 pub const CLUSTER_MEMBERS: &str = "/api/v1/dwcp/cluster/members";
 /// Issues a join token (POST).
 pub const CLUSTER_TOKEN: &str = "/api/v1/dwcp/cluster/token";
+/// The roster: show (GET); create a cluster or join one with the owner key (POST).
+pub const CLUSTER_ROSTER: &str = "/api/v1/dwcp/cluster/roster";
+/// Route pattern of one member's attributes: change (PATCH).
+pub const CLUSTER_ROSTER_MEMBER_PATTERN: &str = "/api/v1/dwcp/cluster/roster/{name}";
+/// Creates invitations (POST).
+pub const CLUSTER_INVITATIONS: &str = "/api/v1/dwcp/cluster/invitations";
+/// The [`crate::ClusterContact`] document.
+pub const CLUSTER_CONTACT: &str = "/api/v1/dwcp/cluster/contact";
+/// Brings another node into the cluster (POST).
+pub const CLUSTER_ADMISSIONS: &str = "/api/v1/dwcp/cluster/admissions";
+/// Removes a member with the owner key (POST).
+pub const CLUSTER_REMOVALS: &str = "/api/v1/dwcp/cluster/removals";
+/// Creates or approves an owner key (POST).
+pub const CLUSTER_OWNER_KEY: &str = "/api/v1/dwcp/cluster/owner-key";
+/// Deletes the records of former members (POST).
+pub const CLUSTER_PURGE: &str = "/api/v1/dwcp/cluster/purge";
 /// The state that members have exchanged by gossip.
 pub const CLUSTER_STATE: &str = "/api/v1/dwcp/cluster/state";
 /// Prefix of the routes of replicated values.
@@ -214,6 +230,13 @@ pub const ALL: [&str; 42] = [
 ];
 
 const NEWER: &[&str] = &[
+    CLUSTER_ROSTER,
+    CLUSTER_INVITATIONS,
+    CLUSTER_CONTACT,
+    CLUSTER_ADMISSIONS,
+    CLUSTER_REMOVALS,
+    CLUSTER_OWNER_KEY,
+    CLUSTER_PURGE,
     COMPRESSION_SELECT,
     PLACEMENT_STATS,
     PREDICTION_TRACES,

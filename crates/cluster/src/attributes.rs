@@ -1,5 +1,6 @@
 //! A member's site, region and labels. They are replicated, because exports grant access by them.
 use std::collections::BTreeMap;
+use std::fmt;
 
 use dwcp_abi::wire::MemberAttributes;
 
@@ -54,6 +55,14 @@ impl Attributes {
         let labels = labels.join(",");
         let (site, region) = (self.site.as_bytes(), self.region.as_bytes());
         work(MemberAttributes { site, region, labels: labels.as_bytes() })
+    }
+}
+
+/// Formats the attributes as `key=value` terms.
+impl fmt::Display for Attributes {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "site={} region={}", self.site, self.region)?;
+        self.labels.iter().try_for_each(|(key, value)| write!(formatter, " {key}={value}"))
     }
 }
 

@@ -311,6 +311,15 @@ pub(crate) async fn connect(
     fingerprint: Fingerprint,
     address: &str,
 ) -> std::io::Result<TlsStream<TcpStream>> {
+    connect_to(tls, Some(fingerprint), address).await
+}
+
+/// Without a fingerprint, accepts any node. The caller must then authenticate it in another way.
+pub(crate) async fn connect_to(
+    tls: &Tls,
+    fingerprint: Option<Fingerprint>,
+    address: &str,
+) -> std::io::Result<TlsStream<TcpStream>> {
     let attempt = async {
         let stream = TcpStream::connect(address).await?;
         prepare(&stream)?;

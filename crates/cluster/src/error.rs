@@ -44,8 +44,8 @@ pub enum ClusterError {
         /// The underlying error.
         error: std::io::Error,
     },
-    /// No member that the invitation lists is reachable. The field lists their addresses and errors.
-    #[error("cannot contact any member that the invitation lists ({0}). Open these ports to this node")]
+    /// No member is reachable. The field lists the addresses and their errors.
+    #[error("cannot contact a member ({0}). Check that one is running, and open its port to this node")]
     NoContact(String),
     /// The service at this address is not a cluster member.
     #[error("another service answers at {0}: members listen at `consensus.listen`, usually port 6000")]

@@ -47,6 +47,18 @@ pub enum JoinPermit {
     Invitation(Invitation),
 }
 
+impl JoinPermit {
+    /// The address of the member that the node contacts first.
+    pub fn contact(&self) -> &str {
+        match self {
+            Self::Token { peer, .. } => peer,
+            Self::Invitation(invitation) => {
+                invitation.contacts.first().map_or("", |contact| &contact.address)
+            }
+        }
+    }
+}
+
 /// Secret and public keys of a replica.
 #[derive(Debug, Clone)]
 pub(crate) struct Keys {

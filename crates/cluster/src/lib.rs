@@ -25,6 +25,9 @@ mod join;
 mod join_token;
 mod kv;
 mod member;
+#[cfg(test)]
+mod member_tests;
+mod membership_proof;
 mod outcome;
 mod owner_key;
 mod ownership;
@@ -35,6 +38,8 @@ mod records;
 mod roster;
 mod signature;
 mod state_machine;
+#[cfg(test)]
+mod state_machine_tests;
 mod status;
 mod store;
 mod text;
@@ -73,7 +78,7 @@ pub use ownership::CreatedOwnerKey;
 pub use pending::CommandResponse;
 pub use proposals::{Approvals, Proposal};
 pub use record_write::{Condition, RecordId, RecordPut, RecordWrite, WRITE_OPERATIONS_MAX};
-pub use records::{RECORD_VALUE_BYTES_MAX, Record, Records, TABLES};
+pub use records::{PROTECTED_TABLES, RECORD_VALUE_BYTES_MAX, Record, Records, TABLES};
 pub use roster::{Roster, RosterMember};
 pub use state_machine::{ROLLOUT_PERCENT, is_key};
 pub use status::{LATENCY_BOUNDS_S, Latency, MESSAGE_KINDS, MemberStatus};
@@ -139,6 +144,11 @@ impl Cluster {
 
     fn running(&self) -> Option<Arc<LocalMember>> {
         self.local.borrow().clone()
+    }
+
+    /// SHA-256 of this node's certificate, whether or not it is a member.
+    pub fn fingerprint(&self) -> Result<[u8; 32], ClusterError> {
+        Ok(Identity::load_or_create(&self.directory)?.fingerprint().0)
     }
 
     /// Subscribes to the start and the end of this node's member.

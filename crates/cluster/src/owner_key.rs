@@ -52,16 +52,26 @@ impl OwnerKey {
     }
 }
 
-/// Parses the content of a key file.
+/// Parses the content of a key file. The key is derived from any other text of at least 32 bytes, so that a secret
+/// store can generate it.
 impl FromStr for OwnerKey {
     type Err = ClusterError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let seed = text.trim().strip_prefix(SECRET_PREFIX).and_then(from_hex);
+        let text = text.trim();
+        // A key that is derived from a public key, a fingerprint or a token would not be secret.
+        let is_other_text = ["ed25519:", "sha256:", "dwcp"].iter().any(|prefix| text.starts_with(prefix));
+        let seed = match text.strip_prefix(SECRET_PREFIX) {
+            Some(digits) => from_hex(digits),
+            None if is_other_text || text.len() < DERIVED_BYTES_MIN => None,
+            None => Some(blake3::derive_key("dwcp cluster owner key", text.as_bytes())),
+        };
         seed.map(|seed| Self(SecretKey(seed))).ok_or_else(|| {
-            ClusterError::Impossible(format!(
-                "this is not an owner key: the file must contain `{SECRET_PREFIX}` and 64 hexadecimal digits"
-            ))
+            ClusterError::Impossible(
+                "this is not a secret owner key; pass the file that `dwcp cluster init` created, or at least 32 random \
+                 bytes"
+                    .into(),
+            )
         })
     }
 }
@@ -76,4 +86,5 @@ pub fn owner_key_text(public: &[u8; 32]) -> String {
     dwcp_config::OwnerKey(*public).to_string()
 }
 
+const DERIVED_BYTES_MIN: usize = 32;
 const SECRET_PREFIX: &str = "dwcp-owner-secret-";

@@ -11,7 +11,7 @@ use crate::owner_key::{self, OwnerKey, owner_key_text};
 use crate::proposals::Approvals;
 use crate::signature::SecretKey;
 use crate::tls::Tls;
-use crate::{Cluster, join};
+use crate::{Cluster, join, membership_proof};
 
 /// An owner key that this node has generated.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +60,27 @@ impl Cluster {
             public: key.public(),
             pending: local.set_owner_key(current, key.public()).await?,
         })
+    }
+
+    /// Verifies that the node at `peer` belongs to a cluster with this owner key, and invites this node through it.
+    pub async fn invite_self(
+        &self,
+        key: &OwnerKey,
+        peer: &str,
+        terms: Terms,
+    ) -> Result<Invitation, ClusterError> {
+        self.ensure_not_member()?;
+        terms.attributes.validate().map_err(|rule| ClusterError::Impossible(rule.into()))?;
+        let node = Identity::load_or_create(&self.directory)?;
+        let (cluster, contact) = membership_proof::request(&Tls::new(&node), key, peer).await?;
+        let terms = Terms { node: Some(node.fingerprint().0), ..terms };
+        Ok(Invitation::new(key, cluster, SecretKey(join::secret()?), &terms, vec![contact]))
+    }
+
+    /// Stores the proof with which this member can serve [`invite_self`](Self::invite_self) without having the key.
+    pub fn store_membership_proof(&self, key: &OwnerKey) -> Result<(), ClusterError> {
+        let local = self.member()?;
+        membership_proof::store(&self.directory, key, local.cluster(), &local.fingerprint())
     }
 
     /// Sends an invitation to a node whose `fleet.expect` names this owner key, and returns once it has joined.

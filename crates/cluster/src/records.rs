@@ -18,7 +18,7 @@ pub const TABLES: &[&str] = &[
 
 /// The tables whose records describe data that outlives their owner's membership. In the other tables, any member may
 /// delete the records of a former member.
-pub(crate) const PROTECTED_TABLES: &[&str] = &["datasets"];
+pub const PROTECTED_TABLES: &[&str] = &["datasets"];
 
 /// The longest value of a record.
 pub const RECORD_VALUE_BYTES_MAX: usize = 64 << 10;

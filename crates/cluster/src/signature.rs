@@ -14,6 +14,7 @@ pub(crate) enum Purpose {
     Invite = 4,
     /// A message that control defines.
     Application = 5,
+    Membership = 6,
 }
 
 /// An unambiguous encoding of a purpose and a list of fields.

@@ -26,12 +26,12 @@ impl Tls {
         Self { provider: Arc::new(rustls::crypto::ring::default_provider()), presented }
     }
 
-    /// A connector that accepts only the node with this fingerprint.
-    pub(crate) fn connector(&self, expected: Fingerprint) -> Result<TlsConnector, Error> {
+    /// A connector that accepts only the node with this fingerprint, or any node if there is none.
+    pub(crate) fn connector(&self, expected: Option<Fingerprint>) -> Result<TlsConnector, Error> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.verifier(Some(expected))))
+            .with_custom_certificate_verifier(Arc::new(self.verifier(expected)))
             .with_client_cert_resolver(Arc::clone(&self.presented) as _);
         config.alpn_protocols = protocols();
         config.resumption = rustls::client::Resumption::disabled();

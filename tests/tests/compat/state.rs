@@ -20,6 +20,19 @@ fn this_build_takes_over_the_state_of_the_release() {
     sandboxed(|| check(&current_binaries()));
 }
 
+/// A cluster that the release created gets data addresses and an owner key.
+fn adopt_owner_key(a: &Node, b: &Node) {
+    until("both members have published their data addresses", || {
+        let status = a.json("cluster status");
+        status["members"].as_array().unwrap().iter().all(|member| member["data_address"].is_string())
+    });
+    assert!(a.run("cluster token").starts_with("dwcp1-"));
+    let key = a.run("cluster owner-key create");
+    assert!(a.run("cluster token").starts_with("dwcp2-"));
+    until("the other member knows the key", || b.output("cluster owner-key show").stdout == key.as_bytes());
+    assert_eq!(b.json("cluster status")["members"][0]["region"], "north");
+}
+
 fn check(binaries: &Path) {
     tar(&["-xzpf", fixture("state.tar.gz").to_str().unwrap()]);
     write_large_source();
@@ -33,6 +46,7 @@ fn check(binaries: &Path) {
     });
     b.run("cluster set colour blue");
     assert_eq!(a.run("cluster get colour"), "blue\n");
+    adopt_owner_key(&a, &b);
     until("the dictionary is loaded", || {
         a.json("stats compression")["dictionary_size_bytes"].as_u64() > Some(0)
     });

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::ReplicatedCommand;
 use dwcp_cluster::{Approver, LocalMember};
+use tokio::task::JoinSet;
 
 use crate::app::App;
 
@@ -24,12 +25,15 @@ pub(crate) async fn run(app: Arc<App>) {
         let open = proposals.borrow_and_update().clone();
         let view = local.view();
         approver.handle_reached(Instant::now(), &view, local.me, &local.reached());
-        for proposal in open.iter().filter(|proposal| !proposal.members.contains(&local.me)) {
+        // Submit the approvals together, because each waits for those of other members and expires with the epoch.
+        let mut approvals = JoinSet::new();
+        for proposal in open.into_iter().filter(|proposal| !proposal.members.contains(&local.me)) {
             let Ok(command) = ReplicatedCommand::decode(&proposal.command) else { continue };
             if approver.approves(&command, &app.settings().config, &view) {
-                approve(&local, &command).await;
+                approvals.spawn(approve(Arc::clone(&local), proposal.command));
             }
         }
+        approvals.join_all().await;
         // Wake up for a new proposal, or periodically because some conditions depend on time. A stopped replica closes
         // the channel, which is not a change.
         let changed = async {
@@ -41,7 +45,8 @@ pub(crate) async fn run(app: Arc<App>) {
     }
 }
 
-async fn approve(local: &LocalMember, command: &ReplicatedCommand<'_>) {
+async fn approve(local: Arc<LocalMember>, command: Vec<u8>) {
+    let Ok(command) = ReplicatedCommand::decode(&command) else { return };
     let what = match command {
         ReplicatedCommand::Admit(_) | ReplicatedCommand::Enroll(_) => "admit a node",
         ReplicatedCommand::Remove(_) => "remove a member",
@@ -51,7 +56,7 @@ async fn approve(local: &LocalMember, command: &ReplicatedCommand<'_>) {
             return;
         }
     };
-    match local.submit(command, None).await {
+    match local.submit(&command, None).await {
         Ok(_) => tracing::info!(component = "acp", what, "approved another member's proposal"),
         Err(error) => tracing::warn!(component = "acp", what, %error, "cannot submit approval"),
     }

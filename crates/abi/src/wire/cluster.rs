@@ -36,6 +36,8 @@ codes! {
         Call = 7,
         /// A [`ClusterReply`].
         Reply = 8,
+        /// An empty request. The member answers with a [`ClusterMembershipProof`] in an `Admitted` frame, or refuses.
+        Identify = 9,
     }
 
     /// The result of a [`ClusterCall`].
@@ -159,6 +161,16 @@ records! {
         /// The `host:port` at which the sender reached the node.
         pub address: &'a [u8],
         /// The owner key's signature over the node's fingerprint and the fields above.
+        pub signature: [u8; 64],
+    }
+
+    /// Shows a node that holds the owner key that the sender belongs to that key's cluster.
+    pub struct ClusterMembershipProof<'a> {
+        /// The cluster ID.
+        pub cluster: [u8; 32],
+        /// The sender's advertised `host:port`.
+        pub address: &'a [u8],
+        /// The owner key's signature over the cluster ID and the sender's fingerprint.
         pub signature: [u8; 64],
     }
 

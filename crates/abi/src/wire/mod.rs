@@ -53,8 +53,8 @@ pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
     CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES,
     CLUSTER_REASON_BYTES_MAX, CLUSTER_TEXT_BYTES_MAX, ClusterAdmitted, ClusterCall, ClusterCallStatus,
-    ClusterEnroll, ClusterFrameKind, ClusterInvite, ClusterJoin, ClusterReply, MemberInfo,
-    cluster_frame_header, read_cluster_frame_header,
+    ClusterEnroll, ClusterFrameKind, ClusterInvite, ClusterJoin, ClusterMembershipProof, ClusterReply,
+    MemberInfo, cluster_frame_header, read_cluster_frame_header,
 };
 pub use cluster_commands::{
     IdentifiedCommand, REPLICATED_KEY_BYTES_MAX, REPLICATED_VALUE_BYTES_MAX, ReplicatedCandidate,

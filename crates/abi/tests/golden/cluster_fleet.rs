@@ -44,6 +44,7 @@ fn fleet_formats() {
     pin!(text, InvitationContact: InvitationContact { fingerprint, address });
     pin!(text, ClusterEnroll: ClusterEnroll { join, credentials });
     pin!(text, ClusterInvite: ClusterInvite { token: b"token", name: b"lyon", address, signature });
+    pin!(text, ClusterMembershipProof: ClusterMembershipProof { cluster: [7; 32], address, signature });
     pin!(text, ClusterCall: ClusterCall { id: 3, timeout_ms: 4, service: b"quote", request: long });
     for &status in ClusterCallStatus::ALL {
         pin!(text, ClusterReply: ClusterReply { id: 3, status, answer: long });

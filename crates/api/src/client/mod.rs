@@ -11,6 +11,7 @@ mod node;
 mod orders;
 mod prediction;
 mod reports;
+mod roster;
 mod streams;
 #[cfg(test)]
 mod tests;

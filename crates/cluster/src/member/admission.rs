@@ -17,7 +17,7 @@ use crate::outcome::Outcome;
 use crate::pending::CommandResponse;
 use crate::state_machine::UPGRADE_TO_JOIN;
 use crate::text::clean;
-use crate::{invitation, join};
+use crate::{invitation, join, membership_proof};
 
 /// Outstanding join tokens. Each is valid once, for one hour.
 #[derive(Debug, Default)]
@@ -75,6 +75,9 @@ pub(super) async fn process_join(
     kind: ClusterFrameKind,
     body: &[u8],
 ) -> Result<Vec<u8>, String> {
+    if kind == ClusterFrameKind::Identify {
+        return Ok(membership_proof::show(&local.directory, &local.roster(), &local.fingerprint)?);
+    }
     let decoded = if kind == ClusterFrameKind::Enroll {
         ClusterEnroll::decode(body).map(|enroll| (enroll.join, Some(enroll.credentials)))
     } else {

@@ -79,13 +79,16 @@ async fn serve_connection(
             }
             ClusterFrameKind::Call => local.handle_call(member, &body),
             ClusterFrameKind::Reply => local.calls.handle_reply(member, &body),
-            ClusterFrameKind::Join | ClusterFrameKind::Enroll if body.len() <= JOIN_BYTES_MAX => {
+            ClusterFrameKind::Join | ClusterFrameKind::Enroll | ClusterFrameKind::Identify
+                if body.len() <= JOIN_BYTES_MAX =>
+            {
                 return admit(&mut stream, local, &presented, kind, &body).await;
             }
             ClusterFrameKind::Join
             | ClusterFrameKind::Enroll
             | ClusterFrameKind::Admitted
             | ClusterFrameKind::Refused
+            | ClusterFrameKind::Identify
             | ClusterFrameKind::Invite => break,
         }
     }
@@ -117,8 +120,10 @@ async fn authenticate(
     if let Some(member) = local.connections.member(&Fingerprint::of_certificate(&presented)) {
         return Ok(Authenticated { stream, presented, client: Client::Member(member) });
     }
-    if let Ok((kind @ (ClusterFrameKind::Join | ClusterFrameKind::Enroll), body)) =
-        read_frame(&mut stream, JOIN_BYTES_MAX).await
+    if let Ok((
+        kind @ (ClusterFrameKind::Join | ClusterFrameKind::Enroll | ClusterFrameKind::Identify),
+        body,
+    )) = read_frame(&mut stream, JOIN_BYTES_MAX).await
     {
         return Ok(Authenticated { stream, presented, client: Client::Candidate(kind, body) });
     }

@@ -6,7 +6,7 @@ pub(crate) mod calls;
 pub(crate) mod listener;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -49,6 +49,8 @@ pub struct LocalMember {
     anchor: watch::Receiver<Anchor>,
     proposals: watch::Receiver<Vec<Proposal>>,
     settings: watch::Receiver<Option<Overrides>>,
+    /// The state directory.
+    directory: PathBuf,
     views: views::Views,
     fingerprint: [u8; 32],
     /// The replica's signing key, which also signs this member's actions.
@@ -118,6 +120,7 @@ impl LocalMember {
             anchor,
             proposals,
             settings,
+            directory: file.parent().unwrap_or(file).to_owned(),
             views,
             fingerprint,
             key,

@@ -45,9 +45,8 @@ impl Fleet {
 
     /// Joins `joiner` with a token from the first node. The flags are appended to `cluster token` and `cluster join`.
     pub(super) fn join(&self, joiner: &Member, token_flags: &str, join_flags: &str) {
-        let issued = self[0].json(&format!("cluster token {token_flags}"));
-        let [peer, token] = ["peer", "token"].map(|field| issued[field].as_str().unwrap());
-        joiner.ok(&format!("cluster join --peer {peer} --token {token} {join_flags}"));
+        let invitation = self[0].ok(&format!("cluster token {token_flags}"));
+        joiner.ok(&format!("cluster join --token {} {join_flags}", invitation.trim()));
     }
 
     /// Waits until each of the first `count` nodes lists exactly `count` members.

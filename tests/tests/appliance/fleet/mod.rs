@@ -3,6 +3,7 @@
 //! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
 mod data;
 mod harness;
+mod joining;
 mod member;
 mod resources;
 mod setup;

@@ -1,0 +1,170 @@
+//! `dwcp cluster init`, `token` and `join`: the commands that bring nodes into a cluster.
+use std::io::{BufRead, Read};
+use std::time::Duration;
+
+use dwcp_api::client::Client;
+use dwcp_api::{
+    ClusterAdmissionRequest, ClusterAttributes, ClusterEntryRequest, ClusterInvitationRequest,
+    ClusterJoinRequest, ClusterNode, ClusterRoster,
+};
+
+use super::cluster_members::show;
+use super::cluster_roster::{read_owner_key, warn_about_owner_key};
+use crate::arguments::{ClusterAttributeOptions, ClusterInit, ClusterJoin, ClusterTokens};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain, quoted};
+use crate::units;
+
+pub(super) async fn init(context: &Context, client: &Client, arguments: ClusterInit) -> Result<(), CliError> {
+    let ClusterInit { node_id, address, attributes, key } = arguments;
+    let (is_named, attributes, owner_key) = (address.is_some(), convert(attributes), read_owner_key(&key)?);
+    // A daemon of version 0.1.0 has only the first route.
+    let members = if owner_key.is_none() && attributes.site.is_empty() && attributes.labels.is_empty() {
+        let region = Some(attributes.region).filter(|region| !region.is_empty());
+        client.init_cluster(&ClusterNode { node_id, address, region }).await?
+    } else {
+        client
+            .enter_cluster(&ClusterEntryRequest { peer: None, node_id, address, attributes, owner_key })
+            .await?
+    };
+    show(context, &members)?;
+    if let (false, Some(own)) = (is_named, members.members.first()) {
+        let address = plain(&own.address);
+        context.note(&format!("this node advertises {address}; use --address to choose another address"));
+    }
+    if let Ok(ClusterRoster { owner_key_file: Some(file), .. }) = client.cluster_roster().await {
+        warn_about_owner_key(context, &file);
+    }
+    context.note("invite other nodes with `dwcp cluster token --count N`");
+    Ok(())
+}
+
+pub(super) async fn token(
+    context: &Context,
+    client: &Client,
+    arguments: ClusterTokens,
+) -> Result<(), CliError> {
+    let request = ClusterInvitationRequest {
+        count: arguments.count,
+        expires_in_seconds: arguments.expires.map(|lifetime| lifetime.as_secs().max(1)),
+        attributes: convert(arguments.attributes),
+        owner_key: read_owner_key(&arguments.key)?,
+    };
+    let has_options = request != ClusterInvitationRequest::default();
+    if !has_options && !client.cluster_roster().await.is_ok_and(|roster| roster.owner_key_file.is_some()) {
+        return member_token(context, client).await;
+    }
+    let created = client.create_cluster_invitations(&request).await?;
+    let Some(first) = created.invitations.first() else { return Ok(()) };
+    if context.json {
+        return if request.count.is_some() { output::json(&created) } else { output::json(first) };
+    }
+    let lines = created.invitations.iter().map(|invitation| format!("{}\n", plain(&invitation.token)));
+    output::result(&lines.collect::<String>())?;
+    let lifetime = units::seconds(first.expires_in_seconds);
+    context.note(&format!("each invitation admits one node within {lifetime}; on that node, run:"));
+    context.note("  dwcp cluster join --token INVITATION");
+    Ok(())
+}
+
+/// Prints a token of this member, which needs no owner key.
+async fn member_token(context: &Context, client: &Client) -> Result<(), CliError> {
+    let token = client.cluster_token().await?;
+    if context.json {
+        return output::json(&token);
+    }
+    output::result(&format!("{}\n", plain(&token.token)))?;
+    context
+        .note("this member has no owner key, so from four members on, the others must approve the new node");
+    context.note("the token is valid for one node and one hour; on that node, run:");
+    context.note(&format!("  dwcp cluster join --peer {} --token TOKEN", plain(&token.peer)));
+    Ok(())
+}
+
+pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Code, CliError> {
+    let client = &context.client_with_timeout(JOIN_TIMEOUT)?;
+    let ClusterJoin { token, peer, node_id, address, attributes, key, fingerprint, yes } = arguments;
+    let (attributes, owner_key) = (convert(attributes), read_owner_key(&key)?);
+    let members = match (token, peer, address) {
+        (Some(token), peer, address) => {
+            let region = Some(attributes.region).filter(|region| !region.is_empty());
+            let peer = peer.unwrap_or_default();
+            client.join_cluster(&ClusterJoinRequest { peer, token, node_id, address, region }).await?
+        }
+        (None, peer @ Some(_), address) if owner_key.is_some() => {
+            client
+                .enter_cluster(&ClusterEntryRequest { peer, node_id, address, attributes, owner_key })
+                .await?
+        }
+        (None, None, Some(address)) => {
+            let identity = fingerprint.map(|fingerprint| fingerprint.to_string());
+            let mut request = ClusterAdmissionRequest { address, identity, node_id, attributes, owner_key };
+            if request.identity.is_none() {
+                let found = client.admit_to_cluster(&request).await?.identity;
+                let finding =
+                    format!("the node at {} has the fingerprint {}", plain(&request.address), plain(&found));
+                if yes {
+                    context.note(&finding);
+                } else {
+                    confirm(&finding)?;
+                }
+                request.identity = Some(found);
+            }
+            return admit(context, client, &request).await;
+        }
+        (None, Some(_), _) => return Err(CliError::usage("--peer needs --token or --owner-key")),
+        (None, None, None) => {
+            return Err(CliError::usage("--token or --address is missing").with_hint(
+                "on the new node, pass --token with an invitation from `dwcp cluster token`; on a member, pass the \
+                 new node's --address",
+            ));
+        }
+    };
+    show(context, &members).map(|()| Code::Ok)
+}
+
+/// Asks the operator to compare the fingerprint, because plain HTTP does not authenticate it.
+fn confirm(finding: &str) -> Result<(), CliError> {
+    output::error(finding);
+    output::error("Does `dwcp identity` on that node print the same? [y/N]");
+    let mut answer = String::new();
+    let read = std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer);
+    if read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
+        return Ok(());
+    }
+    Err(CliError::usage("the fingerprint was not confirmed")
+        .with_hint("in a script, pass --fingerprint or --yes"))
+}
+
+async fn admit(
+    context: &Context,
+    client: &Client,
+    request: &ClusterAdmissionRequest,
+) -> Result<Code, CliError> {
+    let admission = client.admit_to_cluster(request).await?;
+    if context.json {
+        output::json(&admission)?;
+    } else if let Some(invitation) = &admission.invitation {
+        context.note(&plain(admission.reason.as_deref().unwrap_or_default()));
+        context.note("to complete the join, run this on that node within an hour:");
+        let name =
+            request.node_id.as_ref().map(|name| format!(" --node-id {}", quoted(name))).unwrap_or_default();
+        output::result(&format!("dwcp cluster join --token {}{name}\n", quoted(invitation)))?;
+    } else {
+        show(context, &client.cluster_members().await?)?;
+    }
+    Ok(if admission.joined { Code::Ok } else { Code::Refused })
+}
+
+fn convert(options: ClusterAttributeOptions) -> ClusterAttributes {
+    ClusterAttributes {
+        site: options.site.unwrap_or_default(),
+        region: options.region.unwrap_or_default(),
+        labels: options.label.into_iter().map(|label| (label.key, label.value)).collect(),
+    }
+}
+
+/// Control responds within this time, with either the result or the reason why there is none.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
+const ANSWER_BYTES_MAX: u64 = 64;

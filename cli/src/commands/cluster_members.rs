@@ -1,0 +1,47 @@
+//! Prints the member list, which most `dwcp cluster` commands return.
+use dwcp_api::ClusterMembers;
+
+use crate::context::Context;
+use crate::exit::CliError;
+use crate::output::{self, plain};
+use crate::table::{Align, Table};
+
+pub(super) fn show(context: &Context, members: &ClusterMembers) -> Result<(), CliError> {
+    if context.json {
+        return output::json(members);
+    }
+    let columns = [
+        ("NUMBER", Align::Right),
+        ("NAME", Align::Left),
+        ("ADDRESS", Align::Left),
+        ("REGION", Align::Left),
+        ("VOTES", Align::Left),
+        ("TRUST", Align::Right),
+        ("NOTE", Align::Left),
+    ];
+    let mut table = Table::new(&columns);
+    for member in &members.members {
+        let note = match (member.suspect, member.replica == members.replica) {
+            (true, _) => "proven Byzantine",
+            (false, true) => "this node",
+            (false, false) if member.reached == Some(false) => "not reached",
+            (false, false) => "",
+        };
+        table.row([
+            member.replica.to_string(),
+            plain(&member.name),
+            plain(&member.address),
+            plain(&member.region),
+            if member.votes { "yes" } else { "no" }.to_owned(),
+            member.trust.map_or_else(String::new, |trust| format!("{trust:.3}")),
+            note.to_owned(),
+        ]);
+    }
+    output::result(&table.render())?;
+    context.note(&format!("epoch {}, {}", members.epoch, plain(&members.algorithm)));
+    if members.let_go {
+        // The table may no longer list this node.
+        context.note("this node was removed from the cluster: run `dwcp cluster leave`, then join again");
+    }
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! `dwcp cluster status`, `label`, `owner-key` and `purge`: the roster, and changes that need the owner key.
+use std::io::Read;
+
+use dwcp_api::client::Client;
+use dwcp_api::{
+    ClusterMemberChange, ClusterMembers, ClusterOwnerKeyRequest, ClusterPurgeRequest, ClusterRemovalRequest,
+    ClusterRoster, OwnerKeySecret,
+};
+
+use crate::arguments::{ClusterLabel, OwnerKeyCommand, OwnerKeyOption};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::table::{Align, Table};
+use crate::units;
+
+pub(super) fn status(context: &Context, roster: &ClusterRoster) -> Result<(), CliError> {
+    if context.json {
+        return output::json(roster);
+    }
+    let columns =
+        ["NAME", "SITE", "REGION", "LABELS", "DATA ADDRESS", "STATE"].map(|name| (name, Align::Left));
+    let mut table = Table::new(&columns);
+    for member in &roster.members {
+        let labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let state = match (member.reached, member.supports_fleet) {
+            (None, _) => "this node",
+            (Some(false), _) => "not reached",
+            (Some(true), true) => "reached",
+            (Some(true), false) => "needs an upgrade",
+        };
+        let (labels, address) = (labels.join(","), member.data_address.as_deref().unwrap_or_default());
+        let cells = [member.name.as_str(), &member.site, &member.region, &labels, address, state];
+        table.row(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { plain(cell) }));
+    }
+    output::result(&table.render())?;
+    context.note(&match (&roster.owner_key, &roster.owner_key_file) {
+        (Some(key), Some(file)) => format!("owner key {}, stored in {}", plain(key), plain(file)),
+        (Some(key), None) => format!("owner key {}, not stored on this node", plain(key)),
+        (None, _) => NO_OWNER_KEY.to_owned(),
+    });
+    if !roster.deciding {
+        context
+            .note("this list may be out of date, because the cluster has not decided this node's last probe");
+    }
+    if roster.former_member_records > 0 {
+        let records = units::count(roster.former_member_records, "record", "records");
+        context.note(&format!("former members have left {records}; see `dwcp cluster purge --help`"));
+    }
+    Ok(())
+}
+
+pub(super) async fn label(
+    context: &Context,
+    client: &Client,
+    arguments: ClusterLabel,
+) -> Result<(), CliError> {
+    let removed = arguments.remove.into_iter().map(|key| (key, None));
+    let labels =
+        removed.chain(arguments.labels.into_iter().map(|label| (label.key, Some(label.value)))).collect();
+    let owner_key = read_owner_key(&arguments.key)?;
+    let change = ClusterMemberChange { site: arguments.site, region: arguments.region, labels, owner_key };
+    status(context, &client.change_cluster_member(&arguments.node, &change).await?)
+}
+
+/// Removes another member with the owner key if that is available, and otherwise by approval.
+pub(super) async fn remove(
+    client: &Client,
+    node: &str,
+    key: &OwnerKeyOption,
+) -> Result<ClusterMembers, CliError> {
+    let owner_key = read_owner_key(key)?;
+    let can_sign = |roster: ClusterRoster| {
+        let is_own =
+            roster.members.iter().any(|member| member.name == node && member.replica == roster.replica);
+        roster.owner_key_file.is_some() && !is_own
+    };
+    if owner_key.is_some() || client.cluster_roster().await.is_ok_and(can_sign) {
+        return Ok(client
+            .remove_with_owner_key(&ClusterRemovalRequest { node: node.to_owned(), owner_key })
+            .await?);
+    }
+    Ok(client.remove_from_cluster(node).await?)
+}
+
+pub(super) async fn owner_key(
+    context: &Context,
+    client: &Client,
+    command: OwnerKeyCommand,
+) -> Result<Code, CliError> {
+    let request = match command {
+        OwnerKeyCommand::Show => {
+            let roster = client.cluster_roster().await?;
+            let key = roster.owner_key.as_deref().ok_or_else(|| CliError::general(NO_OWNER_KEY))?;
+            if context.json { output::json(&roster) } else { output::result(&format!("{}\n", plain(key))) }?;
+            return Ok(Code::Ok);
+        }
+        OwnerKeyCommand::Create { replace, key } => {
+            ClusterOwnerKeyRequest { approve: None, replace, owner_key: read_owner_key(&key)? }
+        }
+        OwnerKeyCommand::Approve { public_key } => {
+            ClusterOwnerKeyRequest { approve: Some(public_key.to_string()), ..Default::default() }
+        }
+    };
+    let result = client.set_cluster_owner_key(&request).await?;
+    let key = plain(&result.owner_key);
+    if context.json { output::json(&result) } else { output::result(&format!("{key}\n")) }?;
+    if let Some(file) = &result.owner_key_file {
+        warn_about_owner_key(context, file);
+    }
+    if result.missing_approvals == 0 {
+        context.note("the cluster now uses this owner key");
+        return Ok(Code::Ok);
+    }
+    let members = units::count(result.missing_approvals, "more member", "more members");
+    context.note(&format!("the cluster does not use this key yet; on {members}, run:"));
+    context.note(&format!("  dwcp cluster owner-key approve {key}"));
+    Ok(Code::Refused)
+}
+
+pub(super) async fn purge(
+    context: &Context,
+    client: &Client,
+    request: &ClusterPurgeRequest,
+) -> Result<(), CliError> {
+    let purge = client.purge_cluster_records(request).await?;
+    if context.json {
+        return output::json(&purge);
+    }
+    context.note(&format!("deleted {} of former members", units::count(purge.deleted, "record", "records")));
+    if purge.remaining > 0 {
+        let remaining = units::count(purge.remaining, "data set", "data sets");
+        context.note(&format!("kept {remaining}; --datasets deletes those too"));
+    }
+    Ok(())
+}
+
+pub(super) fn warn_about_owner_key(context: &Context, file: &str) {
+    context.note(&format!("the owner key is in {}", plain(file)));
+    context.note(
+        "its holder can add, remove and relabel any members, and so take over the cluster; to keep it offline, move \
+         the file and pass it with --owner-key",
+    );
+}
+
+/// Reads the file that `--owner-key` names. Binary content is converted to hexadecimal digits.
+pub(super) fn read_owner_key(option: &OwnerKeyOption) -> Result<Option<OwnerKeySecret>, CliError> {
+    let Some(path) = &option.owner_key else { return Ok(None) };
+    let unusable = |reason: &str| {
+        CliError::usage(format!(
+            "cannot use {} as the owner key: {reason}",
+            plain(&path.display().to_string())
+        ))
+    };
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(KEY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+    if !(KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&read.map_err(|error| unusable(&error.to_string()))?) {
+        return Err(unusable(&format!("a key file has {KEY_BYTES_MIN} to {KEY_BYTES_MAX} bytes")));
+    }
+    let text = String::from_utf8(bytes)
+        .unwrap_or_else(|binary| binary.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect());
+    Ok(Some(OwnerKeySecret(text)))
+}
+
+const NO_OWNER_KEY: &str = "the cluster has no owner key; create one with `dwcp cluster owner-key create`";
+const KEY_BYTES_MIN: usize = 32;
+const KEY_BYTES_MAX: usize = 4096;

@@ -1,0 +1,86 @@
+//! Writes changes of the roster to this node's audit log. They decide who can access its exports, but the request that
+//! causes one is audited only on the member that received it.
+use std::sync::Arc;
+
+use dwcp_api::paths;
+use dwcp_cluster::{LocalMember, Roster, owner_key_text};
+use dwcp_config::Identity;
+
+use crate::app::App;
+use crate::auth::api_keys::AuditRecord;
+
+/// Follows the roster until the process exits.
+pub(crate) async fn run(app: Arc<App>) {
+    let mut member = app.cluster.watch_member();
+    loop {
+        let local = member.borrow_and_update().clone();
+        if let Some(local) = local {
+            follow(&app, &local).await;
+        }
+        if member.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns when the member stops. Changes that it replays after a start are skipped, because they may be old.
+async fn follow(app: &App, local: &LocalMember) {
+    let mut rosters = local.watch_roster();
+    let mut before = Arc::clone(&rosters.borrow_and_update());
+    while rosters.changed().await.is_ok() {
+        let after = Arc::clone(&rosters.borrow_and_update());
+        if before.is_caught_up && after.is_caught_up {
+            changes(&before, &after).iter().for_each(|change| note(app, change));
+        }
+        before = after;
+    }
+}
+
+fn changes(before: &Roster, after: &Roster) -> Vec<String> {
+    let mut changes = Vec::new();
+    if let Some(key) = after.owner_key.filter(|_| after.owner_key != before.owner_key) {
+        changes.push(format!("owner key: {}", owner_key_text(&key)));
+    }
+    for member in before.members.iter().filter(|member| after.by_fingerprint(&member.fingerprint).is_none()) {
+        changes.push(format!("member removed: {} ({})", member.name, Identity(member.fingerprint)));
+    }
+    for member in &after.members {
+        let event = match before.by_fingerprint(&member.fingerprint) {
+            Some(known) if known.signing_key != member.signing_key => "readmitted",
+            Some(known) if known.attributes() != member.attributes() => "changed",
+            Some(_) => continue,
+            None => "admitted",
+        };
+        changes.push(format!(
+            "member {event}: {} ({}) {}",
+            member.name,
+            Identity(member.fingerprint),
+            member.attributes()
+        ));
+    }
+    changes
+}
+
+/// Records a change of the membership that no request to this node has caused.
+pub(super) fn note(app: &App, detail: &str) {
+    tracing::info!(component = "audit", who = WHO, detail, "roster changed");
+    let record = AuditRecord {
+        number: 0,
+        at_ms: app.now().unix_ms,
+        who: WHO.into(),
+        role: String::new(),
+        method: "PATCH".into(),
+        path: paths::CLUSTER_ROSTER.into(),
+        status: 200,
+        request_id: String::new(),
+        detail: detail.chars().take(DETAIL_CHARS_MAX).collect(),
+    };
+    app.store.audit(record, |result| {
+        if let Err(error) = result {
+            tracing::error!(component = "audit", %error, "cannot write the audit log");
+        }
+    });
+}
+
+const WHO: &str = "cluster";
+const DETAIL_CHARS_MAX: usize = 500;

@@ -1,0 +1,249 @@
+//! The cluster's roster, and the requests that use its owner key.
+//!
+//! In each request, `owner_key` is the content of a key file. Without it, the node uses the key in its state directory.
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::schema::documents;
+use crate::{ClusterToken, SchemaName};
+
+documents!(
+    ClusterRoster = "dwcp.cluster-roster/1",
+    ClusterInvitations = "dwcp.cluster-invitations/1",
+    ClusterContact = "dwcp.cluster-contact/1",
+    ClusterAdmission = "dwcp.cluster-admission/1",
+    ClusterOwnerKey = "dwcp.cluster-owner-key/1",
+    ClusterPurge = "dwcp.cluster-purge/1",
+);
+
+/// Response of `GET /api/v1/dwcp/cluster/roster`. It needs no quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterRoster {
+    /// `dwcp.cluster-roster/1`.
+    pub schema: SchemaName,
+    /// Cluster ID, 64 hexadecimal digits.
+    pub cluster: String,
+    /// Replica number of this node.
+    pub replica: u16,
+    /// Whether the cluster decided this node's last probe. If it did not, the roster may be out of date.
+    pub deciding: bool,
+    /// The public owner key; null if the cluster has none.
+    pub owner_key: Option<String>,
+    /// The file in which this node stores the secret owner key; null if it does not have it.
+    pub owner_key_file: Option<String>,
+    /// The number of records that belong to former members.
+    pub former_member_records: u64,
+    /// Sorted by replica number.
+    pub members: Vec<ClusterRosterMember>,
+}
+
+/// One member of the roster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterRosterMember {
+    /// Its replica number.
+    pub replica: u16,
+    /// Its name.
+    pub name: String,
+    /// SHA-256 of its certificate.
+    pub identity: String,
+    /// Address at which its control daemon accepts other members.
+    pub address: String,
+    /// Address of its dataplane; null until it has published one.
+    pub data_address: Option<String>,
+    /// Its site; the default is its name.
+    pub site: String,
+    /// Its region; may be empty.
+    pub region: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Whether it has announced a version newer than 0.1.0.
+    pub supports_fleet: bool,
+    /// Whether this node is connected to it; null for this node itself.
+    pub reached: Option<bool>,
+}
+
+/// The site, region and labels that a node gets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterAttributes {
+    /// Nodes behind one uplink share a site. If it is empty, the node is a site by itself.
+    pub site: String,
+    /// The region.
+    pub region: String,
+    /// At most 16 labels.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// The content of an owner key's file. Its `Debug` output omits the secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
+pub struct OwnerKeySecret(pub String);
+
+impl fmt::Debug for OwnerKeySecret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("OwnerKeySecret(..)")
+    }
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/roster`: creates a cluster, or joins one with its owner key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterEntryRequest {
+    /// Cluster address of a member that has held the owner key. Without it, the node creates a cluster.
+    pub peer: Option<String>,
+    /// This node's name; the default is the configured one.
+    pub node_id: Option<String>,
+    /// `host:port` to advertise; the default is `consensus.address`.
+    pub address: Option<String>,
+    /// This node's attributes.
+    pub attributes: ClusterAttributes,
+    /// The owner key, which the node does not store. Without it, a new cluster gets a generated key.
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Body of `PATCH /api/v1/dwcp/cluster/roster/{name}`. Omitted attributes stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterMemberChange {
+    /// The new site; an empty one makes the member a site by itself.
+    pub site: Option<String>,
+    /// The new region.
+    pub region: Option<String>,
+    /// Labels to set; null removes a label.
+    pub labels: BTreeMap<String, Option<String>>,
+    /// The owner key.
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/removals`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterRemovalRequest {
+    /// Name of another member.
+    pub node: String,
+    /// The owner key.
+    #[serde(default)]
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/invitations`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterInvitationRequest {
+    /// The number of invitations, from 1 to 127; the default is 1.
+    pub count: Option<u16>,
+    /// Their lifetime, up to 30 days; the default is one hour.
+    pub expires_in_seconds: Option<u64>,
+    /// The attributes of the invited nodes. If the region is empty, each node states its own.
+    pub attributes: ClusterAttributes,
+    /// The owner key.
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Response of `POST /api/v1/dwcp/cluster/invitations`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterInvitations {
+    /// `dwcp.cluster-invitations/1`.
+    pub schema: SchemaName,
+    /// Each admits one node.
+    pub invitations: Vec<ClusterToken>,
+}
+
+/// Response of `GET /api/v1/dwcp/cluster/contact`, which needs no authentication.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterContact {
+    /// `dwcp.cluster-contact/1`.
+    pub schema: SchemaName,
+    /// SHA-256 of the node's certificate.
+    pub identity: String,
+    /// The port of its cluster listener.
+    pub port: u16,
+    /// Its cluster address, if the configuration determines one.
+    pub address: Option<String>,
+    /// Whether it is in no cluster and has `fleet.expect` set.
+    pub expects_invitation: bool,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/admissions`: a request for a member to bring another node into the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterAdmissionRequest {
+    /// `host:port` of the new node's plain HTTP listener.
+    pub address: String,
+    /// The new node's fingerprint. Without it, the member only reports the fingerprint that it finds.
+    #[serde(default)]
+    pub identity: Option<String>,
+    /// The new node's name; the default is its configured one.
+    #[serde(default)]
+    pub node_id: Option<String>,
+    /// The new node's attributes.
+    #[serde(default)]
+    pub attributes: ClusterAttributes,
+    /// The owner key.
+    #[serde(default)]
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Response of `POST /api/v1/dwcp/cluster/admissions`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterAdmission {
+    /// `dwcp.cluster-admission/1`.
+    pub schema: SchemaName,
+    /// The new node's fingerprint.
+    pub identity: String,
+    /// Whether the node is a member now.
+    pub joined: bool,
+    /// An invitation that only this node can use, if it did not join by itself.
+    pub invitation: Option<String>,
+    /// Why it did not join by itself.
+    pub reason: Option<String>,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/owner-key`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterOwnerKeyRequest {
+    /// A public key that another member has created, to approve it. Without it, this node creates a key.
+    pub approve: Option<String>,
+    /// Whether a created key may replace an existing one.
+    pub replace: bool,
+    /// The current owner key. With it, a replacement needs no approvals.
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Response of `POST /api/v1/dwcp/cluster/owner-key`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterOwnerKey {
+    /// `dwcp.cluster-owner-key/1`.
+    pub schema: SchemaName,
+    /// The public key.
+    pub owner_key: String,
+    /// The file in which this node stores the secret key; null if it does not have it.
+    pub owner_key_file: Option<String>,
+    /// The number of other members that must still approve it; 0 once the cluster uses it.
+    pub missing_approvals: u64,
+}
+
+/// Body of `POST /api/v1/dwcp/cluster/purge`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterPurgeRequest {
+    /// Whether the records of data sets are deleted too.
+    pub datasets: bool,
+    /// The owner key.
+    pub owner_key: Option<OwnerKeySecret>,
+}
+
+/// Response of `POST /api/v1/dwcp/cluster/purge`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterPurge {
+    /// `dwcp.cluster-purge/1`.
+    pub schema: SchemaName,
+    /// The number of deleted records.
+    pub deleted: u64,
+    /// The number of records of former members that remain.
+    pub remaining: u64,
+}
