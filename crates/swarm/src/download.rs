@@ -29,6 +29,7 @@ pub(crate) struct Download {
 #[derive(Debug)]
 struct SegmentFetch {
     from: Member,
+    /// When a segment was last requested or received.
     since: Time,
     /// The next segment to arrive.
     next: u32,
@@ -203,7 +204,9 @@ impl Download {
             link.segments > local.segments
                 && from.map_or(link.is_usable(local.now), |from| from == link.member)
         });
-        let Some(link) = offering.min_by_key(|link| (link.is_source, link.rtt)) else { return };
+        let Some(link) = offering.min_by_key(|link| (link.late_segments, link.is_source, link.rtt)) else {
+            return;
+        };
         let (since, next) = (local.now, local.segments);
         let fetch = self.segments.get_or_insert(SegmentFetch { from: link.member, since, next, end: next });
         while fetch.end < link.segments.min(local.segments + SEGMENT_PIPELINE) {
@@ -261,7 +264,10 @@ impl Download {
         let Some(link) = self.links.iter_mut().find(|link| link.member == from) else { return };
         link.progress_at = local.now;
         match item {
-            Item::Segment(_) => self.segments.iter_mut().for_each(|fetch| fetch.next += 1),
+            Item::Segment(_) => self
+                .segments
+                .iter_mut()
+                .for_each(|fetch| (fetch.next, fetch.since) = (fetch.next + 1, local.now)),
             Item::Piece(piece) => {
                 link.pending.retain(|&pending| pending != piece);
                 link.handle_piece(local.now);
@@ -295,9 +301,12 @@ impl Download {
         for index in 0..self.links.len() {
             let link = &mut self.links[index];
             let is_late = |fetch: &mut SegmentFetch| {
-                fetch.from == link.member && fetch.next < fetch.end && link.is_silent(fetch.since, local.now)
+                fetch.from == link.member
+                    && fetch.next < fetch.end
+                    && link.is_segment_late(fetch.since, local.now)
             };
-            if self.segments.take_if(is_late).is_none() && !link.is_stalled(local.now) {
+            link.late_segments += u32::from(self.segments.take_if(is_late).is_some());
+            if !link.is_stalled(local.now) {
                 continue;
             }
             link.suspend(local.now);

@@ -12,6 +12,8 @@ pub(crate) struct Link {
     pub(crate) rtt: Time,
     pub(crate) has: Bitmap,
     pub(crate) segments: u32,
+    /// How often a segment was overdue.
+    pub(crate) late_segments: u32,
     /// No word below this one has a piece that is both available here and wanted.
     pub(crate) first_word: u32,
     /// Requested pieces, oldest first.
@@ -43,6 +45,7 @@ impl Link {
             rtt: rtt.min(RTT_MAX),
             has: Bitmap::default(),
             segments: 0,
+            late_segments: 0,
             first_word: 0,
             pending: VecDeque::new(),
             fresh_pending: 0,
@@ -129,14 +132,15 @@ impl Link {
             }
     }
 
-    /// Whether no data has arrived for too long after a request that was made at `since`.
-    pub(crate) fn is_silent(&self, since: Time, now: Time) -> bool {
-        now.saturating_sub(since.max(self.progress_at)) > self.timeout
+    /// Whether a segment is overdue. Partial progress does not count, or a member could hold up the whole download by
+    /// sending a byte now and then.
+    pub(crate) fn is_segment_late(&self, since: Time, now: Time) -> bool {
+        now.saturating_sub(since) > (TIMEOUT_MIN << self.late_segments.min(8)).min(TIMEOUT_MAX)
     }
 
     /// Whether the member answers keepalives but not its requests, as it does if its storage hangs.
     pub(crate) fn is_stalled(&self, now: Time) -> bool {
-        !self.pending.is_empty() && self.is_silent(self.head_since, now)
+        !self.pending.is_empty() && now.saturating_sub(self.head_since.max(self.progress_at)) > self.timeout
     }
 
     /// Suspends the link. The timeout doubles, so that a member with a very low rate limit can still finish a piece.

@@ -159,6 +159,27 @@ fn requests_stay_within_the_window_and_unrequested_items_are_ignored() {
 }
 
 #[test]
+fn a_member_that_trickles_a_segment_loses_the_request() {
+    let mut swarm =
+        Swarm::new(Config { role: Role::Receiver, source: None, rank: 0, forwards: true, seed: 1 });
+    swarm.handle(0, Input::Participants(vec![1, 2]));
+    swarm.handle(0, Input::Tick);
+    for member in [1, 2] {
+        swarm.handle(0, Input::Connected { to: member, rtt: member.into() });
+        swarm.handle(0, Input::Notice { from: member, notice: Notice::Segments(1) });
+    }
+    for second in 1..=5 {
+        swarm.handle(second * star::SECOND, Input::Progress { from: 1 });
+        swarm.handle(second * star::SECOND, Input::Tick);
+    }
+    let asked = std::iter::from_fn(|| swarm.poll_output()).filter_map(|output| match output {
+        Output::Request { to, request: Request::Segment(0) } => Some(to),
+        _ => None,
+    });
+    assert_eq!(asked.collect::<Vec<_>>(), [1, 2]);
+}
+
+#[test]
 fn the_source_evicts_a_member_that_floods_it_with_requests() {
     let mut swarm = Swarm::new(Config { role: Role::Source, source: None, rank: 0, forwards: true, seed: 1 });
     swarm.handle(0, Input::Joined { from: 1, forwards: true });
