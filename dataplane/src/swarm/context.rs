@@ -45,6 +45,11 @@ impl Context {
     pub(super) fn lane_count(&self) -> usize {
         Arc::strong_count(&self.lanes) - 1
     }
+
+    /// Whether a link may get an additional lane. Most lanes are reserved for the first lanes of links.
+    pub(super) fn has_spare_lanes(&self) -> bool {
+        self.lane_count() < LANES_MAX / 4
+    }
 }
 
 /// Maximum number of swarm lanes on a node.

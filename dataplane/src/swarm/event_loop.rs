@@ -220,8 +220,11 @@ impl EventLoop {
         if direction == Direction::Dialled {
             self.cx.dialler.handle_ended(&ready.peer, 1, Some(self.cx.now));
         }
+        // As with the lanes of jobs, a peer may take no more than it leaves to the others.
         let waiting = self.unassigned.iter().filter(|waiting| waiting.lane.peer == ready.peer).count();
-        if self.cx.lane_count() >= LANES_MAX
+        let linked: usize =
+            self.links().filter(|link| link.peer == ready.peer).map(|link| link.lanes.len()).sum();
+        if self.cx.lane_count() + waiting + linked >= LANES_MAX
             || direction == Direction::Accepted && waiting >= UNASSIGNED_PER_PEER_MAX
         {
             return tracing::debug!(peer = %ready.peer, "swarm lane closed because of a lane limit");
@@ -260,10 +263,13 @@ impl EventLoop {
 
     /// Adds a lane to its link or starts that link. Returns the lane if its peer may not have that link now.
     fn assign(&mut self, join: &Join, lane: Lane) -> Option<Lane> {
+        let has_spare_lanes = self.cx.has_spare_lanes();
         if let Some(link) =
             self.links().find(|link| !link.is_dialled() && link.id == join.link && link.peer == lane.peer)
         {
-            link.add_lane(lane);
+            if has_spare_lanes {
+                link.add_lane(lane);
+            }
             return None;
         }
         match join.kind {

@@ -1,5 +1,5 @@
-//! The lanes that connect this node to one peer for one purpose, with their dialling and keepalives. If any lane fails,
-//! the whole link is closed.
+//! The lanes that connect this node to one peer for one purpose, with their dialling and keepalives. If a lane in use
+//! fails, the whole link is closed.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use dwcp_abi::wire::swarm::{
 };
 use dwcp_sys::socket::{set_pacing_rate, set_unsent_low_water, set_user_timeout, tcp_stats};
 
-use super::context::{Context, LANES_MAX};
+use super::context::Context;
 use super::poller::Poller;
 use super::stream::{LinkError, Stream};
 use crate::connector::{DialFailed, Incarnation, LaneReady};
@@ -20,6 +20,10 @@ use crate::peer::PeerName;
 pub(super) struct Lane {
     pub(super) stream: Stream,
     pub(super) peer: PeerName,
+    /// Distinguishes the lanes of a link. It is below [`LINK_LANES_MAX`].
+    number: usize,
+    /// Whether the other side has sent a frame on it.
+    is_used: bool,
     fingerprint: Fingerprint,
     /// Shows the connector that this incarnation of the peer still has a lane.
     _incarnation: Incarnation,
@@ -42,6 +46,8 @@ impl Lane {
         Ok(Self {
             stream: Stream::new(ready.fd, ready.secrets.as_ref(), FRAME_BYTES_MAX, poller)?,
             peer: ready.peer,
+            number: 0,
+            is_used: false,
             fingerprint: ready.fingerprint,
             _incarnation: ready.incarnation,
             _slot: Arc::clone(&cx.lanes),
@@ -132,7 +138,8 @@ impl Link {
     }
 
     pub(super) fn add_lane(&mut self, mut lane: Lane) {
-        if self.lanes.len() == LINK_LANES_MAX {
+        lane.number = self.lanes.last().map_or(0, |last| last.number + 1);
+        if lane.number == LINK_LANES_MAX {
             return self.fail(LinkError::Violation("a link has too many lanes"));
         }
         if let Some(dial) = &self.dial {
@@ -158,33 +165,33 @@ impl Link {
         }
     }
 
-    /// Passes a bounded number of frames to `take`, with the index of their lane. Returns whether more may be waiting.
+    /// Passes a bounded number of frames to `take`, with the number of their lane. Returns whether more may be waiting.
     pub(super) fn receive(
         &mut self,
         now: Instant,
         mut take: impl FnMut(usize, Frame<'_>) -> Result<(), LinkError>,
     ) -> bool {
         let mut has_more = false;
-        for (index, lane) in self.lanes.iter_mut().enumerate() {
+        self.lanes.retain_mut(|lane| {
             let mut receive_batch = || {
                 for _ in 0..FRAMES_PER_ITERATION {
                     let Some(bytes) = lane.stream.receive()? else { return Ok(false) };
-                    self.is_established = true;
-                    take(index, Frame::decode(bytes)?)?;
+                    (self.is_established, lane.is_used) = (true, true);
+                    take(lane.number, Frame::decode(bytes)?)?;
                 }
                 Ok(true)
             };
             match receive_batch() {
                 Ok(more) => has_more |= more,
-                Err(error) => {
-                    self.error.get_or_insert(error);
-                    return false;
-                }
+                // An acceptor that is short of lanes closes additional ones before it uses them.
+                Err(_) if self.dial.is_some() && lane.number > 0 && !lane.is_used => return false,
+                Err(error) => self.error = self.error.take().or(Some(error)),
             }
             if lane.stream.take_activity() {
                 self.received_at = now;
             }
-        }
+            true
+        });
         has_more
     }
 
@@ -195,8 +202,7 @@ impl Link {
             return Err(LinkError::Silent);
         }
         if let Some(dial) = &mut self.dial {
-            // Additional lanes must leave slots for the first lanes of other links.
-            let wanted = if self.is_established && cx.lane_count() < LANES_MAX / 2 { dial.wanted } else { 1 };
+            let wanted = if self.is_established && cx.has_spare_lanes() { dial.wanted } else { 1 };
             if dial.requested < wanted {
                 dial.requested += cx.dialler.dial(&self.peer, self.id, wanted - dial.requested, cx.now);
             }

@@ -22,17 +22,15 @@ pub(super) struct Stream {
     /// Received plaintext.
     plain: Buffer,
     has_received: bool,
-    /// Messages that wait for the socket, and how much of them has been sealed or written.
-    queued: Vec<u8>,
-    queued_at: usize,
+    /// Messages that have not been sealed or written yet.
+    queued: Buffer,
 }
 
 struct Keys {
     sealer: Sealer,
     opener: Opener,
     inbound: Buffer,
-    outbound: Vec<u8>,
-    outbound_at: usize,
+    outbound: Buffer,
 }
 
 /// Why a stream or a link is closed.
@@ -72,8 +70,7 @@ impl Stream {
                 sealer: Sealer::new(&secrets.send)?,
                 opener: Opener::new(&secrets.receive)?,
                 inbound: Buffer::new(READ_BYTES),
-                outbound: Vec::new(),
-                outbound_at: 0,
+                outbound: Buffer::new(0),
             }),
         };
         let readiness = poller.add(&socket, EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT)?;
@@ -85,8 +82,7 @@ impl Stream {
             message_bytes_max,
             plain,
             has_received: false,
-            queued: Vec::new(),
-            queued_at: 0,
+            queued: Buffer::new(0),
         })
     }
 
@@ -115,18 +111,15 @@ impl Stream {
 
     /// Queues a message of at most `length_max` bytes.
     pub(super) fn send<'a>(&mut self, message: &impl Encoded<'a>, length_max: usize) {
-        let start = self.queued.len();
-        self.queued.resize(start + PREFIX_BYTES + length_max, 0);
-        let (prefix, body) = self.queued[start..].split_at_mut(PREFIX_BYTES);
+        let (prefix, body) = self.queued.reserve(PREFIX_BYTES + length_max).split_at_mut(PREFIX_BYTES);
         let length = message.encode(body).expect("the sender bounds the fields of its messages");
         prefix.copy_from_slice(&(length as u32).to_le_bytes());
-        self.queued.truncate(start + PREFIX_BYTES + length);
+        self.queued.end += PREFIX_BYTES + length;
     }
 
     /// The bytes that the socket has not taken yet.
     pub(super) fn backlog(&self) -> usize {
-        let sealed = self.keys.as_ref().map_or(0, |keys| keys.outbound.len() - keys.outbound_at);
-        self.queued.len() - self.queued_at + sealed
+        self.queued.bytes().len() + self.keys.as_ref().map_or(0, |keys| keys.outbound.bytes().len())
     }
 
     /// Whether the socket has taken everything, and has not refused a write since.
@@ -137,25 +130,25 @@ impl Stream {
     /// Writes until the socket is full.
     pub(super) fn flush(&mut self) -> Result<(), LinkError> {
         while self.backlog() > 0 && self.readiness.writable.is_set() {
-            let (bytes, at) = match &mut self.keys {
-                None => (&self.queued, &mut self.queued_at),
+            let buffer = match &mut self.keys {
+                None => &mut self.queued,
                 Some(keys) => {
-                    if keys.outbound_at == keys.outbound.len() {
-                        self.queued_at += keys.seal(&self.queued[self.queued_at..])?;
+                    if keys.outbound.bytes().is_empty() {
+                        self.queued.start += keys.seal(self.queued.bytes())?;
                     }
-                    (&keys.outbound, &mut keys.outbound_at)
+                    &mut keys.outbound
                 }
             };
-            match nix::unistd::write(&self.socket, &bytes[*at..]) {
-                Ok(count) => *at += count,
+            match nix::unistd::write(&self.socket, buffer.bytes()) {
+                Ok(count) => buffer.start += count,
                 Err(Errno::EAGAIN) => self.readiness.writable.clear(),
                 Err(Errno::EINTR) => {}
                 Err(errno) => return Err(io::Error::from(errno).into()),
             }
         }
-        if self.queued_at > 0 && self.queued_at >= self.queued.len() / 2 {
-            self.queued.drain(..std::mem::take(&mut self.queued_at));
-            self.queued.shrink_to(2 * SEAL_BYTES);
+        // A burst of announcements must not keep its memory.
+        if self.queued.bytes().is_empty() && self.queued.bytes.len() > 2 * SEAL_BYTES {
+            self.queued = Buffer::new(0);
         }
         Ok(())
     }
@@ -192,9 +185,8 @@ impl Keys {
             return Err(LinkError::Retired);
         }
         let plain = &plain[..plain.len().min(SEAL_BYTES)];
-        self.outbound.resize(sealed_length(plain.len()), 0);
-        self.outbound_at = 0;
-        self.sealer.seal(plain, &mut self.outbound)?;
+        let length = self.sealer.seal(plain, self.outbound.reserve(sealed_length(plain.len())))?;
+        self.outbound.end += length;
         Ok(plain.len())
     }
 
@@ -236,11 +228,21 @@ impl Buffer {
         &mut self.bytes[self.start - count..self.start]
     }
 
-    /// Space for at least one record. The buffer then holds less than one message or record, which is cheap to move.
+    /// Space for at least one record. The buffer then holds less than one message or record, so it does not grow.
     fn spare(&mut self) -> &mut [u8] {
-        if self.start == self.end || self.bytes.len() - self.end < HEADER_LENGTH + BODY_MAX {
+        self.reserve(HEADER_LENGTH + BODY_MAX)
+    }
+
+    /// At least `count` bytes after the content. They are not cleared, because that would cost more than encrypting.
+    fn reserve(&mut self, count: usize) -> &mut [u8] {
+        if self.start == self.end || self.bytes.len() - self.end < count {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
+        }
+        if self.bytes.len() - self.end < count {
+            let mut larger = vec![0; 2 * self.end + count].into_boxed_slice();
+            larger[..self.end].copy_from_slice(&self.bytes[..self.end]);
+            self.bytes = larger;
         }
         &mut self.bytes[self.end..]
     }

@@ -5,7 +5,9 @@ pub(crate) mod member;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::ipc::swarm::{Audit, Command, Lease, PartState, PathQuery, Probe, Report, Role, Scan};
+use dwcp_abi::ipc::swarm::{
+    Audit, Command, Lease, PARTS_MAX, PartState, PathQuery, Probe, Report, Role, Scan,
+};
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
 
 use crate::data::{assert_same, bytes, files, tree};
@@ -72,6 +74,19 @@ fn an_order_survives_restarts_and_completes_without_control_and_without_the_sour
 }
 
 #[test]
+fn a_link_whose_key_is_retired_is_dialled_again() {
+    let (_directory, [mut a, mut b]) = members(Shape { encrypt: true, ..CLEAR });
+    a.node.restart_with("DWCP_RETIREMENT_RECORDS", "60");
+    a.configure();
+    a.reconnect();
+    tree(&a.node.export().join("tree"), &SIZES);
+    a.declare(TO_B);
+    b.declare(receiver(&["a"]));
+    b.complete(1);
+    assert_arrived(&a, &b);
+}
+
+#[test]
 fn a_failed_source_says_why_and_a_cancelled_order_leaves_no_partial_file() {
     let (_directory, [mut a, mut b]) = members(CLEAR);
     a.declare(Declaration { path: "../tree", ..TO_B });
@@ -113,6 +128,17 @@ fn rate_limits_hold_and_a_lease_expires() {
         b.complete(order);
         assert!(start.elapsed() > Duration::from_millis(400), "{limit}: {:?}", start.elapsed());
     }
+}
+
+#[test]
+fn the_most_orders_that_a_node_may_have_all_complete() {
+    let (_directory, [a, mut b]) = members(CLEAR);
+    tree(&a.node.export().join("tree"), &[100_000]);
+    for order in 0..PARTS_MAX as u8 {
+        a.declare(Declaration { order, ..TO_B });
+        b.declare(Declaration { order, path: &format!("{order}/"), ..receiver(&["a"]) });
+    }
+    b.until("every order is complete", |b| b.count(PartState::Complete) == PARTS_MAX);
 }
 
 #[test]
@@ -194,7 +220,6 @@ fn scans_free_space_and_probes_are_answered() {
     for (sends, rate_max) in [(true, 12_000_000), (false, 1_500_000)] {
         let probed = a.query(&Command::Probe(Probe { token, peer: b"b", sends, duration_ms: 1000 })).unwrap();
         assert!(matches!(probed[..], [Report::Probed(found)] if found.bytes_per_s < rate_max), "{probed:?}");
-        println!("{probed:?}");
     }
     let (_, text) =
         a.query(&Command::Probe(Probe { token, peer: b"z", sends: true, duration_ms: 1000 })).unwrap_err();

@@ -206,6 +206,11 @@ impl Member {
         status
     }
 
+    /// The number of parts that were last reported in this state.
+    pub(crate) fn count(&self, state: PartState) -> usize {
+        self.statuses.values().filter(|status| status.state == state).count()
+    }
+
     /// Returns the results of a query, or its error.
     pub(crate) fn query(&mut self, command: &Command<'_>) -> Result<Vec<Report<'_>>, (ErrorCode, String)> {
         (self.results, self.done) = (Vec::new(), None);
