@@ -1,4 +1,4 @@
-//! Encodes and decodes `hde` blocks with one encoder and decoder per thread, and encodes `abi` records.
+//! Encodes and decodes `hde` blocks with one encoder and decoder per thread, and has other helpers for raw bytes.
 use std::cell::RefCell;
 
 use dwcp_abi::codec::Encoded;
@@ -82,4 +82,9 @@ const FIXED_BYTES_MAX: usize = 128;
 /// The first half of a BLAKE3 hash.
 pub(crate) fn half(hash: blake3::Hash) -> [u8; 16] {
     dwcp_hde::id_of_digest(hash.as_bytes()).0
+}
+
+/// Whether all bytes are zero.
+pub(crate) fn is_zero(content: &[u8]) -> bool {
+    dwcp_fstree::next_data(content, 0).0 as usize == content.len()
 }

@@ -50,8 +50,3 @@ pub(crate) fn drop_cached(file: impl AsFd, extent: &Extent<'_>) -> nix::Result<(
     let length = if is_last { 0 } else { extent.range.len() as i64 };
     posix_fadvise(file, extent.offset as i64, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED)
 }
-
-/// Whether all bytes are zero.
-pub(crate) fn is_zero(content: &[u8]) -> bool {
-    dwcp_fstree::next_data(content, 0).0 as usize == content.len()
-}

@@ -8,8 +8,7 @@ use dwcp_abi::wire::{ErrorCode, check_name};
 use dwcp_sys::identity::{Fingerprint, Identity, has_signed};
 
 use super::segment::{Piece, Signed, malformed};
-use crate::codec::half;
-use crate::content::is_zero;
+use crate::codec::{half, is_zero};
 use crate::error::Error;
 use crate::holder::ManifestId;
 

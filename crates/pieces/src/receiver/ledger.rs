@@ -60,6 +60,10 @@ impl Ledger {
         }
     }
 
+    pub(super) fn clear_cache(&mut self) {
+        (self.recent, self.recent_bytes) = (VecDeque::new(), 0);
+    }
+
     pub(super) fn cached(&self, piece: u32) -> Option<Arc<[u8]>> {
         self.recent.iter().find(|(known, _)| *known == piece).map(|(_, block)| Arc::clone(block))
     }

@@ -181,7 +181,7 @@ impl Sink {
         let piece = segment.piece(piece);
         let (plain, withdrawn) = match block::verify(head, &piece, block)? {
             Verified::Plain(plain) => {
-                if block.len() < plain.len() {
+                if block.len() < plain.len() && !self.is_held(piece.number) {
                     lock(&self.shared.ledger).cache(piece.number, block.into());
                 }
                 (plain, None)
@@ -256,6 +256,8 @@ impl Sink {
                 self.shared.manifest.sync()?;
                 self.shared.state.store_result(&summary)?;
                 work.summary = Some(summary);
+                // A partner that verifies this copy must get the pieces from its files.
+                lock(&self.shared.ledger).clear_cache();
             }
             let Status { files_total: files, bytes_total: bytes, .. } = self.status();
             Ok(Summary { files, bytes, ..work.summary.clone().unwrap_or_default() })

@@ -5,8 +5,7 @@ use dwcp_hde::{BlockCodec, Choice};
 use dwcp_sys::identity::Identity;
 
 use super::delta::Delta;
-use crate::codec::{append_block, append_record};
-use crate::content::is_zero;
+use crate::codec::{append_block, append_record, is_zero};
 use crate::delta_spool::DeltaSpool;
 use crate::error::Error;
 use crate::manifest::{Head, Tail, sign};

@@ -9,7 +9,7 @@ use dwcp_hde::Choice;
 
 use super::scan::{Scan, Totals, Tree, data_bytes};
 use crate::block;
-use crate::content::is_zero;
+use crate::codec::is_zero;
 use crate::error::Error;
 
 /// The size of a source.

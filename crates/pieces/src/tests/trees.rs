@@ -144,8 +144,12 @@ fn compressed_blocks_are_forwarded_unchanged() {
     world.write("source/text", &text(4 * PIECE, 1));
     let origin = world.origin("text");
     let sink = Sink::open(SinkSpec { compression: Choice::RAW, ..world.sink_spec("a", "") }).unwrap();
-    assert!(deliver_all(&origin, &sink).block_bytes < 3 * PIECE);
+    let mut traffic = Traffic::default();
+    carry(&origin, &sink, &missing(&origin, &sink, &mut traffic), &mut traffic);
+    assert!(traffic.block_bytes < 3 * PIECE);
     assert_eq!(sink.block(2, Encoding::Plain), origin.block(2, Encoding::Plain));
+    sink.finish().unwrap();
+    assert!(sink.block(2, Encoding::Plain).unwrap().len() > PIECE, "a finished receiver reads its files");
 }
 
 #[test]
