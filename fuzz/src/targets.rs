@@ -5,6 +5,8 @@
 //! The targets compute valid checksums, because a checksum would stop a fuzzer but not an attacker.
 #[path = "learning_targets.rs"]
 mod learning;
+#[path = "manifest_targets.rs"]
+mod manifest;
 
 use std::sync::LazyLock;
 
@@ -42,6 +44,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "dictionary", run: dictionary, seeds: dictionary_seeds },
     Target { name: "signature", run: signature, seeds: signature_seeds },
     Target { name: "patch", run: patch, seeds: patch_seeds },
+    Target { name: "manifest", run: manifest::segment, seeds: manifest::segment_seeds },
     Target { name: "consensus", run: consensus, seeds: consensus_seeds },
     Target { name: "state", run: state, seeds: state_seeds },
     Target { name: "model", run: learning::model_file, seeds: learning::model_file_seeds },
@@ -112,6 +115,10 @@ const WIRE: &[Check] = values![
     wire::OldVersionSignature<'_>,
     wire::PatchHead,
     wire::PatchStep,
+    wire::manifest::ManifestHead<'_>,
+    wire::manifest::SegmentHeader,
+    wire::manifest::PieceRecord,
+    wire::manifest::Withdrawal<'_>,
 ];
 
 const LINK: &[Check] = values![
@@ -125,6 +132,8 @@ const LINK: &[Check] = values![
     ipc::swarm::Command<'_>,
     ipc::swarm::Report<'_>,
     disk::VersionMetadata<'_>,
+    disk::HistoryHeader<'_>,
+    disk::ReceiverResult<'_>,
 ];
 
 /// An accepted header must re-encode to the same bytes. Its last four bytes are set to a checksum, which is harmless

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use crate::{Outcome, shell, suggest};
 
 /// Must match `fuzz/src/targets.rs`.
-const TARGETS: [&str; 14] = [
+const TARGETS: [&str; 15] = [
     "wire",
     "link",
     "head",
@@ -17,6 +17,7 @@ const TARGETS: [&str; 14] = [
     "dictionary",
     "signature",
     "patch",
+    "manifest",
     "consensus",
     "state",
     "model",
