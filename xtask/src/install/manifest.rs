@@ -206,6 +206,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/design/ebpf.md",
     "docs/design/engine.md",
     "docs/design/forwarding.md",
+    "docs/design/pieces.md",
     "docs/design/predictor.md",
     "docs/design/rate-control.md",
     "docs/design/rdma.md",
