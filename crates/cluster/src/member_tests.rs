@@ -35,7 +35,8 @@ impl Node {
             SocketAddr::from(([127, 1 + high % 250, low, LAST.fetch_add(1, Ordering::Relaxed)], 6001));
         let info = NodeInfo { name: name.into(), address: listen.to_string(), region: String::new() };
         let directory = TempDir::new().unwrap();
-        Self { cluster: Cluster::new(directory.path()), listen, info, directory }
+        let cluster = Cluster::new(directory.path(), Timeouts::of(&dwcp_config::Config::default()));
+        Self { cluster, listen, info, directory }
     }
 
     fn local(&self) -> Arc<LocalMember> {
