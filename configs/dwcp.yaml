@@ -53,6 +53,10 @@ ml: # whether the model or the heuristic decides: auto, heuristic, shadow, learn
   predictor: {mode: auto}
   allocator: {mode: auto}
 
+rollout:
+  v3_percentage: 100 # share of the transfers on which the models may act
+  webhook: "" # URL that is told of rollbacks, or the path of a file that contains it
+
 prediction:
   model_type: lstm # datacenter and internet fix the sequence length at 10 and 60
   prediction_horizon: 5m # a forecast is the mean capacity over this period

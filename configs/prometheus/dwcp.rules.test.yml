@@ -154,6 +154,8 @@ tests:
       - {series: 'dwcp_link_capacity_bytes_per_second{job="dwcp-manager",instance="f",device="eth0"}', values: '1250000000x60'}
       - {series: 'dwcp_transport_backlogged{job="dwcp-manager",instance="f"}', values: '1x60'}
       - {series: 'dwcp_mode_info{job="dwcp-manager",instance="f",mode="datacenter"}', values: '1x60'}
+      - {series: 'dwcp_rollout_state{job="dwcp-manager",instance="a",state="rolled_back"}', values: '0x30 1x30'}
+      - {series: 'dwcp_rollout_state{job="dwcp-manager",instance="b",state="rolled_back"}', values: '1x60'}
       - {series: 'kube_pod_container_status_restarts_total{instance="k",pod="dwcp-0",container="dwcp-v3"}', values: '0x30 1x5 2x25'}
       - {series: 'kube_pod_container_status_restarts_total{instance="l",pod="dwcp-1",container="dwcp-v3"}', values: '0x30 1x30'}
     promql_expr_test:
@@ -168,6 +170,7 @@ tests:
           - {labels: '{alertname="DWCPRecoveryInProgress", instance="c"}', value: 1}
           - {labels: '{alertname="DWCPLowDatacenterThroughput", instance="d"}', value: 1}
           - {labels: '{alertname="DWCPLowDatacenterThroughput", instance="f"}', value: 1}
+          - {labels: '{alertname="DWCPRolloutRolledBack", instance="a"}', value: 1}
           - {labels: '{alertname="DWCPPodCrashLoop", instance="k"}', value: 1}
   - name: a member of a cluster whose port is taken, and one that has just been started
     interval: 30s

@@ -263,6 +263,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting many unauthenticated or unauthorized requests"
           runbook_url: docs/runbook.md#dwcpauthfailures
+      - alert: DWCPRolloutRolledBack
+        expr: dwcp_rollout_state{state="rolled_back"} == 1 and changes(dwcp_rollout_state[1h]) > 0
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "A rollout on {{ $labels.instance }} was rolled back within the last hour"
+          runbook_url: docs/runbook.md#dwcprolloutrolledback
       - alert: DWCPModelUnusable
         expr: dwcp_ml_model_unusable == 1
         for: 5m

@@ -27,6 +27,7 @@ mod path_status;
 mod peers;
 mod prediction;
 mod recovery;
+mod rollout;
 mod roots;
 mod selector;
 mod settings;

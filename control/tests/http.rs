@@ -357,7 +357,7 @@ fn rollout_percentage_follows_the_cluster_value() {
     let alone = Site::new();
     let control = alone.start();
     assert_eq!(control.get("/api/v1/dwcp/status").json()["phase"], "phase1");
-    assert!(control.get("/metrics").text().contains(&format!("{ROLLOUT}0\n")));
+    assert!(control.get("/metrics").text().contains(&format!("{ROLLOUT}100\n")));
     let members = support::nodes::cluster(1);
     members[0].put("rollout/percent", "25").expect("decided");
     let status = wait_for("the percentage", || {

@@ -51,6 +51,8 @@ pub struct SelectorModel {
     pub id: [u8; 12],
     /// The part that it plays.
     pub role: ModelRole,
+    /// The share of the jobs for which an acting model decides.
+    pub percent: u8,
     /// The trees; `None` if there are none or they are invalid.
     pub forest: Option<Arc<Forest>>,
 }

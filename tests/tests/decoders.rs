@@ -311,7 +311,7 @@ fn setup_messages() {
         Setup<'_>: Setup::Rdma(Rdma { wanted: true, device: b"mlx5_0", port: 1, pkey_index: 2, service_level: 3, traffic_class: 4 }),
         Setup<'_>: Setup::Admission(dwcp_abi::ipc::Admission { open: true }),
         Setup<'_>: Setup::ModelPart(dwcp_abi::ipc::ModelPart { bytes: b"trees" }),
-        Setup<'_>: Setup::ModelEnd(dwcp_abi::ipc::ModelEnd { model: [1; 12], role: dwcp_abi::ipc::ModelRole::Shadow }),
+        Setup<'_>: Setup::ModelEnd(dwcp_abi::ipc::ModelEnd { model: [1; 12], role: dwcp_abi::ipc::ModelRole::Shadow, percent: 7 }),
         Setup<'_>: Setup::Attach(attach),
         Setup<'_>: Setup::Transport(transport),
         Setup<'_>: Setup::Peer(peer),

@@ -78,7 +78,7 @@ pub(crate) enum Config {
     },
 }
 
-fn parse_assignment(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_assignment(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as transport.max_streams=512")?;
     if key.is_empty() { Err("missing key before `=`".into()) } else { Ok((key.into(), value.into())) }
 }

@@ -10,6 +10,7 @@ mod ml;
 mod node;
 mod orders;
 mod peers;
+mod rollout;
 mod service;
 mod transfers;
 mod validate;
@@ -42,6 +43,7 @@ pub(crate) use orders::{
     ChangeOrder, CopyOrder, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
+pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, Upgrade};
 use transfers::priority_parser;
 pub(crate) use transfers::{
@@ -221,6 +223,9 @@ pub(crate) enum Command {
     /// Restore a backup at the next start (drain or stop first)
     #[command(subcommand)]
     Restore(Restore),
+    /// Roll out the learned models or a setting step by step, with automatic rollback
+    #[command(subcommand)]
+    Rollout(Rollout),
     /// Install a new package, and return to the current one unless the node is healthy within 90s or --timeout
     Upgrade(Upgrade),
     /// Return to the version from before the last `dwcp upgrade`, keeping the transfers

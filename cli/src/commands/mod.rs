@@ -31,6 +31,7 @@ mod placement;
 mod prediction;
 mod producer;
 mod report;
+mod rollout;
 mod send_fetch;
 mod stats;
 mod status;
@@ -100,6 +101,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Backup(command) => backup::back_up(&context, command).await,
         Command::Restore(command) => backup::restore(&context, command).await,
         Command::Upgrade(arguments) => crate::upgrade::upgrade(&context, &arguments).await,
+        Command::Rollout(command) => rollout::run(&context, command).await,
         Command::Rollback => crate::upgrade::rollback(&context).await,
         Command::Grant(arguments) => crate::grant::run(&context, &arguments),
         Command::Identity => identity::run(&context).await,

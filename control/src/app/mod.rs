@@ -18,6 +18,7 @@ mod membership;
 mod persist;
 mod pings;
 mod placement;
+mod rollout;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,6 +40,7 @@ use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
 use crate::orders::Orders;
 use crate::prediction::Predictions;
+use crate::rollout::Rollouts;
 use crate::roots::Roots;
 use crate::selector::Selector;
 use crate::settings::ActiveConfig;
@@ -55,6 +57,7 @@ use ipc_signals::IpcSignals;
 use listeners::ListenerStatus;
 pub(crate) use listeners::MetricsListener;
 use pings::PendingPings;
+pub(crate) use rollout::RolloutError;
 
 /// The shared state of the process.
 pub(crate) struct App {
@@ -77,6 +80,7 @@ pub(crate) struct App {
     pub(crate) nic_speeds: NicSpeeds,
     pub(crate) host_limits: HostLimits,
     pub(crate) traces: Traces,
+    pub(crate) rollouts: Rollouts,
     pub(crate) swarms: Swarms,
     pub(crate) predictions: Predictions,
     pub(crate) log_buffer: Arc<LogBuffer>,
@@ -145,6 +149,7 @@ impl App {
             nic_speeds: NicSpeeds::default(),
             host_limits: HostLimits::read(),
             traces: Traces::default(),
+            rollouts: Rollouts::open(&files.state_dir),
             swarms: Swarms::default(),
             predictions: Predictions::open(&files.state_dir, &settings.config.prediction),
             log_buffer,

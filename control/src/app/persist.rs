@@ -12,7 +12,9 @@ impl App {
         let change = if matches!(then, AfterCommit::Created(_)) { Change::Insert } else { Change::Update };
         let (app, id) = (Arc::clone(self), record.id);
         if matches!(then, AfterCommit::End) {
-            self.traces.record(&self.settings().config.tracing, &self.node_id, &record);
+            let config = &self.settings().config;
+            self.traces.record(&config.tracing, &self.node_id, &record);
+            self.rollouts.observer().handle_end(&record, config.rollout.percent());
         }
         self.store.write(record, change, move |result| app.handle_stored(id, then, result));
     }

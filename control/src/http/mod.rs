@@ -32,6 +32,7 @@ mod probes;
 mod problem;
 mod rdma;
 mod roster;
+mod rollout;
 mod selector;
 mod status;
 mod tls;
@@ -209,6 +210,13 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(models::roll_back))
         .routes(routes!(models::retrain))
         .routes(routes!(models::job))
+        .routes(routes!(rollout::rollout_status, rollout::set_percentage))
+        .routes(routes!(rollout::start_rollout))
+        .routes(routes!(rollout::pause_rollout))
+        .routes(routes!(rollout::resume_rollout))
+        .routes(routes!(rollout::promote_rollout))
+        .routes(routes!(rollout::roll_back_rollout))
+        .routes(routes!(rollout::rollout_report))
         .routes(routes!(node::drain_status, node::drain, node::undrain))
         .routes(routes!(node::events))
         .routes(routes!(node::logs))

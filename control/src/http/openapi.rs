@@ -27,6 +27,7 @@ pub(super) async fn description() -> Response {
     tags(
         (name = "probes", description = "For load balancers and monitors; no authentication required"),
         (name = "node", description = "Status, statistics and logs"),
+        (name = "rollout", description = "Progressive rollout of the learned models or of settings"),
         (name = "transfers", description = "Submit, monitor and cancel transfers"),
         (name = "orders", description = "Transfers between members of a cluster"),
         (name = "tunnels", description = "TCP connections forwarded through a peer"),

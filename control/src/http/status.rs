@@ -36,14 +36,14 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
     let settings = app.settings();
     let config = &settings.config;
     let uptime = app.now().uptime;
-    let rollout_percent = app.cluster.member().ok().map(|member| member.view().rollout_percent);
+    let is_member = app.cluster.member().is_ok();
     let store = std::path::absolute(&app.files.store).unwrap_or_default();
     let state = app.lock();
     let document = Status {
         schema: Status::SCHEMA,
         enabled: config.enabled,
         version: config.version.clone(),
-        phase: if rollout_percent.is_some() { "phase3" } else { "phase1" }.into(),
+        phase: if is_member { "phase3" } else { "phase1" }.into(),
         mode: mode_in_use(config),
         node_id: app.node_id.clone(),
         fingerprint: state.dataplane.fingerprint().map(|bytes| dwcp_config::Identity(bytes).to_string()),
@@ -51,7 +51,7 @@ pub(super) async fn status(State(app): State<Arc<App>>) -> Response {
         build_version: env!("CARGO_PKG_VERSION").into(),
         state_directory: store.parent().map(|directory| directory.to_string_lossy().into_owned()),
         uptime_seconds: uptime.as_secs(),
-        rollout_percentage: rollout_percent.unwrap_or(0),
+        rollout_percentage: config.rollout.percent(),
         drained: state.jobs.is_draining() && state.active_counts().is_empty(),
         peers: PeersTotal {
             total: bounded(state.peers.names().count()),

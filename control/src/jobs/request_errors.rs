@@ -6,8 +6,15 @@
 use dwcp_abi::wire::FailedEntry;
 use nix::errno::Errno;
 
+impl super::JobRecord {
+    /// Whether the job's error is only the request's fault.
+    pub(crate) fn blames_request(&self) -> bool {
+        self.error.as_deref().is_some_and(is_request_error)
+    }
+}
+
 /// Whether every line of a failed job's error blames the request.
-pub(super) fn is_request_error(error: &str) -> bool {
+fn is_request_error(error: &str) -> bool {
     !error.is_empty() && error.lines().all(blames_request)
 }
 

@@ -9,7 +9,6 @@ use super::active_job::Phase;
 use super::breakers::PeerSignal;
 use super::persist::AfterCommit;
 use super::record::strip_separators;
-use super::request_errors::is_request_error;
 use super::slots::FullSide;
 use crate::util::Now;
 
@@ -191,7 +190,7 @@ impl Jobs {
         record.error = error;
         if !record.request.options.dry_run {
             self.finished.count(state);
-            let blames_request = record.error.as_deref().is_some_and(is_request_error);
+            let blames_request = record.blames_request();
             self.request_errors += u64::from(has_failed(state) && blames_request);
         }
         let (peer, bytes) = (record.request.peer.as_str(), record.counts.bytes_done);

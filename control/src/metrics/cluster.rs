@@ -11,10 +11,7 @@ const GROUP: (&str, &str) = ("group", "cluster");
 
 /// Writes all consensus families.
 pub(super) fn cluster(page: &mut Page, cluster: &Cluster) {
-    let member = cluster.member();
-    let rollout_percent = member.as_ref().map_or(0, |local| local.view().rollout_percent);
-    page.one("dwcp_v3_rollout_percentage", u64::from(rollout_percent));
-    let Ok(local) = member else { return };
+    let Ok(local) = cluster.member() else { return };
     decisions(page, &local);
     messages(page, &local);
     members(page, &local);

@@ -61,6 +61,7 @@ impl Collector for NodeCollector {
         node::requests(&mut page, app);
         node::process(&mut page, now.uptime, settings.dialect());
         node::resources(&mut page, app, config, now.uptime);
+        super::rollout::rollout(&mut page, app);
         super::allocator::allocator(&mut page, &app.allocator, &app.placement_stats());
         super::selector::selector(&mut page, app);
         cluster::cluster(&mut page, &app.cluster);

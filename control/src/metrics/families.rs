@@ -49,7 +49,12 @@ families! {
     "dwcp_amst_connection_duration_seconds" Histogram "Lifetime of closed lanes.";
     "dwcp_amst_mode_transitions_total" Counter "Changes between datacenter and internet mode.";
     "dwcp_mode_info" Gauge "1 for the configured mode.";
-    "dwcp_v3_rollout_percentage" Gauge "Cluster-wide rollout percentage for new work; 0 if the node is not in a cluster.";
+    "dwcp_v3_rollout_percentage" Gauge "Share of this node's transfers on which learned models may act.";
+    "dwcp_rollout_state" Gauge "1 for the state of the running or last rollout.";
+    "dwcp_rollout_transfers_total" Counter "Ended transfers by group: v3 if models may act on them, otherwise v1. Errors in the request are not counted.";
+    "dwcp_rollout_bytes_total" Counter "Uncompressed bytes of the transfers in dwcp_rollout_transfers_total.";
+    "dwcp_data_latency_seconds" Histogram "Time that sampled chunks spend being read, hashed, decoded and written. It excludes compression and waiting for the network.";
+    "dwcp_data_latency_p99_ms" Gauge "99th percentile of dwcp_data_latency_seconds over 5 minutes, as the upper bound of its bucket; NaN without chunks.";
     "dwcp_amst_bytes_resent_total" Counter "Bytes retransmitted, including framing.";
     "dwcp_amst_send_latency_seconds" Histogram "Time from queueing a send to its completion.";
     "dwcp_transport_latency_milliseconds" Gauge "Median of dwcp_amst_send_latency_seconds since the dataplane started (bucket upper bound); NaN before the first send.";

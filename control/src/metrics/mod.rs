@@ -13,6 +13,7 @@ mod node;
 mod orders;
 mod page;
 mod prediction;
+mod rollout;
 mod selector;
 mod swarm;
 

@@ -41,6 +41,18 @@ pub(crate) struct Choice<M> {
     pub(crate) source: Source,
     /// The model, unless the mode is `heuristic` or the file is invalid.
     pub(crate) loaded: Option<Arc<Loaded<M>>>,
+    /// The share of the jobs on which the model may act.
+    pub(crate) percent: u8,
+}
+
+impl<M> Choice<M> {
+    /// The choice for a decision that affects all of `jobs`. The model makes it only if they are all in the rollout.
+    pub(crate) fn for_jobs(self, jobs: impl Iterator<Item = u64>) -> Self {
+        let mut jobs = jobs.peekable();
+        let is_in = |job| dwcp_abi::ipc::is_in_rollout(job, self.percent);
+        let may_act = self.percent == 100 || jobs.peek().is_some() && jobs.all(is_in);
+        Self { source: if may_act { self.source } else { Source::Heuristic }, ..self }
+    }
 }
 
 impl Models {
@@ -50,7 +62,9 @@ impl Models {
         let versions = Component::ALL.map(|component| directory.active_version(component));
         let slot = |component| {
             let stored = evidence::read(directory.path(), component);
-            Slot::new(component, mode(config, component), directory.active(component), stored)
+            let mut slot = Slot::new(component, mode(config, component), directory.active(component), stored);
+            slot.percent = config.rollout.percent();
+            slot
         };
         Self {
             versions: Mutex::new(versions),
@@ -87,7 +101,12 @@ impl Models {
 
     fn choice<M>(&self, component: Component, typed: fn(AnyModel) -> Option<Arc<Loaded<M>>>) -> Choice<M> {
         let slot = self.slot(component);
-        Choice { mode: slot.mode(), source: slot.source(), loaded: slot.runnable().and_then(typed) }
+        Choice {
+            mode: slot.mode(),
+            source: slot.source(),
+            loaded: slot.runnable().and_then(typed),
+            percent: slot.percent,
+        }
     }
 
     /// Gives the gate one decision on which both rules were scored. It is ignored if `model_id` is no longer active.
@@ -113,7 +132,9 @@ impl Models {
     /// Applies the modes in `config`.
     pub(crate) fn configure(&self, config: &Config) {
         for component in Component::ALL {
-            self.slot(component).set_mode(mode(config, component));
+            let mut slot = self.slot(component);
+            slot.set_mode(mode(config, component));
+            slot.percent = config.rollout.percent();
         }
     }
 

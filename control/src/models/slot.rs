@@ -13,6 +13,8 @@ use super::evidence::StoredEvidence;
 const FALLBACK_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub(super) struct Slot {
+    /// The rollout percentage. At 0, the heuristic decides whatever the gate says.
+    pub(super) percent: u8,
     component: Component,
     active: Stored,
     gate: Gate,
@@ -58,6 +60,7 @@ impl Slot {
         let stored = stored.filter(|stored| active.id().is_some_and(|id| id == stored.model));
         let gate = stored.map_or_else(|| Gate::new(mode), |stored| Gate::restore(mode, stored.evidence));
         Self {
+            percent: 100,
             component,
             active,
             last_change: (mode == Mode::Auto && gate.source() == Source::Model).then_some(Change::Promoted),
@@ -105,7 +108,7 @@ impl Slot {
     }
 
     pub(super) fn source(&self) -> Source {
-        if self.active.model.is_ok() { self.gate.source() } else { Source::Heuristic }
+        if self.active.model.is_ok() && self.percent > 0 { self.gate.source() } else { Source::Heuristic }
     }
 
     /// The model, if it is valid and the mode lets it run.
@@ -201,6 +204,7 @@ impl Slot {
         let reason = match (self.mode(), self.last_change) {
             (Mode::Heuristic, _) => "the configuration turns the model off",
             (Mode::Shadow, _) => "in shadow mode, the model is only scored",
+            _ if self.percent == 0 => "rollout.v3_percentage is 0",
             (Mode::Learned, _) => "the configuration selects the model",
             (Mode::Auto, Some(Change::Promoted)) => "the model is measurably better on this node",
             (Mode::Auto, Some(Change::DemotedForLoss)) => "the model was demoted because it did worse",

@@ -2,6 +2,7 @@
 //! startup and reloaded on SIGHUP or over HTTP; an invalid reload changes nothing. Overrides are written atomically.
 mod active;
 mod diff;
+mod rollout;
 mod startup_config;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,8 @@ use dwcp_config::{
 use dwcp_sys::fs::{Durability, PRIVATE, replace};
 
 pub(crate) use active::ActiveConfig;
+use rollout::ROLLOUT;
+pub(crate) use rollout::{save_rollout, validate_rollout};
 pub(crate) use startup_config::StartupConfig;
 
 /// The configuration sources other than the environment.
@@ -26,6 +29,8 @@ pub(crate) struct Sources {
     pub(crate) overrides: Option<PathBuf>,
     /// The cluster-wide settings; may not exist.
     pub(crate) common: Option<PathBuf>,
+    /// The settings of the running rollout; may not exist.
+    pub(crate) rollout: Option<PathBuf>,
     /// A complete copy of the last valid configuration; may not exist.
     pub(crate) last_good: Option<PathBuf>,
 }
@@ -35,7 +40,7 @@ impl Sources {
     pub(crate) fn new(file: Option<PathBuf>, state: &Path) -> Self {
         let [overrides, common, last_good] =
             [OVERRIDES_NAME, COMMON_NAME, dwcp_config::LAST_GOOD_NAME].map(|name| Some(state.join(name)));
-        Self { file, overrides, common, last_good }
+        Self { file, overrides, common, rollout: Some(state.join("rollout.yaml")), last_good }
     }
 }
 
@@ -57,6 +62,8 @@ pub(crate) struct Settings {
     pub(crate) overrides: Overrides,
     /// The cluster-wide settings.
     pub(crate) common: Overrides,
+    /// The settings of the running rollout, if they are valid on this node.
+    pub(crate) rollout: Overrides,
     /// Whether all keys use their canonical names.
     pub(crate) is_canonical: bool,
     /// The errors in the files, if this is the last good configuration used as a fallback.
@@ -128,10 +135,29 @@ fn candidate(sources: &Sources, overrides: Overrides, common: Overrides) -> Resu
     Ok(Settings { common, ..settings })
 }
 
+/// Loads the layers with that of the running rollout, or without it if it is invalid here.
 fn load_layers(
     sources: &Sources,
     overrides: &Overrides,
     common: &Overrides,
+) -> Result<Settings, Diagnostics> {
+    let rollout = read_overrides(sources.rollout.as_deref()).unwrap_or_default();
+    let diagnostics = match load_all(sources, overrides, common, &rollout) {
+        Err(diagnostics) if !rollout.is_empty() => diagnostics,
+        result => return result,
+    };
+    let mut settings = load_all(sources, overrides, common, &Overrides::default())?;
+    settings
+        .warnings
+        .push(format!("the rollout's settings are invalid on this node and are ignored: {diagnostics}"));
+    Ok(settings)
+}
+
+fn load_all(
+    sources: &Sources,
+    overrides: &Overrides,
+    common: &Overrides,
+    rollout: &Overrides,
 ) -> Result<Settings, Diagnostics> {
     let path = sources.file.as_deref();
     let environment = std::env::vars_os().filter_map(|(name, value)| utf8(name, &value));
@@ -139,7 +165,11 @@ fn load_layers(
     // An earlier version may have cached keys that it did not know to be local.
     let local = common.iter().map(|(key, _)| key).filter(|key| dwcp_config::is_local_key(key));
     let shared = common.with(&local.map(|key| (key.to_owned(), None)).collect());
-    let layers = [Layer { values: overrides, name: &name }, Layer { values: &shared, name: COMMON }];
+    let layers = [
+        Layer { values: overrides, name: &name },
+        Layer { values: &shared, name: COMMON },
+        Layer { values: rollout, name: ROLLOUT },
+    ];
     let loaded = dwcp_config::load_with(path, &layers, environment)?;
     let mut hasher = blake3::Hasher::new();
     for file in &loaded.files {
@@ -160,6 +190,7 @@ fn load_layers(
         origins: loaded.origins.into_iter().map(|(key, origin)| (key, origin.to_string())).collect(),
         overrides: overrides.clone(),
         common: common.clone(),
+        rollout: rollout.clone(),
         is_canonical: loaded.is_canonical,
         load_error: None,
     })
@@ -184,6 +215,7 @@ pub(crate) fn load_last_good(sources: &Sources, load_error: Diagnostics) -> Opti
         origins: keys.map(|key| (key.to_owned(), LAST_GOOD.to_owned())).collect(),
         overrides: Overrides::default(),
         common: Overrides::default(),
+        rollout: Overrides::default(),
         is_canonical: true,
         load_error: Some(load_error),
     })
@@ -240,6 +272,10 @@ pub(crate) fn set(sources: &Sources, changes: &Changes, persist: Persist) -> Res
             settings
                 .warnings
                 .push(format!("{key}: has no effect because a variable in control's environment sets it"));
+        } else if settings.overriding_origin(&key) == Some(ROLLOUT) {
+            settings
+                .warnings
+                .push(format!("{key}: has no effect while {ROLLOUT} sets it (`dwcp rollout rollback`)"));
         }
     }
     if persist == Persist::Yes {

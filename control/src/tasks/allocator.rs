@@ -71,7 +71,7 @@ impl Rounds {
         let outlooks = self.planner.judge(&mut jobs, &links);
         let start = Instant::now();
         let shares =
-            self.planner.share(&jobs, &links, |queue| choose_weights(app, queue, &mut self.decision));
+            self.planner.share(&jobs, &links, |queue| choose_weights(app, &jobs, queue, &mut self.decision));
         if !shares.is_empty() {
             app.allocator.allocation_times.observe(start.elapsed());
         }
@@ -94,8 +94,14 @@ impl Rounds {
 
 /// Returns the weights of the last decision, or makes a new decision if one is due. The model also runs in shadow mode,
 /// so that its time and its fallbacks are known before it acts.
-fn choose_weights(app: &App, queue: &Queue, last: &mut Option<Decision>) -> Weights {
-    let (choice, now) = (app.models.allocator(), app.now().uptime);
+fn choose_weights(
+    app: &App,
+    jobs: &[crate::jobs::Outgoing],
+    queue: &Queue,
+    last: &mut Option<Decision>,
+) -> Weights {
+    let running = jobs.iter().filter(|job| job.is_running).map(|job| job.id);
+    let (choice, now) = (app.models.allocator().for_jobs(running), app.now().uptime);
     let holds = |last: &&Decision| {
         last.source == choice.source && (now - last.at).as_secs_f64() < DECISION_INTERVAL_S
     };

@@ -8,6 +8,7 @@ pub(crate) mod ipc;
 mod models;
 pub(crate) mod monitor;
 pub(crate) mod prediction;
+mod rollout;
 mod selector_log;
 mod swarm;
 mod trace_export;
@@ -32,6 +33,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(cluster::validation::run(Arc::clone(app)));
     tokio::spawn(allocator::run(Arc::clone(app)));
     tokio::spawn(selector_log::run(Arc::clone(app)));
+    tokio::spawn(rollout::run(Arc::clone(app)));
     tokio::spawn(trace_export::run(Arc::clone(app)));
     tokio::spawn(swarm::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));

@@ -45,6 +45,7 @@ fn tick(app: &App) {
         order_rates,
     };
     drop(state);
+    let choice = choice.for_jobs(observation.jobs.iter().map(|job| job.id));
     let id = choice.loaded.as_ref().map(|loaded| loaded.file.id()).unwrap_or_default();
     let model = choice.loaded.as_ref().map(|loaded| ActiveModel {
         model: &loaded.model,

@@ -349,7 +349,7 @@ fn setup() {
         }),
         Setup::Admission(Admission { open: true }),
         Setup::ModelPart(ModelPart { bytes: b"trees" }),
-        Setup::ModelEnd(ModelEnd { model: *b"0123456789ab", role: ModelRole::Acting }),
+        Setup::ModelEnd(ModelEnd { model: *b"0123456789ab", role: ModelRole::Acting, percent: 100 }),
         Setup::Member(Peer {
             name: b"m",
             fingerprint,

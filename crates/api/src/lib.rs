@@ -66,6 +66,7 @@ mod ping;
 mod placement;
 mod prediction;
 mod problem;
+mod rollout;
 mod roster;
 mod safeguards;
 mod schema;
@@ -136,6 +137,9 @@ pub use prediction::{
     TransferEta,
 };
 pub use problem::Problem;
+pub use rollout::{
+    Rollout, RolloutEvent, RolloutGroup, RolloutPercentage, RolloutReport, RolloutRequest, RolloutStatus,
+};
 pub use roster::{
     ClusterAdmission, ClusterAdmissionRequest, ClusterAttributes, ClusterContact, ClusterEntryRequest,
     ClusterInvitationRequest, ClusterInvitations, ClusterMemberChange, ClusterOwnerKey,

@@ -23,6 +23,20 @@ pub const STATS: &str = "/api/v1/dwcp/stats";
 pub const STATS_PATTERN: &str = "/api/v1/dwcp/stats/{component}";
 /// The [`crate::RateTraceList`] document.
 pub const PREDICTION_TRACES: &str = "/api/v1/dwcp/prediction/traces";
+/// The rollout percentage, and the running or last rollout.
+pub const ROLLOUT: &str = "/api/v1/dwcp/rollout";
+/// Starts a rollout.
+pub const ROLLOUT_START: &str = "/api/v1/dwcp/rollout/start";
+/// Pauses the rollout.
+pub const ROLLOUT_PAUSE: &str = "/api/v1/dwcp/rollout/pause";
+/// Resumes the rollout.
+pub const ROLLOUT_RESUME: &str = "/api/v1/dwcp/rollout/resume";
+/// Moves the rollout to its next step.
+pub const ROLLOUT_PROMOTE: &str = "/api/v1/dwcp/rollout/promote";
+/// Undoes the rollout.
+pub const ROLLOUT_ROLLBACK: &str = "/api/v1/dwcp/rollout/rollback";
+/// The report on a rollout that has ended.
+pub const ROLLOUT_REPORT_PATTERN: &str = "/api/v1/dwcp/rollout/reports/{id}";
 /// The [`crate::PlacementStats`] document.
 pub const PLACEMENT_STATS: &str = "/api/v1/dwcp/stats/placement";
 /// The [`crate::FlowList`] document.
@@ -237,6 +251,12 @@ const NEWER: &[&str] = &[
     CLUSTER_REMOVALS,
     CLUSTER_OWNER_KEY,
     CLUSTER_PURGE,
+    ROLLOUT,
+    ROLLOUT_START,
+    ROLLOUT_PAUSE,
+    ROLLOUT_RESUME,
+    ROLLOUT_PROMOTE,
+    ROLLOUT_ROLLBACK,
     COMPRESSION_SELECT,
     PLACEMENT_STATS,
     PREDICTION_TRACES,

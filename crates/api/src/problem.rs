@@ -43,6 +43,8 @@ impl Problem {
     pub const UNKNOWN_ORDER: &str = "urn:dwcp:problem:unknown-order";
     /// `type`: no tunnel listens at this address.
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
+    /// This node has no report on that rollout.
+    pub const UNKNOWN_REPORT: &str = "urn:dwcp:problem:unknown-report";
     /// `type`: no API key has this id.
     pub const UNKNOWN_KEY: &str = "urn:dwcp:problem:unknown-key";
     /// `type`: no such endpoint or method.

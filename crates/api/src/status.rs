@@ -33,7 +33,7 @@ pub struct Status {
     pub state_directory: Option<String>,
     /// Seconds since control started.
     pub uptime_seconds: u64,
-    /// The cluster's `rollout/percent` value, 0 to 100, for use by deployment tools; 0 if the node is not in a cluster.
+    /// The share of this node's transfers on which learned models may act, 0 to 100.
     pub rollout_percentage: u8,
     /// Whether the node accepts no new work and has none left.
     pub drained: bool,

@@ -368,10 +368,10 @@ impl Driver {
 
     /// Publishes the cluster-wide settings and the rollout percentage.
     fn publish_settings(&self, state: &State) {
-        self.settings.send_replace(Some(state.values.settings()));
-        let percent = state.values.get(ROLLOUT_PERCENT);
-        let percent = percent.and_then(|value| std::str::from_utf8(&value.bytes).ok()?.parse().ok());
-        self.view().rollout_percent = percent.unwrap_or(0);
+        let percent =
+            state.values.get(ROLLOUT_PERCENT).and_then(|value| String::from_utf8(value.bytes.clone()).ok());
+        let flag = percent.map(|percent| (dwcp_config::Rollout::PERCENTAGE_KEY.to_owned(), Some(percent)));
+        self.settings.send_replace(Some(state.values.settings().with(&flag.into_iter().collect())));
     }
 }
 

@@ -57,7 +57,7 @@ enum Change<'a> {
     Protocol(ProtocolKind, Option<Rotation>),
 }
 
-/// The key of the rollout percentage, for use by deployment tools.
+/// The key that sets `rollout.v3_percentage` on all members.
 pub const ROLLOUT_PERCENT: &str = "rollout/percent";
 
 /// The refusal of a node of version 0.1.0.

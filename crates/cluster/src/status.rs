@@ -53,8 +53,6 @@ pub struct MemberStatus {
     pub trust_rounds: u32,
     /// Why the replica is not running.
     pub error: Option<String>,
-    /// The replicated value of `rollout/percent`.
-    pub rollout_percent: u8,
 }
 
 /// The labels of the message counters.

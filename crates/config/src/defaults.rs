@@ -56,6 +56,7 @@ impl Default for Config {
             },
             tracing: crate::Tracing::default(),
             resources: crate::Resources::default(),
+            rollout: crate::Rollout::default(),
             security: Security {
                 enable_tls: true,
                 trust_loopback: true,

@@ -19,6 +19,7 @@ pub(crate) fn was_ignored(name: &str) -> bool {
     let canonical = canonical(name);
     let name = canonical.as_deref().unwrap_or(name);
     let keys = [
+        "FEATURE_FLAG_V3_ROLLOUT",
         "compression.ml_enabled",
         "consensus.election_timeout",
         "consensus.heartbeat_interval",

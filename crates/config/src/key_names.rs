@@ -12,7 +12,7 @@ pub fn entry_of(key: &str) -> Option<(&str, &str)> {
 /// cluster-wide settings never apply to them.
 #[must_use]
 pub fn is_local_key(key: &str) -> bool {
-    entry_of(key).is_some() || key.starts_with("fleet.")
+    entry_of(key).is_some() || key.starts_with("fleet.") || key == "rollout.webhook"
 }
 
 /// The message for an unknown key. Suggests a similar key in the same section, otherwise a key with the same last

@@ -24,6 +24,7 @@ mod postgres;
 mod presets;
 mod reference;
 mod resources;
+mod rollout;
 mod schedule;
 mod secrets;
 mod suggest;
@@ -67,6 +68,7 @@ pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use resources::Resources;
+pub use rollout::{Rollout, Webhook};
 pub use schedule::{Schedule, WeekTime};
 pub use secrets::mask_passwords;
 pub use suggest::nearest;

@@ -311,6 +311,7 @@ impl Loader {
             let name = match variable.as_str() {
                 "DWCP_MODE" => "mode".to_owned(),
                 "DWCP_ENV" => "environment".to_owned(),
+                "FEATURE_FLAG_V3_ROLLOUT" => crate::Rollout::PERCENTAGE_KEY.to_owned(),
                 "DWCP_LOG_LEVEL" => "monitoring.log_level".to_owned(),
                 other => match other.strip_prefix("DWCP__") {
                     Some(rest) => rest.to_lowercase().replace("__", "."),

@@ -11,6 +11,7 @@ use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
 use crate::member_selector::MemberSelector;
 use crate::resources::Resources;
+use crate::rollout::Rollout;
 use crate::schedule::Schedule;
 use crate::tracing::Tracing;
 use crate::traffic_match::Selectors;
@@ -47,6 +48,8 @@ pub struct Config {
     pub tracing: Tracing,
     /// Upper limits on CPUs, memory and the network.
     pub resources: Resources,
+    /// The share of transfers for the learned models, and the notification of rollbacks.
+    pub rollout: Rollout,
     /// TLS, authentication and roles.
     pub security: Security,
     /// Circuit breaker thresholds.

@@ -130,7 +130,8 @@ Each of these layers overrides the ones before it. Lists are replaced, not merge
 1. The files, in the order in which they are read.
 2. Values set on this node with `dwcp config set`.
 3. Values set for the cluster with `dwcp config set --cluster`.
-4. The environment: `DWCP_MODE`, `DWCP_ENV`, `DWCP_LOG_LEVEL`, and any key as `DWCP__SECTION__KEY`.
+4. The settings of a running rollout.
+5. The environment: `DWCP_MODE`, `DWCP_ENV`, `DWCP_LOG_LEVEL`, `FEATURE_FLAG_V3_ROLLOUT`, and any key as `DWCP__SECTION__KEY`.
 
 `dwcp peers add` and `dwcp exports add` add entries to the files' `peers` and `exports`. If a file has an entry with the
 same name, the file takes precedence.

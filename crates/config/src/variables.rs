@@ -10,7 +10,6 @@ pub(crate) fn instead(variable: &str, config: &Config) -> Option<String> {
     let advice = match variable {
         "GOGC" | "GOMEMLIMIT" => "it tunes Go programs; use `dataplane.buffer_memory`",
         "GOMAXPROCS" => "it tunes Go programs; use `dataplane.workers`",
-        "FEATURE_FLAG_V3_ROLLOUT" => "there is no gradual rollout; `enabled` turns the node on or off",
         "PGPASSWORD" | "PGPASSFILE" if is_postgres => "use `state.postgres_password_file`",
         _ if is_postgres && LIBPQ.iter().any(|prefix| variable.starts_with(prefix)) => {
             "put the parameter in `state.postgres_url`"

@@ -147,7 +147,7 @@ fn ignored_variables_are_named_without_their_values() {
     let with = |name: &str| warnings(&load(None, [(name.to_owned(), "s3cret".to_owned())]).unwrap());
     for (name, expected) in [
         ("GOGC", "environment GOGC: has no effect"),
-        ("FEATURE_FLAG_V3_ROLLOUT", "has no effect"),
+        ("GOMEMLIMIT", "has no effect"),
         ("DWCP_SECURITY_ENABLE_MTLS", "`DWCP__SECURITY__ENABLE_MTLS`"),
         ("DWCP_SECURITY__ENABLE_MTLS", "`DWCP__SECURITY__ENABLE_MTLS`"),
         ("DWCP_ENABLE_MTLS", "`DWCP__SECURITY__ENABLE_MTLS`"),

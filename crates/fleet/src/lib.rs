@@ -4,3 +4,4 @@ pub mod order;
 pub mod placement;
 pub mod planner;
 pub mod quote;
+pub mod rollout;

@@ -103,7 +103,7 @@ fn checked_model(end: &ModelEnd, bytes: &[u8]) -> SelectorModel {
         Ok(_) => tracing::debug!(%model, ?role, "received the compression model"),
         Err(error) => tracing::warn!(%model, %error, "the compression model is invalid; using the heuristic"),
     }
-    SelectorModel { id: end.model, role, forest: forest.ok().map(Arc::new) }
+    SelectorModel { id: end.model, role, percent: end.percent, forest: forest.ok().map(Arc::new) }
 }
 
 /// The peer's listening port.
@@ -157,7 +157,11 @@ mod tests {
             }
             if model.is_some() {
                 builder
-                    .take(&Setup::ModelEnd(ModelEnd { model: [b'1'; 12], role: ipc::ModelRole::Acting }))
+                    .take(&Setup::ModelEnd(ModelEnd {
+                        model: [b'1'; 12],
+                        role: ipc::ModelRole::Acting,
+                        percent: 100,
+                    }))
                     .unwrap();
             }
             let config = builder.take(&Setup::ConfigEnd(ipc::ConfigEnd { generation: 1 })).unwrap().unwrap();

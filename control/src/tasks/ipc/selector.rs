@@ -43,12 +43,18 @@ impl ModelSender {
 }
 
 fn describe(choice: &Choice<Model>) -> ModelEnd {
-    let Some(loaded) = &choice.loaded else { return ModelEnd { model: [0; 12], role: ModelRole::Unused } };
+    let Some(loaded) = &choice.loaded else {
+        return ModelEnd { model: [0; 12], role: ModelRole::Unused, percent: 0 };
+    };
     let role = match choice.source {
         Source::Heuristic => ModelRole::Shadow,
         Source::Model => ModelRole::Acting,
     };
-    ModelEnd { model: loaded.file.id().as_bytes().try_into().unwrap_or_default(), role }
+    ModelEnd {
+        model: loaded.file.id().as_bytes().try_into().unwrap_or_default(),
+        role,
+        percent: choice.percent,
+    }
 }
 
 pub(super) fn handle_trial(app: &App, trial: &CodecTrial) {

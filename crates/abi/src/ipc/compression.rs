@@ -27,6 +27,8 @@ records! {
         pub model: [u8; 12],
         /// Its role.
         pub role: ModelRole,
+        /// An acting model decides only for this share of the jobs ([`is_in_rollout`]), and is a shadow for the others.
+        pub percent: u8,
     }
 
     /// The result of one codec for a chunk.
@@ -78,6 +80,14 @@ records! {
 
 /// [`CodecResult::candidate`] of a chunk that is not compressed.
 pub const CANDIDATE_RAW: u8 = u8::MAX;
+
+/// Whether a job is among the `percent` on which learned models may act. A job that is in stays in at any higher
+/// percentage. Fibonacci hashing (Knuth, TAOCP volume 3, section 6.4) spreads consecutive IDs evenly, and without a
+/// period that a recurring batch of jobs could match.
+#[must_use]
+pub const fn is_in_rollout(job: u64, percent: u8) -> bool {
+    ((job.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) * 100) >> 32 < percent as u64
+}
 
 impl SelectorCounts {
     /// All counts at zero.

@@ -11,6 +11,7 @@ mod node;
 mod orders;
 mod prediction;
 mod reports;
+mod rollout;
 mod roster;
 mod streams;
 #[cfg(test)]

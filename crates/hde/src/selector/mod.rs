@@ -147,6 +147,11 @@ impl CodecSelector {
         (self.forest, self.role) = (forest, role);
     }
 
+    /// Changes the role of the current model.
+    pub const fn set_role(&mut self, role: ModelRole) {
+        self.role = role;
+    }
+
     /// The cost model.
     #[must_use]
     pub const fn cost_model(&self) -> &CostModel {

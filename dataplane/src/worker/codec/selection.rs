@@ -2,9 +2,10 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use dwcp_abi::ipc::{CANDIDATE_RAW, CodecResult, CodecTrial, Event, SelectorCounts};
+use dwcp_abi::ipc::{CANDIDATE_RAW, CodecResult, CodecTrial, Event, SelectorCounts, is_in_rollout};
 use dwcp_hde::selector::{
-    Abstention, CodecSelector, Conditions, Decision, ObjectState, Outcome, Rule, Trial, candidate_index,
+    Abstention, CodecSelector, Conditions, Decision, ModelRole, ObjectState, Outcome, Rule, Trial,
+    candidate_index,
 };
 use dwcp_hde::{Choice, Encoded, Encoder};
 
@@ -14,6 +15,9 @@ use crate::runtime_config::SelectorModel;
 pub(super) struct Selection {
     selector: CodecSelector,
     model_id: [u8; 12],
+    /// The model's role for the jobs in the rollout, and their share.
+    role: ModelRole,
+    percent: u8,
     /// The state of objects in flight. It is cleared when it is full.
     objects: HashMap<ObjectKey, ObjectState>,
     /// Counts of the decisions that have not been reported to control yet.
@@ -41,6 +45,8 @@ impl Selection {
         Self {
             selector: CodecSelector::new(),
             model_id: [0; 12],
+            role: ModelRole::Unused,
+            percent: 0,
             objects: HashMap::with_capacity(OBJECTS_MAX),
             counts: SelectorCounts::NOTHING,
             trial: None,
@@ -48,7 +54,7 @@ impl Selection {
     }
 
     pub(super) fn set_model(&mut self, model: &SelectorModel) {
-        self.model_id = model.id;
+        (self.model_id, self.role, self.percent) = (model.id, model.role, model.percent);
         self.selector.set_model(model.forest.clone(), model.role);
     }
 
@@ -65,6 +71,8 @@ impl Selection {
         if self.objects.len() >= OBJECTS_MAX && !self.objects.contains_key(&object) {
             self.objects.clear();
         }
+        let is_held_back = self.role == ModelRole::Acting && !is_in_rollout(object.job, self.percent);
+        self.selector.set_role(if is_held_back { ModelRole::Shadow } else { self.role });
         let state = self.objects.entry(object).or_default();
         let decision = self.selector.choose(plain, conditions, state);
         let mut run = |choice| encode_timed(encoder, choice, plain, out);
@@ -160,7 +168,7 @@ mod tests {
     use std::sync::Arc;
 
     use dwcp_abi::wire::CHUNK_BYTES;
-    use dwcp_hde::selector::{Configured, ENSEMBLES, FEATURES, Forest, ForestParts, ModelRole, Trees};
+    use dwcp_hde::selector::{Configured, ENSEMBLES, FEATURES, Forest, ForestParts, Trees};
     use dwcp_hde::{BlockCodec, Decoder, Limits};
 
     use super::*;
@@ -170,7 +178,12 @@ mod tests {
         let mut size = Trees { count: 1, leaves: vec![9.0; ENSEMBLES], ..Trees::default() };
         size.leaves[..2].fill(0.0);
         let parts = ForestParts { highest: [20.0; FEATURES], size, ..ForestParts::default() };
-        SelectorModel { id: *b"0123456789ab", role, forest: Some(Arc::new(Forest::new(parts).unwrap())) }
+        SelectorModel {
+            id: *b"0123456789ab",
+            role,
+            percent: 100,
+            forest: Some(Arc::new(Forest::new(parts).unwrap())),
+        }
     }
 
     /// Encodes `count` blocks for a slow link, checks that each decodes, and returns their codecs.
@@ -217,6 +230,21 @@ mod tests {
             assert!(
                 heuristic.coded_length < model.coded_length && heuristic.encode_ns.min(model.encode_ns) > 0
             );
+        }
+    }
+
+    #[test]
+    fn the_model_acts_only_on_jobs_in_the_rollout() {
+        assert_eq!(
+            [0, 10, 50, 100]
+                .map(|percent| (1..=1000).filter(|job| is_in_rollout(*job, percent)).count() / 10),
+            [0, 10, 50, 100]
+        );
+        // The blocks belong to job 1.
+        for (percent, codec) in [(61, BlockCodec::Zstd), (62, BlockCodec::Lz4)] {
+            let mut selection = Selection::new();
+            selection.set_model(&SelectorModel { percent, ..lz4_only(ModelRole::Acting) });
+            assert_eq!(encode(&mut selection, 2), [codec; 2]);
         }
     }
 

@@ -6,5 +6,6 @@ mod harness;
 mod joining;
 mod member;
 mod resources;
+mod rollout;
 mod setup;
 mod validation;

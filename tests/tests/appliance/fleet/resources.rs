@@ -10,7 +10,7 @@ use super::data::write_random;
 use super::harness::Fleet;
 
 /// A collector that accepts one request.
-fn collector() -> (String, mpsc::Receiver<Value>) {
+pub(super) fn collector() -> (String, mpsc::Receiver<Value>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/v1/traces", listener.local_addr().unwrap());
     let (sender, receiver) = mpsc::channel();

@@ -1,0 +1,292 @@
+//! Measures this node's transfers by group: errors, goodput, and the latency of the data path.
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use dwcp_abi::ipc::is_in_rollout;
+use dwcp_abi::shm::TraceRecord;
+use dwcp_api::TransferState;
+use dwcp_fleet::rollout::{Baseline, Comparison, Tally};
+
+use crate::jobs::JobRecord;
+use crate::util::{Histogram, Now, RecentHistogram};
+
+/// How this node's transfers are assigned to the groups.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Role {
+    /// By their ID, with this share in the canary.
+    Split(u8),
+    /// All are in one group, and count relative to the node's baseline.
+    Member { is_canary: bool, baseline: Baseline },
+}
+
+/// The condition of the node itself.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Vitals {
+    /// The node is ready, or was drained on purpose.
+    pub(crate) is_ready: bool,
+    pub(crate) restarts: u64,
+    pub(crate) integrity_failures: u64,
+}
+
+/// The transfers of one group since control started.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Totals {
+    pub(crate) ok: u64,
+    pub(crate) failed: u64,
+    pub(crate) bytes: u64,
+}
+
+pub(crate) struct Observer {
+    /// The groups v1 and v3.
+    pub(crate) totals: [Totals; 2],
+    pub(crate) latency: Histogram,
+    pub(crate) recent_latency: RecentHistogram,
+    /// The end of each worker's newest chunk that was counted.
+    newest_ns: BTreeMap<usize, u64>,
+    /// The slowest timed chunk of each recent job.
+    slowest: BTreeMap<u64, Duration>,
+    /// The start and the slowest chunk of the last ended transfers, for the baseline.
+    history: VecDeque<(u64, Duration)>,
+    /// Ended transfers wait for two ticks, because the workers publish their chunks' times with a delay.
+    ended: [Vec<Ended>; 2],
+    step: Option<Step>,
+}
+
+struct Ended {
+    id: u64,
+    started_ms: u64,
+    has_failed: bool,
+    goodput: Option<f64>,
+}
+
+struct Step {
+    role: Role,
+    since_ms: u64,
+    latency_max: Duration,
+    at_start: Vitals,
+    tallies: Comparison,
+    /// Running transfers whose goodput is already counted.
+    sampled: BTreeSet<u64>,
+}
+
+impl Default for Observer {
+    fn default() -> Self {
+        Self {
+            totals: Default::default(),
+            latency: Histogram::new(BOUNDS_US),
+            recent_latency: RecentHistogram::new(BOUNDS_US),
+            newest_ns: BTreeMap::new(),
+            slowest: BTreeMap::new(),
+            history: VecDeque::new(),
+            ended: Default::default(),
+            step: None,
+        }
+    }
+}
+
+impl Observer {
+    /// Starts to measure a step. Only transfers that start from now on count.
+    pub(crate) fn begin(&mut self, role: Role, latency_max: Duration, at_start: Vitals, now: Now) {
+        let (tallies, sampled) = Default::default();
+        self.step = Some(Step { role, since_ms: now.unix_ms, latency_max, at_start, tallies, sampled });
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.step = None;
+    }
+
+    /// Adds the latencies of the latest transfers to a baseline. The store does not have them.
+    pub(crate) fn add_latencies(&self, baseline: &mut Baseline, latency_max: Duration, before_ms: u64) {
+        let earlier = self.history.iter().filter(|transfer| transfer.0 < before_ms);
+        earlier.for_each(|transfer| baseline.slow.count(transfer.1 > latency_max));
+    }
+
+    /// Counts a job that has ended while `percent` of the transfers are in the group v3.
+    pub(crate) fn handle_end(&mut self, job: &JobRecord, percent: u8) {
+        let Some(ended) = Ended::of(job) else { return };
+        let totals = &mut self.totals[usize::from(is_in_rollout(job.id, percent))];
+        *if ended.has_failed { &mut totals.failed } else { &mut totals.ok } += 1;
+        totals.bytes += job.counts.bytes_moved;
+        if self.ended[0].len() < JOBS_MAX {
+            self.ended[0].push(ended);
+        }
+    }
+
+    /// Counts a worker's timed chunks that are new.
+    pub(crate) fn handle_chunks(
+        &mut self,
+        worker: usize,
+        chunks: impl Iterator<Item = TraceRecord>,
+        now: Now,
+    ) {
+        let newest_ns = self.newest_ns.entry(worker).or_default();
+        let counted_ns = *newest_ns;
+        for chunk in chunks.filter(|chunk| chunk.ended_ns > counted_ns) {
+            *newest_ns = chunk.ended_ns.max(*newest_ns);
+            let stages = if chunk.received { RECEIVED } else { SENT };
+            let latency = stages.iter().map(|stage| Duration::from_nanos(chunk.stages_ns[*stage])).sum();
+            self.latency.observe(latency);
+            self.recent_latency.observe(now.uptime, latency);
+            if !chunk.foreign {
+                let slowest = self.slowest.entry(chunk.job).or_default();
+                *slowest = latency.max(*slowest);
+            }
+        }
+        while self.slowest.len() > JOBS_MAX {
+            self.slowest.pop_first();
+        }
+    }
+
+    /// Samples the goodput of a long transfer early, so that a change that stalls transfers is noticed too.
+    pub(crate) fn handle_running(&mut self, job: &JobRecord, now: Now) {
+        let Some((step, started_ms)) = self.step.as_mut().zip(job.started_ms) else { return };
+        let is_due = started_ms >= step.since_ms && now.unix_ms.saturating_sub(started_ms) >= LONG_MS;
+        if let Some(goodput) = goodput(job, now.unix_ms).filter(|_| is_due && step.sampled.insert(job.id)) {
+            step.tally(job.id).count_goodput(goodput);
+        }
+    }
+
+    /// Returns this node's part of the comparison, if a step is being measured. `is_rejected` says that the node cannot
+    /// apply the change.
+    pub(crate) fn tick(&mut self, vitals: Vitals, is_rejected: bool) -> Option<Comparison> {
+        self.ended.swap(0, 1);
+        for ended in std::mem::take(&mut self.ended[0]) {
+            let latency = self.slowest.remove(&ended.id);
+            self.history.extend(latency.map(|latency| (ended.started_ms, latency)));
+            if let Some(step) = self.step.as_mut().filter(|step| ended.started_ms >= step.since_ms) {
+                step.count(&ended, latency);
+            }
+        }
+        self.history.drain(..self.history.len().saturating_sub(JOBS_MAX));
+        let Step { role, at_start, tallies, .. } = self.step.as_ref()?;
+        let is_alarmed = is_rejected
+            || at_start.is_ready && !vitals.is_ready
+            || vitals.restarts >= at_start.restarts + RESTARTS_MAX
+            || vitals.integrity_failures > at_start.integrity_failures;
+        let mut own = *tallies;
+        let group = if matches!(role, Role::Member { is_canary: false, .. }) {
+            &mut own.control
+        } else {
+            &mut own.canary
+        };
+        if let Role::Member { baseline, .. } = role {
+            *group = group.relative_to(baseline);
+        }
+        group.alarms = is_alarmed.into();
+        Some(own)
+    }
+}
+
+impl Step {
+    fn tally(&mut self, job: u64) -> &mut Tally {
+        let is_canary = match self.role {
+            Role::Split(percent) => is_in_rollout(job, percent),
+            Role::Member { is_canary, .. } => is_canary,
+        };
+        if is_canary { &mut self.tallies.canary } else { &mut self.tallies.control }
+    }
+
+    fn count(&mut self, ended: &Ended, latency: Option<Duration>) {
+        let (was_sampled, latency_max) = (self.sampled.remove(&ended.id), self.latency_max);
+        let tally = self.tally(ended.id);
+        tally.errors.count(ended.has_failed);
+        if let Some(latency) = latency {
+            tally.slow.count(latency > latency_max);
+        }
+        if let Some(goodput) = ended.goodput.filter(|_| !was_sampled) {
+            tally.count_goodput(goodput);
+        }
+    }
+}
+
+impl Ended {
+    /// `None` for a job that says nothing about the node: a dry run, or one that was cancelled or asked for a wrong path.
+    fn of(job: &JobRecord) -> Option<Self> {
+        let has_failed = matches!(job.state, TransferState::Failed | TransferState::Partial);
+        let counts = if has_failed { !job.blames_request() } else { job.state == TransferState::Done };
+        let goodput = job.finished_ms.filter(|_| !has_failed && job.counts.bytes_moved > 0);
+        (counts && !job.request.options.dry_run).then(|| Self {
+            id: job.id,
+            started_ms: job.started_ms.unwrap_or(job.created_ms),
+            has_failed,
+            goodput: goodput.and_then(|finished_ms| self::goodput(job, finished_ms)),
+        })
+    }
+}
+
+/// Bytes per second until `until_ms`, unless the user or a process sets the job's pace.
+fn goodput(job: &JobRecord, until_ms: u64) -> Option<f64> {
+    let is_free = job.request.options.bandwidth_limit.is_empty() && !job.request.is_stream();
+    let elapsed_ms = until_ms.saturating_sub(job.started_ms?).max(1);
+    is_free.then(|| job.counts.bytes_moved as f64 * 1000.0 / elapsed_ms as f64)
+}
+
+/// Summarises ended jobs.
+pub(crate) fn baseline(jobs: &[JobRecord]) -> Baseline {
+    let mut baseline = Baseline::default();
+    for ended in jobs.iter().filter_map(Ended::of) {
+        baseline.errors.count(ended.has_failed);
+        ended.goodput.into_iter().for_each(|goodput| baseline.count_goodput(goodput));
+    }
+    baseline
+}
+
+/// The stages of a chunk that count as latency: `read` and `hash`, and `check` to `write`. The others wait for the
+/// network, except for `code`, whose time the selector matches to the link on purpose.
+const SENT: &[usize] = &[0, 1];
+const RECEIVED: &[usize] = &[2, 3, 4, 5, 6];
+const BOUNDS_US: &[u64] =
+    &[250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000];
+const JOBS_MAX: usize = 1000;
+const LONG_MS: u64 = 60_000;
+/// A single restart may be an operator's.
+const RESTARTS_MAX: u64 = 2;
+
+#[cfg(test)]
+mod tests {
+    use dwcp_abi::shm::{RECEIVED_STAGES, SENT_STAGES};
+
+    use super::*;
+
+    const WELL: Vitals = Vitals { is_ready: true, restarts: 3, integrity_failures: 1 };
+    const NOW: Now = Now { uptime: Duration::ZERO, unix_ms: 1000 };
+
+    #[test]
+    fn latency_counts_each_chunk_once_and_only_its_local_stages() {
+        assert_eq!(Vec::from_iter(SENT.iter().map(|stage| SENT_STAGES[*stage])), ["read", "hash"]);
+        assert_eq!([RECEIVED_STAGES[RECEIVED[0]], RECEIVED_STAGES[RECEIVED[4]]], ["check", "write"]);
+        let mut observer = Observer::default();
+        observer.begin(Role::Split(100), Duration::from_nanos(5), WELL, NOW);
+        let chunk = |job, read_ns| TraceRecord {
+            job,
+            ended_ns: job,
+            stages_ns: [read_ns, 1, 99, 99, 99, 99, 0],
+            ..TraceRecord::default()
+        };
+        for _ in 0..2 {
+            observer.handle_chunks(0, [chunk(2, 9), chunk(1, 1)].into_iter(), NOW);
+        }
+        assert_eq!(observer.latency.snapshot().get_sample_count(), 2);
+        // The third transfer started before the step.
+        let ended = |id, started_ms| Ended { id, started_ms, has_failed: false, goodput: Some(1.0) };
+        observer.ended[1].extend([ended(1, 1000), ended(2, 1000), ended(3, 999)]);
+        let canary = observer.tick(WELL, false).unwrap().canary;
+        assert_eq!((canary.errors.all, canary.slow.all, canary.slow.bad), (2, 2, 1));
+    }
+
+    #[test]
+    fn only_a_new_problem_of_the_node_is_an_alarm() {
+        let unready = Vitals { is_ready: false, ..WELL };
+        for (at_start, vitals, expected) in [
+            (WELL, Vitals { restarts: 4, ..WELL }, 0),
+            (WELL, Vitals { restarts: 5, ..WELL }, 1),
+            (WELL, Vitals { integrity_failures: 2, ..WELL }, 1),
+            (WELL, unready, 1),
+            (unready, unready, 0),
+        ] {
+            let mut observer = Observer::default();
+            observer.begin(Role::Split(10), Duration::ZERO, at_start, NOW);
+            assert_eq!(observer.tick(vitals, false).unwrap().canary.alarms, expected, "{vitals:?}");
+        }
+    }
+}

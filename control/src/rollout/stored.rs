@@ -1,0 +1,104 @@
+//! A rollout as the cluster's records and the state directory store it, and the settings that it implies for this node.
+use std::path::Path;
+
+use dwcp_cluster::{Records, Roster};
+use dwcp_config::{Changes, Overrides};
+use dwcp_fleet::rollout::{Phase, Rollout};
+use dwcp_sys::fs::{Durability, PRIVATE, replace};
+use serde::{Deserialize, Serialize};
+
+/// Each member has at most one record in this table, with the last state that it decided.
+pub(crate) const TABLE: &str = "rollouts";
+/// The domain of the owner key's signature.
+pub(crate) const DOMAIN: &str = "rollout plan";
+
+/// A rollout whose plan the holder of the owner key has approved. One member alone must not change others' settings.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Signed {
+    pub(crate) rollout: Rollout,
+    /// Over the plan's JSON. It is empty outside a cluster.
+    pub(crate) signature: Vec<u8>,
+}
+
+impl Signed {
+    /// The valid record with the highest precedence.
+    pub(crate) fn newest(records: &Records, roster: &Roster) -> Option<Self> {
+        let parsed =
+            records.table(TABLE).filter_map(|record| serde_json::from_slice::<Self>(&record.value).ok());
+        let mut candidates = Vec::from_iter(parsed.filter(|signed| signed.rollout.is_valid()));
+        candidates.sort_by_key(|signed| std::cmp::Reverse(signed.rollout.precedence()));
+        candidates.into_iter().find(|signed| {
+            let plan = serde_json::to_vec(&signed.rollout.plan).unwrap_or_default();
+            let signature = signed.signature.as_slice().try_into();
+            signature.is_ok_and(|signature| roster.is_signed_by_owner(DOMAIN, &plan, signature))
+        })
+    }
+}
+
+/// This node's copy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) signed: Signed,
+    /// The cluster that it belongs to.
+    pub(crate) cluster: Option<[u8; 32]>,
+    /// This node's name in the plan.
+    pub(crate) member: String,
+    /// The rollout has ended, and this node has applied and reported its result.
+    pub(crate) is_settled: bool,
+}
+
+impl Stored {
+    pub(super) fn read(state_dir: &Path) -> Option<Self> {
+        let stored: Self = serde_json::from_slice(&std::fs::read(state_dir.join(FILE)).ok()?).ok()?;
+        stored.signed.rollout.is_valid().then_some(stored)
+    }
+
+    pub(super) fn write(&self, state_dir: &Path) -> std::io::Result<()> {
+        replace(&state_dir.join(FILE), &serde_json::to_vec(self)?, PRIVATE, Durability::Synced)
+    }
+
+    pub(crate) fn rollout(&self) -> &Rollout {
+        &self.signed.rollout
+    }
+
+    /// Whether this node was a member when the rollout started.
+    pub(crate) fn takes_part(&self) -> bool {
+        self.rollout().plan.members.contains(&self.member)
+    }
+
+    pub(crate) fn is_canary(&self) -> bool {
+        self.rollout().canaries().contains(&self.member.as_str())
+    }
+
+    /// The settings that apply to this node only while the rollout runs.
+    pub(crate) fn layer(&self) -> Overrides {
+        let rollout = self.rollout();
+        let applies =
+            !rollout.phase.is_final() && self.takes_part() && (!rollout.is_of_nodes() || self.is_canary());
+        Overrides::default().with(&if applies { self.changes(rollout.percent()) } else { Changes::new() })
+    }
+
+    /// The settings that this node keeps once the rollout has ended.
+    pub(crate) fn result(&self) -> Changes {
+        match self.rollout().phase {
+            Phase::Complete if self.takes_part() => self.changes(100),
+            Phase::RolledBack if self.takes_part() && !self.rollout().is_of_nodes() => self.changes(0),
+            _ => Changes::new(),
+        }
+    }
+
+    /// The keys that the rollout changes, with their values at `percent`.
+    pub(crate) fn changes(&self, percent: u8) -> Changes {
+        if !self.rollout().is_of_nodes() {
+            return Changes::from([(
+                dwcp_config::Rollout::PERCENTAGE_KEY.to_owned(),
+                Some(percent.to_string()),
+            )]);
+        }
+        // Not even the owner key can change who reaches this node's data.
+        let shared = self.rollout().plan.changes.iter().filter(|change| !dwcp_config::is_local_key(change.0));
+        shared.map(|change| (change.0.clone(), Some(change.1.clone()))).collect()
+    }
+}
+
+const FILE: &str = "rollout.json";

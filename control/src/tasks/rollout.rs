@@ -1,0 +1,224 @@
+//! Drives this node's part in a rollout once a second: it follows the cluster's state, measures, shares the measurements
+//! by gossip, runs the controller, and reports the end.
+use std::sync::Arc;
+use std::time::Duration;
+
+use dwcp_abi::shm::WorkerCounter;
+use dwcp_api::{RolloutEvent, RolloutReport, TransferState};
+use dwcp_fleet::rollout::{Action, Comparison, Controller, Event, Phase};
+use serde::{Deserialize, Serialize};
+
+use crate::app::App;
+use crate::http_post::post_json;
+use crate::jobs::JobRecord;
+use crate::log_buffer::Buffer;
+use crate::rollout::{Progress, Role, Stored, Vitals, baseline, report};
+use crate::store::PageQuery;
+
+/// One member's measurements.
+#[derive(Serialize, Deserialize)]
+struct Measurements {
+    step: (u64, usize),
+    own: Comparison,
+}
+
+/// Runs until the process ends.
+pub(crate) async fn run(app: Arc<App>) {
+    // Control may have stopped between storing a state and applying it.
+    if let Some(stored) = app.rollouts.current() {
+        store(&app, stored).await;
+    }
+    let mut step = None;
+    loop {
+        tokio::time::sleep(TICK).await;
+        follow(&app).await;
+        let active = app.rollouts.current().filter(|stored| !stored.rollout().phase.is_final());
+        let own = measure(&app, active.as_ref());
+        let Some(stored) = active else {
+            if step.take().is_some() {
+                app.rollouts.observer().stop();
+                app.gossip.retract(TOPIC);
+            }
+            continue;
+        };
+        let key = (stored.rollout().plan.id, stored.rollout().step);
+        match &mut step {
+            Some((current, controller)) if *current == key => {
+                analyse(&app, &stored, controller, Measurements { step: key, own: own.unwrap_or_default() })
+                    .await;
+            }
+            _ => {
+                begin(&app, &stored).await;
+                step = Some((key, Controller::new(app.now().uptime)));
+            }
+        }
+    }
+}
+
+/// Follows the cluster's records, and settles a rollout that has ended.
+async fn follow(app: &Arc<App>) {
+    let _one_at_a_time = app.rollouts.changing.lock().await;
+    let Ok(member) = app.rollout_member() else { return };
+    app.adopt_rollout(member.as_deref()).await;
+    let Some(mut stored) = app.rollouts.current() else { return };
+    let member = member.as_deref();
+    if stored.cluster.as_ref() != member.map(|member| member.cluster()) {
+        let cause = Event { at_ms: app.now().unix_ms, member: stored.member.clone(), text: MOVED.into() };
+        if let Ok(undone) = stored.rollout().apply(Action::RollBack, cause, &Comparison::default()) {
+            stored.signed.rollout = undone;
+            store(app, stored.clone()).await;
+        }
+    } else if let Some(member) =
+        member.filter(|_| stored.is_settled && stored.rollout().phase == Phase::RolledBack)
+    {
+        app.republish_rollback(member, &stored.signed).await;
+    }
+    if stored.rollout().phase.is_final() && !stored.is_settled {
+        if stored.takes_part() {
+            conclude(app, &stored).await;
+        }
+        store(app, Stored { is_settled: true, ..stored }).await;
+    }
+}
+
+async fn store(app: &Arc<App>, stored: Stored) {
+    if let Err(error) = app.store_rollout(stored).await {
+        tracing::error!(component = "rollout", %error, "cannot store the rollout");
+    }
+}
+
+fn vitals(app: &App) -> Vitals {
+    let is_ready = app.health.latest().ready.ready;
+    let state = app.lock();
+    Vitals {
+        is_ready: is_ready || state.jobs.is_draining(),
+        restarts: state.dataplane.totals().restarts,
+        integrity_failures: state.dataplane.stats().sum(WorkerCounter::IntegrityFailures),
+    }
+}
+
+/// Feeds the observer. This also runs without a rollout, for the metrics and the baseline.
+fn measure(app: &App, active: Option<&Stored>) -> Option<Comparison> {
+    let (now, vitals) = (app.now(), vitals(app));
+    let is_rejected = active.is_some_and(|stored| app.settings().rollout != stored.layer());
+    let state = app.lock();
+    let attachment = state.dataplane.attachment().cloned();
+    let jobs = active.map(|_| state.jobs.list().map(|job| job.0)).into_iter().flatten();
+    let running = Vec::from_iter(jobs.filter(|job| job.state == TransferState::Running));
+    drop(state);
+    let mut observer = app.rollouts.observer();
+    for (worker, region) in attachment.iter().flat_map(|attachment| attachment.workers.iter().enumerate()) {
+        if let Ok(traces) = region.traces() {
+            observer.handle_chunks(worker, traces.iter(), now);
+        }
+    }
+    running.iter().for_each(|job| observer.handle_running(job, now));
+    observer.tick(vitals, is_rejected)
+}
+
+async fn begin(app: &App, stored: &Stored) {
+    let rollout = stored.rollout();
+    let latency_max = Duration::from_millis(rollout.plan.profile.latency_max_ms);
+    let mut role = Role::Split(rollout.percent());
+    if rollout.is_of_nodes() {
+        let mut baseline = baseline(&ended_before(app, rollout.plan.started_ms).await);
+        app.rollouts.observer().add_latencies(&mut baseline, latency_max, rollout.plan.started_ms);
+        role = Role::Member { is_canary: stored.is_canary(), baseline };
+    }
+    // A node that the change has already made unready must not count as unready from the start.
+    let vitals = vitals(app);
+    let at_start =
+        Vitals { is_ready: vitals.is_ready || rollout.is_of_nodes() && stored.is_canary(), ..vitals };
+    app.rollouts.observer().begin(role, latency_max, at_start, app.now());
+}
+
+/// The last jobs that ended before a time. If the store fails or has none, the node contributes no goodput, and the
+/// status says that samples are missing.
+async fn ended_before(app: &App, before_ms: u64) -> Vec<JobRecord> {
+    let (mut jobs, mut below) = (Vec::new(), None);
+    for _ in 0..PAGES_MAX {
+        let page = app.store.page(PageQuery { state: None, peer: None, below, limit: BASELINE_JOBS }).await;
+        let page = page.unwrap_or_default();
+        below = page.last().map(|job| job.id);
+        jobs.extend(page.into_iter().filter(|job| job.finished_ms.is_some_and(|ms| ms < before_ms)));
+        if below.is_none() || jobs.len() >= BASELINE_JOBS.into() {
+            break;
+        }
+    }
+    jobs.truncate(BASELINE_JOBS.into());
+    jobs
+}
+
+async fn analyse(app: &Arc<App>, stored: &Stored, controller: &mut Controller, own: Measurements) {
+    let rollout = stored.rollout();
+    if !stored.takes_part() {
+        app.gossip.retract(TOPIC);
+    } else if let Err(error) = app.gossip.publish(TOPIC, &own) {
+        tracing::debug!(component = "rollout", %error, "cannot publish the measurements");
+    }
+    let mut sum = if stored.takes_part() { own.own } else { Comparison::default() };
+    for fact in app.gossip.facts::<Measurements>(TOPIC) {
+        if fact.value.step == own.step && fact.member != stored.member {
+            (sum.canary, sum.control) =
+                (sum.canary + fact.value.own.canary, sum.control + fact.value.own.control);
+        }
+    }
+    let (comparison, now) = (sum.at_step(rollout), app.now().uptime);
+    app.rollouts.set_progress(Progress {
+        step: own.step,
+        comparison,
+        soaked_s: controller.soaked(now).as_secs(),
+    });
+    let Some((action, why)) = controller.poll(now, rollout, &comparison) else { return };
+    // If another member records the same decision first, this write fails and the next tick adopts that one.
+    if let Err(error) = app.steer_rollout(action, why, Some(rollout)).await {
+        tracing::debug!(component = "rollout", %error, "the decision was not recorded");
+    }
+}
+
+/// Writes the report and, after a rollback, calls the webhook.
+async fn conclude(app: &Arc<App>, stored: &Stored) {
+    let (rollout, config) = (stored.rollout(), &app.settings().config);
+    let keys = dwcp_config::KEYS.iter().filter(|key| stored.changes(0).contains_key(key.name));
+    let values = keys.map(|key| (key.name.to_owned(), key.text(config))).collect();
+    let log = app.log_buffer.read(Buffer::Events, None, None, LOG_LINES).into_iter();
+    let log = log.map(|event| RolloutEvent {
+        at: event.timestamp,
+        member: stored.member.clone(),
+        text: event.message,
+    });
+    let described = report::describe(rollout, &app.rollouts.progress(rollout));
+    let report = Arc::new(report::build(&stored.member, described, values, log.collect()));
+    let (state_dir, copy) = (app.files.state_dir.clone(), Arc::clone(&report));
+    let written = tokio::task::spawn_blocking(move || report::write(&state_dir, &copy)).await;
+    match written.map_err(std::io::Error::from).flatten() {
+        Ok(file) if rollout.phase == Phase::RolledBack => {
+            tracing::warn!(component = "rollout", report = %file.display(), "the rollout was rolled back");
+        }
+        Ok(_) => {}
+        Err(error) => tracing::error!(component = "rollout", %error, "cannot write the rollout's report"),
+    }
+    let webhook = config.rollout.webhook.0.clone();
+    if rollout.phase == Phase::RolledBack && !webhook.is_empty() {
+        tokio::spawn(async move {
+            if let Err(error) = notify(&webhook, &report).await {
+                let error = format!("{error:#}");
+                tracing::error!(component = "rollout", error, "the webhook failed; check rollout.webhook");
+            }
+        });
+    }
+}
+
+async fn notify(webhook: &str, report: &RolloutReport) -> anyhow::Result<()> {
+    let url =
+        if webhook.starts_with('/') { tokio::fs::read_to_string(webhook).await? } else { webhook.to_owned() };
+    post_json(url.trim(), &report::message(report), WEBHOOK_TIMEOUT).await
+}
+
+const TICK: Duration = Duration::from_secs(1);
+const TOPIC: &str = "rollout";
+const MOVED: &str = "this node left or joined a cluster";
+const BASELINE_JOBS: u16 = 1000;
+const PAGES_MAX: usize = 200;
+const LOG_LINES: usize = 20;
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,50 @@
+//! `rollout.*`
+use crate::tracing::HttpUrl;
+use crate::value::Value;
+
+/// `rollout.*`
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the key table documents every field where operators read it")]
+pub struct Rollout {
+    pub v3_percentage: u16,
+    pub webhook: Webhook,
+}
+
+impl Rollout {
+    /// The key of [`Self::v3_percentage`].
+    pub const PERCENTAGE_KEY: &str = "rollout.v3_percentage";
+
+    /// The percentage, which the key's range limits to 100.
+    #[must_use]
+    pub fn percent(&self) -> u8 {
+        self.v3_percentage.min(100) as u8
+    }
+}
+
+impl Default for Rollout {
+    fn default() -> Self {
+        Self { v3_percentage: 100, webhook: Webhook(String::new()) }
+    }
+}
+
+/// Empty, a URL, or the absolute path of a file that contains one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Webhook(pub String);
+
+impl Value for Webhook {
+    fn kind() -> String {
+        "URL or path".into()
+    }
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() || text.starts_with('/') {
+            return String::parse(text).map(Self);
+        }
+        let url = HttpUrl::parse(text).map(|url| Self(url.0));
+        url.map_err(|_| {
+            "expected an http or https URL without a password, or the absolute path of a file".into()
+        })
+    }
+    fn show(&self) -> String {
+        self.0.clone()
+    }
+}

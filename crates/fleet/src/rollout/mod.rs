@@ -1,0 +1,17 @@
+//! Progressive rollout: a change reaches a growing canary group, which is compared with the concurrent control group.
+//!
+//! A [`Rollout`] is the replicated state. Every member runs a [`Controller`] on the same [`Comparison`], and the first one
+//! that records an [`Action`] decides, so no member is indispensable.
+mod analysis;
+mod controller;
+mod profile;
+#[cfg(test)]
+mod simulation;
+mod state;
+mod tally;
+
+pub use analysis::{Comparison, Verdict};
+pub use controller::Controller;
+pub use profile::{Profile, Step};
+pub use state::{Action, Event, Phase, Plan, Rollout};
+pub use tally::{Baseline, Proportion, Tally};

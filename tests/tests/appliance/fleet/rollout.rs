@@ -1,0 +1,126 @@
+//! Rollouts on real nodes: a harmful change is rolled back, and a harmless one outlives the node that started it.
+use serde_json::{Value, json};
+
+use super::data::write_random;
+use super::harness::Fleet;
+use super::member::Member;
+use super::resources::collector;
+
+const ROLLOUT: &str = "/api/v1/dwcp/rollout";
+const KEY: &str = "resources.network.bandwidth_limit";
+
+/// Sends a small file to the next node. `dwcp send` would cost more than the transfer.
+fn send(from: &Member, to: &Member) {
+    let request = json!({"direction": "send", "peer": to.name, "sources": [from.home.join("file")], "destination": "data/"});
+    let (status, created) = from.request("POST", "/api/v1/dwcp/transfers", Some(&request)).unwrap();
+    assert_eq!(status, 201, "{created}");
+    let route = format!("/api/v1/dwcp/transfers/{}", serde_json::from_str::<Value>(&created).unwrap()["id"]);
+    from.until("the transfer is done", || (from.get(&route)?["state"] == "done").then_some(()));
+}
+
+/// Keeps all of `nodes` sending until the first one's rollout ends, and returns it.
+fn work_until_the_end(nodes: &[Member]) -> Value {
+    let ended = |node: &Member| {
+        let rollout = node.get(ROLLOUT)?["rollout"].take();
+        (rollout["state"] == "complete" || rollout["state"] == "rolled_back").then_some(rollout)
+    };
+    std::thread::scope(|scope| {
+        for (index, node) in nodes.iter().enumerate() {
+            scope.spawn(move || {
+                node.until("the rollout ends", || {
+                    send(node, &nodes[(index + 1) % nodes.len()]);
+                    ended(node)
+                })
+            });
+        }
+    });
+    ended(&nodes[0]).unwrap()
+}
+
+fn value(node: &Member, key: &str) -> String {
+    node.ok(&format!("config get {key}")).trim().to_owned()
+}
+
+#[test]
+fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
+    let (url, messages) = collector();
+    // The pacing rate keeps the usual goodput steady on a busy host.
+    let fleet = Fleet::form_with(
+        4,
+        |index| json!({"transport": {"pacing_rate": "8Mbps"}, "rollout": {"webhook": if index == 2 { &url } else { "" }}}),
+    );
+    for node in fleet.iter() {
+        node.export("data", "--access write --members all");
+        write_random(&node.home.join("file"), 200 << 10, 1);
+    }
+    std::thread::scope(|scope| {
+        for (index, node) in fleet.iter().enumerate() {
+            let next = &fleet[(index + 1) % fleet.len()];
+            scope.spawn(move || {
+                node.until("the member is a peer", || {
+                    (node.run(&format!("ping {}", next.name)).code == 0).then_some(())
+                });
+                (0..12).for_each(|_| send(node, next));
+            });
+        }
+    });
+    let refused = fleet[1].run("rollout start mode=internet");
+    assert!(refused.code != 0 && refused.stderr.contains("owner key"), "{}", refused.stderr);
+
+    fleet[0].ok(&format!("rollout start {KEY}=800kbps --steps 25:1h,100:1h --interval 1s"));
+    let rollout = work_until_the_end(&fleet);
+    assert_eq!((&rollout["state"], &rollout["percent"]), (&json!("rolled_back"), &json!(25)), "{rollout}");
+    let message = messages.recv_timeout(std::time::Duration::from_secs(120)).unwrap();
+    assert!(message["text"].as_str().unwrap().contains("rolled back from 25 %: goodput is"), "{message}");
+    let report = fleet[3].until("the report", || fleet[3].get(&format!("{ROLLOUT}/reports/1")));
+    assert_eq!(report["values"][KEY], "0");
+    assert!(fleet.iter().all(|node| value(node, KEY) == "0"));
+
+    fleet[0].ok("rollout start recovery.max_retries=4 --auto --steps 75:4s,100:4s --min-transfers 5");
+    let started = |node: &Member| (node.get(ROLLOUT)?["rollout"]["id"] == 2).then_some(());
+    fleet.iter().for_each(|node| node.until("it has started", || started(node)));
+    // Without the only member of the control group, the step could never pass.
+    let canaries = fleet[1].get(ROLLOUT).unwrap()["rollout"]["canary_members"].take();
+    assert!(canaries.as_array().unwrap().contains(&json!(fleet[0].name)), "{canaries}");
+    fleet[0].kill();
+    let rollout = work_until_the_end(&fleet[1..]);
+    assert_eq!(rollout["state"], "complete", "{rollout}");
+    fleet[0].restart();
+    for node in fleet.iter() {
+        node.until("the report", || node.get(&format!("{ROLLOUT}/reports/2")));
+        assert_eq!(value(node, "recovery.max_retries"), "4");
+    }
+}
+
+#[test]
+fn a_single_node_rolls_out_its_models() {
+    let fleet = Fleet::start(
+        1,
+        |_| json!({"rollout": {"v3_percentage": 0}, "ml": {"compression": {"mode": "learned"}}}),
+    );
+    let node = &fleet[0];
+    let deciding =
+        || node.request("GET", "/metrics", None).unwrap().1.contains("deciding{component=\"compression\"} 1");
+    assert!(!deciding());
+    for (words, expected) in [
+        ("start --steps 10:1h,ten", "PERCENT:DURATION"),
+        ("start --steps 50:1h,10:1h", "percentages rise"),
+        ("start mode=internet", "at least two members"),
+        ("start peer.listen=127.0.0.1:1", "needs a restart"),
+        ("start mood=internet", "did you mean `mode`"),
+        ("rollback", "no rollout is running"),
+    ] {
+        let refused = node.run(&format!("rollout {words}"));
+        assert!(refused.code != 0 && refused.stderr.contains(expected), "{words}: {}", refused.stderr);
+    }
+    let percentage = |words: &str| node.json(&format!("--json rollout {words}"))["percentage"].take();
+    assert_eq!([percentage("status"), percentage("start")], [0, 10]);
+    assert!(deciding() && node.run("rollout promote").stderr.contains("too few transfers"));
+    assert_eq!([percentage("pause"), percentage("resume"), percentage("promote --force")], [10, 10, 50]);
+    node.kill();
+    node.restart();
+    assert_eq!([percentage("status"), percentage("rollback")], [50, 0]);
+    assert!(!deciding());
+    node.until("the report", || node.get(&format!("{ROLLOUT}/reports/1")));
+    assert!(node.ok("rollout report").contains("Trigger: rolled back from 50 %: requested by an operator"));
+}
