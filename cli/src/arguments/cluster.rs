@@ -21,6 +21,14 @@ pub(crate) enum Cluster {
     /// On the new node, pass --token, or --peer and --owner-key. On a member, pass the new node's --address: that node
     /// joins by itself if its fleet.expect names the owner key, and otherwise this prints the command to run there.
     Join(ClusterJoin),
+    /// Create or join a cluster with a shared owner key, unattended; does nothing on a member
+    Bootstrap {
+        /// Cluster addresses of some of the nodes; the first one creates the cluster if no other answers
+        #[arg(required = true, value_name = "HOST:PORT")]
+        seeds: Vec<String>,
+        #[command(flatten)]
+        key: OwnerKeyOption,
+    },
     /// Show the members with their sites, regions and labels; needs no quorum
     Status,
     /// Change a member's labels, site or region

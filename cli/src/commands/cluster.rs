@@ -13,6 +13,9 @@ use crate::output::{self, plain};
 pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, CliError> {
     let client = context.client_with_timeout(DECISION_TIMEOUT)?;
     match command {
+        Cluster::Bootstrap { seeds, key } => {
+            return super::cluster_bootstrap::run(context, &seeds, &key).await;
+        }
         Cluster::Init(arguments) => cluster_join::init(context, &client, arguments).await?,
         Cluster::Token(arguments) => cluster_join::token(context, &client, arguments).await?,
         Cluster::Join(arguments) => return cluster_join::join(context, arguments).await,

@@ -7,6 +7,7 @@ mod breaker;
 mod cert_renew;
 mod certificates;
 mod cluster;
+mod cluster_bootstrap;
 mod cluster_join;
 mod cluster_members;
 mod cluster_roster;
