@@ -23,6 +23,7 @@ use crate::error::SubmitError;
 use crate::ingress_quota::Permit;
 use crate::outcome::Outcome;
 use crate::pending::{CommandResponse, PendingCommands, Submission};
+use crate::probe_schedule::ProbeSchedule;
 use crate::proposals::{Proposal, Voters};
 use crate::state_machine::{OrderedCommand, ROLLOUT_PERCENT, State, affects_views, is_common_value};
 use crate::status::MemberStatus;
@@ -95,7 +96,7 @@ struct Incarnation {
     sessions: PendingCommands,
     requested_epoch_config: Option<EpochConfig>,
     probe: Option<Probe>,
-    next_probe: Instant,
+    schedule: ProbeSchedule,
     /// Whether a write has succeeded since the replica started, which shows that the disk works.
     has_written: bool,
     /// Whether the cluster-wide settings may have changed since they were last published.
@@ -184,7 +185,7 @@ impl Driver {
             sessions: std::mem::take(sessions),
             requested_epoch_config: None,
             probe: None,
-            next_probe: Instant::now(),
+            schedule: ProbeSchedule::new(ReplicaId(identity.replica)),
             has_written: false,
             settings_changed: true,
             views_changed: true,
@@ -435,6 +436,7 @@ impl Incarnation {
         let mut view = driver.view();
         view.applied[protocol] += count;
         waited.into_iter().for_each(|took| view.latency[protocol].observe(took));
+        self.schedule.handle_applied(Instant::now());
         if let Some(since) = self.fault.take() {
             view.recovery[protocol].observe(since.elapsed());
         }
@@ -450,12 +452,12 @@ impl Incarnation {
             let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
             view.failures += u64::from(!is_deciding);
             view.is_deciding = is_deciding;
+            self.schedule.handle_result(is_deciding);
             if !is_deciding {
                 self.fault.get_or_insert(probe.since);
             }
         }
-        if now >= self.next_probe && self.probe.is_none() {
-            self.next_probe = now + PROBE_INTERVAL;
+        if self.probe.is_none() && self.schedule.take_due(now) {
             let (reply, response) = oneshot::channel();
             let submission = Submission { command: vec![0, 0], name: None, then: None, reply };
             let name = self.submit(submission, at);
@@ -471,5 +473,4 @@ fn time(start: Instant) -> Time {
 
 /// The most requests per loop iteration, and therefore per flush.
 const REQUESTS_MAX: usize = 512;
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -32,6 +32,7 @@ mod outcome;
 mod owner_key;
 mod ownership;
 mod pending;
+mod probe_schedule;
 mod proposals;
 mod record_write;
 mod records;
