@@ -45,7 +45,7 @@ pub(super) async fn change_member(
     let local = app.cluster.member().map_err(failure)?;
     let key = owner_key(&app, change.owner_key.as_ref())?;
     // The change replaces all attributes, so it must start from the latest ones.
-    local.read("").await.map_err(|error| failure(error.into()))?;
+    local.synchronize().await.map_err(|error| failure(error.into()))?;
     let member = find(&local, &name)?;
     let mut attributes = member.attributes();
     attributes.site = change.site.unwrap_or(attributes.site);
@@ -142,7 +142,7 @@ pub(super) async fn purge(
     let local = app.cluster.member().map_err(failure)?;
     let key = owner_key(&app, request.owner_key.as_ref())?;
     // A stale roster would count a new member as a former one.
-    local.read("").await.map_err(|error| failure(error.into()))?;
+    local.synchronize().await.map_err(|error| failure(error.into()))?;
     let (protected, mut unwanted): (Vec<_>, Vec<_>) =
         former_member_records(&local).into_iter().partition(|id| PROTECTED_TABLES.contains(&id.table));
     // The state machine refuses a member's own signature if the owner has rejoined in the meantime.

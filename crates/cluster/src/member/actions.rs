@@ -49,6 +49,13 @@ impl LocalMember {
         Ok(self.records())
     }
 
+    /// Returns once the roster and the records include every change that any member has acknowledged, or within 5 s.
+    pub async fn synchronize(&self) -> Result<(), WriteError> {
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        self.await_quorum(deadline).await?;
+        self.decide(to_vec(&ReplicatedCommand::Noop(0)), deadline).await.map(drop)
+    }
+
     /// Signs `bytes` with this member's replica key. The `domain` names their purpose.
     /// [`Roster::is_signed_by`](crate::Roster::is_signed_by) verifies the signature.
     pub fn sign(&self, domain: &str, bytes: &[u8]) -> [u8; 64] {
