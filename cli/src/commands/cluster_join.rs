@@ -166,5 +166,5 @@ fn convert(options: ClusterAttributeOptions) -> ClusterAttributes {
 }
 
 /// Control responds within this time, with either the result or the reason why there is none.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
 const ANSWER_BYTES_MAX: u64 = 64;

@@ -147,4 +147,4 @@ const INVITE_BYTES_MAX: usize = 4096;
 const CONNECTIONS_MAX: usize = 64;
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the node's own timeouts for a join.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(100);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(135);

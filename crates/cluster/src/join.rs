@@ -340,7 +340,7 @@ fn is_recent(at: u64, within: Duration) -> bool {
 const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 const ADMITTED_BYTES: usize = 34;
 const JOIN_RESPONSE_BYTES_MAX: usize = 1 << 20;
-const JOIN_TIMEOUT: Duration = Duration::from_secs(70);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(110);
 /// Timeout for one handshake. Without it, a silent client could block the listener until the member's dial-back has
 /// timed out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

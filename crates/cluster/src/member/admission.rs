@@ -94,6 +94,13 @@ pub(super) async fn process_join(
     authorize(local, &request)?;
     let about = MemberInfo::decode(join.about).map_err(|error| error.to_string())?;
     dial_back(local, certificate, about.address).await?;
+    // Admit one node per epoch. If many entered together, the quorum would consist of nodes that have no state yet.
+    let _one_at_a_time = match request.invited() {
+        Some(_) => {
+            Some(tokio::time::timeout(QUEUE_TIMEOUT, local.admitting.lock()).await.map_err(|_| QUEUE_FULL)?)
+        }
+        None => None,
+    };
     let replica = submit_admission(local, &request).await?;
     let anchor = local
         .wait_for_admission(replica, &join)
@@ -193,5 +200,8 @@ async fn dial_back(local: &LocalMember, certificate: &[u8], address: &[u8]) -> R
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 const TOKENS_MAX: usize = 64;
+/// How long an invited node waits for the admissions before its own.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(45);
+const QUEUE_FULL: &str = "too many other nodes are joining through this member; run the command again";
 /// How long the admission of an invited node is submitted again while it lacks approvals.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15);

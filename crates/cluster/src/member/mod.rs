@@ -59,6 +59,8 @@ pub struct LocalMember {
     sequence: AtomicU64,
     /// Serialises announcements, so that a second one sees the result of the first.
     announcing: tokio::sync::Mutex<()>,
+    /// Held while an invited node is admitted.
+    admitting: tokio::sync::Mutex<()>,
     calls: calls::Calls,
     pub(crate) tokens: admission::Tokens,
     /// Incoming gossip.
@@ -126,6 +128,7 @@ impl LocalMember {
             key,
             sequence: AtomicU64::new(0),
             announcing: tokio::sync::Mutex::default(),
+            admitting: tokio::sync::Mutex::default(),
             calls: calls::Calls::new(random),
             tokens: admission::Tokens::default(),
             gossip: gossip_inbox::GossipInbox::default(),
