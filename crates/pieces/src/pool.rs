@@ -6,7 +6,7 @@
 //! NAME/manifest   written last; it marks the copy as complete
 //! ```
 //! Every name is opened relative to an open directory without following symlinks, so nothing outside is touched.
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -136,6 +136,16 @@ impl Pool {
         }
         let root = describe(name, &directory).and_then(|copy| copy.root);
         if root.is_none() {
+            // The receiver of an earlier order may still be removing its incomplete copy. The lock lasts as long as
+            // `directory` is open (flock(2)).
+            if let Err(TryLockError::WouldBlock) =
+                File::from(directory.try_clone().map_err(failed)?).try_lock()
+            {
+                return Err(Error::new(
+                    ErrorCode::Again,
+                    format!("{name:?}: an earlier order still uses the copy"),
+                ));
+            }
             replace(&directory, RULE, |mut file| file.write_all(&[&RULE_MAGIC, rule].concat()))
                 .map_err(failed)?;
         }

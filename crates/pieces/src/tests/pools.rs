@@ -83,6 +83,7 @@ fn incomplete_copy_is_not_served_and_is_removed_with_its_order() {
     assert_eq!(pool(&world, "a").list().unwrap()[0].root, None);
     let opened = pool(&world, "a").open("scan", origin.status().root.unwrap(), Choice::RAW);
     assert_fails(opened, ErrorCode::NotFound, "no complete copy");
+    assert_fails(Sink::open(copy_spec(&world, "a", "scan")), ErrorCode::Again, "an earlier order");
     sink.remove();
     assert_eq!(world.names("a"), [""; 0]);
 }
