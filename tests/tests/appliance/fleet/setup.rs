@@ -3,20 +3,35 @@ use nix::sys::signal::Signal;
 
 use super::data::{assert_same, write_tree};
 use super::harness::Fleet;
+use super::member::Member;
+
+/// The commands follow each other without any wait, as they would in a script.
+#[test]
+fn four_sites_need_at_most_twelve_commands_up_to_the_first_transfer() {
+    let fleet = Fleet::start(4, |_| serde_json::json!({}));
+    let (paris, others) = (&fleet[0], &fleet[1..]);
+    paris.ok("cluster init");
+    let invitations = paris.ok("cluster token --count 3 --label tier=edge");
+    let mut copies = Vec::new();
+    for (member, invitation) in others.iter().zip(invitations.lines()) {
+        member.ok(&format!("cluster join --token {invitation}"));
+        copies.push(member.export("data", "--access write --members paris").join("v1"));
+    }
+    let source = paris.export("builds", "--members paris").join("v1");
+    write_tree(&source, 300_000, 1);
+    paris.ok("replicate paris:builds/v1 --to tier=edge --into data/");
+
+    assert_eq!(copies.len(), 3);
+    copies.iter().for_each(|copy| assert_same(&source, copy));
+    let commands: usize = fleet.iter().map(Member::commands).sum();
+    assert!(commands <= 12, "{commands} commands");
+}
 
 #[test]
 fn members_and_exports_survive_crashes() {
     let fleet = Fleet::form(2);
     let [paris, lyon] = [&fleet[0], &fleet[1]];
-    let export = lyon.export("data", "--access write");
-    for (member, peer) in [(paris, lyon), (lyon, paris)] {
-        let identity = peer.get("/api/v1/dwcp/status").unwrap()["fingerprint"].clone();
-        let file = std::fs::read_to_string(peer.home.join("dwcp.yaml")).unwrap();
-        let address = serde_json::from_str::<serde_json::Value>(&file).unwrap()["peer"]["listen"].clone();
-        let [identity, address] = [&identity, &address].map(|text| text.as_str().unwrap());
-        member.ok(&format!("peers add {} {address} {identity}", peer.name));
-    }
-    assert_eq!(fleet.iter().map(|member| member.commands()).sum::<usize>(), 6);
+    let export = lyon.export("data", "--access write --members paris");
 
     let control = paris.pid("dwcp-control");
     paris.signal("dwcp-control", Signal::SIGKILL);
