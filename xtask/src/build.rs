@@ -76,6 +76,15 @@ pub(crate) fn byzantine_member() -> Result<()> {
     shell::run(cargo.args(hwloc_features()))
 }
 
+/// Builds the link emulator for the demo.
+///
+/// # Errors
+/// The build fails.
+pub(crate) fn emulator() -> Result<()> {
+    let mut cargo = shell::cargo(["build", "--profile", DEMO_PROFILE, "--package", "dwcp-wan"]);
+    shell::run(cargo.args(hwloc_features()))
+}
+
 /// A cargo subcommand for every package except the trainer. All steps select the same packages and features, so that
 /// nothing is built twice.
 pub(crate) fn workspace(subcommand: &str) -> Command {

@@ -101,8 +101,8 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "demo",
-        arguments: "[--cluster] [--data DIR] [--programs DIR] [--short] [--keep]",
-        summary: "set up, build, and transfer files between two nodes, or run a cluster of four; --programs uses existing binaries",
+        arguments: "[--cluster | --fleet] [--data DIR] [--programs DIR] [--short] [--keep]",
+        summary: "set up, build, and transfer files between two nodes, run a cluster of four, or replicate to a fleet by a deadline; --programs uses existing binaries",
         run: demo::run,
     },
     Command {

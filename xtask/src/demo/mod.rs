@@ -4,11 +4,13 @@
 mod cleanup;
 mod cluster;
 mod data;
+mod fleet;
 mod json;
 mod network;
 mod node;
 pub(crate) mod process;
 mod report;
+mod star;
 mod verify;
 mod versions;
 mod work_dir;
@@ -45,8 +47,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         Some(directory) => directory.canonicalize().with_context(|| directory.display().to_string())?,
         None => {
             setup::prepare(&[setup::Group::Demo]);
-            if options.subject == Subject::Cluster {
-                build::byzantine_member()?;
+            match options.subject {
+                Subject::Transfers => {}
+                Subject::Cluster => build::byzantine_member()?,
+                Subject::Fleet => build::emulator()?,
             }
             build::programs(build::DEMO_PROFILE)?
         }
@@ -56,6 +60,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let result = match options.subject {
         Subject::Transfers => show(&options, &programs, &mut janitor),
         Subject::Cluster => cluster::show(&programs, &mut janitor),
+        Subject::Fleet => fleet::show(&programs, options.afterwards, &mut janitor),
     };
     if options.afterwards == Afterwards::Keep {
         janitor.keep()?;
@@ -66,6 +71,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let shown = match options.subject {
         Subject::Transfers => "everything is equal at both ends",
         Subject::Cluster => "all four nodes have the same committed state",
+        Subject::Fleet => "the promise was kept although a node was killed",
     };
     println!("\ndemo: {shown} ({:.1} s)", started.elapsed().as_secs_f64());
     Ok(Outcome::Done)
@@ -86,6 +92,7 @@ struct Options {
 enum Subject {
     Transfers,
     Cluster,
+    Fleet,
 }
 
 /// What happens to the nodes afterwards.
@@ -113,9 +120,11 @@ impl Options {
                 }
                 "--keep" => options.afterwards = Afterwards::Keep,
                 "--cluster" => options.subject = Subject::Cluster,
+                "--fleet" => options.subject = Subject::Fleet,
                 "--short" => options.short = true,
                 other => {
-                    let known = ["--data", "--programs", "--keep", "--cluster", "--short"].into_iter();
+                    let known =
+                        ["--data", "--programs", "--keep", "--cluster", "--fleet", "--short"].into_iter();
                     return Err(format!("unknown argument '{other}'{}", suggest::hint(other, known)));
                 }
             }
@@ -165,7 +174,7 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
         equal.entries
     );
     if options.afterwards == Afterwards::Keep {
-        print_keep_instructions(&run, programs, nodes);
+        print_keep_instructions(&run, programs, &nodes);
     }
     Ok(())
 }
@@ -258,14 +267,14 @@ fn shown(directories: &[PathBuf]) -> String {
     format!("{}{more}", names.join(" "))
 }
 
-fn print_keep_instructions(run: &Path, programs: &Path, nodes: [&Node; 2]) {
+fn print_keep_instructions(run: &Path, programs: &Path, nodes: &[&Node]) {
     println!("\nThe nodes are still running. To query them:");
     for node in nodes {
         println!("  {} --socket {} status", programs.join("dwcp").display(), node.socket().display());
         println!("  curl --unix-socket {} http://localhost/metrics", node.socket().display());
     }
     println!("To remove them:");
-    println!("  kill {} {}", nodes[0].supervisor, nodes[1].supervisor);
+    println!("  kill{}", nodes.iter().map(|node| format!(" {}", node.supervisor)).collect::<String>());
     for name in nodes.iter().filter_map(|node| node.site.namespace.as_ref()) {
         println!("  ip netns delete {name}");
     }

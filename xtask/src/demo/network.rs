@@ -9,19 +9,28 @@ use super::cleanup::Janitor;
 use crate::shell;
 
 /// Where a node runs and listens.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Site {
     /// Network namespace, or `None` for that of the machine.
     pub(super) namespace: Option<String>,
+    /// The path of its namespace in an emulated star, which has no name.
+    pub(super) emulated: Option<String>,
     /// Address and port for peers.
     pub(super) peer_listen: String,
     /// Address and port of the HTTP interface.
     pub(super) api_listen: String,
+    /// Further sections of its node's configuration.
+    pub(super) settings: String,
 }
 
 impl Site {
     /// A command that runs in the site's network.
     pub(super) fn command(&self, program: &std::path::Path) -> Command {
+        if let Some(path) = &self.emulated {
+            let mut command = shell::command("nsenter");
+            command.arg(format!("--net={path}")).arg(program);
+            return command;
+        }
         let Some(namespace) = &self.namespace else { return shell::command(program) };
         let mut command = shell::command("ip");
         command.args(["netns", "exec", namespace]).arg(program);
@@ -68,6 +77,7 @@ fn namespaces(janitor: &mut Janitor) -> Result<[Site; 2]> {
         namespace: Some(name),
         peer_listen: format!("{address}:9000"),
         api_listen: "127.0.0.1:8080".to_owned(),
+        ..Site::default()
     };
     Ok([site(first, ADDRESSES[0]), site(second, ADDRESSES[1])])
 }
@@ -77,17 +87,24 @@ fn ip(arguments: &[&str]) -> Result<()> {
 }
 
 fn loopback() -> Result<Site> {
-    // Both listeners are open at the same time, so they get different ports.
-    let listeners = [free_port()?, free_port()?];
-    let addresses = listeners.iter().map(|listener| listener.local_addr().map(|address| address.to_string()));
-    let mut addresses: Vec<String> = addresses.collect::<Result<_, _>>()?;
-    let api_listen = addresses.pop().unwrap_or_default();
-    let peer_listen = addresses.pop().unwrap_or_default();
-    Ok(Site { namespace: None, peer_listen, api_listen })
+    let [peer_listen, api_listen] = free_addresses("127.0.0.1")?;
+    Ok(Site { peer_listen, api_listen, ..Site::default() })
 }
 
-fn free_port() -> Result<TcpListener> {
-    TcpListener::bind("127.0.0.1:0").context("find a free port on 127.0.0.1")
+/// Addresses of `host` with different ports that are free now.
+///
+/// # Errors
+/// No port can be bound.
+pub(super) fn free_addresses<const N: usize>(host: &str) -> Result<[String; N]> {
+    // All listeners are open at the same time, so they get different ports.
+    let mut listeners = Vec::new();
+    let mut addresses = [const { String::new() }; N];
+    for address in &mut addresses {
+        let listener = TcpListener::bind((host, 0)).with_context(|| format!("find a free port on {host}"))?;
+        *address = listener.local_addr()?.to_string();
+        listeners.push(listener);
+    }
+    Ok(addresses)
 }
 
 const ADDRESSES: [&str; 2] = ["10.77.0.1", "10.77.0.2"];

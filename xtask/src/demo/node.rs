@@ -1,4 +1,4 @@
-//! One of the demo's two nodes: its directories, configuration and process, and queries to it through `dwcp` and HTTP.
+//! One node of the demo: its directories, configuration and process, and queries to it through `dwcp` and HTTP.
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -51,21 +51,39 @@ impl Node {
         let mut node =
             Self { name, site, home, supervisor: 0, dataplane: 0, fingerprint: String::new(), program };
         node.write_configuration("")?;
-        let mut child = node.spawn()?;
-        node.supervisor = child.id();
+        node.launch(janitor)?;
+        Ok(node)
+    }
+
+    /// Starts the node's processes, and waits until control has attached to the dataplane.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub(super) fn launch(&mut self, janitor: &mut Janitor) -> Result<()> {
+        let mut child = self.spawn()?;
+        self.supervisor = child.id();
         janitor.process(child.id())?;
-        let status = node.wait_until("to start", || {
+        let status = self.wait_until("to start", || {
             if let Some(status) = child.try_wait()? {
                 bail!("`dwcp server` ended: {status}");
             }
-            let status = node.query(&["status"]).ok();
+            let status = self.query(&["status"]).ok();
             Ok(status.filter(|status| {
                 status.text("dataplane.connected") == "true" && !status.text("fingerprint").is_empty()
             }))
         })?;
-        node.dataplane = status.text("dataplane.pid").parse().context("the dataplane's process id")?;
-        node.fingerprint = status.text("fingerprint");
-        Ok(node)
+        self.dataplane = status.text("dataplane.pid").parse().context("the dataplane's process id")?;
+        self.fingerprint = status.text("fingerprint");
+        Ok(())
+    }
+
+    /// Sends SIGKILL to the supervisor. The kernel then kills both daemons.
+    ///
+    /// # Errors
+    /// The signal cannot be sent.
+    pub(super) fn kill(&self) -> Result<()> {
+        let pid = self.supervisor.to_string();
+        shell::run_quietly(Command::new("sh").args(["-c", "kill -s KILL \"$0\"", &pid])).map(drop)
     }
 
     /// Adds `other` as a peer, exports the data directory to it, and waits until the dataplane has applied the change.
@@ -142,7 +160,7 @@ impl Node {
     }
 
     /// A `dwcp` command that connects to this node.
-    fn dwcp(&self) -> Command {
+    pub(super) fn dwcp(&self) -> Command {
         let mut command = shell::command(&self.program);
         command.arg("--socket").arg(self.socket());
         command
@@ -163,18 +181,23 @@ impl Node {
 
     fn write_configuration(&self, lists: &str) -> Result<()> {
         let text = format!(
-            "node: {{name: {}}}\npeer: {{listen: \"{}\"}}\napi: {{listen: \"{}\"}}\nmonitoring: {{metrics_port: 0}}\n{}{lists}",
+            "node: {{name: {}}}\npeer: {{listen: \"{}\"}}\napi: {{listen: \"{}\"}}\nmonitoring: {{metrics_port: 0}}\n{}{}{lists}",
             self.name,
             self.site.peer_listen,
             self.site.api_listen,
-            self.core()
+            self.core(),
+            self.site.settings
         );
         let path = self.configuration();
         fs::write(&path, text).with_context(|| path.display().to_string())
     }
 
     fn spawn(&self) -> Result<Child> {
-        let log = File::create(self.log()).with_context(|| self.log().display().to_string())?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .with_context(|| self.log().display().to_string())?;
         let mut command = self.site.command(&self.program);
         command.arg("server").arg("--config").arg(self.configuration());
         command

@@ -1,5 +1,5 @@
-//! Runs the demo in three ways: to completion, interrupted by Ctrl-C, and as a cluster. The runs use little data and
-//! the binaries that were built for the tests. No run may leave anything behind.
+//! Runs the demo in four ways: to completion, interrupted by Ctrl-C, as a cluster and as a fleet. The runs use little
+//! data and the binaries that were built for the tests. No run may leave anything behind.
 use std::fs;
 use std::io::{BufRead as _, BufReader, PipeReader};
 use std::os::unix::process::CommandExt as _;
@@ -31,6 +31,14 @@ pub(super) fn cluster() -> Result<Tally> {
         bail!("the demo ran no Byzantine member{}", demo.transcript());
     }
     Ok(tally)
+}
+
+/// Runs the fleet demo.
+///
+/// # Errors
+/// It fails or leaves something behind.
+pub(super) fn fleet() -> Result<Tally> {
+    Demo::start("--fleet")?.finished()
 }
 
 /// Sends SIGINT while both nodes run, as a terminal would.

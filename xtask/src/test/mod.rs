@@ -210,6 +210,7 @@ impl Session {
         self.step("the demo", demo::whole);
         self.step("the demo, interrupted", demo::interrupted);
         self.step("the demo of a cluster", demo::cluster);
+        self.step("the demo of a fleet", demo::fleet);
     }
 
     fn interface(&mut self) {

@@ -1,0 +1,139 @@
+//! `demo --fleet`: four sites form a cluster and are promised a deadline for replicating a tree. One receiver is killed
+//! during the transfer and started again, and the promise is kept.
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::Value;
+
+use super::{Afterwards, cleanup::Janitor, json::Fields as _, node::Node, star, verify, work_dir};
+
+/// The first node is the source, and the last one is killed.
+const NAMES: [&str; 4] = ["paris", "lyon", "tokyo", "lima"];
+const LARGE_FILE_BYTES: u64 = 20 << 20;
+const SMALL_FILES: u64 = 200;
+const SMALL_FILE_BYTES: u64 = 20 << 10;
+/// The transfer takes about 15 s, but a promise on links that were probed only once has a wide margin.
+const DEADLINE: Duration = Duration::from_secs(180);
+const DOWNTIME: Duration = Duration::from_secs(3);
+const SPACE_BYTES: u64 = 512 << 20;
+/// The exit code of `dwcp` for a deadline that cannot be promised.
+const DEADLINE_REFUSED: i32 = 5;
+
+/// Runs the fleet demo and registers every resource that it creates for cleanup.
+///
+/// # Errors
+/// A command fails, the promise is broken, or a copy differs from the source.
+pub(super) fn show(programs: &Path, afterwards: Afterwards, janitor: &mut Janitor) -> Result<()> {
+    let run = work_dir::find(SPACE_BYTES)?;
+    janitor.directory(&run)?;
+    fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
+    let (sites, network) = star::create(NAMES.len(), programs, afterwards, janitor)?;
+    println!("\ndemo: four sites on {}; their files are in {}", network.description, run.display());
+    let start = |(name, site)| Node::start(name, site, &run, programs, janitor);
+    let mut nodes: Vec<Node> = NAMES.into_iter().zip(sites).map(start).collect::<Result<_>>()?;
+    form(&nodes).and_then(|()| replicate(&mut nodes, janitor)).inspect_err(|_| {
+        eprintln!("demo: last log lines:{}", nodes.iter().map(Node::log_end).collect::<String>());
+    })?;
+    if afterwards == Afterwards::Keep {
+        super::print_keep_instructions(&run, programs, &nodes.iter().collect::<Vec<_>>());
+    }
+    Ok(())
+}
+
+/// Forms the cluster, and opens one directory at each site to orders from paris.
+fn form(nodes: &[Node]) -> Result<()> {
+    let (paris, others) = (&nodes[0], &nodes[1..]);
+    run(paris, "cluster init")?;
+    let token = format!("cluster token --count {} --label tier=edge", others.len());
+    println!("\n{}$ dwcp {token}", paris.name);
+    let invitations = crate::shell::run_quietly(paris.dwcp().args(token.split(' ')))?;
+    ensure!(invitations.lines().count() == others.len(), "unexpected invitations: {invitations}");
+    for (node, invitation) in others.iter().zip(invitations.lines()) {
+        node.show(
+            "cluster join --token INVITATION",
+            &["cluster", "join", "--token", invitation].map(OsStr::new),
+        )?;
+    }
+    for node in nodes {
+        let (data, access) = (node.data(), if node.name == paris.name { "read" } else { "write" });
+        let flags = format!("--access {access} --members {}", paris.name);
+        let mut words = vec![OsStr::new("exports"), OsStr::new("add"), OsStr::new("data"), data.as_os_str()];
+        words.extend(flags.split(' ').map(OsStr::new));
+        node.show(&format!("exports add data {} {flags}", data.display()), &words)?;
+    }
+    Ok(())
+}
+
+fn replicate(nodes: &mut [Node], janitor: &mut Janitor) -> Result<()> {
+    let [paris, lyon, tokyo, lima] = nodes else { bail!("the demo needs four nodes") };
+    let source = paris.data().join("v42");
+    write_tree(&source).with_context(|| source.display().to_string())?;
+    let order = "replicate paris:data/v42 --to tier=edge --into data/ --detach --by";
+
+    println!("\ndemo: the links cannot carry this tree in three seconds, so the first order must be refused");
+    println!("\n{}$ dwcp {order} 3s", paris.name);
+    let refusal = paris.dwcp().args(order.split(' ')).arg("3s").output().context("start dwcp")?;
+    let message = String::from_utf8_lossy(&refusal.stderr);
+    print!("{message}");
+    let is_refused = refusal.status.code() == Some(DEADLINE_REFUSED) && message.contains("earliest promise");
+    ensure!(is_refused, "the order was not refused because of its deadline: {}", refusal.status);
+
+    let submitted = Instant::now();
+    run(paris, &format!("{order} {}s", DEADLINE.as_secs()))?;
+    let id = paris.query(&["orders"])?.list("orders").first().context("no order is listed")?.text("id");
+    let route = format!("/api/v1/dwcp/orders/{id}");
+    let share = lima.wait_until("to receive a third of the tree", || {
+        // The order is unknown here until this member has applied it.
+        let Ok(body) = lima.get(&route) else { return Ok(None) };
+        let order: Value = serde_json::from_str(&body)?;
+        let own = order.list("receivers").iter().find(|part| part.text("name") == lima.name);
+        Ok(own
+            .map(|part| part.number("bytes_done") / order.number("bytes_total"))
+            .filter(|share| *share > 0.33))
+    })?;
+    lima.kill()?;
+    ensure!(share < 1.0, "lima had the whole tree before it could be killed");
+    println!("\ndemo: lima was killed (kill -9) when it had {:.0} % of the tree", share * 100.0);
+    std::thread::sleep(DOWNTIME);
+    run(lyon, &format!("orders show {id}"))?;
+    lima.launch(janitor)?;
+    println!("\ndemo: lima is running again");
+
+    run(tokyo, &format!("orders follow {id}"))?;
+    let took = submitted.elapsed();
+    run(paris, &format!("orders show {id}"))?;
+    ensure!(took <= DEADLINE, "the promise was broken: the order took {:.1} s", took.as_secs_f64());
+    let mut equal = verify::Equal::default();
+    for node in [lyon, tokyo, lima] {
+        equal = equal.and(verify::compare(&source, &node.data().join("v42"))?);
+    }
+    println!(
+        "\nPromised within {} s, and done after {:.1} s. Compared by BLAKE2b-512 with the source: {} files with \
+         {} MiB at three sites",
+        DEADLINE.as_secs(),
+        took.as_secs_f64(),
+        equal.files,
+        equal.bytes >> 20
+    );
+    Ok(())
+}
+
+/// Prints and runs a command whose arguments contain no spaces.
+fn run(node: &Node, command: &str) -> Result<()> {
+    node.show(command, &command.split(' ').map(OsStr::new).collect::<Vec<_>>())
+}
+
+/// Writes random data, so that compression does not shorten the transfer.
+fn write_tree(root: &Path) -> io::Result<()> {
+    fs::create_dir_all(root.join("modules"))?;
+    let random = File::open("/dev/urandom")?;
+    let write = |name: &str, bytes| {
+        io::copy(&mut (&random).take(bytes), &mut File::create(root.join(name))?).map(drop)
+    };
+    write("image", LARGE_FILE_BYTES)?;
+    (0..SMALL_FILES).try_for_each(|number| write(&format!("modules/{number:03}"), SMALL_FILE_BYTES))
+}

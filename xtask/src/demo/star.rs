@@ -1,0 +1,93 @@
+//! The network of the fleet demo: an emulated star if permitted, and otherwise loopback with configured bandwidth
+//! limits.
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::network::{self, Site};
+use super::{Afterwards, cleanup::Janitor};
+use crate::shell;
+
+const UPLINK_MBIT_PER_S: u32 = 20;
+const DOWNLINK_MBIT_PER_S: u32 = 40;
+const RTT_MS: u32 = 40;
+
+pub(super) struct Network {
+    pub(super) description: String,
+    /// The star exists until the emulator's standard input is closed.
+    _emulator: Option<Child>,
+}
+
+/// Creates the sites.
+///
+/// # Errors
+/// No loopback port can be bound.
+pub(super) fn create(
+    count: usize,
+    programs: &Path,
+    afterwards: Afterwards,
+    janitor: &mut Janitor,
+) -> Result<(Vec<Site>, Network)> {
+    let reason = match emulate(count, programs, afterwards, janitor) {
+        Ok((sites, emulator)) => {
+            let description = format!(
+                "emulated links of {UPLINK_MBIT_PER_S} Mbit/s up, {DOWNLINK_MBIT_PER_S} Mbit/s down and {RTT_MS} ms"
+            );
+            return Ok((sites, Network { description, _emulator: Some(emulator) }));
+        }
+        Err(error) => error,
+    };
+    let limits = format!(
+        "transport: {{pacing_rate: {UPLINK_MBIT_PER_S}Mbps}}\n\
+         fleet: {{uplink: {UPLINK_MBIT_PER_S}Mbps, downlink: {DOWNLINK_MBIT_PER_S}Mbps}}\n"
+    );
+    let address = |number: usize| format!("127.0.79.{}", number + 1);
+    let sites = (0..count).map(|number| {
+        // Each site has its own address, so ports that are free now cannot be given to another site.
+        let [peer_listen, api_listen, consensus] = network::free_addresses(&address(number))?;
+        let settings = format!("consensus: {{listen: \"{consensus}\"}}\n{limits}");
+        Ok(Site { peer_listen, api_listen, settings, ..Site::default() })
+    });
+    let description =
+        format!("loopback, each limited to {UPLINK_MBIT_PER_S} Mbit/s, without the emulator: {reason:#}");
+    Ok((sites.collect::<Result<_>>()?, Network { description, _emulator: None }))
+}
+
+fn emulate(
+    count: usize,
+    programs: &Path,
+    afterwards: Afterwards,
+    janitor: &mut Janitor,
+) -> Result<(Vec<Site>, Child)> {
+    ensure!(shell::is_root(), "not root");
+    ensure!(afterwards == Afterwards::CleanUp, "it would not outlive the demo");
+    ensure!(shell::find("nsenter").is_some(), "nsenter is not installed");
+    let program = programs.join("dwcp-wan");
+    let arguments = format!(
+        "--sites {count} --up rate={UPLINK_MBIT_PER_S}mbit --down rate={DOWNLINK_MBIT_PER_S}mbit --path delay={}ms",
+        RTT_MS / 2
+    );
+    let mut command = shell::command(&program);
+    command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
+    // The emulator prints its counters when it ends, and would complain that the demo no longer reads them.
+    command.stderr(Stdio::null());
+    let mut emulator = command.spawn().with_context(|| format!("start {}", program.display()))?;
+    janitor.process(emulator.id())?;
+    // The emulator prints a line for each site that ends in `nsenter --net=PATH`.
+    let lines = BufReader::new(emulator.stdout.as_mut().context("the output is a pipe")?).lines().take(count);
+    let paths: Vec<String> =
+        lines.filter_map(|line| Some(line.ok()?.split_once("--net=")?.1.to_owned())).collect();
+    ensure!(paths.len() == count, "it cannot create network namespaces or TUN devices here");
+    let site = |(number, path)| Site {
+        emulated: Some(path),
+        peer_listen: format!("10.79.0.{number}:9000"),
+        api_listen: "127.0.0.1:8080".to_owned(),
+        // The nodes share one cgroup, so each node's eBPF programs would also run for the packets of all others.
+        settings: format!("consensus: {{listen: \"10.79.0.{number}:6000\"}}\nebpf: {{enabled: false}}\n"),
+        namespace: None,
+    };
+    Ok(((1..).zip(paths).map(site).collect(), emulator))
+}
