@@ -29,8 +29,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         return Ok(Outcome::Skipped);
     }
     setup::prepare(&[Group::Bench]);
-    let release = build::release()?;
-    shell::run(&mut shell::cargo(["build", "--release", "--package", "dwcp-benches", "--bins"]))?;
+    // `fleet` takes all three programs from this directory if it is given.
+    let has_programs =
+        std::env::var_os("DWCP_BENCH_PROGRAMS").is_some() && chosen.iter().all(|(name, _)| *name == "fleet");
+    let release = if has_programs { shell::target().join("release") } else { build::release()? };
+    let mut cargo = shell::cargo(["build", "--release", "--package", "dwcp-benches"]);
+    shell::run(cargo.args(chosen.iter().flat_map(|(name, _)| ["--bin", name])))?;
     let mut failed = Vec::new();
     for (name, words) in chosen {
         println!("==> bench {name}");

@@ -22,12 +22,33 @@ pub struct Row {
     pub measure: String,
     /// The result.
     pub value: f64,
+    /// The best possible result, if there is one.
+    pub bound: Option<f64>,
     /// The worst acceptable result.
     pub floor: String,
     /// The result that is aimed at.
     pub goal: String,
     /// Whether the result is acceptable.
     pub meets_floor: bool,
+}
+
+impl Row {
+    /// A row in which less is better.
+    pub fn at_most(measure: &str, value: f64, floor: f64, goal: f64) -> Self {
+        Self { meets_floor: value <= floor, ..Self::at_least(measure, value, floor, &goal.to_string()) }
+    }
+
+    /// A row in which more is better.
+    pub fn at_least(measure: &str, value: f64, floor: f64, goal: &str) -> Self {
+        let (measure, meets_floor) = (measure.into(), value >= floor);
+        Self { measure, value, bound: None, floor: floor.to_string(), goal: goal.into(), meets_floor }
+    }
+
+    /// Sets the best possible result.
+    #[must_use]
+    pub fn with_bound(self, bound: f64) -> Self {
+        Self { bound: Some(bound), ..self }
+    }
 }
 
 /// Runs all simulations. The campaigns also run on the capacity traces below `traces`, if it is given.
@@ -37,30 +58,34 @@ pub struct Row {
 pub fn table(traces: Option<&Path>) -> io::Result<Vec<Row>> {
     let recorded = traces.map(Variation::from_traces).transpose()?;
     let mut rows = vec![
-        at_most(
+        Row::at_most(
             "200 GB to 12 sites with mixed links, over the bound",
             mean_time_over_bound(12, SEEDS),
             1.25,
             1.1,
-        ),
-        at_most(
+        )
+        .with_bound(1.0),
+        Row::at_most(
             "200 GB to 100 sites with mixed links, over the bound",
             mean_time_over_bound(100, LARGE_SEEDS),
             1.35,
             1.15,
-        ),
+        )
+        .with_bound(1.0),
     ];
     for (links, variation) in [("generated", Some(Variation::Generated)), ("recorded", recorded)] {
         let Some(tally) = variation.map(|variation| campaigns(&variation)) else { continue };
         rows.extend([
-            at_least(&format!("promises kept, {links} capacities"), tally.kept_ratio(), 0.95, "0.99"),
-            at_least(
+            Row::at_least(&format!("promises kept, {links} capacities"), tally.kept_ratio(), 0.95, "0.99")
+                .with_bound(1.0),
+            Row::at_least(
                 &format!("admitted over perfect foresight, {links} capacities"),
                 tally.admitted_ratio(),
                 0.55,
                 "0.75",
-            ),
-            at_least(
+            )
+            .with_bound(1.0),
+            Row::at_least(
                 &format!("ends within the first interval, {links} capacities"),
                 tally.coverage(),
                 0.88,
@@ -68,13 +93,13 @@ pub fn table(traces: Option<&Path>) -> io::Result<Vec<Row>> {
             ),
         ]);
     }
-    rows.push(at_most(
+    rows.push(Row::at_most(
         "median error of the first ETA, steady links",
         campaigns(&Variation::Steady).median_error(),
         0.15,
         0.05,
     ));
-    rows.push(at_most("seconds for a quote with 100 sites and 500 orders", quote_seconds(), 2.0, 0.3));
+    rows.push(Row::at_most("seconds for a quote with 100 sites and 500 orders", quote_seconds(), 2.0, 0.3));
     Ok(rows)
 }
 
@@ -118,26 +143,6 @@ fn campaigns(variation: &Variation) -> Tally {
     let mut tally = Tally::default();
     SEEDS.for_each(|seed| tally.run(variation, CAMPAIGN_ORDERS, seed));
     tally
-}
-
-fn at_most(measure: &str, value: f64, floor: f64, goal: f64) -> Row {
-    Row {
-        measure: measure.into(),
-        value,
-        floor: floor.to_string(),
-        goal: goal.to_string(),
-        meets_floor: value <= floor,
-    }
-}
-
-fn at_least(measure: &str, value: f64, floor: f64, goal: &str) -> Row {
-    Row {
-        measure: measure.into(),
-        value,
-        floor: floor.to_string(),
-        goal: goal.into(),
-        meets_floor: value >= floor,
-    }
 }
 
 /// The planner's and the calendar's constants were fitted on seeds below 100.

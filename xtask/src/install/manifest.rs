@@ -190,6 +190,7 @@ const DOCUMENTS: &[&str] = &[
     "docs/benchmarks/control.md",
     "docs/benchmarks/delta.md",
     "docs/benchmarks/ebpf.md",
+    "docs/benchmarks/fleet.md",
     "docs/benchmarks/learning.md",
     "docs/benchmarks/local.md",
     "docs/benchmarks/rdma.md",

@@ -90,6 +90,8 @@ impl Group {
                 "zstd",
                 "rclone",
                 "aria2",
+                "python3-libtorrent",
+                "syncthing",
                 "etcd-server",
                 "etcd-client",
             ],

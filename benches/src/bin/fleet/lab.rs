@@ -1,0 +1,168 @@
+//! The star and the directories of one trial, and the interface through which a trial drives a tool. Site 0 is the
+//! source.
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use dwcp_benches::setting;
+use dwcp_wan::Counters;
+use dwcp_wan::star::{Star, Topology};
+
+use crate::process::Process;
+
+/// A tool that runs at every site and is ready to copy [`Lab::payload`] from the source to the others.
+pub(crate) trait Distributor {
+    /// Starts the copy, including any scanning and hashing. It is called again for a next version.
+    fn begin(&mut self) -> Result<()>;
+
+    /// The receivers that have all the data.
+    fn done(&mut self) -> Result<Vec<usize>>;
+
+    /// The tool's process at each site.
+    fn processes(&mut self) -> &mut [Process];
+
+    fn kill(&mut self, site: usize) {
+        self.processes()[site].kill();
+    }
+
+    fn cpu_s(&mut self) -> f64 {
+        self.processes().iter().map(Process::cpu_s).sum()
+    }
+
+    fn peak_bytes(&mut self) -> u64 {
+        self.processes().iter().map(Process::peak_resident_bytes).max().unwrap_or(0)
+    }
+}
+
+/// The links of a star.
+#[derive(Debug, Clone)]
+pub(crate) struct Network {
+    pub(crate) sites: Vec<Site>,
+    mtu_bytes: u16,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Site {
+    pub(crate) uplink_mbit_per_s: u64,
+    pub(crate) downlink_mbit_per_s: u64,
+}
+
+/// A running star. Dropping it removes the sites' files.
+pub(crate) struct Lab {
+    pub(crate) network: Network,
+    pub(crate) star: Star,
+    directory: PathBuf,
+}
+
+impl Network {
+    pub(crate) fn new(sites: Vec<Site>) -> Self {
+        Self { sites, mtu_bytes: setting("DWCP_BENCH_MTU", 1_500).clamp(1_280, 9_000) as u16 }
+    }
+
+    /// The TCP payload that a link carries, in bytes per second.
+    pub(crate) fn goodput(&self, mbit_per_s: u64) -> f64 {
+        mbit_per_s as f64 * 1e6 / 8.0 * (1.0 - HEADER_BYTES as f64 / f64::from(self.mtu_bytes))
+    }
+
+    /// The time that no schedule can beat (Kumar and Ross: Peer-Assisted File Distribution: The Minimum Distribution
+    /// Time, 2006).
+    pub(crate) fn bound_s(&self, bytes: u64) -> f64 {
+        let receivers = &self.sites[1..];
+        let slowest = receivers.iter().map(|site| site.downlink_mbit_per_s).min().unwrap_or(u64::MAX);
+        let all_uplinks = self.goodput(self.sites.iter().map(|site| site.uplink_mbit_per_s).sum());
+        let rate = self.goodput(slowest.min(self.sites[0].uplink_mbit_per_s));
+        bytes as f64 / rate.min(all_uplinks / receivers.len() as f64)
+    }
+}
+
+impl Lab {
+    pub(crate) fn start(network: Network, directory: PathBuf) -> Result<Self> {
+        let mut topology = Topology::new(network.sites.len())?;
+        topology.mtu_bytes = network.mtu_bytes;
+        topology.apply("path", &format!("delay={}ms", RTT_MS / 2))?;
+        for (number, site) in (1..).zip(&network.sites) {
+            topology.apply("up", &format!("{number}:rate={}mbit", site.uplink_mbit_per_s))?;
+            topology.apply("down", &format!("{number}:rate={}mbit", site.downlink_mbit_per_s))?;
+        }
+        let lab = Self { star: Star::start(&topology)?, network, directory };
+        (0..lab.sites()).try_for_each(|site| fs::create_dir_all(lab.data(site)))?;
+        Ok(lab)
+    }
+
+    pub(crate) fn sites(&self) -> usize {
+        self.network.sites.len()
+    }
+
+    /// The directory for a site's configuration and state.
+    pub(crate) fn home(&self, site: usize) -> PathBuf {
+        self.directory.join(site.to_string())
+    }
+
+    /// The directory that a site shares.
+    pub(crate) fn data(&self, site: usize) -> PathBuf {
+        self.home(site).join("data")
+    }
+
+    /// The file or tree that is copied.
+    pub(crate) fn payload(&self, site: usize) -> PathBuf {
+        self.data(site).join(PAYLOAD)
+    }
+
+    /// Starts a program in a site's namespace. Its errors go to the site's log.
+    pub(crate) fn spawn(&self, site: usize, command: &mut Command) -> Result<Process> {
+        command.env("HOME", self.home(site)).stderr(self.log(site)?);
+        let child = self.star.site(site).run(|| command.spawn());
+        Ok(Process::new(child.with_context(|| format!("cannot start {}", command.get_program().display()))?))
+    }
+
+    /// Opens a site's log for appending.
+    pub(crate) fn log(&self, site: usize) -> Result<File> {
+        Ok(File::options().create(true).append(true).open(self.home(site).join("log"))?)
+    }
+
+    /// The last lines of every site's log, for an error message.
+    pub(crate) fn log_ends(&self) -> String {
+        let mut text = String::new();
+        for site in 0..self.sites() {
+            let log = fs::read_to_string(self.home(site).join("log")).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let end = &lines[lines.len().saturating_sub(LOG_LINES)..];
+            text.extend(end.iter().map(|line| format!("  site {site}: {line}\n")));
+        }
+        text
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        // The scratch directory is removed at the end in any case.
+        drop(fs::remove_dir_all(&self.directory));
+    }
+}
+
+/// The TCP payload that has passed a hop.
+pub(crate) fn payload_bytes(hop: &Counters) -> u64 {
+    hop.delivered_bytes.saturating_sub(hop.delivered * HEADER_BYTES)
+}
+
+/// Polls until `is_reached` returns true.
+pub(crate) fn wait_until(what: &str, mut is_reached: impl FnMut() -> bool) -> Result<()> {
+    let deadline = Instant::now() + SETUP_TIMEOUT;
+    while !is_reached() {
+        if Instant::now() > deadline {
+            bail!("timed out waiting until {what}");
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+/// The name of the file or tree that is copied.
+pub(crate) const PAYLOAD: &str = "payload";
+pub(crate) const RTT_MS: u64 = 40;
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// IPv4 and TCP with timestamps.
+const HEADER_BYTES: u64 = 52;
+const LOG_LINES: usize = 4;
