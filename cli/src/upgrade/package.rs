@@ -88,9 +88,18 @@ pub(super) fn repack(target: &Path) -> Result<(), CliError> {
         let [path, shipped] = line.split_whitespace().collect::<Vec<_>>()[..] else { continue };
         names.push_str(&format!("{path}\n"));
         // If the package contained the edited file, dpkg would consider it unedited and replace it at the next upgrade.
-        if !run(Command::new("md5sum").arg(path)).is_ok_and(|current| current.starts_with(shipped)) {
-            write(path, "# Every key has its default value.\n", 0o640)?;
-        }
+        let is_shipped =
+            |file: &&str| run(Command::new("md5sum").arg(file)).is_ok_and(|sum| sum.starts_with(shipped));
+        let original =
+            [path, SAMPLE].into_iter().find(is_shipped).and_then(|file| fs::read_to_string(file).ok());
+        write(
+            path,
+            original.as_deref().unwrap_or(
+                "# Every key has its default value.
+",
+            ),
+            0o640,
+        )?;
     }
     write("DEBIAN/conffiles", &names, 0o644)?;
     run(Command::new("dpkg-deb").args(["--root-owner-group", "-Znone", "--build"]).arg(root).arg(target))
@@ -136,6 +145,8 @@ fn query(arguments: &[&str]) -> Result<String, CliError> {
 const NAME: &str = "dwcp";
 pub(super) const CONTROL: &str = "/usr/libexec/dwcp/dwcp-control";
 const PROGRAMS: [&str; 3] = ["/usr/bin/dwcp", CONTROL, "/usr/libexec/dwcp/dwcp-dataplane"];
+/// A copy of the configuration file as it was shipped. Version 0.1.0 has none.
+const SAMPLE: &str = "/usr/share/dwcp/configs/dwcp.yaml";
 const SCRIPTS: [&str; 4] = ["preinst", "postinst", "prerm", "postrm"];
 
 #[cfg(test)]

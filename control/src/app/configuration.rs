@@ -97,6 +97,16 @@ impl App {
         drop(self.reload());
     }
 
+    /// Takes the rollout's settings back without reading the files, which are invalid.
+    pub(super) fn drop_rollout_layer(self: &Arc<Self>) {
+        let _one_at_a_time = self.config.begin_change();
+        if let Some(settings) = self.settings().without_rollout.clone() {
+            let error = self.lock().faults.config_error().map(str::to_owned);
+            self.apply_settings(*settings);
+            self.lock().faults.set_config_error(error);
+        }
+    }
+
     /// Makes `settings` the active configuration.
     fn apply_settings(self: &Arc<Self>, settings: Settings) -> dwcp_api::ConfigChange {
         let restart_required = self.config.restart_required(&settings.config);

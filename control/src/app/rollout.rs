@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use dwcp_cluster::{ClusterError, Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
 use dwcp_config::{Changes, Overrides};
-use dwcp_fleet::rollout::{Action, Event, Plan, Profile, Rollout};
+use dwcp_fleet::rollout::{Action, Event, Phase, Plan, Profile, Rollout};
 
 use super::App;
 use crate::rollout::{DOMAIN, Signed, Stored, TABLE};
@@ -164,8 +164,16 @@ impl App {
         // Two members may each have recorded the same end.
         let is_same = |own: &Stored| own.cluster == cluster && own.rollout().precedence().0 == id;
         let own = self.rollouts.current().filter(is_same);
+        let mut undo = own.as_ref().map(|own| own.undo.clone()).unwrap_or_default();
+        if signed.rollout.phase == Phase::Complete && undo.is_empty() {
+            let settings = self.settings();
+            let before =
+                |key: &str| Some(settings.overrides.iter().find(|entry| entry.0 == key)?.1.to_owned());
+            undo = signed.rollout.plan.changes.keys().map(|key| (key.clone(), before(key))).collect();
+        }
         let is_settled = own.is_some_and(|own| own.is_settled && own.rollout().phase == signed.rollout.phase);
-        self.store_rollout(Stored { signed, cluster, member: self.rollout_name(member), is_settled }).await
+        self.store_rollout(Stored { signed, cluster, member: self.rollout_name(member), is_settled, undo })
+            .await
     }
 
     /// Stores the rollout and applies its settings.
@@ -187,9 +195,9 @@ impl App {
         {
             tracing::error!(component = "rollout", %error, "cannot keep the rollout's settings on this node");
         }
-        if settings::save_rollout(self.config.sources(), &stored.layer())? {
-            // `reload` logs its own errors.
-            drop(self.reload());
+        // `reload` logs its own errors.
+        if settings::save_rollout(self.config.sources(), &stored.layer())? && self.reload().is_err() {
+            self.drop_rollout_layer();
         }
         Ok(())
     }

@@ -45,6 +45,8 @@ pub(crate) struct Stored {
     pub(crate) member: String,
     /// The rollout has ended, and this node has applied and reported its result.
     pub(crate) is_settled: bool,
+    /// The overrides that the completion replaced. A member's rollback can still arrive after the completion.
+    pub(crate) undo: Changes,
 }
 
 impl Stored {
@@ -83,6 +85,7 @@ impl Stored {
         match self.rollout().phase {
             Phase::Complete if self.takes_part() => self.changes(100),
             Phase::RolledBack if self.takes_part() && !self.rollout().is_of_nodes() => self.changes(0),
+            Phase::RolledBack => self.undo.clone(),
             _ => Changes::new(),
         }
     }

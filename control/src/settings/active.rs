@@ -67,7 +67,10 @@ impl ActiveConfig {
         // Do not save a fallback configuration again. It came from that file, and may lack keys that a newer version
         // wrote there.
         if settings.load_error.is_none() {
-            super::save_last_good(&self.sources, &settings.config);
+            super::save_last_good(
+                &self.sources,
+                &settings.without_rollout.as_deref().unwrap_or(&settings).config,
+            );
         }
     }
 

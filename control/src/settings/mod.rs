@@ -64,6 +64,8 @@ pub(crate) struct Settings {
     pub(crate) common: Overrides,
     /// The settings of the running rollout, if they are valid on this node.
     pub(crate) rollout: Overrides,
+    /// The same configuration without those settings, if there are any.
+    pub(crate) without_rollout: Option<Box<Self>>,
     /// Whether all keys use their canonical names.
     pub(crate) is_canonical: bool,
     /// The errors in the files, if this is the last good configuration used as a fallback.
@@ -142,14 +144,18 @@ fn load_layers(
     common: &Overrides,
 ) -> Result<Settings, Diagnostics> {
     let rollout = read_overrides(sources.rollout.as_deref()).unwrap_or_default();
-    let diagnostics = match load_all(sources, overrides, common, &rollout) {
-        Err(diagnostics) if !rollout.is_empty() => diagnostics,
-        result => return result,
-    };
     let mut settings = load_all(sources, overrides, common, &Overrides::default())?;
-    settings
-        .warnings
-        .push(format!("the rollout's settings are invalid on this node and are ignored: {diagnostics}"));
+    if rollout.is_empty() {
+        return Ok(settings);
+    }
+    match load_all(sources, overrides, common, &rollout) {
+        Ok(layered) => return Ok(Settings { without_rollout: Some(Box::new(settings)), ..layered }),
+        Err(diagnostics) => {
+            let warning =
+                format!("the rollout's settings are invalid on this node and are ignored: {diagnostics}");
+            settings.warnings.push(warning);
+        }
+    }
     Ok(settings)
 }
 
@@ -191,6 +197,7 @@ fn load_all(
         overrides: overrides.clone(),
         common: common.clone(),
         rollout: rollout.clone(),
+        without_rollout: None,
         is_canonical: loaded.is_canonical,
         load_error: None,
     })
@@ -216,6 +223,7 @@ pub(crate) fn load_last_good(sources: &Sources, load_error: Diagnostics) -> Opti
         overrides: Overrides::default(),
         common: Overrides::default(),
         rollout: Overrides::default(),
+        without_rollout: None,
         is_canonical: true,
         load_error: Some(load_error),
     })

@@ -27,6 +27,7 @@ const PINS: &str = "/sys/fs/bpf/dwcp";
 /// Includes a class rate limit, which stays pinned in the kernel while the dataplane is down.
 const CONFIGURATION: &str = "\
 peer: {listen: \"127.0.0.1:6000\"}
+consensus: {listen: \"127.0.0.1:6001\"}
 dataplane: {workers: 1, buffer_memory: 16MiB}
 classes: {bulk: {flow_rate: 100Mbps}}
 ";
@@ -207,7 +208,7 @@ fn restarts_after_repeated_failures() {
 }
 
 /// dpkg treats a reinstallation like an upgrade. The dataplane binary is unchanged, so only control restarts and the
-/// lanes stay open. Returns the peer, and leaves the sent file for later steps.
+/// lanes stay open. Returns the peer.
 fn upgrade_in_mid_transfer(package: &str) -> RemoteNode {
     let (far, peer) = RemoteNode::start();
     fs::write("/etc/dwcp/config.yaml", format!("{CONFIGURATION}{peer}")).unwrap();

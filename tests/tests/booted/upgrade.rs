@@ -16,11 +16,12 @@ pub(crate) fn in_mid_transfer(package: &str) {
     dwcp(&["wait", "ready", "--timeout", "60s"]);
     let configuration = fs::read_to_string("/etc/dwcp/config.yaml").unwrap();
     let send = |name: &str| {
-        let target = format!("far:incoming/{name}");
-        dwcp(&["send", "--detach", "--bwlimit", "100kbps", "/srv/content", &target]).trim().to_owned()
+        let (source, target) = (format!("/srv/{name}"), format!("far:incoming/{name}"));
+        run("sh", &["-c", "head -c 8M /dev/urandom > \"$0\"", &source]);
+        dwcp(&["send", "--detach", "--bwlimit", "64kbps", &source, &target]).trim().to_owned()
     };
     let before = send("before");
-    until("bytes move", || transfer(&before)["counts"]["bytes_done"].as_u64() > Some(0));
+    until("it runs", || transfer(&before)["state"] == "running");
 
     let (pids, handovers) = (DAEMONS.map(main_pid), crate::socket_handovers());
     assert_success(&command(&["upgrade", package]));
@@ -47,7 +48,7 @@ pub(crate) fn in_mid_transfer(package: &str) {
     for (id, name) in [(before, "before"), (after, "after")] {
         dwcp(&["limit", &id, "off"]);
         until("it has arrived", || transfer(&id)["state"] == "done");
-        assert!(RemoteNode::received(name) == fs::read("/srv/content").unwrap());
+        assert!(RemoteNode::received(name) == fs::read(format!("/srv/{name}")).unwrap());
     }
 }
 

@@ -39,8 +39,10 @@ pub(super) fn image() -> Result<Tally> {
         let key = "--owner-key=/etc/dwcp/owner.key";
         lab.dwcp(pod, &["cluster", "bootstrap", key, "localhost:6000", "localhost:6001"])?;
     }
-    let metrics = lab.dwcp(0, &["--json", "stats"])?;
-    ensure!(metrics.contains("epoll"), "the seccomp profile did not select epoll: {metrics}");
+    lab.dwcp(0, &["wait", "ready"])?;
+    let log = fs::read_to_string(lab.volume(0, "log"))?;
+    let uses_epoll = |line: &str| line.contains("io backend") && line.contains("epoll");
+    ensure!(log.lines().any(uses_epoll), "the seccomp profile did not select epoll: {log}");
     lab.dwcp(1, &["wait", "ready"])?;
     lab.dwcp(0, &["send", "/usr/local/bin/dwcp", "dwcp-1:data/"])?;
     let sent = fs::read(lab.root()?.join("usr/local/bin/dwcp"))?;

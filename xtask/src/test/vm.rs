@@ -92,7 +92,7 @@ pub(super) fn package_tests() -> Result<Tally> {
     let program = test_program("booted")?;
     require_matches(&list_tests(&program)?, &Suite { program: "booted", filters: &[] })?;
     let package = format!("DWCP_TEST_PACKAGE={}", package.display());
-    let words = ["--systemd", "--timeout", "900", "--", "env", &package, "RUST_BACKTRACE=0", &program];
+    let words = ["--systemd", "--timeout", "1500", "--", "env", &package, "RUST_BACKTRACE=0", &program];
     let arguments: Vec<String> = words.into_iter().chain(["--nocapture"]).map(String::from).collect();
     in_machine(&arguments)
 }

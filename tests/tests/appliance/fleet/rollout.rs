@@ -45,10 +45,10 @@ fn value(node: &Member, key: &str) -> String {
 fn a_harmful_change_is_rolled_back_and_a_harmless_one_completes() {
     let (url, messages) = collector();
     // The pacing rate keeps the usual goodput steady on a busy host.
-    let fleet = Fleet::form_with(
-        4,
-        |index| json!({"transport": {"pacing_rate": "8Mbps"}, "rollout": {"webhook": if index == 2 { &url } else { "" }}}),
-    );
+    let fleet = Fleet::form_with(4, |index| {
+        json!({"transport": {"pacing_rate": "8Mbps"}, "compression": {"enable_delta_encoding": false},
+             "rollout": {"webhook": if index == 2 { &url } else { "" }}})
+    });
     for node in fleet.iter() {
         node.export("data", "--access write --members all");
         write_random(&node.home.join("file"), 200 << 10, 1);
@@ -119,6 +119,8 @@ fn a_single_node_rolls_out_its_models() {
     assert_eq!([percentage("pause"), percentage("resume"), percentage("promote --force")], [10, 10, 50]);
     node.kill();
     node.restart();
+    // A rollback must also work while the file has an error.
+    std::fs::write(node.home.join("dwcp.yaml"), "{").unwrap();
     assert_eq!([percentage("status"), percentage("rollback")], [50, 0]);
     assert!(!deciding());
     node.until("the report", || node.get(&format!("{ROLLOUT}/reports/1")));
