@@ -141,7 +141,7 @@ async fn ended_before(app: &App, before_ms: u64) -> Vec<JobRecord> {
         let page = page.unwrap_or_default();
         below = page.last().map(|job| job.id);
         jobs.extend(page.into_iter().filter(|job| job.finished_ms.is_some_and(|ms| ms < before_ms)));
-        if below.is_none() || jobs.len() >= BASELINE_JOBS.into() {
+        if below.is_none() || jobs.len() >= usize::from(BASELINE_JOBS) {
             break;
         }
     }
