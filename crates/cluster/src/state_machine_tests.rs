@@ -88,7 +88,9 @@ impl Log {
         let mut log = Self::released(count, protocol);
         (0..count).for_each(|member| log.announce(member, member.into()));
         let action = ClusterAction::SetOwnerKey(log.owner.public());
-        (0..count.into()).for_each(|member| drop(log.act(By::Member(member), &action)));
+        for member in 0..usize::from(count) {
+            log.act(By::Member(member), &action);
+        }
         assert_eq!(log.roster().owner_key, Some(log.owner.public()));
         log
     }
