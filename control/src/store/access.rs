@@ -71,10 +71,24 @@ pub(super) fn delete_key(database: &mut dyn Database, id: &str) -> Result<(), Fa
     Ok(())
 }
 
-/// Adds a request to the audit log and removes the oldest ones beyond the bound.
+/// Adds an entry to the audit log and removes the oldest ones beyond the bound. An entry that another node causes
+/// displaces only that node's entries.
 pub(super) fn audit(database: &mut dyn Database, record: &AuditRecord) -> Result<(), Fault> {
     insert_audit(database, record)?;
+    if record.role == crate::incoming::AUDIT_ROLE {
+        return trim_peer(database, &record.who, AUDIT_PER_PEER_MAX);
+    }
     trim_requests(database, AUDIT_MAX)
+}
+
+/// Keeps the newest `keep` entries of one other node.
+pub(super) fn trim_peer(database: &mut dyn Database, who: &str, keep: u64) -> Result<(), Fault> {
+    let is_theirs = format!("role = '{}' AND who = $1", crate::incoming::AUDIT_ROLE);
+    let sql = format!(
+        "DELETE FROM audit WHERE {is_theirs}
+        AND number <= (SELECT number FROM audit WHERE {is_theirs} ORDER BY number DESC LIMIT 1 OFFSET $2)"
+    );
+    database.execute(&sql, &[who.into(), keep.into()]).map(drop)
 }
 
 /// Keeps the newest `keep` requests. Revocations are never removed, because they stop an old backup from reviving a
@@ -164,6 +178,7 @@ pub(super) fn last_backup(database: &mut dyn Database) -> Result<Option<LastBack
 }
 
 const AUDIT_MAX: u64 = 100_000;
+const AUDIT_PER_PEER_MAX: u64 = 10_000;
 /// Matches the audit entry of a revocation. The path is [`dwcp_api::paths::AUTH_KEY_PATTERN`].
 const IS_REVOCATION: &str = "method = 'DELETE' AND status = 200 AND path LIKE '/api/v1/auth/keys/%'";
 

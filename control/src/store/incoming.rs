@@ -7,7 +7,7 @@ use dwcp_api::{IncomingId, IncomingTransfer};
 
 use super::database::{Database, Fault, Row, Value, atomically};
 use super::{PageQuery, Store, StoreError};
-use crate::incoming::{AUDIT_ROLE, AttemptKey, IncomingRecord, RecoveredIncoming, Written};
+use crate::incoming::{AttemptKey, IncomingRecord, RecoveredIncoming, Written};
 
 /// `document` is the record as the API shows it. The other columns repeat the fields that queries select by.
 pub(super) const TABLE: &str = "CREATE TABLE incoming (
@@ -84,13 +84,9 @@ fn write(
             }
             written.push(Written { record, is_new });
         }
-        let trim_audit = format!(
-            "DELETE FROM audit WHERE role = '{AUDIT_ROLE}' AND who = $1 AND number <= (SELECT number FROM audit
-            WHERE role = '{AUDIT_ROLE}' AND who = $1 ORDER BY number DESC LIMIT 1 OFFSET $2)"
-        );
         for (peer, who) in &peers {
             database.execute(TRIM, &[peer.into(), per_peer_max.into()])?;
-            database.execute(&trim_audit, &[who.into(), per_peer_max.into()])?;
+            super::access::trim_peer(database, who, per_peer_max)?;
         }
         Ok(written)
     })

@@ -40,7 +40,7 @@ pub(super) enum Answer {
 pub(super) async fn ask(app: Arc<App>, local: Arc<LocalMember>, name: String, order: Arc<Order>) -> Answer {
     let unavailable = |reason: &str| Answer::Unavailable(format!("{name} {reason}"));
     let Some(replica) = local.roster().by_name(&name).map(|member| member.replica) else {
-        return Answer::Invalid(format!("{name} is not a member (`dwcp cluster members` lists them)"));
+        return Answer::Invalid(format!("{name} is not a member (`dwcp cluster list` lists them)"));
     };
     let timeout = if order.sources.contains(&name) { SCAN_TIMEOUT } else { SPACE_TIMEOUT };
     let request = serde_json::to_vec(order.as_ref()).unwrap_or_default();

@@ -48,7 +48,7 @@ fn receivers(roster: &Roster, selector: &MemberSelector, source: &str) -> Result
     names.sort();
     if names.is_empty() {
         return Err(OrderError::Invalid(format!(
-            "`{selector}` selects no member other than the source; `dwcp cluster members` lists names and labels"
+            "`{selector}` selects no member other than the source; `dwcp cluster list` lists names and labels"
         )));
     }
     Ok(names)
@@ -65,7 +65,7 @@ fn check_name(roster: &Roster, name: &str) -> Result<(), OrderError> {
     }
     let nearest = dwcp_config::nearest(name, roster.members.iter().map(|member| member.name.as_str()));
     let hint = nearest.map_or_else(
-        || "`dwcp cluster members` lists them".to_owned(),
+        || "`dwcp cluster list` lists them".to_owned(),
         |name| format!("did you mean '{name}'?"),
     );
     Err(OrderError::Invalid(clean(format!("no member is called '{name}' ({hint})").as_bytes())))

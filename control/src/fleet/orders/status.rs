@@ -190,7 +190,10 @@ impl View<'_> {
             "the source is not sending ({source}); the receivers have {} % of the data",
             permille / 10
         );
-        let can_progress = permille == 1000 || live.iter().any(|part| part.rate_bytes_per_s > 0);
+        // Pieces differ in size, so a receiver that has every available piece may still be a little behind.
+        let available = u128::from(self.bytes_total()) * u128::from(permille.saturating_sub(20)) / 1000;
+        let can_progress =
+            permille == 1000 || live.iter().any(|part| u128::from(part.bytes_done) < available);
         (if can_progress { OrderState::Running } else { OrderState::Waiting }, Some(notice))
     }
 }

@@ -111,9 +111,12 @@ impl Ledger {
         self.active_sources().chain(receivers.map(String::as_str))
     }
 
-    /// The time at which the last part ended, if any has.
+    /// The time at which the last part ended, if any has. A source that ends because it is no longer needed does not
+    /// count.
     pub fn last_end_ms(&self) -> Option<u64> {
-        self.ends.values().map(|end| end.at_ms).max()
+        let counts =
+            |name: &str, end: &End| end.outcome != Outcome::Done || self.role(name) == Some(Role::Receiver);
+        self.ends.iter().filter(|entry| counts(entry.0, entry.1)).map(|entry| entry.1.at_ms).max()
     }
 
     /// Applies a participant's statement about its own part. Statements of other members are ignored.

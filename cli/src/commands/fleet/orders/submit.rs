@@ -33,7 +33,7 @@ struct Place {
 impl Place {
     fn parse(argument: &OsStr) -> Result<Self, CliError> {
         let hint =
-            "write MEMBER:EXPORT/PATH, such as paris:builds/v42; `dwcp cluster members` lists the members";
+            "write MEMBER:EXPORT/PATH, such as paris:builds/v42; `dwcp cluster list` lists the members";
         let Remote { peer, path } = Remote::parse(argument).map_err(|error| error.with_hint(hint))?;
         let text = String::from_utf8(path.as_bytes().to_vec());
         Ok(Self {

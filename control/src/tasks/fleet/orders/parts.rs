@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_cluster::LocalMember;
 use dwcp_fleet::order::{
-    Action, Intent, Ledger, Location, Observation, OrderId, Phase, Priority, Progress, Role, State,
+    Action, Intent, Ledger, Location, Observation, OrderId, Outcome, Phase, Priority, Progress, Role, State,
     next_action,
 };
 
@@ -97,10 +97,20 @@ impl<'a> Parts<'a> {
             if std::mem::replace(&mut run.terms, ledger.terms) != ledger.terms {
                 orders::audit(app, Some(id), &ledger.author, 200, &describe_terms(&ledger));
             }
+            while let Some(partner) = run.poll_banned() {
+                let detail =
+                    format!("{partner} served a piece that failed verification, and is no longer used");
+                orders::audit(app, Some(id), &ledger.author, 502, &detail);
+            }
             observation = run.observe(round.now, round.now_ms);
         }
         observation.denial = access.as_ref().err().cloned();
         let mut action = next_action(&ledger, round.name, &observation);
+        let has_served =
+            role == Role::Source && matches!(&action, Action::End(end) if end.outcome == Outcome::Done);
+        if has_served && run.as_mut().is_some_and(|run| !run.has_final_counters(round.now)) {
+            action = Action::Run;
+        }
         if let Action::End(end) = action {
             let end = run.as_ref().map_or(end.clone(), |run| run.complete(&ledger, end));
             orders::audit_end(app, &ledger, &end);

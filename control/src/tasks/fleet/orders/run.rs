@@ -1,5 +1,6 @@
 //! Follows one part that the dataplane runs: retries transient failures, and converts its status to the terms of the
 //! order rules.
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
@@ -22,6 +23,10 @@ pub(super) struct Run {
     /// The most bytes that the part has had, and when it reached them or was last paused.
     bytes_max: u64,
     progress_at: Instant,
+    /// When a source saw that every receiver had ended.
+    served_at: Option<Instant>,
+    /// The partners whose ban is in the audit log.
+    banned: BTreeSet<String>,
 }
 
 impl Run {
@@ -37,6 +42,8 @@ impl Run {
             retry_delay,
             bytes_max: 0,
             progress_at: now,
+            served_at: None,
+            banned: BTreeSet::new(),
         }
     }
 
@@ -55,6 +62,12 @@ impl Run {
                 (self.attempt, self.retry_at) = (self.attempt.wrapping_add(1), None);
             }
         }
+    }
+
+    /// A partner that has served a wrong piece, once for each.
+    pub(super) fn poll_banned(&mut self) -> Option<&str> {
+        let mut banned = self.status.as_ref()?.partners.iter().filter(|partner| partner.is_banned);
+        banned.find(|partner| self.banned.insert(partner.name.clone())).map(|partner| partner.name.as_str())
     }
 
     /// A paused part is not stalled.
@@ -87,6 +100,12 @@ impl Run {
             (_, PartState::Complete) if self.role == Role::Receiver => Some(End::done(now_ms)),
             _ => None,
         }
+    }
+
+    /// Whether the status is newer than the first call, so that its counters include everything sent before that.
+    pub(super) fn has_final_counters(&mut self, now: Instant) -> bool {
+        let waited = now.duration_since(*self.served_at.get_or_insert(now));
+        waited >= STATUS_AGE_MAX || self.status.as_ref().is_some_and(|status| status.age < waited)
     }
 
     /// Adds the part's counters to its end.
@@ -148,3 +167,67 @@ fn available_permille(status: &PartStatus, order_bytes: u64) -> u16 {
 const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::swarm::SwarmError;
+
+    fn status(state: PartState, failure: Option<ErrorCode>) -> Option<PartStatus> {
+        Some(PartStatus {
+            state,
+            failure: failure.map(|code| SwarmError { code, text: "why".into() }),
+            root: None,
+            total_bytes: 0,
+            files: 0,
+            verified_bytes: 0,
+            sent_bytes: 0,
+            received_bytes: 0,
+            send_bytes_per_s: 0,
+            receive_bytes_per_s: 0,
+            pieces: 0,
+            pieces_held: 0,
+            pieces_available: 0,
+            source_can_leave: false,
+            blocked_links: 0,
+            partners: Vec::new(),
+            age: Duration::ZERO,
+        })
+    }
+
+    #[test]
+    fn a_full_disk_is_retried_with_backoff() {
+        let start = Instant::now();
+        let mut run = Run::new(Role::Receiver, Terms::default(), start);
+        let mut retries = Vec::new();
+        for second in 0..40 {
+            let (now, attempt) = (start + Duration::from_secs(second), run.attempt);
+            run.handle_status(status(PartState::Failed, Some(ErrorCode::NoSpace)), now);
+            retries.extend((run.attempt != attempt).then_some(second));
+            let observation = run.observe(now, 0);
+            assert!(observation.is_disk_full && observation.result.is_none());
+            assert_eq!(observation.stalled_ms, second * 1000);
+        }
+        assert_eq!(retries, [5, 16, 37]);
+    }
+
+    #[test]
+    fn only_a_current_and_final_status_is_a_result() {
+        let outcome = |role, status| {
+            let mut run = Run::new(role, Terms::default(), Instant::now());
+            run.handle_status(status, Instant::now());
+            run.result(0).map(|end| end.outcome)
+        };
+        let complete = status(PartState::Complete, None);
+        assert_eq!(outcome(Role::Receiver, complete.clone()), Some(Outcome::Done));
+        assert_eq!(outcome(Role::Source, complete.clone()), None);
+        assert_eq!(
+            outcome(Role::Receiver, complete.map(|it| PartStatus { age: STATUS_AGE_MAX, ..it })),
+            None
+        );
+        assert_eq!(
+            outcome(Role::Source, status(PartState::Failed, Some(ErrorCode::Changed))),
+            Some(Outcome::Failed)
+        );
+    }
+}
