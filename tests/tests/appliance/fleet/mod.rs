@@ -5,6 +5,7 @@ mod data;
 mod harness;
 mod joining;
 mod member;
+mod orders;
 mod resources;
 mod rollout;
 mod setup;
