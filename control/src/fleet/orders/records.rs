@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dwcp_cluster::{ClusterHealth, LocalMember, Record, Records, Roster, SubmitError};
+use dwcp_cluster::{ClusterHealth, LocalMember, Record, Records, Roster, SubmitError, WriteError};
 use dwcp_fleet::order::{
     Ledgers, Membership, ORDERS, PARTS, RawRecord, Rejected, SIGNATURE_DOMAIN, read_ledgers,
 };
@@ -76,9 +76,15 @@ pub(crate) fn has_quorum(app: &App, local: &LocalMember) -> bool {
     local.records().is_caught_up() && !is_failing && missing_quorum(local).is_none()
 }
 
-fn missing_quorum(local: &LocalMember) -> Option<SubmitError> {
-    Some(local.timeout_error())
-        .filter(|error| matches!(error, SubmitError::NoQuorum { .. } | SubmitError::Removed))
+/// Why this member cannot reach a quorum, if that is so.
+fn missing_quorum(local: &LocalMember) -> Option<String> {
+    match local.timeout_error() {
+        SubmitError::NoQuorum { needed, voters, missing, .. } => Some(format!(
+            "the cluster has no quorum: {needed} of {voters} members must respond. Unreachable: {missing}"
+        )),
+        SubmitError::Removed => Some(SubmitError::Removed.to_string()),
+        SubmitError::Timeout | SubmitError::Busy | SubmitError::TooLarge => None,
+    }
 }
 
 /// This node's member, if it can write records. It waits briefly for a member that has just started.
@@ -87,8 +93,8 @@ pub(super) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, Order
     let mut records = local.watch_records();
     let caught_up = async { records.wait_for(|records| records.is_caught_up()).await.is_ok() };
     let is_caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await == Ok(true);
-    if let Some(error) = missing_quorum(&local) {
-        return Err(OrderError::Unavailable(format!("orders cannot be submitted or changed now: {error}")));
+    if let Some(reason) = missing_quorum(&local) {
+        return Err(OrderError::Unavailable(WriteError::NoQuorum(reason).to_string()));
     }
     if !is_caught_up || !refresh(app, &local).await {
         return Err(OrderError::Unavailable(

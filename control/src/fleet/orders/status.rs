@@ -82,7 +82,8 @@ impl View<'_> {
                 OnMiss::Continue => dwcp_api::OnMiss::Continue,
                 OnMiss::Cancel => dwcp_api::OnMiss::Cancel,
             },
-            outlook,
+            // The forecast assumes that the participants can move data.
+            outlook: OrderOutlook { eta: outlook.eta.filter(|_| state != OrderState::Waiting), ..outlook },
             bytes_total,
             entries_total: order.entries,
             bytes_done: mean_bytes_done(&receivers),

@@ -1,7 +1,7 @@
 //! Submits an order with this node as its author: asks the participants, then writes the record.
 use std::sync::Arc;
 
-use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, WriteError};
+use dwcp_cluster::{Condition, LocalMember, RecordId, RecordPut, RecordWrite, Roster, WriteError};
 use dwcp_fleet::order::{Invalid, Location, ORDERS, Order, OrderId, RUNNING_PER_AUTHOR_MAX, Terms};
 use ring::rand::SecureRandom;
 
@@ -123,13 +123,7 @@ fn random_key() -> Result<String, OrderError> {
 pub(crate) async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, OrderError> {
     let local = app.cluster.member()?;
     let roster = local.roster();
-    let unsupported: Vec<&str> = roster.unsupported().iter().map(|member| member.name.as_str()).collect();
-    if !roster.is_fleet_enabled && !unsupported.is_empty() {
-        return Err(OrderError::Unsupported(format!(
-            "orders need a newer release on every member: upgrade {}",
-            crate::util::clean(unsupported.join(", ").as_bytes())
-        )));
-    }
+    check_support(&roster)?;
     order.check(roster.by_replica(local.me).map_or("", |member| &member.name))?;
     let shared = Arc::new(order);
     let mut calls = tokio::task::JoinSet::new();
@@ -141,6 +135,17 @@ pub(crate) async fn prepare(app: &Arc<App>, order: Order) -> Result<Order, Order
     answers.sort_by_key(|answer| answer.0);
     let answers: Vec<Answer> = answers.into_iter().map(|answer| answer.1).collect();
     evaluate(Order { created_ms: app.now().unix_ms, ..Order::clone(&shared) }, &answers)
+}
+
+fn check_support(roster: &Roster) -> Result<(), OrderError> {
+    let unsupported: Vec<&str> = roster.unsupported().iter().map(|member| member.name.as_str()).collect();
+    if !roster.is_fleet_enabled && !unsupported.is_empty() {
+        return Err(OrderError::Unsupported(format!(
+            "orders need a newer release on every member: upgrade {}",
+            crate::util::clean(unsupported.join(", ").as_bytes())
+        )));
+    }
+    Ok(())
 }
 
 /// Accepts or refuses an order, given the answers of its sources and then its receivers.
@@ -191,6 +196,7 @@ const ATTEMPTS_MAX: u32 = 5;
 
 #[cfg(test)]
 mod tests {
+    use dwcp_cluster::RosterMember;
     use dwcp_fleet::order::Purpose;
 
     use super::*;
@@ -217,6 +223,18 @@ mod tests {
 
     fn down() -> Answer {
         Answer::Unavailable("down".into())
+    }
+
+    #[test]
+    fn the_refusal_names_the_members_of_an_older_release() {
+        let member = |name: &str, supports_fleet| RosterMember {
+            name: name.into(),
+            supports_fleet,
+            ..RosterMember::default()
+        };
+        let members = vec![member("paris", true), member("lima", false), member("oslo", false)];
+        let error = check_support(&Roster { members, ..Roster::default() }).unwrap_err();
+        assert!(error.to_string().ends_with("upgrade lima, oslo"), "{error}");
     }
 
     #[test]
