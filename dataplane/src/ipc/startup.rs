@@ -1,4 +1,5 @@
-//! Starts the workers, the connector, the tunnel thread and the swarm thread with the settings in control's first `Attach`.
+//! Starts the workers, the connector, the tunnel thread and the swarm thread with the settings in control's first
+//! `Attach`.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;

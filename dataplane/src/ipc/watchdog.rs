@@ -1,6 +1,6 @@
 //! Feeds the service manager's watchdog (sd_notify(3), WATCHDOG=1) while all event loops make progress: the main
-//! thread, which calls this, the workers, the connector, and the tunnel and swarm threads. If one hangs, feeding stops and the
-//! manager kills the process. An attached control notices a hang sooner.
+//! thread, which calls this, the workers, the connector, and the tunnel and swarm threads. If one hangs, feeding stops
+//! and the manager kills the process. An attached control notices a hang sooner.
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

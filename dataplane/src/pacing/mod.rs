@@ -157,8 +157,8 @@ impl Paths {
             .min()
     }
 
-    /// Records the rate of the swarm lanes to a peer, in bytes per second. Returns the limits for all swarm lanes and for
-    /// those to the peer. Swarm lanes get what tunnels leave, or half of that while jobs are sending too.
+    /// Records the rate of the swarm lanes to a peer, in bytes per second. Returns the limits for all swarm lanes and
+    /// for those to the peer. Swarm lanes get what tunnels leave, or half of that while jobs are sending too.
     pub fn report_swarm(
         &mut self,
         peer: PeerId,

@@ -204,9 +204,8 @@ fn scans_free_space_and_probes_are_answered() {
         })
     };
     let scanned = a.query(&scan("tree")).unwrap();
-    assert!(
-        matches!(scanned[..], [Report::Scanned(found)] if (found.bytes, found.files, found.is_directory) == (200_010, 2, true))
-    );
+    let [Report::Scanned(found)] = scanned[..] else { panic!("{scanned:?}") };
+    assert_eq!((found.bytes, found.files, found.is_directory), (200_010, 2, true));
     assert_eq!(a.query(&scan("missing")).unwrap_err().0, ErrorCode::NotFound);
     let space = a.query(&Command::Space(PathQuery { token, path: local_path(&export, "not/yet") })).unwrap();
     assert!(

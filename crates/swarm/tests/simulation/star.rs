@@ -1,5 +1,5 @@
-//! Runs one core per site in virtual time. Each site has an uplink and a downlink, which the flows share max-min fairly,
-//! as TCP connections roughly do. Site 0 is the source.
+//! Runs one core per site in virtual time. Each site has an uplink and a downlink, which the flows share max-min
+//! fairly, as TCP connections roughly do. Site 0 is the source.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dwcp_swarm::{Config, Input, Item, Member, Output, Role, Swarm, Time};
