@@ -11,8 +11,8 @@ pub(crate) type OrderKey = [u8; 16];
 /// The digest that identifies a manifest.
 pub(crate) type ManifestRoot = [u8; 32];
 
-/// This node's part in an order. Only `participants`, `paused` and `weight` can change within an attempt. Members have
-/// their peer names from the runtime configuration.
+/// This node's part in an order. `participants`, `forwards`, `paused` and `weight` can change within an attempt, and
+/// another `path` restarts it. Members have their peer names from the runtime configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Part {
     pub(crate) key: OrderKey,
@@ -31,7 +31,7 @@ pub(crate) struct Part {
     pub(crate) rank: u16,
     /// Set if `path` names a copy in a pool.
     pub(crate) stored: Option<Stored>,
-    /// Whether a receiver serves pieces to others.
+    /// Whether a receiver or a holder serves pieces to others.
     pub(crate) forwards: bool,
     pub(crate) paused: bool,
     /// The part's share relative to other parts, from 1 to 16.

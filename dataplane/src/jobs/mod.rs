@@ -7,7 +7,7 @@ mod baseline_access;
 mod failure_log;
 mod job_files;
 mod path_server;
-mod pins;
+pub(crate) mod pins;
 mod sources;
 mod stream_checkpoint;
 mod stream_fsync;

@@ -139,7 +139,7 @@ pub(super) fn release_destination(node: &SharedState, job: JobKey) {
 
 /// Loads or takes the pins of a job. A job that deletes waits until they are durable. For any other job a background
 /// thread syncs them, so that a short transfer waits for no additional disk flush.
-pub(super) fn pin(
+pub(crate) fn pin(
     files: JobFiles,
     roots: &[JobRoot],
     table: &MountTable,
@@ -158,7 +158,7 @@ pub(super) fn pin(
 }
 
 /// Describes a destination as a [`JobRoot`] with this `name`.
-pub(super) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refusal> {
+pub(crate) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refusal> {
     match root {
         Root::Local { destination } => Ok(JobRoot::local(destination, Role::Destination)),
         Root::Export { directory, destination } => {
@@ -169,7 +169,8 @@ pub(super) fn destination_root(name: &[u8], root: &Root) -> Result<JobRoot, Refu
     }
 }
 
-fn source_root(index: usize, source: &Source) -> JobRoot {
+/// Describes the source with this index as a [`JobRoot`].
+pub(crate) fn source_root(index: usize, source: &Source) -> JobRoot {
     let path = source.path.clone();
     match &source.base {
         Base::Local => JobRoot::local(&path, Role::Source),

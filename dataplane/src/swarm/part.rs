@@ -26,7 +26,7 @@ use pulling::Pulling;
 pub(super) use serving::Serving;
 
 pub(super) struct Part {
-    pub(super) attempt: u32,
+    attempt: u32,
     spec: Spec,
     pub(super) storage: Storage,
     /// Users of the part's directory that must end before it is opened; `None` once opening has started.
@@ -38,6 +38,8 @@ pub(super) struct Part {
     state: PartState,
     failure: Option<Refusal>,
     is_paused: bool,
+    /// Whether other members may get segments and pieces.
+    serves: bool,
     /// Whether a step, a flush or the finish is queued or running.
     is_busy: bool,
     /// When the oldest piece that has not been flushed was stored.
@@ -60,7 +62,8 @@ impl Part {
             },
             source: if is_pulled { partners.add(declared.source) } else { None },
             rank: declared.rank,
-            forwards: declared.forwards || declared.role == Role::Holder,
+            // A part that does not serve refuses links instead, because that can change within an attempt.
+            forwards: true,
             seed: cx.next_serial(),
         });
         tracing::info!(order = directory_name(&spec.order), role = ?spec.role, "part of an order started");
@@ -71,14 +74,12 @@ impl Part {
             predecessors: Some(predecessors),
             core,
             partners,
-            pulling: Pulling::new(
-                if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf },
-                declared.order,
-            ),
+            pulling: Pulling::new(declared.order),
             serving: Serving::default(),
             state: PartState::Starting,
             failure: None,
             is_paused: false,
+            serves: false,
             is_busy: false,
             unflushed_since: None,
             lease_expires_at: None,
@@ -86,9 +87,16 @@ impl Part {
         }
     }
 
+    /// Whether a declaration describes this attempt. A changed path or right restarts the part, so that it applies.
+    pub(super) fn continues(&self, declared: &ipc::Part<'_>) -> bool {
+        self.attempt == declared.attempt && self.spec.location.is(&declared.path)
+    }
+
     /// Applies the settings that can change within an attempt.
     pub(super) fn update(&mut self, declared: &ipc::Part<'_>, cx: &mut Context) {
         (self.is_paused, self.serving.weight) = (declared.is_paused, declared.weight);
+        self.serves = declared.forwards || declared.role == Role::Source;
+        self.pulling.set_kind(if declared.forwards { LinkKind::Forwarder } else { LinkKind::Leaf });
         let participants = self.partners.set_participants(strings(declared.participants).flatten());
         self.handle(Input::Participants(participants), cx);
         // The first tick dials the partners.
@@ -136,7 +144,7 @@ impl Part {
     /// Whether a member may open this link.
     pub(super) fn admits(&self, peer: &PeerName, join: &Join) -> bool {
         let is_ready = join.kind != LinkKind::Audit || self.is_complete();
-        self.is_active() && is_ready && self.partners.participant(peer).is_some()
+        self.serves && self.is_active() && is_ready && self.partners.participant(peer).is_some()
     }
 
     /// Starts the link of a member that [`Self::admits`] it.
@@ -215,7 +223,7 @@ impl Part {
         let (is_active, partners) = (self.is_active(), &self.partners);
         let is_allowed = |member| is_active && partners.is_participant(member);
         let mut lost = self.pulling.maintain(is_allowed, cx);
-        lost.extend(self.serving.maintain(is_allowed, cx));
+        lost.extend(self.serving.maintain(|member| self.serves && is_allowed(member), cx));
         lost.into_iter().for_each(|input| self.handle(input, cx));
         self.start_storage_job(cx);
     }
@@ -264,7 +272,10 @@ impl Part {
         match completion {
             Completion::Stepped(Ok(step)) => self.handle_step(step, cx),
             Completion::Verified { from, item, result } => self.handle_verified(from, item, result, cx),
-            Completion::Loaded { result: Err(error), .. } if self.spec.role == Role::Source => {
+            // Any participant can ask for a piece that is unavailable, so that must not fail the order.
+            Completion::Loaded { result: Err(error), .. }
+                if self.spec.role == Role::Source && error != Error::Unavailable =>
+            {
                 self.fail(refusal_of(&error))
             }
             Completion::Loaded { serial, result } => self.serving.handle_loaded(serial, result),

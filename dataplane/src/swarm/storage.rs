@@ -16,9 +16,10 @@ use dwcp_swarm::Member;
 
 use super::context::Context;
 use super::inbox::{Message, Swarms};
-use super::locations::Location;
+use super::locations::{Location, verify_root};
 use super::pool::Pool;
 use crate::identity::Fingerprint;
+use crate::jobs::pins::{destination_root, source_root};
 
 pub(super) struct Storage {
     shared: Arc<Shared>,
@@ -69,7 +70,7 @@ pub(super) enum Disposal {
 pub(super) struct Spec {
     pub(super) order: [u8; 16],
     pub(super) role: Role,
-    location: Location,
+    pub(super) location: Location,
     remote_path: Vec<u8>,
     options: TreeOptions,
     filters: Vec<u8>,
@@ -124,17 +125,24 @@ impl Spec {
             options: self.options,
             filters: self.filters,
         };
+        verify_root(&directory, &source_root(0, &tree.source), self.options.has(TreeOptions::DELETE))
+            .map_err(failed)?;
         let spec = OriginSpec { order: self.order, identity, directory, tree, compression, deltas };
         Ok(Opened::Origin(Box::new(Origin::open(spec)?)))
     }
 
     fn sink(self, directory: PathBuf, compression: Choice) -> Result<Opened, Error> {
         let location = &self.location;
+        // Another order may create or remove a copy's directory, so the pool is pinned instead.
+        let root =
+            if self.rule.is_some() { location.whole().root() } else { location.root() }.map_err(failed)?;
+        let pinned = destination_root(b"the destination", &root).map_err(failed)?;
+        verify_root(&directory, &pinned, self.options.has(TreeOptions::DELETE)).map_err(failed)?;
         let destination = match self.rule {
             Some(rule) => {
                 Destination::Pool { pool: location.pool().map_err(failed)?, name: location.name(), rule }
             }
-            None => Destination::Path(location.root().map_err(failed)?),
+            None => Destination::Path(root),
         };
         Ok(Opened::Sink(Box::new(Sink::open(SinkSpec {
             manifest: self.manifest,

@@ -54,6 +54,8 @@ pub(super) enum LinkError {
     Dial(String),
     #[error("the peer was removed from the configuration")]
     Removed,
+    #[error("this node has started or stopped forwarding")]
+    Replaced,
 }
 
 impl Stream {

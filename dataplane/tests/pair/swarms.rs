@@ -9,8 +9,10 @@ use dwcp_abi::ipc::swarm::{
     Audit, Command, Lease, PARTS_MAX, PartState, PathQuery, Probe, Report, Role, Scan,
 };
 use dwcp_abi::wire::{ErrorCode, TreeOptions};
+use nix::mount::MsFlags;
 
 use crate::data::{assert_same, bytes, files, tree};
+use crate::files::Mounted;
 use crate::node::{CLEAR, Shape};
 use member::{Declaration, Member, SOURCE, local_path, members, receiver};
 
@@ -103,6 +105,35 @@ fn a_failed_source_says_why_and_a_cancelled_order_leaves_no_partial_file() {
     let state = b.node.root.join("state/swarms");
     b.node.until("the state is deleted", |_| fs::read_dir(&state).unwrap().count() == 0);
     assert_eq!(files(&b.node.export()), [] as [std::path::PathBuf; 0]);
+}
+
+#[test]
+fn a_part_restarts_for_another_path_and_waits_for_an_unmounted_file_system() {
+    let (_directory, [mut a, mut b]) = members(CLEAR);
+    let mounted =
+        [&a, &b].map(|member| Mounted::new(member.node.export().join("tree"), MsFlags::empty(), "size=1m"));
+    if mounted.iter().any(Option::is_none) {
+        return;
+    }
+    tree(&a.node.export().join("tree"), &[1000]);
+    a.declare(Declaration { path: "../tree", ..TO_B });
+    a.status(1, "the first path is refused", |status| status.state == PartState::Failed);
+    let parts = [Declaration { path: "tree/", ..TO_B }, Declaration { path: "tree/", ..receiver(&["a"]) }];
+    a.declare(parts[0]);
+    b.declare(parts[1]);
+    b.complete(1);
+    a.node.kill();
+    b.node.kill();
+    drop(mounted);
+    for (member, part) in [&mut a, &mut b].into_iter().zip(parts) {
+        member.restart();
+        member.declare(part);
+        let status = member.status(1, "the end", |status| status.state >= PartState::Complete);
+        assert!(
+            status.error == ErrorCode::Again && status.text.ends_with(b"or cancel the order"),
+            "{status:?}"
+        );
+    }
 }
 
 #[test]

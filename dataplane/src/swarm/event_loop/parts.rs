@@ -22,7 +22,7 @@ pub(super) struct Parts {
 impl Parts {
     pub(super) fn declare(&mut self, declared: &ipc::Part<'_>, cx: &mut Context) {
         let order = declared.order;
-        if self.by_order.get(&order).is_none_or(|part| part.attempt != declared.attempt) {
+        if self.by_order.get(&order).is_none_or(|part| !part.continues(declared)) {
             let mut users = self.by_order.remove(&order).map(|part| part.close(true)).unwrap_or_default();
             if self.by_order.len() >= PARTS_MAX {
                 return tracing::warn!("control declared more than {PARTS_MAX} parts");

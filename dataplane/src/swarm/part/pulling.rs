@@ -10,6 +10,7 @@ use crate::swarm::context::Context;
 use crate::swarm::limits::Bucket;
 use crate::swarm::link::Link;
 use crate::swarm::storage::Storage;
+use crate::swarm::stream::LinkError;
 use crate::swarm::upstream::{Puller, Upstream};
 
 pub(super) struct Pulling {
@@ -45,9 +46,9 @@ struct Feed<'a> {
 }
 
 impl Pulling {
-    pub(super) fn new(kind: LinkKind, order: [u8; 16]) -> Self {
+    pub(super) fn new(order: [u8; 16]) -> Self {
         Self {
-            kind,
+            kind: LinkKind::Leaf,
             order,
             links: BTreeMap::new(),
             arrived: Vec::new(),
@@ -56,6 +57,13 @@ impl Pulling {
             lease: Bucket::default(),
             piece_bytes: PIECE_BYTES_MAX as usize,
             window: None,
+        }
+    }
+
+    /// The source learns the kind from a link's first frame, so a change needs new links.
+    pub(super) fn set_kind(&mut self, kind: LinkKind) {
+        if std::mem::replace(&mut self.kind, kind) != kind {
+            self.links().for_each(|link| link.fail(LinkError::Replaced));
         }
     }
 

@@ -13,8 +13,8 @@ use crate::data::tree;
 use crate::hostile_peer::{HostilePeer, Line};
 use crate::node::CLEAR;
 
-fn introduce(hostile: &HostilePeer, member: &mut Member) {
-    member.peers.push(("x", hostile.named("").fingerprint, hostile.address()));
+fn introduce(hostile: &HostilePeer, member: &mut Member, address: String) {
+    member.peers.push(("x", hostile.named("").fingerprint, address));
     member.configure();
     hostile.know(&member.node, Payload::PlaintextIfBoth);
 }
@@ -46,7 +46,7 @@ fn next_request(line: &mut Line) -> Option<Request> {
 fn a_forwarder_that_serves_a_wrong_piece_is_dropped_and_reported() {
     let (_directory, [mut a, mut b]) = members(CLEAR);
     let hostile = HostilePeer::new();
-    introduce(&hostile, &mut b);
+    introduce(&hostile, &mut b, hostile.address());
     tree(&a.node.export().join("tree"), &[4 << 20]);
     a.declare(TO_B);
     a.lease(1, 20_000);
@@ -81,7 +81,8 @@ fn a_forwarder_that_serves_a_wrong_piece_is_dropped_and_reported() {
 fn only_participants_are_served_and_invalid_frames_close_the_link() {
     let (_directory, [mut a]) = members(CLEAR);
     let hostile = HostilePeer::new();
-    introduce(&hostile, &mut a);
+    // Without an address the node cannot dial, so every lane is one that the test has dialled.
+    introduce(&hostile, &mut a, String::new());
     tree(&a.node.export().join("tree"), &[100_000]);
     a.declare(Declaration { participants: &["x"], ..SOURCE });
     a.declare(Declaration { order: 2, ..TO_B });
@@ -91,6 +92,18 @@ fn only_participants_are_served_and_invalid_frames_close_the_link() {
     };
     let mut outsider = hostile.dial_for(Purpose::Swarm);
     outsider.send_bytes(&[join(2, 100), request(Request::Segment(0))].concat());
+
+    a.declare(Declaration { order: 3, forwards: false, ..receiver(&["x"]) });
+    let mut refused = hostile.dial_for(Purpose::Swarm);
+    refused.send_bytes(&join(3, 101));
+    let mut audit = hostile.dial_for(Purpose::Swarm);
+    audit.send_bytes(&framed(&Frame::Join(Join {
+        order: [1; 16],
+        link: 102,
+        kind: LinkKind::Audit,
+        duration_ms: 0,
+    })));
+    audit.send_bytes(&request(Request::Piece(1000)));
 
     let invalid = [
         u32::MAX.to_le_bytes().to_vec(),
@@ -113,5 +126,9 @@ fn only_participants_are_served_and_invalid_frames_close_the_link() {
         assert!(is_closed, "case {link}");
     }
     assert!(!matches!(outsider.stream.read(&mut [0]), Ok(1)), "a peer that is no participant gets nothing");
+    assert!(!matches!(refused.stream.read(&mut [0]), Ok(1)), "a part that does not forward serves nothing");
+    audit.assert_closed("a silent audit");
+    // The request for a piece that does not exist has not failed the source.
+    a.complete(1);
     assert_eq!(a.complete(2).traffic.sent_bytes, 0);
 }

@@ -45,6 +45,7 @@ pub(crate) struct Declaration<'a> {
     pub(crate) participants: &'a [&'a str],
     pub(crate) is_stored: bool,
     pub(crate) is_paused: bool,
+    pub(crate) forwards: bool,
     pub(crate) weight: u8,
 }
 
@@ -58,6 +59,7 @@ pub(crate) const SOURCE: Declaration<'static> = Declaration {
     participants: &["b", "c"],
     is_stored: false,
     is_paused: false,
+    forwards: true,
     weight: 1,
 };
 
@@ -126,8 +128,18 @@ impl Member {
     }
 
     pub(crate) fn declare(&self, declaration: Declaration<'_>) {
-        let Declaration { order, attempt, role, path, root, participants, is_stored, is_paused, weight } =
-            declaration;
+        let Declaration {
+            order,
+            attempt,
+            role,
+            path,
+            root,
+            participants,
+            is_stored,
+            is_paused,
+            forwards,
+            weight,
+        } = declaration;
         let source = self
             .peers
             .iter()
@@ -150,7 +162,7 @@ impl Member {
             is_stored,
             rule: b"rule",
             bytes_max: u64::MAX,
-            forwards: true,
+            forwards,
             is_paused,
             weight,
         }));
