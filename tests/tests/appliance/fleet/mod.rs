@@ -2,6 +2,7 @@
 //!
 //! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
 mod data;
+mod deadlines;
 mod harness;
 mod joining;
 mod member;

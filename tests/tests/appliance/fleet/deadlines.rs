@@ -1,0 +1,75 @@
+//! Deadlines of orders between real nodes: probes, refusals, concurrent promises, risk and the outcome.
+use std::time::SystemTime;
+
+use dwcp_api::{OrderQuote, QuoteVerdict, Timestamp};
+use serde_json::{Value, json};
+
+use super::data::{assert_same, write_random};
+use super::harness::Fleet;
+use super::member::Member;
+
+const REPLICATE: &str = "replicate paris:builds/image --to all --into data/";
+
+/// The quotes plan with `fleet.uplink`, which is far below the real rate, so they do not depend on the machine's speed.
+#[test]
+fn one_of_two_concurrent_deadlines_is_promised_watched_and_kept() {
+    let fleet = Fleet::form_with(3, |index| match index {
+        0 => json!({"fleet": {"uplink": "80kbps"}, "transport": {"bandwidth_limit": "1Mbps"}}),
+        _ => json!({"transport": {"bandwidth_limit": "16Mbps"}}),
+    });
+    let [paris, lyon, tokyo] = [&fleet[0], &fleet[1], &fleet[2]];
+    let source = paris.export("builds", "--members all").join("image");
+    let copies = [lyon, tokyo].map(|member| member.export("data", "--access write --members all"));
+    write_random(&source, 24 << 20, 1);
+
+    let dry_run = lyon.run(&format!("{REPLICATE} --by 10m --dry-run --json"));
+    assert_eq!(dry_run.code, 5, "{dry_run:?}\n{}", lyon.logs());
+    let quote: OrderQuote = serde_json::from_str(&dry_run.stdout).unwrap();
+    assert_eq!(quote.verdict, Some(QuoteVerdict::Infeasible), "{quote:?}");
+    assert_eq!(quote.bottleneck.as_deref(), Some("uplink of paris"), "{quote:?}\n{}", paris.logs());
+    let earliest_s =
+        (quote.earliest_at.unwrap().unix_ms() - Timestamp::from(SystemTime::now()).unix_ms()) / 1000;
+    assert!((2500..4500).contains(&earliest_s), "{quote:?}");
+    assert_eq!(lyon.json("orders")["orders"], json!([]));
+
+    let submit = format!("{REPLICATE} --by {}s --detach", earliest_s * 5 / 4);
+    let mut results = [lyon, tokyo].map(|member| member.spawn(&submit)).map(|running| running.wait());
+    results.sort_by_key(|result| result.code);
+    let [promised, refused] = results;
+    assert!(promised.code == 0 && promised.stderr.contains(", promised for "), "{promised:?}");
+    assert!(refused.code == 5 && refused.stderr.contains("The earliest promise is --by '"), "{refused:?}");
+    let author = paris.until("it knows the order", || {
+        let name = order(paris)?["author"].clone();
+        fleet.iter().find(|member| name == member.name)
+    });
+    let explained = author.ok("orders explain 1");
+    assert!(explained.contains("The source sends to: lyon, tokyo."), "{explained}");
+    paris.until("each receiver has an ETA", || {
+        order(paris)?["receivers"].as_array()?.iter().all(|part| part["eta"].is_object()).then_some(())
+    });
+    assert_eq!(author.run("orders change 1 --by 1m").code, 5);
+
+    author.ok("orders pause 1");
+    wait_for_metric(paris, "dwcp_order_promises_at_risk 1");
+    assert_eq!(order(paris).unwrap()["outlook"]["risk"], "the order is paused");
+    paris.ok("config set transport.bandwidth_limit=off");
+    author.ok("orders resume 1");
+    let followed = author.ok("orders follow 1");
+    assert!(followed.contains(", promise kept"), "{followed}");
+    copies.iter().for_each(|copy| assert_same(&source, &copy.join("image")));
+    wait_for_metric(paris, "dwcp_order_promises_total{result=\"kept\"} 1");
+    wait_for_metric(paris, "dwcp_order_promises_at_risk 0");
+
+    let late = lyon.run(&format!("{REPLICATE} --by 5s --best-effort"));
+    assert!(late.code == 0 && late.stderr.contains(", not promised for "), "{late:?}");
+}
+
+fn order(member: &Member) -> Option<Value> {
+    member.get("/api/v1/dwcp/orders/1")
+}
+
+fn wait_for_metric(member: &Member, line: &str) {
+    member.until(line, || {
+        member.request("GET", "/metrics", None)?.1.lines().any(|other| other == line).then_some(())
+    });
+}
