@@ -59,10 +59,14 @@ async fn participate(app: &Arc<App>, local: &Arc<LocalMember>) {
                 app.gossip.write_facts();
                 let mut slot = app.gossip.lock();
                 let Some(gossip) = slot.as_mut() else { return };
-                gossip.follow(local, &settings.config.sync);
+                let mut sync = settings.config.sync.clone();
+                if local.roster().is_fleet_enabled {
+                    sync.sync_interval = sync.sync_interval.min(FLEET_INTERVAL_MAX);
+                }
+                gossip.follow(local, &sync);
                 publisher.publish(gossip, &report, bytes_sent);
                 gossip.handle_timeout();
-                due_ns = monotonic_ns() + settings.config.sync.sync_interval.as_nanos() as u64;
+                due_ns = monotonic_ns() + sync.sync_interval.as_nanos() as u64;
             }
         }
         if let Some(gossip) = app.gossip.lock().as_mut() {
@@ -88,4 +92,6 @@ fn sample(app: &App) -> (NodeReport, u64) {
     (report, state.dataplane.stats().sum(WorkerCounter::PlainBytesSent))
 }
 
+/// A longer interval would make healthy members look silent.
+const FLEET_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
