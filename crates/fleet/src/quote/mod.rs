@@ -272,7 +272,7 @@ impl<'a> Admission<'a> {
             let middle_s = (early_s * late_s).sqrt();
             *if self.fit(at_ms(middle_s)).is_some() { &mut late_s } else { &mut early_s } = middle_s;
         }
-        Some(at_ms(late_s + RESUBMISSION_S))
+        Some(at_ms(late_s + (RESUBMISSION_SHARE * late_s).clamp(RESUBMISSION_S.start, RESUBMISSION_S.end)))
     }
 }
 
@@ -331,7 +331,8 @@ const UTILISATION_MAX: f64 = 0.6;
 const DELAYED_RATIO: f64 = 1.1;
 const ROUNDING: f64 = 1e-6;
 const EARLIEST_PRECISION: f64 = 0.01;
-/// The earliest deadline can still be promised if the order is submitted again within this time.
-const RESUBMISSION_S: f64 = 30.0;
+/// The earliest deadline leaves this share of its distance, within these bounds, for submitting the order again.
+const RESUBMISSION_SHARE: f64 = 0.02;
+const RESUBMISSION_S: std::ops::Range<f64> = 10.0..60.0;
 /// No ETA is later than ten years.
 const HORIZON_S: f64 = 10.0 * 365.0 * 86_400.0;
