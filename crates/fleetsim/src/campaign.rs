@@ -3,14 +3,13 @@ use std::collections::BTreeMap;
 
 use dwcp_fleet::calendar::{Calendar, Demand, Member, Rank};
 use dwcp_fleet::quote::{Eta, Risk, Verdict, Watch, outlooks, quote};
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use rand::{RngExt, SeedableRng};
-use rand_distr::Exp1;
 
 use crate::network::{Connection, Variation};
-use crate::star::{bound_s, mixed_site};
-use crate::swarm::{Shape, Timing};
+use crate::star::mixed_site;
+use crate::swarm::Timing;
+use crate::workload::{Arrival, DUE_MAX_S, arrivals};
 use crate::world::{World, demand};
 use crate::{Site, foresight};
 
@@ -37,13 +36,6 @@ pub struct Tally {
     pub errors: Vec<f64>,
 }
 
-pub(crate) struct Arrival {
-    pub(crate) at_s: f64,
-    pub(crate) shape: Shape,
-    pub(crate) deadline_s: Option<f64>,
-    weight: u8,
-}
-
 /// An order that was accepted.
 struct Accepted {
     at_ms: u64,
@@ -59,7 +51,7 @@ impl Tally {
         let mut random = StdRng::seed_from_u64(seed);
         let sites: Vec<Site> = (0..SITES).map(|_| mixed_site(&mut random)).collect();
         let arrivals = arrivals(&sites, orders, &mut random);
-        let duration_s = arrivals.last().map_or(0.0, |last| last.at_s) + DURATION_S.end * SLACK.end;
+        let duration_s = arrivals.last().map_or(0.0, |last| last.at_s) + DUE_MAX_S;
         let vary = |&site: &Site| Connection::varying(site, variation, duration_s, &mut random);
         let connections: Vec<Connection> = sites.iter().map(vary).collect();
         self.foreseen += foresight::admitted(&connections, &arrivals);
@@ -184,34 +176,5 @@ fn is_oversold(members: &[Member], running: &[Demand], now_ms: u64) -> bool {
     })
 }
 
-/// Poisson arrivals. Each order has a random source and one to eleven receivers, and three of four have a deadline.
-fn arrivals(sites: &[Site], count: usize, random: &mut StdRng) -> Vec<Arrival> {
-    let mut at_s = 0.0;
-    let arrival = |_| {
-        at_s += GAP_S * random.sample::<f64, _>(Exp1);
-        let mut members: Vec<usize> = (0..sites.len()).collect();
-        members.shuffle(random);
-        members.truncate(random.random_range(2..=sites.len()));
-        let participants: Vec<Site> = members.iter().map(|&site| sites[site]).collect();
-        let mut log_uniform =
-            |range: std::ops::Range<f64>| random.random_range(range.start.ln()..range.end.ln()).exp();
-        let (duration_s, slack) = (log_uniform(DURATION_S), log_uniform(SLACK));
-        let bytes = (duration_s / bound_s(&participants, 1)) as u64;
-        Arrival {
-            at_s,
-            shape: Shape { seed: random.random(), sites: members, bytes, pieces: PIECES },
-            deadline_s: random.random_bool(0.75).then_some(at_s + slack * duration_s),
-            weight: [1, 4, 16][random.random_range(0..3)],
-        }
-    };
-    (0..count).map(arrival).collect()
-}
-
 const SITES: usize = 12;
-const PIECES: u32 = 1024;
-/// The mean time between two orders.
-const GAP_S: f64 = 400.0;
-/// The bound of an order at the mean capacities, and its deadline as a multiple of that.
-const DURATION_S: std::ops::Range<f64> = 120.0..900.0;
-const SLACK: std::ops::Range<f64> = 1.5..8.0;
 const WATCH_INTERVAL_MS: u64 = 5000;

@@ -12,6 +12,7 @@ mod swarm;
 mod table;
 #[cfg(test)]
 mod tests;
+mod workload;
 mod world;
 
 pub use campaign::Tally;
