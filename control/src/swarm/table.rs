@@ -65,7 +65,7 @@ impl Table {
         for part in parts {
             let mut entry = previous.remove(&part.key).unwrap_or_else(|| Entry::new(part.clone()));
             if entry.part.attempt != part.attempt {
-                entry.status = None;
+                (entry.status, entry.is_upstream_sent) = (None, entry.upstream.is_empty());
             }
             entry.is_sent &= entry.part == part;
             keys.push(part.key);

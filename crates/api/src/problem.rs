@@ -43,6 +43,8 @@ impl Problem {
     pub const UNKNOWN_ORDER: &str = "urn:dwcp:problem:unknown-order";
     /// `type`: no tunnel listens at this address.
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
+    /// The deadline of an order cannot be promised.
+    pub const DEADLINE: &str = "urn:dwcp:problem:deadline";
     /// This node has no report on that rollout.
     pub const UNKNOWN_REPORT: &str = "urn:dwcp:problem:unknown-report";
     /// `type`: no API key has this id.

@@ -55,7 +55,10 @@ impl Download {
 
     pub(crate) fn handle(&mut self, local: &mut Local, input: &Input) {
         match *input {
-            Input::Tick => self.suspend_stalled_links(local),
+            Input::Tick => {
+                self.links.iter_mut().for_each(|link| link.retry_declined(local.now));
+                self.suspend_stalled_links(local);
+            }
             Input::Manifest { .. } => self.handle_manifest(local),
             Input::Stored { first, count } => self.handle_stored(local, first, count),
             Input::Discarded { from, item } => self.request_again(local, from, item),
@@ -222,6 +225,10 @@ impl Download {
         self.known = local.pieces;
         for link in &self.links {
             local.request(link.member, ready(local));
+            // The last piece may have been stored before the manifest was complete.
+            if link.is_source && local.is_complete() {
+                local.request(link.member, Request::Complete);
+            }
         }
     }
 
@@ -239,7 +246,7 @@ impl Download {
     }
 
     fn handle_notice(&mut self, local: &Local, from: Member, notice: Notice) {
-        let known = self.known;
+        let (known, is_origin) = (self.known, self.source.is_none_or(|source| source == from));
         let Some(link) = self.link_mut(from) else { return };
         match notice {
             Notice::Segments(count) => link.segments = link.segments.max(count),
@@ -254,6 +261,7 @@ impl Download {
                 link.has.remove(piece);
                 if let Some(position) = link.pending.iter().position(|&pending| pending == piece) {
                     link.pending.remove(position);
+                    link.declined.extend(is_origin.then_some((local.now, piece)));
                     self.want(local, piece);
                 }
             }

@@ -243,6 +243,12 @@ impl Swarm {
         }
     }
 
+    /// Whether this node is the source, and a receiver has reported that it has every piece.
+    #[must_use]
+    pub fn has_delivered(&self) -> bool {
+        matches!(&self.side, Side::Source(seeder) if seeder.has_delivered)
+    }
+
     /// Whether this node is the source, and forwarding receivers have confirmed the manifest and every piece.
     #[must_use]
     pub fn source_can_leave(&self) -> bool {

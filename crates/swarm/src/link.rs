@@ -18,6 +18,8 @@ pub(crate) struct Link {
     pub(crate) first_word: u32,
     /// Requested pieces, oldest first.
     pub(crate) pending: VecDeque<u32>,
+    /// Pieces that the member could not read, with the time of each refusal.
+    pub(crate) declined: VecDeque<(Time, u32)>,
     /// Outstanding requests for a piece of the source's choice.
     pub(crate) fresh_pending: u32,
     /// Whether the source may still have pieces that it has never sent.
@@ -48,6 +50,7 @@ impl Link {
             late_segments: 0,
             first_word: 0,
             pending: VecDeque::new(),
+            declined: VecDeque::new(),
             fresh_pending: 0,
             has_fresh: is_source,
             is_draining: false,
@@ -57,6 +60,16 @@ impl Link {
             timeout: TIMEOUT_MIN,
             received: 1.0,
             waited: INITIAL_INTERVAL as f64,
+        }
+    }
+
+    /// Makes declined pieces eligible again, because a read error may be transient.
+    pub(crate) fn retry_declined(&mut self, now: Time) {
+        while let Some(&(_, piece)) = self.declined.front().filter(|declined| now >= declined.0 + TIMEOUT_MIN)
+        {
+            self.declined.pop_front();
+            self.has.insert(piece);
+            self.first_word = self.first_word.min(piece / 64);
         }
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct Seeder {
     /// Pieces that a forwarding receiver has.
     confirmed: Bitmap,
     has_manifest_left: bool,
+    /// Whether a receiver has reported that it has every piece.
+    pub(crate) has_delivered: bool,
     /// Pieces that only the receiver to which they were sent is known to have.
     unspread: BTreeMap<u32, Handout>,
     /// The pieces that were handed out within [`GRACE_PERIOD`], oldest first.
@@ -48,6 +50,8 @@ struct Downstream {
     /// For a receiver that does not forward: the pieces that it has, and the first one that it has not been offered.
     has: Bitmap,
     next_piece: u32,
+    /// Whether such a receiver has been told of all pieces.
+    is_announced: bool,
 }
 
 impl Seeder {
@@ -86,7 +90,7 @@ impl Seeder {
             Request::Fresh if receiver.requests < PIPELINE_MAX => receiver.requests += 1,
             Request::Fresh => local.outputs.push_back(Output::Evict { from }),
             Request::Ready { is_complete, .. } => self.has_manifest_left |= is_complete && receiver.forwards,
-            Request::Complete => receiver.is_complete = true,
+            Request::Complete => (receiver.is_complete, self.has_delivered) = (true, true),
             // A restarted source may know fewer pieces than its receivers, so it accepts any piece number.
             Request::Have { word, bits } => self.handle_have(local.now, from, word, bits),
             Request::Segment(_) | Request::Piece(_) | Request::Cancel(_) => {}
@@ -163,8 +167,10 @@ impl Seeder {
             }
             // This receiver has been sent every fresh piece. It may now choose among the others.
             (0..std::mem::take(&mut receiver.requests)).for_each(|_| local.notify(to, Notice::NoFresh));
-            words_of(0, ready)
-                .for_each(|(word, mask)| notify_have(local, to, word, local.held.word(word) & mask));
+            if !std::mem::replace(&mut receiver.is_announced, true) {
+                words_of(0, local.pieces)
+                    .for_each(|(word, mask)| notify_have(local, to, word, local.held.word(word) & mask));
+            }
             return false;
         };
         if piece >= ready {

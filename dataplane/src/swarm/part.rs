@@ -116,7 +116,7 @@ impl Part {
 
     /// Closes the links and the storage. Returns the users of the part's directory that may still be running.
     pub(super) fn close(self, will_resume: bool) -> Vec<Weak<()>> {
-        let disposal = match (will_resume, self.core.source_can_leave()) {
+        let disposal = match (will_resume, self.core.source_can_leave() || self.core.has_delivered()) {
             (true, _) => Disposal::Keep,
             (false, true) => Disposal::Remove,
             (false, false) => Disposal::Cancel,

@@ -259,9 +259,8 @@ impl From<OrderError> for ApiError {
                     .with_errors(refusals)
             }
             OrderError::NoSpace(refusals) => conflict(Problem::REFUSED, "Refused").with_errors(refusals),
-            OrderError::NotMember(_) | OrderError::Unsupported(_) | OrderError::Deadline(_) => {
-                conflict(Problem::REFUSED, "Refused")
-            }
+            OrderError::NotMember(_) | OrderError::Unsupported(_) => conflict(Problem::REFUSED, "Refused"),
+            OrderError::Deadline(_) => conflict(Problem::DEADLINE, "Deadline refused"),
             OrderError::Conflict(_) => conflict(Problem::CONFLICT, "Conflict"),
             OrderError::Finished(_) => conflict(Problem::FINISHED, "Finished"),
             OrderError::Unavailable(_) => Self::refused(detail),

@@ -82,6 +82,7 @@ pub struct Sink {
     copy: Option<IncomingCopy>,
     scope: FetchScope,
     bytes_max: u64,
+    deletes: bool,
     compression: Choice,
 }
 
@@ -131,6 +132,7 @@ impl Sink {
             copy,
             scope: spec.source_path.map_or_else(FetchScope::default, |path| FetchScope::of(&[path])),
             bytes_max,
+            deletes: options.has(TreeOptions::DELETE),
             compression,
         })
     }
@@ -295,6 +297,12 @@ impl Sink {
         let head = self.shared.manifest.head()?;
         if let Some(copy) = &self.copy {
             copy.admit(head.root)?;
+        }
+        // The source's volume may have been unmounted between the order's submission and the start of its part.
+        if self.deletes && head.files == 0 {
+            let text =
+                "the source has no files, so --delete would empty the destination; check that it is mounted";
+            return Err(Error::new(ErrorCode::Changed, text));
         }
         if head.bytes.max(segment.end.bytes) > self.bytes_max {
             let text = format!(

@@ -105,3 +105,15 @@ fn forwarder_never_serves_what_replaced_a_file() {
     symlink(world.path("outside"), world.path("a/tree")).unwrap();
     assert_eq!(sink.block(1, Encoding::Plain), Err(Error::Unavailable));
 }
+
+#[test]
+fn a_source_without_files_deletes_nothing() {
+    let world = World::new();
+    fs::create_dir_all(world.path("source/tree")).unwrap();
+    world.write("a/tree/kept", b"kept");
+    let origin = world.origin("tree");
+    let sink = Sink::open(SinkSpec { options: TreeOptions::DELETE, ..world.sink_spec("a", "") }).unwrap();
+    sink.add_segment(&origin.segment(0).unwrap()).unwrap();
+    assert_fails(sink.add_segment(&origin.segment(1).unwrap()), ErrorCode::Changed, "no files");
+    assert_eq!(world.read("a/tree/kept"), b"kept");
+}
