@@ -282,6 +282,18 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="DWCPPeerHeldBack", peer="c"}', value: 1}
+  - name: a lost copy that is repaired in time, and a data set without a reachable copy
+    interval: 1m
+    input_series:
+      - {series: 'dwcp_itp_missing_copies{job="dwcp-manager",instance="a"}', values: '0x25 1x40 0x10'}
+      - {series: 'dwcp_itp_missing_copies{job="dwcp-manager",instance="b"}', values: '2x70'}
+      - {series: 'dwcp_itp_unavailable_datasets{job="dwcp-manager",instance="b"}', values: '1x70'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="DWCPCopiesMissing", instance="b"}', value: 1}
+          - {labels: '{alertname="DWCPDataSetUnavailable", instance="b"}', value: 1}
   - name: one transfer a night, which fails
     interval: 30s
     input_series:

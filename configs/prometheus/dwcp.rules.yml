@@ -300,6 +300,21 @@ groups:
         annotations:
           summary: "Orders that may miss their promised deadline: {{ $value }}"
           runbook_url: docs/runbook.md#dwcppromiseatrisk
+      - alert: DWCPCopiesMissing
+        # A repair starts after fleet.repair_after, which is 30 minutes by default.
+        expr: dwcp_itp_missing_copies > 0
+        for: 1h
+        labels: {severity: warning, priority: P1}
+        annotations:
+          summary: "{{ $labels.instance }} sees data sets with fewer copies than their rules ask for"
+          runbook_url: docs/runbook.md#dwcpcopiesmissing
+      - alert: DWCPDataSetUnavailable
+        expr: dwcp_itp_unavailable_datasets > 0
+        for: 5m
+        labels: {severity: critical, priority: P0}
+        annotations:
+          summary: "{{ $labels.instance }} sees data sets of which no reachable member has a copy"
+          runbook_url: docs/runbook.md#dwcpdatasetunavailable
       - alert: DWCPDataCorruption
         expr: increase(dwcp_integrity_failures_total[5m]) > 0
         labels: {severity: critical, priority: P0}

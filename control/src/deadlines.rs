@@ -31,6 +31,8 @@ pub(crate) struct Board {
     pub(crate) outlooks: BTreeMap<OrderId, Outlook>,
     pub(crate) counts: Counts,
     pub(crate) reserved_bytes_per_s: f64,
+    /// The share of each site's downlink that orders need in the next hour.
+    pub(crate) booked_downlinks: BTreeMap<String, f64>,
     /// The caps of the promised and of the other plain transfers.
     pub(crate) transfer_caps: Option<Dated<[Option<f64>; 2]>>,
 }

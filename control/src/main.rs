@@ -25,6 +25,7 @@ mod offline_backup;
 mod orders;
 mod path_status;
 mod peers;
+mod pools;
 mod prediction;
 mod recovery;
 mod rollout;
@@ -34,7 +35,6 @@ mod settings;
 mod state;
 mod stats;
 mod store;
-#[expect(dead_code, reason = "the fleet does not use every query and status field yet")]
 mod swarm;
 mod tasks;
 mod traces;

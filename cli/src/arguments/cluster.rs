@@ -44,7 +44,9 @@ pub(crate) enum Cluster {
         #[command(flatten)]
         key: OwnerKeyOption,
     },
-    /// Leave the cluster
+    /// Move all copies of data sets off a member, and keep new ones away from it
+    Evacuate(super::Evacuate),
+    /// Leave the cluster, unless this node holds the last copy of a data set
     Leave {
         /// Leave without consensus; use this if the cluster has no quorum or this node's cluster state is damaged
         #[arg(long)]

@@ -10,6 +10,7 @@ mod ml;
 mod node;
 mod orders;
 mod peers;
+mod placement;
 mod rollout;
 mod service;
 mod transfers;
@@ -43,6 +44,7 @@ pub(crate) use orders::{
     ChangeOrder, CopyOrder, OrderOptions, Orders, OrdersCommand, OrdersList, OwnedOrder, Replicate,
 };
 pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
+pub(crate) use placement::{Datasets, Evacuate, Rebalance, Store};
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, Upgrade};
 use transfers::priority_parser;
@@ -138,6 +140,15 @@ pub(crate) enum Command {
     Replicate(Replicate),
     /// List, show, follow and change the cluster's orders, which `copy` and `replicate` submit
     Orders(Orders),
+    /// Store a file or directory as a data set, with copies in the pools of other members
+    Store(Store),
+    /// List, show and remove the cluster's data sets, and list the pools that hold them
+    Datasets {
+        #[command(subcommand)]
+        command: Option<Datasets>,
+    },
+    /// Move copies of data sets between pools
+    Rebalance(Rebalance),
     /// List or delete baselines: stored versions of sent files, used for delta transfer
     #[command(subcommand)]
     Baseline(Baseline),

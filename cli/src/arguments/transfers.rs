@@ -58,7 +58,9 @@ impl Send {
 
 /// Arguments of `fetch`.
 #[derive(Debug, Args)]
-#[command(override_usage = "dwcp fetch [OPTIONS] <PEER:SRC>... <DEST>")]
+#[command(
+    override_usage = "dwcp fetch [OPTIONS] <PEER:SRC>... <DEST>\n       dwcp fetch [OPTIONS] @<DATASET> <DEST>"
+)]
 pub(crate) struct Fetch {
     /// PEER:SRC: peer and remote path, such as berlin:/srv/data or berlin:EXPORT/subdir; all sources must be on the
     /// same peer. DEST (last): a local directory, a new name for a single source (append / for a directory), or - to

@@ -26,6 +26,7 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
             let request = ClusterPurgeRequest { datasets, owner_key: cluster_roster::read_owner_key(&key)? };
             cluster_roster::purge(context, &client, &request).await?;
         }
+        Cluster::Evacuate(arguments) => return super::fleet::placement::evacuate(context, &arguments).await,
         Cluster::Leave { force } => {
             let before = if force { client.forget_cluster().await? } else { client.leave_cluster().await? };
             left(context, &before)?;

@@ -1,5 +1,5 @@
-//! `dwcp stats placement`: the outcomes of deadlines, and the allocator's weights and caps.
-use dwcp_api::PlacementStats;
+//! `dwcp stats placement`: the outcomes of deadlines and placements, and the allocator's weights and caps.
+use dwcp_api::{CopyStats, PlacementCounts, PlacementStats};
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -36,8 +36,9 @@ fn render(stats: &PlacementStats) -> String {
     ] {
         summary.row([name.to_owned(), value]);
     }
+    let summary = summary.render() + &copies(&stats.copies);
     if stats.transfers.is_empty() {
-        return summary.render();
+        return summary;
     }
     let mut table = Table::new(&[
         ("ID", Align::Right),
@@ -53,5 +54,27 @@ fn render(stats: &PlacementStats) -> String {
             or_none(transfer.cap_bytes_per_s.map(units::rate)),
         ]);
     }
-    summary.render() + "\n" + &table.render()
+    summary + "\n" + &table.render()
+}
+
+/// Empty on a node that has nothing to do with data sets.
+fn copies(stats: &CopyStats) -> String {
+    if *stats == CopyStats::default() {
+        return String::new();
+    }
+    let PlacementCounts { placed, late, refused, failed } = stats.placements;
+    let mut table = Table::new(&[("DATA SETS", Align::Left), ("VALUE", Align::Right)]);
+    for (name, value) in [
+        ("in the cluster", stats.datasets.to_string()),
+        ("unavailable", stats.datasets_unavailable.to_string()),
+        ("missing copies", stats.copies_missing.to_string()),
+        ("placed on the first choice", format!("{placed} of {}", placed + late + refused + failed)),
+        (
+            "this node's pool",
+            format!("{} of {}", units::bytes(stats.pool_used_bytes), units::bytes(stats.pool_size_bytes)),
+        ),
+    ] {
+        table.row([name.to_owned(), value]);
+    }
+    format!("\n{}", table.render())
 }

@@ -41,6 +41,9 @@ pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, Cl
 }
 
 pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, CliError> {
+    if super::fleet::placement::is_dataset(arguments) {
+        return super::fleet::placement::fetch(context, arguments, &options(&arguments.job)).await;
+    }
     let request = fetch_request(arguments)?;
     let safeguards = safeguards(&request, &arguments.job)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);

@@ -300,6 +300,12 @@ pub(crate) fn dataplane(status: &Status) -> Check {
 /// Checks all peers concurrently. Only a running `node` can authenticate the process that listens at a peer's port.
 pub(super) async fn peers(config: &Config, node: Option<&Client>) -> Vec<Check> {
     if config.peers.is_empty() {
+        // A running node also lists the members of its cluster.
+        if let Some(node) = node
+            && node.peers().await.is_ok_and(|list| !list.peers.is_empty())
+        {
+            return vec![Check::ok("peers", "the cluster's members are the only peers")];
+        }
         let next = "add one with `dwcp peers add`; `dwcp identity` on the peer prints its fingerprint";
         return vec![Check::warn("peers", "no peers are configured", next)];
     }

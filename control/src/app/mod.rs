@@ -39,6 +39,7 @@ use crate::mesh::ActiveMesh;
 use crate::models::Models;
 use crate::nic_speed::NicSpeeds;
 use crate::orders::Orders;
+use crate::pools::Pools;
 use crate::prediction::Predictions;
 use crate::rollout::Rollouts;
 use crate::roots::Roots;
@@ -91,6 +92,7 @@ pub(crate) struct App {
     pub(crate) gossip: Gossip,
     pub(crate) orders: Orders,
     pub(crate) deadlines: Deadlines,
+    pub(crate) pools: Pools,
     /// Token signing keys. Their lock is held while their file is written.
     tokens: Mutex<Keyring>,
     state: Mutex<NodeState>,
@@ -158,6 +160,7 @@ impl App {
             gossip: Gossip::default(),
             deadlines: Deadlines::default(),
             orders: Orders::new(&files.state_dir),
+            pools: Pools::default(),
             tokens: Mutex::new(Keyring::open(&files.state_dir)),
             files,
             state: Mutex::new(state),

@@ -21,6 +21,7 @@ impl App {
             optimization_ratio: status.optimization_ratio(),
             shared_bottleneck: status.shared_bottleneck,
             transfers: status.transfers,
+            copies: self.pools.stats(),
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Grant {
     /// Whether the author may read there. Without that right, existing files must not be compared or served.
     pub(crate) may_read: bool,
     pub(crate) privileged: bool,
-    /// The `within` of each export that contains the path or is contained in it, by the export's name.
+    /// The `within` of each export that overlaps `root`, or else the path, by the export's name.
     pub(crate) within: Vec<(String, MemberSelector)>,
 }
 
@@ -98,7 +98,8 @@ pub(crate) fn resolve(
         path: relative.to_vec(),
         may_read: is_own || export.access != Access::Write,
         privileged: export.privileged,
-        within: confinements(mesh, &export.path.join(OsStr::from_bytes(relative))),
+        // A symlink can lead from any path in the export to any other.
+        within: confinements(mesh, &export.path),
     })
 }
 
@@ -120,9 +121,7 @@ impl Grant {
 }
 
 fn confinements(mesh: &Mesh, path: &Path) -> Vec<(String, MemberSelector)> {
-    let overlaps = |export: &&Export| export.path.starts_with(path) || path.starts_with(&export.path);
-    let exports = mesh.config.exports.iter().filter(overlaps);
-    exports.filter_map(|export| Some((export.name.clone(), export.within.clone()?))).collect()
+    mesh.confinements(path).map(|(export, within)| (export.to_owned(), within.clone())).collect()
 }
 
 /// The part of `path` below the export. `path` is either `/absolute/path` or `name/relative/path`.
@@ -223,6 +222,6 @@ exports:
         for (author, path) in [(LIMA, "eu/x"), (PARIS, "data/eu/x"), (PARIS, "data"), (HERE, "/data/eu")] {
             assert!(reaches(author, path, PARIS) && !reaches(author, path, LIMA), "{path}");
         }
-        assert!(reaches(PARIS, "data/europe", LIMA));
+        assert!(!reaches(PARIS, "data/link", LIMA) && reaches(OSLO, "open/x", LIMA));
     }
 }

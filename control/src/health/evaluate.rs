@@ -148,7 +148,10 @@ pub(crate) fn evaluate(
     reports.push((Component::Sync, sync, detail));
     let (prediction, detail) = prediction(config, models);
     reports.push((Component::Prediction, prediction, detail));
-    let (allocation, detail) = learned(models, Learned::Allocator);
+    let (allocation, detail) = match state.faults.placement_error() {
+        Some(error) => (ComponentState::Degraded, Some(error.to_owned())),
+        None => learned(models, Learned::Allocator),
+    };
     reports.push((Component::Placement, allocation, detail));
     let plain =
         reports.iter().map(|(component, state, _)| Report { component: *component, state: state.policy() });

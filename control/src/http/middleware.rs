@@ -114,6 +114,10 @@ fn is_excluded_from_latency(route: &str) -> bool {
         paths::ORDER_PATTERN,
         paths::CLUSTER_ROSTER_MEMBER_PATTERN,
         paths::CLUSTER_OWNER_KEY,
+        paths::DATASET_FETCH_PATTERN,
+        paths::DATASET_REMOVE_PATTERN,
+        paths::EVACUATION_PATTERN,
+        paths::REBALANCE,
         paths::CLUSTER_VALUE_PATTERN,
         paths::CONSENSUS_PATTERN,
     ];
@@ -246,6 +250,8 @@ fn timeout_of(path: &str) -> Duration {
         paths::ORDER_QUOTE,
         paths::VALIDATION,
         paths::VALIDATION_STORE,
+        paths::DATASETS,
+        paths::POOLS_RESCAN,
     ]
     .contains(&path);
     if is_long { LONG_TIMEOUT } else { REQUEST_TIMEOUT }

@@ -30,6 +30,7 @@ pub(super) async fn description() -> Response {
         (name = "rollout", description = "Progressive rollout of the learned models or of settings"),
         (name = "transfers", description = "Submit, monitor and cancel transfers"),
         (name = "orders", description = "Transfers between members of a cluster"),
+        (name = "placement", description = "Data sets, and the pools that hold their copies"),
         (name = "tunnels", description = "TCP connections forwarded through a peer"),
         (name = "configuration", description = "Show, validate and change the configuration"),
         (name = "access", description = "API keys and the audit log"),

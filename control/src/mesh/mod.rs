@@ -6,6 +6,7 @@
 mod cache;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use dwcp_config::{Access, Config, Export, ExportPeers, Identity, MemberSelector, Peer};
 use serde::{Deserialize, Serialize};
@@ -110,15 +111,30 @@ impl Mesh {
         })
     }
 
+    /// The name and the `within` of each export that contains `path` or is contained in it.
+    pub(crate) fn confinements<'a>(
+        &'a self,
+        path: &'a Path,
+    ) -> impl Iterator<Item = (&'a str, &'a MemberSelector)> {
+        let overlaps =
+            move |export: &&Export| export.path.starts_with(path) || path.starts_with(&export.path);
+        let exports = self.config.exports.iter().filter(overlaps);
+        exports.filter_map(|export| Some((export.name.as_str(), export.within.as_ref()?)))
+    }
+
     /// The dataplane's names of the members that may use an export with `send` and `fetch`.
     pub(crate) fn direct_members<'a>(&'a self, export: &'a Export) -> impl Iterator<Item = &'a str> {
         // The dataplane has one access mode for each export, so a member that may not receive the data is excluded
         // from writing too.
-        let within = export.within.as_ref().filter(|_| export.access != Access::Write);
+        let within: Vec<&MemberSelector> = self
+            .confinements(&export.path)
+            .filter(|_| export.access != Access::Write)
+            .map(|entry| entry.1)
+            .collect();
         let selected = export.members.as_ref().filter(|_| export.pool.is_none());
         let members = self.membership.members.iter().filter(move |member| {
             selected.is_some_and(|selector| member.matches(selector))
-                && within.is_none_or(|selector| member.matches(selector))
+                && within.iter().all(|selector| member.matches(selector))
         });
         members.filter_map(|member| self.peer_name(&member.fingerprint))
     }
@@ -211,6 +227,7 @@ mod tests {
             ("members: region=sa", &["lima"]),
             ("members: all, within: region=eu", &["paris"]),
             ("members: all, within: region=eu, access: write", &["paris", "lima"]),
+            ("members: all}, {name: eu, path: /e/eu, within: region=eu", &["paris"]),
             ("members: all, pool: 1GB", &[]),
         ] {
             let mesh = Mesh::for_test(&format!("exports: [{{name: e, path: /e, {keys}}}]"), &MEMBERS[..3]);

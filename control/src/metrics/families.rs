@@ -204,6 +204,14 @@ families! {
     "dwcp_itp_promises_total" Counter "Promised deadlines of ended transfers, by whether they were kept.";
     "dwcp_itp_deadlines_at_risk" Gauge "Unfinished transfers whose deadline is at risk or infeasible.";
     "dwcp_itp_capped_transfers" Gauge "Transfers that the allocator holds back in favour of others.";
+    "dwcp_itp_placements_total" Counter "Copies of data sets that this node asked for, by the result on the first member that it chose.";
+    "dwcp_itp_placement_success_ratio" Gauge "Share of those copies that were verified there in time; absent until one has ended.";
+    "dwcp_itp_datasets" Gauge "Data sets in the cluster.";
+    "dwcp_itp_unavailable_datasets" Gauge "Data sets of which no reachable member has a copy.";
+    "dwcp_itp_missing_copies" Gauge "Copies that the rules of all data sets ask for, but that no reachable member has.";
+    "dwcp_itp_deleted_copies_total" Counter "Copies that this node has deleted from its pool.";
+    "dwcp_itp_pool_size_bytes" Gauge "Size of this node's pool; 0 if it has none.";
+    "dwcp_itp_pool_used_bytes" Gauge "Bytes of the copies in this node's pool, including those in transfer.";
     "dwcp_itp_optimization_ratio" Gauge "Relative gain in deadlines met over fair sharing, in hourly replays; absent until 100 deadlines were replayed.";
     "dwcp_itp_sla_compliance_ratio" Gauge "Share of promised deadlines that were met; absent until 100 were decided.";
     "dwcp_backup_last_success_timestamp_seconds" Gauge "Unix time of the last state backup; absent before the first.";
@@ -251,6 +259,7 @@ pub(super) const MAY_BE_EMPTY: &[&str] = &[
     "dwcp_ass_staleness_seconds",
     "dwcp_ass_entries",
     "dwcp_ass_bytes",
+    "dwcp_itp_placement_success_ratio",
     "dwcp_itp_optimization_ratio",
     "dwcp_itp_sla_compliance_ratio",
     "dwcp_acp_consensus_latency_seconds",

@@ -15,6 +15,7 @@ pub(crate) struct Faults {
     config_error: Option<String>,
     cluster: Option<ClusterHealth>,
     gossip: Option<GossipHealth>,
+    placement_error: Option<String>,
     recent: VecDeque<RecentError>,
 }
 
@@ -62,6 +63,15 @@ impl Faults {
         gossip: Option<GossipHealth>,
     ) {
         (self.cluster, self.gossip) = (cluster, gossip);
+    }
+
+    /// Why this node's pool is unusable, or which of its data sets lack copies.
+    pub(crate) fn placement_error(&self) -> Option<&str> {
+        self.placement_error.as_deref()
+    }
+
+    pub(crate) fn set_placement_error(&mut self, error: Option<String>) {
+        self.placement_error = error;
     }
 
     /// The recent errors, newest first.

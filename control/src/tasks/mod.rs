@@ -39,6 +39,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(fleet::orders::run(Arc::clone(app)));
     tokio::spawn(fleet::deadlines::run(Arc::clone(app)));
+    tokio::spawn(fleet::placement::run(Arc::clone(app)));
     tokio::spawn(models::run(Arc::clone(app)));
     tokio::spawn(prediction::run(Arc::clone(app)));
     tokio::spawn(monitor::run(Arc::clone(app), Arc::clone(notifier)));

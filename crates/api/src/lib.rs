@@ -110,6 +110,11 @@ pub use fleet::orders::{
     OnMiss, Order, OrderAction, OrderChange, OrderList, OrderPart, OrderPartState, OrderPurpose, OrderQuery,
     OrderRequest, OrderState,
 };
+pub use fleet::placement::{
+    CopyMove, CopyState, CopyStats, Dataset, DatasetCopy, DatasetFetch, DatasetList, DatasetRemoval,
+    DatasetState, PlacementCounts, PoolChange, PoolList, PoolRescan, PoolState, PoolStatus, Rebalance,
+    RebalanceRequest, RebalanceStrategy, Spread, StoreRequest,
+};
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,
     LatencyMs, Live, PartHealth, Performance, Ready, RecentError,

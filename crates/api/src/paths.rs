@@ -145,6 +145,23 @@ pub const INCOMING: &str = "/api/v1/dwcp/incoming";
 /// Route pattern of one [`crate::IncomingTransfer`].
 pub const INCOMING_PATTERN: &str = "/api/v1/dwcp/incoming/{id}";
 
+/// List (GET) and store (POST) data sets.
+pub const DATASETS: &str = "/api/v1/dwcp/datasets";
+/// Route pattern of one [`crate::Dataset`].
+pub const DATASET_PATTERN: &str = "/api/v1/dwcp/datasets/{name}";
+/// Route pattern that fetches a data set to this node (POST).
+pub const DATASET_FETCH_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/fetch";
+/// Route pattern that removes a data set (POST).
+pub const DATASET_REMOVE_PATTERN: &str = "/api/v1/dwcp/datasets/{name}/remove";
+/// The [`crate::PoolList`] document.
+pub const POOLS: &str = "/api/v1/dwcp/pools";
+/// Lists the data sets in the pools again (POST).
+pub const POOLS_RESCAN: &str = "/api/v1/dwcp/pools/rescan";
+/// Route pattern of a member's evacuation: start (PUT), end (DELETE).
+pub const EVACUATION_PATTERN: &str = "/api/v1/dwcp/pools/{name}/evacuation";
+/// Plans and starts moves between pools (POST).
+pub const REBALANCE: &str = "/api/v1/dwcp/rebalance";
+
 /// List (GET) and create (POST) orders.
 pub const ORDERS: &str = "/api/v1/dwcp/orders";
 /// Quote an order without submitting it (POST).
@@ -257,6 +274,10 @@ const NEWER: &[&str] = &[
     ROLLOUT_RESUME,
     ROLLOUT_PROMOTE,
     ROLLOUT_ROLLBACK,
+    DATASETS,
+    POOLS,
+    POOLS_RESCAN,
+    REBALANCE,
     COMPRESSION_SELECT,
     PLACEMENT_STATS,
     PREDICTION_TRACES,

@@ -1,4 +1,4 @@
-//! The statistics of the allocator that serves deadlines.
+//! The statistics of the allocator that serves deadlines, and of the placement of copies.
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -29,6 +29,9 @@ pub struct PlacementStats {
     pub shared_bottleneck: Vec<String>,
     /// The transfers that are being sent.
     pub transfers: Vec<TransferAllocation>,
+    /// The copies of data sets.
+    #[serde(default)]
+    pub copies: crate::CopyStats,
 }
 
 /// Counts of decided deadlines.

@@ -41,6 +41,8 @@ impl Problem {
     pub const UNKNOWN_TRANSFER: &str = "urn:dwcp:problem:unknown-transfer";
     /// `type`: no order has this id.
     pub const UNKNOWN_ORDER: &str = "urn:dwcp:problem:unknown-order";
+    /// No data set has this name.
+    pub const UNKNOWN_DATASET: &str = "urn:dwcp:problem:unknown-dataset";
     /// `type`: no tunnel listens at this address.
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
     /// The deadline of an order cannot be promised.

@@ -3,9 +3,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::model::Identity;
 use crate::schedule::Schedule;
-use crate::value::Value;
+use crate::value::{Value, parse_hex};
 
 /// `fleet.*`
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,8 +40,8 @@ impl FromStr for OwnerKey {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bytes = text.strip_prefix("ed25519:").and_then(Identity::from_hex);
-        bytes.map(|bytes| Self(bytes.0)).ok_or_else(|| {
+        let bytes = text.strip_prefix("ed25519:").and_then(parse_hex);
+        bytes.map(Self).ok_or_else(|| {
             "expected ed25519: and 64 hexadecimal digits (`dwcp cluster status` on a member shows them)"
                 .into()
         })

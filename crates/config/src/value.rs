@@ -273,6 +273,19 @@ impl Value for SocketAddr {
     }
 }
 
+/// Parses exactly 64 hexadecimal digits.
+pub(crate) fn parse_hex(digits: &str) -> Option<[u8; 32]> {
+    if digits.len() != 64 {
+        return None;
+    }
+    let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
+    let mut bytes = [0; 32];
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
+        *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
+    }
+    Some(bytes)
+}
+
 /// Reads a list of scalars as if it were one comma-separated scalar.
 pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, ParseError> {
     let mut words = Vec::new();

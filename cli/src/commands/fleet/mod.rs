@@ -1,2 +1,3 @@
 //! Commands that concern the whole cluster.
 pub(super) mod orders;
+pub(super) mod placement;

@@ -235,11 +235,12 @@ fn subjects(text: &str) -> impl Iterator<Item = &str> {
 const PLAIN: [&str; 3] = ["host", "CN", "DNS"];
 
 /// Keys whose values name hosts.
-const HOST_KEYS: [&str; 9] = [
+const HOST_KEYS: [&str; 10] = [
     "api.listen",
     "api.tls_listen",
     "consensus.address",
     "consensus.listen",
+    "fleet.data_address",
     "peer.listen",
     "security.authentication.allowed_subjects",
     "state.postgres_url",

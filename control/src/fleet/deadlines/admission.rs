@@ -80,7 +80,7 @@ async fn accept(app: &Arc<App>, demand: Demand, terms: &Terms) -> Result<Admissi
     let offer = offer(app, &local, demand).await?;
     let is_promised = offer.quote.verdict == Some(Verdict::Promised);
     if offer.quote.verdict.is_some() && !is_promised && !terms.best_effort {
-        return Err(OrderError::Deadline(offer.explain_refusal(app.now().unix_ms)));
+        return Err(OrderError::Deadline(offer.explain_refusal(app.now().unix_ms), offer.quote.bottleneck));
     }
     let mut write = RecordWrite::default();
     if is_promised {

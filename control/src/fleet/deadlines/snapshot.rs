@@ -47,6 +47,21 @@ impl Snapshot {
         Calendar::new(self.now_ms, &self.members)
     }
 
+    /// The share of each site's downlink that orders need in the next hour. A link that was never measured has none.
+    pub(super) fn booked_downlinks(&self) -> BTreeMap<String, f64> {
+        let mut booked = BTreeMap::<String, f64>::new();
+        for (name, bytes) in
+            self.demands.iter().filter(|demand| !demand.is_paused).flat_map(|demand| &demand.bytes_left)
+        {
+            let Some(member) = self.member(name) else { continue };
+            if let Some(rate) = member.report.downlink.planning_bytes_per_s.filter(|&rate| rate > 0) {
+                let share = booked.entry(member.site.clone()).or_default();
+                *share = (*share + *bytes as f64 / rate as f64 / 3600.0).min(1.0);
+            }
+        }
+        booked
+    }
+
     pub(super) fn member(&self, name: &str) -> Option<&Member> {
         self.members
             .binary_search_by(|member| member.name.as_str().cmp(name))

@@ -1,10 +1,12 @@
 //! Checks the author's right to this node's part of an order, and finds the part's local paths. The same check runs at
 //! submission and for as long as the part does.
 use dwcp_abi::wire::TreeOptions;
-use dwcp_fleet::order::{Location, Order, Role};
+use dwcp_fleet::order::{Location, Order, OrderId, Role};
 
+use crate::app::App;
+use crate::fleet::placement;
 use crate::fleet::rights::{self, Grant, Operation};
-use crate::mesh::{Member, Mesh};
+use crate::mesh::Member;
 use crate::swarm::{LocalPath, PartOptions, Stored};
 
 /// The local paths of a part.
@@ -16,11 +18,18 @@ pub(crate) struct Access {
     pub(crate) stored: Option<Stored>,
 }
 
-/// Resolves this node's part with the author's rights.
+/// Resolves this node's part with the author's rights. `id` is `None` while the order is being submitted.
 ///
 /// # Errors
 /// The author lacks a right. The text names the command that grants it.
-pub(crate) fn access(mesh: &Mesh, author: &Member, order: &Order, role: Role) -> Result<Access, String> {
+pub(crate) fn access(
+    app: &App,
+    author: &Member,
+    id: Option<OrderId>,
+    order: &Order,
+    role: Role,
+) -> Result<Access, String> {
+    let mesh = &app.mesh();
     let (location, operation) = match role {
         Role::Source => (&order.from, Operation::Read),
         Role::Receiver => (&order.into, Operation::Write),
@@ -37,7 +46,10 @@ pub(crate) fn access(mesh: &Mesh, author: &Member, order: &Order, role: Role) ->
             let Grant { root, path, may_read, privileged, .. } = grant;
             Ok(Access { data: LocalPath { export: root, path, privileged, may_read }, stored: None })
         }
-        Location::Pool => Err("this node does not store data sets".to_owned()),
+        Location::Pool => {
+            let (data, stored) = placement::pool_access(app, &author.name, id, order, role)?;
+            Ok(Access { data, stored: Some(stored) })
+        }
     }
 }
 

@@ -87,7 +87,7 @@ async fn check(app: &App, local: &LocalMember, from: ReplicaId, request: &[u8]) 
     };
     let Some(role) = order.role(node) else { return Answer::Invalid(format!("{node} is not a participant")) };
     let location = if role == Role::Source { &order.from } else { &order.into };
-    let path = match access(&mesh, author, &order, role) {
+    let path = match access(app, author, None, &order, role) {
         Ok(access) => access.data,
         Err(reason) => {
             audit(app, None, &author.name, 403, &format!("refused: {reason}"));

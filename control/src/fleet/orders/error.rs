@@ -20,9 +20,9 @@ pub(crate) enum OrderError {
     /// There is one text for each receiver that lacks disk space.
     #[error("{}", summarize(.0))]
     NoSpace(Vec<String>),
-    /// The deadline cannot be promised.
+    /// The deadline cannot be promised, because of this link if it is known.
     #[error("{0}")]
-    Deadline(String),
+    Deadline(String, Option<dwcp_fleet::calendar::Bottleneck>),
     /// The quorum or a necessary participant is missing at present.
     #[error("{0}")]
     Unavailable(String),

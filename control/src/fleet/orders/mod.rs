@@ -17,7 +17,7 @@ pub(crate) use change::{change, withdraw};
 pub(crate) use check::{CHECK_SERVICE, answer_check};
 pub(crate) use error::OrderError;
 pub(crate) use progress::{progress, publish_progress, retract_progress, with_unrecorded_ends};
-pub(crate) use records::{has_quorum, refresh};
+pub(crate) use records::{has_quorum, refresh, writable_member};
 pub(crate) use request::{on_miss, parse_deadline, priority, resolve};
 pub(crate) use status::{list, status};
 pub(crate) use submit::{Submission, Submitted, prepare, replayed, submit};

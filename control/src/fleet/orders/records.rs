@@ -88,7 +88,7 @@ fn missing_quorum(local: &LocalMember) -> Option<String> {
 }
 
 /// This node's member, if it can write records. It waits briefly for a member that has just started.
-pub(super) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, OrderError> {
+pub(crate) async fn writable_member(app: &App) -> Result<Arc<LocalMember>, OrderError> {
     let local = app.cluster.member()?;
     let mut records = local.watch_records();
     let caught_up = async { records.wait_for(|records| records.is_caught_up()).await.is_ok() };

@@ -182,9 +182,12 @@ fn evaluate(mut order: Order, answers: &[Answer]) -> Result<Order, OrderError> {
         match answer {
             Answer::Unavailable(reason) if is_placed => return Err(OrderError::Unavailable(reason.clone())),
             Answer::Unavailable(reason) if needs_space => {
-                return Err(OrderError::Deadline(format!(
-                    "the deadline cannot be promised: {reason}. Add --best-effort to run it without a promise"
-                )));
+                return Err(OrderError::Deadline(
+                    format!(
+                        "the deadline cannot be promised: {reason}. Add --best-effort to run it without a promise"
+                    ),
+                    None,
+                ));
             }
             Answer::Accepts { free_bytes } if needs_space && *free_bytes < order.bytes => full.push(format!(
                 "{name}: the order needs {} bytes, but only {free_bytes} are free; free some space{}",

@@ -1,3 +1,4 @@
 //! Routes that concern the whole cluster.
 pub(super) mod deadlines;
 pub(super) mod orders;
+pub(super) mod placement;

@@ -260,7 +260,7 @@ impl From<OrderError> for ApiError {
             }
             OrderError::NoSpace(refusals) => conflict(Problem::REFUSED, "Refused").with_errors(refusals),
             OrderError::NotMember(_) | OrderError::Unsupported(_) => conflict(Problem::REFUSED, "Refused"),
-            OrderError::Deadline(_) => conflict(Problem::DEADLINE, "Deadline refused"),
+            OrderError::Deadline(..) => conflict(Problem::DEADLINE, "Deadline refused"),
             OrderError::Conflict(_) => conflict(Problem::CONFLICT, "Conflict"),
             OrderError::Finished(_) => conflict(Problem::FINISHED, "Finished"),
             OrderError::Unavailable(_) => Self::refused(detail),

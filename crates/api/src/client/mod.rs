@@ -2,6 +2,7 @@
 //! because commands are short-lived and following a transfer must not block other requests.
 mod cluster;
 mod connection;
+mod datasets;
 mod error;
 mod events;
 mod https;

@@ -1,3 +1,4 @@
 //! Types of the routes that concern the whole cluster.
 pub(crate) mod deadlines;
 pub(crate) mod orders;
+pub(crate) mod placement;

@@ -1,7 +1,7 @@
 //! Parses and formats the model's types that are neither plain values nor choices.
 use super::{Cores, ExportPeers, Identity, Level, Workers};
 use crate::units::ByteSize;
-use crate::value::{LIST_MAX, Value, read_joined};
+use crate::value::{LIST_MAX, Value, parse_hex, read_joined};
 use crate::yaml::{Content, Node, ParseError};
 
 impl Value for Level {
@@ -89,27 +89,12 @@ impl Value for Identity {
         "sha256:HEX".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        text.strip_prefix("sha256:").and_then(Self::from_hex).ok_or_else(|| {
+        text.strip_prefix("sha256:").and_then(parse_hex).map(Self).ok_or_else(|| {
             "expected sha256: and 64 hexadecimal digits (`dwcp status` on the peer shows them)".to_owned()
         })
     }
     fn show(&self) -> String {
         self.to_string()
-    }
-}
-
-impl Identity {
-    /// Parses exactly 64 hexadecimal digits.
-    pub(crate) fn from_hex(digits: &str) -> Option<Self> {
-        if digits.len() != 64 {
-            return None;
-        }
-        let nibble = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
-            *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
-        }
-        Some(Self(bytes))
     }
 }
 

@@ -73,9 +73,7 @@ impl View {
         require(set.eligible.contains(member), || Denial::NotEligible(member.to_owned()))?;
         require(pool.admits.contains(requester), || Denial::NotAdmitted(requester.to_owned()))?;
         if transfer.sources.is_empty() {
-            require(set.is_listed_by_author && set.sponsor.as_ref() == Some(&transfer.author), || {
-                Denial::NotHolder
-            })?;
+            require(set.author.as_ref() == Some(&transfer.author), || Denial::NotHolder)?;
         } else {
             require(transfer.sources == [transfer.author.as_str()], || Denial::NotHolder)?;
             require(manifest.is_some() && manifest == set.manifest.as_deref(), || Denial::Manifest)?;

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::record::{CopyRecord, EVACUATE_KEY, Entry, LEAVING_PREFIX, Rule, hex, is_digest};
+use super::record::{CopyRecord, EVACUATE_KEY, Entry, LEAVING_KEY, Rule, hex, is_digest};
 
 /// A set of members' names.
 pub type Names = BTreeSet<String>;
@@ -14,7 +14,7 @@ pub struct Catalog {
     pub sets: BTreeMap<String, DataSet>,
     /// The members that move all their copies away.
     pub evacuating: Names,
-    /// The members that are about to be removed.
+    /// The members that are about to leave the cluster.
     pub leaving: Names,
     /// The total size of each member's recorded copies.
     pub stored_bytes: BTreeMap<String, u64>,
@@ -35,8 +35,8 @@ pub struct DataSet {
     pub serial: u64,
     /// The owner of that record, unless it has left the cluster. A pool takes a copy only if it admits this member.
     pub sponsor: Option<String>,
-    /// Whether the sponsor is the rule's author.
-    pub is_listed_by_author: bool,
+    /// The rule's author, unless it has left the cluster. It differs from the sponsor only after a rescan.
+    pub author: Option<String>,
     /// The digest that a valid copy has; `None` until the source has been hashed.
     pub manifest: Option<String>,
     /// Whether its author or the owner key has removed it.
@@ -92,6 +92,8 @@ pub struct Tables<'a> {
     pub pools: Vec<RawRecord<'a>>,
     /// The version of the table of pools.
     pub pools_version: u64,
+    /// The name of each member, by its fingerprint in hexadecimal.
+    pub members: BTreeMap<String, &'a str>,
 }
 
 impl Catalog {
@@ -110,15 +112,16 @@ impl Catalog {
         for record in &tables.copies {
             catalog.add_copy(record);
         }
-        for set in catalog.sets.values_mut().filter(|set| set.manifest.is_none()) {
-            set.manifest = set.most_common_manifest();
+        for set in catalog.sets.values_mut() {
+            set.author = tables.members.get(&set.rule.author).map(|name| (*name).to_owned());
+            set.manifest = set.manifest.take().or_else(|| set.most_common_manifest());
         }
         for record in &tables.pools {
             let Some(owner) = record.owner else { continue };
             if record.key == EVACUATE_KEY {
                 catalog.evacuating.insert(owner.to_owned());
-            } else if let Some(name) = record.key.strip_prefix(LEAVING_PREFIX) {
-                catalog.leaving.insert(name.to_owned());
+            } else if record.key == LEAVING_KEY {
+                catalog.leaving.insert(owner.to_owned());
             }
         }
         catalog
@@ -150,11 +153,11 @@ impl Catalog {
             id: record.key.to_owned(),
             serial: record.serial,
             sponsor: record.owner.map(str::to_owned),
-            is_listed_by_author,
+            author: None,
             manifest: manifest.filter(|digest| is_digest(digest)),
             is_removed: removed_ms.is_some() && (is_listed_by_author || record.is_by_owner_key),
             eligible: select(&rule.holders)?,
-            readers: select(&rule.readers)?,
+            readers: if rule.readers.is_empty() { Arc::default() } else { select(&rule.readers)? },
             copies: Vec::new(),
             rule,
         };
@@ -194,12 +197,13 @@ impl DataSet {
 
     /// Whether a member may fetch the data set.
     pub fn is_reader(&self, member: &str) -> bool {
-        self.readers.contains(member) || self.is_listed_by_author && self.sponsor.as_deref() == Some(member)
+        self.readers.contains(member) || self.author.as_deref() == Some(member)
     }
 
-    /// The number of holders that distrust a member's copy.
+    /// The number of holders that distrust a member's copy. Only members that the rule selects have a say.
     pub fn distrust_of(&self, member: &str) -> usize {
-        self.copies.iter().filter(|copy| copy.record.distrusts.contains(member)).count()
+        let counts = |copy: &&RecordedCopy| self.eligible.contains(&copy.holder) && self.is_genuine(copy);
+        self.copies.iter().filter(counts).filter(|copy| copy.record.distrusts.contains(member)).count()
     }
 
     /// The member whose right to store counts if `mover` creates a copy. A data set outlives its sponsor's membership.

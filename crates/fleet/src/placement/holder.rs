@@ -296,12 +296,13 @@ impl Context<'_> {
 
     /// Whether the move of a rebalance can still lead to the deletion of this copy.
     fn is_move_alive(&self, target: &str, memory: &Memory) -> bool {
-        let Self { view, set, name, .. } = *self;
+        let set = self.set;
         if set.copy_at(target).is_some() {
             // If the new copy turned out to be needed in addition, this one stays.
             return set.copies.len() > usize::from(set.rule.copies) && set.distrust_of(target) == 0;
         }
-        self.is_receiving(target) || !memory.avoided.contains_key(target) && view.can_take(set, name, target)
+        // Gossip about the target may be older than the plan, so only the target's own refusal ends a move.
+        self.is_receiving(target) || set.eligible.contains(target) && !memory.avoided.contains_key(target)
     }
 
     fn is_receiving(&self, target: &str) -> bool {
@@ -322,7 +323,7 @@ impl Context<'_> {
         let mut copies: Vec<&RecordedCopy> = self.trusted(own, SILENT_MS).filter(is_reliable).collect();
         // Copies that a rebalance has replaced come last. The sort is stable, so otherwise older copies are preferred.
         copies.sort_by_key(|copy| copy.record.move_to.as_ref().map(|target| set.copy_at(target).is_some()));
-        let keepers = view.sufficient(set, copies.iter().map(|copy| copy.holder.as_str()));
+        let retained = view.sufficient(set, copies.iter().map(|copy| copy.holder.as_str()));
         let is_read = view.transfers.iter().any(|transfer| {
             let has_arrived = transfer.target.as_ref().is_some_and(|target| set.copy_at(target).is_some());
             transfer.set == set.id
@@ -330,10 +331,10 @@ impl Context<'_> {
                 && !has_arrived
                 && transfer.sources.iter().any(|source| source == name)
         });
-        if keepers.len() < usize::from(set.rule.copies) || keepers.contains(&name) || is_read {
+        if retained.len() < usize::from(set.rule.copies) || retained.contains(&name) || is_read {
             return None;
         }
-        copies.retain(|copy| keepers.contains(&copy.holder.as_str()));
+        copies.retain(|copy| retained.contains(&copy.holder.as_str()));
         let is_proven = |copy: &RecordedCopy| {
             memory.checks.get(&copy.holder).is_some_and(|check| {
                 check.result == Checked::Passed { pieces: PROOF_PIECES }

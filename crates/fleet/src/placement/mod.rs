@@ -16,7 +16,7 @@ pub use catalog::{Catalog, DataSet, Names, RawRecord, RecordedCopy, Tables};
 pub use holder::{Action, Disk, Holder, Outcome, Step, Witness};
 pub use rebalance::{MOVES_MAX, Move, Strategy, plan_rebalance};
 pub use record::{
-    COPIES, COPIES_MAX, CopyRecord, DATASETS, EVACUATE_KEY, Entry, LEAVING_PREFIX, POOLS, Rule, Spread, hex,
+    COPIES, COPIES_MAX, CopyRecord, DATASETS, EVACUATE_KEY, Entry, LEAVING_KEY, POOLS, Rule, Spread, hex,
     is_valid_name,
 };
 pub use view::{Node, SILENT_MS, Transfer, View};

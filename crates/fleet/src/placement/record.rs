@@ -11,8 +11,8 @@ pub const COPIES: &str = "copies";
 pub const POOLS: &str = "pools";
 /// In [`POOLS`]: the record's owner moves all its copies away.
 pub const EVACUATE_KEY: &str = "evacuate";
-/// In [`POOLS`], followed by a name: that member is about to be removed from the cluster.
-pub const LEAVING_PREFIX: &str = "leaving/";
+/// In [`POOLS`]: the record's owner is about to leave the cluster.
+pub const LEAVING_KEY: &str = "leaving";
 /// The maximum number of copies that a rule can ask for.
 pub const COPIES_MAX: u8 = 16;
 
@@ -28,7 +28,7 @@ pub struct Rule {
     pub author: String,
     /// The selector of the members that may hold copies.
     pub holders: String,
-    /// The selector of the members that may fetch it, in addition to its author.
+    /// The selector of the members that may fetch it, in addition to its author; empty if there are none.
     pub readers: String,
     /// The number of copies.
     pub copies: u8,

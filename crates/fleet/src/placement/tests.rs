@@ -69,6 +69,11 @@ impl Cluster {
             copies: table(COPIES),
             pools: table(POOLS),
             pools_version: 9,
+            members: MEMBERS
+                .iter()
+                .zip(0..)
+                .map(|(member, number)| (hex(&[number; 32]), member[0]))
+                .collect(),
         };
         let nodes = MEMBERS.map(|member| {
             let (site, region, admits) = (member[1].into(), member[2].into(), select("all").unwrap());
@@ -137,9 +142,9 @@ fn a_witness_must_satisfy_the_rule_and_stay() {
     let mut silent = cluster.view();
     silent.nodes.get_mut("a").unwrap().silent_ms = SILENT_MS;
     assert!(!deletes("c", &silent));
-    for (owner, key) in [(0, EVACUATE_KEY), (4, "leaving/a")] {
+    for key in [EVACUATE_KEY, LEAVING_KEY] {
         let mut marked = cluster.clone();
-        marked.records.push((POOLS, owner, key.into(), Vec::new()));
+        marked.records.push((POOLS, 0, key.into(), Vec::new()));
         assert!(!deletes("c", &marked.view()), "{key}");
         assert_eq!(marked.view().last_copies("c").count(), usize::from(key != EVACUATE_KEY));
     }
@@ -186,6 +191,17 @@ fn a_silent_holder_is_replaced_only_after_the_configured_time() {
         last(60_000),
         Some(Action::Transfer { targets: vec!["e".into()], is_repair: true, is_retry: false })
     );
+}
+
+#[test]
+fn a_move_starts_although_gossip_about_its_target_is_stale() {
+    let mut cluster = Cluster::default().with(&rule("x", 1), &[0]);
+    let record = CopyRecord { manifest: manifest(), move_to: Some("c".into()), ..CopyRecord::default() };
+    cluster.records[1].3 = serde_json::to_vec(&record).unwrap();
+    let mut view = cluster.view();
+    view.nodes.get_mut("c").unwrap().is_draining = true;
+    let transfer = Action::Transfer { targets: vec!["c".into()], is_repair: false, is_retry: false };
+    assert_eq!(actions("a", &view, |_| Outcome::Done), [transfer]);
 }
 
 #[test]

@@ -158,6 +158,16 @@ impl View {
             .collect()
     }
 
+    /// Whether other pools can satisfy the rule, so that `member` can give up its copy.
+    pub fn can_replace(&self, set: &DataSet, member: &str) -> bool {
+        let is_reliable =
+            |holder: &&str| *holder != member && self.is_staying(holder) && set.distrust_of(holder) == 0;
+        let incoming = self.incoming(set).filter_map(|transfer| transfer.target.as_deref());
+        let holders = self.sufficient(set, self.sources(set).into_iter().chain(incoming).filter(is_reliable));
+        let possible = holders.len() + self.choose(set, member, &holders, &Names::new()).len();
+        set.has_ended(self.unix_ms) || possible == usize::from(set.rule.copies)
+    }
+
     /// Whether a member would accept a new copy from `mover`.
     pub fn can_take(&self, set: &DataSet, mover: &str, member: &str) -> bool {
         self.is_allowed(set, mover, member) && self.room(member) >= set.rule.bytes
@@ -212,7 +222,8 @@ impl View {
         !self.catalog.evacuating.contains(member) && !self.catalog.leaving.contains(member)
     }
 
-    fn reserved_bytes(&self, member: &str) -> u64 {
+    /// The bytes of the copies that a member is receiving.
+    pub fn reserved_bytes(&self, member: &str) -> u64 {
         let incoming = self.transfers.iter().filter(|transfer| transfer.target.as_deref() == Some(member));
         let sets = incoming.filter_map(|transfer| self.catalog.sets.get(&transfer.set));
         sets.filter(|set| set.copy_at(member).is_none())

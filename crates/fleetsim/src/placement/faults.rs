@@ -1,7 +1,7 @@
 //! Runs placement under seeded faults: crashes, lost and damaged copies, a lost quorum, writes in doubt, a Byzantine
 //! member, and rebalances, evacuations and removals of members at the same time.
 use dwcp_fleet::placement::{
-    CopyRecord, EVACUATE_KEY, Entry, LEAVING_PREFIX, Names, Spread, Strategy, Transfer,
+    CopyRecord, EVACUATE_KEY, Entry, LEAVING_KEY, Names, Spread, Strategy, Transfer,
 };
 use rand::RngExt;
 
@@ -113,7 +113,7 @@ impl Run {
         let (world, name) = (&mut self.world, member.to_string());
         let is_first = self.leaver.is_none() && world.members.iter().all(|member| !member.has_left);
         if is_first && member != BYZANTINE && world.current_view().last_copies(&name).next().is_none() {
-            world.pools.put(usize::from(member == 0), &format!("{LEAVING_PREFIX}{name}"), &());
+            world.pools.put(member, LEAVING_KEY, &());
             self.leaver = Some((member, world.now_ms + 10_000));
         }
     }

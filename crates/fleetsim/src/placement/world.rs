@@ -298,9 +298,13 @@ impl World {
         };
         let [datasets, copies, pools] =
             [&self.datasets, &self.copies, &self.pools].map(|table| table.raw(name));
-        Catalog::read(Tables { datasets, copies, pools, pools_version: self.pools.version }, |text| {
-            Some(self.select(text))
-        })
+        let members = (0..self.members.len())
+            .filter_map(|number| Some((hex(&fingerprint(number)), name(number)?)))
+            .collect();
+        Catalog::read(
+            Tables { datasets, copies, pools, pools_version: self.pools.version, members },
+            |text| Some(self.select(text)),
+        )
     }
 
     fn transfers(&self) -> Vec<Transfer> {

@@ -19,6 +19,8 @@ pub(super) struct Parts<'a> {
     app: &'a App,
     /// The parts that are declared to the dataplane.
     runs: BTreeMap<OrderId, Run>,
+    /// Whether this update could not decide about a started part. Leaving it out would delete its partial files.
+    is_undecided: bool,
     /// The orders for which this node publishes a fact, and when each fact was last needed.
     published: BTreeMap<OrderId, Instant>,
 }
@@ -31,11 +33,13 @@ struct Round<'a> {
     now_ms: u64,
     /// Whether the node is draining or disabled. It then starts no part and forwards nothing.
     is_held: bool,
+    /// Whether the records are known to be current since control started.
+    is_caught_up: bool,
 }
 
 impl<'a> Parts<'a> {
     pub(super) fn new(app: &'a App) -> Self {
-        Self { app, runs: BTreeMap::new(), published: BTreeMap::new() }
+        Self { app, runs: BTreeMap::new(), is_undecided: false, published: BTreeMap::new() }
     }
 
     pub(super) fn update(&mut self, local: &LocalMember) {
@@ -46,7 +50,14 @@ impl<'a> Parts<'a> {
             let book = app.orders.lock();
             (book.name.clone(), std::sync::Arc::clone(&book.ledgers), book.own.clone())
         };
-        let round = Round { mesh: &mesh, name: &name, now, now_ms: app.now().unix_ms, is_held };
+        let round = Round {
+            mesh: &mesh,
+            name: &name,
+            now,
+            now_ms: app.now().unix_ms,
+            is_held,
+            is_caught_up: local.records().is_caught_up(),
+        };
         let mut previous = std::mem::take(&mut self.runs);
         let is_open = |it: &&Ledger| {
             !it.state().is_final() || previous.contains_key(&it.id) || own.ends.contains_key(&it.id)
@@ -65,7 +76,10 @@ impl<'a> Parts<'a> {
             orders::publish_progress(app, local, ledger.id, progress);
             self.published.insert(ledger.id, now);
         }
-        app.swarms.set_parts(declared);
+        declared.extend(app.pools.read_back_parts());
+        if !std::mem::take(&mut self.is_undecided) {
+            app.swarms.set_parts(declared);
+        }
         self.published.retain(|id, needed_at| {
             let is_kept = now.duration_since(*needed_at) < FACT_LINGER;
             if !is_kept {
@@ -88,9 +102,15 @@ impl<'a> Parts<'a> {
         let (Some(role), Some(author)) = (ledger.role(round.name), round.mesh.member_named(&ledger.author))
         else {
             // The mesh follows the roster with a short delay, so this is not a denial.
+            self.is_undecided |= run.is_some() && !round.is_caught_up;
             return Progress::default();
         };
-        let access = orders::access(round.mesh, author, &ledger.order, role);
+        let access = orders::access(app, author, Some(id), &ledger.order, role);
+        if access.is_err() && ledger.order.dataset.is_some() && !round.is_caught_up {
+            // The data set's record may not have been read yet.
+            self.is_undecided |= run.is_some() && !round.is_caught_up;
+            return Progress::default();
+        }
         let mut observation = Observation { now_ms: round.now_ms, ..Observation::default() };
         if let Some(run) = &mut run {
             run.handle_status(app.swarms.status(ledger.swarm_key()), round.now);

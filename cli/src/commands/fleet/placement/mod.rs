@@ -1,0 +1,115 @@
+//! `dwcp datasets`: list, show, remove and rescan. `store`, `fetch @NAME`, `rebalance` and `cluster evacuate` are in the
+//! submodules.
+mod moves;
+mod store;
+mod text;
+
+use std::path::Path;
+use std::time::Duration;
+
+use dwcp_api::DatasetRemoval;
+use serde::Serialize;
+
+use crate::arguments::Datasets;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::units;
+pub(crate) use moves::{evacuate, rebalance};
+pub(crate) use store::{fetch, is_dataset, store};
+
+pub(crate) async fn run(context: &Context, command: Option<Datasets>) -> Result<Code, CliError> {
+    match command.unwrap_or(Datasets::List) {
+        Datasets::List => list(context).await,
+        Datasets::Show { name } => {
+            let dataset = context.client()?.dataset(unprefixed(&name)).await?;
+            print(context, &dataset, || text::details(&dataset))
+        }
+        Datasets::Remove { name, owner_key } => {
+            remove(context, unprefixed(&name), owner_key.as_deref()).await
+        }
+        Datasets::Pools => {
+            let list = context.client()?.pools().await?;
+            if list.pools.is_empty() && !context.json {
+                context.note("no pools: create one with `dwcp exports add NAME DIRECTORY --pool SIZE --members SELECTOR`");
+                return Ok(Code::Ok);
+            }
+            print(context, &list, || text::pools(&list.pools))
+        }
+        Datasets::Rescan => rescan(context).await,
+    }
+}
+
+async fn list(context: &Context) -> Result<Code, CliError> {
+    let list = context.client()?.datasets().await?;
+    if list.datasets.is_empty() && !context.json {
+        context.note("no data sets: create one with `dwcp store PATH --name NAME`");
+    } else {
+        print(context, &list, || text::table(&list.datasets))?;
+    }
+    if list.omitted > 0 {
+        context.note(&format!(
+            "{} more are not listed; `dwcp datasets show NAME` shows any of them",
+            list.omitted
+        ));
+    }
+    if let Some(stale_s) = list.stale_s {
+        context.note(&format!(
+            "this node has had no quorum for {}; the list may be that old",
+            units::seconds(stale_s)
+        ));
+    }
+    Ok(Code::Ok)
+}
+
+async fn remove(context: &Context, name: &str, owner_key: Option<&Path>) -> Result<Code, CliError> {
+    let read = |path: &Path| {
+        let text = std::fs::read_to_string(path);
+        text.map_err(|error| {
+            CliError::usage(format!("cannot read the owner key {}: {error}", path.display()))
+        })
+    };
+    let request = DatasetRemoval { owner_key: owner_key.map(read).transpose()? };
+    let dataset = context.client_with_timeout(CHANGE_TIMEOUT)?.remove_dataset(name, &request).await?;
+    print(context, &dataset, || {
+        format!("{}: removed; its holders delete their copies\n", plain(&dataset.name))
+    })
+}
+
+async fn rescan(context: &Context) -> Result<Code, CliError> {
+    let result = context.client_with_timeout(SCAN_TIMEOUT)?.rescan_pools().await?;
+    print(context, &result, || {
+        let added = units::count(result.datasets_added, "data set", "data sets");
+        format!("read {}, and listed {added} again\n", units::count(result.pools, "pool", "pools"))
+    })?;
+    Ok(report_errors(&result.errors))
+}
+
+/// Prints the failures of single members, and returns the exit code.
+fn report_errors(errors: &[String]) -> Code {
+    errors.iter().for_each(|error| output::error(&format!("dwcp: {}", plain(error))));
+    if errors.is_empty() { Code::Ok } else { Code::Partial }
+}
+
+fn print(
+    context: &Context,
+    document: &impl Serialize,
+    text: impl FnOnce() -> String,
+) -> Result<Code, CliError> {
+    if context.json {
+        output::json(document)?;
+    } else {
+        output::result(&text())?;
+    }
+    Ok(Code::Ok)
+}
+
+/// `fetch` needs the `@`, so users may write it elsewhere too.
+fn unprefixed(name: &str) -> &str {
+    name.strip_prefix('@').unwrap_or(name)
+}
+
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The daemon scans the source or the pools before it responds.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,0 +1,175 @@
+//! `dwcp store` and `dwcp fetch @NAME`.
+use std::ffi::OsStr;
+use std::time::{Duration, Instant};
+
+use dwcp_api::client::{Client, ClientError};
+use dwcp_api::{CopyState, Dataset, DatasetFetch, DatasetState, Problem, StoreRequest, TransferOptions};
+
+use super::{CHANGE_TIMEOUT, POLL_INTERVAL, SCAN_TIMEOUT, print, text};
+use crate::arguments::{Fetch, Store};
+use crate::commands::fleet::orders;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::progress::Display;
+use crate::remote_path::local;
+use crate::signals::Interrupts;
+use crate::units;
+
+pub(crate) async fn store(context: &Context, arguments: &Store) -> Result<Code, CliError> {
+    let request = StoreRequest {
+        path: absolute(&arguments.path)?,
+        name: arguments.name.clone(),
+        holders: arguments.holders.as_ref().map(ToString::to_string),
+        copies: Some(arguments.copies),
+        spread: arguments.spread,
+        readers: arguments.readers.as_ref().map(ToString::to_string),
+        lifetime_s: arguments.lifetime.map(|lifetime| lifetime.as_secs()),
+        by: arguments.by.map(|by| by.to_string()),
+        best_effort: arguments.best_effort,
+        priority: arguments.priority,
+    };
+    let dataset = context.client_with_timeout(SCAN_TIMEOUT)?.store(&request).await?;
+    let (name, size) = (plain(&dataset.name), units::bytes(dataset.bytes));
+    let order = dataset.order.map(|id| format!(" (order {id})")).unwrap_or_default();
+    context.note(&format!("storing {name}: {size} to {}{order}", text::holders(&dataset)));
+    if arguments.detach {
+        context.note(&format!("  keep the source until `dwcp datasets show {name}` reports it as healthy"));
+        return print(context, &dataset, String::new);
+    }
+    let (client, mut interrupts) = (context.client()?, Interrupts::new()?);
+    let mut display = Display::new(context, arguments.progress);
+    let ended = tokio::select! {
+        ended = wait(&client, dataset, &mut display) => ended.map(Ok),
+        code = interrupts.next() => Ok(Err(code)),
+    };
+    display.clear();
+    let dataset = match ended? {
+        Ok(dataset) => dataset,
+        Err(code) => {
+            context.note(&format!("{name} is still being stored; see `dwcp datasets show {name}`"));
+            return Ok(code);
+        }
+    };
+    if display.is_json() {
+        output::json_line(&dataset)?;
+    } else {
+        print(context, &dataset, || {
+            format!("{name}: {size}, {} on {}\n", text::copies(&dataset), text::holders(&dataset))
+        })?;
+    }
+    if dataset.state == DatasetState::Healthy {
+        return Ok(Code::Ok);
+    }
+    let hint = "the holders add the missing copies as soon as a pool qualifies; see `dwcp datasets pools`";
+    Err(CliError::new(Code::Partial, format!("{name} has fewer copies than its rule asks for"))
+        .with_hint(hint))
+}
+
+/// Waits until the data set has all its copies, or no further copy is on its way.
+async fn wait(client: &Client, mut dataset: Dataset, display: &mut Display) -> Result<Dataset, CliError> {
+    let (order, mut active_at, mut ticked_at) = (dataset.order, Instant::now(), Instant::now());
+    while dataset.state != DatasetState::Healthy {
+        let total = dataset.bytes.saturating_mul(dataset.copies_wanted.into());
+        let done =
+            dataset.copies.iter().fold(0_u64, |sum, copy| sum.saturating_add(copy.bytes_done)).min(total);
+        let line = format!("{} of {}, {}", units::bytes(done), units::bytes(total), text::copies(&dataset));
+        display.show(&dataset, done, total, line)?;
+        if ticked_at.elapsed() >= Duration::from_secs(1) {
+            ticked_at = Instant::now();
+            display.tick();
+        }
+        if dataset.copies.iter().any(|copy| copy.state == CopyState::Incoming) {
+            active_at = Instant::now();
+        } else if active_at.elapsed() >= REPAIR_TIMEOUT {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        dataset = match client.dataset(&dataset.id).await {
+            Err(ClientError::Refused(problem)) if problem.kind == Problem::UNKNOWN_DATASET => {
+                return Err(failure(client, &dataset.name, order).await);
+            }
+            result => result?,
+        };
+    }
+    if dataset.state == DatasetState::Unavailable {
+        return Err(failure(client, &dataset.name, order).await);
+    }
+    Ok(dataset)
+}
+
+/// The error for a data set of which no copy was created, with the first cause that its order reports.
+async fn failure(client: &Client, name: &str, order: Option<u64>) -> CliError {
+    let order = match order {
+        Some(id) => client.order(id).await.ok(),
+        None => None,
+    };
+    let mut parts = order.iter().flat_map(|order| order.sources.iter().chain(&order.receivers));
+    let cause = parts.find_map(|part| Some(format!("{}: {}", part.name, part.error.as_ref()?)));
+    let cause = cause.unwrap_or_else(|| "it was cancelled or removed, or has expired".to_owned());
+    CliError::general(plain(&format!("{name} was not stored: {cause}")))
+}
+
+/// Whether the operands of `fetch` name a data set. A peer's name cannot start with `@`.
+pub(crate) fn is_dataset(arguments: &Fetch) -> bool {
+    arguments.places.first().is_some_and(|first| first.as_encoded_bytes().starts_with(b"@"))
+}
+
+/// `options` are those that a fetch from a peer would have.
+pub(crate) async fn fetch(
+    context: &Context,
+    arguments: &Fetch,
+    options: &TransferOptions,
+) -> Result<Code, CliError> {
+    let ([source, destination], job) = (&arguments.places[..], &arguments.job) else {
+        return Err(CliError::usage("a data set is fetched alone: write `dwcp fetch @NAME DEST`"));
+    };
+    let is_plain = *options == TransferOptions { priority: job.priority, ..TransferOptions::default() };
+    if !is_plain
+        || job.backup
+        || job.backup_dir.is_some()
+        || job.idempotency_key.is_some()
+        || destination == "-"
+    {
+        return Err(CliError::usage("a data set is fetched whole, into a directory")
+            .with_hint("only --priority, --detach, --progress and --cancel-on-interrupt apply"));
+    }
+    let request = DatasetFetch { into: absolute(destination)?, priority: job.priority };
+    let order = context
+        .client_with_timeout(CHANGE_TIMEOUT)?
+        .fetch_dataset(&source.to_string_lossy()[1..], &request)
+        .await?;
+    if job.detach {
+        return print(context, &order, || format!("{}\n", order.id));
+    }
+    orders::follow(context, order.id, job.following).await
+}
+
+/// An absolute path without `..`, which an order cannot contain. A trailing slash is kept.
+fn absolute(argument: &OsStr) -> Result<String, CliError> {
+    let path = local(argument)?;
+    let text = String::from_utf8(path.as_bytes().to_vec());
+    let text = text.map_err(|_| CliError::usage(format!("the path '{path}' is not UTF-8")))?;
+    let with_slash = format!("{text}/");
+    let Some(end) = with_slash.rfind("/../").map(|start| start + 3) else { return Ok(text) };
+    let parent =
+        std::fs::canonicalize(&text[..end]).map_err(|error| CliError::usage(format!("{path}: {error}")))?;
+    let parent = parent.to_str().ok_or_else(|| CliError::usage(format!("the path '{path}' is not UTF-8")))?;
+    Ok(format!("{}{}", parent.trim_end_matches('/'), if end == text.len() { "/" } else { &text[end..] }))
+}
+
+/// How long holders get to start a missing copy after the first order has ended.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(45);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_components_are_resolved_and_a_trailing_slash_is_kept() {
+        for (argument, expected) in [("/a/b/", "/a/b/"), ("/proc/../a/b", "/a/b"), ("/proc/sys/..", "/proc/")]
+        {
+            assert_eq!(absolute(argument.as_ref()).unwrap(), expected);
+        }
+    }
+}

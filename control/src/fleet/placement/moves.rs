@@ -1,0 +1,242 @@
+//! Operations on whole pools: rebalance, evacuation, rescan and the check before this node leaves. A member changes only its
+//! own records, so one function asks it and another acts there.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dwcp_api::{CopyMove, PoolChange, PoolRescan, Rebalance, RebalanceRequest, RebalanceStrategy};
+use dwcp_cluster::{Condition, LocalMember, RecordId, RecordWrite, WriteError};
+use dwcp_fleet::placement::{
+    COPIES, CopyRecord, DATASETS, EVACUATE_KEY, Entry, LEAVING_KEY, Move, POOLS, Strategy, View,
+    plan_rebalance,
+};
+use tokio::task::JoinSet;
+
+use super::calls::{Request, call};
+use super::datasets::put;
+use super::pool::{list_pool, own_pool};
+use super::view::view;
+use crate::app::App;
+use crate::fleet::orders::{self, OrderError};
+use crate::util::clean;
+
+/// Plans a rebalance and, unless it is a dry run, gives each holder its moves.
+pub(crate) async fn rebalance(app: &App, request: RebalanceRequest) -> Result<Rebalance, OrderError> {
+    let RebalanceRequest { strategy, dry_run } = request;
+    let local = if dry_run { app.cluster.member()? } else { orders::writable_member(app).await? };
+    let (view, name) = (view(app, &local), app.orders.lock().name.clone());
+    let objective = match strategy {
+        RebalanceStrategy::LeastLoaded => Strategy::LeastLoaded,
+        RebalanceStrategy::Spread => Strategy::Spread,
+        RebalanceStrategy::Locality => Strategy::Locality,
+    };
+    let (planned, requester) = (Arc::clone(&view), name.clone());
+    let moves = tokio::task::spawn_blocking(move || plan_rebalance(&planned, &requester, objective)).await;
+    let moves = moves.map_err(|_| OrderError::Unavailable("the planner failed; see the log".into()))?;
+    let members: Vec<&String> = view.nodes.keys().filter(|member| view.is_accepting(member)).collect();
+    let mut calls = JoinSet::new();
+    for member in members.iter().filter(|member| !dry_run && view.nodes[**member].admits.contains(&name)) {
+        let own = moves.iter().filter(|step| step.from == **member);
+        let request = Request::Move(own.map(|step| (step.set.clone(), step.to.clone())).collect());
+        let (local, member) = (Arc::clone(&local), (*member).clone());
+        calls.spawn(async move { call(&local, &member, request).await.err() });
+    }
+    let errors = calls.join_all().await.into_iter().flatten().collect();
+    let pools = members.into_iter().map(|member| pool_change(&view, member, &moves)).collect();
+    let moves = moves.into_iter().map(|step| {
+        let Move { set, from, to, bytes } = step;
+        CopyMove { dataset: view.catalog.sets[&set].rule.name.clone(), id: set, from, to, bytes }
+    });
+    Ok(Rebalance { schema: Rebalance::SCHEMA, strategy, dry_run, moves: moves.collect(), pools, errors })
+}
+
+fn pool_change(view: &View, member: &str, moves: &[Move]) -> PoolChange {
+    let direction =
+        |step: &Move| f64::from(u8::from(step.to == member)) - f64::from(u8::from(step.from == member));
+    let bytes: f64 = moves.iter().map(|step| direction(step) * step.bytes as f64).sum();
+    let fill_before = view.fill(member);
+    PoolChange {
+        member: member.to_owned(),
+        fill_before,
+        fill_after: fill_before + bytes / view.nodes[member].pool_bytes as f64,
+    }
+}
+
+/// Records the targets of this node's copies. A move that has begun keeps its target; any other is replaced or dropped.
+pub(super) async fn record_moves(
+    app: &App,
+    local: &LocalMember,
+    targets: &BTreeMap<String, String>,
+) -> Result<(), String> {
+    let (name, mut conflicts) = (app.orders.lock().name.clone(), 0);
+    // The data sets up to this ID are done.
+    let mut done = String::new();
+    loop {
+        let (view, mut write, mut last) = (view(app, local), RecordWrite::default(), &done);
+        for set in view.catalog.sets.values().filter(|set| set.id > done) {
+            let Some(own) = set.copy_at(&name) else { continue };
+            let has_begun = own.record.move_to.as_ref().is_some_and(|target| {
+                set.copy_at(target).is_some() || view.incoming(set).any(|transfer| transfer.author == name)
+            });
+            let move_to = targets
+                .get(&set.id)
+                .filter(|target| set.eligible.contains(*target) && **target != name)
+                .cloned();
+            if !has_begun && move_to != own.record.move_to && write.puts.len() < BATCH_MAX {
+                let put =
+                    put(COPIES, local.fingerprint(), &set.id, &CopyRecord { move_to, ..own.record.clone() });
+                write.conditions.push(Condition::Record { id: put.id.clone(), version: own.version });
+                write.puts.push(put);
+                last = &set.id;
+            }
+        }
+        if write.puts.is_empty() {
+            return Ok(());
+        }
+        let last = last.clone();
+        match local.write_records(write).await {
+            Ok(_) => done = last,
+            Err(WriteError::Conflict) if conflicts < ATTEMPTS_MAX => conflicts += 1,
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+}
+
+/// Whether to start or to end an evacuation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evacuation {
+    Start,
+    Cancel,
+}
+
+/// Asks a member to move all its copies away, or to stop doing so.
+pub(crate) async fn evacuate(app: &App, member: &str, change: Evacuation) -> Result<(), OrderError> {
+    let local = orders::writable_member(app).await?;
+    let (view, name) = (view(app, &local), app.orders.lock().name.clone());
+    let shown = clean(member.as_bytes());
+    let Some(node) = view.nodes.get(member) else {
+        return Err(OrderError::Invalid(format!(
+            "no member is called '{shown}' (`dwcp cluster list` lists them)"
+        )));
+    };
+    if !node.is_reachable() {
+        return Err(OrderError::Unavailable(format!(
+            "{shown} is unreachable; its copies are replaced after `fleet.repair_after`, or once it is removed with \
+             `dwcp cluster remove {shown}`"
+        )));
+    }
+    // A cluster of release 0.1.0 stays readable by that release until the first record is written.
+    if node.pool_bytes == 0
+        && !view.catalog.stored_bytes.contains_key(member)
+        && !view.catalog.evacuating.contains(member)
+    {
+        return Ok(());
+    }
+    let request = if change == Evacuation::Start { Request::Evacuate } else { Request::CancelEvacuation };
+    call(&local, member, request).await.map(drop).map_err(|reason| {
+        let is_admitted = member == name || node.admits.contains(&name);
+        if is_admitted { OrderError::Unavailable(reason) } else { OrderError::Denied(vec![reason]) }
+    })
+}
+
+pub(super) async fn start_evacuation(local: &LocalMember) -> Result<(), String> {
+    let puts = vec![put(POOLS, local.fingerprint(), EVACUATE_KEY, &true)];
+    local
+        .write_records(RecordWrite { puts, ..RecordWrite::default() })
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+pub(super) async fn end_evacuation(local: &LocalMember) -> Result<(), String> {
+    let deletes = vec![RecordId::new(POOLS, local.fingerprint(), EVACUATE_KEY)];
+    local
+        .write_records(RecordWrite { deletes, ..RecordWrite::default() })
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+/// Has every pool list the data sets that the catalog lacks. This node goes first, so that it lists its own.
+pub(crate) async fn rescan(app: &App) -> Result<PoolRescan, OrderError> {
+    let local = orders::writable_member(app).await?;
+    let (view, name) = (view(app, &local), app.orders.lock().name.clone());
+    let mut members: Vec<&String> =
+        view.nodes.iter().filter(|entry| entry.1.pool_bytes > 0).map(|entry| entry.0).collect();
+    members.sort_by_key(|member| **member != name);
+    let mut result =
+        PoolRescan { schema: PoolRescan::SCHEMA, pools: 0, datasets_added: 0, errors: Vec::new() };
+    for member in members {
+        match call(&local, member, Request::Rescan).await {
+            Ok(added) => {
+                (result.pools, result.datasets_added) =
+                    (result.pools + 1, result.datasets_added.saturating_add(added))
+            }
+            Err(error) => result.errors.push(error),
+        }
+    }
+    Ok(result)
+}
+
+/// Lists the complete copies in this node's pool whose data sets the catalog lacks. Returns their number.
+pub(super) async fn list_again(app: &App, local: &LocalMember) -> Result<u64, String> {
+    let mesh = app.mesh();
+    let Some(pool) = own_pool(&mesh) else { return Ok(0) };
+    let listing = list_pool(app, &pool.path).await.map_err(|error| error.text)?;
+    let view = view(app, local);
+    let unknown = listing
+        .copies
+        .iter()
+        .filter(|entry| entry.1.manifest.is_some() && !view.catalog.sets.contains_key(entry.0));
+    let mut added = 0;
+    for (id, copy) in unknown {
+        let entry = Entry { rule: copy.rule.clone(), manifest: copy.manifest.clone(), removed_ms: None };
+        let puts = vec![put(DATASETS, local.fingerprint(), id, &entry)];
+        local
+            .write_records(RecordWrite { puts, ..RecordWrite::default() })
+            .await
+            .map_err(|error| error.to_string())?;
+        added += 1;
+    }
+    app.pools.wake.notify_one();
+    Ok(added)
+}
+
+/// Checks that this node takes no last copy with it if it leaves the cluster. It then marks itself as leaving, so that no
+/// other holder deletes a copy in reliance on it.
+pub(crate) async fn prepare_leave(app: &App, local: &LocalMember) -> Result<(), OrderError> {
+    let roster = local.roster();
+    let Some(name) = roster.by_replica(local.me).map(|member| &member.name) else { return Ok(()) };
+    for _ in 0..ATTEMPTS_MAX {
+        let (records, view) = (local.records(), view(app, local));
+        let has_copies = app.pools.lock().listing.as_ref().is_some_and(|listing| !listing.copies.is_empty());
+        if !has_copies && (view.catalog.sets.is_empty() || own_pool(&app.mesh()).is_none()) {
+            return Ok(());
+        }
+        let last: Vec<&str> = view.last_copies(name).map(|set| set.rule.name.as_str()).collect();
+        if let Some(first) = last.first() {
+            let more = if last.len() > 1 {
+                format!(" and {} other data sets", last.len() - 1)
+            } else {
+                String::new()
+            };
+            return Err(OrderError::Conflict(format!(
+                "this node holds the last usable copy of {first}{more}; run `dwcp cluster evacuate {name}` first"
+            )));
+        }
+        let conditions =
+            [COPIES, POOLS].map(|table| Condition::Table { table, version: records.table_version(table) });
+        let puts = vec![put(POOLS, local.fingerprint(), LEAVING_KEY, &app.now().unix_ms)];
+        match local
+            .write_records(RecordWrite { conditions: conditions.into(), puts, deletes: Vec::new() })
+            .await
+        {
+            Err(WriteError::Conflict) => {}
+            result => return Ok(result.map(drop)?),
+        }
+    }
+    Err(WriteError::Conflict.into())
+}
+
+/// The records in one write.
+const BATCH_MAX: usize = 100;
+const ATTEMPTS_MAX: usize = 10;

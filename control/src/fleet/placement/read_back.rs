@@ -1,0 +1,148 @@
+//! Reads random pieces back from another holder. Both dataplanes open their copy as a part for the time of the check.
+use std::time::{Duration, Instant};
+
+use dwcp_abi::wire::ErrorCode;
+use dwcp_cluster::{LocalMember, RosterMember};
+use dwcp_fleet::placement::{DataSet, Outcome};
+use ring::rand::{SystemRandom, generate};
+
+use super::calls::{Request, call};
+use super::pool::{copy_path, own_pool};
+use super::view::view;
+use crate::app::App;
+use crate::pools::ReadBack;
+use crate::swarm::{OrderKey, Origin, Part, PartOptions, PartState, Role, Stored};
+
+/// Checks `pieces` pieces of `holder`'s copy against this node's manifest.
+pub(crate) async fn read_back(
+    app: &App,
+    local: &LocalMember,
+    set: &DataSet,
+    holder: &str,
+    pieces: u32,
+) -> Outcome {
+    let Ok(random) = generate(&SystemRandom::new()) else { return Outcome::Postponed };
+    let nonce = u64::from_le_bytes(random.expose());
+    let (key, name) = (key(&local.fingerprint(), nonce), &set.rule.name);
+    let Some(part) = local.roster().by_name(holder).and_then(|member| part(app, set, key, member)) else {
+        return Outcome::Refused(Vec::new());
+    };
+    let peer = part.participants[0].clone();
+    // The other member has not shown yet that it has the data, so it must not get any.
+    if let Err(error) = open(app, Part { forwards: false, ..part }, None).await {
+        tracing::warn!(component = "itp", dataset = name, error, "cannot open this node's copy");
+        return Outcome::Postponed;
+    }
+    let result = match call(local, holder, Request::OpenReadBack { set: set.id.clone(), nonce }).await {
+        Ok(_) => match tokio::time::timeout(LIFETIME, app.swarms.verify_copy(key, &peer, pieces)).await {
+            Ok(result) => result.map_err(|error| (error.code, error.text)),
+            Err(_) => Err((ErrorCode::Timeout, "the pieces did not arrive in time".to_owned())),
+        },
+        Err(error) => Err((ErrorCode::Busy, error)),
+    };
+    close(app, key);
+    // The other part expires if this call fails.
+    drop(call(local, holder, Request::CloseReadBack { nonce }).await);
+    match result {
+        Ok(()) => Outcome::Done,
+        Err((ErrorCode::Integrity | ErrorCode::NotFound, error)) => {
+            tracing::error!(component = "itp", dataset = name, holder, error, "a copy is damaged or absent");
+            Outcome::Corrupt
+        }
+        Err((_, error)) => {
+            tracing::info!(component = "itp", dataset = name, holder, error, "cannot read a copy back");
+            Outcome::Refused(Vec::new())
+        }
+    }
+}
+
+/// Opens this node's copy to another holder.
+pub(super) async fn serve(
+    app: &App,
+    local: &LocalMember,
+    reader: &RosterMember,
+    id: &str,
+    nonce: u64,
+) -> Result<(), String> {
+    let view = view(app, local);
+    let set = view.catalog.sets.get(id).ok_or("it does not know the data set")?;
+    {
+        let state = app.pools.lock();
+        if !state.holder.as_ref().is_some_and(|holder| holder.may_read_back(set, &reader.name)) {
+            return Err(format!("{} is not known as a holder", reader.name));
+        }
+        let readers = || state.read_backs.values().filter_map(|read_back| read_back.reader.as_ref());
+        if readers().count() >= SERVED_MAX
+            || readers().filter(|name| **name == reader.name).count() >= SERVED_TO_ONE_MAX
+        {
+            return Err("it serves as many read-backs as it can".into());
+        }
+    }
+    let part = part(app, set, key(&reader.fingerprint, nonce), reader).ok_or("it has no copy to serve")?;
+    open(app, part, Some(reader.name.clone())).await
+}
+
+/// The key of a read-back's parts. A reader cannot choose the key of an order or of another reader.
+pub(super) fn key(reader: &[u8; 32], nonce: u64) -> OrderKey {
+    let mut key = OrderKey::default();
+    let mut hasher = blake3::Hasher::new_derive_key("dwcp read-back");
+    hasher.update(reader).update(&nonce.to_le_bytes()).finalize_xof().fill(&mut key);
+    key
+}
+
+pub(super) fn close(app: &App, key: OrderKey) {
+    app.pools.lock().read_backs.remove(&key);
+    app.orders.wake.notify_one();
+}
+
+fn part(app: &App, set: &DataSet, key: OrderKey, other: &RosterMember) -> Option<Part> {
+    let mesh = app.mesh();
+    let root = blake3::Hash::from_hex(&set.copy_at(&mesh.local()?.name)?.record.manifest).ok()?.into();
+    Some(Part {
+        key,
+        attempt: 0,
+        role: Role::Holder,
+        path: copy_path(&own_pool(&mesh)?.path, &set.rule),
+        remote_path: Vec::new(),
+        options: PartOptions::default(),
+        origin: Origin::Stored { root },
+        participants: vec![mesh.peer_name(&other.fingerprint)?.to_owned()],
+        rank: 0,
+        stored: Some(Stored { rule: set.rule.to_bytes(), bytes_max: set.rule.bytes }),
+        forwards: true,
+        paused: false,
+        weight: 4,
+    })
+}
+
+/// Declares a part and waits until the dataplane has opened it.
+async fn open(app: &App, part: Part, reader: Option<String>) -> Result<(), String> {
+    let (key, mut changes) = (part.key, app.swarms.watch());
+    app.pools
+        .lock()
+        .read_backs
+        .insert(key, ReadBack { part, reader, expires_at: Instant::now() + OPEN_TIMEOUT + LIFETIME });
+    app.orders.wake.notify_one();
+    let opened = async {
+        loop {
+            match app.swarms.status(key) {
+                Some(status) if status.state == PartState::Complete => return Ok(()),
+                Some(status) if status.state == PartState::Failed => {
+                    return Err(status.failure.map(|failure| failure.text).unwrap_or_default());
+                }
+                // The app owns the sender, so the channel stays open.
+                Some(_) | None => drop(changes.changed().await),
+            }
+        }
+    };
+    let result = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
+    result
+        .unwrap_or_else(|_| Err("the dataplane did not open the copy in time".into()))
+        .inspect_err(|_| close(app, key))
+}
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Enough for 16 MiB at 500 kbit/s.
+const LIFETIME: Duration = Duration::from_secs(300);
+const SERVED_MAX: usize = 24;
+const SERVED_TO_ONE_MAX: usize = 8;

@@ -1,0 +1,170 @@
+//! Derives the placement view from the records, the roster, the orders and the pools that members announce by gossip.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dwcp_cluster::{LocalMember, Records, Roster, RosterMember};
+use dwcp_config::MemberSelector;
+use dwcp_fleet::order::{Ledger, Ledgers, Location, Order, Outcome};
+use dwcp_fleet::placement::{
+    COPIES, Catalog, DATASETS, DataSet, Node, POOLS, RawRecord, Tables, Transfer, View, hex,
+};
+use serde::{Deserialize, Serialize};
+
+use super::pool::{admitted, own_pool};
+use crate::app::App;
+use crate::pools::CachedView;
+
+/// What a member announces about its pool. It is advice: the member checks each new copy itself.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct PoolFact {
+    bytes: u64,
+    free_bytes: u64,
+    /// The replica numbers of the members that may store in it. Names could exceed the size of a fact.
+    admits: Vec<u16>,
+    is_closed: bool,
+}
+
+/// The current view. Its catalog and orders are always up to date; the rest may be half a second old.
+pub(crate) fn view(app: &App, local: &LocalMember) -> Arc<View> {
+    let (records, roster, ledgers) = (local.records(), local.roster(), app.orders.ledgers());
+    let versions = [DATASETS, COPIES, POOLS].map(|table| records.table_version(table));
+    let catalog = {
+        let state = app.pools.lock();
+        let cached =
+            state.cached.as_ref().filter(|it| it.versions == versions && Arc::ptr_eq(&it.roster, &roster));
+        if let Some(cached) =
+            cached.filter(|it| Arc::ptr_eq(&it.ledgers, &ledgers) && Instant::now() < it.expires_at)
+        {
+            return Arc::clone(&cached.view);
+        }
+        cached.map(|cached| Arc::clone(&cached.view.catalog))
+    };
+    let catalog = catalog.unwrap_or_else(|| Arc::new(read_catalog(&records, &roster)));
+    let unix_ms = app.now().unix_ms;
+    let (nodes, transfers) = (nodes(app, &roster), transfers(app, &catalog, &ledgers, unix_ms));
+    let view = Arc::new(View { catalog, nodes, transfers, unix_ms });
+    let cached = CachedView {
+        view: Arc::clone(&view),
+        versions,
+        roster,
+        ledgers,
+        expires_at: Instant::now() + AGE_MAX,
+    };
+    app.pools.lock().cached = Some(cached);
+    view
+}
+
+/// The data set that an order transfers.
+pub(crate) fn set_of<'a>(catalog: &'a Catalog, order: &Order) -> Option<&'a DataSet> {
+    let dataset = order.dataset.as_ref()?;
+    catalog.by_serial(dataset.id).filter(|set| set.rule.name == dataset.name)
+}
+
+/// Announces this node's pool to the other members.
+pub(crate) fn publish_pool(app: &App, local: &LocalMember) {
+    let mesh = app.mesh();
+    let Some(pool) = own_pool(&mesh) else { return app.gossip.retract(TOPIC) };
+    let (admitted, roster) = (admitted(&mesh), local.roster());
+    let admits = roster.members.iter().filter(|member| admitted.contains(&member.name));
+    let is_draining = !mesh.config.enabled || app.lock().jobs.is_draining();
+    let free_bytes = {
+        let state = app.pools.lock();
+        state.listing.as_ref().filter(|_| state.pool_error.is_none()).map(|listing| listing.free_bytes)
+    };
+    let fact = PoolFact {
+        bytes: pool.pool.map_or(0, |size| size.0),
+        free_bytes: free_bytes.unwrap_or(0),
+        admits: admits.map(|member| member.replica.0).collect(),
+        is_closed: is_draining || free_bytes.is_none(),
+    };
+    if let Err(error) = app.gossip.publish(TOPIC, &fact) {
+        tracing::debug!(component = "itp", %error, "cannot announce the pool");
+    }
+    // This node must not refuse a copy because it knows less about itself than the others do.
+    if let Some(cached) = &mut app.pools.lock().cached {
+        cached.expires_at = Instant::now();
+    }
+}
+
+fn read_catalog(records: &Records, roster: &Roster) -> Catalog {
+    let names: BTreeMap<_, _> =
+        roster.members.iter().map(|member| (member.fingerprint, member.name.as_str())).collect();
+    let [datasets, copies, pools] = [DATASETS, COPIES, POOLS].map(|table| {
+        let raw = records.table(table).map(|record| RawRecord {
+            owner: names.get(&record.owner).copied(),
+            fingerprint: record.owner,
+            key: &record.key,
+            serial: record.serial,
+            version: record.version,
+            is_by_owner_key: record.by_owner_key,
+            value: &record.value,
+        });
+        raw.collect()
+    });
+    let members = names.iter().map(|(fingerprint, name)| (hex(fingerprint), *name)).collect();
+    Catalog::read(
+        Tables { datasets, copies, pools, pools_version: records.table_version(POOLS), members },
+        |text| {
+            let selector: MemberSelector = text.parse().ok()?;
+            let matches = |it: &&RosterMember| selector.matches(&it.name, &it.site, &it.region, &it.labels);
+            Some(roster.members.iter().filter(matches).map(|member| member.name.clone()).collect())
+        },
+    )
+}
+
+fn nodes(app: &App, roster: &Roster) -> BTreeMap<String, Node> {
+    let facts = app.gossip.facts::<PoolFact>(TOPIC).into_iter();
+    let (mut facts, ages): (BTreeMap<_, _>, _) =
+        (facts.map(|fact| (fact.member, fact.value)).collect(), app.gossip.ages());
+    let booked = app.deadlines.lock().booked_downlinks.clone();
+    let nodes = roster.members.iter().map(|member| {
+        let fact = facts.remove(&member.name).unwrap_or_default();
+        let admits = roster.members.iter().filter(|other| fact.admits.contains(&other.replica.0));
+        let node = Node {
+            site: member.site.clone(),
+            region: member.region.clone(),
+            pool_bytes: fact.bytes,
+            free_bytes: fact.free_bytes,
+            admits: admits.map(|other| other.name.clone()).collect(),
+            is_draining: fact.is_closed,
+            silent_ms: ages.get(&member.name).map_or(0, |age| age.as_millis() as u64),
+            booked: booked.get(&member.site).copied().unwrap_or(0.0),
+        };
+        (member.name.clone(), node)
+    });
+    nodes.collect()
+}
+
+fn transfers(app: &App, catalog: &Catalog, ledgers: &Ledgers, unix_ms: u64) -> Vec<Transfer> {
+    let (state, mut transfers) = (app.pools.lock(), Vec::new());
+    for ledger in ledgers.values() {
+        let Ledger { id, author, order, .. } = &**ledger;
+        let Some(set) = set_of(catalog, order) else { continue };
+        let (is_running, is_placed) = (!ledger.state().is_final(), order.into == Location::Pool);
+        for receiver in &order.receivers {
+            let key = (*id, receiver.clone());
+            // A receiver records its copy shortly after its end, and must not be replaced in between.
+            let is_pending = ledger.ends.get(receiver).map_or(is_running, |end| {
+                let is_recent = end.at_ms.abs_diff(unix_ms) < RECORDING_MS;
+                is_placed && end.outcome == Outcome::Done && is_recent && !state.recorded.contains(&key)
+            });
+            if is_pending {
+                transfers.push(Transfer {
+                    order: *id,
+                    set: set.id.clone(),
+                    author: author.clone(),
+                    sources: if order.from == Location::Pool { order.sources.clone() } else { Vec::new() },
+                    target: is_placed.then(|| receiver.clone()),
+                    is_stalled: state.stalled.contains(&key),
+                });
+            }
+        }
+    }
+    transfers
+}
+
+const TOPIC: &str = "pool";
+const AGE_MAX: Duration = Duration::from_millis(500);
+const RECORDING_MS: u64 = 30_000;

@@ -1,0 +1,105 @@
+//! This node's state in the placement of data sets. The rules are in `dwcp_fleet::placement`, the operations are in
+//! `fleet::placement`, and `tasks::fleet::placement` drives them.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+
+use dwcp_api::{CopyStats, PlacementCounts};
+use dwcp_cluster::Roster;
+use dwcp_fleet::order::{Ledgers, OrderId};
+use dwcp_fleet::placement::{Holder, Names, Rule, View};
+use tokio::sync::Notify;
+
+use crate::swarm::{OrderKey, Part};
+use crate::util::lock;
+
+/// The pool of this node, and what it knows about the others.
+#[derive(Default)]
+pub(crate) struct Pools {
+    state: Mutex<PoolsState>,
+    /// Makes the task list the pool now.
+    pub(crate) wake: Notify,
+}
+
+/// The state behind the lock.
+#[derive(Default)]
+pub(crate) struct PoolsState {
+    pub(crate) cached: Option<CachedView>,
+    /// `None` unless this node is a member.
+    pub(crate) holder: Option<Holder>,
+    /// The last successful listing of the pool's directory.
+    pub(crate) listing: Option<Arc<Listing>>,
+    /// Why the pool's directory cannot be listed.
+    pub(crate) pool_error: Option<String>,
+    pub(crate) read_backs: BTreeMap<OrderKey, ReadBack>,
+    /// The receivers, by order, that have made no progress for too long.
+    pub(crate) stalled: BTreeSet<(OrderId, String)>,
+    /// The finished receivers, by order, whose copies have appeared in the records.
+    pub(crate) recorded: BTreeSet<(OrderId, String)>,
+    /// The receivers of this node's own orders whose results are still to come.
+    pub(crate) choices: BTreeMap<OrderId, Choice>,
+    /// The gauges are those of the task's last round.
+    pub(crate) stats: CopyStats,
+}
+
+/// A view, and what it was derived from.
+pub(crate) struct CachedView {
+    pub(crate) view: Arc<View>,
+    pub(crate) versions: [u64; 3],
+    pub(crate) roster: Arc<Roster>,
+    pub(crate) ledgers: Arc<Ledgers>,
+    /// The time after which the gossip in it is read again.
+    pub(crate) expires_at: Instant,
+}
+
+/// The content of this node's pool.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) free_bytes: u64,
+    /// By the ID of the data set.
+    pub(crate) copies: BTreeMap<String, DiskCopy>,
+}
+
+/// A copy on disk.
+#[derive(Debug)]
+pub(crate) struct DiskCopy {
+    pub(crate) rule: Rule,
+    /// The digest of its manifest; `None` if it is incomplete.
+    pub(crate) manifest: Option<String>,
+}
+
+/// A stored copy that is opened to another holder, or to check that holder's copy against.
+pub(crate) struct ReadBack {
+    pub(crate) part: Part,
+    /// The member that reads, unless it is this node.
+    pub(crate) reader: Option<String>,
+    pub(crate) expires_at: Instant,
+}
+
+/// The members that this node has chosen for new copies of a data set.
+pub(crate) struct Choice {
+    pub(crate) set: String,
+    pub(crate) pending: Names,
+    /// The first choices. A substitute for a member that refused or failed is not counted again.
+    pub(crate) counted: Names,
+}
+
+impl Pools {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, PoolsState> {
+        lock(&self.state)
+    }
+
+    /// The parts that the dataplane must run in addition to those of orders.
+    pub(crate) fn read_back_parts(&self) -> Vec<Part> {
+        let (mut state, now) = (self.lock(), Instant::now());
+        state.read_backs.retain(|_, read_back| read_back.expires_at > now);
+        state.read_backs.values().map(|read_back| read_back.part.clone()).collect()
+    }
+
+    pub(crate) fn stats(&self) -> CopyStats {
+        let stats = self.lock().stats;
+        let PlacementCounts { placed, late, refused, failed } = stats.placements;
+        let total = placed + late + refused + failed;
+        CopyStats { success_ratio: (total > 0).then(|| placed as f64 / total as f64), ..stats }
+    }
+}

@@ -1,0 +1,55 @@
+//! Members are data peers, but membership alone grants no access.
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use serde_json::{Value, json};
+
+use super::data::{assert_same, write_random};
+use super::harness::Fleet;
+use super::member::Member;
+
+/// The entry of `dwcp peers` with this name.
+fn peer(member: &Member, name: &str) -> Option<Value> {
+    let peers = member.get("/api/v1/dwcp/peers")?;
+    peers["peers"].as_array()?.iter().find(|peer| peer["name"] == name).cloned()
+}
+
+#[test]
+fn members_are_peers_that_may_use_only_what_names_them() {
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let target_address = target.local_addr().unwrap();
+    let fleet = Fleet::form_with(2, |_| json!({"tunnels": {"allow": [format!("*:{target_address}")]}}));
+    let [paris, lyon] = &fleet[..] else { unreachable!() };
+    let entry = paris.until("lyon is a peer", || peer(paris, "lyon"));
+    lyon.until("paris is a peer", || peer(lyon, "paris"));
+    paris.ok("ping lyon --count 1");
+
+    write_random(&paris.home.join("file"), 100_000, 1);
+    lyon.export("peers", "--access read-write");
+    lyon.export("others", "--access read-write --members region=moon");
+    let shared = lyon.export("shared", "--access read-write --members paris");
+    paris.until("the export is open", || (paris.run("send file lyon:shared/").code == 0).then_some(()));
+    paris.ok("fetch lyon:shared/file back");
+    assert_same(&shared.join("file"), &paris.home.join("back"));
+    for command in ["send file lyon:peers/", "fetch lyon:peers x/", "send file lyon:others/"] {
+        let refused = paris.run(command);
+        assert!(refused.code != 0 && refused.stderr.contains("`--members`"), "{command}: {}", refused.stderr);
+    }
+
+    // A configured peer with a member's fingerprint answers to both names. It gains nothing on the other node.
+    paris.ok(&format!("peers add south {}", entry["fingerprint"].as_str().unwrap()));
+    assert!(peer(paris, "lyon").is_none() && peer(paris, "south").is_some());
+    paris.ok("send file lyon:shared/again");
+    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    paris.ok(&format!("tunnel add {listen} south:{target_address}"));
+    let mut tunnel = TcpStream::connect(listen).unwrap();
+    drop(tunnel.write_all(b"hello"));
+    assert!(!matches!(tunnel.read(&mut [0]), Ok(1)));
+    target.set_nonblocking(true).unwrap();
+    assert!(target.accept().is_err(), "`*` in tunnels.allow admitted a member");
+
+    lyon.ok("cluster leave");
+    assert!(lyon.json("config show --json")["config"]["peers"] == json!([]));
+    lyon.until("paris is no peer any more", || peer(lyon, "paris").is_none().then_some(()));
+    paris.until("the lanes have closed", || peer(paris, "south").filter(|peer| peer["lanes"] == 0));
+}
