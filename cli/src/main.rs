@@ -11,6 +11,7 @@ mod doctor;
 mod endpoint;
 mod exit;
 mod filters;
+mod fleet_view;
 mod grant;
 mod help;
 mod incoming;

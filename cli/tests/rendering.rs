@@ -35,10 +35,25 @@ fn node() -> Daemon {
                 let schema = "\"schema\":\"dwcp.transfers/1\"";
                 format!("{{{schema},\"transfers\":[{transfer}],\"next_cursor\":\"6\"}}")
             }
+            "GET /api/v1/dwcp/fleet" | "GET /api/v1/dwcp/history/rates" => {
+                return answer(stream, "404 Not Found", "");
+            }
             other => panic!("unexpected request: {other}"),
         };
         answer(stream, "200 OK", &document);
     })
+}
+
+#[test]
+fn fleet_prints_text_or_the_daemons_document() {
+    let node = Daemon::start(|request: &Request, stream| {
+        assert_eq!(request.line, "GET /api/v1/dwcp/fleet");
+        answer(stream, "200 OK", &fixture("fleet.json"));
+    });
+    let text = node.run(&["fleet"]).stdout;
+    assert!(text.contains("\n17 ") && text.contains("unreachable 42s") && !text.contains('\x1b'), "{text}");
+    let parse = |text: &str| serde_json::from_str::<dwcp_api::FleetView>(text).unwrap();
+    assert_eq!(parse(&node.run(&["fleet", "--json"]).stdout), parse(&fixture("fleet.json")));
 }
 
 #[test]

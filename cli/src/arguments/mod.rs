@@ -159,6 +159,12 @@ pub(crate) enum Command {
     Status(StatusArguments),
     /// Monitor rates, cores, peers and transfers live; q quits
     Top(Top),
+    /// Show the cluster's running orders, its members with their links, and its pools
+    Fleet {
+        /// Print everything, even if it does not fit on the terminal
+        #[arg(long)]
+        all: bool,
+    },
     /// Print per-core, node and eBPF counters, or compression statistics
     Stats(Stats),
     /// Show past performance, or past allocations of rates and lanes

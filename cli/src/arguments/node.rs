@@ -18,6 +18,9 @@ pub(crate) struct Top {
     /// Exit after N refreshes
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) count: Option<u32>,
+    /// Start with the view of the cluster; f switches between the views
+    #[arg(long)]
+    pub(crate) fleet: bool,
 }
 
 /// Arguments of `stats`.

@@ -60,6 +60,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,
+        Command::Fleet { all } => fleet::view::run(&context, all).await,
         Command::Copy(arguments) => fleet::orders::copy(&context, &arguments).await,
         Command::Replicate(arguments) => fleet::orders::replicate(&context, &arguments).await,
         Command::Store(arguments) => fleet::placement::store(&context, &arguments).await,

@@ -6,6 +6,7 @@ mod terminal;
 mod view;
 
 use std::io::{IsTerminal, Read};
+use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
 use dwcp_api::{TransferQuery, TransferState};
@@ -26,12 +27,13 @@ pub(crate) async fn run(context: &Context, arguments: &Top) -> Result<Code, CliE
     if context.json {
         return Err(CliError::usage("top has no JSON output; use `dwcp status --json --watch`"));
     }
-    let client = context.client()?;
+    let client = context.client_with_timeout(REQUEST_TIMEOUT)?;
     let terminal = match std::io::stdin().is_terminal() && output::stdout_is_terminal() {
         true => Some(Terminal::enter(std::io::stdin(), std::io::stdout())?),
         false => None,
     };
-    let mut top = Driver { context, client, terminal, view: View::default() };
+    let view = View { shows_fleet: arguments.fleet, ..View::default() };
+    let mut top = Driver { context, client, terminal, view };
     let code = top.follow(arguments).await;
     drop(top);
     code
@@ -69,6 +71,7 @@ impl Driver<'_> {
                     // 3 is Ctrl-C, which raises no signal in raw mode. `None` means that the terminal is gone.
                     Some(b'q' | b'Q' | 3) | None => return Ok(Code::Ok),
                     Some(b'p' | b' ') => self.view.is_paused = !self.view.is_paused,
+                    Some(b'f' | b'F') => self.view.shows_fleet = !self.view.shows_fleet,
                     Some(_) => continue,
                 },
             }
@@ -97,16 +100,35 @@ impl Driver<'_> {
 async fn snapshot(client: &Client) -> Result<Snapshot, ClientError> {
     let query = TransferQuery { limit: Some(TRANSFERS_MAX), ..TransferQuery::default() };
     let mut transfers = client.transfers(&query).await?.transfers;
+    let status = client.status().await?;
+    // The list has the newest transfers, so an older one that still runs may be missing.
+    let listed = transfers.iter().filter(|transfer| !transfer.state.is_final()).count();
+    if transfers.len() == usize::from(TRANSFERS_MAX) && (listed as u64) < status.transfers_active {
+        let running = TransferQuery { state: Some(TransferState::Running), ..query.clone() };
+        transfers.retain(|transfer| transfer.state != TransferState::Running);
+        transfers.extend(client.transfers(&running).await?.transfers);
+    }
     // Finished transfers sort below active ones.
     transfers.sort_by_key(|transfer| (transfer.state.is_final(), transfer.state != TransferState::Running));
     let incoming = crate::incoming::first_page(client, &query).await?;
     Ok(Snapshot {
         incoming: incoming.map(|list| list.transfers).unwrap_or_default(),
-        status: client.status().await?,
+        status,
+        fleet: optional(client.fleet().await)?,
+        rates: optional(client.rate_history().await)?,
         health: client.health().await?,
         peers: client.peers().await?.peers,
         transfers,
     })
+}
+
+/// `None` if the daemon predates the route, or has no such data: it is not in a cluster, or not yet.
+fn optional<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match response {
+        Err(ClientError::Refused(problem)) if matches!(problem.status, 404 | 503) => Ok(None),
+        Err(ClientError::Status { status: 404 }) => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 /// The terminal's size, else that from the environment, else 80 by 24.
@@ -145,4 +167,6 @@ async fn next(keys: &mut Option<mpsc::Receiver<u8>>) -> Option<u8> {
 }
 
 const TRANSFERS_MAX: u16 = 50;
+/// A daemon that hangs must not leave old data on the screen for long without a warning.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const KEYS_MAX: usize = 16;

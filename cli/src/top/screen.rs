@@ -40,9 +40,12 @@ impl Screen<'_> {
     }
 
     fn status_line(&self) -> Line<'static> {
+        let has_fleet = self.view.latest.as_ref().is_some_and(|snapshot| snapshot.fleet.is_some());
         match (&self.view.error, self.view.is_paused) {
             (Some(error), _) => Span::styled(plain(error), Color::Red).into(),
             (None, true) => Span::styled("paused; p resumes, q quits", Color::Yellow).into(),
+            (None, false) if self.view.shows_fleet => "q quits, p pauses, f shows this node".into(),
+            (None, false) if has_fleet => "q quits, p pauses, f shows the fleet".into(),
             (None, false) => "q quits, p pauses".into(),
         }
     }
@@ -95,8 +98,39 @@ mod tests {
             peers: (0..count).map(peer).collect(),
             transfers: Vec::new(),
             incoming: Vec::new(),
+            fleet: None,
+            rates: None,
         });
         view
+    }
+
+    fn view_with_fleet() -> View {
+        let mut view = view_with_peers(0);
+        let snapshot = view.latest.take().unwrap();
+        let rates = dwcp_api::RateHistory {
+            schema: dwcp_api::RateHistory::SCHEMA,
+            sent_bytes_per_s: vec![1000; 300],
+            received_bytes_per_s: vec![0; 300],
+        };
+        let fleet = serde_json::from_str(include_str!("../../tests/fixtures/fleet.json")).unwrap();
+        view.handle_snapshot(Snapshot { fleet: Some(fleet), rates: Some(rates), ..snapshot });
+        View { shows_fleet: true, ..view }
+    }
+
+    #[test]
+    fn the_first_frame_has_a_full_graph_which_gives_way_to_running_orders() {
+        let frame = |height| rows(&draw(&view_with_fleet(), Colour::Never, Size::new(80, height))).join("\n");
+        let (large, small) = (frame(24), frame(6));
+        assert!(large.contains(&"█".repeat(40)) && large.contains("-40 s ─"), "{large}");
+        assert!(large.contains("\n17 ") && small.contains("\n17 ") && !small.contains('█'), "{small}");
+    }
+
+    #[test]
+    fn nothing_is_healthy_once_control_stops_answering() {
+        let mut view = view_with_fleet();
+        view.handle_error("control is down".to_owned());
+        let frame = rows(&draw(&view, Colour::Never, Size::new(80, 24))).join("\n");
+        assert!(frame.contains("no answer; the data is ") && !frame.contains("healthy"), "{frame}");
     }
 
     #[test]

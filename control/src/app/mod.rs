@@ -34,6 +34,7 @@ use crate::deadlines::Deadlines;
 use crate::draining::DrainMark;
 use crate::gossip::Gossip;
 use crate::health::HealthCache;
+use crate::history::RecentRates;
 use crate::log_buffer::LogBuffer;
 use crate::mesh::ActiveMesh;
 use crate::models::Models;
@@ -75,6 +76,7 @@ pub(crate) struct App {
     pub(crate) monitor_wake: tokio::sync::Notify,
     pub(crate) allocator: Allocator,
     pub(crate) http: HttpStats,
+    pub(crate) recent_rates: RecentRates,
     pub(crate) listeners: ListenerStatus,
     pub(crate) models: Models,
     pub(crate) selector: Selector,
@@ -145,6 +147,7 @@ impl App {
             monitor_wake: tokio::sync::Notify::new(),
             allocator: Allocator::default(),
             http: HttpStats::default(),
+            recent_rates: RecentRates::default(),
             listeners: ListenerStatus::default(),
             models: Models::open(&files.state_dir, &settings.config),
             selector: Selector::new(),

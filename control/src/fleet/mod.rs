@@ -3,3 +3,4 @@ pub(crate) mod deadlines;
 pub(crate) mod orders;
 pub(crate) mod placement;
 pub(crate) mod rights;
+pub(crate) mod view;

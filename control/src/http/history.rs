@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dwcp_api::{
     AllocationChange, AllocationHistory, AllocationQuery, PerformanceHistory, PerformancePoint,
-    PerformanceQuery, Problem, Timestamp, paths,
+    PerformanceQuery, Problem, RateHistory, Timestamp, paths,
 };
 
 use super::problem::ApiError;
@@ -41,6 +41,13 @@ pub(super) async fn performance(
     let samples = samples.map_err(|error| ApiError::refused(error.to_string()))?;
     let points = samples.iter().map(point).collect();
     Ok(json(StatusCode::OK, &PerformanceHistory { schema: PerformanceHistory::SCHEMA, points }))
+}
+
+/// Returns the node's send and receive rates for each second of the last five minutes.
+#[utoipa::path(get, path = paths::HISTORY_RATES, tag = "node", operation_id = "rate_history",
+    responses((status = 200, body = RateHistory)))]
+pub(super) async fn rates(State(app): State<Arc<App>>) -> Response {
+    json(StatusCode::OK, &app.recent_rates.history())
 }
 
 /// Returns the history of rate and lane limits given to the dataplane.

@@ -197,6 +197,8 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(ping::ping))
         .routes(routes!(history::performance))
         .routes(routes!(history::allocations))
+        .routes(routes!(history::rates))
+        .routes(routes!(fleet::view::show))
         .routes(routes!(node::components))
         .routes(routes!(node::compression))
         .routes(routes!(deadlines::stats))

@@ -12,6 +12,7 @@ mod rollout;
 mod selector_log;
 mod swarm;
 mod trace_export;
+mod traffic;
 pub(crate) mod training;
 
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(selector_log::run(Arc::clone(app)));
     tokio::spawn(rollout::run(Arc::clone(app)));
     tokio::spawn(trace_export::run(Arc::clone(app)));
+    tokio::spawn(traffic::run(Arc::clone(app)));
     tokio::spawn(swarm::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(fleet::orders::run(Arc::clone(app)));

@@ -7,8 +7,21 @@ use crate::{SchemaName, Timestamp};
 
 documents!(
     PerformanceHistory = "dwcp.history.performance/1",
-    AllocationHistory = "dwcp.history.allocations/1"
+    AllocationHistory = "dwcp.history.allocations/1",
+    RateHistory = "dwcp.history.rates/1"
 );
+
+/// Response of `GET /api/v1/dwcp/history/rates`: the traffic of transfers and orders on the wire. Each list has one
+/// value per second, oldest first, for the last five minutes or since control started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RateHistory {
+    /// `dwcp.history.rates/1`.
+    pub schema: SchemaName,
+    /// The send rates.
+    pub sent_bytes_per_s: Vec<u64>,
+    /// The receive rates.
+    pub received_bytes_per_s: Vec<u64>,
+}
 
 /// Query of `GET /api/v1/dwcp/history/performance`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]

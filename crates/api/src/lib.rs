@@ -115,13 +115,14 @@ pub use fleet::placement::{
     DatasetState, PlacementCounts, PoolChange, PoolList, PoolRescan, PoolState, PoolStatus, Rebalance,
     RebalanceRequest, RebalanceStrategy, Spread, StoreRequest,
 };
+pub use fleet::view::{FleetMember, FleetMemberState, FleetView, MemberTraffic};
 pub use health::{
     BreakerState, ComponentHealth, ComponentState, Components, ConfigurationStatus, Health, HealthStatus,
     LatencyMs, Live, PartHealth, Performance, Ready, RecentError,
 };
 pub use history::{
     AllocationChange, AllocationHistory, AllocationQuery, PerformanceHistory, PerformancePoint,
-    PerformanceQuery,
+    PerformanceQuery, RateHistory,
 };
 pub use incoming::{IncomingDirection, IncomingId, IncomingIdError, IncomingList, IncomingTransfer};
 pub use latency::{ChunkTimes, LatencyBreakdown, LatencyQuery, LatencyReport, StageTimes};

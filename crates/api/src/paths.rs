@@ -51,6 +51,10 @@ pub const DEBUG_LATENCY: &str = "/api/v1/dwcp/debug/latency";
 pub const HISTORY_PERFORMANCE: &str = "/api/v1/dwcp/history/performance";
 /// The [`crate::AllocationHistory`] document.
 pub const HISTORY_ALLOCATIONS: &str = "/api/v1/dwcp/history/allocations";
+/// The send and receive rates of each second in the last five minutes.
+pub const HISTORY_RATES: &str = "/api/v1/dwcp/history/rates";
+/// The cluster's orders, members, links and pools.
+pub const FLEET: &str = "/api/v1/dwcp/fleet";
 /// The [`crate::PeerList`] document.
 pub const PEERS: &str = "/api/v1/dwcp/peers";
 /// Takes a [`crate::CodecRequest`] (POST) and returns a [`crate::CodecSelection`].
@@ -281,6 +285,8 @@ const NEWER: &[&str] = &[
     COMPRESSION_SELECT,
     PLACEMENT_STATS,
     PREDICTION_TRACES,
+    HISTORY_RATES,
+    FLEET,
     MODELS,
     RETRAIN,
     ORDERS,

@@ -1,3 +1,4 @@
 //! Commands that concern the whole cluster.
 pub(super) mod orders;
 pub(super) mod placement;
+pub(super) mod view;

@@ -1,4 +1,5 @@
 //! The panes of `dwcp top`, one per file. To add a pane, add its data to the snapshot and list the pane in [`all`].
+mod fleet;
 mod peers;
 mod rates;
 mod summary;
@@ -8,20 +9,52 @@ mod workers;
 use ratatui::layout::Size;
 use ratatui::text::{Line, Text};
 
-use super::view::View;
+use super::view::{Snapshot, View};
 
 /// The panes from top to bottom. The screen cuts off whatever does not fit.
 pub(super) fn all(view: &View, size: Size) -> Vec<Text<'static>> {
     let Some(snapshot) = &view.latest else { return vec!["no answer yet".into()] };
+    let mut panes = vec![summary::pane(snapshot, view.stale_s())];
+    if view.shows_fleet {
+        panes.extend(fleet_panes(view, snapshot, size));
+        return panes;
+    }
+    panes.extend(snapshot.fleet.as_ref().map(fleet::summary));
     // Workers and peers leave at least half of the screen to transfers.
     let rows_max = (usize::from(size.height).saturating_sub(9) / 2).div_ceil(2);
-    vec![
-        summary::pane(snapshot),
+    let transfers = table_pane(&transfers::table(&snapshot.transfers, &snapshot.incoming), usize::MAX);
+    let others = [
         rates::pane(view, size.width.into()),
         table_pane(&workers::table(&snapshot.status.cores), rows_max),
         table_pane(&peers::table(&snapshot.peers), rows_max),
-        table_pane(&transfers::table(&snapshot.transfers, &snapshot.incoming), usize::MAX),
-    ]
+    ];
+    // On a small screen, the other panes give way to running transfers.
+    let running = snapshot.status.transfers_active.saturating_add(snapshot.status.incoming_active);
+    let needed = if running == 0 { 0 } else { 3 + running.min(size.height.into()) as usize };
+    let mut left = usize::from(size.height).saturating_sub(panes.len() + needed);
+    for pane in others {
+        let Some(rest) = left.checked_sub(pane.height()) else { break };
+        left = rest;
+        panes.push(pane);
+    }
+    panes.push(transfers);
+    panes
+}
+
+/// The fleet, and this node's rates below it if they take no space from running work.
+fn fleet_panes(view: &View, snapshot: &Snapshot, size: Size) -> Vec<Text<'static>> {
+    let Some(fleet) = &snapshot.fleet else {
+        return vec!["not in a cluster; `dwcp cluster init` creates one, and f shows this node".into()];
+    };
+    // The summary and the status line take one line each.
+    let height = usize::from(size.height).saturating_sub(2);
+    let transfers = snapshot.transfers.iter().filter(|transfer| !transfer.state.is_final()).count();
+    let orders = fleet.orders.iter().filter(|order| !order.state.is_final()).count();
+    if height < GRAPH_HEIGHT_MIN + orders + transfers + fleet.incoming.len() {
+        return vec![fleet::pane(fleet, &snapshot.transfers, height)];
+    }
+    let rates = rates::pane(view, size.width.into());
+    vec![fleet::pane(fleet, &snapshot.transfers, height - rates.height() - 1), Line::default().into(), rates]
 }
 
 /// A blank line, the table's header and up to `rows_max` rows, then the number of hidden rows.
@@ -43,3 +76,5 @@ fn gauge(share: f64) -> String {
 }
 
 const GAUGE_WIDTH: usize = 10;
+/// The fleet view has graphs only if running work leaves this many lines.
+const GRAPH_HEIGHT_MIN: usize = 18;

@@ -7,10 +7,23 @@ use crate::top::view::View;
 use crate::units;
 
 pub(super) fn pane(view: &View, width: usize) -> Text<'static> {
-    Text::from_iter([
-        sparkline("SENDING", &view.sending, width),
-        sparkline("RECEIVING", &view.receiving, width),
-    ])
+    let series = [("SENDING", &view.sending), ("RECEIVING", &view.receiving)];
+    if view.latest.as_ref().is_none_or(|snapshot| snapshot.rates.is_none()) {
+        return series.into_iter().map(|(name, rates)| sparkline(name, rates, width)).collect();
+    }
+    // The daemon's rates are one second apart. They end at the right edge, above the axis's `now`.
+    let columns = width.saturating_sub(HEAD_WIDTH + PEAK_WIDTH);
+    let lines = series.map(|(name, rates)| {
+        let padding = std::iter::repeat_n(0, columns.saturating_sub(rates.len()));
+        sparkline(name, &padding.chain(rates.iter().copied()).collect(), width)
+    });
+    lines.into_iter().chain([time_axis(columns)]).collect()
+}
+
+fn time_axis(columns: usize) -> String {
+    let start = format!("-{columns} s ");
+    let line = "─".repeat(columns.saturating_sub(start.len() + " now".len()));
+    format!("{}{start}{line} now", " ".repeat(HEAD_WIDTH))
 }
 
 /// The current rate and a sparkline of its history, newest at the right, scaled to the visible peak.
@@ -33,6 +46,8 @@ fn bar(rate: u64, peak: u64) -> char {
 }
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+/// The name and the current rate.
+const HEAD_WIDTH: usize = 23;
 /// Two spaces, `peak`, a space and a rate.
 const PEAK_WIDTH: usize = 17;
 

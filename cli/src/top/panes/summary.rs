@@ -7,8 +7,13 @@ use crate::output::plain;
 use crate::top::view::Snapshot;
 use crate::units;
 
-pub(super) fn pane(snapshot: &Snapshot) -> Text<'static> {
+pub(super) fn pane(snapshot: &Snapshot, stale_s: Option<u64>) -> Text<'static> {
     let Snapshot { status, health, .. } = snapshot;
+    let name = format!("{}  ", plain(&status.node_id));
+    if let Some(stale_s) = stale_s {
+        let warning = format!("no answer; the data is {} old", units::seconds(stale_s));
+        return Line::from(vec![name.into(), Span::styled(warning, Color::Red)]).into();
+    }
     let colour = match health.status {
         HealthStatus::Healthy => Color::Green,
         HealthStatus::Degraded => Color::Yellow,
@@ -23,6 +28,5 @@ pub(super) fn pane(snapshot: &Snapshot) -> Text<'static> {
         status.transfers_active + status.incoming_active,
         status.mode.name(),
     );
-    let name = format!("{}  ", plain(&status.node_id));
     Line::from(vec![name.into(), Span::styled(health.status.name(), colour), totals.into()]).into()
 }

@@ -123,7 +123,7 @@ fn listed(subject: &str, items: &[String]) -> Option<String> {
     (!items.is_empty()).then(|| format!("{subject}: {}.", items.join(", ")))
 }
 
-fn capacity(link: &Link, now_ms: u64) -> LinkCapacity {
+pub(crate) fn capacity(link: &Link, now_ms: u64) -> LinkCapacity {
     let limit =
         link.limits.iter().filter(|limit| limit.from_s <= now_ms / 1000).max_by_key(|limit| limit.from_s);
     LinkCapacity {

@@ -10,8 +10,8 @@ mod snapshot;
 
 pub(crate) use admission::{Admission, admit, dry_run, requote};
 pub(crate) use describe::{outlook, promise_outcome, receiver_etas};
-pub(crate) use explain::explain;
-pub(crate) use links::{limits, publish_report};
+pub(crate) use explain::{capacity, explain};
+pub(crate) use links::{limits, members, publish_report};
 pub(crate) use outlooks::{refresh_outlooks, update_outlooks};
 pub(crate) use probe::{PROBE_SERVICE, answer_probe};
 pub(crate) use snapshot::{Snapshot, order_rates, rank};

@@ -2,3 +2,4 @@
 pub(super) mod deadlines;
 pub(super) mod orders;
 pub(super) mod placement;
+pub(super) mod view;

@@ -18,6 +18,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod validation;
+mod view;
 
 use std::fmt;
 use std::path::PathBuf;

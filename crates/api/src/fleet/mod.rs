@@ -2,3 +2,4 @@
 pub(crate) mod deadlines;
 pub(crate) mod orders;
 pub(crate) mod placement;
+pub(crate) mod view;

@@ -1,0 +1,52 @@
+//! The fleet as text, for `dwcp fleet` and `dwcp top`. [`sections`] builds the tables, and [`layout`] fits them on a
+//! screen.
+mod layout;
+mod sections;
+#[cfg(test)]
+mod tests;
+
+use dwcp_api::{FleetMemberState, FleetView, OrderState, Transfer};
+
+use crate::output::{Tone, plain};
+use crate::units;
+pub(crate) use layout::Row;
+
+/// At most `height` rows. `transfers` are those that this node started; only the unfinished ones are shown.
+pub(crate) fn rows(fleet: &FleetView, transfers: &[Transfer], height: usize) -> Vec<Row> {
+    let mut rows = vec![summary(fleet)];
+    rows.extend(fleet.stale_s.map(|stale_s| Row {
+        text: format!("no quorum for {}: newer orders and changes may be missing", units::seconds(stale_s)),
+        tone: Some(Tone::Bad),
+    }));
+    let sections = [
+        sections::unfinished_orders(fleet),
+        sections::transfers(fleet, transfers),
+        sections::members(fleet),
+        sections::pools(fleet),
+        sections::ended_orders(fleet),
+    ];
+    rows.extend(layout::fit(&sections, height.saturating_sub(rows.len())));
+    rows.truncate(height);
+    rows
+}
+
+/// `fleet at paris: 2 orders running; 5 members: 1 unreachable, 4 healthy`
+pub(crate) fn summary(fleet: &FleetView) -> Row {
+    let running = fleet.orders.iter().filter(|order| order.state == OrderState::Running).count() as u64;
+    let unfinished = fleet.orders.iter().filter(|order| !order.state.is_final()).count() as u64;
+    let others = unfinished.saturating_add(fleet.orders_omitted) - running;
+    let others = if others > 0 { format!(", {others} more unfinished") } else { String::new() };
+    let count = |state: FleetMemberState| {
+        let count = fleet.members.iter().filter(|member| member.state == state).count();
+        (count > 0).then(|| format!("{count} {}", state.name()))
+    };
+    let states: Vec<String> = FleetMemberState::ALL.into_iter().filter_map(count).collect();
+    let text = format!(
+        "fleet at {}: {} running{others}; {}: {}",
+        plain(&fleet.node),
+        units::count(running, "order", "orders"),
+        units::count(fleet.members.len() as u64, "member", "members"),
+        states.join(", "),
+    );
+    Row { text, tone: fleet.members.iter().map(|member| member.state).min().and_then(sections::member_tone) }
+}

@@ -1,0 +1,276 @@
+//! The tables of the fleet view. Names, labels, paths and errors come from other members, so their control characters
+//! are escaped.
+use dwcp_api::{
+    FleetMember, FleetMemberState, FleetView, IncomingTransfer, LinkCapacity, MemberTraffic, Order, OrderEta,
+    OrderPart, OrderPartState, OrderState, PoolState, PoolStatus, PromiseState, Timestamp, Transfer,
+    TransferState,
+};
+
+use super::layout::{Entry, Rank, Section};
+use crate::output::{Tone, plain};
+use crate::table::Align::{Left, Right};
+use crate::units;
+
+/// Each order is followed by its receivers: those with a problem first, then the least advanced.
+pub(super) fn unfinished_orders(fleet: &FleetView) -> Section {
+    let mut entries = Vec::new();
+    for order in fleet.orders.iter().filter(|order| !order.state.is_final()) {
+        entries.push(order_entry(order, fleet.now));
+        let mut parts: Vec<&OrderPart> = order.receivers.iter().collect();
+        parts.sort_by_key(|part| (part_tone(part.state).is_none(), part.bytes_done));
+        entries.extend(parts.into_iter().enumerate().map(|(index, part)| Entry {
+            rank: Rank::Part(index),
+            tone: part_tone(part.state),
+            cells: vec![
+                format!("  {}", plain(&part.name)),
+                part.state.name().to_owned(),
+                match part.state {
+                    OrderPartState::Done => percent(1, 1),
+                    _ => percent(part.bytes_done, order.bytes_total),
+                },
+                rate((part.state == OrderPartState::Running).then_some(part.rate_bytes_per_s)),
+                time_left(part.eta, fleet.now),
+                part.error.as_deref().map(plain).unwrap_or_default(),
+            ],
+        }));
+    }
+    let columns = &[
+        ("ORDER", Left),
+        ("STATE", Left),
+        ("DONE", Right),
+        ("RATE", Right),
+        ("LEFT (95 %)", Left),
+        ("WHAT", Left),
+    ];
+    Section { columns, entries }
+}
+
+fn order_entry(order: &Order, now: Timestamp) -> Entry {
+    let is_running = order.state == OrderState::Running;
+    let warning = match order.outlook.promise {
+        Some(PromiseState::AtRisk) => "promise at risk; ",
+        Some(PromiseState::Broken) => "promise broken; ",
+        _ => "",
+    };
+    let rates = order.receivers.iter().map(|part| part.rate_bytes_per_s);
+    Entry {
+        rank: if is_running { Rank::RunningWork } else { Rank::Attention },
+        tone: (!is_running || !warning.is_empty()).then_some(Tone::Odd),
+        cells: vec![
+            order.id.to_string(),
+            order.state.name().to_owned(),
+            percent(order.bytes_done, order.bytes_total),
+            rate(is_running.then(|| rates.fold(0, u64::saturating_add))),
+            time_left(order.outlook.eta, now),
+            format!("{warning}{}", what(order)),
+        ],
+    }
+}
+
+pub(super) fn ended_orders(fleet: &FleetView) -> Section {
+    let entry = |order: &Order| {
+        let done = order.receivers.iter().filter(|part| part.state == OrderPartState::Done).count();
+        let ago = |at| format!("{} ago", units::seconds(seconds_between(at, fleet.now)));
+        Entry {
+            rank: Rank::Ended,
+            tone: matches!(order.state, OrderState::Failed | OrderState::Partial).then_some(Tone::Bad),
+            cells: vec![
+                order.id.to_string(),
+                order.state.name().to_owned(),
+                format!("{done}/{}", order.receivers.len()),
+                order.ended_at.map_or_else(none, ago),
+                what(order),
+            ],
+        }
+    };
+    Section {
+        columns: &[("ORDER", Left), ("STATE", Left), ("DONE", Right), ("ENDED", Right), ("WHAT", Left)],
+        entries: fleet.orders.iter().filter(|order| order.state.is_final()).map(entry).collect(),
+    }
+}
+
+/// This node's unfinished transfers. The total size of an incoming one is not known in advance.
+pub(super) fn transfers(fleet: &FleetView, own: &[Transfer]) -> Section {
+    let incoming = |transfer: &IncomingTransfer| Entry {
+        rank: Rank::RunningWork,
+        tone: None,
+        cells: vec![
+            transfer.id.to_string(),
+            transfer.state.name().to_owned(),
+            plain(&transfer.peer),
+            units::bytes(transfer.counts.bytes_done),
+            units::rate(transfer.rate_bytes_per_s),
+            format!("{} {}", transfer.direction.name(), crate::incoming::what(transfer)),
+        ],
+    };
+    let started = |transfer: &Transfer| Entry {
+        rank: if transfer.state == TransferState::Running { Rank::RunningWork } else { Rank::Attention },
+        tone: None,
+        cells: vec![
+            transfer.id.to_string(),
+            transfer.state.name().to_owned(),
+            plain(&transfer.peer),
+            units::bytes(transfer.counts.bytes_done),
+            units::rate(transfer.rate_bytes_per_s),
+            transfer.title().to_string(),
+        ],
+    };
+    let own = own.iter().filter(|transfer| !transfer.state.is_final()).map(started);
+    Section {
+        columns: &[
+            ("TRANSFER", Left),
+            ("STATE", Left),
+            ("PEER", Left),
+            ("DONE", Right),
+            ("RATE", Right),
+            ("WHAT", Left),
+        ],
+        entries: fleet.incoming.iter().map(incoming).chain(own).collect(),
+    }
+}
+
+pub(super) fn members(fleet: &FleetView) -> Section {
+    let entry = |index: usize, member: &FleetMember| {
+        let traffic = |rate_of: fn(MemberTraffic) -> u64| rate(member.traffic.map(rate_of));
+        let state = match (member.state, member.age_s) {
+            (FleetMemberState::Unreachable, Some(age_s)) => format!("unreachable {}", short(age_s)),
+            (state, _) => state.name().to_owned(),
+        };
+        let region = (!member.region.is_empty()).then(|| format!("region={}", member.region));
+        let labels = member.labels.iter().map(|(key, value)| format!("{key}={value}"));
+        let labels: Vec<String> = region.into_iter().chain(labels).collect();
+        Entry {
+            rank: if member.state == FleetMemberState::Healthy {
+                Rank::Inventory(index)
+            } else {
+                Rank::Attention
+            },
+            tone: member_tone(member.state),
+            cells: vec![
+                plain(&member.name),
+                state,
+                traffic(|traffic| traffic.send_rate_bytes_per_s),
+                capacity(member.uplink),
+                traffic(|traffic| traffic.receive_rate_bytes_per_s),
+                capacity(member.downlink),
+                member.traffic.map_or_else(none, |traffic| traffic.incoming_active.to_string()),
+                plain(&member.site),
+                plain(&labels.join(",")),
+            ],
+        }
+    };
+    Section {
+        columns: &[
+            ("MEMBER", Left),
+            ("STATE", Left),
+            ("SENDING", Right),
+            ("UPLINK", Right),
+            ("RECEIVING", Right),
+            ("DOWNLINK", Right),
+            ("IN", Right),
+            ("SITE", Left),
+            ("LABELS", Left),
+        ],
+        entries: fleet.members.iter().enumerate().map(|(index, member)| entry(index, member)).collect(),
+    }
+}
+
+/// The fullest pools come first.
+pub(super) fn pools(fleet: &FleetView) -> Section {
+    let mut pools: Vec<&PoolStatus> = fleet.pools.iter().collect();
+    pools.sort_by(|a, b| b.fill.total_cmp(&a.fill));
+    let entry = |index: usize, pool: &PoolStatus| {
+        let (state, tone) = match pool.state {
+            PoolState::Accepting => ("accepting", None),
+            PoolState::Closed => ("closed", Some(Tone::Odd)),
+            PoolState::Evacuating => ("evacuating", Some(Tone::Odd)),
+            PoolState::Leaving => ("leaving", Some(Tone::Odd)),
+            PoolState::Unreachable => ("unreachable", Some(Tone::Bad)),
+        };
+        let has_size = pool.size_bytes > 0;
+        let cells = vec![
+            plain(&pool.member),
+            state.to_owned(),
+            if has_size { format!("{:.0} %", pool.fill * 100.0) } else { none() },
+            units::bytes(pool.used_bytes),
+            if has_size { units::bytes(pool.size_bytes) } else { none() },
+            pool.copies.to_string(),
+        ];
+        Entry { rank: Rank::Inventory(index), tone, cells }
+    };
+    Section {
+        columns: &[
+            ("POOL", Left),
+            ("STATE", Left),
+            ("FILL", Right),
+            ("USED", Right),
+            ("SIZE", Right),
+            ("COPIES", Right),
+        ],
+        entries: pools.into_iter().enumerate().map(|(index, pool)| entry(index, pool)).collect(),
+    }
+}
+
+pub(super) fn member_tone(state: FleetMemberState) -> Option<Tone> {
+    match state {
+        FleetMemberState::Unreachable | FleetMemberState::Unhealthy => Some(Tone::Bad),
+        FleetMemberState::Unknown | FleetMemberState::Degraded => Some(Tone::Odd),
+        FleetMemberState::Healthy => None,
+    }
+}
+
+fn part_tone(state: OrderPartState) -> Option<Tone> {
+    match state {
+        OrderPartState::Unreachable | OrderPartState::Denied | OrderPartState::Failed => Some(Tone::Bad),
+        OrderPartState::Waiting => Some(Tone::Odd),
+        _ => None,
+    }
+}
+
+/// `paris:builds/v42 (186 GiB) to data/`, and the reason if the order waits or has not succeeded.
+fn what(order: &Order) -> String {
+    let sources: Vec<&str> = order.sources.iter().map(|part| part.name.as_str()).collect();
+    let notice = order.notice.as_ref().map(|notice| format!("; {notice}")).unwrap_or_default();
+    let size = units::bytes(order.bytes_total);
+    plain(&format!("{}:{} ({size}) to {}{notice}", sources.join(","), order.path, order.into))
+}
+
+/// The measured capacity, or the configured limit if that is lower.
+fn capacity(link: LinkCapacity) -> String {
+    match (link.bytes_per_s, link.limit_bytes_per_s) {
+        (measured, Some(limit)) if measured.is_none_or(|measured| limit < measured) => {
+            format!("≤{}", units::rate(limit))
+        }
+        (Some(measured), _) if link.lower_bound => format!("≥{}", units::rate(measured)),
+        (measured, _) => rate(measured),
+    }
+}
+
+/// `3m05s (2m10s-5m00s)`
+fn time_left(eta: Option<OrderEta>, now: Timestamp) -> String {
+    let left = |at| short(seconds_between(now, at));
+    eta.map_or_else(none, |eta| {
+        format!("{} ({}-{})", left(eta.expected_at), left(eta.low_at), left(eta.high_at))
+    })
+}
+
+fn seconds_between(from: Timestamp, to: Timestamp) -> u64 {
+    to.unix_ms().saturating_sub(from.unix_ms()) / 1000
+}
+
+fn short(seconds: u64) -> String {
+    units::seconds(seconds).replace("min", "m").replace(' ', "")
+}
+
+/// Rounded down, so that 100 % means complete.
+fn percent(done: u64, total: u64) -> String {
+    format!("{} %", (u128::from(done) * 100 / u128::from(total.max(1))).min(100))
+}
+
+fn rate(bytes_per_s: Option<u64>) -> String {
+    bytes_per_s.map_or_else(none, units::rate)
+}
+
+fn none() -> String {
+    "-".to_owned()
+}

@@ -1,0 +1,25 @@
+//! The fleet: running work, members and pools.
+use dwcp_api::{FleetView, Transfer};
+use ratatui::style::Color;
+use ratatui::text::{Line, Span, Text};
+
+use crate::fleet_view::{self, Row};
+use crate::output::Tone;
+
+pub(super) fn pane(fleet: &FleetView, transfers: &[Transfer], height: usize) -> Text<'static> {
+    fleet_view::rows(fleet, transfers, height).into_iter().map(line).collect()
+}
+
+/// One line for the node's view.
+pub(super) fn summary(fleet: &FleetView) -> Text<'static> {
+    line(fleet_view::summary(fleet)).into()
+}
+
+fn line(row: Row) -> Line<'static> {
+    match row.tone {
+        Some(Tone::Good) => Span::styled(row.text, Color::Green).into(),
+        Some(Tone::Odd) => Span::styled(row.text, Color::Yellow).into(),
+        Some(Tone::Bad) => Span::styled(row.text, Color::Red).into(),
+        None => row.text.into(),
+    }
+}
