@@ -79,7 +79,8 @@ pub(crate) fn limits(config: &Config, now_s: u64) -> [Vec<Limit>; 2] {
         uplink.push(&transport.bandwidth_limit);
         fixed = transport.pacing_rate.bytes_per_s();
     }
-    [merge(&uplink, fixed, now_s), merge(&[&config.fleet.downlink], 0, now_s)]
+    let fixed = [fixed, config.resources.bandwidth.bytes_per_s()].into_iter().filter(|&rate| rate > 0).min();
+    [merge(&uplink, fixed.unwrap_or(0), now_s), merge(&[&config.fleet.downlink], 0, now_s)]
 }
 
 /// The lowest of `schedules` and `fixed_bytes_per_s`, in which 0 means no limit.

@@ -23,6 +23,8 @@ pub(super) struct Parts<'a> {
     is_undecided: bool,
     /// The orders for which this node publishes a fact, and when each fact was last needed.
     published: BTreeMap<OrderId, Instant>,
+    /// Since when this node has been draining or disabled.
+    held_since: Option<Instant>,
 }
 
 /// The inputs of one update.
@@ -39,13 +41,14 @@ struct Round<'a> {
 
 impl<'a> Parts<'a> {
     pub(super) fn new(app: &'a App) -> Self {
-        Self { app, runs: BTreeMap::new(), is_undecided: false, published: BTreeMap::new() }
+        Self { app, runs: BTreeMap::new(), is_undecided: false, published: BTreeMap::new(), held_since: None }
     }
 
     pub(super) fn update(&mut self, local: &LocalMember) {
         let app = self.app;
         let (mesh, now) = (app.mesh(), Instant::now());
         let is_held = !mesh.config.enabled || app.lock().jobs.is_draining();
+        self.held_since = is_held.then(|| self.held_since.unwrap_or(now));
         let (name, ledgers, own) = {
             let book = app.orders.lock();
             (book.name.clone(), std::sync::Arc::clone(&book.ledgers), book.own.clone())
@@ -112,6 +115,11 @@ impl<'a> Parts<'a> {
             return Progress::default();
         }
         let mut observation = Observation { now_ms: round.now_ms, ..Observation::default() };
+        // A part that never starts must expire too, or the order would keep its slot at every participant.
+        if let Some(since) = self.held_since.filter(|_| run.is_none()) {
+            let age_ms = round.now_ms.saturating_sub(ledger.order.created_ms);
+            observation.stalled_ms = age_ms.min(round.now.duration_since(since).as_millis() as u64);
+        }
         if let Some(run) = &mut run {
             run.handle_status(app.swarms.status(ledger.swarm_key()), round.now);
             if std::mem::replace(&mut run.terms, ledger.terms) != ledger.terms {
