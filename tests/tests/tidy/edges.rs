@@ -59,6 +59,7 @@ const ALL: &[&str] = &[
     "abi",
     "api",
     "baselines",
+    "cluster",
     "config",
     "consensus",
     "crdt",
