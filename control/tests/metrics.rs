@@ -80,7 +80,10 @@ fn prometheus_accepts_the_page_and_finds_every_series_of_the_alerts() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/prometheus/dwcp.rules.test.yml");
     let rules = std::fs::read_to_string(rules).unwrap();
     let tried = rules.lines().filter_map(|line| line.trim().strip_prefix("- {series: '")?.split('\'').next());
-    for series in tried.filter(|series| !series.starts_with("up{")) {
+    // Prometheus and kube-state-metrics provide some series.
+    for series in
+        tried.filter(|series| !["up{", "scrape_", "kube_"].iter().any(|other| series.starts_with(other)))
+    {
         let (name, mut labels) = parts(series);
         // Prometheus adds these.
         labels.retain(|label| label != "job" && label != "instance");

@@ -45,7 +45,8 @@ fn every_alert_fires_when_it_should_and_not_on_idle_nodes() {
     let alerts = std::fs::read_to_string(rules().join("dwcp.rules.yml")).unwrap();
     let tests = std::fs::read_to_string(rules().join("dwcp.rules.test.yml")).unwrap();
     for name in alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        assert!(tests.contains(&format!("alertname=\"{name}\"")), "{name} is never seen firing");
+        let forms = [format!("alertname=\"{name}\""), format!("alertname: {name}\n        exp_alerts:\n")];
+        assert!(forms.iter().any(|form| tests.contains(form)), "{name} is never seen firing");
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn validate_rollout(
     layer: &Overrides,
 ) -> Result<(), String> {
     let loaded = load_all(sources, &current.overrides, &current.common, layer);
-    loaded.map_err(|diagnostics| diagnostics.to_string())?;
+    loaded.map_err(|diagnostics| diagnostics.to_string().replace(&format!("{ROLLOUT} "), ""))?;
     for (name, _) in layer.iter() {
         let key = KEYS.iter().find(|key| key.name == name).filter(|_| !dwcp_config::is_local_key(name));
         if key.is_none_or(|key| key.applies != Applies::Reload) {

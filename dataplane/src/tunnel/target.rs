@@ -194,8 +194,17 @@ mod tests {
     fn requested_targets_are_validated_before_connecting() {
         let allow = TunnelAllow { peer: Vec::new(), host: "::1".into(), ports: 80..=80 };
         let named = TunnelAllow { peer: b"west".to_vec(), host: "db".into(), ports: 1..=9 };
-        let config = RuntimeConfig { tunnel_allow: vec![allow, named], ..RuntimeConfig::default() };
         let west = PeerName::from("west");
+        let peer = crate::runtime_config::Peer {
+            name: west.clone(),
+            fingerprint: dwcp_sys::identity::Fingerprint([0; 32]),
+            address: String::new(),
+            pacing_bytes_per_s: 0,
+            stay_connected: false,
+            is_configured: true,
+        };
+        let config =
+            RuntimeConfig { peers: vec![peer], tunnel_allow: vec![allow, named], ..RuntimeConfig::default() };
         assert!(
             matches!(check_target(&config, &west, b"[::1]:80"), Ok(TargetAddress::Address(address)) if address.port() == 80)
         );

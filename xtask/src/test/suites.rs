@@ -112,7 +112,10 @@ const MEASURING: [Measuring; 2] = [
 ];
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
-const SIMULATIONS: [&str; 11] = [
+const SIMULATIONS: [&str; 14] = [
+    "crates/fleet/",
+    "crates/fleetsim/",
+    "crates/swarm/",
     "crates/consensus/",
     "crates/crdt/",
     "crates/engine/",

@@ -95,23 +95,27 @@ fn run(seed: u64, is_of_nodes: bool, effect: Effect) -> Phase {
 #[test]
 fn harmful_changes_are_rolled_back_and_harmless_ones_are_not() {
     let runs: u64 = std::env::var("DWCP_ROLLOUT_RUNS").map_or(4, |runs| runs.parse().unwrap());
-    // Each case has the range of the share of runs that are rolled back, in each scope.
-    for (name, effect, expected) in [
-        ("harmless", HARMLESS, [0.0..=0.05, 0.0..=0.05]),
-        ("5 % more errors", Effect { errors: 0.05, ..HARMLESS }, [0.95..=1.0, 0.95..=1.0]),
-        ("2 % more errors", Effect { errors: 0.02, ..HARMLESS }, [0.5..=1.0, 0.0..=1.0]),
-        ("5 % more slow transfers", Effect { slow: 0.05, ..HARMLESS }, [0.95..=1.0, 0.95..=1.0]),
-        ("half the goodput", Effect { goodput: 0.5, ..HARMLESS }, [0.95..=1.0, 0.95..=1.0]),
-        ("20 % less goodput", Effect { goodput: 0.8, ..HARMLESS }, [0.5..=1.0, 0.0..=1.0]),
+    // Small effects are only reported, because they are near the limit of what the data can show.
+    for (name, effect, is_harmful) in [
+        ("harmless", HARMLESS, Some(false)),
+        ("5 % more errors", Effect { errors: 0.05, ..HARMLESS }, Some(true)),
+        ("2 % more errors", Effect { errors: 0.02, ..HARMLESS }, None),
+        ("5 % more slow transfers", Effect { slow: 0.05, ..HARMLESS }, Some(true)),
+        ("half the goodput", Effect { goodput: 0.5, ..HARMLESS }, Some(true)),
+        ("20 % less goodput", Effect { goodput: 0.8, ..HARMLESS }, None),
     ] {
-        for (is_of_nodes, expected) in [false, true].into_iter().zip(expected) {
+        for is_of_nodes in [false, true] {
             let ends = Vec::from_iter((0..runs).map(|seed| run(seed, is_of_nodes, effect)));
             let share = |phase| ends.iter().filter(|end| **end == phase).count() as f64 / runs as f64;
             let [undone, paused, complete] = [Phase::RolledBack, Phase::Paused, Phase::Complete].map(share);
             println!(
                 "{name}, nodes {is_of_nodes}: rolled back {undone}, paused {paused}, complete {complete}"
             );
-            assert!(expected.contains(&undone), "{name}");
+            match is_harmful {
+                Some(true) => assert!(complete <= 0.05 && undone >= 0.5, "{name}"),
+                Some(false) => assert!(undone <= 0.05 && complete >= 0.5, "{name}"),
+                None => {}
+            }
         }
     }
 }

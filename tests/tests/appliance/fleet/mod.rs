@@ -2,13 +2,13 @@
 //!
 //! [`harness`], [`member`] and [`data`] are the support code, and each other module tests one feature.
 mod data;
-mod deadlines;
 mod harness;
 mod joining;
 mod member;
 mod mesh;
 mod orders;
 mod placement;
+mod promises;
 mod resources;
 mod rollout;
 mod setup;

@@ -107,7 +107,7 @@ fn a_single_node_rolls_out_its_models() {
         ("start --steps 50:1h,10:1h", "percentages rise"),
         ("start mode=internet", "at least two members"),
         ("start peer.listen=127.0.0.1:1", "needs a restart"),
-        ("start mood=internet", "did you mean `mode`"),
+        ("start mood=internet", "mood: unknown key"),
         ("rollback", "no rollout is running"),
     ] {
         let refused = node.run(&format!("rollout {words}"));
