@@ -37,7 +37,7 @@ async fn attempt(
     }
     let config = client.config().await?.config;
     let own =
-        config["consensus"]["address"].as_str().filter(|address| !address.is_empty()).ok_or_else(|| {
+        config["consensus.address"].as_str().filter(|address| !address.is_empty()).ok_or_else(|| {
             CliError::new(Code::Configuration, "consensus.address is not set")
                 .with_hint("set it to the address at which the other nodes reach this one")
         })?;

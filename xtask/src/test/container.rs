@@ -25,6 +25,15 @@ pub(super) fn image() -> Result<Tally> {
     lab.build()?;
     shell::run_quietly(Command::new("ip").args(["netns", "add", &lab.namespace]))?;
     shell::run_quietly(Command::new("ip").args(["-n", &lab.namespace, "link", "set", "lo", "up"]))?;
+    shell::run_quietly(Command::new("ip").args([
+        "-n",
+        &lab.namespace,
+        "address",
+        "add",
+        ADDRESS,
+        "dev",
+        "lo",
+    ]))?;
     // The StatefulSet's Secret is any 32 random bytes.
     let key = lab.directory.join("etc/owner.key");
     fs::create_dir_all(lab.directory.join("etc"))?;
@@ -37,7 +46,10 @@ pub(super) fn image() -> Result<Tally> {
     // A pod runs the hook at every start, so it must be repeatable.
     for pod in [0, 1, 0] {
         let key = "--owner-key=/etc/dwcp/owner.key";
-        lab.dwcp(pod, &["cluster", "bootstrap", key, "localhost:6000", "localhost:6001"])?;
+        lab.dwcp(
+            pod,
+            &["cluster", "bootstrap", key, &format!("{ADDRESS}:6000"), &format!("{ADDRESS}:6001")],
+        )?;
     }
     lab.dwcp(0, &["wait", "ready"])?;
     let log = fs::read_to_string(lab.volume(0, "log"))?;
@@ -98,6 +110,13 @@ impl Lab {
             shell::run_quietly(&mut self.buildah(&user))?.trim() == format!("{USER}:{USER}"),
             "wrong user"
         );
+        // buildah may mount the image's own volumes, which both pods would share, in place of each pod's.
+        shell::run_quietly(&mut self.buildah(&[
+            "config",
+            "--volume=/var/lib/dwcp-",
+            "--volume=/srv/dwcp-",
+            "pod",
+        ]))?;
         // A container runtime creates the mount points before it makes the root read-only.
         let root = self.root()?;
         for directory in ["dev", "proc", "sys", "run", "etc/dwcp"] {
@@ -116,7 +135,11 @@ impl Lab {
     /// `dwcp` in a pod. The pods share a network namespace, so each has its own ports.
     fn command(&self, pod: u16, arguments: &[&str]) -> Result<Command> {
         let mut command = shell::command("ip");
-        command.args(["netns", "exec", &self.namespace, "sh", "-c", READ_ONLY]).arg(self.root()?);
+        command.args(["netns", "exec", &self.namespace]);
+        // buildah cannot clean up on a read-only root and then fails, so only the servers, which are killed, get one.
+        if arguments == ["server"] {
+            command.args(["sh", "-c", READ_ONLY]).arg(self.root()?);
+        }
         command.arg("buildah").args(self.storage()).args(["run", "--isolation=chroot"]);
         for (name, target) in VOLUMES {
             command.arg(format!("--volume={}:{target}", self.volume(pod, name).display()));
@@ -124,7 +147,7 @@ impl Lab {
         command.arg(format!("--volume={}:/etc/dwcp:ro", self.directory.join("etc").display()));
         for variable in [
             format!("NODE__NAME=dwcp-{pod}"),
-            format!("CONSENSUS__ADDRESS=localhost:{}", 6000 + pod),
+            format!("CONSENSUS__ADDRESS={ADDRESS}:{}", 6000 + pod),
             format!("CONSENSUS__LISTEN=[::]:{}", 6000 + pod),
             format!("API__LISTEN=[::]:{}", 8080 + pod),
             format!("PEER__LISTEN=[::]:{}", 9000 + pod),
@@ -178,7 +201,9 @@ fn log(path: &Path) -> String {
 }
 
 const USER: u32 = 10001;
+/// The address of both pods in their private network namespace.
+const ADDRESS: &str = "192.0.2.1";
 const VOLUMES: [(&str, &str); 3] = [("run", "/run"), ("state", "/var/lib/dwcp"), ("srv", "/srv/dwcp")];
 /// `ip netns exec` has made a private mount namespace.
 const READ_ONLY: &str = "mount --bind -o ro \"$0\" \"$0\" && exec \"$@\"";
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_secs(60);
