@@ -38,7 +38,7 @@ pub(super) async fn set_percentage(
 ) -> Result<Response, ApiError> {
     let RolloutPercentage { percentage } = read_json(&headers, body, "a percentage").await?;
     if let Some(origin) = app.settings().overriding_origin(KEY) {
-        return Err(ApiError::refused(format!("the percentage is set by {origin}; change it there")));
+        return Err(conflict(format!("the percentage is set by {origin}; change it there")));
     }
     let (changes, owner) =
         (Changes::from([(KEY.to_owned(), Some(percentage.to_string()))]), Arc::clone(&app));
@@ -86,7 +86,7 @@ pub(super) async fn roll_back_rollout(State(app): State<Arc<App>>) -> Result<Res
     if app.rollouts.current().is_none_or(|stored| stored.rollout().phase.is_final()) {
         let text =
             format!("no rollout is running; to stop the learned models, run `dwcp config set {KEY}=0`");
-        return Err(ApiError::refused(text));
+        return Err(conflict(text));
     }
     match app.steer_rollout(Action::RollBack, BY_OPERATOR.into(), None).await {
         Err(RolloutError::Write(error)) => Err(unavailable(format!(
@@ -124,7 +124,7 @@ pub(super) async fn promote_rollout(
             Verdict::Success => Some("it is paused, or its soak time is not over".into()),
         };
         if let Some(why) = why {
-            return Err(ApiError::refused(format!("the step has not passed: {why}; wait, or add --force")));
+            return Err(conflict(format!("the step has not passed: {why}; wait, or add --force")));
         }
     }
     let why = if force { "forced by an operator" } else { BY_OPERATOR };
@@ -193,10 +193,13 @@ fn failure(error: RolloutError) -> ApiError {
         RolloutError::Disk(_) | RolloutError::Write(WriteError::NoQuorum(_) | WriteError::InDoubt(_)) => {
             unavailable(text)
         }
-        RolloutError::Refused(_) | RolloutError::Cluster(_) | RolloutError::Write(_) => {
-            ApiError::refused(text)
-        }
+        RolloutError::Refused(_) | RolloutError::Cluster(_) | RolloutError::Write(_) => conflict(text),
     }
+}
+
+/// 409: the request does not fit the state of the rollout, so repeating it would not help.
+fn conflict(detail: String) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, Problem::REFUSED, "Refused", detail)
 }
 
 fn unavailable(detail: String) -> ApiError {
