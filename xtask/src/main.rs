@@ -120,7 +120,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "ci",
         arguments: "",
-        summary: "test --full, then check the licences, sources and security advisories of all dependencies",
+        summary: "test --full, then aarch64, RDMA against perftest, and the dependencies' licences and advisories",
         run: test::run_ci,
     },
     Command {

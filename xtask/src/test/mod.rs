@@ -98,6 +98,9 @@ pub(crate) fn run_ci(arguments: &[String]) -> Result<Outcome> {
     shell::use_batch_builds();
     let mut session = Session::default();
     session.everything(Scope::Full);
+    // These two would take `--full` past its limit of 45 minutes on two cores.
+    session.step("aarch64", aarch64::check);
+    session.step(PERFTEST_STEP, vm::against_perftest);
     setup::prepare(&[Group::Ci]);
     session.step("licences and sources of dependencies", dependencies::terms);
     session.step("security advisories of dependencies", dependencies::advisories);
@@ -118,8 +121,7 @@ fn interface_alone() -> Outcome {
 enum Scope {
     /// Format, lints, and the unit, simulation and namespace tests.
     Default,
-    /// Also the demos, the API conformance checks, the virtual machine, loom, the fuzz targets, the aarch64 check and
-    /// the trainer.
+    /// Also the demos, the API conformance checks, the virtual machine, loom, the fuzz targets and the trainer.
     Full,
     /// Only the format check and the tests, without set-up or the eBPF build.
     Quick,
@@ -222,10 +224,8 @@ impl Session {
         // This takes one CPU for minutes and counts instructions, so the other steps can run concurrently.
         let links = parallel::Run::begin(&["test", "--links"], "links.log");
         self.step("lints", lints);
-        self.step("aarch64", aarch64::check);
         self.step("fuzz targets", || fuzz::check().map(|()| Tally::passed()));
         self.step("memory-order models", loom);
-        self.step(PERFTEST_STEP, vm::against_perftest);
         self.trainer();
         self.step(LINKS_STEP, || links?.end());
     }

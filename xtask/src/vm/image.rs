@@ -211,6 +211,8 @@ const MODULES: &[&str] = &[
     "sch_ingress",
     "cls_bpf",
     "tcp_bbr",
+    // Control identifies the user of a loopback connection with sock_diag.
+    "tcp_diag",
     "tls",
     "tun",
     "ib_uverbs",
