@@ -171,9 +171,20 @@ impl App {
                 |key: &str| Some(settings.overrides.iter().find(|entry| entry.0 == key)?.1.to_owned());
             undo = signed.rollout.plan.changes.keys().map(|key| (key.clone(), before(key))).collect();
         }
+        let disturbed_ms = match &own {
+            Some(own) => own.disturbed_ms.clone(),
+            None => self.rollouts.current().map(Stored::into_disturbed_ms).unwrap_or_default(),
+        };
         let is_settled = own.is_some_and(|own| own.is_settled && own.rollout().phase == signed.rollout.phase);
-        self.store_rollout(Stored { signed, cluster, member: self.rollout_name(member), is_settled, undo })
-            .await
+        self.store_rollout(Stored {
+            signed,
+            cluster,
+            member: self.rollout_name(member),
+            is_settled,
+            undo,
+            disturbed_ms,
+        })
+        .await
     }
 
     /// Stores the rollout and applies its settings.

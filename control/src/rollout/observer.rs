@@ -95,9 +95,14 @@ impl Observer {
         self.step = None;
     }
 
-    /// Adds the latencies of the latest transfers to a baseline. The store does not have them.
-    pub(crate) fn add_latencies(&self, baseline: &mut Baseline, latency_max: Duration, before_ms: u64) {
-        let earlier = self.history.iter().filter(|transfer| transfer.0 < before_ms);
+    /// Adds the latencies of the latest transfers to a baseline, selected by their start. The store does not have them.
+    pub(crate) fn add_latencies(
+        &self,
+        baseline: &mut Baseline,
+        latency_max: Duration,
+        is_included: impl Fn(u64) -> bool,
+    ) {
+        let earlier = self.history.iter().filter(|transfer| is_included(transfer.0));
         earlier.for_each(|transfer| baseline.slow.count(transfer.1 > latency_max));
     }
 

@@ -1,4 +1,5 @@
 //! A rollout as the cluster's records and the state directory store it, and the settings that it implies for this node.
+use std::ops::Range;
 use std::path::Path;
 
 use dwcp_cluster::{Records, Roster};
@@ -47,6 +48,9 @@ pub(crate) struct Stored {
     pub(crate) is_settled: bool,
     /// The overrides that the completion replaced. A member's rollback can still arrive after the completion.
     pub(crate) undo: Changes,
+    /// The periods of earlier rollouts that were rolled back. Their transfers would distort this node's baseline.
+    #[serde(default)]
+    pub(crate) disturbed_ms: Vec<Range<u64>>,
 }
 
 impl Stored {
@@ -61,6 +65,21 @@ impl Stored {
 
     pub(crate) fn rollout(&self) -> &Rollout {
         &self.signed.rollout
+    }
+
+    /// The disturbed periods that the next rollout inherits, including this one's if it was rolled back.
+    pub(crate) fn into_disturbed_ms(self) -> Vec<Range<u64>> {
+        let (rollout, mut periods) = (self.signed.rollout, self.disturbed_ms);
+        if let Some(end) = rollout.timeline.last().filter(|_| rollout.phase == Phase::RolledBack) {
+            periods.push(rollout.plan.started_ms..end.at_ms.saturating_add(ROLLBACK_DELAY_MS));
+        }
+        periods.split_off(periods.len().saturating_sub(PERIODS_MAX))
+    }
+
+    /// Whether a transfer that started at this time belongs to the node's baseline.
+    pub(crate) fn is_in_baseline(&self, started_ms: u64) -> bool {
+        started_ms < self.rollout().plan.started_ms
+            && !self.disturbed_ms.iter().any(|period| period.contains(&started_ms))
     }
 
     /// Whether this node was a member when the rollout started.
@@ -105,3 +124,6 @@ impl Stored {
 }
 
 const FILE: &str = "rollout.json";
+/// The time that a rollback is given to reach every member.
+const ROLLBACK_DELAY_MS: u64 = 10_000;
+const PERIODS_MAX: usize = 16;

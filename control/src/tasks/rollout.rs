@@ -121,8 +121,8 @@ async fn begin(app: &App, stored: &Stored) {
     let latency_max = Duration::from_millis(rollout.plan.profile.latency_max_ms);
     let mut role = Role::Split(rollout.percent());
     if rollout.is_of_nodes() {
-        let mut baseline = baseline(&ended_before(app, rollout.plan.started_ms).await);
-        app.rollouts.observer().add_latencies(&mut baseline, latency_max, rollout.plan.started_ms);
+        let mut baseline = baseline(&baseline_jobs(app, stored).await);
+        app.rollouts.observer().add_latencies(&mut baseline, latency_max, |ms| stored.is_in_baseline(ms));
         role = Role::Member { is_canary: stored.is_canary(), baseline };
     }
     // A node that the change has already made unready must not count as unready from the start.
@@ -132,15 +132,19 @@ async fn begin(app: &App, stored: &Stored) {
     app.rollouts.observer().begin(role, latency_max, at_start, app.now());
 }
 
-/// The last jobs that ended before a time. If the store fails or has none, the node contributes no goodput, and the
-/// status says that samples are missing.
-async fn ended_before(app: &App, before_ms: u64) -> Vec<JobRecord> {
+/// The last undisturbed jobs that ended before the rollout. If the store fails or has none, the node contributes no
+/// goodput, and the status says that samples are missing.
+async fn baseline_jobs(app: &App, stored: &Stored) -> Vec<JobRecord> {
+    let is_included = |job: &JobRecord| {
+        job.finished_ms.is_some_and(|ms| ms < stored.rollout().plan.started_ms)
+            && stored.is_in_baseline(job.started_ms.unwrap_or(job.created_ms))
+    };
     let (mut jobs, mut below) = (Vec::new(), None);
     for _ in 0..PAGES_MAX {
         let page = app.store.page(PageQuery { state: None, peer: None, below, limit: BASELINE_JOBS }).await;
         let page = page.unwrap_or_default();
         below = page.last().map(|job| job.id);
-        jobs.extend(page.into_iter().filter(|job| job.finished_ms.is_some_and(|ms| ms < before_ms)));
+        jobs.extend(page.into_iter().filter(is_included));
         if below.is_none() || jobs.len() >= usize::from(BASELINE_JOBS) {
             break;
         }

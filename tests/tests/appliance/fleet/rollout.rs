@@ -18,11 +18,11 @@ fn send(from: &Member, to: &Member) {
     from.until("the transfer is done", || (from.get(&route)?["state"] == "done").then_some(()));
 }
 
-/// Keeps all of `nodes` sending until the first one's rollout ends, and returns it.
+/// Keeps all of `nodes` sending until the first one's rollout ends or pauses, and returns it.
 fn work_until_the_end(nodes: &[Member]) -> Value {
     let ended = |node: &Member| {
         let rollout = node.get(ROLLOUT)?["rollout"].take();
-        (rollout["state"] == "complete" || rollout["state"] == "rolled_back").then_some(rollout)
+        ["complete", "rolled_back", "paused"].contains(&rollout["state"].as_str()?).then_some(rollout)
     };
     std::thread::scope(|scope| {
         for (index, node) in nodes.iter().enumerate() {
@@ -113,7 +113,7 @@ fn a_single_node_rolls_out_its_models() {
         let refused = node.run(&format!("rollout {words}"));
         assert!(refused.code != 0 && refused.stderr.contains(expected), "{words}: {}", refused.stderr);
     }
-    let percentage = |words: &str| node.json(&format!("--json rollout {words}"))["percentage"].take();
+    let percentage = |words: &str| node.json(&format!("rollout {words}"))["percentage"].take();
     assert_eq!([percentage("status"), percentage("start")], [0, 10]);
     assert!(deciding() && node.run("rollout promote").stderr.contains("too few transfers"));
     assert_eq!([percentage("pause"), percentage("resume"), percentage("promote --force")], [10, 10, 50]);
