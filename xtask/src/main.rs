@@ -120,7 +120,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "ci",
         arguments: "",
-        summary: "test --full, then aarch64, RDMA against perftest, and the dependencies' licences and advisories",
+        summary: "test --full and --package, then aarch64, perftest, and the dependencies' licences and advisories",
         run: test::run_ci,
     },
     Command {

@@ -48,8 +48,11 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     run("systemctl", &["start", "dwcp.service"]);
     assert_ready();
     assert_privileges();
-    step("validate");
-    validation::reaches_go();
+    let is_thorough = std::env::var_os("DWCP_TEST_OPERATIONS").is_some_and(|value| value == "true");
+    if is_thorough {
+        step("validate");
+        validation::reaches_go();
+    }
     step("reload");
     reloads();
     step("kill control");
@@ -66,10 +69,12 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     restarts_after_repeated_failures();
     step("upgrade in mid-transfer");
     let far = upgrade_in_mid_transfer(package);
-    step("upgrade to another dataplane");
-    upgrade::in_mid_transfer(package);
-    step("grant");
-    grant::backup_and_restore();
+    if is_thorough {
+        step("upgrade to another dataplane");
+        upgrade::in_mid_transfer(package);
+        step("grant");
+        grant::backup_and_restore();
+    }
     drop(far);
     step("stop");
     let pids = DAEMONS.map(main_pid);

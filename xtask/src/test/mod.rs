@@ -53,11 +53,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             "--trainer" => scope = Scope::Trainer,
             "--machine" => scope = Scope::Machine,
             "--package" => scope = Scope::Package,
+            "--units" => scope = Scope::Units,
             "--links" => scope = Scope::Links,
             flag if flag.starts_with('-') => {
                 eprintln!(
                     "xtask test: unknown argument '{flag}'; expected one of: FILTER, --full, --quick, --checks, \
-                     --demo, --image, --interface, --links, --lints, --machine, --package, --trainer"
+                     --demo, --image, --interface, --links, --lints, --machine, --package, --trainer, --units"
                 );
                 return Ok(Outcome::Usage);
             }
@@ -74,7 +75,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         None if scope == Scope::Lints => session.step("lints", lints),
         None if scope == Scope::Trainer => session.trainer(),
         None if scope == Scope::Machine => session.machine(),
-        None if scope == Scope::Package => session.package(),
+        None if scope == Scope::Package => session.package(true),
+        None if scope == Scope::Units => session.package(false),
         None if scope == Scope::Image => {
             setup::prepare(&[Group::Full]);
             session.step("binaries", binaries);
@@ -98,7 +100,8 @@ pub(crate) fn run_ci(arguments: &[String]) -> Result<Outcome> {
     shell::use_batch_builds();
     let mut session = Session::default();
     session.everything(Scope::Full);
-    // These two would take `--full` past its limit of 45 minutes on two cores.
+    // These steps would take `--full` past its limit of 45 minutes on two cores.
+    session.package(true);
     session.step("aarch64", aarch64::check);
     session.step(PERFTEST_STEP, vm::against_perftest);
     setup::prepare(&[Group::Ci]);
@@ -136,6 +139,8 @@ enum Scope {
     Machine,
     /// Only the package test under systemd.
     Package,
+    /// Only the part of the package test that `--full` runs.
+    Units,
     /// Only the container image.
     Image,
     /// Long links in virtual time.
@@ -189,7 +194,7 @@ impl Session {
         if scope == Scope::Full {
             // The package test mostly waits, so it runs concurrently. The other virtual machine measures rates and must
             // run alone.
-            let package = parallel::Run::begin(&["test", "--package"], "package.log");
+            let package = parallel::Run::begin(&["test", "--units"], "package.log");
             self.demo();
             self.interface();
             self.step(IMAGE_STEP, container::image);
@@ -232,7 +237,7 @@ impl Session {
 
     fn machine(&mut self) {
         self.step(MACHINE_STEP, vm::all);
-        self.package();
+        self.package(true);
         self.step(PERFTEST_STEP, vm::against_perftest);
     }
 
@@ -240,9 +245,9 @@ impl Session {
         self.step(LINKS_STEP, vm::long_links);
     }
 
-    fn package(&mut self) {
+    fn package(&mut self, with_operations: bool) {
         self.step("binaries", binaries);
-        self.step(PACKAGE_STEP, vm::package_tests);
+        self.step(PACKAGE_STEP, || vm::package_tests(with_operations));
     }
 
     fn step(&mut self, name: &'static str, body: impl FnOnce() -> Result<Tally>) {

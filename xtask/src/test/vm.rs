@@ -83,7 +83,8 @@ pub(super) fn long_links() -> Result<Tally> {
 }
 
 /// Packages the test binaries, then installs, runs and purges the package in the virtual machine.
-pub(super) fn package_tests() -> Result<Tally> {
+/// `with_operations` adds `dwcp validate`, `upgrade`, `rollback` and `grant`, which take minutes on an emulated CPU.
+pub(super) fn package_tests(with_operations: bool) -> Result<Tally> {
     if shell::find("dpkg-deb").is_none() || !Path::new("/lib/systemd/systemd").exists() {
         return Ok(Tally::skipped("this system has no dpkg-deb or no systemd"));
     }
@@ -92,7 +93,9 @@ pub(super) fn package_tests() -> Result<Tally> {
     let program = test_program("booted")?;
     require_matches(&list_tests(&program)?, &Suite { program: "booted", filters: &[] })?;
     let package = format!("DWCP_TEST_PACKAGE={}", package.display());
-    let words = ["--systemd", "--timeout", "1500", "--", "env", &package, "RUST_BACKTRACE=0", &program];
+    let operations = format!("DWCP_TEST_OPERATIONS={with_operations}");
+    let words =
+        ["--systemd", "--timeout", "1500", "--", "env", &package, &operations, "RUST_BACKTRACE=0", &program];
     let arguments: Vec<String> = words.into_iter().chain(["--nocapture"]).map(String::from).collect();
     in_machine(&arguments)
 }
