@@ -18,8 +18,16 @@ const ALLOWED: &[&str] = &[
 
 /// Metric families that the alert tests use but this node lacks. The node has no cluster, certificate, tunnel or scored
 /// forecast, and the machine may have no interface that reports its speed.
-const EXTERNAL_SERIES: &[&str] =
-    &["dwcp_acp_", "dwcp_ass_", "dwcp_tls_", "dwcp_tunnel_", "dwcp_link_capacity_", "dwcp_pba_prediction_"];
+const EXTERNAL_SERIES: &[&str] = &[
+    "dwcp_acp_",
+    "dwcp_ass_",
+    "dwcp_itp_",
+    "dwcp_order_",
+    "dwcp_tls_",
+    "dwcp_tunnel_",
+    "dwcp_link_capacity_",
+    "dwcp_pba_prediction_",
+];
 
 /// Exercises everything that creates a series, and returns the metrics page.
 fn page(control: &Control, dataplane: &mut FakeDataplane, copy: &Path) -> String {

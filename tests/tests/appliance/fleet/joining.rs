@@ -73,6 +73,10 @@ fn member_brings_in_a_node_that_expects_its_owner_key() {
     let http = [address(), address(), address()];
     let fleet = Fleet::start(3, |index| json!({"api": {"listen": http[index]}}));
     let [paris, lyon, tokyo] = [0, 1, 2].map(|index| &fleet[index]);
+    // A node is ready on its unix socket even while its TCP port is busy.
+    for (node, http) in fleet.iter().zip(&http) {
+        node.until("it listens on TCP", || std::net::TcpStream::connect(http).ok());
+    }
     paris.ok("cluster init");
     lyon.ok(&format!("config set fleet.expect={}", paris.ok("cluster owner-key show")));
     tokyo.ok(&format!("config set fleet.expect=ed25519:{}", "ab".repeat(32)));

@@ -98,7 +98,8 @@ fn data_sets_survive_a_dead_holder_a_rebalance_and_an_evacuation() {
     drained.iter().for_each(|member| drop(member.ok("undrain")));
     wait_for_pools(paris, 3);
     let plan = paris.json("rebalance --strategy=least-loaded --dry-run --json");
-    assert!(plan["moves"].as_array().unwrap().len() >= 2, "{plan}");
+    // The number of moves depends on which pools hold `scan`.
+    assert_eq!(plan["moves"][0]["from"], full.name, "{plan}");
     assert_eq!(holders(paris, "a").unwrap(), [full.name]);
     paris.ok("rebalance --strategy=least-loaded");
     assert_eq!(paris.json("rebalance --dry-run --json")["moves"], json!([]));
