@@ -77,14 +77,19 @@ impl LocalMember {
         if roster.by_replica(self.me).is_none_or(is_current) {
             return Ok(());
         }
-        if roster.is_fleet_enabled {
-            let action = to_vec(&ClusterAction::SetDataAddress(data_address.as_bytes()));
-            return self.act(None, action, CHANGE_TIMEOUT).await.map(drop);
+        if !roster.is_fleet_enabled {
+            let key = announcement::key(self.me);
+            let value = to_vec(&announcement::sign(&self.key, &self.fingerprint, data_address));
+            let put = ReplicatedPut { key: key.as_bytes(), value: &value, expected: u64::MAX };
+            self.decide(to_vec(&ReplicatedCommand::Put(put)), deadline).await?;
+            // The value has no effect if another member enabled the fleet first.
+            let roster = self.roster();
+            if !roster.is_fleet_enabled || roster.by_replica(self.me).is_none_or(is_current) {
+                return Ok(());
+            }
         }
-        let key = announcement::key(self.me);
-        let value = to_vec(&announcement::sign(&self.key, &self.fingerprint, data_address));
-        let put = ReplicatedPut { key: key.as_bytes(), value: &value, expected: u64::MAX };
-        self.decide(to_vec(&ReplicatedCommand::Put(put)), deadline).await.map(drop)
+        let action = to_vec(&ClusterAction::SetDataAddress(data_address.as_bytes()));
+        self.act(None, action, CHANGE_TIMEOUT).await.map(drop)
     }
 
     /// Deletes the announcements of members that were downgraded to version 0.1.0. Otherwise the first signed action
