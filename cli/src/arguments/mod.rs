@@ -345,8 +345,8 @@ First steps:
 
 Exit codes:
   0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
-  6 some entries or receivers failed   7 not permitted   78 wrong configuration
-  130 Ctrl-C   143 SIGTERM
+  6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
+  orders: 6 also if some receivers failed
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 
 #[cfg(test)]
