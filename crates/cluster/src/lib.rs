@@ -324,6 +324,8 @@ impl Cluster {
                 }
                 Ok(CommandResponse::Outcome(_) | CommandResponse::Value(_) | CommandResponse::Repeated)
                 | Err(SubmitError::Removed) => {}
+                // The others can decide the removal and disconnect this member before it learns the result.
+                Err(_) if local.view().epoch_config.is_some_and(|epoch| local.is_refused(&epoch)) => {}
                 Err(error) => return Err(ClusterError::LeaveFailed(error)),
             }
             // The others may still need this member's last messages of the epoch.

@@ -222,7 +222,7 @@ impl LocalMember {
         !epoch_config.contains(self.me) || is_stalled && self.is_refused(&epoch_config)
     }
 
-    fn is_refused(&self, epoch_config: &EpochConfig) -> bool {
+    pub(crate) fn is_refused(&self, epoch_config: &EpochConfig) -> bool {
         epoch_config.voters().is_some_and(|voters| self.connections.refusing().len() >= voters.one_correct())
     }
 
