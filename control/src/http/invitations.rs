@@ -101,12 +101,18 @@ pub(super) async fn contact(State(app): State<Arc<App>>) -> Result<Response, Api
     let listen = config.consensus.listen;
     let configured = Some(config.consensus.address.clone()).filter(|address| !address.is_empty());
     let is_alone = matches!(app.cluster.member(), Err(ClusterError::NotMember));
+    let expects_invitation = is_alone && config.fleet.expect.is_some();
+    if expects_invitation {
+        // The port opens up to a second after `fleet.expect` is set, and the caller connects to it next. If it cannot
+        // be opened, the caller's error names it.
+        drop(tokio::time::timeout(LISTEN_TIMEOUT, app.cluster.until_invitable()).await);
+    }
     let document = ClusterContact {
         schema: ClusterContact::SCHEMA,
         identity: Identity(fingerprint).to_string(),
         port: listen.port(),
         address: configured.or_else(|| (!listen.ip().is_unspecified()).then(|| listen.to_string())),
-        expects_invitation: is_alone && config.fleet.expect.is_some(),
+        expects_invitation,
     };
     Ok(json(StatusCode::OK, &document))
 }
@@ -197,4 +203,6 @@ fn terms(app: &App, attributes: Attributes, lifetime_s: u64) -> Terms {
 const COUNT_MAX: u16 = 127;
 const LIFETIME_DEFAULT_S: u64 = 3600;
 const LIFETIME_MAX_S: u64 = 30 * 24 * 3600;
+/// Shorter than the caller's `CONTACT_TIMEOUT`.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(4);
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -55,6 +55,22 @@ impl ReceivedInvitation {
     }
 }
 
+/// Keeps a flag set until it is dropped, which also happens if its future is cancelled.
+pub(crate) struct Raised<'a>(&'a tokio::sync::watch::Sender<bool>);
+
+impl<'a> Raised<'a> {
+    pub(crate) fn new(flag: &'a tokio::sync::watch::Sender<bool>) -> Self {
+        flag.send_replace(true);
+        Self(flag)
+    }
+}
+
+impl Drop for Raised<'_> {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
+}
+
 /// Sends an invitation, and returns once the node has joined.
 pub(crate) async fn send(
     tls: &Tls,

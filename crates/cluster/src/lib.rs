@@ -107,6 +107,8 @@ pub struct Cluster {
     changing: tokio::sync::Mutex<()>,
     /// Ends the wait for an invitation, which holds `changing` and the cluster port.
     interrupt: Notify,
+    /// Whether the cluster port accepts invitations.
+    is_invitable: watch::Sender<bool>,
 }
 
 /// The state of consensus, for health checks.
@@ -131,6 +133,7 @@ impl Cluster {
             start_error: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             interrupt: Notify::new(),
+            is_invitable: watch::Sender::new(false),
         }
     }
 
@@ -247,10 +250,17 @@ impl Cluster {
         self.ensure_not_member()?;
         let node = Identity::load_or_create(&self.directory)?;
         let (listener, acceptor) = (listener::bind(listen).await?, Tls::new(&node).acceptor()?);
+        let _invitable = invite::Raised::new(&self.is_invitable);
         tokio::select! {
             received = invite::receive(listener, acceptor, node.fingerprint().0, owner_key) => Ok(Some(received)),
             () = self.interrupt.notified() => Ok(None),
         }
+    }
+
+    /// Completes once [`Cluster::await_invitation`] listens.
+    pub async fn until_invitable(&self) {
+        // The sender is part of `self`, so the wait cannot fail.
+        drop(self.is_invitable.subscribe().wait_for(|is_invitable| *is_invitable).await);
     }
 
     /// Joins a cluster. `data_address` is the `host:port` of this node's dataplane.
