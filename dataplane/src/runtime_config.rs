@@ -276,6 +276,16 @@ impl RuntimeConfig {
         paths.iter().map(|path| of(path)).collect()
     }
 
+    /// The names of the exports that a peer may use, each with its access as the owner's read and write bits.
+    #[must_use]
+    pub fn exports_of(&self, peer: &PeerName) -> Vec<(Vec<u8>, u32)> {
+        let Some(peer) = self.peer(peer) else { return Vec::new() };
+        let bit = |export: &Export, access, bit| if export.admits(peer, access) { bit } else { 0 };
+        let mode = |export| bit(export, Access::Read, 0o400) | bit(export, Access::Write, 0o200);
+        let exports = self.exports.iter().map(|export| (export.name.clone(), mode(export)));
+        exports.filter(|(_, mode)| *mode != 0).collect()
+    }
+
     /// The name of the most specific export that covers a peer's path, whether or not the peer may use it.
     #[must_use]
     pub fn export_name(&self, path: &[u8]) -> Option<&[u8]> {

@@ -14,9 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use dwcp_abi::wire::hello::{
-    FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SAFEGUARDS, FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
-};
+use dwcp_abi::wire::hello::{FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPECULATION, FEATURE_STREAM_RESUME};
 use dwcp_engine::{JobKey, Owner, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
@@ -311,11 +309,11 @@ impl SharedState {
         self.has(peer, FEATURE_STREAM_RESUME)
     }
 
-    /// Whether a peer's handshake showed that it cannot honour `--max-delete` and `--backup-dir`.
+    /// Whether a peer's handshake showed that it lacks a feature bit.
     #[must_use]
-    pub fn lacks_safeguards(&self, peer: PeerId) -> bool {
+    pub fn lacks(&self, peer: PeerId, feature: u64) -> bool {
         let features = self.features.lock().unwrap_or_else(PoisonError::into_inner);
-        features.get(&peer).is_some_and(|features| features & FEATURE_SAFEGUARDS == 0)
+        features.get(&peer).is_some_and(|features| features & feature == 0)
     }
 
     fn has(&self, peer: PeerId, feature: u64) -> bool {

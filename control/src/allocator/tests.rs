@@ -24,6 +24,7 @@ fn job(id: u64, megabytes: f64, due_in_s: u64) -> Outgoing {
         destination: PathText::new("in/a").unwrap(),
         options: TransferOptions::default(),
         safeguards: Safeguards::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: Some(Deadline { at_ms: START_MS + 1000 * due_in_s, expected_bytes: None }),
     };
     Outgoing {

@@ -76,6 +76,10 @@ pub(crate) fn required(method: &axum::http::Method, path: &str) -> Role {
     if path.starts_with(paths::AUTH_KEYS) || [paths::AUDIT, paths::AUTH_TOKEN_KEYS].contains(&path) {
         return Role::Admin;
     }
+    // A report can list every file of a peer's export.
+    if path.starts_with(paths::TRANSFERS) && path.ends_with("/report") {
+        return Role::Operate;
+    }
     // The token handler limits a token to the caller's own role.
     if is_reading || [paths::CONFIG_VALIDATE, paths::COMPRESSION_SELECT, paths::AUTH_TOKEN].contains(&path) {
         return Role::Read;

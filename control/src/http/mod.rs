@@ -1,5 +1,6 @@
 //! The HTTP API: listeners, routes and limits. Handlers read the shared state and request changes through the app; none
 //! blocks on the dataplane.
+mod attachments;
 mod audit;
 mod auth;
 mod authn;
@@ -233,6 +234,7 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(peers_exports::set_export, peers_exports::remove_export))
         .routes(routes!(transfers::list, transfers::create))
         .routes(routes!(transfers::show, transfers::cancel, transfers::change))
+        .routes(routes!(attachments::report))
         .routes(routes!(transfers::pause))
         .routes(routes!(transfers::resume))
         .routes(routes!(events::follow))

@@ -7,7 +7,9 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, filter_rules};
+use dwcp_abi::wire::{
+    FILTER_LIST_BYTES_MAX, FILTER_PATTERN_BYTES_MAX, FILTERS_MAX, LISTS_BYTES_MAX, filter_rules,
+};
 use dwcp_api::{
     Direction, Filter, PathText, Problem, SOURCES_MAX, SafeguardedRequest, Safeguards, Transfer,
     TransferChange, TransferId, TransferList, TransferOptions, TransferQuery, TransferRequest, paths,
@@ -16,11 +18,11 @@ use dwcp_config::Schedule;
 use dwcp_policy::{Admission, Refusal};
 
 use super::audit::changed;
-use super::body::read_json;
+use super::body::{read_json, read_json_up_to};
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::jobs::{CommandResult, JobRequest, LiveStats, fits_the_ring, join_filters};
+use crate::jobs::{CommandResult, JobRequest, LiveStats, SyncRecord, fits_the_ring, join_filters};
 use crate::state::NodeState;
 use crate::store::PageQuery;
 
@@ -37,7 +39,10 @@ pub(super) async fn create(
     body: Body,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
-    let request: SafeguardedRequest = read_json(&headers, body, "a transfer request").await?;
+    let request: SafeguardedRequest =
+        read_json_up_to(REQUEST_BYTES_MAX, &headers, body, "a transfer request").await?;
+    request.check_sync().map_err(ApiError::unprocessable)?;
+    let (sync, lists) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
     let parsed = super::deadlines::parse(&request, app.now().unix_ms);
     let deadline = parsed.as_ref().ok().copied().flatten();
     let (mut request, safeguards) = request.into_parts();
@@ -49,7 +54,7 @@ pub(super) async fn create(
         check_paths(&request)?;
     }
     request.peer = resolve_peer(&app, &request.peer)?;
-    let request = Arc::new(JobRequest { deadline, ..request.with_safeguards(safeguards).into() });
+    let request = Arc::new(JobRequest { deadline, sync, ..request.with_safeguards(safeguards).into() });
     if !fits_the_ring(&request) {
         return Err(ApiError::unprocessable(
             "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
@@ -62,6 +67,9 @@ pub(super) async fn create(
     }
     // A repeated request gets its transfer even if the deadline has passed since.
     parsed?;
+    if !request.sync.0.is_empty() {
+        super::attachments::store(&app, &request.sync, lists).await?;
+    }
     let is_enabled = app.settings().config.enabled;
     let admitted = app.change(|state, now| {
         if !state.jobs.is_recovered() {
@@ -438,5 +446,7 @@ fn unreadable(error: crate::store::StoreError) -> ApiError {
     ApiError::refused(error.to_string())
 }
 
+/// The longest lists of patterns and paths take about this much as JSON.
+const REQUEST_BYTES_MAX: usize = 2 * LISTS_BYTES_MAX;
 const JOBS_ACTIVE_MAX: usize = 1000;
 const STREAMS_MAX: u16 = 1024;

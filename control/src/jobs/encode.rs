@@ -120,10 +120,11 @@ pub(crate) fn fits_the_ring(request: &JobRequest) -> bool {
 pub(super) fn start(record: &JobRecord) -> Result<Vec<u8>, CodecError> {
     let request = &record.request;
     let (sources, filters) = (join_paths(&request.sources), join_filters(&request.options.filters));
-    let filters = [join_safeguards(&request.safeguards), filters].concat();
+    let filters = [join_safeguards(&request.safeguards), request.sync.0.clone(), filters].concat();
     let (sources, filters) = (&sources[..], &filters[..]);
     let tree = tree_options(&request.options).with(TreeOptions::STREAM, request.is_stream());
     let tree = tree.with(TreeOptions::SAFEGUARDS, !request.safeguards.is_empty());
+    let tree = tree.with(TreeOptions::SYNC, !request.sync.0.is_empty());
     let is_urgent = request.options.priority == dwcp_api::Priority::High;
     let options = JobOptions { streams: request.options.streams, is_urgent, tree };
     let (job, attempt) = (record.id, record.attempt);

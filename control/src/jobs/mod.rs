@@ -27,6 +27,7 @@ mod record;
 mod request_errors;
 mod retry;
 mod slots;
+mod sync_options;
 mod timestamps;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -50,6 +51,7 @@ pub(crate) use rate::RateMeter;
 pub(crate) use reconcile::AttachedDataplane;
 pub(crate) use record::{JobRecord, JobRequest, LiveStats};
 pub(crate) use retry::FinishedCounts;
+pub(crate) use sync_options::SyncRecord;
 
 use crate::util::Now;
 

@@ -9,6 +9,7 @@ use dwcp_api::{
 
 use super::deadline::{Deadline, Outlook};
 use super::eta::DatedEta;
+use super::sync_options::SyncRecord;
 
 /// One job.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,6 +53,7 @@ pub(crate) struct JobRequest {
     pub(crate) destination: PathText,
     pub(crate) options: TransferOptions,
     pub(crate) safeguards: Safeguards,
+    pub(crate) sync: SyncRecord,
     pub(crate) deadline: Option<Deadline>,
 }
 
@@ -65,7 +67,16 @@ pub(crate) struct LiveStats {
 impl From<SafeguardedRequest> for JobRequest {
     fn from(request: SafeguardedRequest) -> Self {
         let SafeguardedRequest { direction, peer, sources, destination, options, safeguards, .. } = request;
-        Self { direction, peer, sources, destination, options, safeguards, deadline: None }
+        Self {
+            direction,
+            peer,
+            sources,
+            destination,
+            options,
+            safeguards,
+            sync: SyncRecord::default(),
+            deadline: None,
+        }
     }
 }
 

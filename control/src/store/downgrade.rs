@@ -37,7 +37,7 @@ fn unfinished(database: &mut dyn Database) -> Result<u64, Fault> {
 const RELEASED: usize = 15;
 
 /// The inverse of each later migration, in the order of the migrations. A transfer must not continue without its
-/// safeguards, so it fails instead.
+/// safeguards or other options, so it fails instead.
 const REVERSALS: [&str; schema::NEWEST - RELEASED] = [
     "DROP TABLE incoming; DROP INDEX audit_of_peers; DROP INDEX audit_of_requests",
     "UPDATE jobs SET state = 'failed', finished_ms = coalesce(started_ms, created_ms),
@@ -47,6 +47,10 @@ const REVERSALS: [&str; schema::NEWEST - RELEASED] = [
     "ALTER TABLE jobs DROP COLUMN deadline_ms;
     ALTER TABLE jobs DROP COLUMN expected_bytes;
     ALTER TABLE jobs DROP COLUMN is_promised",
+    "UPDATE jobs SET state = 'failed', finished_ms = coalesce(started_ms, created_ms),
+        error = 'the node was rolled back to a version without the options of dwcp sync'
+        WHERE finished_ms IS NULL AND length(sync) > 0;
+    ALTER TABLE jobs DROP COLUMN sync",
 ];
 
 #[cfg(test)]

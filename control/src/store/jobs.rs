@@ -9,7 +9,7 @@ use dwcp_api::{Counts, Direction, Filter, PathText, Priority, Safeguards, Transf
 use super::database::{Database, Fault, Row, Value};
 use super::{PageQuery, Recovered};
 use crate::jobs::{
-    Deadline, JobRecord, JobRequest, join_filters, join_paths, join_safeguards, transfer_options,
+    Deadline, JobRecord, JobRequest, SyncRecord, join_filters, join_paths, join_safeguards, transfer_options,
     tree_options,
 };
 
@@ -38,7 +38,7 @@ pub(super) fn prune(database: &mut dyn Database, before_ms: u64) -> Result<u64, 
 
 /// Writes a new job.
 pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<(), Fault> {
-    let JobRequest { direction, peer, sources, destination, options, safeguards, deadline } =
+    let JobRequest { direction, peer, sources, destination, options, safeguards, sync, deadline } =
         &*record.request;
     let values = [
         record.id.into(),
@@ -54,6 +54,7 @@ pub(super) fn insert(database: &mut dyn Database, record: &JobRecord) -> Result<
         join_safeguards(safeguards).into(),
         deadline.map(|deadline| deadline.at_ms).into(),
         deadline.and_then(|deadline| deadline.expected_bytes).into(),
+        sync.0.clone().into(),
     ];
     database.execute(INSERT, &values)?;
     update(database, record)
@@ -148,6 +149,7 @@ fn record(row: &Row) -> Result<JobRecord, Fault> {
         destination: path(&row.bytes("destination")?)?,
         options: TransferOptions { priority, bandwidth_limit, ..options },
         safeguards: safeguards(&row.bytes("safeguards")?)?,
+        sync: SyncRecord(row.bytes("sync")?),
         deadline: deadline_ms.map(|at_ms| Deadline { at_ms, expected_bytes }),
     };
     let known = TransferState::ALL.into_iter().find(|known| known.name() == state);
@@ -220,7 +222,8 @@ fn path(bytes: &[u8]) -> Result<PathText, Fault> {
 
 const INSERT: &str =
     "INSERT INTO jobs (id, direction, peer, sources, destination, streams, tree, filters, created_ms,
-    key, safeguards, deadline_ms, expected_bytes) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
+    key, safeguards, deadline_ms, expected_bytes, sync)
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)";
 const UPDATE: &str =
     "UPDATE jobs SET state = $1, attempt = $2, instance = $3, is_cancelled = $4, is_paused = $5, is_scanned = $6,
     lanes = $7, entries_done = $8, entries_total = $9, bytes_done = $10, bytes_total = $11, bytes_wire = $12,

@@ -42,7 +42,7 @@ pub(super) const TABLES: [&str; 7] =
     ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming"];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.
-pub(super) const NEWEST: usize = 18;
+pub(super) const NEWEST: usize = 19;
 
 pub(super) const MIGRATIONS: [&str; NEWEST] = [
     JOBS,
@@ -63,11 +63,15 @@ pub(super) const MIGRATIONS: [&str; NEWEST] = [
     super::incoming::TABLE,
     SAFEGUARDS,
     DEADLINE,
+    SYNC,
 ];
 
 const DEADLINE: &str = "ALTER TABLE jobs ADD COLUMN deadline_ms INTEGER;
 ALTER TABLE jobs ADD COLUMN expected_bytes INTEGER;
 ALTER TABLE jobs ADD COLUMN is_promised INTEGER NOT NULL DEFAULT 0";
+
+/// The `SyncOptions` record of the wire format; empty if a job has none.
+const SYNC: &str = "ALTER TABLE jobs ADD COLUMN sync BLOB NOT NULL DEFAULT x''";
 
 /// The `Safeguards` record of the wire format; empty if a job has none.
 const SAFEGUARDS: &str = "ALTER TABLE jobs ADD COLUMN safeguards BLOB NOT NULL DEFAULT x''";

@@ -24,6 +24,7 @@ fn job(id: u64, finished_ms: Option<u64>) -> JobRecord {
         destination: PathText::new(b"in").unwrap(),
         options: TransferOptions::default(),
         safeguards: dwcp_api::Safeguards::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: None,
     };
     let mut record = JobRecord::new(id, Arc::new(request), 1);

@@ -9,6 +9,8 @@ mod manifest;
 mod shm;
 #[path = "golden/swarm.rs"]
 mod swarm;
+#[path = "golden/sync.rs"]
+mod sync;
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -57,6 +57,7 @@ mod health;
 mod history;
 mod incoming;
 mod latency;
+mod mirrored;
 mod models;
 mod node;
 mod path_text;
@@ -73,8 +74,10 @@ mod schema;
 mod selector;
 mod stats;
 mod status;
+mod sync;
 mod timestamp;
 mod transfer;
+mod transfer_report;
 mod transfer_request;
 mod tunnel;
 mod validation;
@@ -160,10 +163,14 @@ pub use stats::{
     TransportReport,
 };
 pub use status::{CoreStatus, DataplaneStatus, Feature, FeatureState, Mode, PeersTotal, Status};
+pub use sync::{RuleAction, SyncFlag, SyncOptions, SyncRule};
 pub use timestamp::{Timestamp, TimestampError};
 pub use transfer::{
     Change, ChangedName, Changes, Counts, EVENT_FINISHED, EVENT_PROGRESS, FAILURES_MAX, Transfer,
     TransferFailure, TransferId, TransferList, TransferQuery, TransferState,
+};
+pub use transfer_report::{
+    ItemAction, ItemChange, ItemKind, ReportItem, ReportSummary, TransferReport, TransferReportQuery,
 };
 pub use transfer_request::{
     Direction, Filter, PatternRefused, Priority, SOURCES_MAX, TransferChange, TransferOptions,

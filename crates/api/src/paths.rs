@@ -141,6 +141,8 @@ pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
 pub const TRANSFER_PAUSE_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/pause";
 /// Route pattern that resumes a transfer (POST).
 pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
+/// Route pattern of one transfer's report.
+pub const TRANSFER_REPORT_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/report";
 /// Route pattern of one transfer's server-sent events.
 pub const TRANSFER_EVENTS_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/events";
 
@@ -317,6 +319,12 @@ pub fn transfer_pause(id: TransferId) -> String {
 #[must_use]
 pub fn transfer_resume(id: TransferId) -> String {
     format!("{TRANSFERS}/{id}/resume")
+}
+
+/// Path of one transfer's report.
+#[must_use]
+pub fn transfer_report(id: TransferId) -> String {
+    format!("{TRANSFERS}/{id}/report")
 }
 
 /// Path of one transfer's events.

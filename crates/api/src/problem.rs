@@ -47,7 +47,7 @@ impl Problem {
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
     /// The deadline of an order cannot be promised.
     pub const DEADLINE: &str = "urn:dwcp:problem:deadline";
-    /// This node has no report on that rollout.
+    /// This node has no report on that rollout or transfer.
     pub const UNKNOWN_REPORT: &str = "urn:dwcp:problem:unknown-report";
     /// `type`: no API key has this id.
     pub const UNKNOWN_KEY: &str = "urn:dwcp:problem:unknown-key";

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{Direction, PathText, TransferOptions, TransferRequest};
+use crate::{Direction, PathText, SyncOptions, TransferOptions, TransferRequest};
 
 /// Limits on what a transfer may destroy at its receiver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -50,6 +50,9 @@ pub struct SafeguardedRequest {
     /// Safeguards.
     #[serde(default, skip_serializing_if = "Safeguards::is_empty")]
     pub safeguards: Safeguards,
+    /// Further options of rsync.
+    #[serde(default, skip_serializing_if = "SyncOptions::is_empty")]
+    pub sync: SyncOptions,
     /// The time by which a send of files should finish. It is an RFC 3339 time, a time in the node's time zone such as
     /// `06:00` or `2026-12-27 06:00`, or a duration such as `90m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,6 +75,7 @@ impl TransferRequest {
             destination,
             options,
             safeguards,
+            sync: SyncOptions::default(),
             deadline,
             expected_bytes,
         }
@@ -79,7 +83,7 @@ impl TransferRequest {
 }
 
 impl SafeguardedRequest {
-    /// The request and its safeguards, without the deadline.
+    /// The request and its safeguards, without `sync` and the deadline.
     #[must_use]
     pub fn into_parts(self) -> (TransferRequest, Safeguards) {
         let Self { direction, peer, sources, destination, options, safeguards, .. } = self;

@@ -2,7 +2,8 @@
 use super::warnings::Notes;
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, changed_names,
+    CHANGED_NAMES_BYTES_MAX, Change, ChangedName, ItemAction, ItemKind, JOB_CHANGES_BYTES_MAX, JobChanges,
+    ReportItem, ReportRecord, changed_names,
 };
 
 /// The changes of one job.
@@ -25,6 +26,11 @@ pub struct Changes {
     other_names: Names,
     /// The peer may not read the destination, so it gets no names of deleted entries.
     pub(crate) hides_names: bool,
+    /// Each deletion gets a record for the job's report.
+    pub(crate) records_deletions: bool,
+    pub(crate) deletion_records: Vec<u8>,
+    /// Some records did not fit.
+    pub(crate) lacks_deletion_records: bool,
 }
 
 impl Changes {
@@ -38,6 +44,19 @@ impl Changes {
         }
         self.bytes = self.bytes.saturating_add(bytes);
         self.list(ChangedName { change, name });
+    }
+
+    /// Counts a deletion.
+    pub(crate) fn note_deleted(&mut self, name: &[u8], is_directory: bool) {
+        self.note(Change::Deleted, name, 0);
+        self.lacks_deletion_records |= self.deletion_records.len() >= DELETION_RECORDS_BYTES_MAX;
+        if self.records_deletions && !self.hides_names && !self.lacks_deletion_records {
+            let kind = if is_directory { ItemKind::Directory } else { ItemKind::File };
+            let action = ItemAction::Deleted;
+            let item =
+                ReportItem { action, kind, changes: 0, mode: 0, size: 0, mtime_s: 0, name, target: &[] };
+            crate::report::encode(&ReportRecord::Item(item), &mut self.deletion_records);
+        }
     }
 
     /// Adds the counts and names of `other`, but not its notes.
@@ -109,6 +128,7 @@ impl Names {
     }
 }
 
+const DELETION_RECORDS_BYTES_MAX: usize = 64 << 20;
 /// A tag and a length in front of a name.
 const HEAD_BYTES: usize = 3;
 

@@ -12,6 +12,12 @@ pub struct Options {
     pub skip_unchanged: bool,
     /// Keep an existing regular file that has the entry's content, and update its mtime and mode.
     pub checksum: bool,
+    /// With `skip_unchanged`: keep a file whose size matches, and update its mtime too.
+    pub size_only: bool,
+    /// A directory replaces a file or link that has its name.
+    pub replaces_other_types: bool,
+    /// A job that writes in place may write to a block device.
+    pub writes_devices: bool,
     /// Change nothing; only count and list the changes.
     pub dry_run: bool,
     /// The peer may write but not read, so it must learn nothing about existing files.
@@ -74,6 +80,9 @@ impl Default for Options {
         Self {
             skip_unchanged: false,
             checksum: false,
+            size_only: false,
+            replaces_other_types: true,
+            writes_devices: true,
             dry_run: false,
             write_only: false,
             delete: false,
@@ -133,7 +142,14 @@ impl Options {
     /// Removes the options that a peer may use only in a privileged export.
     #[must_use]
     pub fn unprivileged(self) -> Self {
-        Self { special_bits: false, owner: false, group: false, devices: false, ..self }
+        Self {
+            special_bits: false,
+            owner: false,
+            group: false,
+            devices: false,
+            writes_devices: false,
+            ..self
+        }
     }
 
     /// Removes the options that would reveal the destination to a write-only peer: which files it need not send, their

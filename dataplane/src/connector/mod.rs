@@ -36,7 +36,7 @@ use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY, FEATURE_OFFERS,
     FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SPECULATION, FEATURE_STREAM_RESUME,
-    FEATURE_SWARM, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
+    FEATURE_SWARM, FEATURE_SYNC, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -331,6 +331,7 @@ impl ConnectorConfig {
                 | FEATURE_STREAM_RESUME
                 | FEATURE_REPEATS
                 | FEATURE_SAFEGUARDS
+                | FEATURE_SYNC
                 | FEATURE_ARCHIVES,
             chunk_length_max,
             limits,

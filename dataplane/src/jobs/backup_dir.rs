@@ -1,5 +1,5 @@
-//! Resolves the `--backup-dir` of a receiving job. As in rsync, a relative path starts at the destination directory.
-//! The backup directory of a peer's job must lie in the same export as the destination.
+//! Resolves the `--backup-dir` and `--link-dest` of a receiving job. As in rsync, a relative path starts at the
+//! destination directory. The backup directory of a peer's job must lie in the same export as the destination.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -56,6 +56,31 @@ impl BackupRequest<'_> {
         Ok(BackupDir { root, canonical: backups, inside, journal: self.journal })
     }
 
+    /// Resolves the path as a directory of `--link-dest`. A peer must be allowed to read and write there, because a link
+    /// gives it the same file.
+    pub(super) fn resolve_link_dest(self, node: &SharedState) -> Result<Root, Refusal> {
+        if self.destination.export.is_none() {
+            return Ok(Root::Local { destination: bytes(self.joined_to(&self.destination.path)) });
+        }
+        let outside =
+            format!("--link-dest {}: it lies outside the export of the destination", Escaped(self.path));
+        let path = self.as_peer_path().ok_or((ErrorCode::Forbidden, outside))?;
+        let (config, peer) = (node.config(), node.peer_name(self.job.peer));
+        config.source(&peer, &path)?;
+        Ok(config.destination(&peer, &path)?.0)
+    }
+
+    /// The path as a peer would name it; none if it is relative and leaves the destination's export.
+    fn as_peer_path(&self) -> Option<Vec<u8>> {
+        if self.path.starts_with(b"/") {
+            return Some(self.path.to_vec());
+        }
+        let JobRoot { name, path: below, .. } = self.destination;
+        let export = name.strip_suffix(&below[..])?;
+        let below = normalized(&bytes(self.joined_to(below)))?;
+        Some([export.strip_suffix(b"/").unwrap_or(export), b"/", &below].concat())
+    }
+
     /// Unrelated exports are not examined: their storage may hang.
     fn canonical_if_nested(&self, config: &RuntimeConfig, export: &[u8]) -> Option<PathBuf> {
         let own = config.export_name(&self.destination.name)?;
@@ -68,14 +93,7 @@ impl BackupRequest<'_> {
 
     fn in_export(&self, node: &SharedState) -> Result<Root, Refusal> {
         let outside = || self.refused("it lies outside the export of the destination");
-        let JobRoot { name, path: below, .. } = self.destination;
-        let path = if self.path.starts_with(b"/") {
-            self.path.to_vec()
-        } else {
-            let export = name.strip_suffix(&below[..]).ok_or_else(outside)?;
-            let below = normalized(&bytes(self.joined_to(below))).ok_or_else(outside)?;
-            [export.strip_suffix(b"/").unwrap_or(export), b"/", &below].concat()
-        };
+        let (name, path) = (&self.destination.name, self.as_peer_path().ok_or_else(outside)?);
         let (config, peer) = (node.config(), node.peer_name(self.job.peer));
         match config.directories(&peer, &[name.clone(), path.clone()], Access::Write).as_deref() {
             Ok([of_destination, of_backups]) if of_destination == of_backups => {

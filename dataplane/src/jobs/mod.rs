@@ -6,6 +6,7 @@ mod backup_dir;
 mod baseline_access;
 mod failure_log;
 mod job_files;
+mod mailbox;
 mod path_server;
 pub(crate) mod pins;
 mod sources;
@@ -15,17 +16,20 @@ mod stream_receiver;
 mod stream_reorder;
 mod stream_sender;
 mod stream_sink;
+mod sync_job;
 mod tree_receiver;
 mod tree_sender;
 
 pub use crate::runtime_config::Refusal;
 pub use crate::shared::{ArrivedPack, PackAdmission, ReceiveCommand, ScanCommand, TreeReply};
+pub use mailbox::Mailbox;
 pub use path_server::serve_paths;
 pub use sources::SourcePaths;
 pub use stream_receiver::start_stream_receiver;
 pub use stream_sender::start_stream_sender;
+pub use sync_job::SyncJob;
 pub use tree_receiver::{Destination, ReceiveTree, nothing_unpacked, start_receiver};
-pub use tree_sender::{SendTree, start_scanner};
+pub use tree_sender::{ScanTree, SendTree, start_scanner};
 
 /// Maximum number of failure lines in one message.
 const FAILURE_LINES_MAX: usize = 20;

@@ -16,7 +16,7 @@ use dwcp_sys::roots::{JobFiles, JobRoot, MissingMount, MountTable, Pin, Pinned, 
 use super::job_files;
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
-use dwcp_fstree::{Base, Escaped, ExportDirectory, Filters, Root, Source, refusal};
+use dwcp_fstree::{Base, Escaped, ExportDirectory, Root, Source, refusal};
 
 /// One attempt of a job at this node.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +29,8 @@ pub(super) struct Attempt {
 /// The sources of a job with their pins.
 #[derive(Debug)]
 pub(super) struct SourcePins {
-    sources: Vec<(JobRoot, Pin)>,
+    /// Each with its index among the job's sources.
+    sources: Vec<(usize, JobRoot, Pin)>,
     tree: TreeOptions,
 }
 
@@ -92,17 +93,25 @@ impl SourcePins {
             Err(error) => tracing::warn!(%error, "the identity of a source cannot be stored"),
             Ok(()) => {}
         }
-        let sources = roots.into_iter().zip(pins).filter_map(|(root, pin)| Some((root, pin?))).collect();
+        let sources = roots
+            .into_iter()
+            .zip(pins)
+            .enumerate()
+            .filter_map(|(index, (root, pin))| Some((index, root, pin?)))
+            .collect();
         Ok(Self { sources, tree })
     }
 
-    /// Fails if a source, or a mount inside it that the job would read, is not what was pinned.
-    pub(super) fn verify(&self, filters: &Filters) -> Result<(), Refusal> {
+    /// Fails if a source, or a mount inside it that the job would read, is not what was pinned. `enters` tells whether
+    /// the scan of the source with an index enters a path.
+    pub(super) fn verify(&self, enters: impl Fn(usize, &[u8]) -> bool) -> Result<(), Refusal> {
         let table = MountTable::read().map_err(unverifiable)?;
-        for (root, pin) in &self.sources {
+        for (index, root, pin) in &self.sources {
             let missing =
                 pin.verify(root, &table).map_err(|mismatch| changed(root, &mismatch.to_string()))?;
-            if let Some(mount) = missing.iter().find(|mount| self.needs(root, mount, filters)) {
+            if let Some(mount) =
+                missing.iter().find(|mount| self.needs(root, mount, |path| enters(*index, path)))
+            {
                 let point = Escaped(mount.point.as_os_str().as_bytes());
                 return Err(changed(
                     root,
@@ -113,7 +122,7 @@ impl SourcePins {
         Ok(())
     }
 
-    fn needs(&self, root: &JobRoot, mount: &MissingMount, filters: &Filters) -> bool {
+    fn needs(&self, root: &JobRoot, mount: &MissingMount, enters: impl Fn(&[u8]) -> bool) -> bool {
         // With --one-file-system a mount is not read, but it protects its counterpart at the receiver from --delete.
         let protects = self.tree.has(TreeOptions::DELETE) && !mount.is_nested && !mount.is_removed;
         if self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && !protects {
@@ -124,7 +133,7 @@ impl SourcePins {
             Some(name) => [name, b"/"].concat(),
         };
         path.extend_from_slice(mount.point.as_os_str().as_bytes());
-        !filters.exclude_directory(&path)
+        enters(&path)
     }
 }
 

@@ -18,19 +18,28 @@ pub enum SourcePaths {
 }
 
 impl SourcePaths {
-    /// Checks a peer's permission and opens the directories of its exports.
-    pub(super) fn open(self, node: &SharedState, job: JobKey) -> Result<Vec<Source>, Refusal> {
+    /// Checks a peer's permission and opens the directories of its exports. A job that `removes` its sources must also be
+    /// allowed to write there.
+    pub(super) fn open(
+        &self,
+        node: &SharedState,
+        job: JobKey,
+        removes: bool,
+    ) -> Result<Vec<Source>, Refusal> {
         let list = match self {
             Self::Local(paths) => {
-                return Ok(paths.into_iter().map(|path| Source { base: Base::Local, path }).collect());
+                return Ok(paths.iter().cloned().map(|path| Source { base: Base::Local, path }).collect());
             }
             Self::Exported(list) => list,
         };
         let (config, peer) = (node.config(), node.peer_name(job.peer));
         config.admit_job()?;
         let mut sources = Vec::new();
-        for path in strings(&list) {
+        for path in strings(list) {
             let path = path.map_err(|error| (ErrorCode::Protocol, error.to_string()))?;
+            if removes {
+                config.destination(&peer, path)?;
+            }
             sources.push(config.source(&peer, path)?);
         }
         if sources.is_empty() {

@@ -93,7 +93,7 @@ fn open(
             .map_err(|error| (ErrorCode::Io, format!("cannot spool a stream: {error}")))?;
         return Ok((Arc::clone(intake.spool.file()), new_stream_header(), Origin::Program(intake)));
     }
-    let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job)?) else {
+    let Ok([source]) = <[Source; 1]>::try_from(sources.open(node, job, false)?) else {
         return Err((ErrorCode::Forbidden, "only one file can be fetched as a stream".to_owned()));
     };
     let (file, header, seen) = source.open_file()?;

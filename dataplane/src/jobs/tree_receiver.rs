@@ -1,6 +1,7 @@
 //! The thread of a receiving job. It unpacks packs and commits complete objects. Existing files that must be hashed or
 //! signed are read incrementally between commands, so that they delay nothing else.
 mod objects;
+mod opening;
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -12,19 +13,20 @@ use dwcp_abi::wire::{BaselineRef, ErrorCode};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
 
-use super::backup_dir::BackupRequest;
 use super::baseline_access::BaselineAccess;
 use super::failure_log::FailureLog;
-use super::pins::{Attempt, destination_root, release_destination};
+use super::pins::release_destination;
+use super::sync_job::{ReportFile, SyncJob};
 use super::{FAILURE_LINES_MAX, add_line};
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use dwcp_fstree::{
-    BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Filters, Offered, Options, Receiver, Root,
-    TreeError, Unpacked, failure_line, line_of,
+    BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Offered, Options, Receiver, TreeError, Unpacked,
+    failure_line, line_of,
 };
 use objects::PendingRead;
+use opening::{Opened, open};
 
 /// Where a job's entries go.
 #[derive(Debug)]
@@ -46,12 +48,14 @@ pub struct ReceiveTree {
     pub destination: Destination,
     /// The names that the sender may send.
     pub scope: FetchScope,
-    /// Filters that protect entries from deletion.
-    pub filters: Filters,
+    /// Filter rules that protect entries from deletion, as in [`dwcp_abi::wire::filter_rules`].
+    pub rules: Vec<u8>,
     /// The value of `--backup-dir`; empty = none.
     pub backup_dir: Vec<u8>,
     /// The receiver's options.
     pub options: Options,
+    /// The job's further options.
+    pub sync: SyncJob,
 }
 
 /// Starts and registers a job's thread. Its first reply is `ReceiverOpened`.
@@ -72,9 +76,9 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
-        let (receiver, may_read, result) = match open(&shared, tree) {
-            Ok((receiver, may_read)) => (Some(receiver), may_read, Ok(())),
-            Err(refusal) => (None, false, Err(refusal)),
+        let (receiver, may_read, report, result) = match open(&shared, tree, &watch) {
+            Ok(Opened { receiver, may_read, report }) => (Some(receiver), may_read, report, Ok(())),
+            Err(refusal) => (None, false, None, Err(refusal)),
         };
         let mut thread = Store {
             node: shared,
@@ -85,6 +89,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             receiver,
             baseline_access: BaselineAccess::new(job, may_read),
             reports_changes,
+            report,
             digest_kind,
             files: HashMap::new(),
             readings: Vec::new(),
@@ -100,72 +105,6 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
     Ok(())
 }
 
-/// Opens the receiver, and returns whether the peer may read the destination.
-fn open(node: &SharedState, tree: ReceiveTree) -> Result<(Receiver, bool), Refusal> {
-    // A fetch gets file capabilities only if it also preserves owners. The same rule applies to set-user-ID bits.
-    let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
-    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
-    let name = name.clone();
-    let (root, may_read, privileged) = match tree.destination {
-        Destination::Exported(path) => {
-            let (config, peer) = (node.config(), node.peer_name(tree.job.peer));
-            let (root, privileged) = config.destination(&peer, &path)?;
-            (root, config.source(&peer, &path).is_ok(), privileged)
-        }
-        // The local operator requested this transfer.
-        Destination::Local(destination) => (Root::Local { destination }, true, true),
-    };
-    // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
-    // the test would change nothing at the destination.
-    if !may_read && tree.options.max_delete.is_some() && !tree.filters.is_empty() {
-        let text = "a write-only export does not accept --max-delete together with --include or --exclude";
-        return Err((ErrorCode::Forbidden, text.to_owned()));
-    }
-    let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
-    let destination = destination_root(&name, &root)?;
-    let missing_mounts = attempt.verify_destination(node, &destination)?;
-    let refused = !privileged && tree.options.needs_privilege();
-    let options = if privileged { tree.options } else { tree.options.unprivileged() };
-    let tag = node.job_tag(tree.job);
-    let abandoned_before = node.clock.abandoned_before();
-    if let Some(time) = abandoned_before {
-        node.first_seen.forget_before(time);
-    }
-    let placed_since = node.first_seen.attempt(tag, tree.attempt);
-    let patches = options.baselines
-        && node.first_seen.takes_patches(tag, tree.attempt)
-        && node.accepts_patches(tree.job.peer);
-    let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
-    let mut receiver =
-        Receiver::open(root, tag, options).map_err(|error| (error.code(), error.to_string()))?;
-    if !tree.backup_dir.is_empty() {
-        let (replaces_file, journal) = (receiver.replaces_file(), attempt.files(node).journal());
-        let request = BackupRequest {
-            job: tree.job,
-            destination: &destination,
-            replaces_file,
-            path: &tree.backup_dir,
-            journal,
-        };
-        receiver =
-            receiver.backing_up(request.resolve(node)?).map_err(|error| (error.code(), error.to_string()))?;
-    }
-    receiver = receiver.avoiding(missing_mounts);
-    if refused {
-        receiver.note(UNPRIVILEGED);
-    }
-    if privileged && wants_privileged {
-        receiver.allow_privileged_attributes();
-    }
-    if options.delete {
-        receiver.count_changes(node.first_seen.changes_path(tag));
-    }
-    Ok((
-        receiver.with_scope(tree.scope).with_filters(tree.filters).spilling_to(node.streams.state()),
-        may_read,
-    ))
-}
-
 struct Store {
     node: Arc<SharedState>,
     worker: u16,
@@ -176,6 +115,7 @@ struct Store {
     baseline_access: BaselineAccess,
     /// The final reply includes the changes.
     reports_changes: bool,
+    report: Option<ReportFile>,
     digest_kind: DigestKind,
     files: HashMap<u64, (FileId, Arc<OwnedFd>, u64)>,
     /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
@@ -396,7 +336,7 @@ impl Store {
         let mut changes = Vec::new();
         let (result, failed) = match receiver.finish() {
             Ok(totals) => {
-                let failed = totals.failed_at_end;
+                let mut failed = totals.failed_at_end;
                 if self.reports_changes || !totals.changes.notes.as_str().is_empty() {
                     changes = totals.changes.to_bytes();
                 }
@@ -404,6 +344,11 @@ impl Store {
                 self.lines.truncate(FAILURE_LINES_MAX - totals.failures.len().min(2));
                 for failure in totals.failures {
                     add_line(&mut self.lines, failure.line());
+                }
+                if let Some(Err(text)) = self.report.take().map(|report| self.watch.idle(|| report.deliver()))
+                {
+                    failed += 1;
+                    add_line(&mut self.lines, text);
                 }
                 self.forget();
                 (Ok(()), failed)
@@ -416,8 +361,6 @@ impl Store {
     }
 }
 
-const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
-    `exports` at the receiver)";
 /// Maximum number of packs per flush.
 const PACKS_PER_FLUSH_MAX: usize = 32;
 

@@ -6,16 +6,17 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use dwcp_abi::codec::Encoded as _;
-use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, Signature, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, CHUNK_BYTES, ErrorCode, Signature, SyncFlag, SyncFlags, TreeOptions};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, Hash, JobKey, Offers};
 use dwcp_hde::{id_of_digest, parts_of};
 
 use super::pins::{Attempt, SourcePins};
-use super::{SourcePaths, add_line};
+use super::sync_job::{SyncJob, await_report};
+use super::{Mailbox, Refusal, SourcePaths, add_line};
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, holes};
+use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, holes};
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -33,40 +34,64 @@ impl SendTree {
     }
 }
 
+/// The parameters of a sending job's thread.
+#[derive(Debug)]
+pub struct ScanTree {
+    /// The job.
+    pub job: JobKey,
+    /// The attempt number.
+    pub attempt: u32,
+    /// What is sent.
+    pub sources: SourcePaths,
+    /// The filter rules, as in [`dwcp_abi::wire::filter_rules`].
+    pub rules: Vec<u8>,
+    /// The job's options.
+    pub tree: TreeOptions,
+    /// Its further options.
+    pub sync: SyncJob,
+}
+
+/// Opens and pins the sources.
+fn open(
+    node: &SharedState,
+    scan: &mut ScanTree,
+    watch: &ThreadWatch,
+) -> Result<(Scanner, SourcePins), Refusal> {
+    let (job, tree, state) = (scan.job, scan.tree, node.streams.state());
+    watch.idle(|| scan.sync.exchange_lists(state, job))?;
+    let (spec, invalid) = (&scan.sync.spec, |text| (ErrorCode::Protocol, text));
+    let filters = Filters::for_side(Side::Sender, spec, &scan.rules).map_err(invalid)?;
+    let (sources, exports) = match spec.has(SyncFlag::ListExports) {
+        true => (Vec::new(), node.config().exports_of(&node.peer_name(job.peer))),
+        false => (scan.sources.open(node, job, spec.has(SyncFlag::RemoveSourceFiles))?, Vec::new()),
+    };
+    let pinning = Attempt { job, number: scan.attempt, deletes: tree.has(TreeOptions::DELETE) };
+    let pins = SourcePins::take(node, pinning, &sources, tree)?;
+    let scanner =
+        Scanner::new(sources, filters, Limits::default()).with_options(tree).at_attempt(scan.attempt);
+    let scanner = scanner.with_sync(spec).map_err(invalid)?.inventing(exports).spilling_to(state);
+    pins.verify(|source, path| scanner.enters(source, path))?;
+    Ok((scanner, pins))
+}
+
 /// Starts a job's thread. Its first reply is `ScannerOpened`.
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub fn start_scanner(
-    node: &Arc<SharedState>,
-    worker: u16,
-    job: JobKey,
-    sources: SourcePaths,
-    filters: Filters,
-    tree: TreeOptions,
-    attempt: u32,
-) -> std::io::Result<SendTree> {
+pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -> std::io::Result<SendTree> {
     let (commands, received) = unbounded();
     let (serial, node) = (node.next_serial(), Arc::clone(node));
+    let (job, tree, attempt) = (scan.job, scan.tree, scan.attempt);
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
         let watch = node.stalls.watch_thread(job);
-        let sources = match sources.open(&node, job) {
-            Ok(sources) => sources,
+        let (scanner, pins) = match open(&node, &mut scan, &watch) {
+            Ok(opened) => opened,
             Err(refusal) => {
                 let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
                 return node.post(worker, Inbox::Tree { serial, reply });
             }
         };
-        let pinning = Attempt { job, number: attempt, deletes: tree.has(TreeOptions::DELETE) };
-        let pins = SourcePins::take(&node, pinning, &sources, tree);
-        let pins = match pins.and_then(|pins| pins.verify(&filters).map(|()| pins)) {
-            Ok(pins) => pins,
-            Err(refusal) => {
-                let reply = TreeReply::ScannerOpened { job, result: Err(refusal) };
-                return node.post(worker, Inbox::Tree { serial, reply });
-            }
-        };
-        let scanner = Scanner::new(sources, filters, Limits::default()).spilling_to(node.streams.state());
+        let SyncJob { spec, report, .. } = scan.sync;
         let mut thread = Scan {
             node,
             worker,
@@ -79,8 +104,12 @@ pub fn start_scanner(
             digest_kind: DigestKind::of(tree),
             is_speculative: attempt == 1
                 && !tree.has(TreeOptions::SKIP_UNCHANGED)
-                && !tree.has(TreeOptions::CHECKSUM),
-            scanner: scanner.with_options(tree).at_attempt(attempt),
+                && !tree.has(TreeOptions::CHECKSUM)
+                && !spec.may_decline()
+                && !spec.sends_whole_files(),
+            sync: spec.flags,
+            report,
+            scanner,
             pins,
             buffer: None,
         };
@@ -97,6 +126,9 @@ struct Scan {
     serial: u64,
     scanner: Scanner,
     pins: SourcePins,
+    sync: SyncFlags,
+    /// The channel on which the receiver's report will arrive.
+    report: Option<Mailbox>,
     /// The buffer of a pack that waits for an offer reply.
     buffer: Option<Vec<u8>>,
     digest_kind: DigestKind,
@@ -159,7 +191,7 @@ impl Scan {
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
         // pack.
         if filled.end
-            && let Err(refusal) = self.pins.verify(self.scanner.filters())
+            && let Err(refusal) = self.end_scan()
         {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
         }
@@ -179,9 +211,20 @@ impl Scan {
         self.reply(TreeReply::Filled { job, pack: buffer, entries, bytes, objects, failures: lines, end });
     }
 
+    fn end_scan(&mut self) -> Result<(), Refusal> {
+        self.pins.verify(|source, path| self.scanner.enters(source, path))?;
+        let Some(mailbox) = self.report.take() else { return Ok(()) };
+        await_report(self.node.streams.state(), self.job, mailbox, self.scanner.take_sent_files())
+            .map_err(|error| (ErrorCode::Busy, format!("cannot start a thread for the job: {error}")))
+    }
+
     fn found(&mut self, found: dwcp_fstree::FoundObject) -> FoundObject {
         let parts = holes(&found.file, found.size, u64::from(CHUNK_BYTES));
-        let extents = parts.map(|part| (part.offset, part.offset + part.length)).collect();
+        let mut extents: Vec<_> = parts.map(|part| (part.offset, part.offset + part.length)).collect();
+        if self.sync.has(SyncFlag::Inplace) && found.size > 0 {
+            // The receiver's old content may have data where the source has holes.
+            extents = vec![(0, found.size)];
+        }
         let file = Arc::new(found.file);
         self.sources.insert(found.object, (Arc::clone(&file), OpenedVersion::new(&file, found.fingerprint)));
         if !found.parts.is_empty() {

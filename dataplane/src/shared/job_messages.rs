@@ -1,5 +1,5 @@
 //! The commands that workers send to the threads of jobs, and the replies.
-use dwcp_abi::wire::BaselineRef;
+use dwcp_abi::wire::{AttachmentKind, BaselineRef};
 use dwcp_engine::{FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject, TaskId};
 use dwcp_sys::proactor::SharedBytes;
 
@@ -102,6 +102,8 @@ pub enum TreeReply {
     Committed { job: JobKey, object: u64, result: Result<(), Refusal> },
     /// The signature of the file that an object will replace; empty if there is none.
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
+    /// An encoded [`dwcp_abi::wire::AttachmentMessage`] for the peer.
+    Attachment { job: JobKey, kind: AttachmentKind, payload: Vec<u8> },
     /// The tree is finalised. `text` has a line per failure, and `changes` is an encoded [`dwcp_abi::wire::JobChanges`]
     /// or empty.
     Finished { job: JobKey, result: Result<(), Refusal>, failures: u64, text: String, changes: Vec<u8> },

@@ -106,6 +106,8 @@ impl Parts {
             Output::Finish { job } => command_receiver(cx, job, ReceiveCommand::Finish),
             Output::CloseReceiver { job, partial_files } => jobs.close_receiver(cx, job, partial_files),
 
+            Output::OnAttachment { job, payload } => jobs.on_attachment(cx, job, payload),
+
             // `track_incoming` has reported these.
             Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}
             Output::Progress { job, attempt, state, scanned, lanes, counts } => {

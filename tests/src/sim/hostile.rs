@@ -1,10 +1,10 @@
 //! A hostile peer. It sends frames with valid checksums and invalid contents, in any order and beyond its credit.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
-    Ack, BaselineRef, CHUNK_BYTES, ChunkRanges, Close, ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER,
-    FLAG_SPECULATIVE, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen,
-    JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature, SignatureRequest,
-    TreeOptions, checksum,
+    Ack, AttachmentKind, AttachmentMessage, AttachmentPart, BaselineRef, CHUNK_BYTES, ChunkRanges, Close,
+    ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER, FLAG_SPECULATIVE, FetchRequest, FrameHeader,
+    FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened,
+    ObjectPlain, OfferReply, Signature, SignatureRequest, TreeOptions, checksum,
 };
 use dwcp_engine::{LaneId, PeerId};
 
@@ -229,6 +229,10 @@ impl World {
                 Signature { object, baseline, offset, total, bytes: text }.encode(&mut bytes)
             }
             FrameKind::OfferReply => OfferReply { offer_id: a, missing: text }.encode(&mut bytes),
+            FrameKind::Attachment => {
+                let part = AttachmentPart { kind: AttachmentKind::Lists, total: a, offset: b, bytes: text };
+                AttachmentMessage::Part(part).encode(&mut bytes)
+            }
             FrameKind::TaskReturn => {
                 bytes[..8].copy_from_slice(&(a >> self.rng.below(60)).to_le_bytes());
                 Ok(8)

@@ -79,6 +79,8 @@ impl World {
             Output::OnOfferReply { job, offer_id, missing } => {
                 self.on_offer_reply(node, worker, job, offer_id, &missing);
             }
+            // Simulated jobs have no attachments, so only a hostile peer sends one.
+            Output::OnAttachment { .. } => {}
             Output::Sign { job, object, .. } => {
                 let serial = self.nodes[node].trees.get(&job).map(|tree| tree.serial);
                 let serial = serial.expect("an object is signed while its tree is open");

@@ -14,6 +14,7 @@ fn running(options: TransferOptions, due_in_s: u64) -> (Fixture, u64) {
         destination: PathText::new("in/a").unwrap(),
         options,
         safeguards: dwcp_api::Safeguards::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: Some(Deadline { at_ms: fixture.now.unix_ms + 1000 * due_in_s, expected_bytes: Some(900) }),
     };
     let (id, _durable) = fixture.jobs.create(Arc::new(request), None, fixture.now);

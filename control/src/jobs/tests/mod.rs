@@ -72,6 +72,7 @@ impl Fixture {
             destination: PathText::new("in/a").unwrap(),
             options: TransferOptions::default(),
             safeguards: dwcp_api::Safeguards::default(),
+            sync: crate::jobs::SyncRecord::default(),
             deadline: None,
         };
         let (id, _durable) = self.jobs.create(Arc::new(request), None, self.now);

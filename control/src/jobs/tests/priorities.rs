@@ -6,6 +6,7 @@ use super::*;
 fn submit(bench: &mut Fixture, peer: &str, options: TransferOptions) -> u64 {
     let request = JobRequest {
         safeguards: dwcp_api::Safeguards::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: None,
         direction: Direction::Send,
         peer: peer.into(),

@@ -297,6 +297,7 @@ fn submit_stream(bench: &mut Fixture, direction: Direction) -> u64 {
         destination: PathText::new(destination).unwrap(),
         options: TransferOptions::default(),
         safeguards: dwcp_api::Safeguards::default(),
+        sync: crate::jobs::SyncRecord::default(),
         deadline: None,
     };
     let (id, _durable) = bench.jobs.create(Arc::new(request), None, bench.now);

@@ -37,7 +37,7 @@ pub use setup::{
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
-pub const IPC_VERSION: u32 = 21;
+pub const IPC_VERSION: u32 = 22;
 
 /// The DSCP that marks the connections that the dataplane makes to its own host on behalf of peers. It is from the
 /// local-use pool (RFC 2474 §6). These connections belong to the dataplane's fully privileged user, so control needs

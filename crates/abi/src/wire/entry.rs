@@ -47,6 +47,22 @@ codes! {
     }
 }
 
+codes! {
+    /// Why the sender of a job with [`super::TreeOptions::SYNC`] skips an entry. It is the `mode` of an
+    /// [`EntryKind::Failed`] entry, which is then not a failure. The receiver does not delete a skipped name.
+    pub enum SkipReason: u32 {
+        /// The file's size is outside the job's limits, or an earlier source has the same name.
+        Unselected = 2,
+        /// The job does not send links or special files of this kind.
+        NotRegular = 3,
+        /// The job does not send directories.
+        Directory = 4,
+        /// The path is listed, but the source does not have it. With [`super::SyncFlag::DeleteMissing`], the receiver
+        /// deletes it.
+        Missing = 5,
+    }
+}
+
 impl EntryKind {
     /// Whether `size` bytes of content follow the name.
     #[must_use]
@@ -121,8 +137,9 @@ pub const WARNING_NAME: &[u8] = b".dwcp.0000000000000000.0.part";
 /// Extension records follow the name; see [`super::extension_records`]. Not valid for failed entries.
 pub const FLAG_EXTENSIONS: u8 = 4;
 
-/// For [`EntryKind::DirectoryFinal`]: the directory is a mount point whose contents are not sent, so a deleting
-/// receiver must spare them. Only with [`super::TreeOptions::ONE_FILE_SYSTEM`].
+/// For [`EntryKind::DirectoryFinal`]: the directory is a mount point, or its contents are not all sent for another
+/// reason, so a deleting receiver must spare them. Only with [`super::TreeOptions::ONE_FILE_SYSTEM`] or
+/// [`super::TreeOptions::SYNC`].
 pub const FLAG_MOUNTED: u8 = 8;
 
 /// Bytes of an [`EntryHeader`].

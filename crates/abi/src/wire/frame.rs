@@ -51,6 +51,8 @@ codes! {
         /// `FEATURE_DEFERRAL`, a ninth byte with the value 1 may follow. It means that the receiver defers the chunk or
         /// pack because the job's storage is stalled.
         TaskReturn = 22,
+        /// A part of a job's attachment, or its acknowledgement (`AttachmentMessage`).
+        Attachment = 29,
     }
 }
 

@@ -137,6 +137,9 @@ pub const FEATURE_URGENT: u64 = 1 << 17;
 /// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskReturn`]).
 pub const FEATURE_DEFERRAL: u64 = 1 << 16;
 
+/// Feature bit: this end honours [`super::SyncOptions`] and exchanges [attachments](super::AttachmentMessage).
+pub const FEATURE_SYNC: u64 = 1 << 27;
+
 /// [`Refuse`] code: there is no common version.
 pub const REFUSE_VERSION: u16 = 1;
 

@@ -12,8 +12,10 @@
 //! frames are small and are not acknowledged.
 mod ack;
 mod archive;
+mod attachment;
 mod block;
 mod changes;
+mod chmod;
 mod chunk;
 mod cluster;
 mod cluster_commands;
@@ -34,13 +36,19 @@ mod patch;
 mod pattern;
 mod ranges;
 pub mod rdma;
+mod report;
 mod safeguards;
 mod stream;
 pub mod swarm;
+mod sync;
 mod tunnel;
 
 pub use ack::{Ack, RANGES_MAX, SequenceRange};
 pub use archive::{ARCHIVE_BYTES_MAX, ArchiveHead, TOKEN_BYTES_MAX};
+pub use attachment::{
+    ATTACHMENT_PART_BYTES, ATTACHMENT_WINDOW_PARTS, AttachmentAck, AttachmentKind, AttachmentMessage,
+    AttachmentPart,
+};
 pub use block::{
     BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BLOCK_VERSION, BlockCodec, BlockHeader, BlockReference,
     CONTENT_ID_BYTES, ContentId, REFERENCE_PLAIN_MAX, ZSTD_LEVEL_MAX,
@@ -49,6 +57,7 @@ pub use changes::{
     CHANGED_NAMES_BYTES_MAX, Change, ChangedName, JOB_CHANGES_BYTES_MAX, JobChanges, WARNINGS_BYTES_MAX,
     changed_names,
 };
+pub use chmod::{InvalidModeChange, ModeChange, mode_changes};
 pub use chunk::{CHUNK_HEAD_BYTES, ChunkHead, Codec, PACK_HEAD_BYTES, PackHead};
 pub use cluster::{
     CLUSTER_ALPN, CLUSTER_ALPN_FLEET, CLUSTER_FRAME_BYTES_MAX, CLUSTER_FRAME_HEADER_BYTES,
@@ -74,7 +83,7 @@ pub use delta::{
 pub use dictionary::{DICTIONARIES_CACHED_MAX, DictionaryMessage};
 pub use entry::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind, FILE_BYTES_MAX,
-    FLAG_EXTENSIONS, FLAG_MOUNTED, FLAG_OMITTED, FLAG_ONLY_ENTRY, NAME_BYTES_MAX, TEXT_BYTES_MAX,
+    FLAG_EXTENSIONS, FLAG_MOUNTED, FLAG_OMITTED, FLAG_ONLY_ENTRY, NAME_BYTES_MAX, SkipReason, TEXT_BYTES_MAX,
     WARNING_NAME, check_name,
 };
 pub use entry_error::FailedEntry;
@@ -102,8 +111,16 @@ pub use patch::{
 };
 pub use pattern::{ByteClass, PatternError, PatternText, PatternToken};
 pub use ranges::{CHUNK_RANGES_MAX, ChunkRanges};
+pub use report::{
+    FileIdentity, ItemAction, ItemChange, ItemKind, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, ReportItem,
+    ReportRecord, ReportSummary,
+};
 pub use safeguards::{ROOT_CHANGED, Safeguards};
 pub use stream::{PART_BYTES, PARTS_MAX, STREAM_CHECKPOINT, StreamPart};
+pub use sync::{
+    INLINE_LISTS_BYTES_MAX, LINK_DEST_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath,
+    RuleAction, SyncFlag, SyncFlags, SyncOptions, SyncRule, list_records,
+};
 pub use tunnel::{
     TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_COMPRESSED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES,
     TUNNEL_INITIAL_WINDOW, TUNNEL_PAYLOAD_MAX, TUNNEL_TARGET_MAX, TUNNEL_TEXT_MAX, TunnelAck, TunnelFrame,

@@ -44,9 +44,11 @@ impl TreeOptions {
     pub const ONE_FILE_SYSTEM: Self = Self(16384);
     /// The job's `filters` field starts with [`super::Safeguards`].
     pub const SAFEGUARDS: Self = Self(1 << 15);
+    /// The job's `filters` field has [`super::SyncOptions`].
+    pub const SYNC: Self = Self(1 << 20);
 
     /// Every bit that has a meaning.
-    const KNOWN: u32 = 65535;
+    const KNOWN: u32 = 65535 | Self::SYNC.0;
 
     /// Whether all of `options` are set.
     #[must_use]

@@ -17,6 +17,7 @@ mod roster;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod transfer_report;
 mod validation;
 mod view;
 

@@ -154,6 +154,9 @@ pub enum Input<'a> {
         changes: &'a [u8],
     },
 
+    /// Sends an encoded [`dwcp_abi::wire::AttachmentMessage`] if its job is running. The driver repeats lost ones.
+    SendAttachment { job: JobKey, payload: &'a [u8] },
+
     /// A message from another worker of this node.
     FromWorker { worker: u16, message: WorkerMessage },
     /// A timer tick.

@@ -101,6 +101,9 @@ pub enum Output {
     /// tree, so its early packs stop waiting and complete with an empty `Unpacked`.
     CloseReceiver { job: JobKey, partial_files: PartialFilePolicy },
 
+    /// Pass an encoded [`dwcp_abi::wire::AttachmentMessage`] to the thread of a running job.
+    OnAttachment { job: JobKey, payload: Vec<u8> },
+
     /// Progress of a job, whichever node started it.
     Progress { job: JobKey, attempt: u32, state: JobState, scanned: bool, lanes: u16, counts: Counts },
     /// A job has finished, whichever node started it. `elapsed_ns` is the time since its start. This is not output for
@@ -150,6 +153,7 @@ impl Output {
             | Self::Discard { .. }
             | Self::Finish { .. }
             | Self::CloseReceiver { .. }
+            | Self::OnAttachment { .. }
             | Self::Progress { .. }
             | Self::Ended { .. }
             | Self::ToWorker { .. } => None,

@@ -54,6 +54,7 @@ impl Engine {
             | FrameKind::JobDone
             | FrameKind::JobAbort
             | FrameKind::JobShare
+            | FrameKind::Attachment
             | FrameKind::Fetch => {
                 if let Some(job) = self.cx.lanes.key_of(lane, &header) {
                     if self.cx.config.is_home(job) {
@@ -102,8 +103,10 @@ impl Engine {
     fn is_current(&mut self, job: JobKey, header: &FrameHeader) -> bool {
         let Ok(attempt) = u32::try_from(header.sequence) else { return false };
         let current = self.send.attempt_of(job).or_else(|| self.receive.attempt_of(job));
-        let is_final = matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone);
-        if current.is_none() && !is_final {
+        // A part of an attachment can overtake the frame that opens its job, and is repeated.
+        let needs_no_reply =
+            matches!(header.kind, FrameKind::JobAbort | FrameKind::JobDone | FrameKind::Attachment);
+        if current.is_none() && !needs_no_reply {
             self.cx.reply_to_unknown(job, attempt);
         }
         current == Some(attempt)
@@ -154,6 +157,7 @@ impl Engine {
                     receive.offer_queried(cx, job, reply.offer_id);
                 }
             }
+            FrameKind::Attachment => self.attachment_received(job, payload)?,
             FrameKind::JobEnd => receive.job_ended(cx, job, JobEnd::decode(payload)?),
             FrameKind::JobDone => send.job_done(cx, job, JobDone::decode(payload)?),
             FrameKind::JobAbort => self.job_aborted(job, JobAbort::decode(payload)?),

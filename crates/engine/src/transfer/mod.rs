@@ -10,6 +10,7 @@
 //! | queues | `buffers`, `storage_queue` | buffers and storage operations; each side has its own |
 //!
 //! Calls go only down this table. Each side borrows the context, and cannot reach the other side.
+mod attachments;
 mod buffers;
 mod config;
 mod context;
@@ -131,6 +132,7 @@ impl Engine {
                 let totals = PackTotals { entries, bytes, failures };
                 receive.unpacked(cx, task, UnpackResult { totals, opened, fatal });
             }
+            Input::SendAttachment { job, payload } => self.send_attachment(job, payload),
             Input::Unclaimed { task } => receive.pack_unclaimed(cx, task),
             Input::TargetOpened { job, opened } => receive.target_opened(cx, job, opened),
             Input::Committed { job, object, result } => receive.committed(cx, job, object, result),

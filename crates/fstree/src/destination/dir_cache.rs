@@ -1,6 +1,7 @@
 //! An LRU cache of a receiver's open directories, keyed by path.
 use super::files::unlink;
 use super::filesystems::Volumes;
+use super::kept_links::KeptLinks;
 use super::probe::Capabilities;
 use crate::error::EntryError;
 use crate::metadata::{mode, open_up};
@@ -51,6 +52,8 @@ pub(crate) struct Directories {
     slots_max: usize,
     clock: u64,
     pub(crate) volumes: Volumes,
+    /// Set if symbolic links to directories are followed.
+    pub(crate) kept_links: Option<KeptLinks>,
 }
 
 #[derive(Debug)]
@@ -64,7 +67,13 @@ impl Directories {
     /// Keeps at most `slots_max` directories open.
     pub(crate) fn new(slots_max: usize) -> Self {
         let slots_max = slots_max.max(1);
-        Self { slots: Vec::with_capacity(slots_max), slots_max, clock: 0, volumes: Volumes::default() }
+        Self {
+            slots: Vec::with_capacity(slots_max),
+            slots_max,
+            clock: 0,
+            volumes: Volumes::default(),
+            kept_links: None,
+        }
     }
 
     /// Wraps an open directory and registers its file system.
@@ -83,7 +92,7 @@ impl Directories {
     }
 
     /// As [`Directories::open`], but removes a file, symlink or special file that is in a directory's place, if
-    /// `may_remove` returns true for its path. Symlinks are never followed.
+    /// `may_remove` returns true for its path. Symlinks are followed only with `kept_links`.
     pub(crate) fn open_replacing(
         &mut self,
         root: &Arc<Directory>,
@@ -104,7 +113,12 @@ impl Directories {
                 last => last,
             };
             let name = &path[start..end];
-            let opened = match open_child(&directory, name, if_missing, &mut self.volumes) {
+            let opened = open_child(&directory, name, if_missing, &mut self.volumes).or_else(|errno| {
+                let kept =
+                    self.kept_links.as_ref().filter(|_| matches!(errno, Errno::ENOTDIR | Errno::ELOOP));
+                kept.and_then(|kept| kept.open(&path[..end])).ok_or(errno)
+            });
+            let opened = match opened {
                 // On a case-insensitive file system, the obstacle may be an entry of this job whose name differs only
                 // in case.
                 Err(Errno::ENOTDIR | Errno::ELOOP)

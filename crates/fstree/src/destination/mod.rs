@@ -3,6 +3,7 @@ pub(crate) mod assembly;
 pub(crate) mod dir_cache;
 pub(crate) mod files;
 pub(crate) mod filesystems;
+pub(crate) mod kept_links;
 pub(crate) mod object_stores;
 pub(crate) mod orphans;
 pub(crate) mod probe;

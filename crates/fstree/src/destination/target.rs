@@ -1,5 +1,6 @@
 //! Resolves where a job's entries go: inside the destination, or under the destination's own name.
 use super::dir_cache::{Directories, Directory};
+use super::kept_links::KeptLinks;
 use crate::error::{EntryError, TreeError, shortened};
 use crate::metadata::{change_mode, kind_of, mode, open_up};
 use crate::paths::beneath::{self, Links};
@@ -284,6 +285,27 @@ impl Destination {
         Ok(self.inside.insert(inside))
     }
 
+    /// Whether the directory that holds the destination exists.
+    pub(crate) fn has_parent(&self) -> bool {
+        self.inside.is_some() || self.last_component().is_ok()
+    }
+
+    /// The directory and name of the block device that the destination is or links to.
+    pub(crate) fn block_device(&self) -> Option<(OwnedFd, Vec<u8>)> {
+        let (parent, leaf) =
+            Cursor::new(self.export.as_ref()).ok()?.locate(&self.components(), Links::Follow).ok()?;
+        let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+        (kind_of(&stat) == Some(Type::BlockDevice)).then_some((parent, leaf))
+    }
+
+    /// Creates the means to follow symbolic links below the destination.
+    pub(crate) fn kept_links(&self) -> Result<KeptLinks, TreeError> {
+        let export = self.export.as_ref().map(ExportDirectory::try_clone).transpose();
+        let export =
+            export.map_err(|errno| unusable(EntryError::system(errno, "open it", &self.destination)))?;
+        Ok(KeptLinks::new(export, self.destination.clone()))
+    }
+
     /// Whether entries go inside the destination, even if there is only one.
     pub(crate) fn is_directory(&self) -> bool {
         self.is_directory
@@ -466,6 +488,7 @@ fn unusable(entry_error: EntryError) -> TreeError {
 
 const LINK_OUT_OF_EXPORT: &str = "cannot be the destination: it is a symbolic link that leads out of the export; \
     export its target, or remove the link";
-const NODE_HERE: &str = "is a pipe, a socket or a device, which a file would replace: to write to it, use \
-    `dwcp fetch PEER:SRC - > DEST`";
-const NODE_AT_PEER: &str = "is a pipe, a socket or a device, which a file would replace: choose another name";
+const NODE_HERE: &str = "is a pipe, a socket or a device, which a file would replace: to write to it, use --inplace for a \
+    block device, or else `dwcp fetch PEER:SRC - > DEST`";
+const NODE_AT_PEER: &str = "is a pipe, a socket or a device, which a file would replace: choose another name, \
+    or use --inplace for a block device in a privileged export";

@@ -7,6 +7,8 @@ pub(crate) enum Capability {
     Fowner = 3,
     /// Reads and sets `trusted.*` attributes.
     SysAdmin = 21,
+    /// Creates device nodes.
+    Mknod = 27,
     /// Sets `security.capability`.
     Setfcap = 31,
 }

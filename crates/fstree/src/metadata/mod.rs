@@ -7,7 +7,7 @@ pub(crate) mod refused;
 pub(crate) mod xattr;
 
 use crate::metadata::refused::UnappliedMetadata;
-use dwcp_abi::wire::{EntryHeader, EntryKind};
+use dwcp_abi::wire::{EntryHeader, EntryKind, SyncFlag, SyncFlags};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -32,6 +32,8 @@ pub(crate) struct Policy {
     any_group: bool,
     /// The umask of this process.
     umask: u32,
+    /// The job's options that concern modes and times.
+    flags: SyncFlags,
 }
 
 impl Policy {
@@ -43,12 +45,52 @@ impl Policy {
     /// Reads this process's umask once, so that chmod can be skipped for a file that is created with the wanted mode.
     pub(crate) fn new(special_bits: bool, owner: bool, group: bool) -> Self {
         let mode_mask = if special_bits { 0o7777 } else { 0o1777 };
-        Self { mode_mask, owner, group, any_group: owner || group && may_chown(), umask: umask() }
+        Self {
+            mode_mask,
+            owner,
+            group,
+            any_group: owner || group && may_chown(),
+            umask: umask(),
+            flags: SyncFlags::NONE,
+        }
+    }
+
+    /// The same policy, with the exceptions that `flags` ask for.
+    pub(crate) const fn with_flags(self, flags: SyncFlags) -> Self {
+        Self { flags, ..self }
+    }
+
+    /// The policy for an existing file whose content stays. As in rsync, it may keep the set-ID bits that it has.
+    pub(crate) fn for_kept(self, stat: &FileStat) -> Self {
+        let keeps_bits = self.flags.has_any(&[SyncFlag::Rsync, SyncFlag::NoPerms]);
+        Self { mode_mask: self.mode_mask | if keeps_bits { stat.st_mode & 0o6000 } else { 0 }, ..self }
+    }
+
+    pub(crate) const fn umask(self) -> u32 {
+        self.umask
+    }
+
+    /// Whether an entry gets the sender's mtime.
+    pub(crate) fn sets_time(self, header: &EntryHeader) -> bool {
+        let is_omitted = match header.kind {
+            EntryKind::Directory | EntryKind::DirectoryFinal => self.flags.has(SyncFlag::OmitDirTimes),
+            EntryKind::Symlink => self.flags.has(SyncFlag::OmitLinkTimes),
+            _ => false,
+        };
+        !is_omitted && !self.flags.has(SyncFlag::NoTimes)
+    }
+
+    /// The mode bits that an entry preserves. A directory's set-ID bits grant no privilege, so rsync's `--perms`
+    /// preserves them.
+    fn mask(self, header: &EntryHeader) -> u32 {
+        let is_directory = matches!(header.kind, EntryKind::Directory | EntryKind::DirectoryFinal);
+        let has_all = is_directory && self.flags.has(SyncFlag::Rsync) && !self.flags.has(SyncFlag::NoPerms);
+        if has_all { 0o7777 } else { self.mode_mask }
     }
 
     /// The mode that a file with this header gets.
     pub(crate) fn wanted(self, header: &EntryHeader) -> u32 {
-        header.mode & self.mode_mask
+        header.mode & self.mask(header)
     }
 
     /// The mode to create a file with.
@@ -89,8 +131,13 @@ impl Policy {
         now: &FileStat,
     ) -> Result<UnappliedMetadata, Errno> {
         let current = now.st_mode & 0o7777;
-        let wanted = self.wanted(header) | current & 0o2000 & !self.mode_mask;
-        self.finish(directory, header, current, wanted)
+        self.finish(directory, header, current, self.wanted(header) | self.inherited(header, current))
+    }
+
+    /// The set-group-ID bit of a directory's current mode, unless the sender's mode decides about it.
+    fn inherited(self, header: &EntryHeader, current: u32) -> u32 {
+        let is_decided = self.mask(header) & 0o2000 != 0 && !self.flags.has(SyncFlag::NoPerms);
+        if is_decided { 0 } else { current & 0o2000 }
     }
 
     /// Sets owner, mode and time. A call that the file system refuses is not an error; the result says what differs.
@@ -112,7 +159,7 @@ impl Policy {
             current = u32::MAX;
         }
         refused.mode = current != wanted && was_refused(change_mode(file, wanted))?;
-        refused.time = was_refused(set_mtime(file, &mtime(header)))?;
+        refused.time = self.sets_time(header) && was_refused(set_mtime(file, &mtime(header)))?;
         self.differences(refused, &EntryHeader { mode: wanted, ..*header }, || fstat(file))
     }
 
@@ -127,8 +174,7 @@ impl Policy {
             return Ok(refused);
         }
         let now = stat()?;
-        let has_other_owner = self.owner && now.st_uid != wanted.uid
-            || self.group && now.st_gid != wanted.gid && self.may_give(wanted.gid);
+        let has_other_owner = self.has_other_owner(wanted, &now) || self.has_other_group(wanted, &now);
         Ok(UnappliedMetadata {
             is_refused: refused.mode || refused.time || has_other_owner,
             owner: refused.owner && has_other_owner,
@@ -152,13 +198,27 @@ impl Policy {
 
     /// Whether an existing entry would get another mode, owner, group or mtime. A symlink's mode is ignored.
     pub(crate) fn would_change(self, header: &EntryHeader, now: &FileStat) -> bool {
+        let has_other_time =
+            (now.st_mtime, now.st_mtime_nsec) != (header.mtime_s, i64::from(header.mtime_ns));
+        header.kind != EntryKind::Symlink && self.has_other_mode(header, now)
+            || self.sets_time(header) && has_other_time
+            || self.has_other_owner(header, now)
+            || self.has_other_group(header, now)
+    }
+
+    pub(crate) fn has_other_mode(self, header: &EntryHeader, now: &FileStat) -> bool {
         let current = now.st_mode & 0o7777;
-        let inherited = if header.kind == EntryKind::DirectoryFinal { current & 0o2000 } else { 0 };
-        let wanted = self.wanted(header) | inherited & !self.mode_mask;
-        header.kind != EntryKind::Symlink && current != wanted
-            || (now.st_mtime, now.st_mtime_nsec) != (header.mtime_s, i64::from(header.mtime_ns))
-            || self.owner && now.st_uid != header.uid
-            || self.group && now.st_gid != header.gid && self.may_give(header.gid)
+        let inherited =
+            if header.kind == EntryKind::DirectoryFinal { self.inherited(header, current) } else { 0 };
+        current != self.wanted(header) | inherited
+    }
+
+    pub(crate) fn has_other_owner(self, header: &EntryHeader, now: &FileStat) -> bool {
+        self.owner && now.st_uid != header.uid
+    }
+
+    pub(crate) fn has_other_group(self, header: &EntryHeader, now: &FileStat) -> bool {
+        self.group && now.st_gid != header.gid && self.may_give(header.gid)
     }
 
     /// Sets the metadata of a symlink or special file by its name. A symlink has no mode.
@@ -175,8 +235,14 @@ impl Policy {
         let mode = header.kind != EntryKind::Symlink
             && was_refused(fchmodat(&directory, name, mode(wanted.mode), FchmodatFlags::NoFollowSymlink))?;
         let omit = TimeSpec::UTIME_OMIT;
-        let time =
-            was_refused(utimensat(&directory, name, &omit, &mtime(header), UtimensatFlags::NoFollowSymlink))?;
+        let time = self.sets_time(header)
+            && was_refused(utimensat(
+                &directory,
+                name,
+                &omit,
+                &mtime(header),
+                UtimensatFlags::NoFollowSymlink,
+            ))?;
         let refused = UnappliedMetadata { owner, mode, time, ..UnappliedMetadata::default() };
         self.differences(refused, &wanted, || fstatat(&directory, name, no_follow))
     }

@@ -73,14 +73,14 @@ impl OwnerIds {
         header
     }
 
-    fn user(&mut self, name: &[u8]) -> Option<u32> {
+    pub(crate) fn user(&mut self, name: &[u8]) -> Option<u32> {
         cached(&mut self.users, usable(name)?.as_bytes().to_vec(), |name| {
             Some(User::from_name(usable(name)?).ok()??.uid.as_raw())
         })
         .copied()
     }
 
-    fn group(&mut self, name: &[u8]) -> Option<u32> {
+    pub(crate) fn group(&mut self, name: &[u8]) -> Option<u32> {
         cached(&mut self.groups, usable(name)?.as_bytes().to_vec(), |name| {
             Some(Group::from_name(usable(name)?).ok()??.gid.as_raw())
         })

@@ -172,8 +172,13 @@ impl Attributes {
 
     /// Whether [`Attributes::apply`] would change a file.
     pub(crate) fn differ(&self, file: impl AsFd, extra: &[u8]) -> bool {
+        self.differences(file, extra) != (false, false)
+    }
+
+    /// Whether [`Attributes::apply`] would change a file's ACLs, and whether it would change its other attributes.
+    pub(crate) fn differences(&self, file: impl AsFd, extra: &[u8]) -> (bool, bool) {
         if !self.kinds.any() {
-            return false;
+            return (false, false);
         }
         let (kinds, mut names) = (self.kinds_for(extra), vec![0; NAMES_BYTES_MAX]);
         let listed = xattr::list(&file, &mut names).unwrap_or_default();
@@ -182,8 +187,13 @@ impl Attributes {
             CString::new(wanted.name)
                 .is_ok_and(|name| xattr::value(&file, &name, &mut buffer) == Ok(wanted.value))
         };
-        names_of(listed).filter(|name| kinds.has(name.to_bytes())).count() != self.wanted(extra).count()
-            || !self.wanted(extra).all(is_present)
+        let differ = |acls: bool| {
+            let is_compared = |name: &[u8]| kinds.has(name) && ACL_NAMES.contains(&name) == acls;
+            let wanted = || self.wanted(extra).filter(|wanted| is_compared(wanted.name));
+            names_of(listed).filter(|name| is_compared(name.to_bytes())).count() != wanted().count()
+                || !wanted().all(is_present)
+        };
+        (differ(true), differ(false))
     }
 
     /// Gives a file exactly the attributes of its entry. Must precede chmod, because the mode is part of the ACL.

@@ -129,16 +129,56 @@ impl<'a> Cursor<'a> {
         Ok(self.directory)
     }
 
+    /// Returns the directory that holds the last component, and that component. With [`Links::Follow`], a symlink there
+    /// is resolved too; if it leads to a directory, the result is that directory and `.`.
+    pub(crate) fn locate(mut self, components: &[&[u8]], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
+        let (leaf, parents) = components.split_last().ok_or(Errno::ENOENT)?;
+        parents.iter().try_for_each(|component| self.enter(component))?;
+        let mut leaf = leaf.to_vec();
+        if last == Links::Refuse {
+            return Ok((self.directory, leaf));
+        }
+        loop {
+            let target = match readlinkat(&self.directory, &leaf[..]) {
+                Err(Errno::EINVAL) => break,
+                target => target?.into_vec(),
+            };
+            self.symlinks_left = self.symlinks_left.checked_sub(1).ok_or(Errno::ELOOP)?;
+            let mut components = beneath::components(&target, Links::Follow).ok_or(Errno::EINVAL)?;
+            let name = components.pop_if(|_| !beneath::names_directory(&target));
+            leaf = name.unwrap_or(b".").to_vec();
+            let is_absolute = target.starts_with(b"/");
+            if self.enter_path(&components, is_absolute).is_err() {
+                // The target's parent may lie outside the export although the target is the export itself.
+                components.push(&leaf);
+                self.enter_path(&components, is_absolute)?;
+                leaf = b".".to_vec();
+            }
+        }
+        Ok((self.directory, leaf))
+    }
+
     /// Enters a directory, or the directory that a symlink leads to. The position stays the same after an error.
     /// `EXDEV` means that a symlink leaves the export.
     pub(crate) fn enter(&mut self, component: &[u8]) -> Result<(), Errno> {
+        self.enter_path(&[component], false)
+    }
+
+    fn enter_path(&mut self, components: &[&[u8]], is_absolute: bool) -> Result<(), Errno> {
         let Some(export) = self.export else {
-            self.directory = beneath::walk(&self.directory, &[component], Links::Follow)?;
+            let slash = is_absolute.then(beneath::slash).transpose()?;
+            self.directory =
+                beneath::walk(slash.as_ref().unwrap_or(&self.directory), components, Links::Follow)?;
             return Ok(());
         };
         let mut names = self.names.clone();
         let mut directory = self.directory.try_clone().map_err(|_| Errno::EMFILE)?;
-        let mut pending = vec![component.to_vec()];
+        let mut pending: Vec<Vec<u8>> = components.iter().rev().map(|component| component.to_vec()).collect();
+        if is_absolute {
+            export.enter_absolute(&mut pending)?;
+            names.clear();
+            directory = beneath::walk(export, &[], Links::Refuse)?;
+        }
         while let Some(name) = pending.pop() {
             self.steps_left = self.steps_left.checked_sub(1).ok_or(Errno::ELOOP)?;
             if name == b".." {

@@ -19,7 +19,7 @@ impl Receiver {
         if let Some(lack) = self.no_space.take_if(|_| has_received) {
             return Err(TreeError::Destination(lack));
         }
-        self.errors += self.objects.count() as u64;
+        self.errors += (self.objects.count() + self.sync.in_place.0.len()) as u64;
         self.objects.discard_all(&self.names);
         if self.objects.changed > 0 {
             let changed = self.objects.changed;
@@ -32,11 +32,13 @@ impl Receiver {
         self.make_links(&mut failures);
         let counted = failures.count;
         self.count_last_changes();
+        self.report_root();
         self.queue_root_metadata();
         let is_tried = self.check_deletion(&mut failures)?;
         self.rename_deferred(&mut failures);
         self.objects.remove_orphans();
         self.count_deferred();
+        let before_deletion = failures.count;
         self.delete_extraneous(&mut failures);
         self.finish_directories(if is_tried { Pass::AfterTrial } else { Pass::Only }, &mut failures);
         if !is_tried {
@@ -55,6 +57,7 @@ impl Receiver {
         }
         self.note_refused_metadata();
         self.flush()?;
+        self.close_report(self.errors + failures.count - before_deletion);
         let totals = std::mem::take(&mut self.totals);
         Ok(Totals { failed_at_end: failures.count, failures: failures.kept, ..totals })
     }

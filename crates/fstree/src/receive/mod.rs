@@ -5,4 +5,5 @@ pub(crate) mod deletion;
 pub(crate) mod finalize;
 pub(crate) mod preview;
 pub(crate) mod receiver;
+pub(crate) mod sync;
 pub(crate) mod write;

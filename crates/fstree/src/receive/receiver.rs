@@ -10,6 +10,7 @@ use super::deletion::backups::Backups;
 use super::deletion::seen_names::SeenNames;
 use super::preview::forecast::DirectoriesBefore;
 use super::preview::tally::Tally;
+use super::sync::SyncState;
 use super::write::deferred_rename::DeferredRenames;
 use super::write::hard_links::Links;
 use super::write::large_files::{IncomingFile, Objects, OpenedObject};
@@ -114,6 +115,7 @@ pub struct Receiver {
     pub(crate) shared_inodes: SharedInodes,
     pub(crate) directories_before: DirectoriesBefore,
     pub(crate) tally: Tally,
+    pub(crate) sync: SyncState,
     pub(crate) totals: Totals,
 }
 
@@ -174,6 +176,7 @@ impl Receiver {
             shared_inodes: SharedInodes::new(options.hard_links),
             directories_before: DirectoriesBefore::default(),
             tally: Tally::default(),
+            sync: SyncState::default(),
             totals,
         })
     }
@@ -251,6 +254,7 @@ impl Receiver {
         let result = self.stage_entries(entries, &mut unpacked);
         self.totals.failed += unpacked.failures.len() as u64;
         self.errors += unpacked.failures.len() as u64 - unpacked.omitted;
+        self.sync.report.summary.vanished += unpacked.omitted;
         self.note_no_space(&unpacked.failures);
         if result.as_ref().is_err_and(|error| error.code() != ErrorCode::NoSpace) {
             self.staged.discard(&self.names);
@@ -282,6 +286,9 @@ impl Receiver {
     /// [`TreeError::Entry`] or [`TreeError::Destination`]. The object is closed and may be announced again. Its file is
     /// removed, unless the cause is a lack of space; then it stays for the next attempt.
     pub fn commit(&mut self, object: u64) -> Result<(), TreeError> {
+        if let Some(committed) = self.commit_in_place(object) {
+            return committed;
+        }
         let Some(open) = self.objects.take(object) else {
             if self.objects.is_settled(object) {
                 return Ok(());
@@ -343,6 +350,7 @@ impl Receiver {
 
     /// Closes an object without removing its partial file. Announcing the object again reopens it.
     pub fn close(&mut self, object: u64) {
+        self.sync.in_place.0.remove(&object);
         if let Some(open) = self.objects.take(object) {
             open.leave(&self.names);
         }
@@ -350,7 +358,7 @@ impl Receiver {
 
     /// The path of an object that is open.
     pub fn path(&self, object: u64) -> Option<&[u8]> {
-        self.objects.path(object)
+        self.objects.path(object).or_else(|| Some(&self.sync.in_place.0.get(&object)?.path))
     }
 
     /// Describes an open object for the baseline search, if the job uses baselines.
@@ -362,12 +370,20 @@ impl Receiver {
     /// nothing, even if the object was never opened.
     pub fn discard(&mut self, object: u64) -> Option<Vec<u8>> {
         self.errors += 1;
-        self.leave_out(object)
+        self.remove_object(object)
     }
 
     /// As [`Receiver::discard`], for an object that was removed at the source. That is not a failure, so deletion stays
     /// allowed.
     pub fn leave_out(&mut self, object: u64) -> Option<Vec<u8>> {
+        self.sync.report.summary.vanished += 1;
+        self.remove_object(object)
+    }
+
+    fn remove_object(&mut self, object: u64) -> Option<Vec<u8>> {
+        if let Some(open) = self.sync.in_place.0.remove(&object) {
+            return Some(open.path);
+        }
         let open = self.objects.take(object)?;
         self.tally.take_object(object);
         open.discard(&self.names);

@@ -6,6 +6,8 @@ pub(crate) mod pack_entry;
 pub(crate) mod roots;
 pub(crate) mod scanner;
 pub(crate) mod seen_files;
+pub(crate) mod selection;
+pub(crate) mod sent_files;
 pub(crate) mod similar;
 pub(crate) mod source_file;
 pub(crate) mod source_merge;

@@ -12,8 +12,8 @@ use crate::metadata::{header, kind_of};
 use crate::storage::extents::allocated;
 use dwcp_abi::wire::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
-    EntryKind, ErrorCode, NAME_BYTES_MAX, Node, NodeKind, PackWriter, TEXT_BYTES_MAX, TreeOptions,
-    check_name,
+    EntryKind, ErrorCode, NAME_BYTES_MAX, Node, NodeKind, PackWriter, SkipReason, SyncFlag, TEXT_BYTES_MAX,
+    TreeOptions, check_name,
 };
 use dwcp_hde::PARTS_MAX;
 use nix::dir::Type;
@@ -44,6 +44,14 @@ impl Scanner {
             Item::Broken(entry_error) => {
                 return Err(entry_error.clone());
             }
+            Item::Skipped(reason) => return Ok(self.skip(*reason, pack)),
+            Item::Invented(mode) => {
+                let header = EntryHeader { mode: *mode, ..EntryHeader::bare(EntryKind::Directory) };
+                check_name(&self.walk.path).map_err(|_| self.walk.entry_error(Errno::EINVAL))?;
+                return Ok(pack
+                    .append(header, &self.walk.path, &[])
+                    .map_or(Visited::PackFull, |()| Visited::Packed(0)));
+            }
             Item::Renewed(header) => {
                 let appended = pack.append(*header, &self.walk.path, &self.walk.path);
                 return Ok(appended.map_or(Visited::PackFull, |()| Visited::Packed(0)));
@@ -64,11 +72,56 @@ impl Scanner {
             return self.visit_device(pack);
         }
         match kind {
+            Some(Type::Directory) if !self.walk.sends_directory() => {
+                Ok(self.skip(SkipReason::Directory, pack))
+            }
+            Some(Type::File | Type::Directory) if self.is_only_listed(kind) => self.visit_unopened(pack),
             Some(Type::Symlink) => self.visit_link(pack),
             Some(Type::File | Type::Directory) => self.visit_opened(pack),
             Some(Type::Fifo | Type::CharacterDevice | Type::BlockDevice | Type::Socket) | None => {
                 self.visit_special(pack)
             }
+        }
+    }
+
+    /// Tells the receiver that the current name is left out.
+    fn skip(&self, reason: SkipReason, pack: &mut PackWriter<'_>) -> Visited {
+        let header = EntryHeader { mode: reason as u32, ..EntryHeader::bare(EntryKind::Failed) };
+        let appended = match self.walk.sources.current().filter(|_| self.walk.path.is_empty()) {
+            Some(source) => pack.append(header, &source.name(), b"."),
+            None if check_name(&self.walk.path).is_err() => Ok(()),
+            None => pack.append(header, &self.walk.path, &[]),
+        };
+        appended.map_or(Visited::PackFull, |()| Visited::Packed(0))
+    }
+
+    /// Whether a listing needs only the entry's status, so that it also shows what the dataplane may not read.
+    fn is_only_listed(&self, kind: Option<Type>) -> bool {
+        self.walk.flags.has(SyncFlag::List)
+            && self.tree.has(TreeOptions::DRY_RUN)
+            && (kind == Some(Type::File) || !self.walk.sends_all_entries() && !self.walk.is_implied())
+    }
+
+    fn visit_unopened(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        let stat = self.walk.stat()?;
+        let header = match kind_of(&stat) {
+            Some(Type::Directory) => header(EntryKind::Directory, &stat),
+            _ if !self.sizes.contains(&stat.st_size.unsigned_abs()) => return Ok(Visited::Packed(0)),
+            _ => EntryHeader {
+                size: stat.st_size.unsigned_abs(),
+                object: 1,
+                ..header(EntryKind::Object, &stat)
+            },
+        };
+        Ok(pack.append(header, &self.walk.path, &[]).map_or(Visited::PackFull, |()| Visited::Packed(0)))
+    }
+
+    /// Records the current entry for `--remove-source-files`. A followed link stays, and so does its target.
+    fn note_sent(&mut self, stat: &FileStat) {
+        if let Some(sent) =
+            self.sent_files.as_mut().filter(|_| !self.walk.was_offered() && !self.walk.is_followed())
+        {
+            sent.push(self.walk.sources.index(), &self.walk.path, stat);
         }
     }
 
@@ -94,6 +147,10 @@ impl Scanner {
         mut stat: FileStat,
         pack: &mut PackWriter<'_>,
     ) -> Result<Visited, EntryError> {
+        if !self.walk.was_offered() && !self.sizes.contains(&stat.st_size.unsigned_abs()) {
+            return Ok(self.skip(SkipReason::Unselected, pack));
+        }
+        self.note_sent(&stat);
         // An offered file has already been recorded under this name.
         let has_names =
             stat.st_nlink > 1 && self.tree.has(TreeOptions::HARD_LINKS) && !self.walk.was_offered();
@@ -148,7 +205,7 @@ impl Scanner {
             }
         }
         let base_length = extra.len();
-        push_allocated(&file, stat, &mut extra);
+        self.push_allocated(&file, stat, &mut extra);
         let settle = || self.settle();
         let limit = self.limits.inline_bytes_max;
         let entry = source_file::SmallEntry {
@@ -189,7 +246,7 @@ impl Scanner {
             // If the digest does not fit next to the other records, the receiver requests the file.
             extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
-        push_allocated(file, stat, extra);
+        self.push_allocated(file, stat, extra);
         let object = self.offering.offer_id();
         let header = EntryHeader { size, object, ..header(EntryKind::Offered, stat) };
         if pack.append_with(header, &self.walk.path, extra.as_bytes(), &[]).is_err() {
@@ -229,7 +286,7 @@ impl Scanner {
         for content in like {
             extra.push(&EntryExtension::Similar(content));
         }
-        push_allocated(&file, stat, &mut extra);
+        self.push_allocated(&file, stat, &mut extra);
         for part in &parts {
             extra.push(&EntryExtension::Part(part.content));
         }
@@ -273,7 +330,11 @@ impl Scanner {
     }
 
     fn visit_link(&mut self, pack: &mut PackWriter<'_>) -> Result<Visited, EntryError> {
+        if self.walk.flags.has(SyncFlag::NoLinks) {
+            return Ok(self.skip(SkipReason::NotRegular, pack));
+        }
         let stat = self.walk.stat()?;
+        self.note_sent(&stat);
         let target =
             readlinkat(self.walk.parent(), self.walk.leaf()).map_err(|errno| self.walk.entry_error(errno))?;
         if target.len() > TEXT_BYTES_MAX {
@@ -300,6 +361,9 @@ impl Scanner {
             return Err(EntryError::new(ErrorCode::Io, &self.walk.path, &text));
         }
         let stat = fstat(&directory).map_err(|errno| self.walk.entry_error(errno))?;
+        if self.walk.path.is_empty() && !self.walk.sends_directory() && !self.walk.is_implied() {
+            return Ok(self.skip(SkipReason::Directory, pack));
+        }
         if self.walk.path.is_empty() {
             return Ok(self.visit_root(directory, stat, pack));
         }
@@ -313,7 +377,7 @@ impl Scanner {
     /// Packs the entry and records of the first directory whose contents are sent. It has no closing entry, because an
     /// existing destination may keep its own metadata.
     fn visit_root(&mut self, directory: OwnedFd, stat: FileStat, pack: &mut PackWriter<'_>) -> Visited {
-        if self.root_header.is_none() {
+        if self.root_header.is_none() && !self.walk.is_implied() {
             let extra = self.extra(&directory, &stat);
             let header = header(EntryKind::Directory, &stat);
             if pack.append_with(header, b"", extra.as_bytes(), &[]).is_err() {
@@ -330,7 +394,9 @@ impl Scanner {
         let kind = || {
             fstatat(self.walk.parent(), self.walk.leaf(), AtFlags::empty()).ok().as_ref().and_then(kind_of)
         };
-        self.walk.is_named() && kind() == Some(Type::BlockDevice)
+        // rsync sends the node, unless the user asks to write in place.
+        let is_node = self.walk.flags.has(SyncFlag::Rsync) && !self.walk.flags.has(SyncFlag::Inplace);
+        !is_node && self.walk.is_named() && kind() == Some(Type::BlockDevice)
     }
 
     /// Sends the content of a block device as a regular file.
@@ -373,9 +439,13 @@ impl Scanner {
                 (TreeOptions::DEVICES, major(stat.st_rdev) as u32, minor(stat.st_rdev) as u32)
             }
         };
+        if !self.tree.has(wanted) && self.walk.flags.has(SyncFlag::Rsync) {
+            return Ok(self.skip(SkipReason::NotRegular, pack));
+        }
         if !self.tree.has(wanted) {
             return Err(self.special());
         }
+        self.note_sent(&stat);
         let mut extra = ExtraList::default();
         extra.push(&EntryExtension::Node(Node { kind, major, minor }));
         self.owners.push(&stat, self.tree, &mut extra);
@@ -401,12 +471,17 @@ impl Scanner {
             is given";
         EntryError { omitted: true, ..EntryError::new(ErrorCode::Io, &self.walk.path, text) }
     }
-}
 
-/// Records the allocated size of a file with holes, so that it stays as sparse at the destination.
-fn push_allocated(file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
-    if let Some(bytes) = allocated(file, stat) {
-        extra.push(&EntryExtension::Allocated(bytes));
+    /// Records the allocated size of a file with holes, so that it stays as sparse at the destination. With `--sparse`,
+    /// every file claims to have a hole, which makes the receiver skip its pages of zeros.
+    fn push_allocated(&self, file: &OwnedFd, stat: &FileStat, extra: &mut ExtraList) {
+        let mut bytes = allocated(file, stat);
+        if self.walk.flags.has(SyncFlag::Sparse) {
+            bytes = stat.st_size.unsigned_abs().checked_sub(1).map(|most| bytes.unwrap_or(most).min(most));
+        }
+        if let Some(bytes) = bytes {
+            extra.push(&EntryExtension::Allocated(bytes));
+        }
     }
 }
 

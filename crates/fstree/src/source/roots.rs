@@ -92,6 +92,19 @@ impl Source {
         }
     }
 
+    /// Returns the directory and the name of the entry that arrives under `path`. Symlinks on the way are followed, in
+    /// an export only inside it; `last` decides about the entry itself.
+    pub(crate) fn locate(&self, path: &[u8], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
+        let (export, links) = match &self.base {
+            Base::Local => (None, Links::Follow),
+            Base::Export(export) | Base::PrivilegedExport(export) => (Some(&**export), Links::Refuse),
+        };
+        let mut components = beneath::components(&self.path, links).ok_or(Errno::EINVAL)?;
+        components.pop_if(|_| !self.arrives_as().is_empty());
+        components.extend(beneath::components(path, Links::Refuse).ok_or(Errno::EINVAL)?);
+        Cursor::new(export)?.locate(&components, last)
+    }
+
     /// Opens the source as a single regular file for a stream. Returns the file, a header with its size, mode and
     /// mtime, and the status that must not change while it is read.
     ///

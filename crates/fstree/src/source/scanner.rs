@@ -13,6 +13,8 @@ use super::offers::OfferState;
 use super::pack_entry::Visited;
 use super::roots::Source;
 use super::seen_files::SeenFiles;
+use super::selection::Selection;
+use super::sent_files::SentFiles;
 use super::similar::SimilarityIndex;
 use super::source_file::{FoundObject, NoAtime};
 use super::walk::{Item, Walk};
@@ -25,12 +27,15 @@ use crate::metadata::header;
 use crate::metadata::owners::OwnerNames;
 use crate::metadata::xattr::AttributeReader;
 use crate::paths::temp_name::split;
+use crate::sync_spec::SyncSpec;
 use dwcp_abi::wire::{
     Attribute, COMPONENTS_MAX, EXTENSIONS_BYTES_MAX, EntryHeader, EntryKind, ErrorCode, FLAG_MOUNTED,
-    FLAG_OMITTED, NAME_BYTES_MAX, PackWriter, TEXT_BYTES_MAX, TreeOptions, WARNING_NAME, check_name,
+    FLAG_OMITTED, NAME_BYTES_MAX, PackWriter, SyncFlag, TEXT_BYTES_MAX, TreeOptions, WARNING_NAME,
+    check_name,
 };
 use dwcp_engine::Offers;
 use nix::sys::stat::FileStat;
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
@@ -103,6 +108,10 @@ pub struct Scanner {
     pub(crate) root_header: Option<EntryHeader>,
     /// The files sent to this receiver before, for finding similar ones.
     pub(crate) sent: Option<Box<dyn SimilarityIndex>>,
+    /// The sizes of the files that are sent.
+    pub(crate) sizes: RangeInclusive<u64>,
+    /// Set if the sent files are removed at the end.
+    pub(crate) sent_files: Option<SentFiles>,
     /// The walk is complete.
     is_walked: bool,
     /// The file system of the source that is being walked.
@@ -149,6 +158,8 @@ impl Scanner {
             offering: OfferState::default(),
             root_header: None,
             sent: None,
+            sizes: 0..=u64::MAX,
+            sent_files: None,
             is_walked: false,
             device: 0,
             dir_metadata_list: DirMetadata::new(limits.dir_metadata_memory_max),
@@ -178,8 +189,41 @@ impl Scanner {
     pub fn at_attempt(mut self, attempt: u32) -> Self {
         let may_have_files =
             attempt > 1 || self.tree.has(TreeOptions::SKIP_UNCHANGED) || self.tree.has(TreeOptions::CHECKSUM);
-        self.offering.is_wanted = may_have_files && !self.tree.has(TreeOptions::DRY_RUN);
+        self.offering.is_wanted |= may_have_files && !self.tree.has(TreeOptions::DRY_RUN);
         self
+    }
+
+    /// Applies rsync's options. Call this after [`Scanner::with_options`] and before [`Scanner::spilling_to`].
+    ///
+    /// # Errors
+    /// A message that names the invalid listed path.
+    pub fn with_sync(mut self, sync: &SyncSpec) -> Result<Self, String> {
+        let (sources, is_dry_run) = (&mut self.walk.sources, self.tree.has(TreeOptions::DRY_RUN));
+        sources.selections = Selection::parse(&sync.lists, sources.all.len())?;
+        if sync.has(SyncFlag::RemoveSourceFiles) && !is_dry_run {
+            self.sent_files = Some(SentFiles::new(sources.all.clone()));
+        }
+        (self.walk.flags, self.sizes) = (sync.flags, sync.sizes.clone());
+        self.offering.is_wanted |= sync.may_decline() && !is_dry_run;
+        Ok(self)
+    }
+
+    /// Sends these names as empty directories with these modes, before the sources.
+    #[must_use]
+    pub fn inventing(mut self, directories: Vec<(Vec<u8>, u32)>) -> Self {
+        self.walk.invented = directories.into_iter();
+        self
+    }
+
+    /// The files to remove once the receiver has them. Call this after the last pack.
+    pub fn take_sent_files(&mut self) -> Option<SentFiles> {
+        self.sent_files.take()
+    }
+
+    /// Whether the scan enters the directory that arrives under `path`, if the source with this index has it.
+    #[must_use]
+    pub fn enters(&self, source: usize, path: &[u8]) -> bool {
+        self.walk.sources.selects(source, path) && !self.walk.filters.exclude_directory(path)
     }
 
     /// Lets records that exceed their memory limit spill to a file in the state directory.
@@ -187,13 +231,8 @@ impl Scanner {
     pub fn spilling_to(mut self, state: &Path) -> Self {
         self.dir_metadata_list.records.spill_to(state);
         self.seen.names.spill_to(state);
+        self.sent_files.iter_mut().for_each(|sent| sent.records.spill_to(state));
         self
-    }
-
-    /// The rules that exclude names.
-    #[must_use]
-    pub fn filters(&self) -> &Filters {
-        &self.walk.filters
     }
 
     /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
@@ -357,7 +396,7 @@ impl Scanner {
         let is_omitted = self.tree.has(TreeOptions::ONE_FILE_SYSTEM) && stat.st_dev != self.device;
         // If several sources contain the same directory, it gets its metadata from the first source.
         if !path.is_empty() && !self.walk.is_merged {
-            let flags = if is_omitted { FLAG_MOUNTED } else { 0 };
+            let flags = if is_omitted || !self.walk.sends_all_entries() { FLAG_MOUNTED } else { 0 };
             let header = EntryHeader { flags, ..header(EntryKind::DirectoryFinal, stat) };
             self.dir_metadata_list.push(&header, path, extra.as_bytes());
         }

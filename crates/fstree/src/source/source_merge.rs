@@ -2,9 +2,11 @@
 //! precedence over any other type, and otherwise the first source takes precedence. The walk queries every name; the
 //! answer is looked up in the other sources' directories, so no names are stored.
 use super::roots::{OpenedSource, Source};
+use super::selection::Selection;
 use crate::paths::beneath::{self, Links};
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::split;
+use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstat, fstatat};
 use std::collections::VecDeque;
@@ -13,7 +15,9 @@ use std::os::fd::OwnedFd;
 /// The sources of a job.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
-    all: Vec<Source>,
+    pub(crate) all: Vec<Source>,
+    /// The listed paths of the sources that have any, by index.
+    pub(crate) selections: Vec<Option<Selection>>,
     /// The number of sources that were started, including the current one.
     begun: usize,
     /// First component of the last queried path; empty if there was no query since the current source started.
@@ -64,6 +68,32 @@ impl Sources {
         self.all[..self.begun].last()
     }
 
+    /// The index of the source that is being walked.
+    pub(crate) fn index(&self) -> usize {
+        self.begun.saturating_sub(1)
+    }
+
+    /// The listed paths of the source that is being walked.
+    pub(crate) fn selection(&self) -> Option<&Selection> {
+        self.selections.get(self.index())?.as_ref()
+    }
+
+    /// Whether a source's list, if it has one, covers a path.
+    pub(crate) fn selects(&self, source: usize, path: &[u8]) -> bool {
+        self.selections.get(source).and_then(Option::as_ref).is_none_or(|selection| selection.covers(path))
+    }
+
+    /// Finds a sent path in the first source that has it, as [`Source::locate`] does.
+    pub(crate) fn locate(&self, path: &[u8], last: Links) -> Result<(OwnedFd, Vec<u8>), Errno> {
+        let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let sources = self.all[..self.begun].iter().enumerate();
+        let sources = sources.filter(|(index, source)| may_have(source, first) && self.selects(*index, path));
+        let exists = |(parent, leaf): &(OwnedFd, Vec<u8>)| {
+            fstatat(parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW).is_ok()
+        };
+        sources.filter_map(|(_, source)| source.locate(path, last).ok()).find(exists).ok_or(Errno::ENOENT)
+    }
+
     /// The entries that the other sources have under a path, in the order of the sources.
     pub(crate) fn rivals(&mut self, path: &[u8]) -> Vec<Duplicate> {
         if self.all.len() == 1 {
@@ -77,7 +107,7 @@ impl Sources {
         }
         let ((parent, leaf), indices) = (split(path), 0..self.rivals.len());
         let lookup = |index: usize| {
-            let source = self.rivals[index];
+            let source = Some(self.rivals[index]).filter(|source| self.selects(*source, path))?;
             let stat = fstatat(self.directory(source, parent)?, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
             Some(Duplicate { is_earlier: source < self.begun, stat })
         };

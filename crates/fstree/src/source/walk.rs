@@ -1,25 +1,31 @@
 //! Walks a job's sources in directory order and yields each name with its location, for the scanner to pack. Excluded
 //! names are skipped.
+mod selecting;
+
 use super::offers::Offer;
 use super::roots::{Base, OpenedSource, Source};
 use super::seen_files::Linked;
+use super::selection::{Naming, Place};
 use super::source_merge::Sources;
 use crate::error::EntryError;
 use crate::filters::Filters;
 use crate::metadata::kind_of;
+use crate::paths::beneath::Links;
 use crate::paths::regular::is_same;
 use crate::paths::temp_name::{is_temporary, split};
-use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY};
+use dwcp_abi::wire::{EntryHeader, ErrorCode, FLAG_ONLY_ENTRY, SkipReason, SyncFlag, SyncFlags};
 use nix::dir::{Dir, Type};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, fstatat};
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The current position in the sources.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    sources: Sources,
+    pub(crate) sources: Sources,
+    pub(crate) flags: SyncFlags,
     pub(crate) filters: Filters,
     /// There is one source, and it is not a directory's contents.
     one_name: bool,
@@ -36,6 +42,14 @@ pub(crate) struct Walk {
     pub(crate) incomplete: u64,
     /// Set while the walk is suspended to revisit an offered file.
     again: Option<Rescan>,
+    /// The current item's place among the listed paths.
+    place: Place,
+    /// The directory and name of what the current item refers to, if it is a symlink that is followed.
+    followed: Option<(OwnedFd, Vec<u8>)>,
+    /// The walk has followed a symlink.
+    has_followed: bool,
+    /// Names and modes that are sent as empty directories before the sources.
+    pub(crate) invented: std::vec::IntoIter<(Vec<u8>, u32)>,
 }
 
 /// A directory that is being read.
@@ -43,6 +57,8 @@ pub(crate) struct Walk {
 struct Frame {
     directory: Dir,
     path_length: usize,
+    /// The listed paths that remain, if only those are sent.
+    listed: Option<Range<usize>>,
 }
 
 /// The location of an offered file that is being revisited.
@@ -65,6 +81,10 @@ pub(crate) enum Item {
     Broken(EntryError),
     /// The header with which the current file was sent, if links to it carry another mtime.
     Renewed(EntryHeader),
+    /// An entry that the job leaves out.
+    Skipped(SkipReason),
+    /// A directory with this mode that no file system has.
+    Invented(u32),
 }
 
 impl Walk {
@@ -81,6 +101,11 @@ impl Walk {
             is_merged: false,
             incomplete: 0,
             again: None,
+            flags: SyncFlags::NONE,
+            place: Place::default(),
+            followed: None,
+            has_followed: false,
+            invented: Vec::new().into_iter(),
         }
     }
 
@@ -92,7 +117,16 @@ impl Walk {
 
     /// Makes an offered file the current item. The walk is suspended until [`Walk::next`].
     pub(crate) fn revisit(&mut self, offer: Offer) -> Item {
-        let parent = offer.parent();
+        let mut parent = offer.parent();
+        self.followed = None;
+        let last = if self.flags.has(SyncFlag::CopyLinks) { Links::Follow } else { Links::Refuse };
+        if self.has_followed && (parent.is_err() || last == Links::Follow) {
+            self.followed = self.sources.locate(&offer.path, last).ok();
+            parent = self
+                .followed
+                .as_ref()
+                .map_or(parent, |(parent, _)| parent.try_clone().map_err(|_| Errno::EMFILE));
+        }
         let before = std::mem::replace(&mut self.path, offer.path);
         let walked = self.again.take().map_or(before, |again| again.walked);
         let item = match &parent {
@@ -109,12 +143,14 @@ impl Walk {
             self.path = again.walked;
         }
         loop {
+            (self.followed, self.place) = (None, Place::default());
             let item = self.next_found()?;
-            if self.is_excluded(&item) {
+            let item = self.resolve(item);
+            if self.is_excluded(&item) || self.is_pruned(&item) {
                 continue;
             }
             // A temporary name that is itself a source is sent, and the receiver refuses it.
-            if matches!(item, Item::Name(_)) && !self.stack.is_empty() && is_temporary(self.leaf()) {
+            if matches!(item, Item::Name(_)) && !self.stack.is_empty() && is_temporary(split(&self.path).1) {
                 self.incomplete += 1;
             } else if let Some(item) = self.merge(item) {
                 return Some(item);
@@ -138,6 +174,9 @@ impl Walk {
         // The visit reports a name that cannot be inspected.
         let Ok(stat) = self.stat() else { return Some(item) };
         let omitted = |text| {
+            if self.flags.has(SyncFlag::Rsync) {
+                return Some(Item::Skipped(SkipReason::Unselected));
+            }
             Some(Item::Broken(EntryError {
                 omitted: true,
                 ..EntryError::new(ErrorCode::Io, &self.path, text)
@@ -149,8 +188,10 @@ impl Walk {
         }
         let winner = if is_directory(&stat) { directory } else { rivals.first() };
         let Some(winner) = winner.filter(|winner| winner.is_earlier) else { return Some(item) };
-        // If the directory is a mount point inside the earlier source, its contents may not have been sent.
-        let is_whole = !(self.sources.stays_on_file_systems && is_directory(&stat));
+        // The earlier source may not have sent the contents of a mount point, or those that it does not list.
+        let is_partial =
+            self.sources.stays_on_file_systems || !self.sources.selections.iter().all(Option::is_none);
+        let is_whole = !(is_partial && is_directory(&stat));
         if is_same(&winner.stat, &stat) && is_whole {
             return None;
         }
@@ -163,18 +204,38 @@ impl Walk {
 
     fn is_excluded(&self, item: &Item) -> bool {
         match item {
+            // As in rsync, the rules apply to listed paths but not to the directories on the way to them.
+            Item::Name(_) if self.is_implied() => false,
             Item::Name(kind) => self.filters.exclude(&self.path, || {
                 // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
                 kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
             }),
-            Item::Contents(_) | Item::Broken(_) | Item::Renewed(_) => false,
+            Item::Contents(_) | Item::Broken(_) | Item::Renewed(_) | Item::Skipped(_) | Item::Invented(_) => {
+                false
+            }
         }
     }
 
     /// The next name from the innermost unfinished directory, or else from the next source.
     fn next_found(&mut self) -> Option<Item> {
+        if let Some((name, mode)) = self.invented.next() {
+            self.path = name;
+            return Some(Item::Invented(mode));
+        }
         while let Some(frame) = self.stack.last_mut() {
             self.path.truncate(frame.path_length);
+            if let Some(listed) = &mut frame.listed {
+                let child = self
+                    .sources
+                    .selection()
+                    .and_then(|selection| selection.next_child(listed, frame.path_length));
+                let Some((path, place)) = child else {
+                    self.stack.pop();
+                    continue;
+                };
+                (self.path, self.place) = (path.to_vec(), place);
+                return Some(Item::Name(None));
+            }
             match next_name(&mut frame.directory) {
                 None => {
                     self.stack.pop();
@@ -188,6 +249,9 @@ impl Walk {
                         self.path.push(b'/');
                     }
                     self.path.extend_from_slice(name);
+                    if let Some(selection) = self.sources.selection() {
+                        self.place.below = selection.place(&self.path).below;
+                    }
                     return Some(Item::Name(entry.file_type()));
                 }
                 Some(Err(errno)) => {
@@ -205,7 +269,19 @@ impl Walk {
         self.top = None;
         self.is_local = matches!(source.base, Base::Local);
         match source.open() {
-            Ok(OpenedSource::Contents(directory)) => Item::Contents(directory),
+            Ok(OpenedSource::Contents(directory)) => {
+                let whole = Place { naming: Naming::Contents, below: 0..0 };
+                self.place = self.sources.selection().map_or(whole, |selection| selection.place(b""));
+                Item::Contents(directory)
+            }
+            Ok(OpenedSource::Entry(..)) if self.sources.selection().is_some() => {
+                self.path = source.name();
+                Item::Broken(EntryError::new(
+                    ErrorCode::Io,
+                    source.shown(),
+                    "a source with a list must end with a slash",
+                ))
+            }
             Ok(OpenedSource::Entry(parent, name)) => {
                 self.path = name;
                 self.top = Some(parent);
@@ -221,7 +297,8 @@ impl Walk {
     /// Descends into the current directory.
     pub(crate) fn enter(&mut self, directory: OwnedFd) -> Result<(), EntryError> {
         let directory = Dir::from_fd(directory).map_err(|errno| self.entry_error(errno))?;
-        self.stack.push(Frame { directory, path_length: self.path.len() });
+        let listed = (!self.sends_all_entries()).then(|| self.place.below.clone());
+        self.stack.push(Frame { directory, path_length: self.path.len(), listed });
         Ok(())
     }
 
@@ -247,6 +324,9 @@ impl Walk {
 
     /// The directory that holds the current name.
     pub(crate) fn parent(&self) -> BorrowedFd<'_> {
+        if let Some((parent, _)) = &self.followed {
+            return parent.as_fd();
+        }
         if let Some(parent) = self.again.as_ref().and_then(|again| again.parent.as_ref()) {
             return parent.as_fd();
         }
@@ -259,7 +339,12 @@ impl Walk {
 
     /// The current name inside [`Walk::parent`].
     pub(crate) fn leaf(&self) -> &[u8] {
-        split(&self.path).1
+        self.followed.as_ref().map_or(split(&self.path).1, |(_, leaf)| leaf)
+    }
+
+    /// Whether the current name is a symlink that is followed.
+    pub(crate) fn is_followed(&self) -> bool {
+        self.followed.is_some()
     }
 
     /// Whether the current name is itself a source of the local operator.

@@ -1,6 +1,6 @@
 //! The files that a node stores for a job in the `jobs` subdirectory of its state directory. One holds the pins (the
-//! recorded identities of the job's roots) in the format of [`dwcp_abi::disk::PinRecord`]. The other is the journal of
-//! `--backup-dir`.
+//! recorded identities of the job's roots) in the format of [`dwcp_abi::disk::PinRecord`]. The others are the journal of
+//! `--backup` and the report of a peer's job.
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -72,6 +72,12 @@ impl JobFiles {
         self.directory.join(format!("{}.backups", self.stem))
     }
 
+    /// The path of the report that the receiver of a peer's job writes.
+    #[must_use]
+    pub fn report(&self) -> PathBuf {
+        self.directory.join(format!("{}.report", self.stem))
+    }
+
     /// Returns the stored pins of these roots, and pins the roots that have no stored pin. If two threads or processes
     /// pin a job concurrently, both get the pins that were stored first.
     ///
@@ -125,7 +131,7 @@ impl JobFiles {
     /// # Errors
     /// As [`JobFiles::remove_pins`].
     pub fn remove(&self) -> io::Result<()> {
-        self.remove_pins().and(remove(&self.journal()))
+        self.remove_pins().and(remove(&self.journal())).and(remove(&self.report()))
     }
 
     fn pins(&self) -> PathBuf {

@@ -5,12 +5,14 @@
 //! `st_dev` and mount IDs change with every remount, so a pin uses neither. It holds the type of the file system, its
 //! `f_fsid` or its server, the path from the root of that file system, and the inode number and birth time of the
 //! directory. None of these depends on the mount namespace or on a bind mount of a directory onto itself.
+mod attachments;
 mod client;
 mod file;
 mod mounts;
 mod pin;
 mod root;
 
+pub use attachments::Attachments;
 pub use client::PathClient;
 pub use file::{JobFiles, Pinned, Storing};
 pub use mounts::MountTable;

@@ -192,6 +192,7 @@ mod tests {
             serial: 1,
             receiver: None,
             baseline_access: BaselineAccess::new(job, true),
+            report: None,
             reports_changes: false,
             digest_kind: DigestKind::Blake3,
             files: HashMap::new(),

@@ -1,6 +1,7 @@
 //! Starts and stops jobs at control's command.
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::ipc::{Counts, FetchJob, JobFinished, Outcome, SendJob, strings};
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
 use dwcp_abi::wire::{Safeguards, TreeOptions};
 use dwcp_engine::{Input, JobKey, Owner, PeerId};
 
@@ -15,8 +16,8 @@ pub(super) struct LocalJob {
     pub(super) sources: Vec<Vec<u8>>,
     pub(super) filters: Vec<u8>,
     pub(super) destination: Vec<u8>,
-    /// It is a send, and its receiver must honour `Safeguards`.
-    pub(super) needs_safeguards: bool,
+    /// The feature bits that the peer needs for the job's options.
+    pub(super) needed_features: u64,
     /// The safeguards of a fetch, which the peer does not get.
     pub(super) max_delete: u64,
     pub(super) backup_dir: Vec<u8>,
@@ -44,7 +45,8 @@ impl LocalJob {
             sources: strings(spec.sources).map(|path| path.map(<[u8]>::to_vec)).collect::<Result<_, _>>()?,
             filters: filters.to_vec(),
             destination: spec.destination.to_vec(),
-            needs_safeguards: spec.needs_safeguards,
+            needed_features: if spec.needs_safeguards { FEATURE_SAFEGUARDS } else { 0 }
+                | if spec.tree.has(TreeOptions::SYNC) { FEATURE_SYNC } else { 0 },
             max_delete: safeguards.max_delete,
             backup_dir: safeguards.backup_dir.to_vec(),
             is_stopped: false,
@@ -62,9 +64,7 @@ impl JobTable {
         cx.input(Input::Priority { job, is_urgent: options.is_urgent });
         let tree = with_digest(cx, policy, job.peer, tree);
         cx.input(Input::Send { job, attempt, destination, filters, streams: options.streams, options: tree });
-        if needs_safeguards && cx.lane_pool().lanes(&PeerName(peer.into())).0 > 0 {
-            self.refuse_unsupported(cx, job.peer);
-        }
+        self.check_features(cx, job, peer);
     }
 
     pub(in crate::worker) fn fetch(&mut self, cx: &mut Context, policy: &CodecPolicy, fetch: &FetchJob<'_>) {
@@ -77,6 +77,17 @@ impl JobTable {
         let tree = with_digest(cx, policy, job.peer, tree.without(TreeOptions::SAFEGUARDS));
         let filters = &self.local[&job].filters;
         cx.input(Input::Fetch { job, attempt, sources, filters, streams: options.streams, options: tree });
+        if let Err((code, text)) = self.attachments.send_lists(cx, job, tree, filters) {
+            cx.input(Input::ReceiverOpened { job, result: Err((code, &text)) });
+        }
+        self.check_features(cx, job, peer);
+    }
+
+    fn check_features(&self, cx: &mut Context, job: JobKey, peer: &[u8]) {
+        let has_needs = self.local.get(&job).is_some_and(|local| local.needed_features != 0);
+        if has_needs && cx.lane_pool().lanes(&PeerName(peer.into())).0 > 0 {
+            self.refuse_unsupported(cx, job.peer);
+        }
     }
 
     pub(in crate::worker) fn cancel(&mut self, cx: &mut Context, id: u64) {

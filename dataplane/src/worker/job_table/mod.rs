@@ -2,6 +2,7 @@
 //!
 //! `commands` starts and stops jobs for control, `sender` and `receiver` drive their threads, and `replies` passes the
 //! threads' results to the engine. Jobs that peers start are also covered by `grants` and `incoming`.
+mod attachments;
 mod commands;
 mod grants;
 mod incoming;
@@ -15,6 +16,7 @@ use std::collections::HashMap;
 use dwcp_abi::ipc::{Access, Counts, JobFinished, Outcome};
 use dwcp_abi::shm::{WorkerCounter as Counter, WorkerStats};
 use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::hello::{FEATURE_SAFEGUARDS, FEATURE_SYNC};
 use dwcp_engine::{Input, JobKey, Output, PeerId};
 
 pub(super) use receiver::{ReceivedPack, command_receiver};
@@ -23,6 +25,7 @@ use super::context::Context;
 use super::ipc::ControlChannel;
 use crate::jobs::{Refusal, SendTree};
 use crate::runtime_config::RuntimeConfig;
+use attachments::AttachmentRoutes;
 use commands::LocalJob;
 use grants::Grants;
 use incoming::IncomingJobs;
@@ -34,6 +37,7 @@ pub(super) struct JobTable {
     local: HashMap<JobKey, LocalJob>,
     /// The threads of sending jobs. Those of receiving jobs are shared, because packs arrive at any worker.
     scanners: HashMap<JobKey, SendTree>,
+    attachments: AttachmentRoutes,
     grants: Grants,
     incoming: IncomingJobs,
     /// Failure messages, for each job's final report.
@@ -76,8 +80,9 @@ impl JobTable {
         let AttemptEnd { outcome, lanes, counts, elapsed_ns, text, changes } = end;
         // If all lanes belong to other workers, the peer's own refusal arrives first. It is less specific, so replace
         // its message.
-        let is_unsupported = outcome == Outcome::Failed && self.is_unsupported(cx, job);
-        let text = self.with_failures(job, if is_unsupported { NO_SAFEGUARDS.to_owned() } else { text });
+        let unsupported = self.unsupported(cx, job).filter(|_| outcome == Outcome::Failed);
+        let text = self.with_failures(job, unsupported.map_or(text, str::to_owned));
+        self.attachments.close(job);
         let was_stopped = self.local.remove(&job).is_some_and(|local| local.is_stopped);
         if !(was_stopped && outcome == Outcome::Interrupted) {
             count_outcome(&mut cx.stats, outcome);
@@ -98,14 +103,21 @@ impl JobTable {
         });
     }
 
-    /// Fails the jobs that need safeguards at a peer that lacks them. A lane to the peer must be up: the feature bits
+    /// Fails the jobs that need options that their peer lacks. A lane to the peer must be up: the feature bits
     /// of a closed lane may date from before an upgrade.
     pub(super) fn refuse_unsupported(&self, cx: &mut Context, peer: PeerId) {
         for &job in self.local.keys().filter(|job| job.peer == peer) {
-            if self.is_unsupported(cx, job) {
-                cx.input(Input::ScannerOpened { job, result: Err((ErrorCode::Forbidden, NO_SAFEGUARDS)) });
+            if let Some(text) = self.unsupported(cx, job) {
+                // Only the side that has the job reacts.
+                cx.input(Input::ScannerOpened { job, result: Err((ErrorCode::Forbidden, text)) });
+                cx.input(Input::ReceiverOpened { job, result: Err((ErrorCode::Forbidden, text)) });
             }
         }
+    }
+
+    /// Passes a message of an attachment to its job's thread.
+    pub(super) fn on_attachment(&self, cx: &mut Context, job: JobKey, payload: Vec<u8>) {
+        self.attachments.deliver(cx, job, payload);
     }
 
     /// Stops the peers' jobs that a new configuration no longer allows.
@@ -142,9 +154,13 @@ impl JobTable {
         self.incoming.resend();
     }
 
-    /// Whether the job needs a feature bit that its peer's latest handshake lacked.
-    fn is_unsupported(&self, cx: &Context, job: JobKey) -> bool {
-        self.local.get(&job).is_some_and(|local| local.needs_safeguards) && cx.node.lacks_safeguards(job.peer)
+    /// The refusal of a job that needs a feature bit which its peer's latest handshake lacked.
+    fn unsupported(&self, cx: &Context, job: JobKey) -> Option<&'static str> {
+        let needed = self.local.get(&job)?.needed_features;
+        let mut refusals = [(FEATURE_SYNC, NO_SYNC), (FEATURE_SAFEGUARDS, NO_SAFEGUARDS)].into_iter();
+        refusals
+            .find(|(feature, _)| needed & feature != 0 && cx.node.lacks(job.peer, *feature))
+            .map(|(_, text)| text)
     }
 
     /// Appends the job's failure messages to its final message.
@@ -204,3 +220,5 @@ fn no_thread(error: std::io::Error) -> Refusal {
 
 const NO_SAFEGUARDS: &str = "the peer's version of DWCP supports neither --max-delete nor --backup-dir, so nothing \
     was sent: upgrade the peer, or omit these options";
+const NO_SYNC: &str = "the peer's version of DWCP does not support the options of `dwcp sync`, so nothing was \
+    transferred: upgrade the peer, or use `dwcp send` or `dwcp fetch` without those options";

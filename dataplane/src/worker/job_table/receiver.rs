@@ -10,7 +10,7 @@ use crate::jobs::{
     nothing_unpacked, start_receiver, start_stream_receiver,
 };
 use crate::shared::Inbox;
-use crate::tree::{FetchScope, Filters, Options};
+use crate::tree::{FetchScope, Options, Side};
 use crate::worker::context::Context;
 
 /// A pack in its receive buffer.
@@ -44,7 +44,7 @@ impl JobTable {
     }
 
     fn start_receiver(
-        &self,
+        &mut self,
         cx: &Context,
         id: AttemptId,
         send: Option<&SendSpec>,
@@ -66,6 +66,7 @@ impl JobTable {
             }
             (None, None) => return Err((ErrorCode::NotFound, "the job's destination is gone".to_owned())),
         };
+        let (sync, rules) = self.attachments.prepare(cx, job, Side::Receiver, tree, filters)?;
         if options.stream && safeguards != Safeguards::NONE {
             return Err((ErrorCode::Protocol, "safeguards do not apply to a stream".to_owned()));
         }
@@ -73,16 +74,17 @@ impl JobTable {
             return start_stream_receiver(&cx.node, cx.worker, job, attempt, destination, options.baselines)
                 .map_err(no_thread);
         }
-        let filters = Filters::parse(filters).map_err(|text| (ErrorCode::Protocol, text))?;
-        let options = Options { max_delete: safeguards.limit(), ..options };
-        let backup_dir = safeguards.backup_dir.to_vec();
-        let tree = ReceiveTree { job, attempt, destination, scope, filters, backup_dir, options };
+        let baselines = options.baselines && !sync.spec.sends_whole_files();
+        let options = Options { max_delete: safeguards.limit(), baselines, ..options };
+        let (backup_dir, rules) = (safeguards.backup_dir.to_vec(), rules.to_vec());
+        let tree = ReceiveTree { job, attempt, destination, scope, rules, backup_dir, options, sync };
         start_receiver(&cx.node, cx.worker, tree).map_err(no_thread)
     }
 
     /// Closes a receiving job, including one that was refused, and completes the packs that wait for its tree.
     pub(in crate::worker) fn close_receiver(&mut self, cx: &Context, job: JobKey, policy: PartialFilePolicy) {
         self.grants.remove(job);
+        self.attachments.close(job);
         cx.node.stalls.remove_job(job);
         for (worker, task) in cx.node.receive_trees.remove(job, policy) {
             cx.node.post(worker, Inbox::Tree { serial: 0, reply: nothing_unpacked(task) });

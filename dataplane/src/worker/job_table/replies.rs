@@ -35,6 +35,7 @@ impl JobTable {
             | TreeReply::Committed { job, .. }
             | TreeReply::Signed { job, .. }
             | TreeReply::Finished { job, .. } => cx.node.receive_trees.serial(*job),
+            TreeReply::Attachment { job, kind, .. } => self.attachments.serial(*job, *kind),
             // A task must complete, whatever has happened to its job.
             TreeReply::Unpacked { .. } | TreeReply::Unclaimed { .. } => Some(serial),
         };
@@ -91,6 +92,9 @@ impl JobTable {
                 let fatal = fatal.as_ref().map(|(code, text)| (*code, text.as_str()));
                 cx.stats.add(Counter::PlainBytesReceived, bytes);
                 cx.input(Input::Unpacked { task, entries, bytes, opened, failures, fatal });
+            }
+            TreeReply::Attachment { job, payload, .. } => {
+                cx.input(Input::SendAttachment { job, payload: &payload })
             }
             TreeReply::Unclaimed { task } => cx.input(Input::Unclaimed { task }),
             TreeReply::TargetOpened { job, opened } => cx.input(Input::TargetOpened { job, opened }),

@@ -4,8 +4,10 @@ use dwcp_abi::wire::{ErrorCode, TreeOptions};
 use dwcp_engine::{FetchSpec, Input, JobKey, Owner, PackId};
 
 use super::{AttemptId, JobTable, no_thread};
-use crate::jobs::{Refusal, ScanCommand, SendTree, SourcePaths, start_scanner, start_stream_sender};
-use crate::tree::Filters;
+use crate::jobs::{
+    Refusal, ScanCommand, ScanTree, SendTree, SourcePaths, start_scanner, start_stream_sender,
+};
+use crate::tree::Side;
 use crate::worker::PACKS_MAX;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
@@ -32,7 +34,7 @@ impl JobTable {
     }
 
     fn start_scanner(
-        &self,
+        &mut self,
         cx: &Context,
         id: AttemptId,
         fetch: Option<FetchSpec>,
@@ -43,15 +45,17 @@ impl JobTable {
             (None, Some(local)) => (SourcePaths::Local(local.sources.clone()), local.filters.clone()),
             (None, None) => return Err((ErrorCode::NotFound, "the job's sources are gone".to_owned())),
         };
+        let (sync, rules) = self.attachments.prepare(cx, id.job, Side::Sender, tree, &filters)?;
         if tree.has(TreeOptions::STREAM) {
             return start_stream_sender(&cx.node, cx.worker, id.job, sources).map_err(no_thread);
         }
-        let filters = Filters::parse(&filters).map_err(|text| (ErrorCode::Protocol, text))?;
-        start_scanner(&cx.node, cx.worker, id.job, sources, filters, tree, id.attempt).map_err(no_thread)
+        let scan = ScanTree { job: id.job, attempt: id.attempt, sources, rules: rules.to_vec(), tree, sync };
+        start_scanner(&cx.node, cx.worker, scan).map_err(no_thread)
     }
 
     pub(in crate::worker) fn close_scanner(&mut self, cx: &Context, job: JobKey) {
         drop(self.scanners.remove(&job));
+        self.attachments.close(job);
         self.grants.remove(job);
         cx.node.stalls.remove_job(job);
         if job.owner == Owner::Remote {

@@ -52,6 +52,13 @@ impl ReceiveSide {
         self.jobs.get(&job).map(|state| state.attempt)
     }
 
+    /// Records that the peer has shown activity for a job.
+    pub(super) fn note_activity(&mut self, job: JobKey, now: crate::io::Time) {
+        if let Some(state) = self.jobs.get_mut(&job) {
+            state.last_seen = now;
+        }
+    }
+
     pub(super) fn buffers_free(&self) -> usize {
         self.buffers.free()
     }

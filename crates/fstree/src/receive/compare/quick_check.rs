@@ -44,22 +44,24 @@ pub(crate) fn find_unchanged(
     {
         return Some(Same { stat, compared: None });
     }
-    if !options.checksum {
+    let is_size_enough = options.skip_unchanged && options.size_only;
+    if !options.checksum && !is_size_enough {
         return None;
     }
     // Setting the mtime in place would also change it for the file's other names, which may belong to a snapshot.
     let changes_others =
         inodes.is_shared(&stat) && stat.st_mtime != parent.as_stored(&entry.header, &stat).mtime_s;
-    if changes_others || u64::try_from(stat.st_size) != Ok(entry.header.size) {
+    if changes_others && !is_size_enough || u64::try_from(stat.st_size) != Ok(entry.header.size) {
         return None;
     }
-    with_content(parent, leaf, entry).map(|file| Same { stat, compared: Some(file) })
+    let file = if is_size_enough { open_leaf(parent, leaf).ok() } else { with_content(parent, leaf, entry) };
+    file.map(|file| Same { stat, compared: Some(file) })
 }
 
 /// An existing file that matches an entry.
 pub(crate) struct Same {
     pub(crate) stat: FileStat,
-    /// The open file, if its content was compared.
+    /// The open file, if its mtime may differ from the entry's.
     compared: Option<OwnedFd>,
 }
 
@@ -81,6 +83,7 @@ impl Same {
         leaf: &[u8],
         entry: &Entry<'_>,
     ) -> Option<UnappliedMetadata> {
+        let policy = policy.for_kept(&self.stat);
         let finish = |file: &OwnedFd| {
             // Even a chown to the same owner would remove the file's capabilities.
             let header = parent.as_stored(&entry.header, &self.stat);
@@ -128,6 +131,7 @@ pub(crate) fn needs_metadata(
     entry: &Entry<'_>,
 ) -> bool {
     let (parent, leaf) = (&*existing.parent, existing.leaf());
+    let policy = policy.for_kept(&existing.stat);
     let mut mode = policy.wanted(&entry.header);
     if !options.checksum && !policy.owns() && !attributes.any() {
         mode = limited_mode(parent, leaf, existing.stat.st_mode & 0o7777, mode);

@@ -1,4 +1,5 @@
-//! `--backup-dir`: keeps replaced and deleted entries under their relative paths in a separate tree.
+//! `--backup`: keeps replaced and deleted entries, either under their relative paths in a separate tree
+//! (`--backup-dir`) or beside their originals. A suffix may be appended to their names.
 //!
 //! An entry that is about to be replaced gets a hard link in that tree, or a copy if a link is impossible, so its final
 //! name never goes missing. The order on disk is: backup, [`Journal`] record, replacement. A job backs up each path at
@@ -7,10 +8,10 @@ mod copy;
 mod journal;
 
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::{ErrorCode, SyncFlag};
 use nix::dir::Type;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, renameat};
@@ -22,9 +23,10 @@ use crate::destination::files::remove;
 use crate::destination::target::{Destination, Root};
 use crate::error::{EntryError, TreeError, shortened};
 use crate::metadata::{kind_of, mode};
-use crate::paths::beneath::open_inside;
+use crate::paths::beneath::{Links, open_directory, open_inside};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames, split};
 use crate::receive::receiver::Receiver;
+use crate::sync_spec::SyncSpec;
 use journal::Journal;
 
 /// The resolved backup directory of a job.
@@ -44,6 +46,10 @@ pub struct BackupDir {
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     inside: Option<Vec<u8>>,
+    /// The suffix, if backups are kept beside their originals.
+    beside: Option<Vec<u8>>,
+    /// Backups of earlier jobs beside their originals are not deleted.
+    keeps_old: bool,
     /// Absent in a dry run, too.
     tree: Option<BackupTree>,
     /// Why [`Backups::before_directory`] last returned false.
@@ -61,7 +67,9 @@ pub(crate) struct Existing<'a> {
 
 #[derive(Debug)]
 struct BackupTree {
-    place: Destination,
+    /// `None` if backups are kept beside their originals.
+    place: Option<Destination>,
+    suffix: Vec<u8>,
     /// The path that `place` must have. `None` once that has been checked.
     expected_path: Option<PathBuf>,
     directories: Directories,
@@ -84,6 +92,40 @@ impl Receiver {
     pub fn backing_up(mut self, backups: BackupDir) -> Result<Self, TreeError> {
         let BackupDir { root, canonical, inside, journal } = backups;
         self.backups.inside = inside;
+        self.start_backups(Some((root, canonical)), &journal)
+    }
+
+    /// Appends the job's suffix to the names of backups. Without [`Receiver::backing_up`], they are kept beside their
+    /// originals, and `journal` is as in [`BackupDir`].
+    ///
+    /// # Errors
+    /// As [`Receiver::backing_up`], or there is neither a directory nor a suffix.
+    pub fn with_backup_suffix(
+        mut self,
+        sync: &SyncSpec,
+        has_directory: bool,
+        journal: &Path,
+    ) -> Result<Self, TreeError> {
+        if !has_directory {
+            if sync.suffix.is_empty() {
+                let text = "it needs a --suffix or a --backup-dir";
+                return Err(TreeError::Destination(
+                    EntryError::new(ErrorCode::Protocol, b"--backup", text).of(b"", None),
+                ));
+            }
+            self.backups.beside = Some(sync.suffix.clone());
+            self.backups.keeps_old = !sync.has(SyncFlag::DeleteExcluded);
+            self = self.start_backups(None, journal)?;
+        }
+        self.backups.tree.iter_mut().for_each(|tree| tree.suffix.clone_from(&sync.suffix));
+        Ok(self)
+    }
+
+    fn start_backups(
+        mut self,
+        directory: Option<(Root, PathBuf)>,
+        journal: &Path,
+    ) -> Result<Self, TreeError> {
         if self.options.dry_run {
             return Ok(self);
         }
@@ -91,9 +133,10 @@ impl Receiver {
             TreeError::Destination(EntryError::new(code, b"--backup-dir", &why).of(b"", None))
         };
         let mut directories = Directories::new(self.options.directories_max);
-        let place = Destination::find(root, &mut directories)
-            .map_err(|error| unusable(error.code(), error.to_string()))?;
-        let journal = Journal::open(&journal).map_err(|error| {
+        let (root, expected_path) = directory.unzip();
+        let place = root.map(|root| Destination::find(root, &mut directories)).transpose();
+        let place = place.map_err(|error| unusable(error.code(), error.to_string()))?;
+        let journal = Journal::open(journal).map_err(|error| {
             unusable(
                 ErrorCode::Io,
                 format!("cannot open its journal in the receiver's state directory: {error}"),
@@ -102,7 +145,8 @@ impl Receiver {
         let (temporary, compares) = (temporary_name(&self.names), !self.options.write_only);
         self.backups.tree = Some(BackupTree {
             place,
-            expected_path: Some(canonical),
+            suffix: Vec::new(),
+            expected_path,
             directories,
             journal,
             temporary,
@@ -121,6 +165,18 @@ impl Receiver {
 }
 
 impl Backups {
+    pub(crate) fn are_beside_originals(&self) -> bool {
+        self.beside.is_some()
+    }
+
+    /// Whether a name in a directory is a backup beside its original that must not be deleted.
+    pub(crate) fn is_kept_backup(&self, path: &[u8]) -> bool {
+        let original = self.beside.as_ref().and_then(|suffix| path.strip_suffix(&suffix[..]));
+        let is_of_this_job =
+            |original| self.tree.as_ref().is_some_and(|tree| tree.journal.contains(original));
+        original.is_some_and(|original| self.keeps_old || is_of_this_job(original))
+    }
+
     /// Whether a path below the destination is the backup directory or lies in it.
     pub(crate) fn protects(&self, path: &[u8]) -> bool {
         let rest = self.inside.as_ref().and_then(|inside| path.strip_prefix(&inside[..]));
@@ -184,7 +240,9 @@ impl Backups {
         let rest = self.inside.as_ref().and_then(|inside| inside.strip_prefix(old.path));
         let is_directory = kind_of(stat) == Some(Type::Directory);
         let holds_backups = is_directory && rest.is_some_and(|rest| rest.starts_with(b"/"));
-        let Some(tree) = self.tree.as_mut().filter(|_| !holds_backups) else { return Ok(()) };
+        let needs_none =
+            self.beside.as_ref().is_some_and(|suffix| is_directory || old.leaf.ends_with(suffix));
+        let Some(tree) = self.tree.as_mut().filter(|_| !holds_backups && !needs_none) else { return Ok(()) };
         if is_directory {
             // The backup that this job made of a file must not be overwritten by the directory that replaced the file.
             if tree.journal.contains(old.path) && tree.has_file(old.path) {
@@ -196,7 +254,10 @@ impl Backups {
             return Ok(());
         }
         let to = tree.directory(old, b"", split(old.path).0)?;
-        if renameat(old.directory, old.leaf, &*to, old.leaf).is_ok() {
+        if self.beside.is_some() {
+            tree.journal.insert(old.path);
+        }
+        if renameat(old.directory, old.leaf, &*to, &[old.leaf, &tree.suffix].concat()[..]).is_ok() {
             return Ok(());
         }
         tree.duplicate(old, stat)?;
@@ -213,9 +274,10 @@ impl BackupTree {
         // A link fails across mounts, on FAT and SMB, and for another user's file (fs.protected_hardlinks).
         let made = linkat(old.directory, old.leaf, &*to, temporary, AtFlags::empty())
             .or_else(|_| copy::copy(old, stat, &to, temporary));
-        let rename = || renameat(&*to, temporary, &*to, old.leaf);
+        let leaf = &[old.leaf, &self.suffix].concat()[..];
+        let rename = || renameat(&*to, temporary, &*to, leaf);
         let named = made.and_then(|()| match rename() {
-            Err(Errno::EISDIR) => unlinkat(&*to, old.leaf, UnlinkatFlags::RemoveDir).and_then(|()| rename()),
+            Err(Errno::EISDIR) => unlinkat(&*to, leaf, UnlinkatFlags::RemoveDir).and_then(|()| rename()),
             renamed => renamed,
         });
         // rename(2) leaves both names if they are links to one file.
@@ -233,14 +295,22 @@ impl BackupTree {
         path: &[u8],
     ) -> Result<Arc<Directory>, EntryError> {
         let failed = |code, why: &str| EntryError::new(code, old.path, &format!("cannot {BACK_UP}: {why}"));
+        let Some(place) = &mut self.place else {
+            let own = open_directory(old.directory, b".", Links::Refuse)
+                .and_then(|own| self.directories.adopt(own));
+            let own = own.map_err(|errno| old.not_backed_up(errno))?;
+            self.directories.volumes.mark(&own);
+            self.is_dirty = true;
+            return Ok(own);
+        };
         let mut ends = vec![0];
         ends.extend((1..=path.len()).filter(|end| matches!(path.get(*end), None | Some(b'/'))));
         let original = |depth: usize| {
             let ancestor = [relative, &b"../".repeat(ends.len() - 1 - depth), b"."].concat();
             fstatat(old.directory, &ancestor[..], AtFlags::empty()).ok()
         };
-        let is_first = self.place.opened().is_none();
-        let root = self.place.inside(&mut self.directories, mode(0o700));
+        let is_first = place.opened().is_none();
+        let root = place.inside(&mut self.directories, mode(0o700));
         let root = Arc::clone(root.map_err(|error| failed(error.code(), &error.to_string()))?);
         // The directory is opened at the first backup. Another job may have put a symbolic link in its path by then.
         if let Some(expected) = &self.expected_path {
@@ -253,7 +323,7 @@ impl BackupTree {
             }
             self.expected_path = None;
         }
-        if is_first && self.place.is_created() {
+        if is_first && place.is_created() {
             copy::adopt_directory(&root, original(0));
         }
         let mut opened = self.directories.open(&root, path, MkdirPolicy::Refuse);
@@ -283,8 +353,14 @@ impl BackupTree {
 
     fn has_file(&self, path: &[u8]) -> bool {
         let (parent, leaf) = split(path);
-        let parent = self.place.opened().and_then(|root| open_inside(&**root, parent).ok());
-        let found = parent.and_then(|parent| fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok());
+        let parent = self
+            .place
+            .as_ref()
+            .and_then(Destination::opened)
+            .and_then(|root| open_inside(&**root, parent).ok());
+        let found = parent.and_then(|parent| {
+            fstatat(parent, &[leaf, &self.suffix].concat()[..], AtFlags::AT_SYMLINK_NOFOLLOW).ok()
+        });
         found.is_some_and(|stat| kind_of(&stat) != Some(Type::Directory))
     }
 

@@ -13,8 +13,8 @@ use crate::error::{EntryError, Failures};
 use crate::filters::Filters;
 use crate::metadata::{mode, open_up};
 use crate::paths::beneath::{Links, open_directory};
-use crate::paths::temp_name::{TemporaryNames, is_temporary};
-use dwcp_abi::wire::{COMPONENTS_MAX, Change, ErrorCode};
+use crate::paths::temp_name::{TemporaryNames, is_temporary, split};
+use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode};
 use dwcp_sys::xattr::folds_case;
 use nix::dir::Dir;
 use nix::errno::Errno;
@@ -72,6 +72,15 @@ impl Deleter<'_> {
             && !self.only_empty
         {
             self.fail(EntryError::system(errno, "search it for entries to delete", shown(path)), path);
+        }
+    }
+
+    /// Deletes one entry of `directory`, unless it was sent or is protected.
+    pub(crate) fn entry(&mut self, directory: &Directory, path: &[u8]) {
+        match fstat(directory) {
+            Ok(_) if self.sent.contains(path) || self.filters.exclude_directory(split(path).0) => {}
+            Ok(stat) => drop(self.remove(directory, split(path).1, stat.st_dev, &mut path.to_vec(), 0)),
+            Err(errno) => self.fail(EntryError::system(errno, "delete it", path), path),
         }
     }
 
@@ -145,7 +154,7 @@ impl Deleter<'_> {
             Err(Errno::EACCES) if self.delete_mode == DeleteMode::DryRun => {
                 let is_deleted = !self.filters.exclude(path, || false);
                 if is_deleted {
-                    self.changes.note(Change::Deleted, path, 0);
+                    self.changes.note_deleted(path, false);
                 }
                 return is_deleted;
             }
@@ -155,7 +164,10 @@ impl Deleter<'_> {
             }
         };
         let is_directory = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits();
-        if self.filters.exclude(path, || is_directory) || self.backups.protects(path) {
+        if self.filters.exclude(path, || is_directory)
+            || self.backups.protects(path)
+            || self.backups.is_kept_backup(path)
+        {
             return false;
         }
         let removed = match is_directory {
@@ -171,7 +183,7 @@ impl Deleter<'_> {
         match removed {
             Ok(is_gone) => {
                 if is_gone {
-                    self.changes.note(Change::Deleted, path, 0);
+                    self.changes.note_deleted(path, is_directory);
                 }
                 is_gone
             }
@@ -248,6 +260,10 @@ impl Deleter<'_> {
         let is_empty = self.inside(&directory, device, path, depth + 1);
         if !is_empty.map_err(|errno| failed(errno, path))? {
             return Ok(false);
+        }
+        if self.backups.are_beside_originals() && self.delete_mode == DeleteMode::Delete {
+            // As in rsync, the directory stays if it now holds the backups of its files.
+            return Ok(unlinkat(&parent, name, UnlinkatFlags::RemoveDir).is_ok());
         }
         self.unlink(parent, name, path, UnlinkatFlags::RemoveDir).map(|()| true)
     }

@@ -8,6 +8,7 @@ use crate::changes::Changes;
 use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
 use crate::destination::orphans::Orphans;
 use crate::error::{EntryError, Failures, TreeError};
+use crate::paths::temp_name::split;
 use crate::receive::finalize::Pass;
 use crate::receive::receiver::Receiver;
 use dwcp_abi::wire::{ErrorCode, FLAG_MOUNTED};
@@ -50,6 +51,7 @@ impl Receiver {
         if count <= limit {
             return;
         }
+        self.sync.report.summary.is_over_max_delete = true;
         let what = match count {
             _ if self.options.write_only => "the entries to delete exceed".to_owned(),
             1 => "1 entry would be deleted, which exceeds".to_owned(),
@@ -103,6 +105,7 @@ impl Receiver {
             filters,
             names,
             backups,
+            sync,
             ..
         } = self;
         let Some(root) = place.opened() else { return };
@@ -133,6 +136,15 @@ impl Receiver {
             dir_metadata_list.pop();
         }
         dir_metadata_list.rewind(start);
+        for path in sync.missing.iter().filter(|_| delete_mode.is_some()) {
+            // If the parent is missing, so is the entry.
+            if let Ok(parent) = directories.open(root, split(path).0, MkdirPolicy::Refuse) {
+                deleter.entry(&parent, path);
+                if deleter.delete_mode == DeleteMode::Delete {
+                    directories.volumes.mark(&parent);
+                }
+            }
+        }
         if !is_root_listed && (deleter.only_empty || deleter.sent.root) {
             delete_in(&mut deleter, directories, root, b"");
         }

@@ -44,6 +44,8 @@ pub(crate) struct Existing {
     /// Relative to the destination; for the sole entry of a job, the destination's own name.
     pub(crate) path: Vec<u8>,
     pub(crate) stat: FileStat,
+    /// It is a directory that this job has created.
+    pub(crate) is_new: bool,
 }
 
 impl Existing {
@@ -165,16 +167,59 @@ impl Receiver {
 
     /// Whether a directory that existed before the job gets other metadata.
     pub(crate) fn directory_differs(&mut self, path: &[u8], header: &EntryHeader, extra: &[u8]) -> bool {
-        let DirectoryBefore::Present { mode, mtime_s, mtime_ns } = self.directory_before(path) else {
+        if !matches!(self.directory_before(path), DirectoryBefore::Present { .. }) {
+            return false;
+        }
+        let Some(Existing { parent: directory, stat: before, .. }) = self.existing_directory(path) else {
             return false;
         };
-        let Some(root) = self.destination.opened() else { return false };
-        let Ok(directory) = self.directories.open(root, path, MkdirPolicy::Refuse) else { return false };
-        let Ok(mut before) = fstat(&*directory) else { return false };
-        (before.st_mode, before.st_mtime, before.st_mtime_nsec) = (mode.into(), mtime_s, mtime_ns.into());
         let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..*header };
         self.policy.would_change(&directory.as_stored(&header, &before), &before)
             || self.attributes.differ(&*directory, extra)
+    }
+
+    /// The entry that has an entry's name now. A directory has the mode and time from before the job.
+    pub(crate) fn existing(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<Option<Existing>, TreeError> {
+        if matches!(entry.header.kind, EntryKind::Directory | EntryKind::DirectoryFinal) {
+            let directory = self.existing_directory(entry.name);
+            if directory.is_some() || entry.name.is_empty() {
+                return Ok(directory);
+            }
+        } else if sole == IsOnlyEntry::No {
+            self.directory_before(split(entry.name).0);
+        }
+        Ok(match self.look_up(entry.name, sole)? {
+            Ok(Lookup::Found(existing)) => Some(*existing),
+            Ok(Lookup::Missing | Lookup::Denied) | Err(_) => None,
+        })
+    }
+
+    /// A directory below the destination, as the entry `.` of itself, with the mode and time from before the job.
+    pub(crate) fn existing_directory(&mut self, path: &[u8]) -> Option<Existing> {
+        let before = self.directory_before(path);
+        let parent = self.directories.open(self.destination.opened()?, path, MkdirPolicy::Refuse).ok()?;
+        let mut stat = fstat(&*parent).ok()?;
+        if let DirectoryBefore::Present { mode, mtime_s, mtime_ns } = before {
+            (stat.st_mode, stat.st_mtime, stat.st_mtime_nsec) = (mode.into(), mtime_s, mtime_ns.into());
+        }
+        Some(Existing {
+            parent,
+            path: b".".to_vec(),
+            stat,
+            is_new: matches!(before, DirectoryBefore::Absent(_)),
+        })
+    }
+
+    /// The status of the directory that a symbolic link refers to, if the job follows the link.
+    fn linked_directory(&mut self, path: &[u8], link: &FileStat) -> Option<FileStat> {
+        if self.directories.kept_links.is_none() || kind_of(link) != Some(Type::Symlink) {
+            return None;
+        }
+        fstat(&*self.directories.open(self.destination.opened()?, path, MkdirPolicy::Refuse).ok()?).ok()
     }
 
     /// The status of a path below the destination.
@@ -208,7 +253,10 @@ impl Receiver {
         } else {
             match self.look_up(path, IsOnlyEntry::No) {
                 Ok(Ok(Lookup::Missing)) => missing,
-                Ok(Ok(Lookup::Found(existing))) => self.state_of(&existing.stat),
+                Ok(Ok(Lookup::Found(existing))) => {
+                    let stat = self.linked_directory(path, &existing.stat).unwrap_or(existing.stat);
+                    self.state_of(&stat)
+                }
                 Ok(Ok(Lookup::Denied) | Err(_)) | Err(_) => DirectoryBefore::Unknown,
             }
         };
@@ -246,7 +294,12 @@ impl Receiver {
             Err(entry_error) => return Ok(Err(entry_error)),
         };
         Ok(match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Ok(stat) => Ok(Lookup::Found(Box::new(Existing { parent, path: target.path.to_vec(), stat }))),
+            Ok(stat) => Ok(Lookup::Found(Box::new(Existing {
+                parent,
+                path: target.path.to_vec(),
+                stat,
+                is_new: false,
+            }))),
             Err(Errno::ENOENT) => Ok(Lookup::Missing),
             Err(Errno::EACCES) => Ok(Lookup::Denied),
             Err(errno) => Err(EntryError::system(errno, "inspect the existing entry", name)),

@@ -1,7 +1,7 @@
 //! Checks each entry of a pack and dispatches it by kind.
 use dwcp_abi::wire::{
     Attribute, Change, Entry, EntryKind, ErrorCode, FLAG_OMITTED, FLAG_ONLY_ENTRY, Pack, ROOT_CHANGED,
-    WARNING_NAME,
+    SkipReason, WARNING_NAME,
 };
 
 use super::{Receiver, Unpacked, error};
@@ -98,7 +98,26 @@ impl Receiver {
             return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
         }
         self.refuse_missing_mount(entry.name)?;
-        self.sent.insert(entry.name, SeenAs::of(entry.header.kind));
+        let is_skipped = self.sync.is_enabled && entry.header.kind == EntryKind::Failed;
+        let skipped =
+            SkipReason::ALL.iter().find(|reason| is_skipped && **reason as u32 == entry.header.mode);
+        if skipped != Some(&SkipReason::Missing) {
+            self.sent.insert(entry.name, SeenAs::of(entry.header.kind));
+        } else if !is_requested || has_temporary(entry.name) {
+            return Ok(Err(EntryError::new(
+                ErrorCode::Forbidden,
+                entry.name,
+                "the peer may not delete this name",
+            )));
+        }
+        if let Some(reason) = skipped {
+            return Ok(self.skipped_by_sender(entry, *reason));
+        }
+        if let Some(kept) =
+            self.directories.kept_links.as_mut().filter(|_| entry.header.kind == EntryKind::Symlink)
+        {
+            kept.note_received(entry.name);
+        }
         self.sent.root |= entry.name.is_empty() && entry.header.kind == EntryKind::Directory;
         if entry.header.kind == EntryKind::Failed {
             let text = format!("{} (at the sender)", Escaped(entry.content));
@@ -121,13 +140,24 @@ impl Receiver {
             return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
         }
         let sole = if entry.header.flags & FLAG_ONLY_ENTRY == 0 { IsOnlyEntry::No } else { IsOnlyEntry::Yes };
-        self.destination.admit(entry.header.kind, sole)?;
+        if !self.writes_to_device(entry, sole) {
+            self.destination.admit(entry.header.kind, sole)?;
+        }
         let entry = &if self.policy.owns() {
             Entry { header: self.owner_ids.header(entry), ..*entry }
         } else {
             *entry
         };
         self.attributes.note_omissions(entry, &mut self.totals.changes.notes);
+        if self.sync.is_enabled { self.sync_entry(entry, sole) } else { self.process(entry, sole) }
+    }
+
+    /// Writes an entry that has passed all checks, or simulates that, and counts its change.
+    pub(crate) fn process(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         if !self.counts_changes() {
             return self.apply(entry, sole);
         }
@@ -146,7 +176,6 @@ impl Receiver {
         Ok(result.inspect(|done| self.count_entry(entry, &forecast, done)))
     }
 
-    /// Writes an entry that has passed all checks.
     fn apply(
         &mut self,
         entry: &Entry<'_>,
@@ -164,6 +193,7 @@ impl Receiver {
         // An entry must not replace the destination itself.
         let may_remove = |path: &[u8]| {
             sole == IsOnlyEntry::No
+                && self.options.replaces_other_types
                 && !sent.may_have(path, SeenAs::Other)
                 && backups.before_directory(&target.root, path)
         };

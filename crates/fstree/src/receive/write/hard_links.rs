@@ -17,7 +17,7 @@ use crate::receive::compare::quick_check::find_unchanged;
 use crate::receive::preview::tally::Pending;
 use crate::receive::receiver::Receiver;
 use crate::spill::Spill;
-use dwcp_abi::wire::{Entry, ErrorCode, PATCHED_BYTES_MAX};
+use dwcp_abi::wire::{Entry, ErrorCode, PATCHED_BYTES_MAX, SyncFlag};
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
 use nix::sys::stat::{FileStat, SFlag, fstatat};
@@ -118,6 +118,8 @@ impl Receiver {
         let (links, before) = (std::mem::replace(&mut self.links, Links::new(0)), failures.count);
         // Only links take temporary names from here on.
         let (mut names, mut next, mut record) = (self.names.clone(), 0, Vec::new());
+        // With these options, a target that is up to date can have any mtime.
+        let is_time_free = self.sync.spec.has(SyncFlag::NoTimes) || self.sync.spec.modify_window_s > Some(0);
         while next < links.records.length() {
             match links.records.read(next, &mut record) {
                 Ok(end) => next = end,
@@ -128,17 +130,19 @@ impl Receiver {
                 }
             }
             let Some((name, target, sent_s)) = read(&record) else { continue };
-            let is_counted = self.counts_changes() && name != target;
+            let is_counted =
+                (self.counts_changes() || self.sync.spec.has(SyncFlag::Itemize)) && name != target;
             let forecast = if is_counted { self.link_change(name, target) } else { Default::default() };
             let made = match self.options.dry_run {
                 true => self.dry_run_link(name, target, &forecast),
-                false => {
-                    self.link(&mut names, name, target, |found_s| links.is_meant(target, sent_s, found_s))
-                }
+                false => self.link(&mut names, name, target, |found_s| {
+                    is_time_free || links.is_meant(target, sent_s, found_s)
+                }),
             };
             match (made, forecast.if_written) {
                 (Ok(()), Some(change)) => {
-                    self.count(Pending { change, name: name.to_vec(), file_bytes: None })
+                    self.report_link(name, target, change);
+                    self.count(Pending { change, name: name.to_vec(), file_bytes: None });
                 }
                 (Ok(()), None) => {}
                 (Err(entry_error), _) => failures.push(entry_error.of(name, None)),

@@ -1,0 +1,80 @@
+//! Encodes a request's [`SyncOptions`] for the dataplane and the store.
+use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
+use dwcp_abi::wire::{
+    self, INLINE_LISTS_BYTES_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX, ListRecord, ListedPath, SyncRule,
+};
+use dwcp_api::{PATH_BYTES_MAX, PathText, SyncOptions};
+
+use super::encode::join_paths;
+
+/// A [`wire::SyncOptions`] record; empty if the job has no such options.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SyncRecord(pub(crate) Vec<u8>);
+
+impl SyncRecord {
+    /// Returns the record, and the lists if they are too long to be part of it.
+    ///
+    /// # Errors
+    /// A message that names the exceeded limit.
+    pub(crate) fn encode(sync: &SyncOptions) -> Result<(Self, Option<Vec<u8>>), String> {
+        if sync.is_empty() {
+            return Ok((Self::default(), None));
+        }
+        let (lists, link_dest) = (lists(sync)?, join_paths(&sync.link_dest));
+        let is_attached = lists.len() > INLINE_LISTS_BYTES_MAX;
+        let mut options = wire::SyncOptions {
+            flags: sync.flags.iter().map(|flag| wire::SyncFlag::from(*flag)).collect(),
+            modify_window_s: sync.modify_window.map_or(-1, i64::from),
+            size_min: sync.min_size.unwrap_or(0),
+            size_max: sync.max_size.unwrap_or(u64::MAX),
+            suffix: sync.suffix.as_ref().map_or(&[], PathText::as_bytes),
+            user: sync.user.as_deref().unwrap_or_default().as_bytes(),
+            group: sync.group.as_deref().unwrap_or_default().as_bytes(),
+            chmod: sync.chmod.as_bytes(),
+            link_dest: &link_dest,
+            ..wire::SyncOptions::NONE
+        };
+        if is_attached {
+            (options.attached_bytes, options.attached_digest) =
+                (lists.len() as u32, blake3::hash(&lists).into());
+        } else {
+            options.lists = &lists;
+        }
+        let mut record = vec![0; SHORT_BYTES_MAX];
+        let length = options.encode(&mut record);
+        record
+            .truncate(length.map_err(|_| format!("--chmod and --link-dest exceed {SHORT_BYTES_MAX} bytes"))?);
+        Ok((Self(record), is_attached.then_some(lists)))
+    }
+
+    /// The digest of the attached lists, if there are any.
+    pub(crate) fn attached_digest(&self) -> Option<[u8; 32]> {
+        let options = wire::SyncOptions::decode(&self.0).ok()?;
+        (options.attached_bytes > 0).then_some(options.attached_digest)
+    }
+}
+
+fn lists(sync: &SyncOptions) -> Result<Vec<u8>, String> {
+    let rules = sync.rules.iter().map(|rule| {
+        let (action, pattern) = (rule.action.into(), rule.pattern.as_bytes());
+        ListRecord::Rule(SyncRule { action, is_negated: rule.negated, pattern })
+    });
+    let selections = (0..).zip(&sync.paths).flat_map(|(source, paths)| {
+        let paths =
+            paths.iter().map(move |path| ListRecord::Path(ListedPath { source, path: path.as_bytes() }));
+        std::iter::once(ListRecord::Selection(source)).chain(paths)
+    });
+    let (mut lists, mut buffer) = (Vec::new(), vec![0; 2 * PATH_BYTES_MAX]);
+    for (count, record) in rules.chain(selections).enumerate() {
+        let length = record.encode(&mut buffer).map_err(|error| error.to_string())?;
+        lists.extend_from_slice(&buffer[..length]);
+        if count >= LIST_RECORDS_MAX || lists.len() > LISTS_BYTES_MAX {
+            return Err(format!(
+                "the patterns and listed paths exceed the limit of {LIST_RECORDS_MAX} entries or {} MiB; split them \
+                 over several transfers",
+                LISTS_BYTES_MAX >> 20
+            ));
+        }
+    }
+    Ok(lists)
+}

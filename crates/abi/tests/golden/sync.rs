@@ -1,0 +1,52 @@
+//! The records of rsync's options, of reports and of attachments.
+use std::fmt::Write as _;
+
+use dwcp_abi::wire::*;
+
+use super::{assert_golden, hex};
+
+#[test]
+fn sync_records() {
+    let options = SyncOptions {
+        flags: [SyncFlag::Rsync, SyncFlag::ListExports].into_iter().collect(),
+        modify_window_s: 2,
+        size_min: 3,
+        size_max: 4,
+        suffix: b"~",
+        user: b"u",
+        group: b"g",
+        chmod: b"644",
+        link_dest: b"\x01\0l",
+        lists: b"\x02\0\0",
+        attached_bytes: 5,
+        attached_digest: [6; 32],
+    };
+    let mut text = format!("{}\n", hex(&options));
+    let rule = SyncRule { action: RuleAction::Protect, is_negated: true, pattern: b"*.o" };
+    let path = ListedPath { source: 1, path: b"a/b" };
+    for record in [ListRecord::Rule(rule), ListRecord::Selection(1), ListRecord::Path(path)] {
+        writeln!(text, "{}", hex(&record)).unwrap();
+    }
+    let (action, kind, changes) = (ItemAction::Created, ItemKind::Symlink, ItemChange::Time.bit());
+    let item =
+        ReportItem { action, kind, changes, mode: 0o777, size: 1, mtime_s: -2, name: b"n", target: b"t" };
+    let found = FileIdentity { inode: 1, ctime_ns: 2 };
+    let summary = ReportSummary { files: 1, errors: 2, is_truncated: true, ..ReportSummary::NOTHING };
+    for record in [
+        ReportRecord::Item(item),
+        ReportRecord::NotStored(b"n"),
+        ReportRecord::Found(found),
+        ReportRecord::Summary(summary),
+    ] {
+        writeln!(text, "{}", hex(&record)).unwrap();
+    }
+    let part = AttachmentPart { kind: AttachmentKind::Lists, total: 1, offset: 0, bytes: b"x" };
+    let ack = AttachmentAck { kind: AttachmentKind::Report, received: 1, is_done: true, error: b"e" };
+    for message in [AttachmentMessage::Part(part), AttachmentMessage::Ack(ack)] {
+        writeln!(text, "{}", hex(&message)).unwrap();
+    }
+    // The lists are in numeric order.
+    writeln!(text, "{:?}\n{:?}\n{:?}", SyncFlag::ALL, RuleAction::ALL, SkipReason::ALL).unwrap();
+    writeln!(text, "{:?}\n{:?}\n{:?}", ItemAction::ALL, ItemKind::ALL, ItemChange::ALL).unwrap();
+    assert_golden("sync_records.txt", &text);
+}

@@ -1,0 +1,242 @@
+//! The options of rsync that go beyond [`crate::TransferOptions`]. Both nodes must be newer than 0.1.0.
+use std::collections::BTreeSet;
+use std::ops::Not;
+
+use dwcp_abi::wire::{self, COMPONENT_BYTES_MAX, LINK_DEST_MAX, OWNER_NAME_BYTES_MAX, mode_changes};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::mirrored::mirrored;
+use crate::{Filter, PathText, SafeguardedRequest};
+
+/// Options that select, compare and store entries as rsync does.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct SyncOptions {
+    /// The options without a value.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub flags: BTreeSet<SyncFlag>,
+    /// Modification times match if their whole seconds differ by at most this much. Without it, they must be equal to
+    /// the nanosecond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub modify_window: Option<u32>,
+    /// Skip files with fewer bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_size: Option<u64>,
+    /// Skip files with more bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_size: Option<u64>,
+    /// Appended to the names of backups. The flag `backup` needs it unless `safeguards.backup_dir` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suffix: Option<PathText>,
+    /// The name or number of the user that owns every entry at the receiver. It needs `options.owner`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The same for the group. It needs `options.group`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// Changes to every entry's mode, such as `D755,Fgo-w`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub chmod: String,
+    /// Up to 20 directories at the receiver. A file that one of them has unchanged becomes a hard link to it. A
+    /// relative path starts at the destination.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub link_dest: Vec<PathText>,
+    /// Filter rules, which precede `options.filters`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<SyncRule>,
+    /// If it is not empty, there is one list for each source, which must be a directory. Only the listed paths below
+    /// the source are sent, under their relative names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<Vec<PathText>>,
+}
+
+/// A filter rule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SyncRule {
+    /// The action for a matching name.
+    pub action: RuleAction,
+    /// An rsync pattern.
+    pub pattern: PathText,
+    /// The rule applies to the names that the pattern does not match.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub negated: bool,
+}
+
+mirrored! {
+    /// The action of a filter rule.
+    pub enum RuleAction = wire::RuleAction {
+        /// Both `show` and `risk`.
+        Include,
+        /// Both `hide` and `protect`.
+        Exclude,
+        /// The entry is sent.
+        Show,
+        /// The entry is not sent.
+        Hide,
+        /// The entry may be deleted.
+        Risk,
+        /// The entry is not deleted.
+        Protect,
+    }
+
+    /// An option without a value. Most have the name and meaning of an rsync option.
+    pub enum SyncFlag = wire::SyncFlag {
+        /// Skipped entries are not failures, and an existing destination gets the source directory's metadata.
+        Rsync,
+        /// Do not descend into directories.
+        NoRecursive,
+        /// With `no_recursive`: send directories without their contents.
+        Dirs,
+        /// Skip symbolic links.
+        NoLinks,
+        /// Do not preserve modes.
+        NoPerms,
+        /// Do not preserve modification times.
+        NoTimes,
+        /// Do not preserve the times of directories.
+        OmitDirTimes,
+        /// Do not preserve the times of symbolic links.
+        OmitLinkTimes,
+        /// With `no_perms`: preserve whether a file is executable.
+        Executability,
+        /// Skip files that are newer at the receiver.
+        Update,
+        /// With `options.skip_unchanged`: compare only sizes.
+        SizeOnly,
+        /// Do not update existing entries, except directories.
+        IgnoreExisting,
+        /// Do not create entries.
+        Existing,
+        /// Send what symbolic links refer to.
+        CopyLinks,
+        /// Send what symbolic links to directories refer to.
+        CopyDirlinks,
+        /// Follow the receiver's symbolic links to directories.
+        KeepDirlinks,
+        /// Do not send directories that contain only directories.
+        PruneEmptyDirs,
+        /// Turn pages of zeros into holes.
+        Sparse,
+        /// Do not use deltas.
+        WholeFile,
+        /// With `options.delete`: also delete excluded entries.
+        DeleteExcluded,
+        /// Skip those `paths` that the source does not have.
+        IgnoreMissing,
+        /// With `options.delete`: delete those `paths` that the source does not have.
+        DeleteMissing,
+        /// Keep replaced and deleted entries under their name plus `suffix`.
+        Backup,
+        /// Remove files and links at the sender once everything has arrived.
+        RemoveSourceFiles,
+        /// Write into existing files and block devices. An interrupted transfer leaves them partly written.
+        Inplace,
+        /// Fail if the destination's parent is missing.
+        NoMkpath,
+        /// Keep a report, for `GET /api/v1/dwcp/transfers/{id}/report`.
+        Report,
+        /// With `report`: report each change.
+        Itemize,
+        /// With `report` and `options.dry_run`: report the source's entries.
+        List,
+        /// With `list`, in a fetch: report the peer's exports.
+        ListExports,
+    }
+}
+
+impl SyncOptions {
+    /// Whether none is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether a flag is set.
+    #[must_use]
+    pub fn has(&self, flag: SyncFlag) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    fn check_values(&self) -> Result<(), String> {
+        let suffix = self.suffix.as_ref().map_or(&[][..], PathText::as_bytes);
+        if suffix.contains(&b'/') || suffix.len() >= COMPONENT_BYTES_MAX {
+            return Err(format!(
+                "--suffix must be shorter than {COMPONENT_BYTES_MAX} bytes and have no slash"
+            ));
+        }
+        let is_name = |name: &String| (1..=OWNER_NAME_BYTES_MAX).contains(&name.len());
+        if !self.user.iter().chain(&self.group).all(is_name) {
+            return Err(format!("--chown: a user or group has 1 to {OWNER_NAME_BYTES_MAX} bytes"));
+        }
+        if let Some(error) = mode_changes(self.chmod.as_bytes()).find_map(Result::err) {
+            return Err(format!("--chmod: {error}"));
+        }
+        if self.link_dest.len() > LINK_DEST_MAX {
+            return Err(format!("--link-dest may be given at most {LINK_DEST_MAX} times"));
+        }
+        for rule in &self.rules {
+            Filter::Exclude(rule.pattern.clone()).check().map_err(|refused| refused.to_string())?;
+        }
+        let leaves = |path: &&PathText| path.as_bytes().split(|byte| *byte == b'/').any(|name| name == b"..");
+        match self.paths.iter().flatten().find(leaves) {
+            Some(path) => Err(format!("the relative path '{path}' must not contain `..`")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl SafeguardedRequest {
+    /// Validates `sync` and its combination with the other options.
+    ///
+    /// # Errors
+    /// A message that names the options as the command does.
+    pub fn check_sync(&self) -> Result<(), String> {
+        use SyncFlag::{
+            Backup, DeleteExcluded, DeleteMissing, Inplace, List, ListExports, RemoveSourceFiles,
+        };
+        let Self { sync, options, safeguards, .. } = self;
+        let backs_up = sync.has(Backup) || safeguards.backup_dir.is_some();
+        let conflicts = [
+            (
+                !sync.is_empty() && crate::is_stream(self.direction, &self.sources, &self.destination),
+                "rsync's options do not apply to a stream (`-`): omit them",
+            ),
+            (
+                !sync.paths.is_empty() && sync.paths.len() != self.sources.len(),
+                "sync.paths must have one list for each source",
+            ),
+            (
+                sync.has(Backup) && sync.suffix.is_none() && safeguards.backup_dir.is_none(),
+                "--backup needs a --suffix or a --backup-dir",
+            ),
+            (
+                sync.has(Inplace) && backs_up,
+                "--inplace overwrites the old version, so it cannot be combined with --backup; omit one of them",
+            ),
+            (
+                sync.has(RemoveSourceFiles) && options.delete,
+                "--remove-source-files cannot be combined with --delete, because a retry would delete the files that \
+                 were moved; omit one of them",
+            ),
+            (
+                (sync.has(DeleteExcluded) || sync.has(DeleteMissing)) && !options.delete,
+                "the flags delete_excluded and delete_missing need options.delete",
+            ),
+            (
+                sync.has(List) && !options.dry_run || sync.has(ListExports) && !sync.has(List),
+                "the flag list_exports needs list, and list needs options.dry_run",
+            ),
+            (
+                sync.user.is_some() && !options.owner || sync.group.is_some() && !options.group,
+                "--chown needs --owner for a user and --group for a group",
+            ),
+        ];
+        match conflicts.into_iter().find(|(applies, _)| *applies) {
+            Some((_, text)) => Err(text.to_owned()),
+            None => sync.check_values(),
+        }
+    }
+}

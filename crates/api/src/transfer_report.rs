@@ -1,0 +1,137 @@
+//! The report of a transfer that has the flag [`crate::SyncFlag::Report`].
+use dwcp_abi::wire;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::mirrored::mirrored;
+use crate::schema::documents;
+use crate::{PathText, SchemaName};
+
+documents!(TransferReport = "dwcp.transfer-report/1");
+
+/// Response of `GET /api/v1/dwcp/transfers/{id}/report`: one page of the report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TransferReport {
+    /// `dwcp.transfer-report/1`.
+    pub schema: SchemaName,
+    /// Entries in the order of their arrival. An entry can occur more than once.
+    pub items: Vec<ReportItem>,
+    /// The totals; null except on the last page of a complete report.
+    pub summary: Option<ReportSummary>,
+    /// Pass it as `cursor` for the next page; null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// Query of `GET /api/v1/dwcp/transfers/{id}/report`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct TransferReportQuery {
+    /// `next_cursor` of the previous page.
+    #[serde(default)]
+    pub cursor: Option<String>,
+}
+
+/// An entry in a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportItem {
+    /// What the receiver did, or would do in a dry run.
+    pub action: ItemAction,
+    /// The entry's type.
+    pub kind: ItemKind,
+    /// Its path relative to the destination; `.` for the destination itself.
+    pub path: PathText,
+    /// How it differs from what the receiver had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<ItemChange>,
+    /// Its permission bits.
+    pub mode: u32,
+    /// Its size in bytes.
+    pub size: u64,
+    /// Its modification time, in seconds since 1970.
+    pub mtime: i64,
+    /// The target of a symbolic or hard link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<PathText>,
+}
+
+/// The totals of a transfer's last attempt.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportSummary {
+    /// Regular files in the source.
+    pub files: u64,
+    /// Directories in the source.
+    pub directories: u64,
+    /// Symbolic links in the source.
+    pub symlinks: u64,
+    /// Devices, pipes and sockets in the source.
+    pub specials: u64,
+    /// The size of the files and symbolic links.
+    pub total_bytes: u64,
+    /// Entries that failed.
+    pub errors: u64,
+    /// Entries that vanished from the source during the transfer.
+    pub vanished: u64,
+    /// Nothing was deleted because of `safeguards.max_delete`.
+    pub over_max_delete: bool,
+    /// Items are missing, because the report reached its limit of 256 MiB or could not be written.
+    pub truncated: bool,
+}
+
+mirrored! {
+    /// What the receiver did with an entry.
+    pub enum ItemAction = wire::ItemAction {
+        /// It wrote the file's content.
+        Transferred,
+        /// It created a directory, a symbolic link or a special file.
+        Created,
+        /// It created a hard link.
+        Linked,
+        /// It changed only metadata.
+        Updated,
+        /// It deleted the entry.
+        Deleted,
+        /// The transfer does not include entries of this kind.
+        Skipped,
+        /// The transfer only lists the source.
+        Listed,
+    }
+
+    /// The type of an entry.
+    pub enum ItemKind = wire::ItemKind {
+        /// A regular file.
+        File,
+        /// A directory.
+        Directory,
+        /// A symbolic link.
+        Symlink,
+        /// A character or block device.
+        Device,
+        /// A named pipe or a socket.
+        Special,
+    }
+
+    /// A difference between an entry and what the receiver had.
+    pub enum ItemChange = wire::ItemChange {
+        /// The receiver had no entry of this name and kind.
+        New,
+        /// The checksum, the target of a link or the device number.
+        Content,
+        /// The size.
+        Size,
+        /// The modification time.
+        Time,
+        /// The entry gets the current time, because times are not preserved.
+        CurrentTime,
+        /// The mode.
+        Mode,
+        /// The owner.
+        Owner,
+        /// The group.
+        Group,
+        /// An access control list.
+        Acl,
+        /// Another extended attribute.
+        Xattr,
+    }
+}

@@ -1,0 +1,194 @@
+//! `--inplace`: writes into an existing file or block device. This is the one exception to atomic replacement: an
+//! interrupted job leaves a mixture of the old and the new content, and the next attempt writes all of it again.
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, SyncFlag};
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, fstat};
+use nix::unistd::ftruncate;
+
+use crate::destination::files::write_all;
+use crate::destination::target::IsOnlyEntry;
+use crate::error::{EntryError, TreeError};
+use crate::metadata::change_mode;
+use crate::paths::regular::{is_regular, is_same, open_leaf};
+use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::preview::forecast::Existing;
+use crate::receive::receiver::{Receiver, error};
+use crate::receive::write::large_files::{OpenPartial, OpenedObject, Opening};
+use crate::receive::write::write_entry::EntryOutcome;
+use crate::source::source_file::stat_file;
+use crate::storage::durable::sync_shared;
+use crate::storage::extents::Zeros;
+
+/// The large files that are being written in place, by object number.
+#[derive(Debug, Default)]
+pub(crate) struct InPlaceFiles(pub(crate) HashMap<u64, InPlaceFile>);
+
+#[derive(Debug)]
+pub(crate) struct InPlaceFile {
+    file: Arc<OwnedFd>,
+    /// A device keeps its size and its metadata.
+    is_device: bool,
+    header: EntryHeader,
+    pub(crate) path: Vec<u8>,
+    extra: Vec<u8>,
+}
+
+impl InPlaceFile {
+    fn opened(&self) -> EntryOutcome {
+        let partial = OpenPartial {
+            file: Arc::clone(&self.file),
+            held: Vec::new(),
+            partial: None,
+            is_persistent: true,
+            old_version: None,
+            zeros: Zeros::Written,
+        };
+        let EntryHeader { object, size, .. } = self.header;
+        EntryOutcome::Opened(OpenedObject { object, size, opening: Opening::Write(partial) })
+    }
+}
+
+impl Receiver {
+    /// Whether the job's only entry is written to the block device that is its destination.
+    pub(crate) fn writes_to_device(&self, entry: &Entry<'_>, sole: IsOnlyEntry) -> bool {
+        self.sync.spec.has(SyncFlag::Inplace)
+            && self.options.writes_devices
+            && sole == IsOnlyEntry::Yes
+            && matches!(entry.header.kind, EntryKind::InlineFile | EntryKind::Object)
+            && self.destination.block_device().is_some()
+    }
+
+    /// Writes or opens a file in place. Returns `None` if the entry takes the ordinary path, because there is nothing
+    /// to overwrite or the file is unchanged.
+    pub(super) fn write_in_place(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+        existing: Option<&Existing>,
+    ) -> Option<Result<EntryOutcome, EntryError>> {
+        let (header, is_object) = (entry.header, entry.header.kind == EntryKind::Object);
+        if !self.sync.spec.has(SyncFlag::Inplace) || !is_object && header.kind != EntryKind::InlineFile {
+            return None;
+        }
+        if let Some(open) = self.sync.in_place.0.get(&header.object) {
+            return Some(Ok(open.opened()));
+        }
+        if is_object && (self.objects.is_settled(header.object) || self.is_open(entry)) {
+            return None;
+        }
+        let is_device = self.writes_to_device(entry, sole);
+        let existing = existing.filter(|existing| {
+            is_regular(&existing.stat)
+                && find_unchanged(
+                    &self.options,
+                    &mut self.shared_inodes,
+                    &existing.parent,
+                    existing.leaf(),
+                    entry,
+                )
+                .is_none()
+        });
+        if self.options.dry_run {
+            return is_device.then_some(Ok(EntryOutcome::Stored(0)));
+        }
+        if (is_device || existing.is_some()) && self.sync.in_place.0.len() >= self.options.objects_max {
+            return Some(Err(EntryError::new(ErrorCode::Busy, entry.name, "too many large files are open")));
+        }
+        let file = match is_device {
+            true => self.open_device(entry),
+            false => open_file(existing?, header.size)
+                .map_err(|errno| EntryError::system(errno, WRITE, entry.name)),
+        };
+        Some(file.and_then(|file| {
+            let (path, extra) = (entry.name.to_vec(), entry.extra.to_vec());
+            let open = InPlaceFile { file: Arc::new(file), is_device, header, path, extra };
+            if is_object {
+                return Ok(self.sync.in_place.0.entry(header.object).or_insert(open).opened());
+            }
+            let written = write_all(&open.file, entry.content).and_then(|()| self.complete(&open));
+            written
+                .map(|()| EntryOutcome::Stored(header.size))
+                .map_err(|errno| EntryError::system(errno, WRITE, entry.name))
+        }))
+    }
+
+    fn open_device(&self, entry: &Entry<'_>) -> Result<OwnedFd, EntryError> {
+        let failed = |errno| match errno {
+            Errno::EBUSY => EntryError::new(
+                ErrorCode::Io,
+                entry.name,
+                "the device is mounted or in use; release it first",
+            ),
+            errno => EntryError::system(errno, "open the device", entry.name),
+        };
+        let (parent, leaf) = self.destination.block_device().ok_or(Errno::ENOENT).map_err(failed)?;
+        // With `O_EXCL`, the kernel refuses a device that is mounted.
+        let device = openat(parent, &leaf[..], FLAGS | OFlag::O_EXCL, Mode::empty()).map_err(failed)?;
+        let capacity = stat_file(&device).map_err(failed)?.st_size.unsigned_abs();
+        if capacity < entry.header.size {
+            let text = format!("its {} bytes do not fit the device, which has {capacity}", entry.header.size);
+            return Err(EntryError::new(ErrorCode::Io, entry.name, &text));
+        }
+        nix::unistd::lseek(&device, 0, nix::unistd::Whence::SeekSet).map_err(failed)?;
+        Ok(device)
+    }
+
+    /// Sets the metadata of a file whose content is complete, and makes it durable.
+    fn complete(&mut self, open: &InPlaceFile) -> Result<(), Errno> {
+        // The new time must not reach the disk before the content, or a crash would leave a file that looks unchanged.
+        sync_shared(&open.file)?;
+        if !open.is_device {
+            self.attributes.apply(&*open.file, &open.extra, &open.path);
+            let unset = self.policy.finish_private(&open.file, &open.header)?;
+            self.attributes.restore_capability(&*open.file, &open.extra);
+            self.directories.volumes.refused.add(unset, &open.path);
+        }
+        Ok(())
+    }
+
+    /// Completes an object. Returns `None` if it is not written in place.
+    pub(crate) fn commit_in_place(&mut self, object: u64) -> Option<Result<(), TreeError>> {
+        let open = self.sync.in_place.0.remove(&object)?;
+        if let Err(errno) = self.complete(&open) {
+            self.totals.failed += 1;
+            self.errors += 1;
+            return Some(Err(error(EntryError::system(errno, WRITE, &open.path), &open.path, Some(object))));
+        }
+        self.objects.settle(object);
+        self.totals.objects += 1;
+        self.totals.bytes += open.header.size;
+        Some(Ok(()))
+    }
+}
+
+/// Opens a regular file for writing and gives it its new size.
+fn open_file(existing: &Existing, size: u64) -> Result<OwnedFd, Errno> {
+    let (parent, leaf) = (&*existing.parent, existing.leaf());
+    let open = || openat(parent, leaf, FLAGS, Mode::empty());
+    let file = match open() {
+        Err(Errno::EACCES) => {
+            let readable = open_leaf(parent, leaf)?;
+            change_mode(readable, existing.stat.st_mode & 0o777 | 0o600).map_err(|_| Errno::EACCES)?;
+            open()
+        }
+        opened => opened,
+    }?;
+    let now = fstat(&file)?;
+    if !is_same(&now, &existing.stat) {
+        return Err(Errno::ESTALE);
+    }
+    if now.st_mode & 0o6000 != 0 {
+        // A privileged process would keep the set-ID bits while it writes a peer's content.
+        change_mode(&file, now.st_mode & 0o1777)?;
+    }
+    ftruncate(&file, i64::try_from(size).map_err(|_| Errno::EFBIG)?)?;
+    Ok(file)
+}
+
+const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
+const WRITE: &str = "write it in place";

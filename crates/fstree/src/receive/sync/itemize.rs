@@ -1,0 +1,215 @@
+//! `--itemize-changes`: finds how an entry differs from what the destination had, and reports it.
+use dwcp_abi::wire::{
+    Change, Entry, EntryHeader, EntryKind, ItemAction, ItemChange, ItemKind, NodeKind, ReportItem,
+    ReportRecord, SyncFlag,
+};
+use nix::dir::Type;
+use nix::fcntl::readlinkat;
+use nix::sys::stat::FileStat;
+use std::os::unix::ffi::OsStrExt as _;
+
+use super::link_dest::Basis;
+use crate::metadata::kind_of;
+use crate::paths::regular::open_leaf;
+use crate::receive::preview::forecast::Existing;
+use crate::receive::receiver::Receiver;
+use crate::receive::write::large_files::Opening;
+use crate::receive::write::special;
+use crate::receive::write::write_entry::EntryOutcome;
+
+/// How an entry compares with the destination before it is processed.
+#[derive(Debug, Default)]
+pub(super) struct Comparison {
+    /// A set of [`ItemChange`]s.
+    changes: u16,
+    /// The destination lacks the entry, and `--link-dest` has one of its kind that needs no transfer.
+    is_from_basis: bool,
+    /// The destination has this symbolic link or special file with the same metadata.
+    pub(super) is_identical_node: bool,
+}
+
+impl Receiver {
+    pub(super) fn compare_for_report(
+        &self,
+        entry: &Entry<'_>,
+        existing: Option<&Existing>,
+        basis: Option<&Basis>,
+    ) -> Comparison {
+        let (kind, is_node) =
+            (item_kind(entry), matches!(entry.header.kind, EntryKind::Symlink | EntryKind::Special));
+        if !is_node && !self.sync.spec.has(SyncFlag::Itemize) {
+            return Comparison::default();
+        }
+        if let Some(existing) =
+            existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind)
+        {
+            let changes = self.differences(entry, existing);
+            return Comparison { changes, is_from_basis: false, is_identical_node: is_node && changes == 0 };
+        }
+        let changes = basis.map_or(ItemChange::New.bit(), |basis| self.differences(entry, &basis.entry));
+        Comparison {
+            changes,
+            is_from_basis: basis.is_some_and(|basis| basis.has_content),
+            is_identical_node: false,
+        }
+    }
+
+    /// The differences between an entry and an existing one of its kind, except the content of a regular file.
+    pub(super) fn differences(&self, entry: &Entry<'_>, existing: &Existing) -> u16 {
+        let (parent, leaf, stat) = (&*existing.parent, existing.leaf(), &existing.stat);
+        let (header, spec, kind) = (parent.as_stored(&entry.header, stat), &self.sync.spec, item_kind(entry));
+        let has_other_content = match header.kind {
+            EntryKind::Symlink => {
+                !readlinkat(parent, leaf).is_ok_and(|target| target.as_bytes() == entry.content)
+            }
+            EntryKind::Special => {
+                !special::node(entry.extra).is_some_and(|node| special::matches_node(stat, node))
+            }
+            _ => false,
+        };
+        let is_same_time =
+            spec.is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
+        let compares_mode =
+            kind != ItemKind::Symlink && (!spec.has(SyncFlag::NoPerms) || spec.has(SyncFlag::Executability));
+        let has_attributes = self.attributes.any() && matches!(kind, ItemKind::File | ItemKind::Directory);
+        let file = has_attributes.then(|| open_leaf(parent, leaf).ok()).flatten();
+        let (acl, xattr) = file.map_or((false, false), |file| self.attributes.differences(file, entry.extra));
+        let has_other_size = header.kind == EntryKind::Patched
+            && patched_size(entry) != u64::try_from(stat.st_size).ok()
+            || header.kind != EntryKind::Patched
+                && is_file(entry)
+                && u64::try_from(stat.st_size) != Ok(header.size);
+        let differences = [
+            (ItemChange::Content, has_other_content),
+            (ItemChange::Size, has_other_size),
+            (ItemChange::Time, self.policy.sets_time(&header) && !is_same_time),
+            (ItemChange::Mode, compares_mode && self.policy.for_kept(stat).has_other_mode(&header, stat)),
+            (ItemChange::Owner, self.policy.has_other_owner(&header, stat)),
+            (ItemChange::Group, self.policy.has_other_group(&header, stat)),
+            (ItemChange::Acl, acl),
+            (ItemChange::Xattr, xattr),
+        ];
+        differences.iter().filter(|(_, differs)| *differs).fold(0, |bits, (change, _)| bits | change.bit())
+    }
+
+    /// Reports an entry that was processed without an error, unless nothing has changed.
+    pub(super) fn report_change(
+        &mut self,
+        entry: &Entry<'_>,
+        comparison: &Comparison,
+        outcome: &EntryOutcome,
+    ) {
+        let is_written = match outcome {
+            EntryOutcome::Stored(_) | EntryOutcome::Copied => true,
+            EntryOutcome::Skipped => false,
+            EntryOutcome::Opened(opened) if matches!(opened.opening, Opening::Committed) => return,
+            EntryOutcome::Opened(opened) => matches!(opened.opening, Opening::Write(_)),
+            EntryOutcome::Wanted(_)
+            | EntryOutcome::NeedsDigest
+            | EntryOutcome::Duplicate
+            | EntryOutcome::SenderFailure(_) => {
+                return;
+            }
+        };
+        // A directory is reported with its closing entry, and a hard link when it is made.
+        if !matches!(entry.header.kind, EntryKind::Directory | EntryKind::HardLink) {
+            self.report_item(entry, comparison, is_written);
+        }
+    }
+
+    fn report_item(&mut self, entry: &Entry<'_>, comparison: &Comparison, is_written: bool) {
+        let Comparison { mut changes, is_from_basis, .. } = *comparison;
+        let is_new = changes & ItemChange::New.bit() != 0;
+        let action = match is_file(entry) {
+            true if is_written && !is_from_basis => ItemAction::Transferred,
+            _ if changes == 0 => return,
+            _ if is_new || is_from_basis || changes & ItemChange::Content.bit() != 0 => ItemAction::Created,
+            _ => ItemAction::Updated,
+        };
+        if !is_new && action == ItemAction::Transferred && self.options.checksum {
+            changes |= ItemChange::Content.bit();
+        }
+        if !is_new && action != ItemAction::Updated && !is_from_basis && !self.policy.sets_time(&entry.header)
+        {
+            changes |= ItemChange::CurrentTime.bit();
+        }
+        if self.sync.spec.has(SyncFlag::Itemize) {
+            self.sync.report.push(&ReportRecord::Item(ReportItem { changes, ..item(action, entry) }));
+        }
+    }
+
+    /// Reports the destination directory, which has no closing entry. Call this before it gets its metadata.
+    pub(crate) fn report_root(&mut self) {
+        let is_changed = self.applies_root_metadata() || self.destination.opened().is_none();
+        let is_reported = is_changed && self.sync.spec.has(SyncFlag::Itemize) && !self.options.write_only;
+        let Some((header, extra)) = self.root_entry.clone().filter(|_| is_reported) else { return };
+        let header = EntryHeader { kind: EntryKind::DirectoryFinal, ..header };
+        let entry = Entry { header, name: b"", extra: &extra, content: &[] };
+        let (existing, basis) = (self.existing_directory(b""), self.find_basis(&entry));
+        let comparison = self.compare_for_report(&entry, existing.as_ref(), basis.as_ref());
+        self.report_item(&entry, &comparison, true);
+    }
+
+    /// Reports a hard link that was created or replaced.
+    pub(crate) fn report_link(&mut self, name: &[u8], target: &[u8], change: Change) {
+        let entry =
+            Entry { header: EntryHeader::bare(EntryKind::HardLink), name, extra: &[], content: target };
+        let changes = if change == Change::Created { ItemChange::New.bit() } else { 0 };
+        if self.sync.spec.has(SyncFlag::Itemize) {
+            self.sync
+                .report
+                .push(&ReportRecord::Item(ReportItem { changes, ..item(ItemAction::Linked, &entry) }));
+        }
+    }
+}
+
+/// The item of an entry, without changes.
+pub(super) fn item<'a>(action: ItemAction, entry: &Entry<'a>) -> ReportItem<'a> {
+    let EntryHeader { kind, mode, size, mtime_s, .. } = entry.header;
+    ReportItem {
+        action,
+        kind: item_kind(entry),
+        changes: 0,
+        mode,
+        size: if kind == EntryKind::Patched { patched_size(entry).unwrap_or(0) } else { size },
+        mtime_s,
+        name: if entry.name.is_empty() { b"." } else { entry.name },
+        target: if matches!(kind, EntryKind::Symlink | EntryKind::HardLink) { entry.content } else { &[] },
+    }
+}
+
+/// The size of the file that a patch produces.
+fn patched_size(entry: &Entry<'_>) -> Option<u64> {
+    use dwcp_abi::codec::{Encoded as _, Reader};
+    dwcp_abi::wire::PatchHead::read(&mut Reader::new(entry.content)).ok().map(|head| head.length.into())
+}
+
+/// Whether the entry is a regular file under its first name.
+pub(super) fn is_file(entry: &Entry<'_>) -> bool {
+    matches!(
+        entry.header.kind,
+        EntryKind::InlineFile | EntryKind::Patched | EntryKind::Object | EntryKind::Offered
+    )
+}
+
+pub(super) fn item_kind(entry: &Entry<'_>) -> ItemKind {
+    match entry.header.kind {
+        EntryKind::Directory | EntryKind::DirectoryFinal => ItemKind::Directory,
+        EntryKind::Symlink => ItemKind::Symlink,
+        EntryKind::Special => match special::node(entry.extra).map(|node| node.kind) {
+            Some(NodeKind::Character | NodeKind::Block) => ItemKind::Device,
+            Some(NodeKind::Fifo | NodeKind::Socket) | None => ItemKind::Special,
+        },
+        _ => ItemKind::File,
+    }
+}
+
+pub(super) fn kind_of_stat(stat: &FileStat) -> ItemKind {
+    match kind_of(stat) {
+        Some(Type::File) => ItemKind::File,
+        Some(Type::Directory) => ItemKind::Directory,
+        Some(Type::Symlink) => ItemKind::Symlink,
+        Some(Type::CharacterDevice | Type::BlockDevice) => ItemKind::Device,
+        Some(Type::Fifo | Type::Socket) | None => ItemKind::Special,
+    }
+}

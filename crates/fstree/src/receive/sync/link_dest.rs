@@ -1,0 +1,141 @@
+//! `--link-dest`: a file that another directory at the receiver has unchanged becomes a hard link to that copy.
+use std::sync::Arc;
+
+use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ItemChange};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
+use nix::unistd::linkat;
+
+use super::itemize::{is_file, item_kind, kind_of_stat};
+use crate::destination::dir_cache::{Directories, Directory, MkdirPolicy};
+use crate::destination::files::remove;
+use crate::destination::target::{Destination, IsOnlyEntry, Root};
+use crate::error::TreeError;
+use crate::metadata::mode;
+use crate::options::Options;
+use crate::paths::regular::is_same;
+use crate::paths::temp_name::{NameBuffer, split};
+use crate::receive::compare::quick_check::find_unchanged;
+use crate::receive::compare::shared_inodes::SharedInodes;
+use crate::receive::preview::forecast::Existing;
+use crate::receive::receiver::Receiver;
+use crate::warnings::Notes;
+
+/// The directories, each with a cache of its open subdirectories.
+#[derive(Debug, Default)]
+pub(super) struct LinkDest(Vec<(Arc<Directory>, Directories)>);
+
+/// The entry of the same name and kind in one of the directories.
+#[derive(Debug)]
+pub(super) struct Basis {
+    pub(super) entry: Existing,
+    pub(super) has_content: bool,
+    /// It is a regular file with the same content and metadata.
+    pub(super) is_identical: bool,
+}
+
+impl LinkDest {
+    /// A missing directory is not an error, because the first of a series of snapshots has no predecessor.
+    pub(super) fn open(roots: Vec<Root>, notes: &mut Notes) -> Result<Self, TreeError> {
+        let mut trees = Vec::new();
+        for root in roots {
+            let mut directories = Directories::new(DIRECTORIES_MAX);
+            // No probe may write there.
+            directories.volumes.is_dry_run = true;
+            match Destination::find(root, &mut directories)?.opened() {
+                Some(root) => trees.push((Arc::clone(root), directories)),
+                None => notes.add("a directory of --link-dest does not exist"),
+            }
+        }
+        Ok(Self(trees))
+    }
+
+    fn look_up(&mut self, tree: usize, path: &[u8]) -> Option<Existing> {
+        let ((root, directories), path) = (&mut self.0[tree], if path.is_empty() { b"." } else { path });
+        let (parent, leaf) = split(path);
+        let parent = directories.open(root, parent, MkdirPolicy::Refuse).ok()?;
+        let stat = fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+        Some(Existing { parent, path: path.to_vec(), stat, is_new: false })
+    }
+}
+
+impl Receiver {
+    /// The best match for an entry: the first identical one, else the first with its content, else the first.
+    pub(super) fn find_basis(&mut self, entry: &Entry<'_>) -> Option<Basis> {
+        let mut best: Option<Basis> = None;
+        for tree in 0..self.sync.link_dest.0.len() {
+            let found = self.sync.link_dest.look_up(tree, entry.name);
+            let Some(found) = found.filter(|found| kind_of_stat(&found.stat) == item_kind(entry)) else {
+                continue;
+            };
+            let differences = self.differences(entry, &found);
+            let has_content = match is_file(entry) {
+                true => self.has_content(entry, &found),
+                false => differences & ItemChange::Content.bit() == 0,
+            };
+            let basis = Basis {
+                entry: found,
+                has_content,
+                is_identical: is_file(entry) && has_content && differences == 0,
+            };
+            if basis.is_identical {
+                return Some(basis);
+            }
+            if best.as_ref().is_none_or(|best| has_content && !best.has_content) {
+                best = Some(basis);
+            }
+        }
+        best
+    }
+
+    fn has_content(&self, entry: &Entry<'_>, found: &Existing) -> bool {
+        let (sent, stored) = (
+            (entry.header.mtime_s, entry.header.mtime_ns.into()),
+            (found.stat.st_mtime, found.stat.st_mtime_nsec),
+        );
+        let (mtime_s, mtime_ns) = if self.sync.spec.is_same_time(sent, stored) { stored } else { sent };
+        let entry =
+            Entry { header: EntryHeader { mtime_s, mtime_ns: mtime_ns as u32, ..entry.header }, ..*entry };
+        let options = Options { placed_since: None, ..self.options };
+        entry.header.kind != EntryKind::Patched
+            && find_unchanged(&options, &mut SharedInodes::new(false), &found.parent, found.leaf(), &entry)
+                .is_some()
+    }
+
+    /// Makes the entry a link to its basis. Returns false if that fails, so that the file is transferred instead.
+    pub(super) fn link_to_basis(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+        basis: &Basis,
+        existing: Option<&Existing>,
+    ) -> Result<bool, TreeError> {
+        if self.is_open(entry) {
+            return Ok(false);
+        }
+        if self.options.dry_run || existing.is_some_and(|existing| is_same(&existing.stat, &basis.entry.stat))
+        {
+            return Ok(true);
+        }
+        let target = self.destination.target(&mut self.directories, entry.name, sole)?;
+        let path = target.path.to_vec();
+        let (parent, leaf) = split(&path);
+        let Ok(parent) = self.directories.open(&target.root, parent, MkdirPolicy::Create(mode(0o700))) else {
+            return Ok(false);
+        };
+        let (number, mut space) = (self.names.take_number(), NameBuffer::new());
+        let temporary = self.names.inline(number, &mut space);
+        remove(&parent, temporary);
+        let is_linked =
+            linkat(&*basis.entry.parent, basis.entry.leaf(), &*parent, temporary, AtFlags::empty()).is_ok()
+                && self.replacing().rename(&parent, temporary, leaf, entry.name).is_ok();
+        if !is_linked {
+            remove(&parent, temporary);
+        }
+        self.directories.volumes.mark(&parent);
+        Ok(is_linked)
+    }
+}
+
+/// The number of subdirectories that stay open in each directory.
+const DIRECTORIES_MAX: usize = 4;

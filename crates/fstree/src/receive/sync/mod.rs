@@ -1,0 +1,259 @@
+//! The receiver's part of rsync's options. Before an entry takes the ordinary path, it is compared with what the
+//! destination has. That decides whether it is skipped, linked or written in place, and which metadata it asks for.
+mod in_place;
+mod itemize;
+mod link_dest;
+mod requested;
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
+
+use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ReportRecord, SkipReason, SyncFlag};
+use nix::dir::Type;
+
+use super::preview::forecast::Existing;
+use super::receiver::Receiver;
+use super::write::large_files::{OpenedObject, Opening};
+use super::write::write_entry::EntryOutcome;
+use crate::destination::target::{IsOnlyEntry, Root};
+use crate::error::{EntryError, TreeError};
+use crate::metadata::capabilities::Capability;
+use crate::metadata::kind_of;
+use crate::report::{Report, identity};
+use crate::sync_spec::SyncSpec;
+use in_place::InPlaceFiles;
+use itemize::{is_file, item, item_kind};
+use link_dest::LinkDest;
+use requested::Overrides;
+
+/// The state of a receiver that has such options.
+#[derive(Debug, Default)]
+pub(crate) struct SyncState {
+    pub(crate) spec: SyncSpec,
+    /// The job has the options.
+    pub(crate) is_enabled: bool,
+    overrides: Overrides,
+    link_dest: LinkDest,
+    pub(crate) in_place: InPlaceFiles,
+    pub(crate) report: Report,
+    /// Listed paths that the source does not have, and that are to be deleted.
+    pub(crate) missing: Vec<Vec<u8>>,
+    missing_bytes: usize,
+    /// Hashes of recently counted names, because a pack can arrive twice.
+    counted: HashSet<u64>,
+    hasher: RandomState,
+}
+
+impl Receiver {
+    /// Applies rsync's options. `link_dest` has the resolved directories of [`SyncSpec::link_dest`], and the report is
+    /// appended to `report`.
+    ///
+    /// # Errors
+    /// [`TreeError::Destination`] if an option cannot be honoured here.
+    pub fn with_sync(
+        mut self,
+        spec: SyncSpec,
+        link_dest: Vec<Root>,
+        report: Option<File>,
+    ) -> Result<Self, TreeError> {
+        let refused = |code, text: &str| {
+            TreeError::Destination(EntryError::new(code, b"destination", text).of(b"", None))
+        };
+        let mut flags = spec.flags;
+        if self.options.write_only
+            && (spec.may_decline() || flags.has_any(&NEED_READ_ACCESS) || !link_dest.is_empty())
+        {
+            return Err(refused(ErrorCode::Forbidden, WRITE_ONLY));
+        }
+        if flags.has(SyncFlag::List) && !self.options.dry_run
+            || flags.has(SyncFlag::Inplace) && self.options.backs_up
+        {
+            return Err(refused(ErrorCode::Protocol, "the job's options contradict each other"));
+        }
+        if flags.has(SyncFlag::NoMkpath) && !self.options.write_only && !self.destination.has_parent() {
+            return Err(refused(
+                ErrorCode::NotFound,
+                "its parent directory does not exist; create it, or add --mkpath",
+            ));
+        }
+        if flags.has(SyncFlag::KeepDirlinks) {
+            self.directories.kept_links = Some(self.destination.kept_links()?);
+        }
+        if self.backups.are_beside_originals() {
+            // As in rsync: renaming a deleted file would otherwise not show in its directory's time.
+            flags = flags.with(SyncFlag::OmitDirTimes);
+        }
+        self.policy = self.policy.with_flags(flags);
+        self.options.size_only = flags.has(SyncFlag::SizeOnly);
+        self.options.replaces_other_types = !flags.has(SyncFlag::IgnoreExisting);
+        self.options.preserves_root_metadata |= flags.has(SyncFlag::Rsync);
+        self.totals.changes.records_deletions = flags.has(SyncFlag::Itemize);
+        self.sync.overrides =
+            Overrides::resolve(&spec).map_err(|text| refused(ErrorCode::NotFound, &text))?;
+        self.sync.link_dest = LinkDest::open(link_dest, &mut self.totals.changes.notes)?;
+        report.into_iter().for_each(|file| self.sync.report.write_to(file));
+        (self.sync.spec, self.sync.is_enabled) = (spec, true);
+        Ok(self)
+    }
+
+    /// Handles an entry that the sender has skipped.
+    pub(crate) fn skipped_by_sender(
+        &mut self,
+        entry: &Entry<'_>,
+        reason: SkipReason,
+    ) -> Result<EntryOutcome, EntryError> {
+        let kind = match reason {
+            SkipReason::Unselected => return Ok(EntryOutcome::Skipped),
+            SkipReason::Missing => return self.delete_later(entry.name),
+            SkipReason::NotRegular => ItemKind::Special,
+            SkipReason::Directory => ItemKind::Directory,
+        };
+        // A source whose contents are sent has no name of its own.
+        let name = if entry.content == b"." { b"." } else { entry.name };
+        self.report_skipped(&Entry { name, content: &[], ..*entry }, kind);
+        Ok(EntryOutcome::Skipped)
+    }
+
+    fn delete_later(&mut self, path: &[u8]) -> Result<EntryOutcome, EntryError> {
+        self.sync.missing_bytes += path.len() + size_of::<Vec<u8>>();
+        if !self.sync.spec.has(SyncFlag::DeleteMissing) || self.sync.missing_bytes > MISSING_BYTES_MAX {
+            return Err(EntryError::new(ErrorCode::Protocol, path, "unexpected request to delete a path"));
+        }
+        self.sync.missing.push(path.to_vec());
+        Ok(EntryOutcome::Skipped)
+    }
+
+    fn report_skipped(&mut self, entry: &Entry<'_>, kind: ItemKind) {
+        let skipped = dwcp_abi::wire::ReportItem { kind, ..item(ItemAction::Skipped, entry) };
+        self.sync.report.push(&ReportRecord::Item(skipped));
+    }
+
+    /// Handles an entry that has passed all checks.
+    pub(crate) fn sync_entry(
+        &mut self,
+        entry: &Entry<'_>,
+        sole: IsOnlyEntry,
+    ) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
+        self.sync.count(entry);
+        if self.sync.spec.has(SyncFlag::List) {
+            if entry.header.kind != EntryKind::DirectoryFinal {
+                self.sync.report.push(&ReportRecord::Item(item(ItemAction::Listed, entry)));
+            }
+            return Ok(Ok(EntryOutcome::Skipped));
+        }
+        // The result must not reveal anything about the destination of a write-only peer.
+        let existing = if self.options.write_only { None } else { self.existing(entry, sole)? };
+        if self.is_declined(entry, existing.as_ref()) {
+            if self.sync.spec.has(SyncFlag::RemoveSourceFiles) {
+                self.sync.report.push(&ReportRecord::NotStored(entry.name));
+            }
+            return Ok(Ok(self.keep(entry)));
+        }
+        if let Some(existing) = existing.as_ref().filter(|_| self.sync.spec.has(SyncFlag::RemoveSourceFiles))
+        {
+            self.sync.report.push(&ReportRecord::Found(identity(&existing.stat)));
+        }
+        let entry = &Entry { header: self.requested_header(entry, existing.as_ref()), ..*entry };
+        let basis = self.find_basis(entry);
+        if let Some(basis) = basis.as_ref().filter(|basis| basis.is_identical)
+            && self.link_to_basis(entry, sole, basis, existing.as_ref())?
+        {
+            return Ok(Ok(self.keep(entry)));
+        }
+        let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
+        let result = if comparison.is_identical_node {
+            Ok(EntryOutcome::Skipped)
+        } else if let Some(written) = self.write_in_place(entry, sole, existing.as_ref()) {
+            written
+        } else {
+            self.process(entry, sole)?
+        };
+        Ok(result.inspect(|outcome| self.report_change(entry, &comparison, outcome)))
+    }
+
+    /// Whether `--existing`, `--ignore-existing` or `--update` skips an entry, or the receiver cannot create its kind.
+    fn is_declined(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> bool {
+        let (spec, kind) = (&self.sync.spec, item_kind(entry));
+        if entry.name.is_empty() || self.is_open(entry) {
+            return false;
+        }
+        if kind == ItemKind::Device && spec.has(SyncFlag::Rsync) && !self.may_create_devices() {
+            self.report_skipped(entry, kind);
+            return true;
+        }
+        let Some(Existing { stat, .. }) = existing else { return spec.has(SyncFlag::Existing) };
+        let (theirs, ours) =
+            ((entry.header.mtime_s, entry.header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
+        match (kind, kind_of(stat)) {
+            (ItemKind::Directory, Some(Type::Directory)) => false,
+            _ if spec.has(SyncFlag::IgnoreExisting) => true,
+            (ItemKind::File, Some(Type::File)) => {
+                spec.has(SyncFlag::Update) && ours > theirs && !spec.is_same_time(ours, theirs)
+            }
+            _ => false,
+        }
+    }
+
+    fn may_create_devices(&self) -> bool {
+        self.options.devices && Capability::Mknod.is_held()
+    }
+
+    /// Whether the entry announces a large file that is being written.
+    fn is_open(&self, entry: &Entry<'_>) -> bool {
+        entry.header.kind == EntryKind::Object && self.path(entry.header.object).is_some()
+    }
+
+    /// The outcome of an entry that needs no data.
+    fn keep(&mut self, entry: &Entry<'_>) -> EntryOutcome {
+        let (object, size) = (entry.header.object, entry.header.size);
+        match entry.header.kind {
+            EntryKind::Object if !self.options.dry_run => {
+                self.objects.settle(object);
+                EntryOutcome::Opened(OpenedObject { object, size, opening: Opening::Unchanged })
+            }
+            EntryKind::DirectoryFinal => EntryOutcome::Duplicate,
+            _ => EntryOutcome::Skipped,
+        }
+    }
+
+    /// Completes the report. `errors` is the number of failures, including the one for exceeding `--max-delete`.
+    pub(crate) fn close_report(&mut self, errors: u64) {
+        let (report, changes) = (&mut self.sync.report, &mut self.totals.changes);
+        report.extend(&std::mem::take(&mut changes.deletion_records));
+        report.summary.is_truncated |= changes.lacks_deletion_records;
+        report.summary.errors = errors.saturating_sub(report.summary.is_over_max_delete.into());
+        report.close();
+    }
+}
+
+impl SyncState {
+    /// Adds an entry to the summary, once.
+    fn count(&mut self, entry: &Entry<'_>) {
+        if self.counted.len() >= COUNTED_MAX {
+            self.counted.clear();
+        }
+        let is_counted = self.spec.has(SyncFlag::Report) && entry.header.kind != EntryKind::DirectoryFinal;
+        if !is_counted || !self.counted.insert(self.hasher.hash_one(entry.name)) {
+            return;
+        }
+        let summary = &mut self.report.summary;
+        *match item_kind(entry) {
+            ItemKind::File => &mut summary.files,
+            ItemKind::Directory => &mut summary.directories,
+            ItemKind::Symlink => &mut summary.symlinks,
+            ItemKind::Device | ItemKind::Special => &mut summary.specials,
+        } += 1;
+        if is_file(entry) || entry.header.kind == EntryKind::Symlink {
+            summary.total_bytes = summary.total_bytes.saturating_add(entry.header.size);
+        }
+    }
+}
+
+/// These options reveal what the destination has, or change files that belong to other peers without replacing them.
+const NEED_READ_ACCESS: [SyncFlag; 3] = [SyncFlag::SizeOnly, SyncFlag::KeepDirlinks, SyncFlag::Inplace];
+const WRITE_ONLY: &str = "a write-only export does not accept options that depend on its files: --update, --existing, \
+    --ignore-existing, --size-only, --keep-dirlinks, --link-dest and --inplace";
+/// The capacity of a hash table with 2²⁰ buckets, which takes 9 MB.
+const COUNTED_MAX: usize = 7 << 17;
+const MISSING_BYTES_MAX: usize = 2 * dwcp_abi::wire::LISTS_BYTES_MAX;

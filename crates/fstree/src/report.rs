@@ -1,0 +1,98 @@
+//! Writes a receiver's report: the [`ReportRecord`]s of its entries, and a summary at the end.
+use std::fs::File;
+use std::io::Write as _;
+
+use dwcp_abi::codec::Encoded as _;
+use dwcp_abi::wire::{FileIdentity, REPORT_BYTES_MAX, REPORT_RECORD_BYTES_MAX, ReportRecord, ReportSummary};
+use nix::sys::stat::FileStat;
+
+/// A report. By default there is no file, and records are dropped.
+#[derive(Debug)]
+pub(crate) struct Report {
+    /// Opened for appending.
+    file: Option<File>,
+    /// Only whole records are written, so that the next attempt can append to the file after a crash.
+    buffer: Vec<u8>,
+    length: u64,
+    pub(crate) summary: ReportSummary,
+}
+
+impl Default for Report {
+    fn default() -> Self {
+        Self { file: None, buffer: Vec::new(), length: 0, summary: ReportSummary::NOTHING }
+    }
+}
+
+impl Report {
+    /// Appends to `file` from now on.
+    pub(crate) fn write_to(&mut self, file: File) {
+        self.length = file.metadata().map_or(0, |found| found.len());
+        self.file = Some(file);
+    }
+
+    pub(crate) fn push(&mut self, record: &ReportRecord<'_>) {
+        if self.has_space(REPORT_RECORD_BYTES_MAX) {
+            encode(record, &mut self.buffer);
+            if self.buffer.len() >= BUFFER_BYTES {
+                self.flush();
+            }
+        }
+    }
+
+    /// Appends encoded records.
+    pub(crate) fn extend(&mut self, records: &[u8]) {
+        if self.has_space(records.len()) {
+            self.buffer.extend_from_slice(records);
+        }
+    }
+
+    /// Completes the report with its summary.
+    pub(crate) fn close(&mut self) {
+        self.flush();
+        encode(&ReportRecord::Summary(self.summary), &mut self.buffer);
+        self.flush();
+        self.file = None;
+    }
+
+    fn has_space(&mut self, bytes: usize) -> bool {
+        let needed = self.buffer.len() + bytes + REPORT_RECORD_BYTES_MAX;
+        self.summary.is_truncated |= self.length + needed as u64 > REPORT_BYTES_MAX;
+        self.file.is_some() && !self.summary.is_truncated
+    }
+
+    fn flush(&mut self) {
+        if let Some(file) = &mut self.file {
+            match file.write_all(&self.buffer) {
+                Ok(()) => self.length += self.buffer.len() as u64,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot write the report of a job");
+                    self.summary.is_truncated = true;
+                    // If a partial record stays, readers stop there and find no summary.
+                    drop(file.set_len(self.length));
+                }
+            }
+        }
+        self.buffer.clear();
+    }
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
+
+/// Appends a record to `records`.
+pub(crate) fn encode(record: &ReportRecord<'_>, records: &mut Vec<u8>) {
+    let mut bytes = [0; REPORT_RECORD_BYTES_MAX];
+    // Only the name of a deleted entry can be too long.
+    let length = record.encode(&mut bytes).unwrap_or(0);
+    records.extend_from_slice(&bytes[..length]);
+}
+
+pub(crate) fn identity(stat: &FileStat) -> FileIdentity {
+    let ctime_ns = stat.st_ctime.wrapping_mul(1_000_000_000).wrapping_add(stat.st_ctime_nsec);
+    FileIdentity { inode: stat.st_ino, ctime_ns }
+}
+
+const BUFFER_BYTES: usize = 64 << 10;

@@ -1,0 +1,124 @@
+//! The listed paths of one source, from `--files-from` or `--relative`. They are sorted so that the paths below each
+//! directory form a range, which lets the walk treat the list as a tree.
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use dwcp_abi::wire::{ListRecord, list_records};
+
+use crate::paths::beneath::{self, Links};
+use crate::paths::temp_name::Escaped;
+
+/// The sorted paths.
+#[derive(Debug, Default)]
+pub struct Selection(Vec<Listed>);
+
+#[derive(Debug)]
+struct Listed {
+    /// Without empty components and `.`; empty for the source itself.
+    path: Vec<u8>,
+    has_trailing_slash: bool,
+}
+
+/// How an entry became part of the job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Naming {
+    /// The walk found it in its directory.
+    #[default]
+    Found,
+    /// It is a directory on the way to a listed path.
+    Implied,
+    /// It is listed.
+    Listed,
+    /// It is listed with a trailing slash, or it is a source whose contents are sent.
+    Contents,
+}
+
+/// An entry's place in a selection.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Place {
+    pub(crate) naming: Naming,
+    /// The listed paths below it.
+    pub(crate) below: Range<usize>,
+}
+
+impl Selection {
+    /// The selection of each of a job's sources; `None` for a source that is sent whole.
+    ///
+    /// # Errors
+    /// A message that names the invalid path or record.
+    pub fn parse(lists: &[u8], sources: usize) -> Result<Vec<Option<Self>>, String> {
+        let mut selections: Vec<Option<Self>> = std::iter::repeat_with(|| None).take(sources).collect();
+        for record in list_records(lists) {
+            let (source, listed) =
+                match record.map_err(|error| format!("the job's lists cannot be used: {error}"))? {
+                    ListRecord::Rule(_) => continue,
+                    ListRecord::Selection(source) => (source, None),
+                    ListRecord::Path(listed) => (listed.source, Some(Listed::parse(listed.path)?)),
+                };
+            let selection = selections.get_mut(usize::from(source)).ok_or("a list belongs to no source")?;
+            selection.get_or_insert_default().0.extend(listed);
+        }
+        for Self(paths) in selections.iter_mut().flatten() {
+            paths.sort_by(|a, b| {
+                compare(&a.path, &b.path).then(b.has_trailing_slash.cmp(&a.has_trailing_slash))
+            });
+            paths.dedup_by(|later, first| later.path == first.path);
+        }
+        Ok(selections)
+    }
+
+    /// The place of a path; the empty path is the source itself. `Found` if neither it nor anything below it is listed.
+    pub(crate) fn place(&self, path: &[u8]) -> Place {
+        let start = self.0.partition_point(|listed| compare(&listed.path, path).is_lt());
+        let end = start + self.0[start..].partition_point(|listed| contains(path, &listed.path));
+        match self.0[start..end].first() {
+            Some(first) if first.path == path => {
+                let naming = if first.has_trailing_slash { Naming::Contents } else { Naming::Listed };
+                Place { naming, below: start + 1..end }
+            }
+            None if !path.is_empty() => Place::default(),
+            Some(_) | None => Place { naming: Naming::Implied, below: start..end },
+        }
+    }
+
+    /// Removes the first child of a directory from `below`, and returns its path and place.
+    pub(crate) fn next_child(
+        &self,
+        below: &mut Range<usize>,
+        parent_length: usize,
+    ) -> Option<(&[u8], Place)> {
+        let path = &self.0[below.clone()].first()?.path;
+        let slash = path.iter().skip(parent_length + 1).position(|byte| *byte == b'/');
+        let child = &path[..slash.map_or(path.len(), |at| parent_length + 1 + at)];
+        let place = self.place(child);
+        below.start = place.below.end;
+        Some((child, place))
+    }
+
+    /// Whether a path is listed, leads to a listed path, or lies below one.
+    pub(crate) fn covers(&self, path: &[u8]) -> bool {
+        let mut ancestors = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
+        self.place(path).naming != Naming::Found
+            || ancestors
+                .any(|end| matches!(self.place(&path[..end]).naming, Naming::Listed | Naming::Contents))
+    }
+}
+
+impl Listed {
+    fn parse(text: &[u8]) -> Result<Self, String> {
+        let components = beneath::components(text, Links::Refuse)
+            .ok_or_else(|| format!("the relative path '{}' must not contain `..`", Escaped(text)))?;
+        Ok(Self { path: components.join(&b'/'), has_trailing_slash: beneath::names_directory(text) })
+    }
+}
+
+/// Orders paths by components, so that a directory's descendants follow it directly.
+fn compare(one: &[u8], other: &[u8]) -> Ordering {
+    let rank = |byte: &u8| if *byte == b'/' { 0 } else { *byte };
+    one.iter().map(rank).cmp(other.iter().map(rank))
+}
+
+/// Whether `path` is `directory` or lies below it.
+fn contains(directory: &[u8], path: &[u8]) -> bool {
+    directory.is_empty() || path.strip_prefix(directory).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+}

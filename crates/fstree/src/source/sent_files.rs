@@ -1,0 +1,129 @@
+//! `--remove-source-files`: remembers the files that a scan has sent, and removes them once the receiver's report shows
+//! that they are durable there.
+use std::collections::HashSet;
+
+use dwcp_abi::codec::{Encoded as _, Reader};
+use dwcp_abi::wire::{FileIdentity, ReportRecord};
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, fstatat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+
+use super::roots::Source;
+use crate::paths::beneath::Links;
+use crate::paths::temp_name::Escaped;
+use crate::report::identity;
+use crate::spill::Spill;
+
+/// The sent files, links and special files.
+#[derive(Debug)]
+pub struct SentFiles {
+    sources: Vec<Source>,
+    /// For each: its source's index, its [`Version`], its ctime and its path.
+    pub(super) records: Spill,
+    /// The number of files that could not be recorded.
+    dropped: u64,
+}
+
+/// The device, inode, size and mtime. The ctime is left out, because removing another name of the file changes it.
+type Version = [u8; 40];
+
+fn version(stat: &FileStat) -> Version {
+    let (size, seconds, nanoseconds) = (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
+    let words = [stat.st_dev, stat.st_ino, size as u64, seconds as u64, nanoseconds as u64];
+    std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
+}
+
+impl SentFiles {
+    pub(super) fn new(sources: Vec<Source>) -> Self {
+        Self { sources, records: Spill::new(MEMORY_MAX), dropped: 0 }
+    }
+
+    /// Records an entry with the status that it had before it was read.
+    pub(super) fn push(&mut self, source: usize, path: &[u8], stat: &FileStat) {
+        let (source, ctime) = ((source as u16).to_le_bytes(), identity(stat).ctime_ns.to_le_bytes());
+        self.dropped += u64::from(self.records.push(&[&source, &version(stat), &ctime, path]).is_none());
+    }
+
+    /// Removes the files that the receiver has stored and that have not changed since they were read.
+    ///
+    /// # Errors
+    /// A message that names the first file that stays, or the reason why all stay.
+    pub fn remove(self, report: &[u8]) -> Result<(), String> {
+        let receiver = ReceiverState::parse(report)?;
+        let (mut next, mut record, mut kept, mut first) = (0, Vec::new(), self.dropped, None);
+        while next < self.records.length() {
+            next = self
+                .records
+                .read(next, &mut record)
+                .map_err(|error| format!("source files remain: {error}"))?;
+            if let Err(why) = self.remove_one(&record, &receiver) {
+                kept += 1;
+                first.get_or_insert(why);
+            }
+        }
+        match (kept, first.as_deref().unwrap_or("the sender's state directory is full")) {
+            (0, _) => Ok(()),
+            (kept, why) => Err(format!("source files that were not removed: {kept}; {why}")),
+        }
+    }
+
+    fn remove_one(&self, record: &[u8], receiver: &ReceiverState<'_>) -> Result<(), String> {
+        let mut reader = Reader::new(record);
+        let (Ok(source), Ok(sent), Ok(ctime_ns)) = (reader.u16(), reader.array(), reader.i64()) else {
+            return Err("the list of sent files is damaged".to_owned());
+        };
+        let path = reader.rest();
+        if receiver.not_stored.contains(path) {
+            return Ok(());
+        }
+        let failed = |why: &str| format!("{}: {why}", Escaped(path));
+        let found =
+            self.sources[usize::from(source)].locate(path, Links::Refuse).and_then(|(parent, leaf)| {
+                let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                Ok((parent, leaf, stat))
+            });
+        let (parent, leaf, stat) = match found {
+            Err(Errno::ENOENT) => return Ok(()),
+            found => found.map_err(|errno| failed(errno.desc()))?,
+        };
+        if receiver.found.contains(&(stat.st_ino, ctime_ns)) {
+            return Err(failed("the source and the destination are the same file"));
+        }
+        if version(&stat) != sent {
+            return Err(failed("it has changed since it was sent; send it again"));
+        }
+        unlinkat(&parent, &leaf[..], UnlinkatFlags::NoRemoveDir).map_err(|errno| failed(errno.desc()))
+    }
+}
+
+/// What the receiver's report says about the sent files.
+struct ReceiverState<'a> {
+    not_stored: HashSet<&'a [u8]>,
+    found: HashSet<(u64, i64)>,
+}
+
+impl<'a> ReceiverState<'a> {
+    fn parse(report: &'a [u8]) -> Result<Self, String> {
+        let mut state = Self { not_stored: HashSet::new(), found: HashSet::new() };
+        let (mut reader, mut is_clean) = (Reader::new(report), false);
+        while reader.remaining() > 0 {
+            is_clean = false;
+            match ReportRecord::read(&mut reader) {
+                Ok(ReportRecord::NotStored(path)) => _ = state.not_stored.insert(path),
+                Ok(ReportRecord::Found(FileIdentity { inode, ctime_ns })) => {
+                    _ = state.found.insert((inode, ctime_ns))
+                }
+                Ok(ReportRecord::Summary(summary)) => is_clean = summary.errors == 0 && !summary.is_truncated,
+                Ok(ReportRecord::Item(_)) => {}
+                Err(_) => break,
+            }
+        }
+        is_clean.then_some(state).ok_or_else(|| NONE_REMOVED.to_owned())
+    }
+}
+
+/// Further records spill to a file.
+const MEMORY_MAX: usize = 16 << 20;
+const NONE_REMOVED: &str =
+    "no source file is removed, because the transfer has failures or its report is incomplete";

@@ -1,0 +1,141 @@
+//! The decisions of a walk that depend on rsync's options: which symlinks it follows, which directories it prunes, and
+//! how far it descends.
+use std::os::fd::AsFd;
+
+use dwcp_abi::wire::{COMPONENTS_MAX, ErrorCode, SkipReason, SyncFlag};
+use nix::dir::{Dir, Type};
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{fstat, fstatat};
+
+use super::{Item, Walk, next_name};
+use crate::error::EntryError;
+use crate::filters::Filters;
+use crate::metadata::kind_of;
+use crate::paths::beneath::{Links, open_directory};
+use crate::paths::regular::is_same;
+use crate::source::selection::Naming;
+
+impl Walk {
+    /// Replaces a symlink with what it refers to if the job asks for that, and a missing listed path with its notice.
+    pub(super) fn resolve(&mut self, item: Item) -> Item {
+        let Item::Name(kind) = item else { return item };
+        let is_listed = self.place.naming != Naming::Found;
+        let follows_directories = matches!(self.place.naming, Naming::Implied | Naming::Contents)
+            || self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]);
+        if !is_listed && !follows_directories {
+            return item;
+        }
+        let stat = || fstatat(self.parent(), self.leaf(), AtFlags::AT_SYMLINK_NOFOLLOW);
+        let kind = kind.map_or_else(|| stat().map(|stat| kind_of(&stat)), |kind| Ok(Some(kind)));
+        let item = match kind {
+            Ok(Some(Type::Symlink)) if follows_directories => self.follow(),
+            Ok(kind) => Item::Name(kind),
+            Err(Errno::ENOENT) if is_listed => return self.missing(Errno::ENOENT),
+            // The visit reports it.
+            Err(_) => return item,
+        };
+        match item {
+            Item::Name(kind) if self.place.naming == Naming::Implied && kind != Some(Type::Directory) => {
+                self.missing(Errno::ENOTDIR)
+            }
+            item => item,
+        }
+    }
+
+    fn missing(&self, errno: Errno) -> Item {
+        let deletes = self.flags.has(SyncFlag::DeleteMissing);
+        if deletes && self.place.naming != Naming::Implied {
+            Item::Skipped(SkipReason::Missing)
+        } else if deletes || self.flags.has(SyncFlag::IgnoreMissing) {
+            Item::Skipped(SkipReason::Unselected)
+        } else {
+            Item::Broken(EntryError::resolving(errno, "read the listed path", &self.path))
+        }
+    }
+
+    fn follow(&mut self) -> Item {
+        let found = self.sources.current().ok_or(Errno::ENOENT).and_then(|source| {
+            let (parent, leaf) = source.locate(&self.path, Links::Follow)?;
+            let stat = fstatat(&parent, &leaf[..], AtFlags::AT_SYMLINK_NOFOLLOW)?;
+            Ok((parent, leaf, stat))
+        });
+        let follows_all = self.flags.has(SyncFlag::CopyLinks);
+        match found {
+            Ok((parent, leaf, stat)) if follows_all || kind_of(&stat) == Some(Type::Directory) => {
+                let mut ancestors = self.stack.iter().filter_map(|frame| fstat(&frame.directory).ok());
+                if self.place.naming != Naming::Implied && ancestors.any(|ancestor| is_same(&ancestor, &stat))
+                {
+                    return Item::Broken(EntryError::new(ErrorCode::Io, &self.path, LOOP));
+                }
+                (self.followed, self.has_followed) = (Some((parent, leaf)), true);
+                Item::Name(kind_of(&stat))
+            }
+            Err(errno) if follows_all && !self.filters.exclude(&self.path, || false) => {
+                Item::Broken(EntryError::resolving(errno, "follow the symbolic link", &self.path))
+            }
+            Ok(_) | Err(_) => Item::Name(Some(Type::Symlink)),
+        }
+    }
+
+    /// Whether the current directory is sent at all.
+    pub(crate) fn sends_directory(&self) -> bool {
+        !self.flags.has(SyncFlag::NoRecursive)
+            || self.flags.has(SyncFlag::Dirs)
+            || !self.place.below.is_empty()
+    }
+
+    /// Whether all entries of the current directory are sent. Otherwise only the listed ones are.
+    pub(crate) fn sends_all_entries(&self) -> bool {
+        match self.place.naming {
+            Naming::Implied => false,
+            Naming::Contents if self.flags.has(SyncFlag::Dirs) => true,
+            Naming::Contents | Naming::Found | Naming::Listed => !self.flags.has(SyncFlag::NoRecursive),
+        }
+    }
+
+    /// Whether the current directory is only on the way to listed paths.
+    pub(crate) fn is_implied(&self) -> bool {
+        self.place.naming == Naming::Implied
+    }
+
+    /// Whether the item is a directory that `--prune-empty-dirs` leaves out.
+    pub(super) fn is_pruned(&self, item: &Item) -> bool {
+        let Item::Name(kind) = item else { return false };
+        self.flags.has(SyncFlag::PruneEmptyDirs)
+            && self.place.below.is_empty()
+            && self.sends_directory()
+            && kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)
+            && !(self.sends_all_entries()
+                && has_files(self.parent(), self.leaf(), &mut self.path.clone(), &self.filters, self.depth()))
+    }
+}
+
+/// Whether a directory or one below it has a name that is neither excluded nor a directory. A directory that cannot be
+/// read counts as having one, so that the walk reports the error.
+fn has_files(parent: impl AsFd, leaf: &[u8], path: &mut Vec<u8>, filters: &Filters, depth: usize) -> bool {
+    let opened = open_directory(parent, leaf, Links::Refuse).and_then(Dir::from_fd);
+    let Some(mut directory) = opened.ok().filter(|_| depth < COMPONENTS_MAX) else { return true };
+    let length = path.len();
+    while let Some(entry) = next_name(&mut directory) {
+        let Ok(entry) = entry else { return true };
+        let name = entry.file_name().to_bytes();
+        if matches!(name, b"." | b"..") {
+            continue;
+        }
+        let stat = || fstatat(&directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok();
+        let is_directory = entry.file_type().or_else(|| kind_of(&stat()?)) == Some(Type::Directory);
+        path.truncate(length);
+        path.push(b'/');
+        path.extend_from_slice(name);
+        if !filters.exclude(path, || is_directory)
+            && (!is_directory || has_files(directory.as_fd(), name, path, filters, depth + 1))
+        {
+            return true;
+        }
+    }
+    false
+}
+
+const LOOP: &str =
+    "this symbolic link leads to a directory that contains it; exclude it, or send links as links";

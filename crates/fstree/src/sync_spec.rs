@@ -1,0 +1,94 @@
+//! A job's [`SyncOptions`] in owned and validated form, for the scanner and the receiver.
+use std::ops::RangeInclusive;
+
+use dwcp_abi::ipc::strings;
+use dwcp_abi::wire::{LINK_DEST_MAX, ModeChange, SyncFlag, SyncFlags, SyncOptions, mode_changes};
+
+/// The options. The default changes nothing about a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SyncSpec {
+    /// The options without a value.
+    pub flags: SyncFlags,
+    pub(crate) modify_window_s: Option<u64>,
+    pub(crate) sizes: RangeInclusive<u64>,
+    pub(crate) suffix: Vec<u8>,
+    pub(crate) user: Vec<u8>,
+    pub(crate) group: Vec<u8>,
+    pub(crate) chmod: Vec<ModeChange>,
+    /// The directories of `--link-dest`, as the job names them.
+    pub link_dest: Vec<Vec<u8>>,
+    /// The filter rules and listed paths, as in [`dwcp_abi::wire::list_records`].
+    pub lists: Vec<u8>,
+}
+
+impl Default for SyncSpec {
+    fn default() -> Self {
+        Self {
+            flags: SyncFlags::NONE,
+            modify_window_s: None,
+            sizes: 0..=u64::MAX,
+            suffix: Vec::new(),
+            user: Vec::new(),
+            group: Vec::new(),
+            chmod: Vec::new(),
+            link_dest: Vec::new(),
+            lists: Vec::new(),
+        }
+    }
+}
+
+impl SyncSpec {
+    /// Validates the options of the operator or a peer. The caller adds attached lists.
+    ///
+    /// # Errors
+    /// A message that names the invalid option.
+    pub fn parse(options: &SyncOptions<'_>) -> Result<Self, String> {
+        if options.suffix.contains(&b'/') || options.suffix.contains(&0) {
+            return Err("--suffix must not contain a slash".to_owned());
+        }
+        let link_dest: Result<Vec<_>, _> =
+            strings(options.link_dest).map(|path| path.map(<[u8]>::to_vec)).collect();
+        let link_dest = link_dest.ok().filter(|paths| paths.len() <= LINK_DEST_MAX);
+        let chmod: Result<_, _> = mode_changes(options.chmod).collect();
+        Ok(Self {
+            flags: options.flags,
+            modify_window_s: u64::try_from(options.modify_window_s).ok(),
+            sizes: options.size_min..=options.size_max,
+            suffix: options.suffix.to_vec(),
+            user: options.user.to_vec(),
+            group: options.group.to_vec(),
+            chmod: chmod.map_err(|error| format!("--chmod: {error}"))?,
+            link_dest: link_dest.ok_or(format!("--link-dest must be at most {LINK_DEST_MAX} paths"))?,
+            lists: options.lists.to_vec(),
+        })
+    }
+
+    /// Whether a flag is set.
+    #[must_use]
+    pub fn has(&self, flag: SyncFlag) -> bool {
+        self.flags.has(flag)
+    }
+
+    /// Whether the receiver writes a report.
+    #[must_use]
+    pub fn has_report(&self) -> bool {
+        self.flags.has_any(&[SyncFlag::Report, SyncFlag::RemoveSourceFiles])
+    }
+
+    /// Whether the receiver may decline a file even if the job does not skip unchanged ones.
+    #[must_use]
+    pub fn may_decline(&self) -> bool {
+        self.flags.has_any(&[SyncFlag::Update, SyncFlag::Existing, SyncFlag::IgnoreExisting])
+    }
+
+    /// Whether the job uses no deltas. A file that is written in place cannot be its own baseline.
+    #[must_use]
+    pub fn sends_whole_files(&self) -> bool {
+        self.flags.has_any(&[SyncFlag::WholeFile, SyncFlag::Inplace])
+    }
+
+    /// Whether two times, in seconds and nanoseconds, count as equal.
+    pub(crate) fn is_same_time(&self, one: (i64, i64), other: (i64, i64)) -> bool {
+        self.modify_window_s.map_or(one == other, |window| one.0.abs_diff(other.0) <= window)
+    }
+}

@@ -1,0 +1,68 @@
+//! The files in the state directory through which control and the dataplane exchange the attachments of local jobs:
+//! long lists of patterns and paths, and reports.
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The directory of a node's attachments.
+#[derive(Debug, Clone)]
+pub struct Attachments(PathBuf);
+
+impl Attachments {
+    /// The attachments in this state directory.
+    #[must_use]
+    pub fn of(state: &Path) -> Self {
+        Self(state.join("attachments"))
+    }
+
+    /// The file with the lists that have this digest.
+    #[must_use]
+    pub fn lists(&self, digest: &[u8; 32]) -> PathBuf {
+        let name: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        self.0.join(name).with_extension("lists")
+    }
+
+    /// The file with the report of a local job.
+    #[must_use]
+    pub fn report(&self, job: u64) -> PathBuf {
+        self.0.join(format!("{job}.report"))
+    }
+
+    /// Creates the directory. It is private, because its files list names.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn create(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o750).create(&self.0)
+    }
+
+    /// Stores lists durably.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn store_lists(&self, digest: &[u8; 32], lists: &[u8]) -> io::Result<()> {
+        static TEMPORARIES: AtomicU64 = AtomicU64::new(0);
+        self.create()?;
+        let path = self.lists(digest);
+        let temporary = path.with_extension(TEMPORARIES.fetch_add(1, Ordering::Relaxed).to_string());
+        let mut file = File::create(&temporary)?;
+        file.write_all(lists)?;
+        file.sync_all()?;
+        fs::rename(temporary, path)?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    /// Removes the files that are at least `age` old, except those in `needed`.
+    pub fn prune(&self, age: Duration, needed: &[PathBuf]) {
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let elapsed = entry.metadata().ok().and_then(|found| found.modified().ok()?.elapsed().ok());
+            if elapsed.is_some_and(|elapsed| elapsed >= age) && !needed.contains(&entry.path()) {
+                // The next pruning tries again.
+                drop(fs::remove_file(entry.path()));
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The steps that rsync's options add to a job's threads: obtaining the lists before the job starts, and passing the
+//! receiver's report to the sender at its end.
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dwcp_abi::wire::{ErrorCode, REPORT_BYTES_MAX, SyncFlag, SyncOptions};
+use dwcp_engine::{JobKey, Owner};
+use dwcp_fstree::{SentFiles, SyncSpec};
+use dwcp_sys::roots::{Attachments, JobFiles};
+
+use super::mailbox::Mailbox;
+use crate::runtime_config::Refusal;
+
+/// A job's options and its channels for attachments.
+#[derive(Debug, Default)]
+pub struct SyncJob {
+    /// The options; the default if the job has none.
+    pub spec: SyncSpec,
+    /// The job has such options.
+    pub is_enabled: bool,
+    /// The size and digest of the lists, if they are attached.
+    pub attached: Option<(u32, [u8; 32])>,
+    /// Set if this thread sends or receives the lists.
+    pub lists: Option<Mailbox>,
+    /// Set if the report travels to the sender.
+    pub report: Option<Mailbox>,
+}
+
+impl SyncJob {
+    /// Validates the options of a job that has them.
+    ///
+    /// # Errors
+    /// The refusal of the job.
+    pub fn parse(options: &SyncOptions<'_>) -> Result<Self, Refusal> {
+        let spec = SyncSpec::parse(options).map_err(|text| (ErrorCode::Protocol, text))?;
+        let attached =
+            (options.attached_bytes > 0).then_some((options.attached_bytes, options.attached_digest));
+        Ok(Self { spec, is_enabled: true, attached, lists: None, report: None })
+    }
+
+    /// Whether the sender needs the report: to remove its files, or because it owns the job.
+    #[must_use]
+    pub fn sender_needs_report(&self, sender_owns_job: bool) -> bool {
+        self.spec.has(SyncFlag::RemoveSourceFiles) || sender_owns_job && self.spec.has(SyncFlag::Report)
+    }
+
+    /// Completes the options with the attached lists. The job's owner reads them from its state directory and sends
+    /// them; its peer receives them.
+    pub fn exchange_lists(&mut self, state: &Path, job: JobKey) -> Result<(), Refusal> {
+        let Some((length, digest)) = self.attached else { return Ok(()) };
+        let mut lists = Vec::new();
+        match (job.owner, self.lists.take()) {
+            (Owner::Local, mailbox) => {
+                // After an error the peer gets lists that do not match the digest, and refuses the job.
+                let read = File::open(Attachments::of(state).lists(&digest))
+                    .and_then(|file| file.take(length.into()).read_to_end(&mut lists));
+                read.err()
+                    .into_iter()
+                    .for_each(|error| tracing::warn!(%error, "cannot read the lists of a job"));
+                let read = |buffer: &mut [u8], at: u64| (&lists[at as usize..]).read_exact(buffer);
+                // The job's own timeout ends the wait for an unreachable peer.
+                mailbox
+                    .map_or(Ok(()), |mailbox| mailbox.send(lists.len() as u64, read, Duration::MAX))
+                    .map_err(unsent)?;
+            }
+            (Owner::Remote, Some(mailbox)) => {
+                let total = mailbox.receive(&mut lists, length.into()).map_err(unsent)?;
+                mailbox.acknowledge(total, Some(""));
+            }
+            (Owner::Remote, None) => {}
+        }
+        if blake3::hash(&lists) != digest {
+            let text = "the transfer's patterns and paths are missing from the state directory of the node that started \
+                it; start the transfer again";
+            return Err((ErrorCode::NotFound, text.to_owned()));
+        }
+        self.spec.lists = lists;
+        Ok(())
+    }
+}
+
+fn unsent(why: String) -> Refusal {
+    (ErrorCode::Again, format!("the transfer's patterns and paths did not reach the peer: {why}"))
+}
+
+/// The receiver's report.
+#[derive(Debug)]
+pub(super) struct ReportFile {
+    path: PathBuf,
+    /// Control serves it to the job's owner.
+    is_kept: bool,
+    mailbox: Option<Mailbox>,
+}
+
+impl ReportFile {
+    /// Opens the report for appending. `files` are the job's files at this node.
+    pub(super) fn open(
+        state: &Path,
+        job: JobKey,
+        files: &JobFiles,
+        mailbox: Option<Mailbox>,
+    ) -> Result<(Self, File), Refusal> {
+        let is_kept = job.owner == Owner::Local;
+        let (path, created) = match is_kept {
+            true => (Attachments::of(state).report(job.id), Attachments::of(state).create()),
+            false => (files.report(), fs::create_dir_all(files.directory())),
+        };
+        let file = created.and_then(|()| File::options().append(true).create(true).open(&path));
+        let file = file.map_err(|error| {
+            (ErrorCode::Io, format!("cannot create the report in the receiver's state directory: {error}"))
+        })?;
+        Ok((Self { path, is_kept, mailbox }, file))
+    }
+
+    /// Sends the complete report to the sender if it needs it.
+    ///
+    /// # Errors
+    /// The message for the job's owner, such as the reason why source files remain.
+    pub(super) fn deliver(self) -> Result<(), String> {
+        let delivered = self.mailbox.as_ref().map_or(Ok(()), |mailbox| {
+            let opened = File::open(&self.path).and_then(|file| Ok((file.metadata()?.len(), file)));
+            let (total, file) = opened.map_err(|error| format!("cannot read the report: {error}"))?;
+            mailbox.send(total, |buffer, at| file.read_exact_at(buffer, at), REPORT_PATIENCE)
+        });
+        if !self.is_kept {
+            // Old files of peers' jobs are pruned.
+            drop(fs::remove_file(&self.path));
+        }
+        delivered
+    }
+}
+
+/// Starts the sender's thread that receives the report, stores it for a local job, and removes the sent files.
+pub(super) fn await_report(
+    state: &Path,
+    job: JobKey,
+    mailbox: Mailbox,
+    sent: Option<SentFiles>,
+) -> io::Result<()> {
+    let attachments = Attachments::of(state);
+    let thread = std::thread::Builder::new().name(format!("report-{}", job.id)).spawn(move || {
+        let mut report = Vec::new();
+        let received = mailbox.receive(&mut report, REPORT_BYTES_MAX);
+        mailbox.conclude(report.len() as u64, || {
+            received.map_err(|why| format!("the receiver's report is lost: {why}"))?;
+            if job.owner == Owner::Local {
+                let stored =
+                    attachments.create().and_then(|()| fs::write(attachments.report(job.id), &report));
+                stored.map_err(|error| {
+                    format!("cannot store the report in the sender's state directory: {error}")
+                })?;
+            }
+            sent.map_or(Ok(()), |sent| sent.remove(&report))
+        });
+    });
+    thread.map(drop)
+}
+
+/// A fetch that has received everything does not end if its peer is lost, so the wait needs a limit.
+const REPORT_PATIENCE: Duration = Duration::from_secs(120);

@@ -1,0 +1,108 @@
+//! Opens a job's receiver: checks the peer's rights, pins the destination, and applies the job's options.
+use dwcp_abi::wire::{ErrorCode, SyncFlag};
+use dwcp_fstree::{Filters, Options, Receiver, Root, Side, TreeError};
+
+use super::{Destination, ReceiveTree};
+use crate::jobs::backup_dir::BackupRequest;
+use crate::jobs::pins::{Attempt, destination_root};
+use crate::jobs::sync_job::{ReportFile, SyncJob};
+use crate::runtime_config::Refusal;
+use crate::shared::SharedState;
+use crate::stalls::ThreadWatch;
+
+pub(super) struct Opened {
+    pub(super) receiver: Receiver,
+    /// The peer may read the destination.
+    pub(super) may_read: bool,
+    pub(super) report: Option<ReportFile>,
+}
+
+pub(super) fn open(
+    node: &SharedState,
+    mut tree: ReceiveTree,
+    watch: &ThreadWatch,
+) -> Result<Opened, Refusal> {
+    // A fetch gets file capabilities only if it also preserves owners. The same rule applies to set-user-ID bits.
+    let wants_privileged = tree.options.owner || matches!(tree.destination, Destination::Exported(_));
+    let (Destination::Exported(name) | Destination::Local(name)) = &tree.destination;
+    let name = name.clone();
+    let (root, may_read, privileged) = match tree.destination {
+        Destination::Exported(path) => {
+            let (config, peer) = (node.config(), node.peer_name(tree.job.peer));
+            let (root, privileged) = config.destination(&peer, &path)?;
+            (root, config.source(&peer, &path).is_ok(), privileged)
+        }
+        // The local operator requested this transfer.
+        Destination::Local(destination) => (Root::Local { destination }, true, true),
+    };
+    watch.idle(|| tree.sync.exchange_lists(node.streams.state(), tree.job))?;
+    let SyncJob { spec, is_enabled, report: mailbox, .. } = tree.sync;
+    let filters =
+        Filters::for_side(Side::Receiver, &spec, &tree.rules).map_err(|text| (ErrorCode::Protocol, text))?;
+    // A write-only peer could test whether any name matches its patterns by checking whether the limit is exceeded, and
+    // the test would change nothing at the destination.
+    if !may_read
+        && tree.options.max_delete.is_some()
+        && (!filters.is_empty() || spec.has(SyncFlag::DeleteMissing))
+    {
+        let text = "a write-only export does not accept --max-delete together with --include or --exclude";
+        return Err((ErrorCode::Forbidden, text.to_owned()));
+    }
+    let attempt = Attempt { job: tree.job, number: tree.attempt, deletes: tree.options.delete };
+    let destination = destination_root(&name, &root)?;
+    let missing_mounts = attempt.verify_destination(node, &destination)?;
+    let refused = !privileged && tree.options.needs_privilege();
+    let options = if privileged { tree.options } else { tree.options.unprivileged() };
+    let tag = node.job_tag(tree.job);
+    let abandoned_before = node.clock.abandoned_before();
+    if let Some(time) = abandoned_before {
+        node.first_seen.forget_before(time);
+    }
+    let placed_since = node.first_seen.attempt(tag, tree.attempt);
+    let patches = options.baselines
+        && node.first_seen.takes_patches(tag, tree.attempt)
+        && node.accepts_patches(tree.job.peer);
+    let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
+    let mut receiver = Receiver::open(root, tag, options).map_err(refusal)?;
+    let (job, replaces_file, files) = (tree.job, receiver.replaces_file(), attempt.files(node));
+    let request = |path| BackupRequest {
+        job,
+        destination: &destination,
+        replaces_file,
+        path,
+        journal: files.journal(),
+    };
+    let has_backup_dir = !tree.backup_dir.is_empty();
+    if has_backup_dir {
+        receiver = receiver.backing_up(request(&tree.backup_dir).resolve(node)?).map_err(refusal)?;
+    }
+    if spec.has(SyncFlag::Backup) {
+        receiver = receiver.with_backup_suffix(&spec, has_backup_dir, &files.journal()).map_err(refusal)?;
+    }
+    let link_dest =
+        spec.link_dest.iter().map(|path| request(path).resolve_link_dest(node)).collect::<Result<_, _>>()?;
+    let report = spec.has_report().then(|| ReportFile::open(node.streams.state(), job, &files, mailbox));
+    let (report, report_file) = report.transpose()?.unzip();
+    if is_enabled {
+        receiver = receiver.with_sync(spec, link_dest, report_file).map_err(refusal)?;
+    }
+    receiver = receiver.avoiding(missing_mounts);
+    if refused {
+        receiver.note(UNPRIVILEGED);
+    }
+    if privileged && wants_privileged {
+        receiver.allow_privileged_attributes();
+    }
+    if options.delete {
+        receiver.count_changes(node.first_seen.changes_path(tag));
+    }
+    let receiver = receiver.with_scope(tree.scope).with_filters(filters).spilling_to(node.streams.state());
+    Ok(Opened { receiver, may_read, report })
+}
+
+fn refusal(error: TreeError) -> Refusal {
+    (error.code(), error.to_string())
+}
+
+const UNPRIVILEGED: &str = "owners, set-user-ID bits and devices are not preserved: the export is not `privileged` (see \
+    `exports` at the receiver)";
