@@ -11,7 +11,12 @@ pub(crate) fn limit(limit: Measured) -> PathLimit {
         Measured::Queue => PathLimit::Queue,
         Measured::Loss => PathLimit::Loss,
         Measured::Headroom => PathLimit::Room,
-        Measured::AppLimited => PathLimit::Demand,
+        Measured::AppLimited
+        | Measured::Cpu
+        | Measured::Storage
+        | Measured::BufferMemory
+        | Measured::Source
+        | Measured::Confirmations => PathLimit::Demand,
         Measured::Configured => PathLimit::Configured,
         Measured::Receiver => PathLimit::Receiver,
         Measured::Buffer => PathLimit::Buffer,

@@ -28,5 +28,5 @@ pub use range::RangeSet;
 pub use rate_control::{
     Congestion, Demand, PathConfig, PathMode, PathSample, RateController, RateDecision, Reason,
 };
-pub use transfer::{BURST_BYTES_PER_S, Config, Engine, LONG_RTT_NS};
+pub use transfer::{BURST_BYTES_PER_S, Config, Engine, JobWait, LONG_RTT_NS, LaneWait};
 pub use tunnel::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};

@@ -1,6 +1,9 @@
 //! Aggregates the workers' measurements of a path: per sample, per status report, and as a recent peak rate.
 use std::time::{Duration, Instant};
 
+use super::bottleneck::LimitTimes;
+use super::starvation::Starvation;
+
 /// One worker's measurements of its lanes to a peer since its previous report.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Measurement {
@@ -16,6 +19,8 @@ pub struct Measurement {
     pub rtt_min_ns: u64,
     /// Lanes with something to send.
     pub busy: u16,
+    /// Lanes with nothing to send, although the path could carry more.
+    pub starved: Starvation,
     /// The unused part of the busy lanes' rate shares, in thousandths of one share.
     pub spare_thousandths: u32,
     /// Lanes that recently had data to send.
@@ -38,11 +43,14 @@ pub(super) struct SampleTotals {
     pub(super) delivered_bytes: u64,
     pub(super) sent_bytes: u64,
     pub(super) resent_bytes: u64,
-    pub(super) rtt_weighted: u128,
-    pub(super) rtt_weight: u128,
+    rtt_weighted: u128,
+    rtt_weight: u128,
     pub(super) rtt_min_ns: u64,
     pub(super) samples: u32,
     pub(super) samples_busy: u32,
+    /// Busy lanes, summed over the samples as `starved` is.
+    pub(super) busy: u32,
+    pub(super) starved: Starvation,
     busy_us: u64,
     receiver_us: u64,
     buffer_us: u64,
@@ -69,6 +77,24 @@ impl SampleTotals {
         self.job_limited |= measured.job_limited;
         self.samples += 1;
         self.samples_busy += u32::from(measured.busy > 0);
+        self.busy += u32::from(measured.busy);
+        self.starved.add(&measured.starved);
+    }
+
+    /// The mean RTT of the busy lanes in nanoseconds; 0 if none was busy.
+    pub(super) fn rtt_ns(&self) -> u64 {
+        (self.rtt_weighted / self.rtt_weight.max(1)) as u64
+    }
+
+    /// Whether the lanes saw a queue of an eighth of the RTT, or lost more than 2 % of their data.
+    pub(super) fn is_congested(&self) -> bool {
+        self.rtt_ns() > self.rtt_min_ns + self.rtt_min_ns / 8 || self.resent_bytes > self.sent_bytes / 50
+    }
+
+    /// Whether the path was the limit, and not the sender. A few busy lanes do not show that: a slow encoder or disk
+    /// also hands a burst to one lane after another. They do if they use the whole rate.
+    pub(super) const fn is_backlogged(&self, uses_rate: bool) -> bool {
+        self.samples_busy == self.samples && (uses_rate || !self.starved.outnumbers(self.busy))
     }
 }
 
@@ -86,6 +112,7 @@ pub(super) struct ReportTotals {
     pub(super) receiver_us: u64,
     pub(super) buffer_us: u64,
     pub(super) job_limited: bool,
+    pub(super) limits: LimitTimes,
     /// The number of samples, and of those in which the path was in use.
     pub(super) samples: u32,
     pub(super) samples_used: u32,
@@ -104,6 +131,7 @@ impl ReportTotals {
             receiver_us: 0,
             buffer_us: 0,
             job_limited: false,
+            limits: LimitTimes::default(),
             samples: 0,
             samples_used: 0,
         }
@@ -151,6 +179,13 @@ impl PeakRate {
             *self = Self { since: now, latest: 0, before: self.latest };
         }
         self.latest = self.latest.max(bytes_per_s);
+    }
+
+    /// Records a rate that the sender limited. It can raise a known peak, but does not age it.
+    pub(super) fn raise(&mut self, bytes_per_s: u64) {
+        if self.max().is_some_and(|peak| bytes_per_s > peak) {
+            self.latest = bytes_per_s;
+        }
     }
 
     pub(super) fn max(&self) -> Option<u64> {

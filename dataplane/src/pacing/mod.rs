@@ -5,11 +5,12 @@ mod aggregate;
 mod bottleneck;
 mod decision;
 mod fair_share;
+mod starvation;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use dwcp_abi::ipc::Fairness;
+use dwcp_abi::ipc::{Fairness, PathLimit};
 use dwcp_abi::wire::PIECE_BYTES;
 use dwcp_engine::{
     Congestion, Demand, LONG_RTT_NS, PathConfig, PathMode, PathSample, PeerId, RateController, RateDecision,
@@ -22,6 +23,7 @@ use bottleneck::Evidence;
 use decision::ReportedRate;
 pub use decision::{PacingDecision, PathChange, PathStatus, Rates};
 use fair_share::{Claim, each_lane, first_rate};
+pub use starvation::Starvation;
 
 /// Paths by peer.
 #[derive(Debug, Default)]
@@ -73,6 +75,8 @@ struct Path {
     reported_rate: ReportedRate,
     /// Whether control has received a status from a period in which the path was in use.
     has_reported: bool,
+    /// The limit of the last period in which jobs were not just starting or finishing.
+    last_limit: Option<PathLimit>,
     change: Option<PathChange>,
 }
 
@@ -263,6 +267,7 @@ impl Path {
             reported,
             reported_rate: ReportedRate::new(now),
             has_reported: false,
+            last_limit: None,
             change: None,
         }
     }
@@ -286,6 +291,14 @@ impl Path {
         Claim { lanes, most: caps.into_iter().flatten().min() }
     }
 
+    /// Whether the limit for each lane is the lowest configured limit.
+    fn is_limited_per_lane(&self, now: Instant) -> bool {
+        let all = self.limits.lane.map(|lane| lane.saturating_mul(self.claim(now).lanes));
+        all.is_some_and(|all| {
+            [self.limits.total, self.limits.peer].into_iter().flatten().all(|rate| all < rate)
+        })
+    }
+
     fn tunnels_use(&self, now: Instant) -> u64 {
         recent(self.tunnels, now)
     }
@@ -297,13 +310,17 @@ impl Path {
             // Idle time before the first bytes must not lower the reported rate.
             self.totals = ReportTotals { configured: self.totals.configured, ..ReportTotals::new(began) };
         }
-        let rtt_ns = (sample.rtt_weighted / sample.rtt_weight.max(1)) as u64;
-        let is_busy = sample.samples_busy == sample.samples;
+        let rtt_ns = sample.rtt_ns();
+        let sent = sample.sent_bytes.saturating_mul(1_000_000_000) / interval_ns.max(1);
+        let uses_rate = bottleneck::is_used(self.control.decision().rate_bytes_per_s, sent);
+        let is_busy = sample.is_backlogged(uses_rate);
         let was_busy = std::mem::replace(&mut self.was_busy, is_busy);
         // On a short path a job may start and finish within an interval, so one busy interval is not a reliable sample.
         let arrived = sample.delivered_bytes.saturating_mul(1_000_000_000) / interval_ns.max(1);
         if is_busy && (was_busy || self.rtt_min_ns >= LONG_RTT_NS) {
             self.backlogged_peak.add(arrived, now);
+        } else {
+            self.backlogged_peak.raise(arrived);
         }
         self.peak.add(arrived, now);
         self.totals.add(&sample, rtt_ns);
@@ -316,6 +333,10 @@ impl Path {
             rtt_min_ns: sample.rtt_min_ns,
             demand: if is_busy { Demand::Backlogged } else { Demand::AppLimited },
         });
+        let limit = bottleneck::of_sample(&sample, self.control.reason(), uses_rate);
+        if let Some(limit) = limit {
+            self.totals.limits.add(limit, interval_ns, sample.delivered_bytes);
+        }
         let RateDecision { rate_bytes_per_s, lanes, mode, congestion } = self.control.decision();
         tracing::trace!(
             peer = peer.0,
@@ -325,6 +346,9 @@ impl Path {
             rtt_min_us = sample.rtt_min_ns / 1000,
             rate_bytes_per_s,
             reason = ?self.control.reason(),
+            ?limit,
+            busy = sample.busy,
+            starved = ?sample.starved,
             "path measured"
         );
         self.report_changes(peer, now, rate_bytes_per_s, (mode, lanes, self.control.reason(), congestion));
@@ -380,6 +404,7 @@ impl Path {
             return None;
         }
         let totals = std::mem::replace(&mut self.totals, ReportTotals::new(now));
+        self.last_limit = totals.limits.longest().or(self.last_limit);
         // Always report that sent data is not being delivered.
         let is_use = is_silent || totals.was_used();
         if self.has_reported && !is_use {
@@ -391,7 +416,9 @@ impl Path {
         Some(PathStatus {
             mode,
             evidence: Evidence {
-                reason: self.control.reason(),
+                sampled: self.last_limit.unwrap_or_else(|| bottleneck::limit(self.control.reason())),
+                sustained: totals.limits.delivered(),
+                is_per_lane: self.is_limited_per_lane(now),
                 delivered: (totals.delivered_bytes as f64 / elapsed.as_secs_f64()) as u64,
                 peak: self.peak.max().unwrap_or(0),
                 pacing_rate: rate_bytes_per_s,

@@ -1,6 +1,5 @@
 //! Tests of the pacing decisions and status reports that follow from measurements.
-use dwcp_abi::ipc::PathLimit;
-use dwcp_engine::BURST_BYTES_PER_S;
+use dwcp_engine::{BURST_BYTES_PER_S, JobWait, LaneWait};
 
 use super::*;
 
@@ -11,6 +10,7 @@ const QUIET: Measurement = Measurement {
     rtt_ns: 0,
     rtt_min_ns: 100_000,
     busy: 0,
+    starved: Starvation::NONE,
     spare_thousandths: 0,
     sharing: 0,
     established: 32,
@@ -256,4 +256,103 @@ fn unused_share_of_window_limited_lanes_goes_to_the_others() {
     };
     let alike = each(0);
     assert_eq!([each(2000) * 100 / alike, each(6000) * 100 / alike], [150, 200]);
+}
+
+/// A path of 12.5 MB/s and 40 ms that has been full for two seconds.
+struct LongPath {
+    paths: Paths,
+    now: Instant,
+    limits: PathLimits,
+    /// The limit of the last status report.
+    limit: PathLimit,
+}
+
+impl LongPath {
+    const RTT_NS: u64 = 40_000_000;
+
+    fn full() -> Self {
+        let (paths, limits) = (Paths::default(), PathLimits::default());
+        let mut path = Self { paths, now: Instant::now(), limits, limit: PathLimit::Unknown };
+        path.run(1, &Self::sending(0, 0));
+        // The buffer overflows, which ends startup.
+        path.run(4, &Measurement { resent_bytes: 250_000, ..Self::sending(16, 12_500_000) });
+        path.run(46, &Self::sending(16, 12_500_000));
+        path
+    }
+
+    /// The lanes see a queue of 5.5 ms at the link's rate, and none below it.
+    fn sending(lanes: u16, bytes_per_s: u64) -> Measurement {
+        let (bytes, rtt_min_ns) = (bytes_per_s / 25, Self::RTT_NS);
+        let rtt_ns = rtt_min_ns + if bytes_per_s < 12_500_000 { 0 } else { 5_500_000 };
+        Measurement { delivered_bytes: bytes, sent_bytes: bytes, rtt_ns, rtt_min_ns, ..busy(lanes) }
+    }
+
+    /// Reports a measurement in each of `intervals` RTTs, and returns the last estimate of the rate.
+    fn run(&mut self, intervals: u32, measured: &Measurement) -> u64 {
+        let mut estimate = 0;
+        for _ in 0..intervals {
+            self.now += Duration::from_nanos(Self::RTT_NS);
+            let decision = self.paths.report(PeerId(1), 0, measured, &self.limits, self.now);
+            self.limit = decision.status.map_or(self.limit, |status| status.to_event(b"b", b"bbr").limit);
+            estimate = decision.peak_bytes_per_s.unwrap_or(0);
+        }
+        estimate
+    }
+}
+
+fn starved(lanes: u16, wait: LaneWait, jobs: JobWait) -> Starvation {
+    let mut starved = Starvation::new(jobs);
+    (0..lanes).for_each(|_| starved.count(wait));
+    starved
+}
+
+/// Two lanes always have a burst to send, and their delayed ACKs look like a queue.
+#[test]
+fn a_slow_sender_keeps_the_estimate_and_is_named_as_the_limit() {
+    for (wait, jobs, limit) in [
+        (LaneWait::Driver, JobWait::Nothing, PathLimit::Cpu),
+        (LaneWait::Storage, JobWait::Confirmations, PathLimit::Storage),
+        (LaneWait::Work, JobWait::Source, PathLimit::Source),
+        (LaneWait::Work, JobWait::Confirmations, PathLimit::Confirmations),
+    ] {
+        let mut path = LongPath::full();
+        let (starved, rtt_ns) = (starved(14, wait, jobs), 55_000_000);
+        let estimate = path.run(250, &Measurement { starved, rtt_ns, ..LongPath::sending(2, 2_000_000) });
+        assert!(estimate > 11_000_000, "{wait:?}: {estimate}");
+        assert_eq!(path.limit, limit);
+    }
+}
+
+#[test]
+fn the_end_of_a_transfer_does_not_replace_its_limit() {
+    for last_intervals in 0..25 {
+        let mut path = LongPath::full();
+        path.run(last_intervals, &LongPath::sending(16, 12_500_000));
+        let starved = starved(16, LaneWait::Work, JobWait::Nothing);
+        // The lanes have nothing left to send, but data is still in flight.
+        path.run(20, &Measurement { starved, ..LongPath::sending(0, 1_000_000) });
+        path.run(50, &Measurement { starved, ..LongPath::sending(0, 0) });
+        assert!(
+            matches!(path.limit, PathLimit::Queue | PathLimit::Headroom),
+            "{last_intervals}: {:?}",
+            path.limit
+        );
+    }
+}
+
+#[test]
+fn buffer_memory_is_the_limit_only_if_more_lanes_would_carry_more() {
+    let starved = starved(78, LaneWait::Buffer, JobWait::Nothing);
+    let (none, five) = (PathLimits::default(), Some(5_000_000));
+    for (limits, bytes_per_s, limit) in [
+        (PathLimits { lane: Some(100_000), ..none }, 5_000_000, PathLimit::BufferMemory),
+        (none, 5_000_000, PathLimit::BufferMemory),
+        (PathLimits { total: five, ..none }, 5_000_000, PathLimit::Configured),
+        (none, 12_500_000, PathLimit::Queue),
+    ] {
+        let mut path = LongPath { limits, ..LongPath::full() };
+        path.run(50, &Measurement { starved, ..LongPath::sending(50, bytes_per_s) });
+        let named = if path.limit == PathLimit::Headroom { PathLimit::Queue } else { path.limit };
+        assert_eq!(named, limit, "{limits:?}");
+    }
 }

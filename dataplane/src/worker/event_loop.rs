@@ -290,7 +290,7 @@ impl Worker {
     fn publish(&mut self) {
         let (cx, Parts { lanes, jobs, .. }) = (&mut self.cx, &mut self.parts);
         lanes.update_gauges(&mut cx.stats);
-        update_gauges(cx, lanes.free_staging_buffers());
+        update_gauges(cx);
         cx.control.publish(&cx.stats);
         jobs.send_incoming_ends(&mut cx.control);
         lanes.resend_counts(cx);
@@ -308,12 +308,13 @@ fn report_stalls(cx: &Context, codec: &Codec, has_stalls: &mut bool) {
     }
 }
 
-fn update_gauges(cx: &mut Context, free_staging_buffers: usize) {
+fn update_gauges(cx: &mut Context) {
     let Context { engine, proactor, stats, .. } = cx;
     let (send, receive) = engine.buffers_free();
     stats.set(Counter::JobsActive, engine.jobs() as u64);
     stats.set(Counter::JobsOfPeers, engine.jobs_of_peers() as u64);
-    stats.set(Counter::BuffersFree, (send + receive + free_staging_buffers) as u64);
+    // The staging buffer is free between events.
+    stats.set(Counter::BuffersFree, (send + receive + 1) as u64);
     let errors = engine.error_counters();
     stats.set(Counter::ChunksResent, errors.tasks_resent);
     stats.set(Counter::BytesResent, errors.bytes_resent);

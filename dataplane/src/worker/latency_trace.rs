@@ -163,14 +163,15 @@ impl LatencyTracer {
     /// A send on `lane` is submitted to the kernel.
     pub(super) fn start_send(&mut self, lane: LaneId) {
         if let Some(open) = self.on_lane(lane, false, CODE) {
+            // The chunk's buffer may be reused before the send completes.
+            open.buffer = None;
             open.end(CODE);
         }
     }
 
-    /// The send on `lane` has completed, and the buffer is free.
+    /// The send on `lane` has completed.
     pub(super) fn sent(&mut self, lane: LaneId) {
         if let Some(open) = self.on_lane(lane, false, SOCKET) {
-            open.buffer = None;
             open.end(SOCKET);
         }
     }

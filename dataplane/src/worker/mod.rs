@@ -158,7 +158,7 @@ fn build(
     })?;
     let large: Vec<BufferId> = proactor.large().collect();
     let (receive, rest) = large.split_at(large.len() * 3 / 8);
-    let (send, staging) = rest.split_at(rest.len() / 2);
+    let (staging, send) = (rest[0], &rest[1..]);
     let for_engine = |buffers: &[BufferId]| buffers.iter().map(|buffer| Large(buffer.0)).collect();
     let engine = Engine::new(Config {
         worker: config.worker,
@@ -193,7 +193,7 @@ fn build(
     };
     cx.stats.set(Counter::Core, config.core.map_or(0, |core| core as u64 + 1));
     let parts = Parts {
-        lanes: LaneIo::new(&cx, config.lanes_max, staging.to_vec(), connector),
+        lanes: LaneIo::new(&cx, config.lanes_max, staging, connector),
         files: FileIo::default(),
         codec: Codec::new(&RuntimeConfig::default().transport, config.workers, receive.len()),
         jobs: JobTable::default(),

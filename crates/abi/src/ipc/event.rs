@@ -96,6 +96,16 @@ codes! {
         Losses = 10,
         /// There is data to send, but none is being delivered.
         Stalled = 11,
+        /// The lanes wait for the worker to hash, encode or encrypt their chunks.
+        Cpu = 12,
+        /// The lanes wait for chunks to be read.
+        Storage = 13,
+        /// The lanes wait for the worker's send buffers.
+        BufferMemory = 14,
+        /// The jobs wait for their scanners, or for the writers of their streams.
+        Source = 15,
+        /// The jobs wait for the receiver to confirm packs or objects.
+        Confirmations = 16,
     }
 }
 

@@ -25,7 +25,7 @@ pub struct PathSample {
 pub enum Demand {
     /// Backlogged: there was always more data to send.
     Backlogged,
-    /// App-limited: at times there was no data to send.
+    /// App-limited: the sender could not keep most of the lanes supplied with data.
     AppLimited,
 }
 

@@ -82,6 +82,8 @@ pub struct RateController {
     scaling: Scaling,
     /// Intervals since the sender was last app-limited.
     backlogged_intervals: u32,
+    /// Total duration of the samples that measured the path. It is the clock of the maximum filters.
+    backlogged_ns: Time,
     rtt_min_ns: Time,
     now: Time,
     reason: Reason,
@@ -123,6 +125,7 @@ impl Default for RateController {
             probe: Probe::default(),
             scaling: Scaling::new(PathConfig::default().lanes_min.into()),
             backlogged_intervals: 0,
+            backlogged_ns: 0,
             rtt_min_ns: 0,
             now: 0,
             reason: Reason::Unknown,
@@ -235,9 +238,7 @@ impl RateController {
         let arrived = sample.delivered_bytes as f64 * 1e9 / sample.interval_ns as f64;
         // Lanes probe and pause at different times, and ACKs arrive in bursts, so one interval is unreliable.
         let delivered = (arrived + self.latest) / 2.0;
-        self.delivered.add(self.now, delivered, self.memory_ns());
-        let sent = if self.phase == Phase::Steady { self.jitter.most_sent() } else { f64::MAX };
-        self.delivered_long.add(self.now, delivered.min(sent), self.memory_ns().max(LONG_NS));
+        self.record_delivery(delivered, sample.interval_ns);
         // During an outage few bytes are retransmitted, and their ratio to the delivered bytes is misleading.
         let usual = self.delivered.value() * sample.interval_ns as f64 / 2e9;
         let sent = ((sample.delivered_bytes + sample.resent_bytes) as f64).max(usual).max(1.0);
@@ -255,6 +256,17 @@ impl RateController {
         self.latest = arrived;
         self.choose_congestion(sample);
         self.scale(delivered, queue_delay_ns);
+    }
+
+    /// Updates the maximum delivery rates. An app-limited sample shows only that the path carries at least that much
+    /// (draft-cheng-iccrg-delivery-rate-estimation). It may raise the maxima, but it does not age them.
+    fn record_delivery(&mut self, delivered: f64, interval_ns: Time) {
+        if self.backlogged_intervals >= BACKLOGGED_INTERVALS {
+            self.backlogged_ns += interval_ns;
+        }
+        self.delivered.add(self.backlogged_ns, delivered, self.memory_ns());
+        let sent = if self.phase == Phase::Steady { self.jitter.most_sent() } else { f64::MAX };
+        self.delivered_long.add(self.backlogged_ns, delivered.min(sent), self.memory_ns().max(LONG_NS));
     }
 
     /// The current decision.

@@ -32,12 +32,12 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{ErrorCode, FrameHeader};
 
 use crate::counters::ErrorCounters;
-use crate::io::{FetchSpec, FileId, Input, JobKey, LaneId, Output, Owner, PeerId, SendSpec, Time};
+use crate::io::{BufferId, FetchSpec, FileId, Input, JobKey, LaneId, Output, Owner, PeerId, SendSpec, Time};
 pub use config::Config;
 use context::Context;
 use receive::ReceiveSide;
 use send::SendSide;
-pub use send::{BURST_BYTES_PER_S, LONG_RTT_NS};
+pub use send::{BURST_BYTES_PER_S, JobWait, LONG_RTT_NS, LaneWait};
 use task::{PackTotals, UnpackResult};
 
 /// The transfer state machine of one worker.
@@ -225,6 +225,25 @@ impl Engine {
     #[must_use]
     pub fn has_more_for(&self, peer: PeerId) -> bool {
         self.send.has_more_for(peer)
+    }
+
+    /// What a lane is waiting for.
+    #[must_use]
+    pub fn lane_wait(&self, lane: LaneId) -> LaneWait {
+        self.send.lane_wait(&self.cx, lane)
+    }
+
+    /// Why the jobs to a peer, whose home is this worker, do not queue more work.
+    #[must_use]
+    pub fn job_wait(&self, peer: PeerId) -> JobWait {
+        self.send.job_wait(peer)
+    }
+
+    /// Replaces the send buffer of the task that a lane is sending with `filled`, and returns the task's previous
+    /// buffer to the driver. The driver calls this after it has encoded the task into a buffer of its own, so that a
+    /// send holds one buffer instead of two. Returns `None` if the lane is not sending a task with a buffer.
+    pub fn exchange_buffer(&mut self, lane: LaneId, filled: BufferId) -> Option<BufferId> {
+        self.cx.exchange_buffer(lane, filled)
     }
 
     /// The number of active jobs whose home is this worker.

@@ -4,13 +4,34 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use dwcp_abi::wire::{ErrorCode, FrameKind, JobAccept, PACK_HEAD_BYTES, TreeOptions};
-use dwcp_engine::{Engine, Input, JobKey, LaneEnd, LaneId, Output, PackId, PeerId};
+use dwcp_engine::{BufferId, Engine, Input, JobKey, LaneEnd, LaneId, LaneWait, Output, PackId, PeerId};
 
-use crate::driver::{JOB, SECOND, down, engine_with, inject, outputs, sent_kinds, task_header};
+use crate::driver::{
+    JOB, SECOND, down, engine_with, inject, outputs, reads, sending, sent_kinds, task_header,
+};
 
 const SLOW: PeerId = PeerId(1);
 const OTHER: PeerId = PeerId(2);
 const BUFFERS: u32 = 8;
+
+#[test]
+fn a_lane_reports_its_wait_and_an_exchanged_buffer_is_reused() {
+    let (mut engine, lane, staging) = (engine_with(1), LaneId(0), BufferId(77));
+    let task = reads(&sending(&mut engine, 2))[0].0;
+    assert_eq!((engine.lane_wait(lane), engine.exchange_buffer(lane, staging)), (LaneWait::Storage, None));
+    engine.handle(1, Input::Read { task, result: Ok([1; 32]) });
+    outputs(&mut engine);
+    assert_eq!(engine.lane_wait(lane), LaneWait::Driver);
+    assert_eq!(engine.exchange_buffer(lane, staging), Some(BufferId(0)));
+    engine.handle(1, Input::Sent { lane, bytes: 1 });
+    let next = outputs(&mut engine);
+    assert!(
+        next.iter().any(|output| matches!(output, Output::Read { buffer, .. } if *buffer == staging)),
+        "{next:?}"
+    );
+    join(&mut engine, 1, crate::driver::PEER);
+    assert_eq!(engine.lane_wait(LaneId(1)), LaneWait::Nothing, "the job asked for one lane");
+}
 
 #[test]
 fn a_peer_that_sends_nothing_leaves_a_quarter_of_the_buffers_to_others() {

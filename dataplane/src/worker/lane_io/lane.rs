@@ -68,8 +68,6 @@ pub(super) struct Keys {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sending {
     pub(super) bytes: u32,
-    /// A staging buffer that becomes free afterwards.
-    pub(super) staging: Option<BufferId>,
     pub(super) since: Instant,
     /// When the peer last acknowledged part of it.
     pub(super) last_progress: Instant,

@@ -32,20 +32,15 @@ pub(super) struct LaneIo {
     lanes: LaneTable,
     free_ids: Vec<LaneId>,
     free_small: Vec<BufferId>,
-    /// Large buffers for packs and ciphertext: one for each task that the engine allows in flight.
-    staging: Vec<BufferId>,
+    /// The large buffer into which the next pack, block or ciphertext is written.
+    staging: BufferId,
     pacer: Pacer,
     connector: ConnectorHandle,
 }
 
 impl LaneIo {
     /// Each lane needs two of the proactor's small buffers.
-    pub(super) fn new(
-        cx: &Context,
-        lanes_max: u16,
-        staging: Vec<BufferId>,
-        connector: ConnectorHandle,
-    ) -> Self {
+    pub(super) fn new(cx: &Context, lanes_max: u16, staging: BufferId, connector: ConnectorHandle) -> Self {
         Self {
             lanes: LaneTable::default(),
             free_ids: (0..u32::from(lanes_max)).rev().map(LaneId).collect(),
@@ -105,7 +100,6 @@ impl LaneIo {
     ) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         let Some(sending) = lane.sending.take() else { return };
-        self.staging.extend(sending.staging);
         let peer = lane.info.peer;
         match lane.on_sent(cx, &sending, result) {
             Err(reason) => self.close(cx, codec, id, reason),
@@ -223,10 +217,6 @@ impl LaneIo {
         stats.set(Counter::Lanes, self.lanes.open().count() as u64);
         let is_rdma = |lane: &&Lane| lane.socket.is_rdma();
         stats.set(Counter::RdmaLanes, self.lanes.open().filter(is_rdma).count() as u64);
-    }
-
-    pub(super) const fn free_staging_buffers(&self) -> usize {
-        self.staging.len()
     }
 }
 

@@ -12,7 +12,7 @@ use dwcp_sys::socket::TcpStats;
 
 use super::lane::{Lane, LaneTable};
 use super::socket::Sample;
-use crate::pacing::{Measurement, PacingDecision, PathLimits};
+use crate::pacing::{Measurement, PacingDecision, PathLimits, Starvation};
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
 
@@ -203,7 +203,8 @@ fn congestion_in_use(cx: &Context, lanes: &LaneTable, peer: PeerId) -> String {
 /// Returns the measurement of a peer's lanes, and the bytes received on them.
 fn measure(cx: &Context, lanes: &mut LaneTable, peer: PeerId) -> (Measurement, u64) {
     let write_timeout = Duration::from_millis(u64::from(cx.node.config().transport.write_timeout_ms));
-    let (mut measured, mut received_bytes) = (Measurement::default(), 0);
+    let starved = Starvation::new(cx.engine.job_wait(peer));
+    let (mut measured, mut received_bytes) = (Measurement { starved, ..Measurement::default() }, 0);
     let (mut weighted_rtt_ns, mut weight) = (0u128, 0u128);
     for lane in lanes.of_peer_mut(peer).filter(|lane| !lane.is_closing) {
         let Some(sample) = lane.socket.sample(&cx.proactor, write_timeout) else { continue };
@@ -229,6 +230,8 @@ fn measure(cx: &Context, lanes: &mut LaneTable, peer: PeerId) -> (Measurement, u
             let lane_weight = u128::from(increase.arrived_bytes) + 1;
             weighted_rtt_ns += u128::from(stats.rtt_us) * 1000 * lane_weight;
             weight += lane_weight;
+        } else if !lane.socket.is_rdma() {
+            measured.starved.count(cx.engine.lane_wait(lane.info.id));
         }
     }
     measured.rtt_ns = (weighted_rtt_ns / weight.max(1)) as u64;

@@ -1,5 +1,5 @@
 //! Sends on a lane: small frames from the engine's outbox, chunks from the buffer that they were read into, and packs
-//! and ciphertext from staging buffers. A lane has one send in progress at a time; the socket buffer keeps the link
+//! and ciphertext from the staging buffer. A lane has one send in progress at a time; the socket buffer keeps the link
 //! busy meanwhile.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::shm::WorkerCounter as Counter;
@@ -7,7 +7,7 @@ use dwcp_abi::wire::{
     CHUNK_BYTES, CHUNK_HEAD_BYTES, ChunkHead, Codec as ChunkCodec, ErrorCode, FrameKind, PACK_DIGEST_BYTES,
     PACK_HEAD_BYTES, PackHead, checksum, combine_checksums,
 };
-use dwcp_engine::Input;
+use dwcp_engine::{BufferId as Large, Input};
 use dwcp_sys::checksum::crc32c;
 use dwcp_sys::proactor::{BufferId, Errno, Span};
 
@@ -33,7 +33,7 @@ impl Lane {
             }
         };
         cx.stats.add(Counter::FramesSent, 1);
-        self.start_send(cx, Span { length: length as u32, ..span }, None);
+        self.start_send(cx, Span { length: length as u32, ..span });
         Ok(())
     }
 
@@ -42,7 +42,7 @@ impl Lane {
         let (mut frame, span) = ([0; CHUNK_START], self.outbound_span());
         chunk.meta.write(&mut frame, &chunk.head, checksum);
         let length = self.seal_or_copy(&frame, cx.proactor.bytes_mut(span))?;
-        self.start_send(cx, Span { length: length as u32, ..span }, None);
+        self.start_send(cx, Span { length: length as u32, ..span });
         Ok(())
     }
 
@@ -50,7 +50,7 @@ impl Lane {
     pub(super) fn send_chunk(
         &mut self,
         cx: &mut Context,
-        staging: &mut Vec<BufferId>,
+        staging: &mut BufferId,
         chunk: &OutgoingChunk,
         block_length: Option<usize>,
     ) -> LaneResult {
@@ -66,22 +66,21 @@ impl Lane {
             chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |payload| {
                 combine_checksums(checksum(&payload[..CHUNK_HEAD_BYTES]), of_data, u64::from(data.length))
             });
-            self.start_send(cx, frame, None);
+            self.start_send(cx, frame);
             return Ok(());
         };
         chunk.meta.write(cx.proactor.bytes_mut(frame), &chunk.head, |_| 0);
-        let Some(out) = next_staging(staging) else { return Ok(()) };
+        let out = whole(*staging);
         let (plain, sealed) = cx.proactor.pair(frame, out);
         let length = keys.sealer.seal(plain, sealed)?;
-        self.start_send(cx, Span { length: length as u32, ..out }, staging.pop());
-        Ok(())
+        self.send_staged(cx, staging, length)
     }
 
     pub(super) fn send_pack(
         &mut self,
         cx: &mut Context,
         codec: &mut Codec,
-        staging: &mut Vec<BufferId>,
+        staging: &mut BufferId,
         pack: &OutgoingPack,
     ) -> LaneResult {
         let Some((bytes, is_retransmission)) = cx.node.packs.to_send(pack.id) else {
@@ -97,7 +96,7 @@ impl Lane {
             cx.scratch[PACK_START..length].copy_from_slice(&bytes);
             return self.send_from_scratch(cx, staging, pack.meta, &pack.head, length);
         }
-        let Some(out) = next_staging(staging) else { return Ok(()) };
+        let out = whole(*staging);
         let span = Span { length: length as u32, ..out };
         let frame = cx.proactor.bytes_mut(span);
         frame[PACK_START..].copy_from_slice(&bytes);
@@ -108,8 +107,7 @@ impl Lane {
             let (front, entries) = payload.split_at(PACK_HEAD_BYTES + PACK_DIGEST_BYTES);
             combine_checksums(checksum(front), of_entries, entries.len() as u64)
         });
-        self.start_send(cx, span, staging.pop());
-        Ok(())
+        self.send_staged(cx, staging, length)
     }
 
     /// Handles the completion of `sending`. The engine is not notified if the lane is closing.
@@ -149,17 +147,16 @@ impl Lane {
     fn send_from_scratch<'a>(
         &mut self,
         cx: &mut Context,
-        staging: &mut Vec<BufferId>,
+        staging: &mut BufferId,
         meta: FrameMeta,
         head: &impl Encoded<'a>,
         length: usize,
     ) -> LaneResult {
-        let Some(out) = next_staging(staging) else { return Ok(()) };
+        let out = whole(*staging);
         let frame = &mut cx.scratch[..length];
         meta.write(frame, head, |payload| if self.is_encrypted() { 0 } else { crc32c(payload) });
         let length = self.seal_or_copy(frame, cx.proactor.bytes_mut(out))?;
-        self.start_send(cx, Span { length: length as u32, ..out }, staging.pop());
-        Ok(())
+        self.send_staged(cx, staging, length)
     }
 
     /// Writes a frame to `out` as it goes on the wire, and returns that length.
@@ -171,8 +168,20 @@ impl Lane {
         keys.sealer.seal(frame, out)
     }
 
-    fn start_send(&mut self, cx: &mut Context, span: Span, staging: Option<BufferId>) {
-        self.sending = Some(Sending { bytes: span.length, staging, since: cx.now, last_progress: cx.now });
+    /// Sends the first `length` bytes of the staging buffer. That buffer now belongs to the task, and the task's own
+    /// buffer, whose content is no longer needed, becomes the staging buffer.
+    fn send_staged(&mut self, cx: &mut Context, staging: &mut BufferId, length: usize) -> LaneResult {
+        let span = Span { length: length as u32, ..whole(*staging) };
+        let Some(freed) = cx.engine.exchange_buffer(self.info.id, Large(staging.0)) else {
+            return Err(CloseReason::new(ErrorCode::Io, "a task was withdrawn while it was being encoded"));
+        };
+        *staging = buffer_layout::large(freed);
+        self.start_send(cx, span);
+        Ok(())
+    }
+
+    fn start_send(&mut self, cx: &mut Context, span: Span) {
+        self.sending = Some(Sending { bytes: span.length, since: cx.now, last_progress: cx.now });
         self.last_used = cx.now;
         cx.tracer.start_send(self.info.id);
         cx.proactor.send_all(self.socket.handle(), span, Token::Send(self.info.id).pack());
@@ -183,9 +192,8 @@ impl Lane {
     }
 }
 
-/// The staging buffer that `pop` will return. It stays in the list until its send starts, so an error cannot leak it.
-fn next_staging(staging: &[BufferId]) -> Option<Span> {
-    staging.last().map(|&buffer| Span { buffer, start: 0, length: LARGE_BYTES })
+const fn whole(buffer: BufferId) -> Span {
+    Span { buffer, start: 0, length: LARGE_BYTES }
 }
 
 /// Limit on the plaintext of small frames per send, so that it fits the outbound buffer when sealed.

@@ -306,6 +306,22 @@ fn app_limited_sender_is_not_slowed_down() {
     assert!(run.share(5.0) > 0.95, "{}", run.share(5.0));
 }
 
+/// The few lanes that send see delayed ACKs, which look like a queue.
+#[test]
+fn app_limited_samples_do_not_lower_the_rate() {
+    let mut run = Run::new(2.5e6, 40, 0.0);
+    run.run(3.0, f64::MAX);
+    // The rate rises far above the one at which a queue was last seen.
+    run.link.capacity = 1e9;
+    run.run(0.6, f64::MAX);
+    let rate = |run: &Run| run.control.decision().rate_bytes_per_s.expect("the path is long");
+    let before = rate(&run);
+    assert!(before > 5_000_000, "{before}");
+    run.link.others_ns = 20e6;
+    run.run(30.0, 2e5);
+    assert!(rate(&run) > before * 6 / 10, "{} of {before}", rate(&run));
+}
+
 #[test]
 fn short_paths_are_unpaced_with_hysteresis() {
     let mut control = RateController::default();

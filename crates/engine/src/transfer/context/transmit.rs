@@ -49,6 +49,17 @@ impl Context {
         self.send_task(id, task, sequence);
     }
 
+    /// See [`crate::Engine::exchange_buffer`].
+    pub(crate) fn exchange_buffer(&mut self, id: LaneId, filled: BufferId) -> Option<BufferId> {
+        let Sending::Task(task) = self.lanes.get(id)?.sending else { return None };
+        match self.tasks.get_mut(task.0)? {
+            Task::Chunk { buffer, .. } | Task::Pack { buffer, .. } => {
+                buffer.as_mut().map(|buffer| core::mem::replace(buffer, filled))
+            }
+            Task::Resumed { .. } | Task::Write { .. } | Task::Unpack { .. } => None,
+        }
+    }
+
     /// Moves the least loaded lane to the front of the idle list, because the end of an object waits for the slowest
     /// lane.
     pub(crate) fn next_idle_lane(&mut self, peer: PeerId) -> Option<LaneRef> {

@@ -1,4 +1,5 @@
 //! The sending side: the jobs that this node sends, from reading their files to queueing tasks on the lanes.
+mod activity;
 mod cancel;
 mod delegation;
 mod fair_queue;
@@ -21,6 +22,7 @@ use alloc::collections::BTreeMap;
 use super::buffers::BufferPool;
 use super::storage_queue::StorageQueue;
 use crate::io::{BufferId, JobKey, PackId, PeerId, Time};
+pub use activity::{JobWait, LaneWait};
 use delegation::DelegatedJob;
 use fair_queue::FairQueue;
 use job::SendJob;
