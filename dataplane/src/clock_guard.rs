@@ -24,6 +24,11 @@ impl SteadyClock {
     }
 }
 
+/// Like [`SteadyClock::abandoned_before`], for a temporary node, which rarely runs long enough to observe the clock.
+pub(crate) fn abandoned_before_by_wall_clock() -> Option<SystemTime> {
+    SystemTime::now().checked_sub(RETENTION)
+}
+
 /// A reading of both clocks.
 #[derive(Debug, Clone, Copy)]
 struct ClockReading {

@@ -10,6 +10,7 @@
 //! - [`bpf`]: the eBPF programs.
 //! - [`recv_mode`]: selects the receive mode.
 //! - [`clock_guard`]: a clock for expiry that tolerates wall-clock jumps.
+//! - [`temporary`]: the settings of a node that `dwcp sync` starts for one run.
 //! - [`shared`]: the state and the messages that threads share. [`logging`] sets up their log.
 mod backoff;
 pub mod bpf;
@@ -34,6 +35,7 @@ pub mod runtime_config;
 pub mod shared;
 pub mod stalls;
 pub mod swarm;
+pub mod temporary;
 pub mod tls_record;
 pub mod tunnel;
 pub mod worker;

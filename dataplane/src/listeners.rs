@@ -25,6 +25,16 @@ impl Listeners {
         Self { notifier, inherited: Mutex::new(inherited.into_iter().collect()) }
     }
 
+    /// Treats a listener as inherited, and returns the address under which it can be requested.
+    ///
+    /// # Errors
+    /// The system's error if the descriptor is not a TCP socket.
+    pub fn adopt(&self, listener: TcpListener) -> io::Result<SocketAddr> {
+        let address = listener.local_addr()?;
+        self.lock().insert(name(address), listener.into());
+        Ok(address)
+    }
+
     /// Returns the previous process's listener for `address`, with its queued connections, or a new one. The listener
     /// is non-blocking, and the service manager keeps a copy. `net.ipv6.bindv6only` decides whether `[::]` accepts
     /// IPv4.

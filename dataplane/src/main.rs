@@ -1,4 +1,7 @@
 //! Entry point of `dwcp-dataplane`: flags, log, signals. Everything else is in the library.
+use std::net::TcpListener;
+use std::os::fd::AsFd as _;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -7,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use dwcp_dataplane::ipc::{Paths, ServiceManager, serve};
 use dwcp_dataplane::listeners::Listeners;
 use dwcp_dataplane::logging;
+use dwcp_dataplane::temporary::Temporary;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use dwcp_sys::process::return_allocations_from;
 use dwcp_sys::service::{Notifier, inherited};
@@ -20,6 +24,9 @@ Transfers data between nodes on behalf of dwcp-control. `dwcp server` starts bot
   --state-dir DIR    identity of the node            (default /var/lib/dwcp/state)
   --runtime-dir DIR  dataplane.sock, for control     (default /run/dwcp)
   --config FILE      ignored; accepted so that both daemons take the same flags
+  --temporary        run as a temporary node of `dwcp sync`; standard input may be its listening socket
+  --read PATH        with --temporary: the peer may read this path
+  --write PATH       with --temporary: the peer may read and write this path
   --version          print the version
 
 DWCP_LOG_LEVEL: error, warn, info, debug or trace; defaults to `monitoring.log_level`, which control sends.";
@@ -27,8 +34,8 @@ DWCP_LOG_LEVEL: error, warn, info, debug or trace; defaults to `monitoring.log_l
 fn main() -> ExitCode {
     // This must run before any descriptor is opened.
     let descriptors = inherited();
-    let paths = match parse(std::env::args_os().skip(1)) {
-        Ok(Some(paths)) => paths,
+    let (paths, mut temporary) = match parse(std::env::args_os().skip(1)) {
+        Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("dwcp-dataplane: {error}\n{USAGE}");
@@ -46,7 +53,12 @@ fn main() -> ExitCode {
     }
     let notifier = Arc::new(Notifier::from_environment());
     let listeners = Arc::new(Listeners::new(Arc::clone(&notifier), descriptors));
-    match serve(&paths, ServiceManager { notifier, listeners }, &|| stop.load(Ordering::Relaxed)) {
+    if let Some(temporary) = &mut temporary {
+        let input = std::io::stdin().as_fd().try_clone_to_owned();
+        temporary.listen = input.and_then(|input| listeners.adopt(TcpListener::from(input))).ok();
+    }
+    let manager = ServiceManager { notifier, listeners, temporary: temporary.map(Arc::new) };
+    match serve(&paths, manager, &|| stop.load(Ordering::Relaxed)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(%error, "dataplane is exiting");
@@ -55,9 +67,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(arguments: impl Iterator<Item = std::ffi::OsString>) -> Result<Option<Paths>, String> {
+fn parse(
+    arguments: impl Iterator<Item = std::ffi::OsString>,
+) -> Result<Option<(Paths, Option<Temporary>)>, String> {
     let mut paths = Paths { state: PathBuf::from(STATE_DIRECTORY), runtime: PathBuf::from("/run/dwcp") };
-    let mut arguments = arguments;
+    let (mut arguments, mut is_temporary, mut temporary) = (arguments, false, Temporary::default());
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy().into_owned();
         let (name, inline) = match text.split_once('=') {
@@ -69,6 +83,9 @@ fn parse(arguments: impl Iterator<Item = std::ffi::OsString>) -> Result<Option<P
             "--state-dir" => paths.state = PathBuf::from(value()?),
             "--runtime-dir" => paths.runtime = PathBuf::from(value()?),
             "--config" => drop(value()?),
+            "--temporary" => is_temporary = true,
+            "--read" if is_temporary => temporary.read.push(value()?.into_vec()),
+            "--write" if is_temporary => temporary.write.push(value()?.into_vec()),
             "--version" => {
                 println!("dwcp-dataplane {}", env!("CARGO_PKG_VERSION"));
                 return Ok(None);
@@ -80,7 +97,7 @@ fn parse(arguments: impl Iterator<Item = std::ffi::OsString>) -> Result<Option<P
             other => return Err(format!("unknown flag {other}")),
         }
     }
-    Ok(Some(paths))
+    Ok(Some((paths, is_temporary.then_some(temporary))))
 }
 
 /// SIGTERM and SIGINT stop the main loop. SIGHUP is ignored, because control reloads the configuration and sends it

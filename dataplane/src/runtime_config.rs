@@ -14,6 +14,7 @@ use nix::sys::stat::Mode;
 use crate::identity::Fingerprint;
 use crate::pacing::PathLimits;
 use crate::peer::PeerName;
+use crate::temporary::Temporary;
 use dwcp_fstree::{Base, ExportDirectory, Root, Source, open_inside, refusal};
 
 /// An error code with a human-readable message.
@@ -42,6 +43,8 @@ pub struct RuntimeConfig {
     pub open: bool,
     /// The compression selector's model.
     pub selector: SelectorModel,
+    /// Set on a temporary node.
+    pub temporary: Option<Arc<Temporary>>,
 }
 
 /// The compression selector's model and its role.
@@ -152,6 +155,7 @@ impl Default for RuntimeConfig {
             rdma: crate::rdma::RdmaConfig::disabled(crate::rdma::DISABLED),
             open: true,
             selector: SelectorModel::default(),
+            temporary: None,
         }
     }
 }
@@ -188,6 +192,19 @@ impl Export {
 }
 
 impl RuntimeConfig {
+    /// Replaces the exports with a temporary node's named paths. A named path itself is opened like a path of the local
+    /// operator, so it may be a file or a symlink, or not exist. Paths below it are confined as in any export.
+    pub fn make_temporary(&mut self, temporary: &Arc<Temporary>) {
+        let written = temporary.write.iter().map(|path| (path, Access::ReadWrite));
+        let named = written.chain(temporary.read.iter().map(|path| (path, Access::Read)));
+        let export = |(path, access): (&Vec<u8>, Access)| {
+            let path = path.strip_suffix(b"/.").filter(|rest| !rest.is_empty()).unwrap_or(path);
+            Export { name: path.to_vec(), path: path.to_vec(), access, peers: Vec::new(), privileged: true }
+        };
+        self.exports = named.map(export).collect();
+        self.temporary = Some(Arc::clone(temporary));
+    }
+
     /// The peer with this name.
     #[must_use]
     pub fn peer(&self, name: &PeerName) -> Option<&Peer> {
@@ -244,6 +261,9 @@ impl RuntimeConfig {
     /// The refusal to send to the peer.
     pub fn destination(&self, peer: &PeerName, path: &[u8]) -> Result<(Root, bool), Refusal> {
         self.admit_job()?;
+        if self.temporary.as_ref().is_some_and(|temporary| temporary.names_for_writing(path)) {
+            return Ok((Root::Local { destination: path.to_vec() }, true));
+        }
         let (export, directory, below) = self.resolve(peer, path, Access::Write)?;
         Ok((Root::Export { directory, destination: below.to_vec() }, export.privileged))
     }
@@ -253,6 +273,9 @@ impl RuntimeConfig {
     /// # Errors
     /// The refusal to send to the peer.
     pub fn source(&self, peer: &PeerName, path: &[u8]) -> Result<Source, Refusal> {
+        if self.temporary.as_ref().is_some_and(|temporary| temporary.names(path)) {
+            return Ok(Source { base: Base::Local, path: path.to_vec() });
+        }
         let (export, directory, below) = self.resolve(peer, path, Access::Read)?;
         let base = if export.privileged { Base::PrivilegedExport } else { Base::Export };
         Ok(Source { base: base(Arc::new(directory)), path: below.to_vec() })
@@ -416,6 +439,27 @@ mod tests {
         assert_eq!(below(b"/tmpfoo/x").unwrap_err().0, ErrorCode::Forbidden);
         assert_eq!(below(b"other/x").unwrap_err().0, ErrorCode::Forbidden);
         assert_eq!(below(b"/etc/passwd").unwrap_err().0, ErrorCode::Forbidden);
+    }
+
+    #[test]
+    fn a_temporary_node_serves_only_its_named_paths() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| format!("{}/{name}", root.path().display()).into_bytes();
+        std::fs::create_dir(root.path().join("out")).unwrap();
+        std::fs::write(root.path().join("secret"), "").unwrap();
+        std::os::unix::fs::symlink("..", root.path().join("out/up")).unwrap();
+        let mut config = config(&[("all", "/", Access::ReadWrite, &[])]);
+        let (read, write) = (vec![at("out/"), at("file")], vec![at("new/dir")]);
+        config.make_temporary(&Arc::new(Temporary { read, write, listen: None }));
+        let reads = |name| config.source(&peer("b"), &at(name)).is_ok();
+        let writes = |name| config.destination(&peer("b"), &at(name)).is_ok();
+        assert!(["out", "out/.", "out/x", "file", "new/dir"].into_iter().all(reads));
+        assert!(!["", "secret", "file2", "new"].into_iter().any(reads));
+        assert!(["new/dir", "new/dir/"].into_iter().all(writes));
+        assert!(!["out", "out/x", "file", "new", "new/other"].into_iter().any(writes));
+        for escape in ["out/../secret", "out/up/secret"] {
+            assert!(config.source(&peer("b"), &at(escape)).unwrap().open_if_file().is_none(), "{escape}");
+        }
     }
 
     #[test]

@@ -77,6 +77,8 @@ pub(crate) struct Jobs {
     /// The circuit breakers.
     pub(crate) breakers: CircuitBreakers,
     is_draining: bool,
+    /// A command waits for the jobs of this temporary node, so a blocked job fails instead of waiting for hours.
+    pub(crate) is_temporary: bool,
     /// Why no dataplane is attached.
     unavailable_reason: Option<String>,
     finished: FinishedCounts,
@@ -102,6 +104,7 @@ impl Jobs {
             unix_seconds: 0,
             breakers,
             is_draining: false,
+            is_temporary: false,
             unavailable_reason: None,
             finished: FinishedCounts::default(),
             request_errors: 0,

@@ -31,4 +31,5 @@ pub mod socket;
 pub mod state_dir;
 pub mod topology;
 pub mod tun;
+pub mod wildcard;
 pub mod xattr;

@@ -20,6 +20,13 @@ pub fn die_with_parent(parent: Pid, signal: Signal) -> io::Result<()> {
     if getppid() == parent { Ok(()) } else { Err(Errno::ESRCH.into()) }
 }
 
+/// Makes the kernel send `signal` to the process of `command` when the thread that started it exits.
+pub fn end_with_this_thread(command: &mut Command, signal: Signal) {
+    let parent = Pid::this();
+    // SAFETY: between fork and exec, the closure makes only system calls. It allocates nothing and takes no lock.
+    unsafe { command.pre_exec(move || die_with_parent(parent, signal)) };
+}
+
 /// Makes `command` start its process with the lowest priority (nice 19). The kernel kills that process when the thread
 /// that started it exits.
 pub fn run_in_background(command: &mut Command) {

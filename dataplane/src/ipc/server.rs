@@ -27,6 +27,7 @@ use crate::identity::{Identity, IdentityError};
 use crate::kernel_features;
 use crate::listeners::Listeners;
 use crate::pipes::Streams;
+use crate::temporary::Temporary;
 use crate::worker::WorkerError;
 
 /// The dataplane's directories.
@@ -94,6 +95,8 @@ pub struct ServiceManager {
     pub notifier: Arc<Notifier>,
     /// Listeners inherited from the previous process.
     pub listeners: Arc<Listeners>,
+    /// Set if `dwcp sync` started this node. The dataplane then exits when control does.
+    pub temporary: Option<Arc<Temporary>>,
 }
 
 /// Serves until `stopped` returns true.
@@ -119,14 +122,19 @@ pub fn serve(paths: &Paths, manager: ServiceManager, stopped: &dyn Fn() -> bool)
         running: None,
         control: None,
         status: Status::new(),
-        listeners: manager.listeners,
         streams,
         watchdog: Watchdog::new(Arc::clone(&manager.notifier)),
+        manager,
     };
     let result = server.run(&listener, stopped);
-    manager.notifier.send("STOPPING=1");
+    server.manager.notifier.send("STOPPING=1");
     if let Some(running) = server.running {
+        let node = Arc::clone(&running.node);
         running.stop();
+        if server.manager.temporary.is_some() {
+            // No later attempt removes the staged files, so the job threads must finish.
+            node.receive_trees.stop_all();
+        }
     }
     result
 }
@@ -139,7 +147,7 @@ struct Server {
     /// The attached control, and the configuration that it is sending.
     control: Option<(UnixStream, Builder)>,
     status: Status,
-    listeners: Arc<Listeners>,
+    manager: ServiceManager,
     streams: Arc<Streams>,
     watchdog: Watchdog,
 }
@@ -182,6 +190,9 @@ impl Server {
             self.update_peer_addresses();
             if is_message {
                 self.handle_message();
+                if self.control.is_none() && self.manager.temporary.is_some() {
+                    break;
+                }
             }
             if is_new {
                 match listener.accept() {
@@ -238,7 +249,7 @@ impl Server {
                 &self.identity,
                 self.instance,
                 &self.paths,
-                &self.listeners,
+                &self.manager,
                 &self.streams,
             )
             .inspect_err(|error| {
@@ -290,8 +301,11 @@ impl Server {
         };
         match taken {
             Ok(None) => {}
-            Ok(Some(config)) => {
+            Ok(Some(mut config)) => {
                 let Some(running) = &mut self.running else { return };
+                if let Some(temporary) = &self.manager.temporary {
+                    config.make_temporary(temporary);
+                }
                 tracing::info!(
                     generation = config.generation,
                     peers = config.peers.len(),
@@ -304,6 +318,9 @@ impl Server {
                 let config = Arc::new(config);
                 running.node.set_config(Arc::clone(&config));
                 running.tunnels.post(crate::shared::TunnelMessage::Config(Arc::clone(&config)));
+                if self.manager.temporary.is_some() {
+                    self.manager.notifier.send("STATUS=configured");
+                }
                 self.status.kernel.set_peer_addresses(running.node.known_addresses());
                 let ports: Vec<u16> =
                     running.connector.addresses().iter().map(|address| address.port()).collect();

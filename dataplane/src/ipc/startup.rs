@@ -14,11 +14,10 @@ use dwcp_sys::proactor::{BackendChoice, Options};
 use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use super::server::{Paths, ServeError};
+use super::server::{Paths, ServeError, ServiceManager};
 use crate::connector::{Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose};
 use crate::identity::Identity;
 use crate::kernel_features::WorkerUp;
-use crate::listeners::Listeners;
 use crate::peer::PeerName;
 use crate::pipes::Streams;
 use crate::recv_mode::RecvMode;
@@ -58,12 +57,16 @@ impl Running {
         identity: &Identity,
         instance: u64,
         paths: &Paths,
-        listeners: &Arc<Listeners>,
+        manager: &ServiceManager,
         streams: &Arc<Streams>,
     ) -> Result<Self, ServeError> {
-        let state = &paths.state;
+        let (state, ServiceManager { listeners, temporary, .. }) = (&paths.state, manager);
         let topology = Topology::of_this_process()?;
-        let cores = cores(attach, &topology);
+        let mut cores = cores(attach, &topology);
+        if temporary.is_some() {
+            // Several temporary nodes may share a host, and all would choose the same cores.
+            cores.fill(None);
+        }
         let count = cores.len() as u16;
         let stores = Stores {
             sender_cache: SenderCache::open(state)?,
@@ -93,7 +96,11 @@ impl Running {
             swarms: swarms.clone(),
             new_address: bell,
         };
-        let mut config = ConnectorConfig::new(listen(attach)?, instance, CHUNK_BYTES);
+        let addresses = match temporary {
+            Some(temporary) => temporary.listen.into_iter().collect(),
+            None => listen(attach)?,
+        };
+        let mut config = ConnectorConfig::new(addresses, instance, CHUNK_BYTES);
         config.listeners = Arc::clone(listeners);
         config.rdma = Arc::clone(&node.rdma);
         let connector = Connector::open(config, identity, Box::new(sink))?;

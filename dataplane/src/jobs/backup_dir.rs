@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use dwcp_abi::ipc::Access;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_engine::JobKey;
-use dwcp_sys::roots::JobRoot;
+use dwcp_engine::{JobKey, Owner};
+use dwcp_sys::roots::{JobRoot, Role};
 
 use super::pins::destination_root;
 use crate::runtime_config::{Refusal, RuntimeConfig};
@@ -44,6 +44,9 @@ impl BackupRequest<'_> {
         // Backups must not land in another export, whose access rules would then apply to them. A symbolic link may
         // lead into such an export.
         let config = node.config();
+        if self.is_unnamed(&config, &backups) {
+            return Err(self.refused(UNNAMED));
+        }
         let mut exports =
             config.exports.iter().flat_map(|export| self.canonical_if_nested(&config, &export.path));
         let is_entered = |export: &Path| export.starts_with(&backups) || backups.starts_with(export);
@@ -60,7 +63,12 @@ impl BackupRequest<'_> {
     /// gives it the same file.
     pub(super) fn resolve_link_dest(self, node: &SharedState) -> Result<Root, Refusal> {
         if self.destination.export.is_none() {
-            return Ok(Root::Local { destination: bytes(self.joined_to(&self.destination.path)) });
+            let (config, path) = (node.config(), bytes(self.joined_to(&self.destination.path)));
+            let canonical = || JobRoot::local(&path, Role::Destination).canonical().unwrap_or_default();
+            if config.temporary.is_some() && self.is_unnamed(&config, &canonical()) {
+                return Err((ErrorCode::Forbidden, format!("--link-dest {}: {UNNAMED}", Escaped(self.path))));
+            }
+            return Ok(Root::Local { destination: path });
         }
         let outside =
             format!("--link-dest {}: it lies outside the export of the destination", Escaped(self.path));
@@ -68,6 +76,15 @@ impl BackupRequest<'_> {
         let (config, peer) = (node.config(), node.peer_name(self.job.peer));
         config.source(&peer, &path)?;
         Ok(config.destination(&peer, &path)?.0)
+    }
+
+    /// Whether a temporary node's peer asks for a canonical path outside those that it may write.
+    fn is_unnamed(&self, config: &RuntimeConfig, path: &Path) -> bool {
+        let temporary = config.temporary.as_ref().filter(|_| self.job.owner == Owner::Remote);
+        let covers = |named: &Vec<u8>| {
+            JobRoot::local(named, Role::Destination).canonical().is_ok_and(|named| path.starts_with(named))
+        };
+        temporary.is_some_and(|temporary| !temporary.write.iter().any(covers))
     }
 
     /// The path as a peer would name it; none if it is relative and leaves the destination's export.
@@ -141,3 +158,5 @@ fn as_path(bytes: &[u8]) -> &Path {
 fn bytes(path: PathBuf) -> Vec<u8> {
     path.into_os_string().into_encoded_bytes()
 }
+
+const UNNAMED: &str = "it lies outside the paths that the command named";

@@ -76,9 +76,12 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
-        let (receiver, may_read, report, result) = match open(&shared, tree, &watch) {
-            Ok(Opened { receiver, may_read, report }) => (Some(receiver), may_read, report, Ok(())),
-            Err(refusal) => (None, false, None, Err(refusal)),
+        // The tag is declared before `thread`, so it is released only after the receiver's cleanup.
+        let (receiver, may_read, report, _tag, result) = match open(&shared, tree, &watch) {
+            Ok(Opened { receiver, may_read, report, partial_tag }) => {
+                (Some(receiver), may_read, report, partial_tag, Ok(()))
+            }
+            Err(refusal) => (None, false, None, None, Err(refusal)),
         };
         let mut thread = Store {
             node: shared,

@@ -126,6 +126,16 @@ impl ReceiveTrees {
         ending.insert(job, running.thread);
         unclaimed
     }
+
+    /// Ends all jobs as interrupted, and waits for their threads. The workers must have stopped.
+    pub fn stop_all(&self) {
+        let running = std::mem::take(&mut *self.trees.lock().unwrap_or_else(PoisonError::into_inner));
+        let ending = std::mem::take(&mut *self.ending.lock().unwrap_or_else(PoisonError::into_inner));
+        for thread in running.into_values().map(|running| running.thread).chain(ending.into_values()) {
+            // A panic has already been logged.
+            drop(thread.join());
+        }
+    }
 }
 
 /// Maximum number of early packs, at half a MiB each.

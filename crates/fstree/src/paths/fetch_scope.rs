@@ -16,6 +16,12 @@ impl FetchScope {
         Self(sources.iter().map(|path| name(path)).collect())
     }
 
+    /// Like [`Self::of`], for a temporary node, at which no path is the name of an export.
+    #[must_use]
+    pub fn of_plain_paths(sources: &[Vec<u8>]) -> Self {
+        Self(sources.iter().map(|path| (!names_directory(path)).then(|| split(path).1.to_vec())).collect())
+    }
+
     /// Whether an entry with this path may arrive.
     #[must_use]
     pub fn covers(&self, path: &[u8]) -> bool {
@@ -51,6 +57,9 @@ mod tests {
         for any in ["data", "data/", "data/tree/", "data/tree/.", "/srv/tree"] {
             assert!(scope_of(&["data/report", any]).covers(b"other"), "{any}");
         }
+        let plain = FetchScope::of_plain_paths(&[b"/srv/tree".to_vec()]);
+        assert!(plain.covers(b"tree/a") && !plain.covers(b"other"));
+        assert!(FetchScope::of_plain_paths(&[b"/srv/tree/".to_vec()]).covers(b"other"));
         assert!(FetchScope::default().covers(b"other"));
     }
 }

@@ -3,18 +3,22 @@ use dwcp_abi::wire::{ErrorCode, SyncFlag};
 use dwcp_fstree::{Filters, Options, Receiver, Root, Side, TreeError};
 
 use super::{Destination, ReceiveTree};
+use crate::clock_guard::abandoned_before_by_wall_clock;
 use crate::jobs::backup_dir::BackupRequest;
 use crate::jobs::pins::{Attempt, destination_root};
 use crate::jobs::sync_job::{ReportFile, SyncJob};
 use crate::runtime_config::Refusal;
 use crate::shared::SharedState;
 use crate::stalls::ThreadWatch;
+use crate::temporary::PartialTag;
 
 pub(super) struct Opened {
     pub(super) receiver: Receiver,
     /// The peer may read the destination.
     pub(super) may_read: bool,
     pub(super) report: Option<ReportFile>,
+    /// Set on a temporary node. It must outlive the receiver.
+    pub(super) partial_tag: Option<PartialTag>,
 }
 
 pub(super) fn open(
@@ -54,7 +58,15 @@ pub(super) fn open(
     let refused = !privileged && tree.options.needs_privilege();
     let options = if privileged { tree.options } else { tree.options.unprivileged() };
     let tag = node.job_tag(tree.job);
-    let abandoned_before = node.clock.abandoned_before();
+    let (partial_tag, abandoned_before) = if node.config().temporary.is_some() {
+        (
+            destination.canonical().ok().and_then(|path| PartialTag::claim(&path)),
+            abandoned_before_by_wall_clock(),
+        )
+    } else {
+        (None, node.clock.abandoned_before())
+    };
+    let name_tag = partial_tag.as_ref().map_or(tag, |claimed| claimed.tag);
     if let Some(time) = abandoned_before {
         node.first_seen.forget_before(time);
     }
@@ -63,7 +75,7 @@ pub(super) fn open(
         && node.first_seen.takes_patches(tag, tree.attempt)
         && node.accepts_patches(tree.job.peer);
     let options = Options { placed_since, abandoned_before, write_only: !may_read, patches, ..options };
-    let mut receiver = Receiver::open(root, tag, options).map_err(refusal)?;
+    let mut receiver = Receiver::open(root, name_tag, options).map_err(refusal)?;
     let (job, replaces_file, files) = (tree.job, receiver.replaces_file(), attempt.files(node));
     let request = |path| BackupRequest {
         job,
@@ -97,7 +109,7 @@ pub(super) fn open(
         receiver.count_changes(node.first_seen.changes_path(tag));
     }
     let receiver = receiver.with_scope(tree.scope).with_filters(filters).spilling_to(node.streams.state());
-    Ok(Opened { receiver, may_read, report })
+    Ok(Opened { receiver, may_read, report, partial_tag })
 }
 
 fn refusal(error: TreeError) -> Refusal {

@@ -62,7 +62,11 @@ impl JobTable {
             (None, Some(local)) => {
                 let destination = Destination::Local(local.destination.clone());
                 let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
-                (destination, FetchScope::of(&local.sources), safeguards, &local.filters[..])
+                let scope = match cx.node.config().temporary {
+                    Some(_) => FetchScope::of_plain_paths(&local.sources),
+                    None => FetchScope::of(&local.sources),
+                };
+                (destination, scope, safeguards, &local.filters[..])
             }
             (None, None) => return Err((ErrorCode::NotFound, "the job's destination is gone".to_owned())),
         };
