@@ -109,6 +109,14 @@ impl Context {
         dataplane.chain(control.iter().cloned()).collect()
     }
 
+    /// A copy whose client reaches the daemon at `socket`, whatever the options select.
+    pub(crate) fn with_socket(&self, socket: PathBuf) -> Self {
+        Self {
+            wanted: EndpointOptions { socket: Some(socket), ..EndpointOptions::default() },
+            ..self.clone()
+        }
+    }
+
     /// A copy for a command whose standard output carries data.
     pub(crate) fn with_stdout_taken(&self) -> Self {
         Self { is_stdout_taken: true, ..self.clone() }

@@ -24,6 +24,7 @@ mod server;
 mod service;
 mod signals;
 mod table;
+mod temporary;
 mod top;
 mod tune;
 mod units;

@@ -283,6 +283,9 @@ pub(crate) enum Command {
     /// Execute a daemon so that it terminates when its parent process does
     #[command(hide = true, alias = "half")]
     Child(Child),
+    /// Run a temporary node for `dwcp sync`, which controls it through standard input and output
+    #[command(hide = true)]
+    TemporaryNode,
 }
 
 /// Arguments of `server`.

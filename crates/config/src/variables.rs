@@ -35,7 +35,7 @@ fn intended(variable: &str) -> Option<String> {
 }
 
 /// Variables that one of the programs reads.
-const KNOWN: [&str; 9] = [
+const KNOWN: [&str; 10] = [
     "DWCP_CONFIG",
     "DWCP_CREDENTIALS",
     "DWCP_ENV",
@@ -44,6 +44,7 @@ const KNOWN: [&str; 9] = [
     "DWCP_RUNTIME_DIR",
     "DWCP_SOCKET",
     "DWCP_STATE_DIR",
+    "DWCP_SYNC_PORTS",
     "DWCP_TRUST",
 ];
 /// Prefixes of the variables from which libpq takes connection parameters.

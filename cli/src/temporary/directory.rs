@@ -1,0 +1,93 @@
+//! The private directory that holds a temporary node's identity, configuration and sockets.
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use crate::exit::CliError;
+
+/// The directory is locked while its node runs, and removed when this value is dropped.
+pub(super) struct Directory {
+    directory: TempDir,
+    _lock: File,
+}
+
+impl Directory {
+    /// Creates it in `$TMPDIR`, or else in the first usable default location.
+    pub(super) fn create() -> Result<Self, CliError> {
+        let chosen = std::env::var_os("TMPDIR").and_then(|path| std::path::absolute(path).ok());
+        let chosen = chosen.filter(|path| path.as_os_str().len() <= PARENT_BYTES_MAX);
+        let mut errors = Vec::new();
+        for parent in chosen.into_iter().chain(PARENTS.map(PathBuf::from)) {
+            match Self::create_in(&parent) {
+                Ok(directory) => return Ok(directory),
+                Err(error) => errors.push(format!("{}: {}", parent.display(), error.kind())),
+            }
+        }
+        Err(CliError::general(format!("cannot create a temporary directory ({})", errors.join("; ")))
+            .with_hint("set TMPDIR to a writable directory with a short path"))
+    }
+
+    fn create_in(parent: &Path) -> io::Result<Self> {
+        remove_abandoned(parent);
+        let private = Permissions::from_mode(0o700);
+        let directory = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
+        let lock = File::open(directory.path())?;
+        // If the file system has no locks, `remove_abandoned` cannot lock the directory either, and leaves it alone.
+        drop(lock.lock());
+        fs::create_dir(directory.path().join(STATE))?;
+        Ok(Self { directory, _lock: lock })
+    }
+
+    pub(super) fn state(&self) -> PathBuf {
+        self.join(STATE)
+    }
+
+    pub(super) fn join(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+}
+
+/// Removes this user's directories whose `dwcp temporary-node` was itself killed, or lost in a crash of the host.
+fn remove_abandoned(parent: &Path) {
+    let entries = fs::read_dir(parent).into_iter().flatten().take(ENTRIES_MAX).flatten();
+    for entry in entries.filter(|entry| entry.file_name().as_bytes().starts_with(PREFIX.as_bytes())) {
+        let (path, user) = (entry.path(), nix::unistd::geteuid().as_raw());
+        let is_own = entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == user);
+        // A new directory is locked before it gets any content.
+        if is_own && path.join(STATE).exists() && File::open(&path).is_ok_and(|open| open.try_lock().is_ok())
+        {
+            // The next run tries again.
+            drop(fs::remove_dir_all(&path));
+        }
+    }
+}
+
+const PARENTS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+const PREFIX: &str = "dwcp-temporary-node.";
+const STATE: &str = "state";
+/// The path of a Unix socket has at most 107 bytes, and the longest one here adds 46 to the parent's.
+const PARENT_BYTES_MAX: usize = 60;
+const ENTRIES_MAX: usize = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_abandoned_directories_are_removed() {
+        let parent = tempfile::tempdir().unwrap();
+        let running = Directory::create_in(parent.path()).unwrap();
+        let [abandoned, unrelated] =
+            ["dwcp-temporary-node.old", "other"].map(|name| parent.path().join(name));
+        for directory in [&abandoned, &unrelated] {
+            fs::create_dir_all(directory.join(STATE)).unwrap();
+        }
+        let finished = Directory::create_in(parent.path()).unwrap().state();
+        assert!(running.state().exists() && unrelated.exists());
+        assert!(!abandoned.exists() && !finished.exists());
+    }
+}

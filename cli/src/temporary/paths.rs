@@ -1,0 +1,162 @@
+//! Resolves the named paths at the far end. A remote shell never sees them, so `~` and wildcards are expanded here.
+//! The result is absolute. Symlinks, `.` components and trailing slashes are kept, because they have a meaning.
+use std::ffi::OsStr;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+
+use dwcp_api::{PathText, SOURCES_MAX};
+use nix::unistd::User;
+
+use super::message::Prepare;
+use crate::exit::CliError;
+
+/// The paths that a node serves.
+#[derive(Debug, Default)]
+pub(super) struct NamedPaths {
+    pub(super) read: Vec<PathText>,
+    pub(super) write: Vec<PathText>,
+    /// The paths in `read` are writable too.
+    pub(super) removes_sources: bool,
+}
+
+impl NamedPaths {
+    /// Relative paths start at the working directory, which is the home directory after an ssh login.
+    pub(super) fn resolve(request: &Prepare) -> Result<Self, CliError> {
+        let split = |path| if request.is_remote { split_home(path) } else { split_working_directory(path) };
+        let mut named = Self { removes_sources: request.removes_sources, ..Self::default() };
+        for path in &request.write {
+            let (base, rest) = split(path.as_bytes())?;
+            named.write.push(text([&base, rest].concat())?);
+        }
+        for path in &request.read {
+            let (base, rest) = split(path.as_bytes())?;
+            let mut found = if request.is_remote { expand(&base, rest) } else { Vec::new() };
+            // As in a shell, a pattern without matches stands for itself.
+            if found.is_empty() {
+                found.push([&base, rest].concat());
+            }
+            if named.read.len() + found.len() > SOURCES_MAX {
+                return Err(CliError::usage(format!(
+                    "{path}: a transfer can have at most {SOURCES_MAX} sources"
+                ))
+                .with_hint("name the directory instead, and select files with --include and --exclude"));
+            }
+            for path in found {
+                named.read.push(text(path)?);
+            }
+        }
+        Ok(named)
+    }
+}
+
+/// Splits a path into the directory at which it starts and the typed rest, which are to be concatenated.
+fn split_working_directory(path: &[u8]) -> Result<(Vec<u8>, &[u8]), CliError> {
+    if path.starts_with(b"/") {
+        return Ok((Vec::new(), path));
+    }
+    let directory = std::env::current_dir()
+        .map_err(|error| CliError::general(format!("cannot determine the working directory: {error}")))?;
+    Ok((directory.join("").into_os_string().into_vec(), path))
+}
+
+/// Like [`split_working_directory`], but `~` and `~USER` are home directories.
+fn split_home(path: &[u8]) -> Result<(Vec<u8>, &[u8]), CliError> {
+    let (first, rest) = path.split_at(path.iter().position(|&byte| byte == b'/').unwrap_or(path.len()));
+    let home: Option<PathBuf> = match first.strip_prefix(b"~") {
+        Some(b"") => std::env::home_dir(),
+        Some(name) => {
+            str::from_utf8(name).ok().and_then(|name| User::from_name(name).ok()?).map(|user| user.dir)
+        }
+        None => None,
+    };
+    match home.filter(|home| home.is_absolute()) {
+        Some(home) => Ok((home.into_os_string().into_vec(), rest)),
+        None => split_working_directory(path),
+    }
+}
+
+/// The existing paths that match `pattern` below `base`, in order. Empty if the pattern has no wildcard.
+fn expand(base: &[u8], pattern: &[u8]) -> Vec<Vec<u8>> {
+    let is_wild = |text: &[u8]| text.iter().any(|byte| b"*?[".contains(byte));
+    if !is_wild(pattern) {
+        return Vec::new();
+    }
+    let mut paths = vec![base.to_vec()];
+    for part in pattern.split_inclusive(|&byte| byte == b'/') {
+        let (component, slash) = part.split_at(part.len() - usize::from(part.ends_with(b"/")));
+        if !is_wild(component) {
+            paths.iter_mut().for_each(|path| path.extend_from_slice(part));
+            continue;
+        }
+        let matches = |directory: &Vec<u8>| {
+            let names =
+                as_path(directory).read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
+            let names = names.filter(|name| dwcp_sys::wildcard::matches(component, name.as_bytes()));
+            names.map(|name| [directory, name.as_bytes(), slash].concat()).collect::<Vec<_>>()
+        };
+        paths = paths.iter().flat_map(matches).collect();
+    }
+    // A trailing slash makes this fail for anything but a directory.
+    paths.retain(|path| as_path(path).symlink_metadata().is_ok());
+    paths.sort();
+    paths
+}
+
+fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+fn text(path: Vec<u8>) -> Result<PathText, CliError> {
+    PathText::new(path).map_err(|error| CliError::usage(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolved(is_remote: bool, path: &[u8]) -> Result<Vec<Vec<u8>>, CliError> {
+        let request = Prepare { is_remote, read: vec![PathText::new(path).unwrap()], ..Prepare::default() };
+        Ok(NamedPaths::resolve(&request)?.read.iter().map(|path| path.as_bytes().to_vec()).collect())
+    }
+
+    #[test]
+    fn wildcards_are_expanded_as_by_a_shell() {
+        let space = tempfile::tempdir().unwrap();
+        let at = |name: &[u8]| [space.path().as_os_str().as_bytes(), b"/", name].concat();
+        std::fs::create_dir_all(space.path().join("d1/sub")).unwrap();
+        for name in [&b"a.log"[..], b"\xff.log", b".hidden.log", b"d2", b"d1/x", b"b[1]"] {
+            std::fs::write(as_path(&at(name)), "").unwrap();
+        }
+        let cases: [(&[u8], &[&[u8]]); 8] = [
+            (b"*.log", &[b"a.log", b"\xff.log"]),
+            (b".*", &[b".hidden.log"]),
+            (b"d?/", &[b"d1/"]),
+            (b"d[0-9]/./x", &[b"d1/./x"]),
+            (b"*/*/.", &[b"d1/sub/."]),
+            (b"b[1]", &[b"b[1]"]),
+            (b"b\\[?]", &[b"b[1]"]),
+            (b"none*/$(x);", &[b"none*/$(x);"]),
+        ];
+        for (pattern, expected) in cases {
+            let expected: Vec<_> = expected.iter().map(|name| at(name)).collect();
+            assert_eq!(resolved(true, &at(pattern)).unwrap(), expected, "{}", pattern.escape_ascii());
+        }
+        assert_eq!(resolved(false, &at(b"*.log")).unwrap(), [at(b"*.log")]);
+        for number in 0..=SOURCES_MAX {
+            std::fs::write(space.path().join(format!("many{number}")), "").unwrap();
+        }
+        assert!(resolved(true, &at(b"many*")).unwrap_err().message.contains("at most"));
+    }
+
+    #[test]
+    fn a_tilde_is_a_home_directory_only_at_a_remote_end() {
+        let below =
+            |directory: PathBuf, rest: &str| [[directory.as_os_str().as_bytes(), rest.as_bytes()].concat()];
+        let here = || std::env::current_dir().unwrap();
+        let root = User::from_name("root").unwrap().unwrap().dir;
+        assert_eq!(resolved(true, b"~/a/").unwrap(), below(std::env::home_dir().unwrap(), "/a/"));
+        assert_eq!(resolved(true, b"~root").unwrap(), below(root, ""));
+        assert_eq!(resolved(true, b"~no such user/a").unwrap(), below(here(), "/~no such user/a"));
+        assert_eq!(resolved(false, b"~/a/.").unwrap(), below(here(), "/~/a/."));
+    }
+}

@@ -1,0 +1,166 @@
+//! The command line of the remote shell. As with rsync, it is `SHELL [-l USER] HOST PROGRAM temporary-node`. It holds
+//! no path of the transfer.
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::Path;
+use std::process::Stdio;
+
+use nix::sys::signal::Signal;
+use tokio::process::Command;
+
+use crate::exit::CliError;
+use crate::output::plain;
+
+/// How to reach the far end.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Login {
+    pub(crate) user: Option<OsString>,
+    /// A name, an alias from ssh_config(5), or an address. An IPv6 address may be in brackets.
+    pub(crate) host: OsString,
+    /// The value of `--rsh`. The default is `$RSYNC_RSH`, or else `ssh`.
+    pub(crate) shell: Option<OsString>,
+    /// The value of `--dwcp-path`, which the remote shell interprets. The default is `dwcp`.
+    pub(crate) program: Option<OsString>,
+}
+
+/// A checked [`Login`].
+#[derive(Debug, Clone)]
+pub(super) struct RemoteShell {
+    /// The local program and its options.
+    words: Vec<OsString>,
+    host: OsString,
+    program: OsString,
+}
+
+impl RemoteShell {
+    pub(super) fn new(login: &Login) -> Result<Self, CliError> {
+        let host = login.host.as_bytes();
+        let host = host.strip_prefix(b"[").and_then(|host| host.strip_suffix(b"]")).unwrap_or(host);
+        check_name("host", host)?;
+        let from_environment = || std::env::var_os("RSYNC_RSH").filter(|value| !value.is_empty());
+        let shell = login.shell.clone().or_else(from_environment).unwrap_or_else(|| "ssh".into());
+        let mut words = split(&shell)?;
+        if let Some(user) = &login.user {
+            check_name("user", user.as_bytes())?;
+            words.extend(["-l".into(), user.clone()]);
+        }
+        let program = login.program.clone().unwrap_or_else(|| "dwcp".into());
+        Ok(Self { words, host: OsStr::from_bytes(host).to_owned(), program })
+    }
+
+    /// The local program's name, for messages.
+    pub(super) fn name(&self) -> String {
+        plain(&self.words[0].to_string_lossy())
+    }
+
+    pub(super) fn host(&self) -> String {
+        plain(&self.host.to_string_lossy())
+    }
+
+    /// The remote program's name, for messages.
+    pub(super) fn program(&self) -> String {
+        plain(&self.program.to_string_lossy())
+    }
+
+    /// The command that starts the far node. It stays in this process group, so that it can ask for a password.
+    pub(super) fn command(&self) -> Command {
+        let mut command = self.local_command();
+        command.arg(&self.host).arg(&self.program).arg(SUBCOMMAND);
+        command
+    }
+
+    /// The host name behind an alias, as OpenSSH's `-G` prints it. Other programs may not know that option.
+    pub(super) async fn host_name(&self) -> String {
+        if Path::new(&self.words[0]).file_name() == Some(OsStr::new("ssh"))
+            && let Ok(output) =
+                self.local_command().arg("-G").arg(&self.host).stdin(Stdio::null()).output().await
+            && let Some(name) = String::from_utf8_lossy(&output.stdout)
+                .lines()
+                .find_map(|line| line.strip_prefix("hostname "))
+        {
+            return name.to_owned();
+        }
+        self.host()
+    }
+
+    fn local_command(&self) -> Command {
+        let mut command = Command::new(&self.words[0]);
+        command.args(&self.words[1..]);
+        // SIGTERM lets ssh restore the terminal if it is asking for a password.
+        dwcp_sys::process::end_with_this_thread(command.as_std_mut(), Signal::SIGTERM);
+        command
+    }
+}
+
+/// Refuses a name that the remote shell would take for an option, such as `-oProxyCommand=…`.
+fn check_name(what: &str, name: &[u8]) -> Result<(), CliError> {
+    let shown = plain(&String::from_utf8_lossy(name));
+    match name.first() {
+        None => Err(CliError::usage(format!("the {what} name is empty"))),
+        Some(b'-') => Err(CliError::usage(format!("the {what} name '{shown}' must not start with '-'"))),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Splits the value of `--rsh` as rsync(1) does: spaces separate words, single or double quotes group them, a doubled
+/// quote inside quotes is a literal one, and a backslash is an ordinary character.
+fn split(shell: &OsStr) -> Result<Vec<OsString>, CliError> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<Vec<u8>>, None);
+    let mut bytes = shell.as_bytes().iter().copied().peekable();
+    while let Some(byte) = bytes.next() {
+        match quote {
+            None if byte == b' ' => words.extend(word.take()),
+            None if byte == b'\'' || byte == b'"' => {
+                quote = Some(byte);
+                word.get_or_insert_default();
+            }
+            Some(open) if byte == open && bytes.next_if_eq(&open).is_none() => quote = None,
+            _ => word.get_or_insert_default().push(byte),
+        }
+    }
+    words.extend(word);
+    if quote.is_some() || words.is_empty() {
+        let problem = if words.is_empty() { "names no program" } else { "has an unclosed quote" };
+        let shown = plain(&shell.to_string_lossy());
+        return Err(CliError::usage(format!("the remote shell command '{shown}' {problem}"))
+            .with_hint("check -e, --rsh and RSYNC_RSH"));
+    }
+    Ok(words.into_iter().map(OsString::from_vec).collect())
+}
+
+pub(super) const SUBCOMMAND: &str = "temporary-node";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command_line(user: Option<&str>, host: &str, shell: &str) -> Result<Vec<String>, String> {
+        let login =
+            Login { user: user.map(Into::into), host: host.into(), shell: Some(shell.into()), program: None };
+        let command = RemoteShell::new(&login).map_err(|error| error.message)?.command();
+        let words = [command.as_std().get_program()].into_iter().chain(command.as_std().get_args());
+        Ok(words.map(|word| word.to_string_lossy().into_owned()).collect())
+    }
+
+    #[test]
+    fn the_command_line_follows_rsync() {
+        assert_eq!(
+            command_line(Some("ann"), "[::1]", r#"ssh  -o "A=b c" 'it''s' '' a\b"#).unwrap(),
+            ["ssh", "-o", "A=b c", "it's", "", r"a\b", "-l", "ann", "::1", "dwcp", "temporary-node"]
+        );
+    }
+
+    #[test]
+    fn names_that_look_like_options_and_broken_commands_are_refused() {
+        for (user, host, shell, expected) in [
+            (None, "-oProxyCommand=x", "ssh", "must not start with '-'"),
+            (None, "[-v]", "ssh", "must not start with '-'"),
+            (Some("-v"), "host", "ssh", "must not start with '-'"),
+            (None, "", "ssh", "is empty"),
+            (None, "host", " ", "names no program"),
+            (None, "host", "ssh 'a", "unclosed quote"),
+        ] {
+            assert!(command_line(user, host, shell).unwrap_err().contains(expected), "{host} {shell}");
+        }
+    }
+}
