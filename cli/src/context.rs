@@ -47,7 +47,7 @@ impl Context {
             timeout: global.timeout,
             json: global.json,
             quiet: global.quiet,
-            verbose: global.verbose > 0,
+            verbose: global.verbose > 0 && !global.quiet,
             colour,
             is_stdout_taken: false,
         }

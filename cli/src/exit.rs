@@ -24,6 +24,14 @@ pub(crate) enum Code {
     Partial = 6,
     /// Not permitted.
     Permission = 7,
+    /// `sync`: some entries failed. This code and the next three are rsync's.
+    SyncPartial = 23,
+    /// `sync`: source files vanished during the transfer.
+    Vanished = 24,
+    /// `sync`: `--max-delete` stopped the deletion.
+    MaxDelete = 25,
+    /// `sync`: `--timeout` has passed.
+    SyncTimeout = 30,
     /// Invalid configuration, as in sysexits.h.
     Configuration = 78,
     /// Interrupted by Ctrl-C.

@@ -10,19 +10,19 @@ mod deadline;
 mod doctor;
 mod endpoint;
 mod exit;
-mod filters;
 mod fleet_view;
 mod grant;
 mod help;
 mod incoming;
 mod multicall;
 mod output;
-mod preserve;
 mod progress;
 mod remote_path;
+mod rsync_options;
 mod server;
 mod service;
 mod signals;
+mod sync;
 mod table;
 mod temporary;
 mod top;
@@ -41,7 +41,7 @@ use crate::exit::{CliError, Code};
 use crate::help::Intent;
 
 fn main() -> ExitCode {
-    let arguments = multicall::rewrite(std::env::args_os().collect());
+    let arguments = rsync_options::prepare(multicall::rewrite(std::env::args_os().collect()));
     // Detected before parsing, so that usage errors are printed as JSON too.
     let mut options = arguments.iter().take_while(|argument| *argument != "--");
     let is_json = options.any(|argument| argument == "--json");

@@ -13,6 +13,7 @@ mod peers;
 mod placement;
 mod rollout;
 mod service;
+mod sync;
 mod transfers;
 mod validate;
 
@@ -47,6 +48,7 @@ pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{Datasets, Evacuate, Rebalance, Store};
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, Upgrade};
+pub(crate) use sync::{Check, Ls, Sync};
 use transfers::priority_parser;
 pub(crate) use transfers::{
     AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
@@ -90,7 +92,7 @@ pub(crate) struct Global {
     #[arg(long, global = true)]
     pub(crate) no_color: bool,
     /// Print only results and errors, without notes or progress
-    #[arg(short, long, global = true, conflicts_with = "verbose")]
+    #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
     /// Print more detail, such as which daemon is contacted
     #[arg(short, long, global = true, action = ArgAction::Count)]
@@ -102,10 +104,16 @@ pub(crate) struct Global {
 pub(crate) enum Command {
     /// Run the node in the foreground: start both daemons and restart either if it dies
     Server(Server),
+    /// Make a destination equal to a source, with rsync's options; needs only ssh
+    Sync(Sync),
     /// Send files and directories to a peer
     Send(Send),
     /// Fetch files and directories from a peer
     Fetch(Fetch),
+    /// List the exports or the files of a peer
+    Ls(Ls),
+    /// Compare two directories or files by content; exits 0 equal, 1 different, 6 not all could be read
+    Check(Check),
     /// List, show, follow and cancel transfers
     Transfers(Transfers),
     /// Pause a transfer; data already received is kept
@@ -339,6 +347,7 @@ pub(crate) enum Shell {
 
 const AFTER_HELP: &str = "\
 First steps:
+  dwcp sync -a DIR/ user@host:DIR/  copy as rsync does, with no set-up
   dwcp doctor                       check this host and node, and suggest fixes
   dwcp identity                     print the fingerprint that other nodes need
   dwcp peers add NAME ...           add a peer and print the command to run on it
@@ -349,6 +358,7 @@ First steps:
 Exit codes:
   0 done   1 failed   2 wrong arguments   3 cannot reach the daemon   4 timed out   5 refused now
   6 some entries failed   7 not permitted   78 wrong configuration   130 Ctrl-C   143 SIGTERM
+  sync: 23 some entries failed   24 source files vanished   25 --max-delete   30 timed out
   orders: 6 also if some receivers failed
   status: 0 healthy   1 degraded   2 unhealthy   3 unreachable";
 

@@ -5,8 +5,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use dwcp_api::{IncomingId, Priority, STREAM_PATH, TransferId, TransferQuery, TransferState};
 
-use crate::filters::Filters;
-use crate::preserve::PreserveFlags;
+use crate::rsync_options::{RsyncOptions, SEND};
 
 /// Arguments of `send`.
 #[derive(Debug, Args)]
@@ -77,33 +76,6 @@ pub(crate) struct Job {
     /// Number of lanes, 1 to 1024 [default: as configured]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) streams: Option<u16>,
-    /// Skip files whose size and modification time match at the receiver; their mode is still updated
-    #[arg(long)]
-    pub(crate) skip_unchanged: bool,
-    /// Skip files whose content matches at the receiver, regardless of modification time. Both sides read every file
-    #[arg(long, short = 'c')]
-    pub(crate) checksum: bool,
-    /// After everything has arrived, delete entries of the transferred directories that the source does not have.
-    /// Nothing is deleted if any entry failed (skipped pipes and sockets are not failures), and names that match
-    /// --exclude are kept. Also lets a file replace a non-empty directory
-    #[arg(long)]
-    pub(crate) delete: bool,
-    /// Delete nothing, and fail, if --delete would delete more than N entries
-    #[arg(long, value_name = "N", requires = "delete")]
-    pub(crate) max_delete: Option<u64>,
-    /// Keep replaced and deleted entries in DIR at the receiver, under their relative paths. A relative DIR starts at
-    /// the destination directory; on a peer it must be in the same export
-    #[arg(long, value_name = "DIR")]
-    pub(crate) backup_dir: Option<OsString>,
-    /// Make backups, as in rsync; needs --backup-dir, which implies it
-    #[arg(long, short = 'b')]
-    pub(crate) backup: bool,
-    /// Show what would be sent, replaced and deleted, but change nothing; -v lists the first names
-    #[arg(long, short = 'n')]
-    pub(crate) dry_run: bool,
-    /// Do not cross file system boundaries; mount points arrive as empty directories
-    #[arg(long, short = 'x')]
-    pub(crate) one_file_system: bool,
     /// Priority relative to the other transfers that share a link; `dwcp priority` changes it
     #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
     pub(crate) priority: Priority,
@@ -111,10 +83,6 @@ pub(crate) struct Job {
     /// is bit/s, not KiB/s as in rsync. `dwcp limit` changes it
     #[arg(long, value_name = "RATE|SCHEDULE", default_value = "", hide_default_value = true)]
     pub(crate) bwlimit: String,
-    #[command(flatten)]
-    pub(crate) keep: PreserveFlags,
-    #[command(flatten)]
-    pub(crate) filters: Filters,
     /// If a transfer with this KEY already exists, follow it instead of starting another. Up to 64 letters, digits,
     /// `-`, `_` or `.`, such as nightly-2026-11-21
     #[arg(long, value_name = "KEY")]
@@ -124,6 +92,8 @@ pub(crate) struct Job {
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) following: Following,
+    #[command(flatten)]
+    pub(crate) rsync: RsyncOptions<SEND>,
 }
 
 /// Options for following a transfer.

@@ -57,6 +57,9 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
             config::validate(&context, server::node(&arguments).load(None))
         }
         Command::Server(arguments) => server::run(&context, &arguments).await,
+        Command::Sync(arguments) => crate::sync::run(&context, &arguments).await,
+        Command::Ls(arguments) => crate::sync::ls(&context, &arguments).await,
+        Command::Check(arguments) => crate::sync::check(&context, &arguments).await,
         Command::Send(arguments) => send_fetch::send(&context, &arguments).await,
         Command::Fetch(arguments) => send_fetch::fetch(&context, &arguments).await,
         Command::Transfers(arguments) => transfers::run(&context, arguments).await,

@@ -4,8 +4,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{
-    Direction, FILTERS_MAX, PathText, SOURCES_MAX, STREAM_PATH, SafeguardedRequest, Safeguards,
-    TransferOptions, TransferRequest,
+    Direction, PathText, SOURCES_MAX, STREAM_PATH, SafeguardedRequest, SyncFlag, TransferId, TransferOptions,
+    TransferRequest,
 };
 
 use super::stream::{self, Source};
@@ -13,21 +13,24 @@ use crate::arguments::{Fetch, Job, Send};
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::remote_path::{Remote, local};
+use crate::rsync_options::{Resolved, deletion_pass};
+use crate::sync::{self, Ended, Origin, Printer};
 use crate::view::DataplaneView;
 use crate::{bwlimit, deadline, output, progress};
 
 pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, CliError> {
-    let request = send_request(arguments)?;
-    let safeguards = safeguards(&request, &arguments.job)?;
+    let mut request = send_request(arguments)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
-    if !request.is_stream() {
-        let mut request = request.with_safeguards(safeguards);
+    if !is_stream(&request) {
         if let Some(at) = arguments.by {
             request.deadline = Some(at.to_string());
-            request.expected_bytes = deadline::expected_bytes(&request.sources, &request.options);
+            let is_whole = request.sync.is_empty();
+            request.expected_bytes =
+                is_whole.then(|| deadline::expected_bytes(&request.sources, &request.options)).flatten();
         }
         return start(context, request, &arguments.job).await;
     }
+    let (request, _) = request.into_parts();
     if arguments.by.is_some() {
         return Err(CliError::usage("--by does not apply to a stream, because its size is not known")
             .with_hint("use --priority high, or write the data to a file first"));
@@ -42,18 +45,21 @@ pub(super) async fn send(context: &Context, arguments: &Send) -> Result<Code, Cl
 
 pub(super) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, CliError> {
     if super::fleet::placement::is_dataset(arguments) {
-        return super::fleet::placement::fetch(context, arguments, &options(&arguments.job)).await;
+        return super::fleet::placement::fetch(context, arguments).await;
     }
     let request = fetch_request(arguments)?;
-    let safeguards = safeguards(&request, &arguments.job)?;
     bwlimit::warn_if_unitless(context, &arguments.job.bwlimit);
-    if request.is_stream() {
-        return stream::run(context, &request, &arguments.job, None).await;
+    if is_stream(&request) {
+        return stream::run(context, &request.into_parts().0, &arguments.job, None).await;
     }
-    start(context, request.with_safeguards(safeguards), &arguments.job).await
+    start(context, request, &arguments.job).await
 }
 
-fn send_request(arguments: &Send) -> Result<TransferRequest, CliError> {
+fn is_stream(request: &SafeguardedRequest) -> bool {
+    dwcp_api::is_stream(request.direction, &request.sources, &request.destination)
+}
+
+fn send_request(arguments: &Send) -> Result<SafeguardedRequest, CliError> {
     let places = arguments.places();
     let (sources, destination) = split(&places, "SRC and PEER:DEST")?;
     let remote = Remote::parse(destination).map_err(|failure| {
@@ -64,20 +70,27 @@ fn send_request(arguments: &Send) -> Result<TransferRequest, CliError> {
             false => failure,
         }
     })?;
-    let options = options(&arguments.job);
+    let mut resolved = arguments.job.rsync.0.resolve()?;
     let (sources, destination) = match sources {
-        [source] if stream::is_read_here(source, &options) => {
+        [source] if stream::is_read_here(source, &resolved.options) => {
             (vec![PathText::stream()], stream::destination(source, remote.path)?)
         }
         _ => {
             if let Some(stream) = sources.iter().find(|source| stream::is_open_here(source)) {
                 return Err(not_alone(stream));
             }
-            let sources: Result<Vec<_>, _> = sources.iter().map(|source| local(source)).collect();
+            let typed = sources.iter().map(|source| source.as_bytes().to_vec()).collect();
+            let selected = sync::select(&mut resolved, typed, Origin::FileSystem)?;
+            let sources: Result<Vec<_>, _> =
+                selected.iter().map(|source| local(OsStr::from_bytes(source))).collect();
             (sources?, remote.path)
         }
     };
-    checked(TransferRequest { direction: Direction::Send, peer: remote.peer, sources, destination, options })
+    let options = options(&arguments.job);
+    checked(
+        TransferRequest { direction: Direction::Send, peer: remote.peer, sources, destination, options },
+        resolved,
+    )
 }
 
 fn not_alone(stream: &OsStr) -> CliError {
@@ -90,7 +103,7 @@ fn not_alone(stream: &OsStr) -> CliError {
         .with_hint(hint)
 }
 
-fn fetch_request(arguments: &Fetch) -> Result<TransferRequest, CliError> {
+fn fetch_request(arguments: &Fetch) -> Result<SafeguardedRequest, CliError> {
     let (sources, destination) = split(&arguments.places, "PEER:SRC and DEST")?;
     let remotes: Result<Vec<_>, _> = sources.iter().map(|source| Remote::parse(source)).collect();
     let remotes = remotes.map_err(|failure| match Remote::parse(destination) {
@@ -105,13 +118,18 @@ fn fetch_request(arguments: &Fetch) -> Result<TransferRequest, CliError> {
         ))
         .with_hint("fetch from each peer with a separate command"));
     }
-    checked(TransferRequest {
+    let mut resolved = arguments.job.rsync.0.resolve()?;
+    let typed = remotes.iter().map(|remote| remote.path.as_bytes().to_vec()).collect();
+    let sources: Result<_, _> =
+        sync::select(&mut resolved, typed, Origin::Export)?.into_iter().map(PathText::new).collect();
+    let request = TransferRequest {
         direction: Direction::Fetch,
         peer,
-        sources: remotes.into_iter().map(|remote| remote.path).collect(),
+        sources: sources.map_err(|error| CliError::usage(error.to_string()))?,
         destination: if destination == STREAM_PATH { PathText::stream() } else { local(destination)? },
         options: options(&arguments.job),
-    })
+    };
+    checked(request, resolved)
 }
 
 /// Splits the operands into the sources and the destination, which is last.
@@ -122,67 +140,51 @@ fn split<'a>(places: &'a [OsString], wanted: &str) -> Result<(&'a [OsString], &'
     }
 }
 
-fn checked(request: TransferRequest) -> Result<TransferRequest, CliError> {
+fn checked(request: TransferRequest, resolved: Resolved) -> Result<SafeguardedRequest, CliError> {
     let count = request.sources.len();
     if count > SOURCES_MAX {
         return Err(CliError::usage(format!(
             "{count} sources exceed the limit of {SOURCES_MAX} per transfer"
         ))
-        .with_hint("specify their directory, or split them over several commands"));
+        .with_hint("specify their directory, or list them with --files-from"));
     }
-    let count = request.options.filters.len();
-    if count > FILTERS_MAX {
-        let message = format!(
-            "{count} --include and --exclude patterns exceed the limit of {FILTERS_MAX} per transfer"
-        );
-        return Err(CliError::usage(message).with_hint("use fewer, more general patterns"));
-    }
-    Ok(request)
-}
-
-fn options(job: &Job) -> TransferOptions {
-    job.keep.apply(TransferOptions {
-        streams: job.streams.unwrap_or(0),
-        skip_unchanged: job.skip_unchanged,
-        checksum: job.checksum,
-        delete: job.delete,
-        dry_run: job.dry_run,
-        one_file_system: job.one_file_system,
-        filters: job.filters.0.clone(),
-        priority: job.priority,
-        bandwidth_limit: job.bwlimit.clone(),
-        ..TransferOptions::default()
-    })
-}
-
-fn safeguards(request: &TransferRequest, job: &Job) -> Result<Safeguards, CliError> {
-    if job.backup && job.backup_dir.is_none() {
-        return Err(CliError::usage(
-            "--backup needs --backup-dir: backups with a suffix such as ~ are not supported",
-        )
-        .with_hint("add a directory for them, such as --backup-dir=../old"));
-    }
-    let backup_dir = job.backup_dir.as_ref().map(|path| PathText::new(path.as_bytes())).transpose();
-    let mut safeguards = Safeguards::default();
-    safeguards.backup_dir = backup_dir.map_err(|error| CliError::usage(format!("--backup-dir: {error}")))?;
-    safeguards.max_delete = job.max_delete;
-    if request.is_stream() && !safeguards.is_empty() {
+    if request.is_stream() && !resolved.safeguards.is_empty() {
         return Err(CliError::usage("--max-delete and --backup-dir do not apply to a stream: omit them"));
     }
-    Ok(safeguards)
+    resolved.complete(request)
+}
+
+/// The options that are not rsync's.
+fn options(job: &Job) -> TransferOptions {
+    let (streams, bandwidth_limit) = (job.streams.unwrap_or(0), job.bwlimit.clone());
+    TransferOptions { streams, priority: job.priority, bandwidth_limit, ..TransferOptions::default() }
 }
 
 async fn start(context: &Context, request: SafeguardedRequest, job: &Job) -> Result<Code, CliError> {
     let client = context.client()?;
     let (paths, safeguards) = request.clone().into_parts();
     DataplaneView::open(context).check(&paths, safeguards.backup_dir.as_ref().map(PathText::as_path))?;
+    let printer = Printer::new(&job.rsync.0, false, request.direction == Direction::Send)?;
+    if let Some(pass) = deletion_pass(&job.rsync.0, &request) {
+        if job.detach {
+            return Err(CliError::usage(
+                "--delete-before takes two transfers, so it cannot be combined with --detach",
+            ));
+        }
+        let id = client.create_safeguarded_transfer(&pass, None).await.map_err(uncertain)?.id;
+        let code = follow(context, &pass, id, job, &printer).await?;
+        // The main transfer meets the same failed entries, and reports them.
+        if !matches!(code, Code::Ok | Code::Partial) {
+            return Ok(code);
+        }
+    }
     let created = client.create_safeguarded_transfer(&request, job.idempotency_key.as_deref()).await;
     let transfer = created.map_err(uncertain)?;
     if let Some(deadline) = &transfer.deadline {
         context.note(&format!("deadline {}", deadline::describe(deadline)));
     }
     if !job.detach {
-        return progress::run(context, client, transfer.id, job.following, progress::Owner::Daemon).await;
+        return follow(context, &request, transfer.id, job, &printer).await;
     }
     let id = transfer.id;
     if context.json {
@@ -193,6 +195,23 @@ async fn start(context: &Context, request: SafeguardedRequest, job: &Job) -> Res
     context
         .note(&format!("transfer {id} continues in the daemon; follow it with `dwcp transfers follow {id}`"));
     Ok(Code::Ok)
+}
+
+/// Follows a transfer, and prints its report if it has one.
+async fn follow(
+    context: &Context,
+    request: &SafeguardedRequest,
+    id: TransferId,
+    job: &Job,
+    printer: &Printer,
+) -> Result<Code, CliError> {
+    let client = context.client()?;
+    let code = progress::run(context, client.clone(), id, job.following, progress::Owner::Daemon).await?;
+    if request.sync.has(SyncFlag::Report) && matches!(code, Code::Ok | Code::Partial | Code::General) {
+        let transfer = client.transfer(id).await?;
+        printer.print_report(context, &mut Ended::of(&client, transfer, request).await?)?;
+    }
+    Ok(code)
 }
 
 /// Adds a hint if there was no response, because the daemon may still have created the transfer.
@@ -216,11 +235,12 @@ mod tests {
     use crate::arguments::{Cli, Command};
 
     fn request(arguments: &[&str]) -> Result<TransferRequest, CliError> {
-        match Cli::try_parse_from(arguments).unwrap().command {
+        let request = match Cli::try_parse_from(arguments).unwrap().command {
             Command::Send(send) => send_request(&send),
             Command::Fetch(fetch) => fetch_request(&fetch),
             _ => panic!("neither send nor fetch"),
-        }
+        };
+        Ok(request?.into_parts().0)
     }
 
     #[test]
@@ -294,17 +314,18 @@ mod tests {
     }
 
     #[test]
-    fn too_many_patterns_are_refused_with_their_count_and_the_limit() {
-        let pattern = dwcp_api::Filter::Exclude(PathText::new("*.o").unwrap());
-        let options = TransferOptions { filters: vec![pattern; 300], ..TransferOptions::default() };
-        let (sources, destination) = (vec![PathText::stream()], PathText::stream());
-        let request =
-            TransferRequest { direction: Direction::Send, peer: "b".into(), sources, destination, options };
-        let message = format!("{:?}", checked(request).unwrap_err());
+    fn only_options_beyond_the_released_ones_need_a_newer_peer() {
+        let sync = |flags: &str| {
+            let line = format!("dwcp send {flags} /a berlin:x");
+            let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+            let Command::Send(send) = cli.command else { panic!("not a send") };
+            send_request(&send).unwrap().sync
+        };
         assert!(
-            message.contains("300 --include and --exclude patterns exceed the limit of 256"),
-            "{message}"
+            sync("-avzrltpP --partial --delete-after --backup-dir=old -b --exclude=*.o --mkpath").is_empty()
         );
+        assert_eq!(sync(&["--exclude=*.o"; 300].join(" ")).rules.len(), 300);
+        assert_eq!(Vec::from_iter(sync("-a --no-t --no-perms -p").flags), [SyncFlag::NoTimes]);
     }
 
     #[test]

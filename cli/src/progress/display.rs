@@ -37,7 +37,7 @@ impl Display {
     }
 
     /// Shows a progress report, or stores it for the next tick.
-    pub(super) fn progress(&mut self, transfer: &Transfer) -> Result<(), CliError> {
+    pub(crate) fn progress(&mut self, transfer: &Transfer) -> Result<(), CliError> {
         match self {
             Self::Bar(bar) => {
                 bar.set_length(transfer.counts.bytes_total.max(1));

@@ -29,7 +29,7 @@ pub(crate) enum Owner {
 
 /// One item of the report stream. `Ok(None)` means that the connection was lost and is being retried. An error ends the
 /// stream.
-type Report = Result<Option<TransferEvent>, ClientError>;
+pub(crate) type Report = Result<Option<TransferEvent>, ClientError>;
 
 /// Follows `id` and prints its outcome.
 pub(crate) async fn run(
@@ -48,7 +48,7 @@ pub(crate) async fn run(
 
 /// Delivers reports until the transfer finishes or an error occurs. A separate task reads them, so that the consumer's
 /// `select!` does not restart their timeouts.
-fn reports(client: &Client, id: TransferId, return_timeout: Duration) -> mpsc::Receiver<Report> {
+pub(crate) fn reports(client: &Client, id: TransferId, return_timeout: Duration) -> mpsc::Receiver<Report> {
     let (sender, receiver) = mpsc::channel(REPORTS_MAX);
     let mut reports = client.reports(id, return_timeout);
     tokio::spawn(async move {

@@ -104,7 +104,7 @@ pub use config::{
     KeyChange,
 };
 pub use deadline::{DeadlineState, TransferDeadline};
-pub use dwcp_abi::wire::FILTERS_MAX;
+pub use dwcp_abi::wire::{FILTER_LIST_BYTES_MAX, FILTERS_MAX, LIST_RECORDS_MAX, LISTS_BYTES_MAX};
 pub use fleet::deadlines::{
     ExplainedParticipant, LinkCapacity, OrderEta, OrderExplanation, OrderOutlook, OrderQuote, PromiseState,
     QuoteVerdict,

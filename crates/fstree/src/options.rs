@@ -14,6 +14,8 @@ pub struct Options {
     pub checksum: bool,
     /// With `skip_unchanged`: keep a file whose size matches, and update its mtime too.
     pub size_only: bool,
+    /// Files get the sender's mtime.
+    pub sets_times: bool,
     /// A directory replaces a file or link that has its name.
     pub replaces_other_types: bool,
     /// A job that writes in place may write to a block device.
@@ -81,6 +83,7 @@ impl Default for Options {
             skip_unchanged: false,
             checksum: false,
             size_only: false,
+            sets_times: true,
             replaces_other_types: true,
             writes_devices: true,
             dry_run: false,

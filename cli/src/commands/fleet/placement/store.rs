@@ -3,7 +3,7 @@ use std::ffi::OsStr;
 use std::time::{Duration, Instant};
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{CopyState, Dataset, DatasetFetch, DatasetState, Problem, StoreRequest, TransferOptions};
+use dwcp_api::{CopyState, Dataset, DatasetFetch, DatasetState, Problem, StoreRequest};
 
 use super::{CHANGE_TIMEOUT, POLL_INTERVAL, SCAN_TIMEOUT, print, text};
 use crate::arguments::{Fetch, Store};
@@ -115,22 +115,12 @@ pub(crate) fn is_dataset(arguments: &Fetch) -> bool {
     arguments.places.first().is_some_and(|first| first.as_encoded_bytes().starts_with(b"@"))
 }
 
-/// `options` are those that a fetch from a peer would have.
-pub(crate) async fn fetch(
-    context: &Context,
-    arguments: &Fetch,
-    options: &TransferOptions,
-) -> Result<Code, CliError> {
+pub(crate) async fn fetch(context: &Context, arguments: &Fetch) -> Result<Code, CliError> {
     let ([source, destination], job) = (&arguments.places[..], &arguments.job) else {
         return Err(CliError::usage("a data set is fetched alone: write `dwcp fetch @NAME DEST`"));
     };
-    let is_plain = *options == TransferOptions { priority: job.priority, ..TransferOptions::default() };
-    if !is_plain
-        || job.backup
-        || job.backup_dir.is_some()
-        || job.idempotency_key.is_some()
-        || destination == "-"
-    {
+    let is_plain = job.rsync.0.is_default() && job.streams.is_none() && job.bwlimit.is_empty();
+    if !is_plain || job.idempotency_key.is_some() || destination == "-" {
         return Err(CliError::usage("a data set is fetched whole, into a directory")
             .with_hint("only --priority, --detach, --progress and --cancel-on-interrupt apply"));
     }

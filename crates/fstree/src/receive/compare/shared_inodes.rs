@@ -60,7 +60,8 @@ impl SharedInodes {
         let owners = policy.owns().then_some((header.uid, header.gid));
         let wanted: Vec<_> =
             attributes.wanted(entry.extra).map(|wanted| (wanted.name, wanted.value)).collect();
-        let metadata = (policy.wanted(header), header.mtime_s, header.mtime_ns, owners, wanted);
+        let time = policy.sets_time(header).then_some((header.mtime_s, header.mtime_ns));
+        let metadata = (policy.wanted(header), time, owners, wanted);
         let new = Claim {
             name: self.hasher.hash_one(entry.name) as u32,
             metadata: self.hasher.hash_one(metadata) as u32,

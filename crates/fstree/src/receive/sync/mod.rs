@@ -86,6 +86,7 @@ impl Receiver {
         }
         self.policy = self.policy.with_flags(flags);
         self.options.size_only = flags.has(SyncFlag::SizeOnly);
+        self.options.sets_times = !flags.has(SyncFlag::NoTimes);
         self.options.replaces_other_types = !flags.has(SyncFlag::IgnoreExisting);
         self.options.preserves_root_metadata |= flags.has(SyncFlag::Rsync);
         self.totals.changes.records_deletions = flags.has(SyncFlag::Itemize);
@@ -175,7 +176,13 @@ impl Receiver {
     /// Whether `--existing`, `--ignore-existing` or `--update` skips an entry, or the receiver cannot create its kind.
     fn is_declined(&mut self, entry: &Entry<'_>, existing: Option<&Existing>) -> bool {
         let (spec, kind) = (&self.sync.spec, item_kind(entry));
-        if entry.name.is_empty() || self.is_open(entry) {
+        if entry.name.is_empty() {
+            // A job that only deletes does not create its destination.
+            let only_deletes =
+                self.options.delete && spec.has(SyncFlag::Existing) && spec.has(SyncFlag::IgnoreExisting);
+            return only_deletes && existing.is_none();
+        }
+        if self.is_open(entry) {
             return false;
         }
         if kind == ItemKind::Device && spec.has(SyncFlag::Rsync) && !self.may_create_devices() {

@@ -1,0 +1,78 @@
+//! Arguments of `sync`, `ls` and `check`.
+use std::ffi::OsString;
+
+use clap::{ArgAction, Args};
+use dwcp_api::Priority;
+
+use super::transfers::priority_parser;
+use crate::rsync_options::{CHECK, RsyncOptions, SYNC};
+
+/// Arguments of `sync`.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "dwcp sync [OPTIONS] <SRC>... <[USER@]HOST:DEST>
+       dwcp sync [OPTIONS] <[USER@]HOST:SRC>... <DEST>
+       dwcp sync [OPTIONS] <SRC>... <DEST>",
+    disable_help_flag = true,
+    after_help = SYNC_AFTER_HELP
+)]
+pub(crate) struct Sync {
+    /// The sources, then the destination. HOST is a configured peer if there is one of that name, and otherwise is
+    /// reached with ssh. SRC/ means the contents of SRC
+    #[arg(required = true, value_name = "SRC|DEST", value_hint = clap::ValueHint::AnyPath)]
+    pub(crate) places: Vec<OsString>,
+    /// Bandwidth limit in KiB/s, or with a unit of bytes as in 10M; also a rate such as 10Mbps, or a schedule
+    #[arg(
+        long,
+        value_name = "RATE",
+        default_value = "",
+        hide_default_value = true,
+        overrides_with = "bwlimit"
+    )]
+    pub(crate) bwlimit: String,
+    /// Number of lanes, 1 to 1024 [default: as configured]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub(crate) streams: Option<u16>,
+    /// Priority relative to the other transfers of a configured node
+    #[arg(long, value_name = "PRIORITY", default_value = "normal", value_parser = priority_parser())]
+    pub(crate) priority: Priority,
+    /// With a configured peer: print the ID and exit, while the node does the work
+    #[arg(long)]
+    pub(crate) detach: bool,
+    /// Print help
+    #[arg(long, action = ArgAction::Help)]
+    help: Option<bool>,
+    #[command(flatten)]
+    pub(crate) rsync: RsyncOptions<SYNC>,
+}
+
+/// Arguments of `ls`.
+#[derive(Debug, Args)]
+pub(crate) struct Ls {
+    /// PEER: lists the exports that this node may use, and PEER:PATH a directory or a file in one. Any other host is
+    /// reached with ssh
+    #[arg(value_name = "HOST:[PATH]")]
+    pub(crate) place: OsString,
+    #[command(flatten)]
+    pub(crate) rsync: RsyncOptions<CHECK>,
+}
+
+/// Arguments of `check`.
+#[derive(Debug, Args)]
+pub(crate) struct Check {
+    /// A directory or a file, local or as HOST:PATH
+    #[arg(value_name = "FIRST", value_hint = clap::ValueHint::AnyPath)]
+    pub(crate) first: OsString,
+    /// The directory or file to compare it with. At least one of the two is local
+    #[arg(value_name = "SECOND", value_hint = clap::ValueHint::AnyPath)]
+    pub(crate) second: OsString,
+    #[command(flatten)]
+    pub(crate) rsync: RsyncOptions<CHECK>,
+}
+
+const SYNC_AFTER_HELP: &str = "\
+--no-OPTION undoes an earlier option, as in `-a --no-o`. --timeout gives up if the peer is unreachable for that many
+seconds. An option of rsync that DWCP cannot honour is refused by name.
+
+Exit codes, besides those of `dwcp --help`:
+  23 some entries failed   24 source files vanished   25 --max-delete stopped the deletion   30 timed out";

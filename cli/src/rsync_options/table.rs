@@ -1,0 +1,304 @@
+//! The names, effects and help texts of rsync's options, and the reasons why some are refused.
+use super::{CHECK, SEND, SYNC};
+
+/// An option without a value, or a part of one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Switch {
+    Recursive,
+    Links,
+    Perms,
+    Times,
+    /// `-r` itself, which `--files-from` does not override.
+    ExplicitRecursive,
+    Dirs,
+    Owner,
+    Group,
+    Devices,
+    Specials,
+    HardLinks,
+    Acls,
+    Xattrs,
+    NumericIds,
+    Executability,
+    OmitDirTimes,
+    OmitLinkTimes,
+    CopyLinks,
+    CopyDirlinks,
+    KeepDirlinks,
+    Relative,
+    OneFileSystem,
+    PruneEmptyDirs,
+    From0,
+    IgnoreMissing,
+    SkipUnchanged,
+    Checksum,
+    IgnoreTimes,
+    SizeOnly,
+    Update,
+    Existing,
+    IgnoreExisting,
+    Delete,
+    DeleteBefore,
+    DeleteExcluded,
+    Force,
+    Backup,
+    RemoveSourceFiles,
+    Inplace,
+    Sparse,
+    WholeFile,
+    Mkpath,
+    DryRun,
+    Itemize,
+    Stats,
+    HumanReadable,
+    Progress,
+    Partial,
+}
+
+impl Switch {
+    /// What `send` and `fetch` do without options, in ascending order.
+    pub(super) const SEND_DEFAULTS: &[Self] = &[Self::Recursive, Self::Links, Self::Perms, Self::Times];
+}
+
+/// An option with a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Field {
+    Exclude,
+    Include,
+    ExcludeFrom,
+    IncludeFrom,
+    Filter,
+    FilesFrom,
+    MaxSize,
+    MinSize,
+    ModifyWindow,
+    MaxDelete,
+    BackupDir,
+    Suffix,
+    LinkDest,
+    Chown,
+    Chmod,
+    LogFile,
+    Info,
+    Shell,
+    Program,
+    /// A tuning value that DWCP chooses by itself.
+    Unneeded,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Effect {
+    /// An empty list means that DWCP always does what the option asks for.
+    Sets(&'static [Switch]),
+    /// The value's name in the help, and its meaning.
+    Value(&'static str, Field),
+}
+
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) long: &'static str,
+    pub(super) short: Option<char>,
+    pub(super) effect: Effect,
+    /// The commands that have the option.
+    pub(super) commands: u8,
+    /// Empty if the help does not list the option.
+    pub(super) help: &'static str,
+}
+
+/// `names` is the long name, optionally after a short name and a space.
+const fn row(names: &'static str, effect: Effect, help: &'static str) -> Row {
+    let (short, long) = match names.as_bytes() {
+        [short, b' ', ..] => (Some(*short as char), names.split_at(2).1),
+        _ => (None, names),
+    };
+    Row { long, short, effect, commands: SYNC | SEND, help }
+}
+
+const fn sets(names: &'static str, switches: &'static [Switch], help: &'static str) -> Row {
+    row(names, Effect::Sets(switches), help)
+}
+
+const fn value(names: &'static str, name: &'static str, field: Field, help: &'static str) -> Row {
+    row(names, Effect::Value(name, field), help)
+}
+
+impl Row {
+    const fn of(self, commands: u8) -> Self {
+        Self { commands, ..self }
+    }
+}
+
+const ALL: u8 = SYNC | SEND | CHECK;
+
+#[rustfmt::skip]
+pub(super) const OPTIONS: &[Row] = {
+    use Switch as S;
+    &[
+        sets("a archive", &[S::Recursive, S::Links, S::Perms, S::Times, S::Owner, S::Group, S::Devices, S::Specials],
+            "Same as -rlptgoD"),
+        sets("r recursive", &[S::Recursive, S::ExplicitRecursive], "Descend into directories").of(ALL),
+        sets("d dirs", &[S::Dirs], "Without -r: transfer directories without their contents"),
+        sets("l links", &[S::Links], "Transfer symbolic links as links"),
+        sets("p perms", &[S::Perms], "Preserve permissions"),
+        sets("t times", &[S::Times], "Preserve modification times"),
+        sets("o owner", &[S::Owner],
+            "Preserve owners and set-user-ID bits if the receiver is permitted to; a peer's export must be `privileged`"),
+        sets("g group", &[S::Group], "Preserve groups, under the same conditions as --owner"),
+        sets("D devices-and-specials", &[S::Devices, S::Specials], "Same as --devices --specials"),
+        sets("devices", &[S::Devices], "Recreate device files, under the same conditions as --owner"),
+        sets("specials", &[S::Specials], "Recreate named pipes and sockets"),
+        sets("H hard-links", &[S::HardLinks], "Preserve hard links between regular files in the same transfer"),
+        sets("A acls", &[S::Acls, S::Perms], "Preserve access control lists and permissions"),
+        sets("X xattrs", &[S::Xattrs],
+            "Preserve extended attributes: user.*, and with privilege also security.capability and trusted.*"),
+        sets("numeric-ids", &[S::NumericIds], "Map owners and groups by number, not by name"),
+        sets("E executability", &[S::Executability], "Without -p: preserve whether a file is executable"),
+        sets("O omit-dir-times", &[S::OmitDirTimes], "Do not preserve the times of directories"),
+        sets("J omit-link-times", &[S::OmitLinkTimes], "Do not preserve the times of symbolic links"),
+        value("chown", "USER:GROUP", Field::Chown, "Give every entry this owner and group at the receiver"),
+        value("chmod", "CHANGES", Field::Chmod, "Change every entry's permissions, as in D755,F644 or go-w"),
+
+        value("exclude", "PATTERN", Field::Exclude,
+            "Exclude names that match an rsync pattern: *, **, ?, [a-z]; a leading / anchors it at the transfer root, \
+             and a trailing / matches only directories. Repeatable").of(ALL),
+        value("include", "PATTERN", Field::Include,
+            "Include matching names despite a later --exclude: the first matching pattern decides").of(ALL),
+        value("exclude-from", "FILE", Field::ExcludeFrom, "Read --exclude patterns from FILE, or from stdin for -").of(ALL),
+        value("include-from", "FILE", Field::IncludeFrom, "Read --include patterns from FILE, or from stdin for -").of(ALL),
+        value("f filter", "RULE", Field::Filter,
+            "Add a rule: include (+), exclude (-), protect (P), risk (R), hide (H), show (S), merge (.) or clear (!)").of(ALL),
+        value("files-from", "FILE", Field::FilesFrom,
+            "Transfer the paths that FILE lists, relative to the source; implies -R and -d, and needs -r to descend"),
+        sets("0 from0", &[S::From0], "Lines in all these files end with NUL").of(ALL),
+        sets("ignore-missing-args", &[S::IgnoreMissing], "With -R or --files-from: skip paths that do not exist"),
+        sets("R relative", &[S::Relative], "Keep the path of each source, or the part of it after /./"),
+        value("max-size", "SIZE", Field::MaxSize, "Skip larger files, such as 1.5G").of(ALL),
+        value("min-size", "SIZE", Field::MinSize, "Skip smaller files").of(ALL),
+        sets("x one-file-system", &[S::OneFileSystem],
+            "Do not cross file system boundaries; mount points arrive as empty directories").of(ALL),
+        sets("m prune-empty-dirs", &[S::PruneEmptyDirs], "Leave out directories that contain no files"),
+        sets("L copy-links", &[S::CopyLinks], "Transfer what symbolic links refer to").of(ALL),
+        sets("k copy-dirlinks", &[S::CopyDirlinks], "Transfer the directories that symbolic links refer to"),
+        sets("K keep-dirlinks", &[S::KeepDirlinks], "Follow the receiver's symbolic links to directories"),
+
+        sets("skip-unchanged", &[S::SkipUnchanged],
+            "Skip files whose size and modification time match at the receiver; their mode is still updated").of(SEND),
+        sets("c checksum", &[S::Checksum],
+            "Skip files whose content matches at the receiver, regardless of modification time. Both sides read every file"),
+        sets("I ignore-times", &[S::IgnoreTimes], "Transfer files even if their size and time match"),
+        sets("size-only", &[S::SizeOnly], "Skip files whose size matches"),
+        value("@ modify-window", "SECONDS", Field::ModifyWindow,
+            "Treat times as equal if they differ by at most this much; -1 compares nanoseconds"),
+        sets("u update", &[S::Update], "Skip files that are newer at the receiver"),
+        sets("existing", &[S::Existing], "Create nothing at the receiver"),
+        sets("ignore-non-existing", &[S::Existing], ""),
+        sets("ignore-existing", &[S::IgnoreExisting], "Skip files that exist at the receiver"),
+
+        sets("delete", &[S::Delete],
+            "After everything has arrived, delete entries of the transferred directories that the source does not have. \
+             Nothing is deleted if any entry failed (skipped pipes and sockets are not failures), and names that match \
+             --exclude are kept. Also lets a file replace a non-empty directory"),
+        sets("delete-after", &[S::Delete], "Same as --delete"),
+        sets("delete-delay", &[S::Delete], ""),
+        sets("delete-before", &[S::Delete, S::DeleteBefore], "Delete in a first transfer, to make room"),
+        sets("delete-during", &[S::Delete, S::DeleteBefore], ""),
+        sets("del", &[S::Delete, S::DeleteBefore], ""),
+        sets("delete-excluded", &[S::Delete, S::DeleteExcluded], "Like --delete, and also delete excluded entries"),
+        sets("force", &[S::Force], ""),
+        value("max-delete", "N", Field::MaxDelete, "Delete nothing, and fail, if --delete would delete more than N entries"),
+        sets("b backup", &[S::Backup], "Keep replaced and deleted files under their name plus a suffix"),
+        value("backup-dir", "DIR", Field::BackupDir,
+            "Keep replaced and deleted entries in DIR at the receiver, under their relative paths. A relative DIR starts \
+             at the destination directory; on a peer it must be in the same export"),
+        value("suffix", "SUFFIX", Field::Suffix, "Suffix of backups [default: ~, or none with --backup-dir]"),
+        value("link-dest", "DIR", Field::LinkDest,
+            "Hard-link files that DIR at the receiver has unchanged. A relative DIR starts at the destination. Repeatable"),
+        sets("remove-source-files", &[S::RemoveSourceFiles],
+            "Remove the source's files, but not its directories, once everything has arrived"),
+        sets("inplace", &[S::Inplace],
+            "Write into existing files or a block device, without deltas. An interruption leaves them partly written"),
+        sets("write-devices", &[S::Inplace], ""),
+        sets("S sparse", &[S::Sparse], "Turn blocks of zeros into holes; existing holes are always preserved"),
+        sets("W whole-file", &[S::WholeFile], "Do not send deltas"),
+        sets("mkpath", &[S::Mkpath], "Create the missing parents of the destination").of(SYNC),
+        sets("mkpath", &[], "").of(SEND),
+
+        sets("n dry-run", &[S::DryRun], "Show what would be sent, replaced and deleted, but change nothing; -v lists names"),
+        sets("i itemize-changes", &[S::Itemize], "Print a line for each change, in rsync's format"),
+        sets("stats", &[S::Stats], "Print the totals"),
+        value("log-file", "FILE", Field::LogFile, "Append the changes, failures and totals to FILE"),
+        sets("h human-readable", &[S::HumanReadable], "Print sizes with units").of(SYNC),
+        sets("human-readable", &[S::HumanReadable], "").of(SEND),
+        sets("progress", &[S::Progress], "Show the progress of the whole transfer").of(SYNC),
+        sets("partial", &[S::Partial], "With a configured peer, Ctrl-C pauses the transfer instead of cancelling it").of(SYNC),
+        sets("partial", &[], "").of(SEND),
+        sets("P partial-and-progress", &[S::Partial, S::Progress], "Same as --partial --progress").of(SYNC),
+        sets("P partial-and-progress", &[], "").of(SEND),
+        value("info", "FLAGS", Field::Info, "").of(SYNC),
+        value("e rsh", "COMMAND", Field::Shell, "The remote shell [default: $RSYNC_RSH, else ssh]").of(SYNC | CHECK),
+        value("dwcp-path", "PROGRAM", Field::Program, "The dwcp program at the far end of the remote shell").of(SYNC | CHECK),
+
+        sets("z compress", &[], "Not needed: data is compressed whenever that is faster"),
+        value("compress-level", "LEVEL", Field::Unneeded, ""),
+        value("compress-choice", "NAME", Field::Unneeded, ""),
+        value("skip-compress", "LIST", Field::Unneeded, ""),
+        value("checksum-choice", "NAME", Field::Unneeded, ""),
+        value("B block-size", "SIZE", Field::Unneeded, ""),
+        value("partial-dir", "DIR", Field::Unneeded, ""),
+        value("outbuf", "MODE", Field::Unneeded, ""),
+        sets("y fuzzy", &[], ""),
+        sets("s secluded-args", &[], ""),
+        sets("protect-args", &[], ""),
+        sets("8 8-bit-output", &[], ""),
+        sets("inc-recursive", &[], ""),
+        sets("i-r", &[], ""),
+        sets("motd", &[], ""),
+        sets("fsync", &[], ""),
+        sets("super", &[], ""),
+        sets("open-noatime", &[], ""),
+        sets("blocking-io", &[], ""),
+    ]
+};
+
+/// Options of rsync that DWCP cannot honour, each with the reason or the alternative.
+#[rustfmt::skip]
+pub(super) const REFUSED: &[(&str, Option<char>, &str)] = &[
+    ("append", None, "omit it; only the new part of a grown file is sent anyway"),
+    ("append-verify", None, "omit it; only the new part of a grown file is sent anyway"),
+    ("atimes", Some('U'), "access times are not preserved"),
+    ("crtimes", Some('N'), "creation times are not preserved"),
+    ("compare-dest", None, "only --link-dest is"),
+    ("copy-dest", None, "only --link-dest is"),
+    ("copy-unsafe-links", None, "use --copy-links for all links, or exclude some"),
+    ("safe-links", None, "links are sent as they are; exclude those that you do not want"),
+    ("munge-links", None, "links are sent as they are; the receiver never follows them"),
+    ("copy-devices", None, "name the block device as the only source of `dwcp send`, or use --inplace"),
+    ("cvs-exclude", Some('C'), "list the patterns with --exclude-from"),
+    ("dir-merge", Some('F'), "filter files in each directory are not read; use --filter='merge FILE'"),
+    ("delay-updates", None, "each file is replaced atomically, but not all at once"),
+    ("delete-missing-args", None, "use --delete on the directory that held them"),
+    ("ignore-errors", None, "nothing is deleted after a failure"),
+    ("no-implied-dirs", None, "add --keep-dirlinks to keep the receiver's links on the way"),
+    ("fake-super", None, "run the receiver as root, or keep the owners in an archive"),
+    ("usermap", None, "use --chown or --numeric-ids"),
+    ("groupmap", None, "use --chown or --numeric-ids"),
+    ("temp-dir", Some('T'), "incomplete files stay beside their final names, so that the rename is atomic"),
+    ("preallocate", None, "omit it; free space is checked before a large file is written"),
+    ("iconv", None, "names are transferred as bytes"),
+    ("list-only", None, "use `dwcp ls`"),
+    ("out-format", None, "use --itemize-changes, or --json"),
+    ("log-file-format", None, "the log has the format of --itemize-changes"),
+    ("rsync-path", None, "name the far end's dwcp with --dwcp-path"),
+    ("remote-option", Some('M'), "both ends get the same options"),
+    ("ipv4", Some('4'), "pass it to the remote shell: -e 'ssh -4'"),
+    ("ipv6", Some('6'), "pass it to the remote shell: -e 'ssh -6'"),
+    ("port", None, "DWCP does not talk to rsync daemons; for ssh use -e 'ssh -p PORT'"),
+    ("password-file", None, "DWCP does not talk to rsync daemons; use ssh or a configured peer"),
+    ("contimeout", None, "use --timeout"),
+    ("daemon", None, "run `dwcp server`"),
+    ("write-batch", None, "use `dwcp replicate` to update many hosts"),
+    ("only-write-batch", None, "use `dwcp replicate` to update many hosts"),
+    ("read-batch", None, "use `dwcp replicate` to update many hosts"),
+    ("stop-after", None, "run the command under timeout(1)"),
+    ("stop-at", None, "run the command under timeout(1)"),
+];

@@ -1,0 +1,117 @@
+//! Runs one transfer to its end. As with rsync, the transfer does not continue after the command is interrupted.
+use std::time::Duration;
+
+use dwcp_api::client::{Client, TransferEvent};
+use dwcp_api::{SafeguardedRequest, SyncFlag, Transfer, TransferId, TransferReport, TransferState};
+use tokio::time::Instant;
+
+use super::route::Route;
+use crate::arguments::Progress;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::progress::{self, AWAY, Display};
+use crate::signals::Interrupts;
+
+/// How a transfer is followed.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Following {
+    pub(super) shows_progress: bool,
+    /// An interrupt pauses the transfer of a configured node instead of cancelling it.
+    pub(super) keeps_partial: bool,
+}
+
+/// A transfer that has ended.
+pub(crate) struct Ended {
+    pub(crate) transfer: Transfer,
+    /// `None` if the transfer ended before the receiver had finished.
+    pub(crate) report: Option<TransferReport>,
+}
+
+impl Ended {
+    /// Gets the report of a transfer that has ended, if it has one.
+    pub(crate) async fn of(
+        client: &Client,
+        transfer: Transfer,
+        request: &SafeguardedRequest,
+    ) -> Result<Self, CliError> {
+        if !request.sync.has(SyncFlag::Report) {
+            return Ok(Self { transfer, report: None });
+        }
+        let report = match client.transfer_report(transfer.id).await {
+            Err(error) if transfer.state == TransferState::Done => return Err(error.into()),
+            report => report.ok().filter(|report| report.summary.is_some() || !report.items.is_empty()),
+        };
+        Ok(Self { transfer, report })
+    }
+}
+
+pub(super) async fn run(
+    route: &Route,
+    request: &SafeguardedRequest,
+    following: Following,
+) -> Result<Ended, CliError> {
+    let (context, mut interrupts) = (route.context(), Interrupts::new()?);
+    let client = context.client_with_timeout(REQUEST_TIMEOUT)?;
+    let id = client.create_safeguarded_transfer(request, None).await?.id;
+    let mut reports = progress::reports(&client, id, Client::RETURN_TIMEOUT);
+    let mut display =
+        Display::new(context, if following.shows_progress { Progress::Auto } else { Progress::None });
+    let (mut ticks, mut waiting_since, mut reason) =
+        (tokio::time::interval(TICK), Some(Instant::now()), None);
+    let failure = loop {
+        tokio::select! {
+            report = reports.recv() => match report {
+                Some(Ok(Some(TransferEvent::Finished(transfer)))) => {
+                    display.clear();
+                    return Ended::of(&client, *transfer, request).await;
+                }
+                Some(Ok(Some(TransferEvent::Progress(transfer)))) => {
+                    let is_moving = matches!(transfer.state, TransferState::Running | TransferState::Finishing);
+                    waiting_since = (!is_moving).then(|| waiting_since.unwrap_or_else(Instant::now));
+                    if transfer.state == TransferState::Interrupted && transfer.error != reason {
+                        reason.clone_from(&transfer.error);
+                        let reason = plain(reason.as_deref().unwrap_or("interrupted"));
+                        context.note(&format!("dwcp: {reason}; transfer {id} will be retried"));
+                    }
+                    display.progress(&transfer)?;
+                }
+                Some(Ok(None)) => display.away(context, AWAY),
+                Some(Err(error)) => break error.into(),
+                None => break CliError::general("following ended without a report"),
+            },
+            code = interrupts.next() => break CliError::new(code, ""),
+            failure = route.lost() => break failure,
+            _ = ticks.tick() => {
+                display.tick();
+                let timeout = context.timeout_or(Duration::MAX);
+                if waiting_since.is_some_and(|since| since.elapsed() > timeout) {
+                    break CliError::new(Code::SyncTimeout, format!("the transfer has waited for more than {timeout:?}"));
+                }
+            }
+        }
+    };
+    display.clear();
+    if let Route::Configured(_) = route {
+        stop(&client, id, following).await;
+    }
+    Err(failure)
+}
+
+async fn stop(client: &Client, id: TransferId, following: Following) {
+    let stopped = if following.keeps_partial {
+        client.pause_transfer(id).await
+    } else {
+        client.cancel_transfer(id).await
+    };
+    output::error(&match stopped {
+        Ok(_) if following.keeps_partial => {
+            format!("dwcp: transfer {id} is paused; `dwcp resume {id}` continues it")
+        }
+        Ok(_) => format!("dwcp: transfer {id} is cancelled"),
+        Err(error) => format!("dwcp: transfer {id} may continue: {error}"),
+    });
+}
+
+/// A request can carry long lists.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TICK: Duration = Duration::from_secs(1);

@@ -1,0 +1,174 @@
+//! `dwcp ls` and `dwcp check`. Both are dry runs that read from the remote end, so they need only read access there.
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use dwcp_api::{
+    ItemAction, ItemChange, ItemKind, PathText, ReportItem, SyncFlag, Timestamp, TransferOptions,
+    TransferReport,
+};
+
+use super::follow::{self, Ended, Following};
+use super::items;
+use super::outcome::{failure_lines, grouped, local_time};
+use super::places::{Operands, Place};
+use super::route::{Plan, configured_peer};
+use crate::arguments::{Check, Ls};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::rsync_options::Switch;
+
+pub(crate) async fn ls(context: &Context, arguments: &Ls) -> Result<Code, CliError> {
+    let Place { host, path } = Place::parse(&arguments.place)?;
+    if host.is_none() {
+        return Err(CliError::usage(format!(
+            "'{}' names no host",
+            plain(&arguments.place.to_string_lossy())
+        ))
+        .with_hint("write PEER: for its exports, or PEER:EXPORT/PATH; `dwcp peers` lists the peers"));
+    }
+    let settings = &arguments.rsync.0.clone().with(&[
+        Switch::DryRun,
+        Switch::Dirs,
+        Switch::Links,
+        Switch::Devices,
+        Switch::Specials,
+    ]);
+    let (peer, mut resolved) = (configured_peer(context, host.as_ref()).await?, settings.resolve()?);
+    let lists_exports = peer.is_some() && path.is_empty();
+    resolved
+        .sync
+        .flags
+        .extend([SyncFlag::List].into_iter().chain(lists_exports.then_some(SyncFlag::ListExports)));
+    let source = if lists_exports { b"/".to_vec() } else { path };
+    // A listing does not look at its destination.
+    let operands = Operands { host, is_pull: true, sources: vec![source], destination: b"/".to_vec() };
+    let (route, mut request) =
+        Plan { operands, peer, settings, resolved, options: TransferOptions::default() }
+            .open(context)
+            .await?;
+    let mut ended = follow::run(&route, &request, Following::default()).await?;
+    let listed = ended.report.as_ref().map_or(&[][..], |report| &report.items);
+    if let ([directory], [source]) = (listed, &request.sources[..])
+        && directory.kind == ItemKind::Directory
+        && directory.path.as_bytes() != b"."
+        && !lists_exports
+        && let Ok(contents) = PathText::new([source.as_bytes(), b"/"].concat())
+    {
+        request.sources = vec![contents];
+        ended = follow::run(&route, &request, Following::default()).await?;
+    }
+    route.close().await;
+    print(context, ended, |item| match lists_exports {
+        true => Some(format!("{:<11}{}", access(item.mode), items::escaped(&item.path))),
+        false => Some(listing(item)).filter(|_| item.path.as_bytes() != b"."),
+    })
+    .map(|(code, _)| code)
+}
+
+fn access(mode: u32) -> &'static str {
+    match mode {
+        0o400 => "read",
+        0o200 => "write",
+        _ => "read-write",
+    }
+}
+
+/// A line as in `rsync --list-only`.
+fn listing(item: &ReportItem) -> String {
+    let kind = match item.kind {
+        ItemKind::File => '-',
+        ItemKind::Directory => 'd',
+        ItemKind::Symlink => 'l',
+        ItemKind::Device => 'D',
+        ItemKind::Special => 'S',
+    };
+    let permissions: String = (0..9)
+        .zip("rwxrwxrwx".chars())
+        .map(|(at, letter)| if item.mode & 0o400 >> at == 0 { '-' } else { letter })
+        .collect();
+    let time = local_time(Timestamp::from_unix_ms(item.mtime.clamp(0, LATEST_S).unsigned_abs() * 1000));
+    format!("{kind}{permissions} {:>15} {time} {}", grouped(item.size), items::name(item))
+}
+
+pub(crate) async fn check(context: &Context, arguments: &Check) -> Result<Code, CliError> {
+    // The remote end is the source.
+    let is_swapped = Place::parse(&arguments.second)?.host.is_some();
+    let (source, local) = if is_swapped {
+        (&arguments.second, &arguments.first)
+    } else {
+        (&arguments.first, &arguments.second)
+    };
+    let mut operands = Operands::parse(&[source.clone(), local.clone()])?;
+    let shown = |operand: &OsStr| plain(&operand.to_string_lossy());
+    let found = Path::new(local)
+        .metadata()
+        .map_err(|error| CliError::general(format!("cannot compare {}: {error}", shown(local))))?;
+    if found.is_dir() {
+        operands.sources.iter_mut().filter(|path| !path.is_empty()).for_each(|path| path.push(b'/'));
+    }
+    let compared =
+        [Switch::DryRun, Switch::Checksum, Switch::Itemize, Switch::Delete, Switch::Recursive, Switch::Links];
+    let settings = &arguments.rsync.0.clone().with(&compared).with(&[Switch::Devices, Switch::Specials]);
+    let (peer, resolved) = (configured_peer(context, operands.host.as_ref()).await?, settings.resolve()?);
+    let (route, request) = Plan { operands, peer, settings, resolved, options: TransferOptions::default() }
+        .open(context)
+        .await?;
+    let mut ended = follow::run(
+        &route,
+        &request,
+        Following { shows_progress: output::stderr_is_terminal(), ..Following::default() },
+    )
+    .await?;
+    route.close().await;
+    ended.report.iter_mut().for_each(|report| report.items.retain(|item| item.action != ItemAction::Updated));
+    let exists_here = |item: &ReportItem| {
+        !found.is_dir()
+            || Path::new(local).join(OsStr::from_bytes(item.path.as_bytes())).symlink_metadata().is_ok()
+    };
+    let (code, differences) = print(context, ended, |item| {
+        let path = items::escaped(&item.path);
+        Some(match item.action {
+            ItemAction::Deleted => format!("only in {}: {path}", shown(local)),
+            ItemAction::Skipped => format!("not compared: {path}"),
+            _ if item.changes.contains(&ItemChange::New) && !exists_here(item) => {
+                format!("only in {}: {path}", shown(source))
+            }
+            _ => format!("differs: {path}"),
+        })
+    })?;
+    if code == Code::Ok && differences == 0 {
+        context.note("no differences");
+    }
+    Ok(if code == Code::Ok && differences > 0 { Code::General } else { code })
+}
+
+/// Prints the failures and a line for each item. Returns the exit code and the number of items.
+fn print(
+    context: &Context,
+    ended: Ended,
+    line: impl Fn(&ReportItem) -> Option<String>,
+) -> Result<(Code, usize), CliError> {
+    let Ended { transfer, report } = ended;
+    let failures = failure_lines(&transfer);
+    let is_complete = |report: &TransferReport| report.summary.is_some_and(|summary| !summary.truncated);
+    let Some(mut report) =
+        report.filter(|report| is_complete(report) && (failures.is_empty() || !report.items.is_empty()))
+    else {
+        let reason = transfer.error.as_deref().map_or_else(|| TOO_LONG.to_owned(), plain);
+        return Err(CliError::new(Code::Partial, reason));
+    };
+    failures.iter().for_each(|failure| output::error(&format!("dwcp: {failure}")));
+    items::arrange(&mut report.items);
+    if context.json {
+        output::json(&report)?;
+    } else {
+        output::result(&report.items.iter().filter_map(line).map(|line| line + "\n").collect::<String>())?;
+    }
+    Ok((if failures.is_empty() { Code::Ok } else { Code::Partial }, report.items.len()))
+}
+
+const TOO_LONG: &str = "the result exceeds 256 MiB, or the state directory is full; name a subdirectory";
+/// The end of the year 9999.
+const LATEST_S: i64 = 253_402_200_000;
