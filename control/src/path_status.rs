@@ -78,7 +78,12 @@ fn reason(limit: Measured) -> &'static str {
         Measured::Queue => "queueing delay indicates the path's capacity",
         Measured::Loss => "packet loss indicates the path's capacity",
         Measured::Headroom => "the path has headroom",
-        Measured::AppLimited => "the sender is app-limited",
+        Measured::AppLimited
+        | Measured::Cpu
+        | Measured::Storage
+        | Measured::BufferMemory
+        | Measured::Source
+        | Measured::Confirmations => "the sender is app-limited",
         Measured::Configured => "the configured limit is reached",
         Measured::Receiver => "the receiver is the bottleneck",
         Measured::Buffer => "the send buffers are smaller than the bandwidth-delay product",
