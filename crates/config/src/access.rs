@@ -137,7 +137,7 @@ impl Value for SubjectRule {
             format!("expected a name such as CN=node-*.example or admin:DNS=ops.example, found `{text}`")
         };
         let (field, pattern) = name.split_once('=').ok_or_else(wrong)?;
-        let field = match field {
+        let field = match field.to_ascii_uppercase().as_str() {
             "CN" => SubjectField::CommonName,
             "DNS" => SubjectField::Dns,
             _ => return Err(wrong()),

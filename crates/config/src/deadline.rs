@@ -1,4 +1,4 @@
-//! Reads a deadline as people write it, such as `06:00`, `tomorrow 6am`, `2026-12-27 06:00` or `90m`.
+//! Reads a deadline or a past time as people write it, such as `06:00`, `tomorrow 6am`, `2026-12-27 06:00` or `90m`.
 use std::time::Duration;
 
 use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset, Weekday};
@@ -37,6 +37,31 @@ impl LocalClock {
             }
             at_ms => Ok(at_ms),
         }
+    }
+
+    /// Parses a past time, or a duration such as `2h` or `2 hours ago`, into the time since then. A time of day or a
+    /// weekday means its last occurrence.
+    ///
+    /// # Errors
+    /// If the text is not understood, or names a time that has not passed.
+    pub fn parse_since(&self, text: &str) -> Result<Duration, String> {
+        let text = text.trim();
+        let Some(spelling) = Spelling::parse(&text.to_ascii_lowercase()) else {
+            let duration = text.strip_suffix(" ago").unwrap_or(text);
+            return parse_duration(duration)
+                .map_err(|message| format!("{message}, or a date such as 2026-12-25"));
+        };
+        let period_ms = match spelling.day {
+            None => DAY_MS,
+            Some(Day::Weekday(_)) => 7 * DAY_MS,
+            Some(Day::Yesterday | Day::Today | Day::Tomorrow | Day::Date(_)) => 0,
+        };
+        let earlier = Self { now_ms: self.now_ms.saturating_sub(period_ms), ..*self };
+        let ago_ms =
+            earlier.resolve(&spelling).and_then(|at_ms| u64::try_from(i128::from(self.now_ms) - at_ms).ok());
+        ago_ms
+            .map(Duration::from_millis)
+            .ok_or_else(|| format!("is not in the past; it is now {}", self.show(self.now_ms)))
     }
 
     /// Formats a time in the local time zone, such as `2026-12-27 06:00:00 +01:00`.
@@ -78,6 +103,7 @@ impl LocalClock {
         match spelling.day {
             None => spelling.time.and_then(|_| next(None)),
             Some(Day::Weekday(weekday)) => next(Some(weekday)),
+            Some(Day::Yesterday) => today.previous_day().map(on),
             Some(Day::Today) => Some(on(today)),
             Some(Day::Tomorrow) => today.next_day().map(on),
             Some(Day::Date(date)) => Some(on(date)),
@@ -88,11 +114,7 @@ impl LocalClock {
 /// Parses `90m`, `+1h30m` or `in 2 hours`.
 fn relative(text: &str) -> Option<Duration> {
     let text = text.strip_prefix("in ").or_else(|| text.strip_prefix('+')).unwrap_or(text);
-    let mut text = text.replace(' ', "");
-    for (unit, words) in UNITS {
-        text = words.split(' ').fold(text, |text, word| text.replace(word, unit));
-    }
-    parse_duration(&text).ok()
+    parse_duration(text).ok()
 }
 
 /// The parts of an absolute deadline.
@@ -105,6 +127,7 @@ struct Spelling {
 
 #[derive(Clone, Copy)]
 enum Day {
+    Yesterday,
     Today,
     Tomorrow,
     Weekday(Weekday),
@@ -148,6 +171,7 @@ fn parse_day(word: &str) -> Option<Day> {
     let is_named =
         |weekday: &Weekday| word.len() >= 3 && weekday.to_string().to_ascii_lowercase().starts_with(word);
     match word {
+        "yesterday" => Some(Day::Yesterday),
         "today" => Some(Day::Today),
         "tomorrow" => Some(Day::Tomorrow),
         _ => weekdays.find(is_named).map(Day::Weekday).or_else(|| parse_date(word).map(Day::Date)),
@@ -203,13 +227,6 @@ fn parse_offset(word: &str) -> Option<UtcOffset> {
 
 const EXPECTED: &str =
     "expected a time such as 06:00, 'tomorrow 6am' or '2026-12-27 06:00', or a duration such as 90m";
-/// The spellings of each unit of a duration, the longest first.
-const UNITS: [(&str, &str); 4] = [
-    ("s", "seconds second secs sec"),
-    ("m", "minutes minute mins min"),
-    ("h", "hours hour hrs hr"),
-    ("d", "days day"),
-];
 const AHEAD_MAX_DAYS: u64 = 366;
 const DAY_S: i64 = 86_400;
 

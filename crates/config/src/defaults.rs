@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::access::{CipherSuite, Mechanism, SubjectRole, TlsVersion};
+use crate::address::{CLUSTER_PORT, PEER_PORT};
 use crate::fleet::Fleet;
 use crate::learning::{Ml, Prediction, SelectorService};
 use crate::list::List;
@@ -81,9 +82,9 @@ impl Default for Config {
             recovery: Recovery { max_retries: 3, backoff: [1, 2, 4].map(Duration::from_secs).to_vec() },
             state: State::default(),
             api: Api { listen: any(8080), tls_listen: any(8443), socket: PathBuf::new() },
-            peer_listen: any(9000),
+            peer_listen: any(PEER_PORT),
             consensus: Consensus {
-                listen: any(6000),
+                listen: any(CLUSTER_PORT),
                 address: String::new(),
                 algorithm: ConsensusAlgorithm::Pbft,
                 adaptive_mode: false,

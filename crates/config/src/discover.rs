@@ -74,7 +74,7 @@ pub fn read_overrides(path: &Path) -> Result<Overrides, Diagnostics> {
     let file = path.display().to_string();
     match read_bounded(path) {
         Ok(text) => Overrides::parse(&text, &file),
-        Err(message) => Err(Diagnostics(vec![Diagnostic { file, at: None, key: String::new(), message }])),
+        Err(error) => Err(Diagnostics(vec![error])),
     }
 }
 
@@ -97,7 +97,7 @@ pub fn load_with(
         loader.file = file.display().to_string();
         match read_bounded(file) {
             Ok(text) => loader.text(&text),
-            Err(message) => loader.report_error(None, "", message),
+            Err(error) => loader.report_error(error.at, "", error.message),
         }
     }
     if let Some(path) = path {
@@ -116,9 +116,7 @@ pub(crate) fn load_lenient(path: &Path) -> Result<(Loaded, Vec<Diagnostic>), Dia
     loader.config.environment = environment_of_name(path).unwrap_or(loader.config.environment);
     for file in &files {
         loader.file = file.display().to_string();
-        let text = read_bounded(file).map_err(|message| {
-            Diagnostics(vec![Diagnostic { file: loader.file.clone(), at: None, key: String::new(), message }])
-        })?;
+        let text = read_bounded(file).map_err(|error| Diagnostics(vec![error]))?;
         loader.text(&text);
     }
     let dropped = loader.take_unknown()?;
@@ -181,18 +179,22 @@ fn layers(path: &Path) -> Vec<PathBuf> {
 
 fn environment_of_name(path: &Path) -> Option<Environment> {
     let name = path.file_name()?.to_str()?;
-    Environment::parse(name.strip_prefix("dwcp.")?.strip_suffix(".yaml")?).ok()
+    let word = name.strip_prefix("dwcp.")?.strip_suffix(".yaml")?;
+    // Only the exact name selects an overlay: `dwcp.prod.yaml` is an ordinary file.
+    Environment::parse(word).ok().filter(|environment| environment.as_str() == word)
 }
 
-fn read_bounded(path: &Path) -> Result<String, String> {
-    let file = std::fs::File::open(path).map_err(|error| open_error(&error))?;
-    let mut text = String::new();
-    let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
-    read.map_err(|error| format!("cannot be read: {error}"))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("is larger than {FILE_BYTES_MAX} bytes"));
+fn read_bounded(path: &Path) -> Result<String, Diagnostic> {
+    let error =
+        |at, message| Diagnostic { file: path.display().to_string(), at, key: String::new(), message };
+    let file = std::fs::File::open(path).map_err(|cause| error(None, open_error(&cause)))?;
+    let mut bytes = Vec::new();
+    let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    read.map_err(|cause| error(None, format!("cannot be read: {cause}")))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(error(None, format!("is larger than {FILE_BYTES_MAX} bytes")));
     }
-    Ok(text)
+    crate::encoding::decode(bytes).map_err(|cause| error(Some(cause.at), cause.message))
 }
 
 fn open_error(error: &std::io::Error) -> String {

@@ -40,8 +40,7 @@ impl FromStr for OwnerKey {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bytes = text.strip_prefix("ed25519:").and_then(parse_hex);
-        bytes.map(Self).ok_or_else(|| {
+        parse_hex(text, "ed25519").map(Self).ok_or_else(|| {
             "expected ed25519: and 64 hexadecimal digits (`dwcp cluster status` on a member shows them)"
                 .into()
         })
@@ -56,6 +55,8 @@ impl fmt::Display for OwnerKey {
 }
 
 impl Value for Option<OwnerKey> {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         "ed25519:HEX".into()
     }

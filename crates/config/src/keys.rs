@@ -1,9 +1,10 @@
 //! The table of all keys: name, type, range, description and when a change takes effect. The loader, the reference page
 //! and the API are all driven by it.
+use crate::choice::is_unlimited;
 use crate::model::{Config, Export, Peer};
 use crate::secrets::shorten;
 use crate::value::Value;
-use crate::yaml::{Content, Node, ParseError};
+use crate::yaml::{self, Content, Node, ParseError, START};
 
 /// When a change takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,7 @@ pub struct Key<T: 'static> {
     pub(crate) show: fn(&T) -> String,
     pub(crate) json: fn(&T) -> serde_json::Value,
     pub(crate) read: fn(&mut T, &Node, Range) -> Result<(), ParseError>,
+    pub(crate) is_portable: fn(&T, &str) -> bool,
 }
 
 impl<T> Key<T> {
@@ -48,6 +50,18 @@ impl<T> Key<T> {
     #[must_use]
     pub fn text(&self, target: &T) -> String {
         (self.show)(target)
+    }
+
+    /// Reads a value from a command or an environment variable. If the text is invalid as it stands, it may be written
+    /// as in a file: `[1s, 5s]`, or with the quotes and spaces that an environment file leaves in it.
+    pub(crate) fn read_text(&self, target: &mut T, text: &str) -> Result<(), ParseError> {
+        let node = Node { at: START, value: Content::Scalar(text.to_owned()) };
+        (self.read)(target, &node, self.range).or_else(|error| match yaml::parse(text) {
+            Ok(node @ Node { value: Content::Scalar(_) | Content::List(_), .. }) => {
+                (self.read)(target, &node, self.range).map_err(|_| error)
+            }
+            _ => Err(error),
+        })
     }
 }
 
@@ -57,8 +71,10 @@ pub(crate) enum Range {
     Any,
     Within(u64, u64),
     ZeroOr(u64, u64),
+    /// From 0 to 100, with an optional `%`.
+    Percent,
 }
-use Range::{Any, Within, ZeroOr};
+use Range::{Any, Percent, Within, ZeroOr};
 
 macro_rules! keys {
     ($target:ty; $($name:literal => $($field:ident).+, $range:expr, $applies:ident, $meaning:literal;)*) => {
@@ -71,9 +87,10 @@ macro_rules! keys {
             show: |target| Value::show(&target.$($field).+),
             json: |target| Value::json(&target.$($field).+),
             read: |target, node, range| {
-                target.$($field).+ = read_within(node, range)?;
+                target.$($field).+ = read_within(node, range, || <$target>::default().$($field).+)?;
                 Ok(())
             },
+            is_portable: |target, text| is_portable(&target.$($field).+, text),
         },)*]
     };
 }
@@ -122,7 +139,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
     "ml.compression.mode" => ml.compression, Any, Reload, "Whether the model or the heuristic selects codecs. `heuristic`: the model does not run. `shadow`: both are scored, and the heuristic decides. `learned`: the model decides. `auto`: the model decides only while it is measurably better on this node.";
     "ml.predictor.mode" => ml.predictor, Any, Reload, "Whether forecasts and ETAs use the LSTM or only moving averages. The values are those of `ml.compression.mode`.";
     "ml.allocator.mode" => ml.allocator, Any, Reload, "Whether the MADDPG actor adjusts the rule that ranks transfers with deadlines. The values are those of `ml.compression.mode`.";
-    "rollout.v3_percentage" => rollout.v3_percentage, Within(0, 100), Reload, "Share of the transfers on which learned models may act; the others use the heuristics. 0 turns all models off. `FEATURE_FLAG_V3_ROLLOUT` and the cluster's value `rollout/percent` also set it.";
+    "rollout.v3_percentage" => rollout.v3_percentage, Percent, Reload, "Share of the transfers on which learned models may act; the others use the heuristics. 0 turns all models off. `FEATURE_FLAG_V3_ROLLOUT` and the cluster's value `rollout/percent` also set it.";
     "rollout.webhook" => rollout.webhook, Any, Reload, "URL to which this node posts a message when a rollout is rolled back. If the URL is a secret, give the absolute path of a file that contains it. Empty: no message.";
     "prediction.enabled" => prediction.enabled, Any, Reload, "If false, forecasts use only moving averages, whatever `ml.predictor.mode` is. Transfers still have ETAs.";
     "prediction.model_type" => prediction.model_type, Any, Reload, "Selects the default of `prediction.sequence_length`: 10 for `datacenter`, 60 for `internet`. `lstm` and `auto` choose for each path.";
@@ -232,7 +249,7 @@ pub const KEYS: &[Key<Config>] = keys! { Config;
 /// Keys of an entry in `peers:`.
 pub const PEER_KEYS: &[Key<Peer>] = keys! { Peer;
     "name" => name, Any, Reload, "Unique name: letters, digits, `.`, `_`, `-`. Used as `NAME:PATH`.";
-    "address" => address, Any, Reload, "`host:port` to dial. If absent, only the peer can connect, and transfers that start here wait until it does (see `stay_connected`).";
+    "address" => address, Any, Reload, "`host:port` to dial; the default port is 9000. If absent, only the peer can connect, and transfers that start here wait until it does (see `stay_connected`).";
     "identity" => identity, Any, Reload, "SHA-256 of the peer's certificate.";
     "bandwidth_limit" => bandwidth_limit, Any, Reload, "Rate limit for all lanes to this peer, in the format of `transport.bandwidth_limit`.";
     "stay_connected" => stay_connected, Any, Reload, "Keep lanes to the peer open at all times, so that it can start transfers and tunnels without an address for this node, for example if this node is behind NAT. Requires `address`.";
@@ -253,6 +270,10 @@ pub const EXPORT_KEYS: &[Key<Export>] = keys! { Export;
 /// The top-level lists, which are not in [`KEYS`].
 pub(crate) const LISTS: [&str; 2] = ["peers", "exports"];
 
+fn is_portable<V: Value>(_: &V, text: &str) -> bool {
+    V::is_portable(text)
+}
+
 fn kind_of<V: Value>(_: &V, range: Range) -> String {
     match bounds::<V>(range) {
         Some(bounds) => format!("{}, {bounds}", V::kind()),
@@ -266,14 +287,20 @@ fn bounds<V: Value>(range: Range) -> Option<String> {
         Any => return None,
         Within(low, high) => (low, high, ""),
         ZeroOr(low, high) => (low, high, "0 or "),
+        Percent => (0, 100, ""),
     };
     Some(format!("{hint}from {} to {}", V::show_bound(low), V::show_bound(high)))
 }
 
-fn read_within<V: Value>(node: &Node, range: Range) -> Result<V, ParseError> {
+fn read_within<V: Value>(node: &Node, range: Range, default: fn() -> V) -> Result<V, ParseError> {
     // Values with a range are scalars. `V::read` reports the error for a list or a section.
     let (Some(bounds), Content::Scalar(text)) = (bounds::<V>(range), &node.value) else {
-        return V::read(node);
+        return V::read_with_default(node, default);
+    };
+    let text = match range {
+        ZeroOr(..) if is_unlimited(text) || text.eq_ignore_ascii_case("auto") => "0",
+        Percent => text.strip_suffix('%').unwrap_or(text).trim_end(),
+        Any | Within(..) | ZeroOr(..) => text,
     };
     let value = V::parse(text).map_err(|message| {
         ParseError::new(node.at, format!("{message}, {bounds}, found `{}`", shorten(text)))
@@ -281,6 +308,7 @@ fn read_within<V: Value>(node: &Node, range: Range) -> Result<V, ParseError> {
     let magnitude = value.magnitude().unwrap_or(0);
     let is_within = match range {
         Any => true,
+        Percent => magnitude <= 100,
         Within(low, high) => (low..=high).contains(&magnitude),
         ZeroOr(low, high) => magnitude == 0 || (low..=high).contains(&magnitude),
     };

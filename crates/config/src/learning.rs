@@ -2,6 +2,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use crate::units::expected;
 use crate::value::{Value, choices};
 
 choices! {
@@ -82,7 +83,7 @@ impl Value for Confidence {
             None => text.parse(),
         };
         let level = level.ok().filter(|level| (0.5..=0.999).contains(level));
-        level.map(Self).ok_or_else(|| "expected a number from 0.5 to 0.999".into())
+        level.map(Self).ok_or_else(|| expected(text, "a number from 0.5 to 0.999"))
     }
     fn show(&self) -> String {
         self.0.to_string()

@@ -3,11 +3,14 @@
 //! Used by control, the dataplane's command line and `dwcp config`. It reads files and the environment that it is
 //! given. It sends nothing, resolves no names and writes nothing.
 mod access;
+mod address;
 mod aliases;
+mod choice;
 mod deadline;
 mod defaults;
 mod diagnostic;
 mod discover;
+mod encoding;
 mod fleet;
 mod ignored_keys;
 mod key_names;
@@ -20,6 +23,7 @@ mod member_selector;
 mod migrate;
 mod model;
 mod overrides;
+mod pasted;
 mod postgres;
 mod presets;
 mod reference;
@@ -41,7 +45,9 @@ pub use access::{
     CipherSuite, CipherSuites, Mechanism, Mechanisms, SubjectField, SubjectRole, SubjectRule, Subjects,
     TlsVersion, subject_role,
 };
+pub use address::{CLUSTER_PORT, PEER_PORT, with_default_port};
 pub use aliases::canonical;
+pub use choice::choose;
 pub use deadline::LocalClock;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discover::{
@@ -50,7 +56,7 @@ pub use discover::{
 };
 pub use fleet::{Fleet, OwnerKey};
 pub use ignored_keys::instead;
-pub use key_names::{entry_of, is_local_key};
+pub use key_names::{entry_of, is_local_key, similar_keys};
 pub use keys::{Applies, EXPORT_KEYS, KEYS, Key, PEER_KEYS};
 pub use learning::{Confidence, Ml, MlMode, Prediction, PredictionModel, SelectorService};
 pub use list::List;
@@ -63,17 +69,17 @@ pub use model::{
     ExportPeers, Fairness, Guard, GuardMode, Hugepages, Identity, LaneCongestion, Level, LogLevel, Mode,
     Monitoring, Peer, Recovery, Security, State, StateBackend, Sync, Transport, Workers,
 };
-pub use overrides::{Changes, OVERRIDES_NAME, Overrides};
+pub use overrides::{Changes, OVERRIDES_NAME, Overrides, portable};
 pub use postgres::{ClientCertificate, PostgresTls, PostgresUrl, RootCertificates, SslMode};
 pub use presets::{PRESETS, Preset};
 pub use reference::{Explained, changed, effective, explain, reference, text_of};
 pub use resources::Resources;
 pub use rollout::{Rollout, Webhook};
-pub use schedule::{Schedule, WeekTime};
+pub use schedule::{Schedule, WeekTime, portable_schedule};
 pub use secrets::mask_passwords;
-pub use suggest::nearest;
+pub use suggest::{nearest, similar};
 pub use tracing::{Fraction, HttpUrl, Tracing};
 pub use traffic_match::{Protocol, Selector, Selectors};
 pub use tunnels::{Tunnel, TunnelAllow, Tunnels};
-pub use units::{ByteSize, Rate, parse_duration, parse_rate, parse_size, show_duration};
+pub use units::{ByteSize, Rate, is_bare_rate, parse_duration, parse_rate, parse_size, show_duration};
 pub use yaml::Position;

@@ -7,6 +7,8 @@ use crate::yaml::{Content, Node, ParseError};
 pub struct List<T>(pub Vec<T>);
 
 impl<T: Value> Value for List<T> {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         format!("list of {}", T::kind())
     }

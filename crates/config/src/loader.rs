@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use crate::aliases::{self, canonical};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::ignored_keys;
-use crate::key_names::{entry_of, unknown};
+use crate::key_names::{entry_of, similar_keys, unknown};
 use crate::keys::{EXPORT_KEYS, KEYS, Key, LISTS, PEER_KEYS};
 use crate::loaded::{Loaded, Origin};
 use crate::model::Config;
 use crate::overrides::Overrides;
 use crate::secrets::shorten;
-use crate::suggest::nearest;
+use crate::suggest::similar;
 use crate::validate::check;
 use crate::yaml::{self, Content, Entry, Node, ParseError, Position, START};
 
@@ -93,21 +93,49 @@ impl Loader {
     }
 
     pub(crate) fn text(&mut self, text: &str) {
+        let found = self.findings.len();
         match yaml::parse(text) {
             Ok(root) => self.root(root),
             Err(complaint) => self.report_error(Some(complaint.at), "", complaint.message),
+        }
+        if let Some(first) = self.findings.get_mut(found)
+            && let Some(hint) = crate::pasted::hint(text)
+        {
+            first.message.push_str(&format!("; {hint}"));
         }
     }
 
     fn root(&mut self, root: Node) {
         let entries = match root.value {
-            Content::Map(entries) => unwrapped(entries),
+            Content::Map(entries) => {
+                let entries = unwrapped(self.without_templates(entries));
+                self.without_templates(entries)
+            }
             Content::Nothing => Vec::new(),
             Content::Scalar(_) | Content::List(_) => {
                 return self.report_error(Some(root.at), "", "expected `key: value` lines");
             }
         };
         self.section("", &entries);
+    }
+
+    /// Removes top-level sections that exist only to define anchors. As in Compose, their names begin with `x-`. Any
+    /// other unknown name gets a warning, or an error if it looks like a misspelled key.
+    fn without_templates(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
+        entries.retain(|entry| {
+            let name = entry.key.as_str();
+            if name.starts_with("x-") {
+                return false;
+            }
+            let is_template = entry.has_anchor && name != "dwcp" && !resembles_top_level_key(name);
+            if is_template {
+                let message =
+                    "is not a key, so only its anchors are used; begin its name with `x-` to confirm that";
+                self.warn(Some(entry.at), &shorten(name), message);
+            }
+            !is_template
+        });
+        entries
     }
 
     fn section(&mut self, prefix: &str, entries: &[Entry]) {
@@ -243,7 +271,7 @@ impl Loader {
             values.push(self.item(&path, entries, keys));
             self.locations.insert(path.clone(), (self.file.clone(), Some(item.at)));
             for name in required {
-                if !entries.iter().any(|entry| entry.key == *name) {
+                if !has_value(entries, name) {
                     self.report_error(Some(item.at), &format!("{path}.{name}"), "is missing");
                 }
             }
@@ -278,9 +306,8 @@ impl Loader {
                 self.entry(list, entry, value);
                 continue;
             }
-            let node = Node { at: START, value: Content::Scalar(value.to_owned()) };
             match KEYS.iter().find(|key| key.name == name) {
-                Some(key) => match (key.read)(&mut self.config, &node, key.range) {
+                Some(key) => match key.read_text(&mut self.config, value) {
                     Ok(()) => {
                         self.locations.insert(name.to_owned(), (self.file.clone(), None));
                     }
@@ -321,9 +348,13 @@ impl Loader {
                     }
                 },
             };
-            let node = Node { at: START, value: Content::Scalar(text) };
+            let name = canonical(&name).unwrap_or(name);
             let result = match KEYS.iter().find(|key| key.name == name) {
-                Some(key) => (key.read)(&mut self.config, &node, key.range),
+                Some(key) => match key.read_text(&mut self.config, &text) {
+                    // Compose and Helm pass a variable that is not set as an empty one.
+                    Err(_) if text.trim().is_empty() => continue,
+                    result => result,
+                },
                 None => Err(ParseError::new(START, unknown("", &name))),
             };
             match result {
@@ -400,9 +431,19 @@ fn location(locations: &Locations, key: &str) -> (Option<String>, Option<Positio
 fn unwrapped(entries: Vec<Entry>) -> Vec<Entry> {
     match <[Entry; 1]>::try_from(entries) {
         Ok([Entry { key, value: Node { value: Content::Map(inner), .. }, .. }]) if key == "dwcp" => inner,
+        Ok([Entry { key, value: Node { value: Content::Nothing, .. }, .. }]) if key == "dwcp" => Vec::new(),
         Ok(only) => only.into(),
         Err(entries) => entries,
     }
+}
+
+fn resembles_top_level_key(name: &str) -> bool {
+    let is_alias = canonical(name).is_some() || aliases::SECTIONS.iter().any(|(alias, _)| *alias == name);
+    is_alias || ignored_keys::instead(name).is_some() || !similar_keys("", name).is_empty()
+}
+
+fn has_value(entries: &[Entry], key: &str) -> bool {
+    entries.iter().any(|entry| entry.key == key && entry.value.value != Content::Nothing)
 }
 
 fn is_below(key: &str, section: &str) -> bool {
@@ -410,7 +451,7 @@ fn is_below(key: &str, section: &str) -> bool {
 }
 
 fn unknown_among<'a>(word: &str, names: impl Iterator<Item = &'a str> + Clone) -> String {
-    match nearest(word, names.clone()) {
+    match similar(word, names.clone()).first() {
         Some(near) => format!("unknown key, did you mean `{near}`?"),
         None => format!("unknown key, expected one of {}", names.collect::<Vec<_>>().join(", ")),
     }

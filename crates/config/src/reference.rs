@@ -146,11 +146,32 @@ Both commands, `dwcp doctor` and control's log also warn about settings without 
 a configuration file at a usual location that is not read, a misspelled or unsupported environment variable. They also
 warn if no client could authenticate over HTTPS. Warnings do not change the exit code; `--json` lists them as `warnings`.
 
+## Values
+
+These forms work in files, environment variables, `dwcp config set` and flags. A space may precede a unit.
+
+| Type | Forms |
+|---|---|
+| Boolean | `true`, `yes`, `on`, `1`; `false`, `no`, `off`, `0`; in any case |
+| Word | Any case, with or without `-` and `_`, and usual synonyms: `INFO`, `warning`, `postgresql`, `rw`, `read-only`, `TLSv1.3` |
+| Number | `1000`, `1_000`, `1e3`, `0x3e8`. If the range is \"0 or …\", `off`, `none`, `unlimited` and `auto` mean 0. |
+| Size | Bytes. `16MiB`, `16Mi` and `16M` are multiples of 2^20, and `16MB` of 10^6; in any case |
+| Rate | **Bits** per second: `10Gbps`, `10Gbit`, `10Gb/s`, `10G`. Bytes need a capital B: `125MB/s`, `10MiB/s`. |
+| Duration | `150ms`, `30s`, `5min`, `1h 30m`, `30d`, `2w`, `1y` (365 days). A bare number is seconds in a flag, except in `--since`, `--unused` and `--lifetime`. |
+| Listen address | `0.0.0.0:8080`, `[::]:8080`, `localhost:8080`, an IP address (with the key's default port), or a port (on all IPv4 addresses; for `selector.listen`, on loopback) |
+| Fingerprint | 64 hexadecimal digits, with or without `sha256:` and colons, or the output of `openssl x509 -fingerprint -sha256` |
+| List | `[a, b]`, one `- item` per line, or `a,b` |
+
+A form with two usual meanings is an error that names both: `10mb/s` (bits or bytes), `5M` as a duration (minutes or
+months), `30` as a key's duration, and `1,5`. An environment variable that is empty is ignored, unless its key may be empty.
+
+A file is UTF-8 or UTF-16; only its comments may be in another encoding. Anchors, aliases and merge keys (`<<`) work
+within one file, up to the [limits](limits.md). Top-level keys that begin with `x-` are ignored, so they can hold anchors.
+
 ## Keys
 
-Sizes are in bytes: `16MiB` (2^20) or `16MB` (10^6). Rates are in **bits** per second: `10Gbps` or `125MB/s`. Durations
-are written as `150ms`, `30s`, `5m`, `1h30m` or `30d`. The *type* column includes the valid range. The *restart* column
-names the daemon that must be restarted after a change; `no` means that `SIGHUP` is enough.
+The *type* column includes the valid range. The *restart* column names the daemon that must be restarted after a change;
+`no` means that `SIGHUP` is enough.
 
 ";
 const PEERS: &str = "

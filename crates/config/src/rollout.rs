@@ -32,6 +32,8 @@ impl Default for Rollout {
 pub struct Webhook(pub String);
 
 impl Value for Webhook {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         "URL or path".into()
     }

@@ -1,6 +1,7 @@
 //! Weekly schedules of bandwidth limits. They are parsed with the configuration, and control looks up the current
 //! limit.
-use crate::units::{Rate, parse_rate};
+use crate::choice::is_unlimited;
+use crate::units::{Rate, is_bare_rate, parse_rate};
 use crate::value::Value;
 
 /// A weekly schedule of rate limits. Each limit applies until the next one starts, wrapping around at midnight and at
@@ -10,6 +11,8 @@ use crate::value::Value;
 /// schedule = limit | entry { " " entry }          limit = rate | "off"
 /// entry    = [ days "@" ] HH:MM "," limit         days  = day [ "-" day ] { "," day [ "-" day ] }
 /// ```
+///
+/// As in rclone, `-` may stand for `@`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Schedule {
     entries: Vec<Entry>,
@@ -59,17 +62,20 @@ impl Entry {
         (0..7).filter(move |day| days & 1 << day != 0).map(move |day| minute_of_week(day, minute_of_day))
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let (days, rest) = match text.split_once('@') {
-            Some((days, rest)) => (parse_days(days)?, rest),
-            None => (EVERY_DAY, text),
+    fn parse(text: &str) -> Result<Self, String> {
+        let (days, rest) = text.split_at(text.find(|c: char| c.is_ascii_digit()).ok_or(EXPECTED)?);
+        let days = match days {
+            "" => EVERY_DAY,
+            days => days.strip_suffix(['@', '-']).and_then(parse_days).ok_or(EXPECTED)?,
         };
-        let (time, limit) = rest.split_once(',')?;
-        Some(Self { days, minute_of_day: parse_time(time)?, limit: parse_limit(limit)? })
+        let (time, limit) = rest.split_once(',').ok_or(EXPECTED)?;
+        Ok(Self { days, minute_of_day: parse_time(time).ok_or(EXPECTED)?, limit: parse_limit(limit)? })
     }
 }
 
 impl Value for Schedule {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         "rate or schedule".into()
     }
@@ -79,19 +85,33 @@ impl Value for Schedule {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let whole = parse_limit(text).map(|limit| Entry { days: EVERY_DAY, minute_of_day: 0, limit });
-        let entries = match whole {
-            Some(entry) => entry.limit.map(|_| entry).into_iter().collect(),
-            None if text.split_ascii_whitespace().count() > ENTRIES_MAX => {
+        let entries = if !text.contains(':') {
+            let limit = parse_limit(text)?;
+            limit.map(|_| Entry { days: EVERY_DAY, minute_of_day: 0, limit }).into_iter().collect()
+        } else {
+            let entries = split_entries(text);
+            if entries.len() > ENTRIES_MAX {
                 return Err(format!("expected at most {ENTRIES_MAX} entries"));
             }
-            None => {
-                text.split_ascii_whitespace().map(Entry::parse).collect::<Option<Vec<_>>>().ok_or(EXPECTED)?
-            }
+            entries.iter().map(|entry| Entry::parse(entry)).collect::<Result<_, _>>()?
         };
         let timetable = Self { entries };
         timetable.check()?;
         Ok(timetable)
+    }
+
+    fn is_portable(text: &str) -> bool {
+        let is_limit = |limit: &str| {
+            limit == "off" || limit == "0" || Rate::is_portable(limit) && parse_limit(limit) != Ok(None)
+        };
+        let is_entry = |entry: &str| {
+            let (days, rest) = entry.split_once('@').unwrap_or(("mon", entry));
+            days.split([',', '-']).all(|day| day.len() == 3)
+                && rest
+                    .split_once(',')
+                    .is_some_and(|(time, limit)| parse_time(time).is_some() && is_limit(limit))
+        };
+        is_limit(text) || text.split_ascii_whitespace().all(is_entry)
     }
 
     fn show(&self) -> String {
@@ -111,6 +131,30 @@ impl std::str::FromStr for Schedule {
     }
 }
 
+/// The text of a valid rate or schedule in a spelling that version 0.1.0 also reads.
+///
+/// # Errors
+/// A message that describes the expected format.
+pub fn portable_schedule(text: &str) -> Result<String, String> {
+    let schedule = <Schedule as Value>::parse(text)?;
+    Ok(if Schedule::is_portable(text) { text.to_owned() } else { schedule.show() })
+}
+
+/// Splits a schedule at spaces, except those within an entry, as in `08:00, 10 Mbps`.
+fn split_entries(text: &str) -> Vec<String> {
+    let mut entries: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match entries.last_mut() {
+            Some(entry) if !word.contains(':') && entry.ends_with(',') => entry.push_str(word),
+            Some(entry) if word.starts_with(char::is_alphabetic) && !word.contains(':') => {
+                entry.push_str(word)
+            }
+            _ => entries.push(word.to_owned()),
+        }
+    }
+    entries
+}
+
 fn minute_of_week(day: u8, minute_of_day: u16) -> u16 {
     u16::from(day % 7) * DAY_MINUTES + minute_of_day % DAY_MINUTES
 }
@@ -126,7 +170,8 @@ fn parse_days(text: &str) -> Option<u8> {
 }
 
 fn day_of(text: &str) -> Option<usize> {
-    DAYS.iter().position(|day| text.eq_ignore_ascii_case(day))
+    let text = text.to_ascii_lowercase();
+    DAY_NAMES.iter().position(|day| text.len() >= 3 && day.starts_with(&text))
 }
 
 fn parse_time(text: &str) -> Option<u16> {
@@ -139,11 +184,25 @@ fn parse_time(text: &str) -> Option<u16> {
     (hours < 24 && minutes < 60).then_some(hours * 60 + minutes)
 }
 
-fn parse_limit(text: &str) -> Option<Option<Rate>> {
-    if text == "off" || text == "0" {
-        return Some(None);
+fn parse_limit(text: &str) -> Result<Option<Rate>, String> {
+    if is_unlimited(text) {
+        return Ok(None);
     }
-    parse_rate(text).ok().filter(|rate| (RATE_MIN..=RATE_MAX).contains(&rate.bits_per_s)).map(Some)
+    // A text that begins like a rate gets the more specific message about rates.
+    let is_rate = text.starts_with(|c: char| c.is_ascii_digit());
+    let rate = parse_rate(text).map_err(|message| if is_rate { message } else { EXPECTED.into() })?;
+    let in_rsync = match text.ends_with(char::is_alphabetic) {
+        true => format!("{}iB/s", text.to_ascii_uppercase()),
+        false => format!("{text}KiB/s"),
+    };
+    match rate.bits_per_s {
+        0 if text.starts_with('0') && !text.contains('.') => Ok(None),
+        RATE_MIN..=RATE_MAX => Ok(Some(rate)),
+        bits if bits < RATE_MIN && is_bare_rate(text) => Err(format!(
+            "{text} means {bits} bit/s, but a limit is at least 64kbps; rsync's {text} is written {in_rsync}"
+        )),
+        _ => Err("expected a rate of at least 64kbps and at most 10Tbps".into()),
+    }
 }
 
 fn show_entry(entry: &Entry) -> String {
@@ -164,6 +223,7 @@ fn show_time(minute_of_week: u16) -> String {
 }
 
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+const DAY_NAMES: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const EVERY_DAY: u8 = 0b111_1111;
 const DAY_MINUTES: u16 = 24 * 60;
 const WEEK_MINUTES: u16 = 7 * DAY_MINUTES;

@@ -1,8 +1,8 @@
 //! Masks passwords in text that is about to be shown: values quoted in error messages, and stored audit records.
 
-/// At most 60 characters of an operator's input, without passwords, for a message.
+/// At most 60 characters of an operator's input, on one line and without passwords, for a message.
 pub(crate) fn shorten(text: &str) -> String {
-    let text = mask_passwords(text);
+    let text = mask_passwords(text).replace('\n', "\\n");
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,

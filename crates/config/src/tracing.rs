@@ -1,4 +1,5 @@
 //! The settings of trace export.
+use crate::units::expected;
 use crate::value::Value;
 
 /// `monitoring.enable_tracing` and its related keys.
@@ -31,7 +32,7 @@ impl Value for Fraction {
             None => text.parse(),
         };
         let number = number.ok().filter(|number| (0.0..=1.0).contains(number));
-        number.map(Self).ok_or_else(|| "expected a number from 0 to 1, or a percentage such as 5%".into())
+        number.map(Self).ok_or_else(|| expected(text, "a number from 0 to 1, or a percentage such as 5%"))
     }
     fn show(&self) -> String {
         self.0.to_string()

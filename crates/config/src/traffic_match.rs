@@ -65,7 +65,7 @@ impl fmt::Display for Selector {
 
 fn selector(text: &str) -> Option<Selector> {
     let (kind, rest) = text.split_once('/')?;
-    match kind {
+    match kind.to_ascii_lowercase().as_str() {
         "tcp" => ports(Protocol::Tcp, rest),
         "udp" => ports(Protocol::Udp, rest),
         "dscp" => rest.parse().ok().filter(|&code| code <= DSCP_MAX).map(Selector::Dscp),

@@ -140,7 +140,8 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
         return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     }
     let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
-    let host = if host == "localhost" { Some(IpAddr::from(Ipv4Addr::LOCALHOST)) } else { None };
+    let host =
+        if host.eq_ignore_ascii_case("localhost") { Some(IpAddr::from(Ipv4Addr::LOCALHOST)) } else { None };
     match (host, port.parse()) {
         (Some(host), Ok(port)) => Ok(SocketAddr::new(host, port)),
         _ => text.parse().map_err(|_| {

@@ -3,6 +3,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::Component;
 
+use crate::address::is_host;
 use crate::model::{Config, Cores, Export, ExportPeers, Identity, Peer, State, StateBackend, Workers};
 use crate::postgres::PostgresUrl;
 use crate::secrets::shorten;
@@ -173,7 +174,7 @@ fn one_peer(number: usize, peer: &Peer, violations: &mut Violations) {
 
 fn address(key: String, address: &str, violations: &mut Violations) {
     let port = |text: &str| text.parse::<u16>().is_ok_and(|port| port != 0);
-    let whole = address.rsplit_once(':').is_some_and(|(host, tail)| host_is_usable(host) && port(tail));
+    let whole = address.rsplit_once(':').is_some_and(|(host, tail)| is_host(host) && port(tail));
     if !whole {
         let found = shorten(address);
         let message = format!(
@@ -181,16 +182,6 @@ fn address(key: String, address: &str, violations: &mut Violations) {
         );
         violations.push((key, message));
     }
-}
-
-fn host_is_usable(host: &str) -> bool {
-    if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        let address = inner.split('%').next().unwrap_or(inner);
-        return address.parse::<std::net::Ipv6Addr>().is_ok();
-    }
-    !host.is_empty()
-        && host.len() <= 253
-        && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
 }
 
 fn one_export(number: usize, export: &Export, names: &[&str], violations: &mut Violations) {

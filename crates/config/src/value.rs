@@ -4,13 +4,20 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::address::parse_listen;
+use crate::choice::parse_bool;
 use crate::secrets::shorten;
-use crate::suggest::nearest;
-use crate::units::{ByteSize, DAY_MS, Rate, parse_duration, parse_rate, parse_size, show_duration};
+use crate::units::{
+    ByteSize, DAY_MS, RELEASED_RATE_UNITS, RELEASED_SIZE_UNITS, Rate, expected, has_released_unit,
+    parse_duration, parse_rate, parse_size, parse_whole, show_duration,
+};
 use crate::yaml::{Content, Node, ParseError};
 
 /// A type that a key can have.
 pub(crate) trait Value: Sized {
+    /// Whether a key without a value means the empty text. For other types it is an error.
+    const MAY_BE_EMPTY: bool = false;
+
     /// The type's name in the reference.
     fn kind() -> String;
     /// Reads one scalar.
@@ -22,6 +29,7 @@ pub(crate) trait Value: Sized {
     fn read(node: &Node) -> Result<Self, ParseError> {
         let text = match &node.value {
             Content::Scalar(text) => text,
+            Content::Nothing if Self::MAY_BE_EMPTY => "",
             Content::Nothing => {
                 return Err(ParseError::new(node.at, format!("has no value, expected {}", Self::kind())));
             }
@@ -34,6 +42,16 @@ pub(crate) trait Value: Sized {
         };
         Self::parse(text)
             .map_err(|message| ParseError::new(node.at, format!("{message}, found `{}`", shorten(text))))
+    }
+
+    /// Like [`Value::read`], for a type that takes missing parts from the key's default.
+    fn read_with_default(node: &Node, _default: fn() -> Self) -> Result<Self, ParseError> {
+        Self::read(node)
+    }
+
+    /// Whether version 0.1.0 is known to read this valid text, although it is not the canonical one.
+    fn is_portable(_text: &str) -> bool {
+        false
     }
 
     /// The value in the unit of its range, if the type supports ranges.
@@ -74,9 +92,10 @@ macro_rules! choices {
                 [$($word),*].join(" \\| ")
             }
             fn parse(text: &str) -> Result<Self, String> {
-                match text {
-                    $($word => Ok(Self::$variant),)*
-                    other => Err($crate::value::not_a_choice(other, &[$($word),*])),
+                let words = [$($word),*];
+                match $crate::choice::choose(text, &words) {
+                    $(Some($word) => Ok(Self::$variant),)*
+                    _ => Err($crate::choice::not_a_choice(text, &words)),
                 }
             }
             fn show(&self) -> String {
@@ -87,20 +106,12 @@ macro_rules! choices {
 }
 pub(crate) use choices;
 
-pub(crate) fn not_a_choice(text: &str, words: &[&str]) -> String {
-    let expected = format!("expected one of {}", words.join(", "));
-    match nearest(text, words.iter().copied()) {
-        Some(word) => format!("{expected} (did you mean `{word}`?)"),
-        None => expected,
-    }
-}
-
 impl Value for bool {
     fn kind() -> String {
         "true or false".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|_| "expected true or false".into())
+        parse_bool(text).ok_or_else(|| "expected true or false".into())
     }
     fn show(&self) -> String {
         self.to_string()
@@ -117,7 +128,8 @@ macro_rules! whole_number {
                 "number".into()
             }
             fn parse(text: &str) -> Result<Self, String> {
-                text.parse().map_err(|_| "expected a whole number".into())
+                let number = parse_whole(text).and_then(|number| number.try_into().ok());
+                number.ok_or_else(|| expected(text, "a whole number"))
             }
             fn show(&self) -> String {
                 self.to_string()
@@ -138,7 +150,10 @@ impl Value for f64 {
         "number".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        text.parse().ok().filter(|value: &f64| value.is_finite()).ok_or_else(|| "expected a number".into())
+        text.parse().ok().filter(|value: &f64| value.is_finite()).ok_or_else(|| expected(text, "a number"))
+    }
+    fn is_portable(text: &str) -> bool {
+        Self::parse(text).is_ok()
     }
     fn show(&self) -> String {
         self.to_string()
@@ -154,6 +169,8 @@ impl Value for f64 {
 }
 
 impl Value for String {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         "text".into()
     }
@@ -167,6 +184,8 @@ impl Value for String {
 }
 
 impl Value for PathBuf {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         "path".into()
     }
@@ -185,6 +204,12 @@ impl Value for Duration {
     }
     fn parse(text: &str) -> Result<Self, String> {
         parse_duration(text)
+    }
+    fn is_portable(text: &str) -> bool {
+        let mut units = text.split(|c: char| c.is_ascii_digit() || c == '.');
+        text == "0"
+            || text.ends_with(char::is_alphabetic)
+                && units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit))
     }
     fn show(&self) -> String {
         show_duration(*self)
@@ -207,6 +232,9 @@ impl Value for Vec<Duration> {
     fn parse(text: &str) -> Result<Self, String> {
         text.split(',').take(LIST_MAX).map(|item| parse_duration(item.trim())).collect()
     }
+    fn is_portable(text: &str) -> bool {
+        text.split(',').all(|item| Duration::is_portable(item.trim()))
+    }
     fn show(&self) -> String {
         self.iter().map(|item| show_duration(*item)).collect::<Vec<_>>().join(",")
     }
@@ -221,6 +249,9 @@ impl Value for ByteSize {
     }
     fn parse(text: &str) -> Result<Self, String> {
         parse_size(text)
+    }
+    fn is_portable(text: &str) -> bool {
+        has_released_unit(text, &RELEASED_SIZE_UNITS)
     }
     fn show(&self) -> String {
         self.to_string()
@@ -243,6 +274,9 @@ impl Value for Rate {
     fn parse(text: &str) -> Result<Self, String> {
         parse_rate(text)
     }
+    fn is_portable(text: &str) -> bool {
+        has_released_unit(text, &RELEASED_RATE_UNITS)
+    }
     fn show(&self) -> String {
         self.to_string()
     }
@@ -262,19 +296,25 @@ impl Value for SocketAddr {
         "address:port".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        if let Some(port) = text.strip_prefix(':').and_then(|port| port.parse::<u16>().ok()) {
-            return Ok(Self::from((Ipv4Addr::UNSPECIFIED, port)));
+        parse_listen(text, (Ipv4Addr::UNSPECIFIED, 0).into())
+    }
+    fn read_with_default(node: &Node, default: fn() -> Self) -> Result<Self, ParseError> {
+        match &node.value {
+            Content::Scalar(text) => parse_listen(text, default()).or_else(|_| Self::read(node)),
+            Content::Nothing | Content::List(_) | Content::Map(_) => Self::read(node),
         }
-        text.parse()
-            .map_err(|_| "expected an address and a port such as 0.0.0.0:8080, [::]:8080 or :8080".into())
     }
     fn show(&self) -> String {
         self.to_string()
     }
 }
 
-/// Parses exactly 64 hexadecimal digits.
-pub(crate) fn parse_hex(digits: &str) -> Option<[u8; 32]> {
+/// Parses 64 hexadecimal digits after an optional `ALGORITHM:`. It also reads what `openssl x509 -fingerprint` prints,
+/// `sha256 Fingerprint=AB:CD:…`.
+pub(crate) fn parse_hex(text: &str, algorithm: &str) -> Option<[u8; 32]> {
+    let text = text.replace(|c: char| c.is_whitespace() || ":=-".contains(c), "").to_ascii_lowercase();
+    let digits = text.strip_prefix(algorithm).unwrap_or(&text);
+    let digits = digits.strip_prefix("fingerprint").unwrap_or(digits);
     if digits.len() != 64 {
         return None;
     }
@@ -291,6 +331,7 @@ pub(crate) fn read_joined<V: Value>(node: &Node) -> Result<V, ParseError> {
     let mut words = Vec::new();
     match &node.value {
         Content::Scalar(text) => words.push(text.as_str()),
+        Content::Nothing if V::MAY_BE_EMPTY => {}
         Content::List(items) if !items.is_empty() && items.len() <= LIST_MAX => {
             for item in items {
                 let Content::Scalar(text) = &item.value else {

@@ -1,7 +1,7 @@
 //! Parses YAML into a tree of nodes with source positions, and quotes scalars for output. The loader interprets the
 //! keys.
 //!
-//! Aliases are refused, so the tree is never larger than the file. Depth and node count are bounded.
+//! Aliases and merge keys are expanded. The depth, the node count and the text that aliases add are bounded.
 use std::collections::HashMap;
 
 use granit_parser::{Event, Options, Parser, ScanError, Span};
@@ -51,23 +51,27 @@ pub(crate) struct Entry {
     pub(crate) at: Position,
     pub(crate) key: String,
     pub(crate) value: Node,
+    /// Whether the value, or a part of it, has an anchor.
+    pub(crate) has_anchor: bool,
 }
 
-/// Reads one document.
+/// Reads one document. Empty documents before and after it are skipped.
 pub(crate) fn parse(text: &str) -> Result<Node, ParseError> {
     let mut options = Options::default();
     options.emit_comments = false;
-    let mut builder =
-        Builder { events: Parser::new_from_str_with_options(text, options), nodes: 0, last: START };
+    let events = Parser::new_from_str_with_options(text, options);
+    let mut builder = Builder { events, nodes: 0, copied_bytes: 0, anchors: HashMap::new(), last: START };
+    let (mut root, mut start) = (Node { at: START, value: Content::Nothing }, START);
     loop {
         match builder.next()? {
-            (Event::StreamStart | Event::DocumentStart(..), _) => {}
-            (Event::StreamEnd | Event::DocumentEnd, at) => return Ok(Node { at, value: Content::Nothing }),
-            (event, at) => {
-                let root = builder.node(event, at, 0)?;
-                builder.end()?;
-                return Ok(root);
-            }
+            (Event::StreamEnd, _) => return Ok(root),
+            (Event::DocumentStart(..), at) => start = at,
+            (Event::StreamStart | Event::DocumentEnd, _) => {}
+            (event, at) => match builder.node(event, at, 0)? {
+                Node { value: Content::Nothing, .. } => {}
+                node if root.value == Content::Nothing => root = node,
+                _ => return Err(ParseError::new(start, "the file must contain only one YAML document")),
+            },
         }
     }
 }
@@ -88,6 +92,10 @@ pub(crate) fn quoted(text: &str) -> String {
 struct Builder<I> {
     events: I,
     nodes: usize,
+    /// The length of the keys and scalars that aliases have copied.
+    copied_bytes: usize,
+    /// Complete values by the ID of their anchor.
+    anchors: HashMap<usize, Node>,
     last: Position,
 }
 
@@ -104,26 +112,54 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
         Ok((event, self.last))
     }
 
-    fn end(&mut self) -> Result<(), ParseError> {
-        loop {
-            match self.next()? {
-                (Event::StreamEnd, _) => return Ok(()),
-                (Event::DocumentStart(..), at) => {
-                    return Err(ParseError::new(at, "the file must contain only one YAML document"));
-                }
-                _ => {}
-            }
-        }
-    }
-
-    fn node(&mut self, event: Event<'a>, at: Position, depth: usize) -> Result<Node, ParseError> {
+    /// Counts a node against the limits.
+    fn count(&mut self, at: Position, depth: usize) -> Result<(), ParseError> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
-            return Err(ParseError::new(at, format!("more than {NODES_MAX} values")));
+            let aliases = if self.anchors.is_empty() { "" } else { ", counting those that aliases repeat" };
+            return Err(ParseError::new(at, format!("more than {NODES_MAX} values{aliases}")));
         }
         if depth > DEPTH_MAX {
             return Err(ParseError::new(at, format!("nested deeper than {DEPTH_MAX} levels")));
         }
+        Ok(())
+    }
+
+    fn alias(&mut self, anchor: usize, at: Position, depth: usize) -> Result<Node, ParseError> {
+        let Some(node) = self.anchors.get(&anchor).cloned() else {
+            return Err(ParseError::new(at, "an alias cannot refer to a value that contains it"));
+        };
+        self.count_copy(&node, at, depth)?;
+        Ok(Node { at, ..node })
+    }
+
+    /// Counts a copied value as if it had been written at `at`.
+    fn count_copy(&mut self, node: &Node, at: Position, depth: usize) -> Result<(), ParseError> {
+        self.count(at, depth)?;
+        match &node.value {
+            Content::Nothing => {}
+            Content::Scalar(text) => self.copied_bytes += text.len(),
+            Content::List(items) => items.iter().try_for_each(|item| self.count_copy(item, at, depth + 1))?,
+            Content::Map(entries) => {
+                for entry in entries {
+                    self.count(at, depth + 1)?;
+                    self.copied_bytes += entry.key.len();
+                    self.count_copy(&entry.value, at, depth + 1)?;
+                }
+            }
+        }
+        if self.copied_bytes > COPIED_BYTES_MAX {
+            return Err(ParseError::new(at, format!("aliases repeat more than {COPIED_BYTES_MAX} bytes")));
+        }
+        Ok(())
+    }
+
+    fn node(&mut self, event: Event<'a>, at: Position, depth: usize) -> Result<Node, ParseError> {
+        if let Some(anchor) = event.alias_id() {
+            return self.alias(anchor, at, depth);
+        }
+        self.count(at, depth)?;
+        let anchor = event.anchor_id();
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && tag.original() != "!") {
             let tag = crate::secrets::shorten(&tag.original());
             let advice = "write the value itself, or set it with an environment variable DWCP__SECTION__KEY";
@@ -135,9 +171,13 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
             Event::Scalar(text, style, ..) => scalar(text.into_owned(), style),
             Event::SequenceStart(..) => self.list(depth)?,
             Event::MappingStart(..) => self.map(depth)?,
-            _ => return Err(ParseError::new(at, "anchors and aliases are not supported here")),
+            _ => return Err(ParseError::new(at, "not valid YAML: expected a value")),
         };
-        Ok(Node { at, value })
+        let node = Node { at, value };
+        if let Some(anchor) = anchor {
+            self.anchors.insert(anchor, node.clone());
+        }
+        Ok(node)
     }
 
     fn list(&mut self, depth: usize) -> Result<Content, ParseError> {
@@ -153,10 +193,15 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
 
     fn map(&mut self, depth: usize) -> Result<Content, ParseError> {
         let mut entries = Vec::new();
+        let mut merged = Vec::new();
         let mut lines = HashMap::new();
         loop {
             let (event, at) = self.next()?;
             if matches!(event, Event::MappingEnd) {
+                // The section's own keys take precedence, then those of the first merged section.
+                entries.extend(
+                    merged.into_iter().filter(|entry: &Entry| lines.insert(entry.key.clone(), 0).is_none()),
+                );
                 return Ok(Content::Map(entries));
             }
             let Content::Scalar(key) = self.node(event, at, depth + 1)?.value else {
@@ -169,10 +214,31 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<I> {
                 ));
             }
             let (event, value_at) = self.next()?;
+            let anchors = self.anchors.len();
             let value = self.node(event, value_at, depth + 1)?;
-            entries.push(Entry { at, key, value });
+            if key == "<<" {
+                merged = entries_to_merge(value)?;
+            } else {
+                entries.push(Entry { at, key, value, has_anchor: self.anchors.len() > anchors });
+            }
         }
     }
+}
+
+/// The entries of a merge key's value, which is a map or a list of maps (<https://yaml.org/type/merge.html>).
+fn entries_to_merge(value: Node) -> Result<Vec<Entry>, ParseError> {
+    let maps = if let Content::List(items) = value.value { items } else { vec![value] };
+    let mut merged = Vec::new();
+    for map in maps {
+        let Content::Map(entries) = map.value else {
+            return Err(ParseError::new(
+                map.at,
+                "`<<` needs the alias of a section, or a list of such aliases",
+            ));
+        };
+        merged.extend(entries);
+    }
+    Ok(merged)
 }
 
 fn scalar(text: String, style: granit_parser::ScalarStyle) -> Content {
@@ -187,6 +253,7 @@ fn position(line: usize, column: usize) -> Position {
 
 pub(crate) const START: Position = Position { line: 1, column: 1 };
 const NODES_MAX: usize = 20_000;
+const COPIED_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 12;
 
 #[cfg(test)]
@@ -214,8 +281,8 @@ mod tests {
     }
 
     #[test]
-    fn refuses_aliases_duplicates_and_deep_nesting() {
-        for text in ["a: &x 1\nb: *x\n", "a: 1\na: 2\n", "a: 1\n---\nb: 1\n", "a: [1\n", "? [a]\n: 1\n"] {
+    fn refuses_duplicates_and_deep_nesting() {
+        for text in ["a: *x\n", "a: 1\na: 2\n", "a: 1\n---\nb: 1\n", "a: [1\n", "? [a]\n: 1\n"] {
             assert!(parse(text).is_err(), "{text:?}");
         }
         assert!(parse(&"[".repeat(200)).is_err());

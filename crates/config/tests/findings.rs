@@ -17,7 +17,7 @@ const IDENTITY: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778
 #[test]
 fn all_errors_are_reported_with_position_and_hint() {
     let text = "\
-enabled: yes
+enabled: yep
 transprot:
   min_streams: 4
 transport:
@@ -29,7 +29,7 @@ min_streams: 3
 compression: fast
 ";
     let expected = [
-        "f.yaml:1:10 enabled: expected true or false, found `yes`",
+        "f.yaml:1:10 enabled: expected true or false, found `yep`",
         "f.yaml:2:1 transprot: unknown key, did you mean `transport`?",
         "f.yaml:5:3 transport.min_stream: unknown key, did you mean `transport.min_streams`?",
         "f.yaml:6:20 transport.connect_timeout: expected a duration such as 150ms, 30s, 5m or 1h30m, from 100ms to 10m, found `5 parsecs`",
@@ -102,7 +102,7 @@ fn rules_between_keys_are_checked() {
         "\
 transport: {{min_streams: 64, initial_streams: 32}}
 peers:
-  - {{name: paris, identity: '{IDENTITY}', address: 'paris'}}
+  - {{name: paris, identity: '{IDENTITY}', address: 'paris:'}}
   - {{name: paris, identity: '{IDENTITY}'}}
   - {{name: berlin}}
   - {{name: tokyo, identity: abc, adress: 'x:1'}}
@@ -114,7 +114,7 @@ exports:
     );
     let expected = [
         "f.yaml:5:5 peers[2].identity: is missing",
-        "f.yaml:6:29 peers[3].identity: expected sha256: and 64 hexadecimal digits (`dwcp status` on the peer shows them), found `abc`",
+        "f.yaml:6:29 peers[3].identity: expected sha256: and 64 hexadecimal digits (`dwcp identity` on the peer prints them), found `abc`",
         "f.yaml:6:34 peers[3].adress: unknown key, did you mean `address`?",
         "f.yaml:9:40 exports[1].access: expected one of read, write, read-write, found `everything`",
         "f.yaml:1:30 transport.initial_streams: is 32, not between min_streams (64) and max_streams (256)",
@@ -123,7 +123,7 @@ exports:
         "f.yaml:10:12 exports[2].name: `a/b` is not a valid name: use letters, digits, `.`, `_`, `-`, no leading \
          dot or dash, at most 64 characters",
         "f.yaml:4:29 peers[1].identity: is also the identity of peers[0] `paris`",
-        "f.yaml:3:113 peers[0].address: expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `paris`",
+        "f.yaml:3:113 peers[0].address: expected host:port such as paris.example.net:9000 or [2001:db8::1]:9000, found `paris:`",
         "f.yaml:8:22 exports[0].path: must be absolute, found `relative`",
         "f.yaml:8:39 exports[0].peers: `pari` is not in `peers:`, did you mean `paris`?",
     ];

@@ -1,6 +1,6 @@
 //! Entries added to `peers:` and `exports:` by command (`dwcp peers add`). Each is one override with a key such as
 //! `peers.paris`. Its value is the entry's YAML mapping without `name`.
-use super::{ITEMS_MAX, Loader};
+use super::{ITEMS_MAX, Loader, has_value};
 use crate::keys::{EXPORT_KEYS, PEER_KEYS};
 use crate::loaded::Origin;
 use crate::model::{Config, Export, Peer};
@@ -56,7 +56,7 @@ impl Loader {
             self.config.exports.push(Export { name: name.to_owned(), ..export });
             "path"
         };
-        if !entries.iter().any(|entry| entry.key == required) {
+        if !has_value(&entries, required) {
             self.report_error(None, &format!("{key}.{required}"), "is missing");
         }
         // Positions within the value are not positions in the overrides file.

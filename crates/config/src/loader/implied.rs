@@ -2,6 +2,7 @@
 //! A key that was given explicitly is never overridden.
 use super::Loader;
 use crate::access::Mechanism;
+use crate::address::{PEER_PORT, with_default_port};
 use crate::model::{Mode, StateBackend};
 use crate::postgres::PostgresUrl;
 
@@ -20,9 +21,22 @@ impl Loader {
             self.config.selector.enabled = true;
             self.inherit_origin("selector.enabled", "selector.listen");
         }
+        self.imply_ports();
         self.imply_mutual_tls();
         self.imply_rdma();
         self.drop_unused_postgres_url();
+    }
+
+    /// An address that this node advertises gets the port of its listener, and a peer's address the usual one.
+    fn imply_ports(&mut self) {
+        let config = &mut self.config;
+        let own = [
+            (&mut config.fleet.data_address, config.peer_listen.port()),
+            (&mut config.consensus.address, config.consensus.listen.port()),
+        ];
+        for (address, port) in config.peers.iter_mut().map(|peer| (&mut peer.address, PEER_PORT)).chain(own) {
+            *address = with_default_port(address, port);
+        }
     }
 
     /// Turns on `enable_mtls` in two cases. The dialect with a top-level `authentication:` section lacks that key, and

@@ -9,7 +9,7 @@ impl Value for Level {
         "1–22 \\| fast \\| balanced \\| high \\| max".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        let level = match text {
+        let level = match text.to_ascii_lowercase().as_str() {
             "fast" => 1,
             "balanced" => 3,
             "high" => 9,
@@ -21,6 +21,9 @@ impl Value for Level {
                 .ok_or_else(|| "expected a level from 1 to 22 or fast, balanced, high, max".to_owned())?,
         };
         Ok(Self(level))
+    }
+    fn is_portable(text: &str) -> bool {
+        ["fast", "balanced", "high", "max"].contains(&text)
     }
     fn show(&self) -> String {
         self.0.to_string()
@@ -35,7 +38,7 @@ impl Value for Workers {
         format!("auto \\| 1–{WORKERS_MAX}")
     }
     fn parse(text: &str) -> Result<Self, String> {
-        if text == "auto" {
+        if text.eq_ignore_ascii_case("auto") {
             return Ok(Self::Auto);
         }
         let count = text.parse().ok().filter(|count| (1..=WORKERS_MAX).contains(count));
@@ -54,15 +57,15 @@ impl Value for Cores {
         "auto \\| list of cores".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        if text == "auto" {
+        if text.eq_ignore_ascii_case("auto") {
             return Ok(Self::Auto);
         }
         let wrong = || "expected auto or cores such as [2, 3] or 2-5,8".to_owned();
         let mut cores = Vec::new();
         for part in text.split(',') {
             let (first, last) = part.trim().split_once('-').unwrap_or((part.trim(), part.trim()));
-            let first: u16 = first.parse().map_err(|_| wrong())?;
-            let last: u16 = last.parse().map_err(|_| wrong())?;
+            let first: u16 = first.trim().parse().map_err(|_| wrong())?;
+            let last: u16 = last.trim().parse().map_err(|_| wrong())?;
             if last < first || usize::from(last - first) >= LIST_MAX - cores.len().min(LIST_MAX) {
                 return Err(wrong());
             }
@@ -89,8 +92,18 @@ impl Value for Identity {
         "sha256:HEX".into()
     }
     fn parse(text: &str) -> Result<Self, String> {
-        text.strip_prefix("sha256:").and_then(parse_hex).map(Self).ok_or_else(|| {
-            "expected sha256: and 64 hexadecimal digits (`dwcp status` on the peer shows them)".to_owned()
+        parse_hex(text, "sha256").map(Self).ok_or_else(|| {
+            let digits = text.rsplit('=').next().unwrap_or(text).replace(':', "");
+            let cause = match text.strip_prefix("SHA256:") {
+                Some(base64) if base64.trim_end_matches('=').len() == 43 => {
+                    ", not the fingerprint of an SSH key"
+                }
+                _ if digits.len() == 40 => ", not a SHA-1 fingerprint",
+                _ => "",
+            };
+            format!(
+                "expected sha256: and 64 hexadecimal digits{cause} (`dwcp identity` on the peer prints them)"
+            )
         })
     }
     fn show(&self) -> String {
@@ -142,6 +155,8 @@ impl Value for ExportPeers {
 
 /// The size of a pool. Zero or an empty value means that the export is not a pool.
 impl Value for Option<ByteSize> {
+    const MAY_BE_EMPTY: bool = true;
+
     fn kind() -> String {
         ByteSize::kind()
     }
