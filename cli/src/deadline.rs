@@ -11,6 +11,11 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     clock().parse_deadline(text).map(Timestamp::from_unix_ms)
 }
 
+/// Parses the value of `history --since`.
+pub(crate) fn parse_since(text: &str) -> Result<Duration, String> {
+    clock().parse_since(text)
+}
+
 /// A time in this process's time zone.
 pub(crate) fn local_time(at: Timestamp) -> String {
     clock().show(at.unix_ms())

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use dwcp_api::client::{Endpoint, Https, Login, Trust};
-use dwcp_sys::identity::Fingerprint;
+use dwcp_config::Identity;
 
 use crate::exit::CliError;
 
@@ -68,9 +68,11 @@ fn https(authority: String, wanted: &EndpointOptions) -> Result<Endpoint, CliErr
 }
 
 fn trust(text: &str) -> Result<Trust, CliError> {
-    match text.parse::<Fingerprint>() {
-        Ok(Fingerprint(bytes)) => Ok(Trust::Fingerprint(bytes)),
-        Err(error) if text.starts_with("sha256:") => Err(CliError::usage(format!("--trust: {error}"))),
+    match text.parse::<Identity>() {
+        Ok(Identity(bytes)) => Ok(Trust::Fingerprint(bytes)),
+        Err(_) if text.to_ascii_lowercase().starts_with("sha256:") => Err(CliError::usage(
+            "--trust: expected sha256: and 64 hexadecimal digits, as `dwcp cert show` prints them",
+        )),
         Err(_) => read("--trust", Path::new(text)).map(Trust::Signers),
     }
 }

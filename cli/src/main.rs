@@ -29,13 +29,12 @@ mod top;
 mod tune;
 mod units;
 mod upgrade;
+mod usage;
 mod validate;
 mod view;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
-
-use clap::Parser;
 
 use crate::exit::{CliError, Code};
 use crate::help::Intent;
@@ -58,7 +57,7 @@ fn main() -> ExitCode {
 /// Parses the arguments. After printing help, it exits the process with code 0. After printing a usage error, it exits
 /// with code 2, unless the error is wanted as JSON.
 fn parse(arguments: &[OsString], is_json: bool) -> Result<arguments::Cli, CliError> {
-    let error = match arguments::Cli::try_parse_from(arguments) {
+    let error = match usage::parse(arguments) {
         Ok(cli) => return Ok(cli),
         Err(error) if is_json && error.use_stderr() => return Err(error.into()),
         Err(error) if error.use_stderr() => error.exit(),

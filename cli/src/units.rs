@@ -62,8 +62,15 @@ pub(crate) fn ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
-/// Parses a duration argument such as `2s` or `500ms`. Zero is rejected.
+/// Parses a duration argument such as `2s` or `500ms`. A bare number is seconds, as in ping, curl and rsync.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let is_bare = text.parse::<f64>().is_ok();
+    parse_age(&if is_bare { format!("{text}s") } else { text.to_owned() })
+}
+
+/// Parses a duration after which data is deleted. It needs a unit, because a bare number may be meant as days. Zero is
+/// rejected.
+pub(crate) fn parse_age(text: &str) -> Result<Duration, String> {
     match dwcp_config::parse_duration(text) {
         Ok(Duration::ZERO) => Err("must be greater than zero".to_owned()),
         result => result,

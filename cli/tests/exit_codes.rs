@@ -21,7 +21,7 @@ fn usage_is_2() {
         assert_eq!(ran.code, 2, "{arguments:?} {}", ran.stderr);
         assert_eq!(ran.stdout, "");
     }
-    assert!(run(&["statsu"]).stderr.contains("similar subcommands exist: 'status'"));
+    assert!(run(&["statsu"]).stderr.contains("a similar subcommand exists: 'status'"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 /// Starts logging. Called once, before any other thread is started.
 pub fn start() {
     dwcp_log::report_panics(COMPONENT);
-    let wanted = std::env::var("DWCP_LOG_LEVEL").ok().and_then(|level| EnvFilter::try_new(level).ok());
+    let wanted = std::env::var("DWCP_LOG_LEVEL").ok().and_then(|level| filter(&level));
     let is_given = wanted.is_some();
     let (filter, handle) = reload::Layer::new(wanted.unwrap_or_else(|| EnvFilter::new(name(LogLevel::Info))));
     if !is_given {
@@ -22,6 +22,19 @@ pub fn start() {
         drop(FILTER.set(handle));
     }
     tracing_subscriber::registry().with(filter).with(dwcp_log::layer(COMPONENT, Stream::Stderr)).init();
+}
+
+/// The filter for a level in any spelling that control accepts, or for a list of directives. `EnvFilter` would take a
+/// word such as `warning` for the name of a module, and log nothing.
+fn filter(text: &str) -> Option<EnvFilter> {
+    let text = text.trim().trim_matches(['"', '\'']);
+    let word = text.to_ascii_lowercase();
+    let levels = [LogLevel::Trace, LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
+    let is_named = |level: &&str| word.len() >= 3 && (word.starts_with(level) || level.starts_with(&word));
+    if text.contains(['=', ',']) || word == "off" {
+        return EnvFilter::try_new(text).ok();
+    }
+    levels.map(name).into_iter().find(is_named).map(EnvFilter::new)
 }
 
 const COMPONENT: &str = "dataplane";
@@ -42,5 +55,15 @@ fn name(level: LogLevel) -> &'static str {
         LogLevel::Info => "info",
         LogLevel::Warn => "warn",
         LogLevel::Error => "error",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_level_may_have_its_usual_spellings() {
+        let read = |text| super::filter(text).map(|filter| filter.to_string());
+        assert_eq!(["WARNING", "err", "a=debug"].map(read).map(Option::unwrap), ["warn", "error", "a=debug"]);
+        assert_eq!(read(""), None);
     }
 }

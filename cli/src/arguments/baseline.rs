@@ -4,7 +4,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use dwcp_config::ByteSize;
 
-use crate::units::parse_duration;
+use crate::units::parse_age;
 
 /// Subcommands of `baseline`.
 #[derive(Debug, Subcommand)]
@@ -23,7 +23,7 @@ pub(crate) struct Prune {
     #[arg(value_hint = clap::ValueHint::AnyPath)]
     pub(crate) path: Option<String>,
     /// Only versions unused for this long, such as 720h
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     pub(crate) unused: Option<Duration>,
     /// Stop once the remaining versions fit in this size, such as 1GiB
     #[arg(long, value_name = "SIZE", value_parser = dwcp_config::parse_size)]

@@ -3,8 +3,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use dwcp_config::{Identity, OwnerKey};
+use dwcp_config::{CLUSTER_PORT, Identity, OwnerKey};
 
+use super::address_parser;
 use crate::units::parse_duration;
 
 /// Subcommands of `cluster`.
@@ -24,7 +25,7 @@ pub(crate) enum Cluster {
     /// Create or join a cluster with a shared owner key, unattended; does nothing on a member
     Bootstrap {
         /// Cluster addresses of some of the nodes; the first one creates the cluster if no other answers
-        #[arg(required = true, value_name = "HOST:PORT")]
+        #[arg(required = true, value_name = "HOST:PORT", value_parser = address_parser(CLUSTER_PORT))]
         seeds: Vec<String>,
         #[command(flatten)]
         key: OwnerKeyOption,
@@ -96,7 +97,7 @@ pub(crate) struct ClusterInit {
     pub(crate) node_id: Option<String>,
     /// Address advertised to other members, such as paris.example.net:6000 [default: consensus.address, else
     /// consensus.listen or this host's only address, if reachable]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address_parser(CLUSTER_PORT))]
     pub(crate) address: Option<String>,
     #[command(flatten)]
     pub(crate) attributes: ClusterAttributeOptions,
@@ -126,7 +127,7 @@ pub(crate) struct ClusterJoin {
     #[arg(long, conflicts_with_all = ["site", "label", "owner_key", "fingerprint", "yes"])]
     pub(crate) token: Option<String>,
     /// Cluster address of a member; needed with --owner-key or a dwcp1- token
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["fingerprint", "yes"])]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address_parser(CLUSTER_PORT), conflicts_with_all = ["fingerprint", "yes"])]
     pub(crate) peer: Option<String>,
     /// Name of the new member [default: its node.name, else its host name]
     #[arg(long, value_name = "NAME")]

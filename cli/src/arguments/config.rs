@@ -80,5 +80,8 @@ pub(crate) enum Config {
 
 pub(super) fn parse_assignment(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as transport.max_streams=512")?;
-    if key.is_empty() { Err("missing key before `=`".into()) } else { Ok((key.into(), value.into())) }
+    match key.trim() {
+        "" => Err("missing key before `=`".into()),
+        key => Ok((key.into(), value.into())),
+    }
 }

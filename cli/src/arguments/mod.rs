@@ -21,6 +21,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use dwcp_api::TransferId;
 use dwcp_sys::identity::STATE_DIRECTORY;
@@ -335,6 +336,11 @@ pub(crate) struct Child {
     /// Program and arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) command: Vec<OsString>,
+}
+
+/// Parses `HOST` or `HOST:PORT`. The daemon validates the result.
+fn address_parser(default_port: u16) -> impl TypedValueParser<Value = String> {
+    StringValueParser::new().map(move |address| dwcp_config::with_default_port(&address, default_port))
 }
 
 /// Shells with completions.

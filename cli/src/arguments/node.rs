@@ -64,8 +64,9 @@ pub(crate) struct History {
     /// What to show
     #[arg(value_enum, default_value_t = HistorySubject::Performance)]
     pub(crate) subject: HistorySubject,
-    /// How far back to go, such as 2h or 720h [default: 1 day of performance, 30 days of allocations]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    /// How far back to go, such as 2h, 1w, yesterday or 2026-12-25 [default: 1 day of performance, 30 days of
+    /// allocations]
+    #[arg(long, value_name = "WHEN", value_parser = crate::deadline::parse_since)]
     pub(crate) since: Option<Duration>,
     /// Maximum number of rows of performance history
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1440))]

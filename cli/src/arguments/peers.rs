@@ -3,8 +3,9 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueHint};
-use dwcp_config::{ByteSize, Identity, MemberSelector};
+use dwcp_config::{ByteSize, Identity, MemberSelector, PEER_PORT};
 
+use super::address_parser;
 use crate::units::parse_duration;
 
 /// Subcommands of `peers`.
@@ -25,7 +26,8 @@ pub(crate) enum Peers {
 pub(crate) struct NewPeer {
     /// Local name of the peer, as used in NAME:PATH
     pub(crate) name: String,
-    /// Address of the peer, such as paris.example.net:9000; if omitted, the peer must dial this node
+    /// Address of the peer, such as paris.example.net or 192.0.2.1:9000; if omitted, the peer must dial this node
+    #[arg(value_parser = address_parser(PEER_PORT))]
     pub(crate) address: Option<String>,
     /// Fingerprint that `dwcp identity` prints on the peer
     pub(crate) identity: Identity,
@@ -51,7 +53,7 @@ pub(crate) enum Exports {
 pub(crate) struct NewExport {
     /// Export name, as used in berlin:NAME/subdir
     pub(crate) name: String,
-    /// Absolute path of the directory
+    /// The directory; with --addr, its absolute path on that node
     #[arg(value_hint = ValueHint::DirPath)]
     pub(crate) path: String,
     /// Whether peers may fetch (read), send (write), or both

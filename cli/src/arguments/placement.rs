@@ -9,7 +9,7 @@ use dwcp_api::{Priority, RebalanceStrategy, Spread, Timestamp};
 use dwcp_config::MemberSelector;
 
 use super::transfers::{Progress, priority_parser};
-use crate::units::parse_duration;
+use crate::units::parse_age;
 
 /// Arguments of `store`.
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) struct Store {
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) readers: Option<MemberSelector>,
     /// Delete all copies after this time, such as 30d [default: never]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     pub(crate) lifetime: Option<Duration>,
     /// Deadline of the first copies, as in `dwcp replicate`
     #[arg(long, visible_alias = "deadline", value_name = "WHEN", value_parser = crate::deadline::parse)]

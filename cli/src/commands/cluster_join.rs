@@ -86,6 +86,14 @@ pub(super) async fn join(context: &Context, arguments: ClusterJoin) -> Result<Co
     let client = &context.client_with_timeout(JOIN_TIMEOUT)?;
     let ClusterJoin { token, peer, node_id, address, attributes, key, fingerprint, yes } = arguments;
     let (attributes, owner_key) = (convert(attributes), read_owner_key(&key)?);
+    // On a member, the address is that of the new node's HTTP interface.
+    let is_own_address = token.is_some() || peer.is_some();
+    let port = if is_own_address {
+        dwcp_config::CLUSTER_PORT
+    } else {
+        dwcp_config::Config::default().api.listen.port()
+    };
+    let address = address.map(|address| dwcp_config::with_default_port(&address, port));
     let members = match (token, peer, address) {
         (Some(token), peer, address) => {
             let region = Some(attributes.region).filter(|region| !region.is_empty());

@@ -25,6 +25,7 @@ pub(super) async fn run(context: &Context, command: Option<Exports>) -> Result<C
 
 async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
     let NewExport { name, path, access, peers, members, within, pool } = export;
+    let path = &if context.has_address() { path.clone() } else { absolute(path)? };
     // The node applies its default to an absent list.
     let peers = Some(peers).filter(|peers| !peers.is_empty());
     let mut entry = json!({"path": path, "access": access, "peers": peers});
@@ -47,6 +48,20 @@ async fn add(context: &Context, export: &NewExport) -> Result<Code, CliError> {
     }
     context.note("run `dwcp doctor` to check that the node can access the directory");
     Ok(code)
+}
+
+/// Resolves a relative path against the current directory, which the daemon does not know.
+fn absolute(path: &str) -> Result<String, CliError> {
+    // The daemon refuses a `~` that the shell has not expanded.
+    if path.is_empty() || path.starts_with(['/', '~']) {
+        return Ok(path.to_owned());
+    }
+    let resolved = std::fs::canonicalize(path).or_else(|_| std::path::absolute(path));
+    let resolved = resolved.map_err(|error| CliError::usage(format!("{}: {error}", plain(path))))?;
+    let text = resolved.into_os_string().into_string();
+    text.map_err(|path| {
+        CliError::usage(format!("{}: the path of an export must be UTF-8", plain(&path.to_string_lossy())))
+    })
 }
 
 async fn list(context: &Context) -> Result<Code, CliError> {
@@ -92,6 +107,14 @@ fn render(exports: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_relative_path_starts_at_the_current_directory() {
+        let here = std::env::current_dir().unwrap();
+        assert_eq!(Path::new(&absolute("./not-there").unwrap()), here.join("not-there"));
+        assert_eq!(Path::new(&absolute("..").unwrap()), here.parent().unwrap());
+        assert_eq!(absolute("/srv/../in").unwrap(), "/srv/../in");
+    }
 
     #[test]
     fn lists_members_and_pools_if_they_are_used() {

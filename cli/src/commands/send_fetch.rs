@@ -156,7 +156,7 @@ fn checked(request: TransferRequest, resolved: Resolved) -> Result<SafeguardedRe
 
 /// The options that are not rsync's.
 fn options(job: &Job) -> TransferOptions {
-    let (streams, bandwidth_limit) = (job.streams.unwrap_or(0), job.bwlimit.clone());
+    let (streams, bandwidth_limit) = (job.streams.unwrap_or(0), bwlimit::portable(&job.bwlimit));
     TransferOptions { streams, priority: job.priority, bandwidth_limit, ..TransferOptions::default() }
 }
 

@@ -147,6 +147,10 @@ pub(super) async fn change(
     change: TransferChange,
 ) -> Result<Code, CliError> {
     bwlimit::warn_if_unitless(context, change.bandwidth_limit.as_deref().unwrap_or_default());
+    let change = TransferChange {
+        bandwidth_limit: change.bandwidth_limit.as_deref().map(bwlimit::portable),
+        ..change
+    };
     let transfer = context.client()?.change_transfer(id, &change).await?;
     if context.json {
         output::json(&transfer)?;

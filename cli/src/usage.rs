@@ -1,0 +1,212 @@
+//! Runs the argument parser and improves on its errors. A listed value is accepted in any spelling that the
+//! configuration accepts, and a suggestion is made only if it is related to what was typed.
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, CommandFactory, Error, Parser};
+use dwcp_config::{choose, similar};
+
+use crate::arguments::Cli;
+
+/// Parses the whole command line, program name included.
+pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {
+    let mut arguments = arguments.to_vec();
+    loop {
+        let error = match Cli::try_parse_from(&arguments) {
+            Ok(cli) => return Ok(cli),
+            Err(error) => error,
+        };
+        // Each round replaces an invalid value with a valid one, so the loop ends.
+        match respell(&arguments, &error) {
+            Some(respelled) => arguments = respelled,
+            None => return Err(with_suggestions(error, &arguments)),
+        }
+    }
+}
+
+/// The arguments with the refused value in its listed spelling, such as `high` for `HIGH`.
+fn respell(arguments: &[OsString], error: &Error) -> Option<Vec<OsString>> {
+    let typed = text(error, ContextKind::InvalidValue).filter(|_| error.kind() == ErrorKind::InvalidValue)?;
+    let listed = choose(typed, &valid_values(error))?;
+    let replaced = |index: usize| {
+        let parts = arguments[index].to_str()?.split_inclusive(['=', ',']);
+        let parts = parts.map(|part| match part.strip_prefix(typed) {
+            Some(separator @ ("" | ",")) => format!("{listed}{separator}"),
+            _ => part.to_owned(),
+        });
+        let mut candidate = arguments.to_vec();
+        candidate[index] = parts.collect::<String>().into();
+        Some(candidate).filter(|candidate| candidate != arguments)
+    };
+    // The same word may also be a file name. Only replacing the right one changes the error.
+    let is_fixed = |candidate: &Vec<OsString>| match Cli::try_parse_from(candidate) {
+        Ok(_) => true,
+        Err(next) => next.to_string() != error.to_string(),
+    };
+    (1..arguments.len()).filter_map(replaced).find(is_fixed)
+}
+
+/// Replaces clap's suggestions, which rest on shared letters: it offers `--credentials` for `--partial`.
+fn with_suggestions(mut error: Error, arguments: &[OsString]) -> Error {
+    let mut command = innermost(arguments);
+    let (kind, suggestions) = match error.kind() {
+        ErrorKind::UnknownArgument => {
+            let typed = text(&error, ContextKind::InvalidArg).unwrap_or_default().to_owned();
+            // The tip to put `--` first helps only with a negative number.
+            if typed.parse::<f64>().is_err() {
+                error.remove(ContextKind::Suggested);
+            }
+            // clap has added its own suggestion to the usage line.
+            error.insert(ContextKind::Usage, ContextValue::StyledStr(command.render_usage()));
+            (ContextKind::SuggestedArg, similar_flags(&command, &typed))
+        }
+        ErrorKind::InvalidSubcommand => {
+            let typed = text(&error, ContextKind::InvalidSubcommand).unwrap_or_default();
+            (ContextKind::SuggestedSubcommand, similar_subcommands(&command, typed))
+        }
+        ErrorKind::InvalidValue => {
+            let typed = text(&error, ContextKind::InvalidValue).unwrap_or_default();
+            let values = similar(typed, valid_values(&error));
+            (ContextKind::SuggestedValue, values.into_iter().map(str::to_owned).collect())
+        }
+        _ => return error,
+    };
+    error.remove(kind);
+    if !suggestions.is_empty() {
+        error.insert(kind, ContextValue::Strings(suggestions));
+    }
+    error
+}
+
+fn similar_flags(command: &Command, typed: &str) -> Vec<String> {
+    let Some(name) = typed.strip_prefix("--") else { return Vec::new() };
+    let visible = command.get_arguments().filter(|argument| !argument.is_hide_set());
+    let flags: Vec<&str> = visible.filter_map(clap::Arg::get_long_and_visible_aliases).flatten().collect();
+    related(name, &flags).into_iter().map(|flag| format!("--{flag}")).collect()
+}
+
+fn similar_subcommands(command: &Command, typed: &str) -> Vec<String> {
+    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    let names: Vec<&str> = visible.map(Command::get_name).collect();
+    related(typed, &names).into_iter().map(str::to_owned).collect()
+}
+
+/// The names with the same meaning as `typed`, otherwise those with a similar spelling.
+fn related<'a>(typed: &str, names: &[&'a str]) -> Vec<&'a str> {
+    let group = SAME_MEANING.iter().filter(|group| group.contains(&typed)).flat_map(|group| group.iter());
+    let same: Vec<&str> = group.filter_map(|word| names.iter().copied().find(|name| name == word)).collect();
+    if same.is_empty() { similar(typed, names.iter().copied()) } else { same }
+}
+
+/// The last subcommand that the arguments name.
+fn innermost(arguments: &[OsString]) -> Command {
+    let mut root = Cli::command();
+    root.build();
+    let words = arguments.iter().skip(1);
+    words.fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command)).clone()
+}
+
+fn text(error: &Error, kind: ContextKind) -> Option<&str> {
+    match error.get(kind)? {
+        ContextValue::String(text) => Some(text),
+        _ => None,
+    }
+}
+
+fn valid_values(error: &Error) -> Vec<&str> {
+    match error.get(ContextKind::ValidValue) {
+        Some(ContextValue::Strings(values)) => values.iter().map(String::as_str).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Words that different programs use for the same subcommand or flag.
+const SAME_MEANING: &[&[&str]] = &[
+    &["add", "create", "new"],
+    &["remove", "rm", "delete", "del", "unset", "revoke", "prune"],
+    &["list", "ls"],
+    &["send", "push", "put", "upload"],
+    &["fetch", "pull", "get", "download"],
+    &["cancel", "abort", "kill"],
+    &["transfers", "jobs"],
+    &["bwlimit", "bandwidth", "bandwidth-limit", "limit-rate", "rate-limit"],
+    &["streams", "parallel", "lanes"],
+    &["lines", "tail"],
+];
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use dwcp_api::Priority;
+
+    use super::*;
+    use crate::arguments::{Command, Exports, Peers};
+
+    fn parsed(line: &str) -> Result<Cli, String> {
+        let words: Vec<OsString> = ["dwcp"].into_iter().chain(line.split(' ')).map(OsString::from).collect();
+        parse(&words).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_listed_value_is_respelled_but_an_equal_operand_is_not() {
+        let Command::Send(send) = parsed("send LOW b:x --priority LOW --progress=None").unwrap().command
+        else {
+            panic!("not send")
+        };
+        assert_eq!((send.job.priority, send.places()), (Priority::Low, vec!["LOW".into(), "b:x".into()]));
+        let Command::Exports { command: Some(Exports::Add(export)) } =
+            parsed("exports add rw /x --access rw").unwrap().command
+        else {
+            panic!("not exports add")
+        };
+        assert_eq!((export.name.as_str(), export.access.as_str()), ("rw", "read-write"));
+        for line in ["events --level WARNING", "tune --only=SYSCTL,Fq", "cluster algorithm T-PBFT"] {
+            assert!(parsed(line).is_ok(), "{line}");
+        }
+        assert!(parsed("priority 7 urgent").unwrap_err().contains("possible values"));
+    }
+
+    #[test]
+    fn flags_complete_what_is_unambiguous() {
+        assert_eq!(parsed("status --timeout 2.5").unwrap().global.timeout, Some(Duration::from_millis(2500)));
+        let Command::Peers { command: Some(Peers::Add(peer)) } =
+            parsed(&format!("peers add b b.example {}", ["0F"; 32].join(":"))).unwrap().command
+        else {
+            panic!("not peers add")
+        };
+        assert_eq!((peer.address.as_deref(), peer.identity.0), (Some("b.example:9000"), [15; 32]));
+        for line in ["history --since 1w", "history --since 2020-02-29", "baseline prune --keep 1G"] {
+            assert!(parsed(line).is_ok(), "{line}");
+        }
+        // Read as seconds, a number of days would delete data early.
+        for line in ["baseline prune --unused 30", "store /x --name x --lifetime 30"] {
+            assert!(parsed(line).unwrap_err().contains("needs a unit"), "{line}");
+        }
+    }
+
+    #[test]
+    fn suggestions_are_related_to_the_input() {
+        for (line, expected) in [
+            ("status --partial", None),
+            ("status --wacth", Some("'--watch'")),
+            ("rebalance --dry", Some("'--dry-run'")),
+            ("send a b:c --limit-rate 1M", Some("'--bwlimit'")),
+            ("send a b:c --skip_unchanged", Some("'--skip-unchanged'")),
+            ("send a b:c -9x", Some("-- -9")),
+            ("send a b:c -Z", None),
+            ("reticulate", None),
+            ("stauts", Some("'status'")),
+            ("peers rm b", Some("'remove'")),
+            ("priority 7 hihg", Some("'high'")),
+        ] {
+            let message = parsed(line).unwrap_err();
+            let tips: Vec<&str> = message.lines().filter(|line| line.contains("tip:")).collect();
+            assert_eq!(tips.len(), usize::from(expected.is_some()), "{line}: {message}");
+            assert!(
+                message.contains(expected.unwrap_or_default()) && !message.contains("--credentials"),
+                "{message}"
+            );
+        }
+    }
+}
