@@ -5,6 +5,7 @@ mod entries;
 use super::compare::case_collision::CaseCollisions;
 use super::compare::offer_reply::Offered;
 use super::compare::rename_detect::RenameDetector;
+use super::compare::resent::ResentFiles;
 use super::compare::shared_inodes::SharedInodes;
 use super::deletion::backups::Backups;
 use super::deletion::seen_names::SeenNames;
@@ -115,6 +116,8 @@ pub struct Receiver {
     pub(crate) shared_inodes: SharedInodes,
     pub(crate) directories_before: DirectoriesBefore,
     pub(crate) tally: Tally,
+    /// Present until the job has noted that it resends unchanged files.
+    pub(crate) resent: Option<ResentFiles>,
     pub(crate) sync: SyncState,
     pub(crate) totals: Totals,
 }
@@ -176,6 +179,7 @@ impl Receiver {
             shared_inodes: SharedInodes::new(options.hard_links),
             directories_before: DirectoriesBefore::default(),
             tally: Tally::default(),
+            resent: None,
             sync: SyncState::default(),
             totals,
         })

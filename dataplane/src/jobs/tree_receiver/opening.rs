@@ -97,6 +97,8 @@ pub(super) fn open(
     let (report, report_file) = report.transpose()?.unzip();
     if is_enabled {
         receiver = receiver.with_sync(spec, link_dest, report_file).map_err(refusal)?;
+    } else {
+        receiver.note_resent_files();
     }
     receiver = receiver.avoiding(missing_mounts);
     if refused {

@@ -3,4 +3,5 @@ pub(crate) mod case_collision;
 pub(crate) mod offer_reply;
 pub(crate) mod quick_check;
 pub(crate) mod rename_detect;
+pub(crate) mod resent;
 pub(crate) mod shared_inodes;

@@ -11,6 +11,7 @@ use crate::destination::target::IsOnlyEntry;
 use crate::error::{EntryError, Failure, TreeError};
 use crate::metadata::mode;
 use crate::paths::temp_name::{Escaped, has_temporary, split};
+use crate::receive::compare::resent::RESENT;
 use crate::receive::deletion::seen_names::SeenAs;
 use crate::receive::preview::forecast::Forecast;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
@@ -226,6 +227,9 @@ impl Receiver {
                 let made = MkdirPolicy::Create(mode(0o700));
                 directories.open_replacing(&target.root, parent, made, may_remove).and_then(|parent| {
                     check_case_collision(&directories.volumes, &parent)?;
+                    if self.resent.take_if(|resent| resent.is_resent(&parent, leaf, entry)).is_some() {
+                        self.totals.changes.notes.add(RESENT);
+                    }
                     let mut store = Store {
                         root: &target.root,
                         renames: &mut self.renames,

@@ -1,0 +1,54 @@
+//! Notices that a job without a quick check sends files which the destination already has, so that its result can
+//! mention `--skip-unchanged`. It checks a sample, because each check costs a system call.
+use crate::destination::dir_cache::Directory;
+use crate::metadata;
+use crate::paths::regular::is_regular;
+use crate::receive::receiver::Receiver;
+use dwcp_abi::wire::{Entry, EntryKind};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
+use nix::time::{ClockId, clock_gettime};
+
+/// The search for the first such file.
+#[derive(Debug)]
+pub(crate) struct ResentFiles {
+    /// A file with a later ctime may come from this job, because a pack can arrive twice.
+    started: (i64, i64),
+    files: u64,
+}
+
+impl Receiver {
+    /// Adds a note to the job's result if it resends files that `--skip-unchanged` would have skipped.
+    pub fn note_resent_files(&mut self) {
+        let options = &self.options;
+        let compares = options.skip_unchanged || options.checksum || options.placed_since.is_some();
+        // A write-only peer must not learn which files exist. File timestamps come from the coarse clock.
+        let now =
+            clock_gettime(ClockId::CLOCK_REALTIME_COARSE).ok().filter(|_| !compares && !options.write_only);
+        self.resent = now.map(|now| ResentFiles { started: (now.tv_sec(), now.tv_nsec()), files: 0 });
+    }
+}
+
+impl ResentFiles {
+    /// Whether the entry is in the sample and equals the existing file by size and mtime.
+    pub(crate) fn is_resent(&mut self, parent: &Directory, leaf: &[u8], entry: &Entry<'_>) -> bool {
+        let kind = entry.header.kind;
+        if !matches!(kind, EntryKind::InlineFile | EntryKind::Object) || entry.header.size == 0 {
+            return false;
+        }
+        self.files += 1;
+        let is_sampled =
+            kind == EntryKind::Object || self.files <= SAMPLE || self.files.is_multiple_of(SAMPLE);
+        is_sampled
+            && fstatat(parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok_and(|stat| {
+                is_regular(&stat)
+                    && (stat.st_ctime, stat.st_ctime_nsec) < self.started
+                    && metadata::is_unchanged(&stat, &parent.as_stored(&entry.header, &stat))
+            })
+    }
+}
+
+pub(crate) const RESENT: &str = "files that were already there with the same size and modification time were written \
+    again; --skip-unchanged skips them";
+/// The first 64 files are checked, then every 64th, and all large ones.
+const SAMPLE: u64 = 64;
