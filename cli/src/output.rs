@@ -102,7 +102,7 @@ impl Colour {
 pub(crate) fn plain(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() {
+        if dwcp_api::needs_escape(character) {
             safe.extend(character.escape_default());
         } else {
             safe.push(character);
@@ -138,6 +138,11 @@ pub(crate) fn quoted(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_cannot_reverse_its_direction() {
+        assert_eq!(plain("a\u{202e}gpj.exe"), r"a\u{202e}gpj.exe");
+    }
 
     #[test]
     fn words_are_shell_quoted_and_control_characters_escaped() {

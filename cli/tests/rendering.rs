@@ -30,7 +30,9 @@ fn node() -> Daemon {
                     r#"{{"schema":"dwcp.incoming-transfers/1","transfers":[{transfer}],"next_cursor":null}}"#
                 )
             }
-            "GET /api/v1/dwcp/transfers" | "GET /api/v1/dwcp/transfers?limit=50" => {
+            "GET /api/v1/dwcp/transfers?state=running"
+            | "GET /api/v1/dwcp/transfers"
+            | "GET /api/v1/dwcp/transfers?limit=50" => {
                 let transfer = fixture("transfer.json");
                 let schema = "\"schema\":\"dwcp.transfers/1\"";
                 format!("{{{schema},\"transfers\":[{transfer}],\"next_cursor\":\"6\"}}")
@@ -123,7 +125,7 @@ fn peers_add_prints_the_command_for_the_peer() {
     });
     let identity = format!("sha256:{}", "ab".repeat(32));
     let ran = node.run(&["peers", "add", "rome", "192.0.2.9:9000", &identity]);
-    assert_eq!((ran.code, ran.stdout.as_str()), (0, "peers.rome: absent -> listed\n"), "{}", ran.stderr);
+    assert_eq!((ran.code, ran.stdout.as_str()), (0, "peers.rome: added\n"), "{}", ran.stderr);
     let body = format!(r#"{{"address":"192.0.2.9:9000","identity":"{identity}","stay_connected":false}}"#);
     assert_eq!(node.requests.try_iter().next().unwrap().body, body);
     let there = "\n  dwcp peers add oslo 192.0.2.7:9000 sha256:00112233";
@@ -192,6 +194,12 @@ fn the_guides_show_what_is_printed() {
 fn status_names_the_mode_on_a_line_of_its_own() {
     let ran = node().run(&["status"]);
     assert!(ran.stdout.lines().any(|line| line.starts_with("Mode:")));
+}
+
+#[test]
+fn status_shows_kernel_features_and_workers_if_verbose() {
+    let text = node().run(&["status", "-v"]).stdout;
+    assert!(text.contains("\nFeature:   io_uring on") && text.contains("\nWORKER "), "{text}");
 }
 
 #[test]
@@ -296,6 +304,30 @@ fn events_are_printed_with_their_values_and_control_characters_shown() {
     assert!(ran.stdout.contains("bad \\u{1b}[31mname"), "{}", ran.stdout);
     let ran = daemon.run(&["events", "-n", "2", "--component", "jobs", "--level", "warn"]);
     assert!(!ran.stdout.contains("transfer ended"), "{}", ran.stdout);
+}
+
+#[test]
+fn top_shows_the_rate_of_a_path_only_while_its_measurement_is_recent() {
+    let old = node();
+    let recent = Daemon::start(|request: &Request, stream| {
+        let route = request.line.split(['/', '?']).rfind(|word| !word.contains('=')).unwrap();
+        let mut document: serde_json::Value = match route {
+            "health" | "status" | "peers" | "stats" => {
+                serde_json::from_str(&fixture(&format!("{route}.json"))).unwrap()
+            }
+            "transfers" => {
+                serde_json::json!({"schema": "dwcp.transfers/1", "transfers": [], "next_cursor": null})
+            }
+            _ => return answer(stream, "404 Not Found", ""),
+        };
+        if route == "peers" {
+            document["peers"][0]["path"]["measured_at"] = "2200-01-01T00:00:00.000Z".into();
+        }
+        answer(stream, "200 OK", &document.to_string());
+    });
+    let shown =
+        [recent, old].map(|daemon| daemon.run(&["top", "-n", "1"]).stdout.contains("108.4 ms  113 MiB/s"));
+    assert_eq!(shown, [true, false]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ struct PeerStatus {
     lanes_before: u32,
     is_encrypted: bool,
     changed_ms: Option<u64>,
-    /// The message and its time in Unix milliseconds.
+    /// The message and its time in Unix milliseconds. A new lane removes it, and so does traffic a minute later.
     last_error: Option<(String, u64)>,
     is_failing: bool,
     path: Option<PeerPath>,
@@ -63,6 +63,9 @@ impl Peers {
         }
         if change.up {
             (status.is_encrypted, status.is_failing) = (change.encrypted, false);
+            if change.lanes > before {
+                status.last_error = None;
+            }
         } else if !text.is_empty() {
             status.last_error = Some((text, now.unix_ms));
             status.is_failing = status.total() == 0 && status.tunnel_lanes == 0;
@@ -75,13 +78,20 @@ impl Peers {
         let Ok(name) = std::str::from_utf8(stats.peer) else { return };
         let Some(status) = self.by_name.get_mut(name) else { return };
         let before = std::mem::replace(&mut status.tunnel_lanes, stats.lanes);
-        status.is_failing &= before > 0 || stats.lanes == 0;
+        if before == 0 && stats.lanes > 0 {
+            (status.is_failing, status.last_error) = (false, None);
+        }
     }
 
     /// Records a path measurement.
     pub(crate) fn handle_path(&mut self, path: &PathStats<'_>, now: Now) {
         let Ok(name) = std::str::from_utf8(path.peer) else { return };
         let Some(status) = self.by_name.get_mut(name) else { return };
+        if path.delivered_bytes_per_s > 0 {
+            status
+                .last_error
+                .take_if(|(_, unix_ms)| now.unix_ms.saturating_sub(*unix_ms) >= ERROR_AGE_MS_MAX);
+        }
         status.path = Some(PeerPath {
             mode: if path.internet { PathMode::Internet } else { PathMode::Datacenter },
             limit: crate::path_status::limit(path.limit),
@@ -249,6 +259,18 @@ mod tests {
         let mut peers = Peers::default();
         peers.handle_config(&Config { peers: vec![peer], ..Config::default() });
         peers
+    }
+
+    #[test]
+    fn a_new_lane_removes_the_last_error_but_a_repeated_count_does_not() {
+        let mut peers = paris();
+        let errors = [(false, 0), (true, 2), (false, 1), (true, 1), (true, 2)].map(|(up, lanes)| {
+            let text: &[u8] = if up { b"" } else { b"reset" };
+            let change = LaneChange { peer: b"paris", up, lanes, encrypted: true, lifetime_ms: 0, text };
+            peers.handle_lane(0, &change, Now { uptime: Duration::ZERO, unix_ms: 1_000 });
+            peers.stats(&BTreeMap::new())[0].last_error.is_some()
+        });
+        assert_eq!(errors, [true, false, true, true, false]);
     }
 
     #[test]

@@ -15,6 +15,7 @@
 mod backoff;
 pub mod bpf;
 pub mod connector;
+pub mod current_file;
 pub mod file_table;
 pub mod kernel_features;
 pub use dwcp_sys::identity;

@@ -21,6 +21,7 @@ use dwcp_sys::proactor::Waker;
 
 use crate::clock_guard::SteadyClock;
 use crate::connector::LaneReady;
+use crate::current_file::CurrentFiles;
 use crate::file_table::FileTable;
 use crate::identity::Fingerprint;
 use crate::lane_pool::LanePool;
@@ -75,6 +76,8 @@ pub struct SharedState {
     pub flusher: Flusher,
     /// Which storage is stalled.
     pub stalls: Stalls,
+    /// The file that each job is working on.
+    pub current_files: CurrentFiles,
     /// Threads of receiving jobs.
     pub receive_trees: ReceiveTrees,
     /// The wanted and established lanes of each peer.
@@ -169,6 +172,7 @@ impl SharedState {
             resumable_streams: ResumableStreams::default(),
             flusher: Flusher::default(),
             stalls: Stalls::default(),
+            current_files: CurrentFiles::default(),
             receive_trees: ReceiveTrees::default(),
             lane_pool: Mutex::new(LanePool::default()),
             tunnels: OnceLock::new(),

@@ -52,10 +52,11 @@ pub(super) async fn run(context: &Context, command: Cluster) -> Result<Code, Cli
             let value = client.cluster_value(&key).await?;
             if context.json {
                 output::json(&value)?;
-            } else if let Some(text) = &value.value {
-                output::result(&format!("{}\n", plain(text)))?;
-            } else {
-                return Err(CliError::general(format!("key '{}' is not set", plain(&key))));
+            }
+            let text =
+                value.value.ok_or_else(|| CliError::general(format!("key '{}' is not set", plain(&key))))?;
+            if !context.json {
+                output::result(&format!("{}\n", plain(&text)))?;
             }
         }
         Cluster::Set { key, value } => {

@@ -35,7 +35,8 @@ fn row(node: &ClusterNodeState) -> [String; 10] {
         NodeFreshness::Stale => "stale",
         NodeFreshness::Unheard => "none yet",
     };
-    let report = node.report;
+    // An old report says nothing about a member that may have died since.
+    let report = node.report.filter(|_| node.freshness == NodeFreshness::Fresh);
     [
         plain(&node.name),
         news.to_owned(),
@@ -87,7 +88,9 @@ async fn read(context: &Context) -> Result<Option<ClusterState>, CliError> {
         return Ok(None);
     }
     if !state.enabled {
-        context.note("state sync is off on this node; to enable it, run on every member: dwcp config set sync.enabled=true");
+        context.note(
+            "gossip is off on this node; to enable it, run `dwcp config set --cluster sync.enabled=true`",
+        );
         return Ok(None);
     }
     Ok(Some(state))

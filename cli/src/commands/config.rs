@@ -27,7 +27,12 @@ pub(super) async fn run(context: &Context, command: Config) -> Result<Code, CliE
             note_warnings(context, &loaded.warnings);
             let origins =
                 loaded.origins.iter().map(|(key, origin)| (key.clone(), origin.to_string())).collect();
-            show(context, &dwcp_config::effective(&loaded.config), origin.then_some(&origins))
+            let mut values = dwcp_config::effective(&loaded.config);
+            if context.json {
+                // `config` is where the daemon's response has the keys. Version 0.1.0 printed them at the top level.
+                (values["config"], values["schema"]) = (values.clone(), "dwcp.config-file/1".into());
+            }
+            show(context, &values, origin.then_some(&origins))
         }
         Config::Show { file: None, origin } => show_daemon(context, origin).await,
         Config::Get { key } => get(context, &key).await,
@@ -170,7 +175,11 @@ fn report(context: &Context, change: &ConfigChange) -> Result<Code, CliError> {
     let mut text = String::new();
     let mut waited_for = BTreeMap::new();
     for KeyChange { key, from, to } in &change.changes {
-        text.push_str(&output::plain(&format!("{key}: {from} -> {to}")));
+        text.push_str(&output::plain(&match (dwcp_config::entry_of(key), from.as_str(), to.as_str()) {
+            (Some(_), "absent", "listed") => format!("{key}: added"),
+            (Some(_), "listed", "absent") => format!("{key}: removed"),
+            _ => format!("{key}: {from} -> {to}"),
+        }));
         if !change.applied.contains(key) {
             let (daemon, unit) = daemon_to_restart(key);
             text.push_str(&format!("   (needs a restart of {daemon})"));
@@ -286,11 +295,11 @@ fn explain(context: &Context, key: &str) -> Result<Code, CliError> {
 }
 
 fn unknown_key(key: &str) -> CliError {
-    let near = dwcp_config::nearest(key, dwcp_config::KEYS.iter().map(|key| key.name));
+    let near = dwcp_config::similar_keys("", key);
     let hint = if let Some(instead) = dwcp_config::instead(key) {
         format!("it is accepted in files but has no effect: {instead}")
-    } else if let Some(near) = near {
-        format!("did you mean '{near}'?")
+    } else if !near.is_empty() && near != [key] {
+        format!("did you mean '{}'?", near.join("' or '"))
     } else {
         "`dwcp config show` lists all keys; see also `dwcp peers` and `dwcp exports`".to_owned()
     };

@@ -30,7 +30,9 @@ async fn add(context: &Context, peer: &NewPeer) -> Result<Code, CliError> {
     if !context.json
         && let Some((own, command)) = at_the_peer(context, peer).await
     {
-        context.note(&format!("next, run this on {name} to add this node and export a directory to it:"));
+        context.note(&format!(
+            "unless {name} already lists this node, run this there to add it and export a directory to it:"
+        ));
         context.note(&format!("  {command}"));
         context.note(&format!("  dwcp exports add incoming /srv/incoming --access write --peer {own}"));
     }

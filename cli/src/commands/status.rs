@@ -2,7 +2,10 @@
 use std::time::Duration;
 
 use dwcp_api::client::{Client, ClientError};
-use dwcp_api::{DataplaneStatus, Health, HealthStatus, PeerList, PeerState, PeersTotal, Status};
+use dwcp_api::{
+    ClusterRoster, DataplaneStatus, Direction, Health, HealthStatus, IncomingTransfer, PeerList, PeerState,
+    PeerStats, PeersTotal, Status, Transfer, TransferQuery, TransferState,
+};
 use serde_json::Value;
 
 use crate::context::Context;
@@ -10,7 +13,7 @@ use crate::cores::{self, Column};
 use crate::exit::{CliError, Code};
 use crate::output::{self, Colour, Tone, plain};
 use crate::table::Align;
-use crate::units;
+use crate::{incoming, progress, units};
 
 pub(super) async fn run(context: &Context, watch: Option<Duration>) -> Result<Code, CliError> {
     let client = context.client()?;
@@ -58,14 +61,51 @@ async fn repeat(context: &Context, client: &Client, interval: Duration) -> Resul
 struct Snapshot {
     status: Status,
     health: Health,
-    /// Only for text output, which also works without it.
+    details: Details,
+}
+
+/// Further responses for text output, which also works without them.
+#[derive(Default)]
+struct Details {
     peers: Option<PeerList>,
+    transfers: Vec<Transfer>,
+    incoming: Vec<IncomingTransfer>,
+    roster: Option<ClusterRoster>,
 }
 
 async fn query(context: &Context, client: &Client) -> Result<Snapshot, ClientError> {
-    let (status, health) = (client.status().await?, client.health().await?);
-    let peers = if context.json { None } else { client.peers().await.ok() };
-    Ok(Snapshot { status, health, peers })
+    let (status, mut health) = (client.status().await?, client.health().await?);
+    let mut details = Details::default();
+    if context.json {
+        return Ok(Snapshot { status, health, details });
+    }
+    // `/health` has a fixed length, and cuts a long reason off before its advice.
+    if health.error.as_ref().is_some_and(|error| error.ends_with('…')) {
+        health = client.health_verbose().await.unwrap_or(health);
+    }
+    details.peers = client.peers().await.ok();
+    if status.transfers_active > 0 {
+        details.transfers = unfinished(client).await.unwrap_or_default();
+    }
+    if status.incoming_active > 0 {
+        let query = TransferQuery { state: Some(TransferState::Running), ..TransferQuery::default() };
+        details.incoming =
+            client.incoming_transfers(&query).await.map(|list| list.transfers).unwrap_or_default();
+    }
+    if status.phase != OUTSIDE_CLUSTER {
+        details.roster = client.cluster_roster().await.ok();
+    }
+    Ok(Snapshot { status, health, details })
+}
+
+/// The running transfers, however old, and then the other unfinished ones among the newest.
+async fn unfinished(client: &Client) -> Result<Vec<Transfer>, ClientError> {
+    let query = TransferQuery { state: Some(TransferState::Running), ..TransferQuery::default() };
+    let mut transfers = client.transfers(&query).await?.transfers;
+    let mut newest = client.transfers(&TransferQuery::default()).await?.transfers;
+    newest.retain(|other| !other.state.is_final() && transfers.iter().all(|running| running.id != other.id));
+    transfers.append(&mut newest);
+    Ok(transfers)
 }
 
 /// For `status`, exit codes 1 and 2 are health states. Every error except a denied permission therefore exits with 3.
@@ -87,7 +127,7 @@ fn code(health: HealthStatus) -> Code {
 
 fn print(context: &Context, snapshot: &Snapshot) -> Result<(), CliError> {
     if !context.json {
-        return output::result(&render(snapshot, context.colour));
+        return output::result(&render(snapshot, context));
     }
     let Snapshot { status, health, .. } = snapshot;
     let mut document = serde_json::to_value(status).map_err(|error| CliError::general(error.to_string()))?;
@@ -98,30 +138,43 @@ fn print(context: &Context, snapshot: &Snapshot) -> Result<(), CliError> {
     output::json_line(&document)
 }
 
-fn render(snapshot: &Snapshot, colour: Colour) -> String {
-    let Snapshot { status, health, peers } = snapshot;
+fn render(snapshot: &Snapshot, context: &Context) -> String {
+    let (Snapshot { status, health, details }, colour) = (snapshot, context.colour);
     let mut text = String::new();
     let mut line = |name: &str, value: &str| {
         text.push_str(&format!("{:<11}{value}\n", format!("{name}:")));
     };
     let node = format!("{} ({}, {})", status.node_id, status.environment, status.build_version);
     line("Node", &plain(&node));
-    line("Mode", status.mode.name());
     line("Health", &health_text(status, health, colour));
-    line("Streams", &status.streams.to_string());
-    line("Peers", &peers_text(status.peers, peers.as_ref()));
+    let peers = details.peers.as_ref();
+    let rows = peers.map(|list| peer_rows(list, colour)).unwrap_or_default();
+    line("Peers", &(peers_text(status.peers, peers) + &listed(&rows, "dwcp peers")));
     let incoming = match status.incoming_active {
         0 => String::new(),
         count => format!(", {count} incoming"),
     };
-    line("Transfers", &format!("{} active{incoming}", status.transfers_active));
-    if status.phase != OUTSIDE_CLUSTER {
-        line("Rollout", &format!("{} %, {}", status.rollout_percentage, plain(&status.phase)));
+    let rows: Vec<String> =
+        details.transfers.iter().map(transfer_row).chain(details.incoming.iter().map(incoming_row)).collect();
+    line(
+        "Transfers",
+        &format!("{} active{incoming}{}", status.transfers_active, listed(&rows, "dwcp transfers")),
+    );
+    if let Some(roster) = &details.roster {
+        line("Cluster", &cluster_text(roster, colour));
+    }
+    line("Mode", status.mode.name());
+    line("Streams", &status.streams.to_string());
+    if status.rollout_percentage < 100 && status.phase != OUTSIDE_CLUSTER {
+        line("Rollout", &format!("learned models act on {} % of the transfers", status.rollout_percentage));
     }
     line("Uptime", &units::seconds(status.uptime_seconds));
     line("Dataplane", &dataplane_text(&status.dataplane, colour));
     if let Some(fingerprint) = &status.fingerprint {
         line("Identity", &plain(fingerprint));
+    }
+    if !context.verbose {
+        return text;
     }
     for feature in &status.dataplane.features {
         let reason = if feature.reason.is_empty() { String::new() } else { format!(" ({})", feature.reason) };
@@ -130,6 +183,80 @@ fn render(snapshot: &Snapshot, colour: Colour) -> String {
     if !status.cores.is_empty() {
         text.push('\n');
         text.push_str(&cores::table(&status.cores, &TOTALS));
+    }
+    text
+}
+
+/// The first rows, each on an indented line, and the command that lists the rest.
+fn listed(rows: &[String], command: &str) -> String {
+    let mut text: String = rows.iter().take(ROWS_MAX).map(|row| format!("\n  {row}")).collect();
+    if rows.len() > ROWS_MAX {
+        text.push_str(&format!("\n  and more: `{command}` lists all"));
+    }
+    text
+}
+
+/// Peers that are down come first, so that they are never among the omitted rows.
+fn peer_rows(list: &PeerList, colour: Colour) -> Vec<String> {
+    let mut peers: Vec<&PeerStats> = list.peers.iter().collect();
+    peers.sort_by_key(|peer| (peer.state != PeerState::Down, peer.state != PeerState::Up));
+    let width = peers.iter().take(ROWS_MAX).map(|peer| peer.name.len()).max().unwrap_or(0);
+    let row = |peer: &PeerStats| {
+        let address = peer.address.as_deref().map_or_else(|| "dials this node".to_owned(), plain);
+        let state = match peer.state {
+            PeerState::Up => {
+                let lanes = units::count(peer.lanes.into(), "lane", "lanes");
+                format!("{}    {address}, {lanes}", colour.paint(Tone::Good, "up"))
+            }
+            PeerState::Idle => format!("idle  {address}"),
+            PeerState::Down => {
+                let error = super::peers::last_error(peer.last_error.as_deref(), peer.last_error_at);
+                format!("{}  {error}", colour.paint(Tone::Bad, "down"))
+            }
+        };
+        format!("{:<width$}  {state}", plain(&peer.name))
+    };
+    peers.into_iter().map(row).collect()
+}
+
+/// `7  /srv/images to berlin: 44 %, 1.2 GiB, 120 MiB/s, 12 s left`
+fn transfer_row(transfer: &Transfer) -> String {
+    let direction = if transfer.direction == Direction::Send { "to" } else { "from" };
+    let parts = match transfer.state {
+        TransferState::Running => vec![
+            progress::share(transfer),
+            Some(units::bytes(transfer.counts.bytes_done)),
+            Some(units::rate(transfer.rate_bytes_per_s)),
+            progress::time_left(transfer, " left"),
+        ],
+        state => vec![Some(state.name().to_owned()), progress::waits_for(transfer)],
+    };
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    format!(
+        "{}  {} {direction} {}: {}",
+        transfer.id,
+        transfer.title(),
+        plain(&transfer.peer),
+        parts.join(", ")
+    )
+}
+
+fn incoming_row(transfer: &IncomingTransfer) -> String {
+    let (done, rate) = (units::bytes(transfer.counts.bytes_done), units::rate(transfer.rate_bytes_per_s));
+    let (what, peer) = (incoming::what(transfer), plain(&transfer.peer));
+    format!("{}  {what}, started by {peer}: {done}, {rate}", transfer.id)
+}
+
+/// `4 members, unreachable: oslo`
+fn cluster_text(roster: &ClusterRoster, colour: Colour) -> String {
+    let mut text = units::count(roster.members.len() as u64, "member", "members");
+    let unreachable = roster.members.iter().filter(|member| member.reached == Some(false));
+    let names: Vec<String> = unreachable.map(|member| plain(&member.name)).collect();
+    if !names.is_empty() {
+        text.push_str(&format!(", {}: {}", colour.paint(Tone::Bad, "unreachable"), names.join(" ")));
+    }
+    if !roster.deciding {
+        text.push_str(&format!(", {}", colour.paint(Tone::Bad, "no consensus")));
     }
     text
 }
@@ -195,6 +322,8 @@ const TOTALS: [Column; 3] = [
 
 /// The phase of a node that is not in a cluster and so has no rollout.
 const OUTSIDE_CLUSTER: &str = "phase1";
+/// The most peers, and the most transfers, that are listed.
+const ROWS_MAX: usize = 8;
 /// Moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 

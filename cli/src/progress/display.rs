@@ -43,6 +43,8 @@ impl Display {
                 bar.set_length(transfer.counts.bytes_total.max(1));
                 bar.set_position(if is_growing(transfer) { 0 } else { transfer.counts.bytes_done });
                 bar.set_message(bar_text(transfer));
+                let size = terminal_size::terminal_size_of(std::io::stderr());
+                bar.set_prefix(file_line(transfer, size.map_or(80, |(width, _)| width.0.into())));
             }
             Self::Lines(lines) => lines.latest = Some(line(transfer)),
             Self::Json => output::json_line(transfer)?,
@@ -119,7 +121,7 @@ impl Display {
     fn bar() -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(BAR_HZ));
         // The template is a constant; if it were invalid, the default bar would be used.
-        if let Ok(style) = ProgressStyle::with_template("[{bar:24}] {wide_msg}") {
+        if let Ok(style) = ProgressStyle::with_template("[{bar:16}] {wide_msg}\n{prefix}") {
             bar.set_style(style.progress_chars("=> "));
         }
         Self::Bar(bar)
@@ -157,8 +159,17 @@ fn bar_text(transfer: &Transfer) -> String {
     let left = time_left(transfer, " left").unwrap_or_else(|| transfer.state.name().to_owned());
     let done = units::bytes(transfer.counts.bytes_done);
     let rate = units::rate(transfer.rate_bytes_per_s);
+    let share = share(transfer).map_or_else(String::new, |share| format!("{share:>5}  "));
     let (ratio, deadline) = (units::ratio(transfer.ratio), deadline_text(transfer));
-    format!("{done} of {}  {rate}  ratio {ratio}  {left}{deadline}", total(transfer))
+    format!("{share}{done} of {}  {rate}  ratio {ratio}  {left}{deadline}", total(transfer))
+}
+
+/// The line below the bar, if there is a current file. A long path loses its beginning, because its end identifies it.
+fn file_line(transfer: &Transfer, columns: usize) -> String {
+    let Some(name) = transfer.current_file.as_ref().map(ToString::to_string) else { return String::new() };
+    let excess = name.chars().count().saturating_sub(columns.saturating_sub(1));
+    let mark = if excess > 0 { "…" } else { "" };
+    format!("{mark}{}", name.chars().skip(excess + mark.chars().count()).collect::<String>())
 }
 
 /// `transfer 7 running: 44 %, 1.2 GiB of 2.7 GiB, 3 of 10 entries, 120 MiB/s, ratio 2.31, 12 s left, 32 lanes`
@@ -237,7 +248,7 @@ fn is_growing(transfer: &Transfer) -> bool {
 }
 
 /// Progress in percent, rounded down so that 100 % means complete. `None` while the total is unknown.
-fn share(transfer: &Transfer) -> Option<String> {
+pub(crate) fn share(transfer: &Transfer) -> Option<String> {
     let counts = &transfer.counts;
     if is_growing(transfer) {
         return None;
@@ -272,6 +283,16 @@ mod tests {
         stream.state = TransferState::Done;
         let text = line(&stream);
         assert!(text.starts_with("transfer 7 done: 100 %, 2.7 GiB of 2.7 GiB, "), "{text}");
+    }
+
+    #[test]
+    fn the_bar_shows_the_percentage_and_the_end_of_the_current_path() {
+        let mut transfer = transfer();
+        assert!(bar_text(&transfer).starts_with(" 44 %  1.2 GiB of 2.7 GiB  "), "{}", bar_text(&transfer));
+        assert_eq!(file_line(&transfer, 80), "");
+        transfer.current_file = dwcp_api::PathText::new("images/vm\n7.raw").ok();
+        assert_eq!(file_line(&transfer, 80), r"images/vm\n7.raw");
+        assert_eq!(file_line(&transfer, 11), r"…vm\n7.raw");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
 use crate::signals::Interrupts;
 use crate::units;
-pub(crate) use display::{Display, time_left, waits_for};
+pub(crate) use display::{Display, share, time_left, waits_for};
 
 /// The process that a transfer's lifetime depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -38,6 +38,7 @@ impl App {
     pub(crate) fn verbose_health(&self) -> Health {
         let latest = self.health.latest();
         let mut health = latest.health.clone();
+        health.error.clone_from(&latest.reason);
         health.parts = Some(latest.parts.clone());
         let settings = self.settings();
         health.configuration = Some(settings.status(self.config.restart_required(&settings.config)));

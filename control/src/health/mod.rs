@@ -49,6 +49,8 @@ pub(crate) struct HealthSnapshot {
     /// The fixed-length response body.
     pub(crate) body: axum::body::Bytes,
     pub(crate) health: Health,
+    /// `health.error` before it was truncated, for the verbose response.
+    pub(crate) reason: Option<String>,
     pub(crate) ready: Ready,
     pub(crate) reports: Vec<(Component, ComponentState)>,
     pub(crate) parts: Vec<PartHealth>,
@@ -71,6 +73,13 @@ impl HealthSnapshot {
 
     fn new(health: Health, ready: Ready, evaluation: Evaluation) -> Self {
         let reports = evaluation.reports.iter().map(|(component, state, _)| (*component, *state)).collect();
-        Self { body: padded(&health).into(), health, ready, reports, parts: evaluation.parts }
+        Self {
+            body: padded(&health).into(),
+            health,
+            reason: evaluation.reason(),
+            ready,
+            reports,
+            parts: evaluation.parts,
+        }
     }
 }

@@ -15,6 +15,21 @@ impl Evaluation {
         })
     }
 
+    /// The reason for bad health, in full.
+    pub(super) fn reason(&self) -> Option<String> {
+        let failed = self.reports.iter().find(|(_, state, _)| *state == ComponentState::Unhealthy);
+        let mut degraded = self.reports.iter().filter(|(_, state, _)| !state.policy().is_fine());
+        match (self.overall, failed) {
+            (Overall::Unhealthy, Some((component, _, detail))) => {
+                Some(format!("{} failed: {}", component.name(), detail.as_deref().unwrap_or("")))
+            }
+            (Overall::Unhealthy, None) => Some("the circuit breaker is open".into()),
+            // Report the first degraded component's reason. Control comes first, because it has no entry in
+            // `components`.
+            (Overall::Degraded | Overall::Healthy, _) => degraded.find_map(|(_, _, detail)| detail.clone()),
+        }
+    }
+
     pub(super) fn document(&self, version: &str, enabled: bool, uptime: Duration) -> Health {
         let long = |component| {
             let (status, detail) = self.state(component);
@@ -27,20 +42,7 @@ impl Evaluation {
             .filter(|(_, state, _)| bad(*state))
             .map(|(component, ..)| component.name().into())
             .collect();
-        let failed = self.reports.iter().find(|(_, state, _)| *state == ComponentState::Unhealthy);
-        let mut degraded = self.reports.iter().filter(|(_, state, _)| bad(*state));
-        let error = match (self.overall, failed) {
-            (Overall::Unhealthy, Some((component, _, detail))) => Some(truncate(
-                &format!("{} failed: {}", component.name(), detail.as_deref().unwrap_or("")),
-                DETAIL_BYTES_MAX,
-            )),
-            (Overall::Unhealthy, None) => Some("the circuit breaker is open".into()),
-            // Report the first degraded component's reason. Control comes first, because it has no entry in
-            // `components`.
-            (Overall::Degraded | Overall::Healthy, _) => degraded
-                .find_map(|(_, _, detail)| detail.as_deref())
-                .map(|detail| truncate(detail, DETAIL_BYTES_MAX)),
-        };
+        let error = self.reason().map(|reason| truncate(&reason, DETAIL_BYTES_MAX));
         Health {
             status: match self.overall {
                 Overall::Healthy => HealthStatus::Healthy,

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use dwcp_abi::ipc;
 use dwcp_abi::wire::JobShare;
-use dwcp_api::{Counts, TransferState};
+use dwcp_api::{Counts, PathText, TransferState};
 use tokio::sync::watch;
 
 use super::eta::DatedEta;
@@ -16,6 +16,8 @@ pub(super) struct ActiveJob {
     pub(super) phase: Phase,
     pub(super) rate: RateMeter,
     pub(super) eta: Option<DatedEta>,
+    /// The file that the dataplane last worked on, and the attempt in which it did.
+    pub(super) current_file: Option<(u32, PathText)>,
     pub(super) changed: watch::Sender<()>,
     /// The counters of the current attempt.
     pub(super) counted: ipc::Counts,
@@ -82,6 +84,7 @@ impl ActiveJob {
             phase,
             rate: RateMeter::new(RATE_WINDOW),
             eta: None,
+            current_file: None,
             changed: watch::Sender::new(()),
             counted: ipc::Counts::NOTHING,
             unstored: Vec::new(),
@@ -120,7 +123,9 @@ impl ActiveJob {
         if let Some(reason) = self.waits_for() {
             record.error = Some(reason);
         }
-        (record, LiveStats { rate_bytes_per_s: rate as u64, eta: self.eta })
+        let current_file = self.current_file.as_ref().filter(|(attempt, _)| *attempt == record.attempt);
+        let current_file = current_file.map(|(_, name)| name.clone());
+        (record, LiveStats { rate_bytes_per_s: rate as u64, eta: self.eta, current_file })
     }
 
     /// Whether every attempt so far was refused for lack of a slot.

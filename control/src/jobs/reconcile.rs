@@ -8,7 +8,7 @@ use dwcp_abi::ipc::{
     LeaseShare, Outcome, PauseJob, Ping, ShareJob, Snapshot,
 };
 use dwcp_abi::wire::{FailedEntry, JobShare, ROOT_CHANGED};
-use dwcp_api::TransferState;
+use dwcp_api::{PathText, TransferState};
 
 use super::active_job::Phase;
 use super::breakers::PeerSignal;
@@ -130,6 +130,13 @@ impl Jobs {
         match event {
             _ if self.dataplane.is_none() => Ok(()),
             Event::Progress(progress) => self.handle_progress(worker, progress, now),
+            Event::CurrentFile(file) => {
+                if let Some(job) = self.active.get_mut(&file.job) {
+                    let name = PathText::new(file.name).ok().filter(|_| !file.name.is_empty());
+                    job.current_file = name.map(|name| (file.attempt, name));
+                }
+                Ok(())
+            }
             Event::Finished(finished) => self.handle_finished(worker, finished, now),
             Event::SnapshotEnd(end) => self.handle_snapshot_end(worker, end.token, now),
             Event::RingReset(_) => {

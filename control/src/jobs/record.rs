@@ -58,8 +58,9 @@ pub(crate) struct JobRequest {
 }
 
 /// Statistics of a running job, which are not stored.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct LiveStats {
+    pub(crate) current_file: Option<dwcp_api::PathText>,
     pub(crate) rate_bytes_per_s: u64,
     pub(crate) eta: Option<DatedEta>,
 }
@@ -174,7 +175,9 @@ impl JobRecord {
             deadline: self.deadline_status(now_ms),
             state: self.state,
             attempt: self.attempt.max(1),
-            scanned: self.is_scanned,
+            // A short job can end before it reports any progress.
+            scanned: self.is_scanned || matches!(self.state, TransferState::Done | TransferState::Partial),
+            current_file: live.current_file.filter(|_| self.state == TransferState::Running),
             lanes: self.lanes,
             counts: self.reported_counts(),
             rate_bytes_per_s: rate,

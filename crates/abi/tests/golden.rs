@@ -196,6 +196,7 @@ fn events() {
             not_finite: 5,
             slowdown_thousandths: 6,
         }),
+        Event::CurrentFile(ipc::CurrentFile { job, attempt, name: b"a/b" }),
     ];
     let mut rendered = format!("version {IPC_VERSION}\n");
     for event in all {
@@ -216,6 +217,7 @@ fn events() {
             Event::IncomingEnded(_) => "IncomingEnded",
             Event::CodecTrial(_) => "CodecTrial",
             Event::SelectorCounts(_) => "SelectorCounts",
+            Event::CurrentFile(_) => "CurrentFile",
         };
         writeln!(rendered, "{name} {}", hex(&event)).unwrap();
     }

@@ -137,7 +137,7 @@ pub use node::{
     ActiveTransfer, AlgorithmStats, ComponentList, ComponentStats, CompressionStats, DrainStatus, EventList,
     EventQuery, LogLines, ModeDocument, NodeEvent,
 };
-pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH};
+pub use path_text::{PATH_BYTES_MAX, PathText, PathTextError, STREAM_PATH, needs_escape};
 pub use peers::{PathLimit, PathMode, PeerList, PeerPath, PeerState, PeerStats};
 pub use ping::PingResponse;
 pub use placement::{DeadlineCounts, PlacementStats, TransferAllocation};

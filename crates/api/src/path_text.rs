@@ -80,7 +80,7 @@ impl fmt::Display for PathText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.0.utf8_chunks() {
             for character in chunk.valid().chars() {
-                if character.is_control() {
+                if needs_escape(character) {
                     write!(f, "{}", character.escape_default())?;
                 } else {
                     write!(f, "{character}")?;
@@ -92,6 +92,13 @@ impl fmt::Display for PathText {
         }
         Ok(())
     }
+}
+
+/// Whether a character could control a terminal, or reorder the text around it as the bidirectional controls of Unicode
+/// (UAX #9) do.
+#[must_use]
+pub fn needs_escape(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl fmt::Debug for PathText {

@@ -231,6 +231,10 @@ pub struct Transfer {
     pub attempt: u32,
     /// Whether the scan is complete, so that `counts.*_total` is final.
     pub scanned: bool,
+    /// One of the files in flight, by its name within the transfer: the oldest large file, otherwise the latest small
+    /// one. Absent unless the transfer is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_file: Option<PathText>,
     /// Current number of lanes in its session; once finished, the peak.
     pub lanes: u16,
     /// Counters of the current attempt.

@@ -18,6 +18,7 @@ use super::failure_log::FailureLog;
 use super::pins::release_destination;
 use super::sync_job::{ReportFile, SyncJob};
 use super::{FAILURE_LINES_MAX, add_line};
+use crate::current_file::FileTracker;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
@@ -84,6 +85,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             Err(refusal) => (None, false, None, None, Err(refusal)),
         };
         let mut thread = Store {
+            current_file: shared.current_files.track(job, attempt),
             node: shared,
             worker,
             job,
@@ -127,6 +129,7 @@ struct Store {
     lines: Vec<String>,
     failures: u64,
     log: FailureLog,
+    current_file: Option<FileTracker>,
     watch: ThreadWatch,
 }
 
@@ -153,6 +156,10 @@ impl Store {
                         self.forget();
                     }
                 }
+            }
+            if let Some(tracker) = &mut self.current_file {
+                let is_pending = |object| self.readings.iter().any(|reading| reading.object() == object);
+                tracker.publish(|object| self.files.contains_key(&object) || is_pending(object));
             }
             if next.is_none() {
                 next = self.next(commands);
@@ -236,6 +243,9 @@ impl Store {
         let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
         let ArrivedPack { bytes, checksum } = pack;
         let staged = receiver.map_or(Ok(Unpacked::default()), |receiver| receiver.stage(&bytes, checksum));
+        if let Some(tracker) = self.current_file.as_mut().filter(|_| staged.is_ok()) {
+            tracker.on_pack(&bytes);
+        }
         // The worker reuses the buffer as soon as it gets the reply.
         drop(bytes);
         let reply = match staged {

@@ -13,6 +13,7 @@ use dwcp_hde::{id_of_digest, parts_of};
 use super::pins::{Attempt, SourcePins};
 use super::sync_job::{SyncJob, await_report};
 use super::{Mailbox, Refusal, SourcePaths, add_line};
+use crate::current_file::FileTracker;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
@@ -93,6 +94,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
         };
         let SyncJob { spec, report, .. } = scan.sync;
         let mut thread = Scan {
+            current_file: node.current_files.track(job, attempt),
             node,
             worker,
             job,
@@ -126,6 +128,7 @@ struct Scan {
     serial: u64,
     scanner: Scanner,
     pins: SourcePins,
+    current_file: Option<FileTracker>,
     sync: SyncFlags,
     /// The channel on which the receiver's report will arrive.
     report: Option<Mailbox>,
@@ -169,6 +172,9 @@ impl Scan {
                 ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
                 ScanCommand::Forget { object, keep } => self.forget(object, keep),
             }
+            if let Some(tracker) = &mut self.current_file {
+                tracker.publish(|object| self.sources.contains_key(&object));
+            }
         }
     }
 
@@ -196,6 +202,9 @@ impl Scan {
             return self.reply(TreeReply::ScannerOpened { job: self.job, result: Err(refusal) });
         }
         buffer.truncate(filled.length);
+        if let Some(tracker) = &mut self.current_file {
+            tracker.on_pack(&buffer);
+        }
         let Filled { entries, bytes, objects, failures, end, offers, .. } = filled;
         if offers != Offers::default() {
             self.reply(TreeReply::Offers { job: self.job, offers });

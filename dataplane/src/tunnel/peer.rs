@@ -122,11 +122,6 @@ impl Peer {
     /// Measures the RTT, once there is a lane.
     pub(super) fn ping(&mut self, token: u64, cx: &mut LoopContext<'_>) {
         self.last_used = cx.now;
-        let failed = self.last_dial_error.as_ref().filter(|_| self.lanes.is_empty());
-        if let (Some(reason), true) = (failed, self.backoff.is_active(cx.now)) {
-            // During the backoff, answer with the last dial error.
-            return cx.pongs.push((token, 0, reason.clone()));
-        }
         if self.pings.len() < PINGS_MAX {
             self.pings.insert(token, cx.now + PING_TIMEOUT);
             self.mux.probe(token);
@@ -142,7 +137,9 @@ impl Peer {
         if !is_needed && !lost_last_lane {
             return 0;
         }
-        if self.backoff.is_active(now) {
+        // A ping dials at once, because the operator may just have removed the cause of the last failure.
+        let is_pinged = !self.pings.is_empty() && self.lanes.is_empty() && self.dialling == 0;
+        if self.backoff.is_active(now) && !is_pinged {
             return 0;
         }
         let missing = LANES_WANTED.saturating_sub(self.lanes.len() as u16 + self.dialling);

@@ -111,6 +111,9 @@ impl Parts {
             // `track_incoming` has reported these.
             Output::Progress { job, .. } | Output::Ended { job, .. } if job.owner == Owner::Remote => {}
             Output::Progress { job, attempt, state, scanned, lanes, counts } => {
+                cx.node
+                    .current_files
+                    .read(job.id, attempt, |name| cx.control.current_file(job.id, attempt, name));
                 cx.control.progress(JobProgress { job: job.id, attempt, state, scanned, lanes, counts });
             }
             Output::Ended { job, attempt, outcome, lanes, counts, elapsed_ns, text, changes } => {

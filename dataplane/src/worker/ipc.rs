@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dwcp_abi::codec::{Encoded, SHORT_BYTES_MAX};
 use dwcp_abi::ipc::{
-    BaselineObject, Baselines, Command, Event, JobFinished, JobProgress, LaneChange, PathDecision, PathStats,
-    Pong, RingReset, SnapshotEnd,
+    BaselineObject, Baselines, Command, CurrentFile, Event, JobFinished, JobProgress, LaneChange,
+    PathDecision, PathStats, Pong, RingReset, SnapshotEnd,
 };
 use dwcp_abi::shm::{Consumer, Producer, PushError, RECORD_BYTES_MAX};
 use dwcp_abi::shm::{TraceBuffer, TracesWriter, WorkerCounter as Counter, WorkerStats, WorkerStatsWriter};
@@ -158,6 +158,10 @@ impl ControlChannel {
     pub(super) fn progress(&mut self, progress: JobProgress) {
         self.running.insert(progress.job, progress);
         self.send_or_drop(&Event::Progress(progress));
+    }
+
+    pub(super) fn current_file(&mut self, job: u64, attempt: u32, name: &[u8]) {
+        self.send_or_drop(&Event::CurrentFile(CurrentFile { job, attempt, name }));
     }
 
     pub(super) fn finished(&mut self, result: JobFinished<'_>) {

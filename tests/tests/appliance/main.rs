@@ -5,6 +5,7 @@
 mod classes;
 mod deadlines;
 mod dual_stack;
+mod everyday;
 mod fleet;
 mod incoming;
 mod members;

@@ -1,5 +1,7 @@
 //! The peers, with the state of the path to each.
-use dwcp_api::{PeerState, PeerStats};
+use std::time::SystemTime;
+
+use dwcp_api::{PeerState, PeerStats, Timestamp};
 
 use crate::output::plain;
 use crate::table::{Align, Table};
@@ -9,6 +11,7 @@ use crate::units;
 pub(super) fn table(peers: &[PeerStats]) -> String {
     let mut peers: Vec<&PeerStats> = peers.iter().collect();
     peers.sort_by_key(|peer| peer.state != PeerState::Down);
+    let now = Timestamp::from(SystemTime::now());
     let mut table = Table::new(&[
         ("PEER", Align::Left),
         ("STATE", Align::Left),
@@ -22,20 +25,32 @@ pub(super) fn table(peers: &[PeerStats]) -> String {
     for peer in peers {
         let none = || "-".to_owned();
         let path = peer.path.as_ref();
-        let rtt = path.filter(|path| path.rtt_us > 0);
+        // The dataplane reports a path only while it has traffic.
+        let current =
+            path.filter(|path| now.unix_ms().saturating_sub(path.measured_at.unix_ms()) < CURRENT_MS);
+        let rtt_us =
+            current.map(|path| path.rtt_us).filter(|rtt_us| *rtt_us > 0).or(path.map(|path| path.rtt_min_us));
         table.row([
             plain(&peer.name),
             peer.state.name().to_owned(),
             peer.lanes.to_string(),
-            path.map_or_else(none, |path| path.busy_lanes.to_string()),
-            rtt.map_or_else(none, |path| format!("{:.1} ms", f64::from(path.rtt_us) / 1000.0)),
-            path.map_or_else(none, |path| units::rate(path.delivered_bytes_per_s)),
+            current.map_or_else(none, |path| path.busy_lanes.to_string()),
+            rtt_us.filter(|rtt_us| *rtt_us > 0).map_or_else(none, rtt),
+            current.map_or_else(none, |path| units::rate(path.delivered_bytes_per_s)),
             path.and_then(|path| path.ceiling_bytes_per_s).map_or_else(none, units::rate),
             path.map_or_else(none, |path| format!("{:.1} %", path.resent_share * 100.0)),
         ]);
     }
     table.render()
 }
+
+fn rtt(rtt_us: u32) -> String {
+    let decimals = if rtt_us < 1000 { 2 } else { 1 };
+    format!("{:.decimals$} ms", f64::from(rtt_us) / 1000.0)
+}
+
+/// The age up to which a measurement describes the present. A busy path is measured every second.
+const CURRENT_MS: u64 = 5000;
 
 #[cfg(test)]
 mod tests {

@@ -36,6 +36,8 @@ messages! {
         CodecTrial(CodecTrial) = 14,
         /// The selector's new decisions, a few times per second while it makes any.
         SelectorCounts(SelectorCounts) = 15,
+        /// The file that a job is working on, sent before its `Progress`. May be dropped.
+        CurrentFile(CurrentFile<'a>) = 20,
     }
 }
 
@@ -291,6 +293,16 @@ records! {
         pub lanes: u16,
         /// Progress counters.
         pub counts: Counts,
+    }
+
+    /// The file that a job is working on.
+    pub struct CurrentFile<'a> {
+        /// The job ID.
+        pub job: u64,
+        /// Its attempt.
+        pub attempt: u32,
+        /// The file's name within the transfer; empty = none.
+        pub name: &'a [u8],
     }
 
     /// The result of a job.

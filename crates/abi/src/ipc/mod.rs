@@ -21,8 +21,8 @@ pub use compression::{
     CANDIDATE_RAW, CodecResult, CodecTrial, ModelEnd, ModelPart, ModelRole, SelectorCounts, is_in_rollout,
 };
 pub use event::{
-    BaselineObject, Baselines, Counts, Event, JobFinished, JobProgress, JobState, LaneChange, Outcome,
-    PathDecision, PathLimit, PathStats, Pong, RingReset, SnapshotEnd, TunnelPeerStats, TunnelState,
+    BaselineObject, Baselines, Counts, CurrentFile, Event, JobFinished, JobProgress, JobState, LaneChange,
+    Outcome, PathDecision, PathLimit, PathStats, Pong, RingReset, SnapshotEnd, TunnelPeerStats, TunnelState,
     TunnelStats,
 };
 pub use incoming::{ForgetIncoming, IncomingEnded, IncomingJob};

@@ -200,6 +200,7 @@ mod tests {
             lines: Vec::new(),
             failures: 0,
             log,
+            current_file: None,
         }
     }
 
