@@ -25,6 +25,8 @@ pub(crate) struct Context {
     pub(crate) colour: Colour,
     /// Stdout carries data, so results are printed as notes.
     is_stdout_taken: bool,
+    /// The daemon belongs to this command, so its socket is not worth a note.
+    is_temporary: bool,
 }
 
 impl Context {
@@ -50,6 +52,7 @@ impl Context {
             verbose: global.verbose > 0 && !global.quiet,
             colour,
             is_stdout_taken: false,
+            is_temporary: false,
         }
     }
 
@@ -61,7 +64,7 @@ impl Context {
     /// Like [`Context::client`], with `usual` as the default timeout.
     pub(crate) fn client_with_timeout(&self, usual: Duration) -> Result<Client, CliError> {
         let endpoint = endpoint::find(&self.wanted)?;
-        if self.verbose {
+        if self.verbose && !self.is_temporary {
             self.note(&format!("connecting to {endpoint}"));
         }
         Ok(Client::new(endpoint, self.timeout_or(usual)))
@@ -109,10 +112,11 @@ impl Context {
         dataplane.chain(control.iter().cloned()).collect()
     }
 
-    /// A copy whose client reaches the daemon at `socket`, whatever the options select.
+    /// A copy whose client reaches the temporary node at `socket`, whatever the options select.
     pub(crate) fn with_socket(&self, socket: PathBuf) -> Self {
         Self {
             wanted: EndpointOptions { socket: Some(socket), ..EndpointOptions::default() },
+            is_temporary: true,
             ..self.clone()
         }
     }

@@ -10,7 +10,7 @@ use super::places::{Host, Operands, Origin, Selections, split_at_marker};
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::remote_path::local;
-use crate::rsync_options::{Field, Resolved, Settings};
+use crate::rsync_options::{Field, Resolved, Settings, Switch};
 use crate::temporary::{Access, Login, Pair};
 use crate::view::DataplaneView;
 
@@ -110,7 +110,8 @@ impl Plan<'_> {
         } else {
             sources = select(&mut self.resolved, sources, Origin::FileSystem)?;
         }
-        let mut access = Access::default();
+        let removes_sources = self.settings.has(Switch::RemoveSourceFiles);
+        let mut access = Access { removes_sources, ..Access::default() };
         if is_pull {
             access.read = sources.iter().chain(&directories).cloned().map(OsString::from_vec).collect();
         } else {

@@ -22,6 +22,7 @@ use crate::current_file::FileTracker;
 use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
+use crate::temporary::PartialTag;
 use dwcp_fstree::{
     BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Offered, Options, Receiver, TreeError, Unpacked,
     failure_line, line_of,
@@ -77,8 +78,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
         let watch = shared.stalls.watch_thread(job);
         let (Destination::Exported(path) | Destination::Local(path)) = &tree.destination;
         let log = FailureLog::new(&shared, job, path);
-        // The tag is declared before `thread`, so it is released only after the receiver's cleanup.
-        let (receiver, may_read, report, _tag, result) = match open(&shared, tree, &watch) {
+        let (receiver, may_read, report, partial_tag, result) = match open(&shared, tree, &watch) {
             Ok(Opened { receiver, may_read, report, partial_tag }) => {
                 (Some(receiver), may_read, report, partial_tag, Ok(()))
             }
@@ -92,6 +92,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             attempt,
             serial,
             receiver,
+            partial_tag,
             baseline_access: BaselineAccess::new(job, may_read),
             reports_changes,
             report,
@@ -117,6 +118,8 @@ struct Store {
     attempt: u32,
     serial: u64,
     receiver: Option<Receiver>,
+    /// It follows `receiver`, so that it is released only after the receiver's cleanup.
+    partial_tag: Option<PartialTag>,
     baseline_access: BaselineAccess,
     /// The final reply includes the changes.
     reports_changes: bool,
@@ -347,7 +350,10 @@ impl Store {
         let Some(receiver) = self.receiver.take() else { return };
         self.readings.clear();
         let mut changes = Vec::new();
-        let (result, failed) = match receiver.finish() {
+        let finished = receiver.finish();
+        // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.
+        self.partial_tag = None;
+        let (result, failed) = match finished {
             Ok(totals) => {
                 let mut failed = totals.failed_at_end;
                 if self.reports_changes || !totals.changes.notes.as_str().is_empty() {

@@ -58,7 +58,9 @@ pub(super) fn open(
     let refused = !privileged && tree.options.needs_privilege();
     let options = if privileged { tree.options } else { tree.options.unprivileged() };
     let tag = node.job_tag(tree.job);
-    let (partial_tag, abandoned_before) = if node.config().temporary.is_some() {
+    // The first pass of --delete-before writes no file, and would delete the partial files that have its tag.
+    let writes_files = !(spec.has(SyncFlag::Existing) && spec.has(SyncFlag::IgnoreExisting));
+    let (partial_tag, abandoned_before) = if writes_files && node.config().temporary.is_some() {
         (
             destination.canonical().ok().and_then(|path| PartialTag::claim(&path)),
             abandoned_before_by_wall_clock(),
