@@ -16,7 +16,7 @@ use crate::node::Node;
 const FILE_BYTES: usize = 3_000_000;
 
 /// Creates two network namespaces that are joined by a veth pair.
-fn wire() -> io::Result<[Namespace; 2]> {
+pub(crate) fn wire() -> io::Result<[Namespace; 2]> {
     let [near, far] = [Namespace::new()?, Namespace::new()?];
     let namespace_path = format!("/proc/{}/fd/{}", std::process::id(), far.as_fd().as_raw_fd());
     near.ip(&format!("link add wire type veth peer name wire netns {namespace_path}"))?;

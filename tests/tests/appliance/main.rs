@@ -18,6 +18,7 @@ mod safeguards;
 mod selector;
 mod signals;
 mod slots;
+mod ssh;
 mod streams;
 #[path = "../../../dataplane/tests/pair/throttle_proxy.rs"]
 #[expect(dead_code, reason = "these tests do not query the proxy's state")]

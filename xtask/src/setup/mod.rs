@@ -61,6 +61,9 @@ impl Group {
                 "git",
                 "rsync",
                 "redis-tools",
+                // The far end of `dwcp sync`.
+                "openssh-client",
+                SSH_SERVER,
                 // Mounts and attributes for the storage tests.
                 "bindfs",
                 "fuse3",
@@ -84,6 +87,8 @@ impl Group {
             ],
             Self::Bench => &[
                 "iperf3",
+                "openssh-client",
+                SSH_SERVER,
                 "rsync",
                 "socat",
                 "xdelta3",
@@ -124,6 +129,9 @@ pub(crate) fn prepare(groups: &[Group]) {
     if groups.contains(&Group::Full) && !cfg!(target_arch = "aarch64") {
         packages.extend(CROSS_PACKAGES);
     }
+    if packages.contains(&SSH_SERVER) && !disable_new_ssh_service(&mut report) {
+        packages.retain(|package| *package != SSH_SERVER);
+    }
     apt::install(&packages, &mut report);
     kernel_toolchain::install(&mut report);
     if groups.contains(&Group::Vm) {
@@ -140,6 +148,23 @@ pub(crate) fn prepare(groups: &[Group]) {
     }
     report.print(started.elapsed().as_secs_f64());
 }
+
+/// Debian's package would start a server that other hosts can reach, unless a marker file exists. Tests start their own
+/// in a network namespace. An existing installation is left alone. Returns whether the package may be installed.
+fn disable_new_ssh_service(report: &mut Report) -> bool {
+    const MARKER: &str = "/etc/ssh/sshd_not_to_be_run";
+    if apt::missing(&[SSH_SERVER]).is_empty() || apt::obstacle().is_some() {
+        return true;
+    }
+    let written = std::fs::create_dir_all("/etc/ssh").and_then(|()| std::fs::write(MARKER, ""));
+    match &written {
+        Ok(()) => report.did(format!("{MARKER}, which keeps the ssh service from starting")),
+        Err(error) => report.lacks(format!("{SSH_SERVER} (cannot create {MARKER}: {error})")),
+    }
+    written.is_ok()
+}
+
+const SSH_SERVER: &str = "openssh-server";
 
 /// Installs the base packages. Prints nothing if they are present.
 pub(crate) fn prepare_build() {
