@@ -4,7 +4,7 @@
 //! - [`node`] is a dataplane for which the benchmark acts as control. [`loopback_pair`] runs two dataplanes on
 //!   loopback. [`wan_pair`] runs two at the ends of an [`emulated_link`], optionally with a [`competing_flow`].
 //! - [`full_node`] runs both daemons and is queried over [`http`].
-//! - [`reference_tools`] runs the tools that DWCP is compared with.
+//! - [`reference_tools`] runs the tools that DWCP is compared with, and [`ssh_server`] an sshd.
 //!
 //! Each binary of this crate is one benchmark; `cargo xtask bench NAME` builds and runs it. Variants are interleaved
 //! over several rounds and compared by their ratio within a round, so machine load affects them all equally.
@@ -23,6 +23,7 @@ pub mod node;
 pub mod reference_tools;
 pub mod report;
 pub mod scratch;
+pub mod ssh_server;
 pub mod wan_pair;
 
 /// A number from the environment.
