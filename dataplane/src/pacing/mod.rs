@@ -324,6 +324,7 @@ impl Path {
         }
         self.peak.add(arrived, now);
         self.totals.add(&sample, rtt_ns);
+        self.control.set_busy_lanes(self.busy(now));
         self.control.handle(&PathSample {
             interval_ns,
             delivered_bytes: sample.delivered_bytes,

@@ -103,8 +103,11 @@ impl RateController {
         loss: f64,
     ) -> Interval {
         // Ambient delay learned since the detection may be the other flow's queue, so use the earlier value.
-        let ambient_delay_ns =
-            if self.cross_traffic.is_present() { self.cross_traffic.ambient_delay_ns } else { 0 };
+        let ambient_delay_ns = if self.cross_traffic.is_present() {
+            self.cross_traffic.ambient_delay_ns
+        } else {
+            self.lane_delay_ns()
+        };
         let Bounds { low_ns, high_ns } = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, 0);
         let queue = if queue_delay_ns > high_ns {
             Queue::Large

@@ -37,6 +37,8 @@ pub(super) struct Interval {
     pub(super) delivered: f64,
     /// The delivery rate is below the pacing rate, and no queue explains it.
     pub(super) is_lane_limited: bool,
+    /// The path is full, and its rate is far too low for this many lanes.
+    pub(super) is_crowded: bool,
     /// The sender was app-limited, so the congestion windows are lost anyway.
     pub(super) is_idle: bool,
 }
@@ -51,7 +53,8 @@ impl Scaling {
     }
 
     /// Updates the lane count. Small changes are ignored, because a new lane has no congestion window yet and a removed
-    /// lane loses its window. For the same reason, the count drops only when the sender is idle.
+    /// lane loses its window. For the same reason, the count drops only if the sender is idle, or if the lanes are so
+    /// slow that their windows hardly matter.
     pub(super) fn step(&mut self, interval: &Interval) {
         self.follow(interval);
         // The operator's bounds apply immediately.
@@ -80,7 +83,7 @@ impl Scaling {
             (self.trial, self.lane_limited_intervals) = (None, 0);
             return;
         }
-        if is_short || interval.is_idle && 3 * interval.wanted <= 2 * self.lanes {
+        if is_short || interval.is_crowded || interval.is_idle && 3 * interval.wanted <= 2 * self.lanes {
             self.lanes = interval.wanted;
         } else if self.lane_limited_intervals >= LANE_LIMITED_INTERVALS
             && self.pause == 0
@@ -111,7 +114,10 @@ impl RateController {
         let is_lane_limited = self.backlogged_intervals >= BACKLOGGED_INTERVALS
             && has_less
             && queue_delay_ns < self.rtt_min_ns / 16;
-        let ((least, wanted), most) = (self.target_lanes(), self.config.lanes_max.into());
+        let useful = self.useful_lanes();
+        let ((least, wanted), most) = (self.target_lanes(useful), self.config.lanes_max.into());
+        let is_crowded =
+            self.phase == Phase::Steady && self.draining && 3 * useful <= 2 * self.scaling.lanes();
         let is_idle = self.backlogged_intervals == 0;
         let scaling_thousandths = self.config.scaling_thousandths.into();
         self.scaling.step(&Interval {
@@ -121,6 +127,7 @@ impl RateController {
             scaling_thousandths,
             delivered,
             is_lane_limited,
+            is_crowded,
             is_idle,
         });
     }
@@ -129,12 +136,24 @@ impl RateController {
     ///
     /// The target fills the path with windows that any kernel allows, plus a few lanes to cover those in loss recovery.
     /// More lanes also speed up slow start, since each begins with ten segments (RFC 6928): sixteen lanes need four
-    /// RTTs for the data that takes four lanes six RTTs. But each lane must finish a piece quickly, because the end of
-    /// an object waits for the slowest lane, and slow lanes suffer from delayed ACKs.
-    fn target_lanes(&self) -> (u64, u64) {
+    /// RTTs for the data that takes four lanes six RTTs. Neither count exceeds `useful`.
+    fn target_lanes(&self, useful: u64) -> (u64, u64) {
         let rate = self.delivered.value().max(self.rate);
-        let bdp_bytes = rate * self.rtt_min_ns as f64 / 1e9;
-        let lanes = (bdp_bytes / LANE_WINDOW_BYTES) as u64 + 1;
+        // A new lane needs ten RTTs to become useful, so it is opened before the rate doubles again.
+        let is_doubling = self.phase == Phase::Starting
+            && self.startup.is_growing()
+            && self.queue_delay_ns < self.rtt_min_ns / 16;
+        let bdp_bytes = rate * self.rtt_min_ns as f64 / 1e9 * if is_doubling { STARTUP_LEAD } else { 1.0 };
+        let window_bytes = if self.loss > LOSSY { LOSSY_LANE_WINDOW_BYTES } else { LANE_WINDOW_BYTES };
+        let lanes = (bdp_bytes / window_bytes) as u64 + 1;
+        let least = u64::from(self.config.lanes_min).min(useful);
+        (least, lanes.clamp(least, useful))
+    }
+
+    /// The number of lanes that the rate can keep busy. Each lane must finish a piece quickly, because the end of an
+    /// object waits for the slowest lane, and slow lanes suffer from delayed ACKs.
+    fn useful_lanes(&self) -> u64 {
+        let rate = self.delivered.value().max(self.rate);
         let most = if self.loss > LOSSY {
             (rate / LANE_RATE_BYTES_PER_S) as u64
         } else {
@@ -143,9 +162,7 @@ impl RateController {
         let (configured, lanes_max) = (u64::from(self.config.lanes_min), u64::from(self.config.lanes_max));
         let few =
             if self.phase == Phase::Starting { configured } else { SLOW_PATH_LANES_MIN.min(configured) };
-        let most = most.clamp(few, lanes_max);
-        let least = configured.min(most);
-        (least, lanes.clamp(least, most))
+        most.clamp(few, lanes_max)
     }
 
     /// The time that a lane may take for the smallest piece.
@@ -154,8 +171,13 @@ impl RateController {
     }
 }
 
-/// Half of Linux's default send buffer limit (`tcp_wmem`, 4 MiB).
-const LANE_WINDOW_BYTES: f64 = 2_097_152.0;
+/// The bytes per RTT that are planned for a lane. Linux's default send buffer limit (`tcp_wmem`, 4 MiB) allows about
+/// twice as much, so lanes that have reached their limit raise the target enough for more lanes to be opened.
+const LANE_WINDOW_BYTES: f64 = 1_835_008.0;
+/// The same on a lossy path. Data behind a lost segment stays in the send buffer for two or three RTTs.
+const LOSSY_LANE_WINDOW_BYTES: f64 = 655_360.0;
+/// During startup, lanes are planned for this multiple of the delivery rate.
+const STARTUP_LEAD: f64 = 1.5;
 /// The minimum rate of a lane: eight segments per 40 ms. Linux may delay an ACK for that long (`TCP_DELACK_MIN`).
 const LANE_RATE_BYTES_PER_S: f64 = 290_000.0;
 /// The minimum lane count if the rate is known to be low, so that a piece does not take a minute.
@@ -186,6 +208,7 @@ mod tests {
         scaling_thousandths: 1500,
         delivered: 1e6,
         is_lane_limited: false,
+        is_crowded: false,
         is_idle: false,
     };
 

@@ -80,6 +80,8 @@ pub struct RateController {
     drain: Option<Drain>,
     probe: Probe,
     scaling: Scaling,
+    /// The number of lanes that share the rate; 0 if unknown.
+    busy_lanes: u16,
     /// Intervals since the sender was last app-limited.
     backlogged_intervals: u32,
     /// Total duration of the samples that measured the path. It is the clock of the maximum filters.
@@ -124,6 +126,7 @@ impl Default for RateController {
             drain: None,
             probe: Probe::default(),
             scaling: Scaling::new(PathConfig::default().lanes_min.into()),
+            busy_lanes: 0,
             backlogged_intervals: 0,
             backlogged_ns: 0,
             rtt_min_ns: 0,
@@ -174,6 +177,12 @@ impl RateController {
             self.rtt_min_ns = rtt_min_ns;
             self.choose_mode();
         }
+    }
+
+    /// Sets the number of lanes that had data to send in the next sample. The controller then tolerates the delay that
+    /// so many slow lanes cause by themselves.
+    pub fn set_busy_lanes(&mut self, lanes: u16) {
+        self.busy_lanes = lanes;
     }
 
     /// Processes a sample.

@@ -31,9 +31,14 @@ impl RateController {
         let ack_delay_ns = if is_contended { self.ack_delay_ns(delivered) } else { 0 };
         let before_ns = self.queue_delay_ns;
         self.update_ambient_delay(delivered, queue_delay_ns);
+        // The half RTT that `aggressive` tolerates already covers part of the lanes' own delay.
+        let covered_ns = if self.fairness == Fairness::Aggressive { self.rtt_min_ns / 2 } else { 0 };
+        let lane_delay_ns = self.lane_delay_ns().saturating_sub(covered_ns);
         // Cap the allowance for jitter, so that a real queue cannot persist forever.
-        let ambient_delay_ns =
-            self.ambient_delay_ns.max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2));
+        let ambient_delay_ns = self
+            .ambient_delay_ns
+            .max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2))
+            .max(lane_delay_ns);
         let bounds = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, ack_delay_ns);
         let Bounds { low_ns: low, high_ns: high } = bounds;
         if is_contended && queue_delay_ns > high {
@@ -177,9 +182,19 @@ impl RateController {
         self.ambient_delay_ns -= self.ambient_delay_ns / 256;
     }
 
+    /// The delay that the lanes cause even on a link that is not full. Linux sends at least two segments at a time
+    /// (`tcp_min_tso_segs`), and lanes with equal rates send them at the same moment. A lane that sends single segments
+    /// waits as long for a delayed ACK. A lower rate does not reduce this delay, so it must not lead to a cut.
+    pub(super) fn lane_delay_ns(&self) -> Time {
+        (2.0 * SEGMENT_BYTES * f64::from(self.busy_lanes) / self.rate.max(1.0) * 1e9).min(DELAYED_ACK_NS)
+            as Time
+    }
+
     /// How long slow lanes may delay an ACK while they wait for a second segment.
     fn ack_delay_ns(&self, delivered: f64) -> Time {
-        let gap_ns = SEGMENT_BYTES * self.scaling.lanes() as f64 / delivered.max(1.0) * 1e9;
+        let gap_ns = SEGMENT_BYTES * self.scaling.lanes().max(self.busy_lanes.into()) as f64
+            / delivered.max(1.0)
+            * 1e9;
         gap_ns.min(DELAYED_ACK_NS) as Time
     }
 }

@@ -107,6 +107,7 @@ impl Run {
         self.intervals += 1.0;
         let doublings = interval_ns as f64 / self.link.rtt_ns as f64;
         self.own = (self.own * (1.0 + doublings)).min(20.0 * self.link.capacity);
+        self.control.set_busy_lanes(self.link.lanes as u16);
         self.control.handle(&PathSample {
             interval_ns,
             delivered_bytes: carried as u64,
@@ -167,6 +168,37 @@ fn delayed_acks_are_not_mistaken_for_a_queue() {
         let name = format!("{capacity} {lanes}");
         assert!(run.share(20.0) > 0.93, "{name}: {}", run.share(20.0));
         assert!(run.queue_most_ns < 45e6, "{name}: {}", run.queue_most_ns);
+    }
+}
+
+/// Sixteen lanes still have chunks from startup, and the delay of their ACKs grows with every cut.
+#[test]
+fn a_slow_path_stays_full_and_drops_to_few_lanes() {
+    for (capacity, rtt_ms, lanes_max) in [(0.9e6, 7, 3), (2.2e6, 20, 8), (2.2e6, 115, 10)] {
+        let mut run = Run::new(capacity, rtt_ms, 0.0);
+        (run.link.lanes, run.link.is_late, run.link.buffer_bytes) = (16.0, true, 200_000.0);
+        run.run(8.0, f64::MAX);
+        let lanes = run.control.decision().lanes.expect("the path is long");
+        assert!(
+            run.share(8.0) > 0.95 && lanes <= lanes_max,
+            "{capacity} {rtt_ms}: {} {lanes}",
+            run.share(8.0)
+        );
+    }
+}
+
+/// The lanes' send buffers hold 3 MB each, or 1.2 MB of progress per RTT with loss.
+#[test]
+fn lanes_are_added_during_startup_if_their_buffers_cannot_fill_the_path() {
+    for (loss, window_bytes) in [(0.0, 3e6), (0.005, 1.2e6)] {
+        let mut run = Run::new(125e6, 600, loss);
+        for _ in 0..24 {
+            let lanes = run.control.decision().lanes.map_or(16.0, f64::from);
+            run.own = run.own.min(lanes * window_bytes / 0.6);
+            run.advance(f64::MAX);
+        }
+        let lanes = run.control.decision().lanes.map_or(0.0, f64::from);
+        assert!(lanes * window_bytes / 0.6 > 125e6, "{loss}: {lanes} lanes");
     }
 }
 
