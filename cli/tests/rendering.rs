@@ -173,6 +173,23 @@ fn a_path_that_its_ends_slow_down_names_the_slowest_part() {
 }
 
 #[test]
+fn a_path_that_the_sender_limits_names_the_cause() {
+    for (cause, named) in [
+        ("cpu", "this node's CPU"),
+        ("storage", "this node's disk"),
+        ("buffer_memory", "this node's buffer memory"),
+        ("of_a_later_version", "this node: "),
+    ] {
+        let node = Daemon::start(move |_: &Request, stream| {
+            let limit = format!(r#""limit":"demand","sender_limit":"{cause}""#);
+            answer(stream, "200 OK", &fixture("peers.json").replace(r#""limit":"queue""#, &limit));
+        });
+        let ran = node.run(&["path", "berlin"]);
+        assert!(ran.stdout.contains(&format!("\nlimit     {named}")), "{}{}", ran.stdout, ran.stderr);
+    }
+}
+
+#[test]
 fn the_guides_show_what_is_printed() {
     let guides = concat!(
         include_str!("../../docs/guide/bandwidth.md"),

@@ -1,6 +1,6 @@
 //! Converts the dataplane's path reports to API values and node events. Used by [`crate::peers`].
-use dwcp_abi::ipc::{PathDecision, PathLimit as Measured};
-use dwcp_api::PathLimit;
+use dwcp_abi::ipc::{PathDecision, PathLimit as Measured, PathStats};
+use dwcp_api::{PathLimit, SenderLimit};
 
 /// Converts a bottleneck to the API type.
 pub(crate) fn limit(limit: Measured) -> PathLimit {
@@ -23,6 +23,20 @@ pub(crate) fn limit(limit: Measured) -> PathLimit {
         Measured::Losses => PathLimit::Losses,
         Measured::Stalled => PathLimit::Silent,
     }
+}
+
+/// Converts a bottleneck to the API's limit and the sender's part in it. A short path stays `Short`, because the hosts
+/// are its normal limit.
+pub(crate) fn limits(path: &PathStats<'_>) -> (PathLimit, Option<SenderLimit>) {
+    let sender_limit = match path.limit {
+        Measured::Cpu => SenderLimit::Cpu,
+        Measured::Storage => SenderLimit::Storage,
+        Measured::BufferMemory => SenderLimit::BufferMemory,
+        Measured::Source => SenderLimit::Source,
+        Measured::Confirmations => SenderLimit::Confirmations,
+        other => return (limit(other), None),
+    };
+    (if path.internet { PathLimit::Demand } else { PathLimit::Short }, Some(sender_limit))
 }
 
 /// The last rate control decision reported for a peer. A path starts in datacenter mode with BBR.

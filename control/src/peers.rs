@@ -92,9 +92,11 @@ impl Peers {
                 .last_error
                 .take_if(|(_, unix_ms)| now.unix_ms.saturating_sub(*unix_ms) >= ERROR_AGE_MS_MAX);
         }
+        let (limit, sender_limit) = crate::path_status::limits(path);
         status.path = Some(PeerPath {
             mode: if path.internet { PathMode::Internet } else { PathMode::Datacenter },
-            limit: crate::path_status::limit(path.limit),
+            limit,
+            sender_limit,
             rtt_us: path.rtt_us,
             rtt_min_us: path.rtt_min_us,
             resent_share: f64::from(path.resent_millionths) / 1e6,

@@ -1,5 +1,7 @@
 //! `dwcp path PEER`: measurements of the network path to a peer, its forecast and its bottleneck.
-use dwcp_api::{LatencyQuery, LatencyReport, PathLimit, PathMode, PeerPath, PeerState, PeerStats, Status};
+use dwcp_api::{
+    LatencyQuery, LatencyReport, PathLimit, PathMode, PeerPath, PeerState, PeerStats, SenderLimit, Status,
+};
 
 use crate::context::Context;
 use crate::exit::{CliError, Code};
@@ -24,6 +26,7 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<Code, CliError>
     output::result(&render(&peer))?;
     if let Some(path) = &peer.path
         && matches!(path.limit, PathLimit::Short | PathLimit::Demand)
+        && path.sender_limit.is_none()
         && peer.state != PeerState::Down
     {
         // The bottleneck is one of the hosts, not the link. Chunk latencies show which stage is slow.
@@ -110,5 +113,6 @@ fn limit(peer: &PeerStats, measured: PathLimit) -> String {
         let why = peer.last_error.as_deref().unwrap_or("no lane is established");
         return format!("the peer is unreachable: {}", plain(why));
     }
-    measured.verdict().to_owned()
+    let sender_limit = peer.path.as_ref().and_then(|path| path.sender_limit);
+    sender_limit.map_or(measured.verdict(), SenderLimit::explanation).to_owned()
 }

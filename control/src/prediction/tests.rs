@@ -133,6 +133,7 @@ impl Node {
 
 fn report(limit: PathLimit, now: Now) -> PeerPath {
     PeerPath {
+        sender_limit: None,
         mode: PathMode::Internet,
         limit,
         rtt_us: 60_000,

@@ -57,6 +57,9 @@ pub struct PeerPath {
     pub mode: PathMode,
     /// The factor that limits its rate.
     pub limit: PathLimit,
+    /// What this node waited for, if `limit` is `demand` or `short`; absent if it kept the lanes busy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sender_limit: Option<SenderLimit>,
     /// Round-trip time of the busy lanes in microseconds; 0 if no lane was busy.
     pub rtt_us: u32,
     /// Minimum RTT in microseconds.
@@ -158,6 +161,50 @@ impl PathLimit {
                 "packet loss: the lanes' congestion control slows down at each loss, while \
                  `transport.congestion_algorithm: auto` or `bbr` does not"
             }
+        }
+    }
+}
+
+/// The reason why the sending node did not keep a path's lanes busy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SenderLimit {
+    /// Hashing, compression, delta encoding or encryption.
+    Cpu,
+    /// Reading large files.
+    Storage,
+    /// Too few send buffers for the lanes.
+    BufferMemory,
+    /// Scanning directories and reading small files, or the writer of a stream.
+    Source,
+    /// Too many files that the receiver has not confirmed.
+    Confirmations,
+    /// A reason that a later version added.
+    #[serde(other)]
+    Other,
+}
+
+impl SenderLimit {
+    /// An explanation for the operator.
+    #[must_use]
+    pub fn explanation(self) -> &'static str {
+        match self {
+            Self::Cpu => {
+                "this node's CPU: the lanes waited for chunks to be encoded and encrypted; see `dataplane.workers` \
+                 and the compression settings"
+            }
+            Self::Storage => "this node's disk: the lanes waited for chunks to be read",
+            Self::BufferMemory => {
+                "this node's buffer memory: some lanes had no buffer to send from; raise `dataplane.buffer_memory`"
+            }
+            Self::Source => {
+                "the source: the lanes waited for directories and small files to be read, or for a stream's writer"
+            }
+            Self::Confirmations => {
+                "the receiver's confirmations: the limit of files in flight was reached; check the receiver's disk"
+            }
+            Self::Other => PathLimit::Demand.verdict(),
         }
     }
 }
