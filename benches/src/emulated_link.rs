@@ -187,10 +187,7 @@ impl EmulatedLink {
     /// Fails if a sysctl cannot be set.
     pub fn tune(&self, tuning: Tuning) -> io::Result<()> {
         if tuning == Tuning::LargeBuffers {
-            for end in [self.first(), self.second()] {
-                end.set("net/ipv4/tcp_rmem", "4096 131072 67108864")?;
-                end.set("net/ipv4/tcp_wmem", "4096 65536 67108864")?;
-            }
+            allow_large_buffers(&self.emulator)?;
         }
         Ok(())
     }
@@ -245,6 +242,18 @@ impl EmulatedLink {
     pub fn close(self) -> Result<Snapshot> {
         Ok(self.emulator.stop()?)
     }
+}
+
+/// Lets TCP buffers grow to 64 MiB at both ends.
+///
+/// # Errors
+/// Fails if a sysctl cannot be set.
+pub fn allow_large_buffers(emulator: &Emulator) -> io::Result<()> {
+    for end in [emulator.first(), emulator.second()] {
+        end.set("net/ipv4/tcp_rmem", "4096 131072 67108864")?;
+        end.set("net/ipv4/tcp_wmem", "4096 65536 67108864")?;
+    }
+    Ok(())
 }
 
 /// Starts a program at one end.

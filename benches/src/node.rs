@@ -87,7 +87,11 @@ pub fn defaults() -> Transport {
         baseline_interval_s: 300,
         dictionary_interval_s: 86_400,
         fairness: Fairness::Fair,
-        log_level: LogLevel::Error,
+        log_level: if std::env::var("DWCP_LOG_LEVEL").is_ok_and(|level| level == "trace") {
+            LogLevel::Trace
+        } else {
+            LogLevel::Error
+        },
     }
 }
 

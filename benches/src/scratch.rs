@@ -93,6 +93,14 @@ impl Scratch {
         Ok(path)
     }
 
+    /// Returns a subdirectory that is removed when it is dropped, for a measurement that runs next to others.
+    ///
+    /// # Errors
+    /// Any file system error.
+    pub fn child(&self, name: &str) -> Result<Self> {
+        Ok(Self { path: self.fresh(name)?, is_mounted: false })
+    }
+
     /// Creates an incompressible file.
     ///
     /// # Errors

@@ -1,5 +1,5 @@
 //! Two dataplanes at the ends of a WAN link. Unless overridden, they use the defaults: 32 initial lanes, TLS 1.3 and
-//! kernel-sized socket buffers. Used by the benchmarks `wan`, `lab`, `first`, `versions` and `tunnel`.
+//! kernel-sized socket buffers. Used by the benchmarks over emulated links.
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
