@@ -18,6 +18,8 @@ pub enum WorkerMessage {
     Lanes { peer: PeerId, instance: u64, lanes: u16, lost: bool, has_left: bool },
     /// Repeats [`super::Input::PeerFeatures`] to the other workers.
     PeerFeatures { peer: PeerId, accepts_urgent: bool },
+    /// Repeats a changed [`super::Input::Deltas`] to the other workers.
+    Deltas { peer: PeerId, worthwhile: bool },
 
     /// From the home: the job has work for `streams` lanes across all workers. 0 means as many as the path can use.
     Work { job: JobKey, attempt: u32, streams: u16 },

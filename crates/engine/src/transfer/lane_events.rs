@@ -144,6 +144,14 @@ impl Engine {
         self.cx.outputs.broadcast(&WorkerMessage::PeerFeatures { peer, accepts_urgent });
     }
 
+    /// Records whether deltas to a peer are worthwhile. A home worker without lanes cannot measure that, and it sends
+    /// `JobOpen` as soon as it learns of another worker's first lane, so this message must precede that report.
+    pub(super) fn set_deltas(&mut self, peer: PeerId, worthwhile: bool) {
+        if core::mem::replace(&mut self.cx.peers.get_or_insert(peer).deltas, worthwhile) != worthwhile {
+            self.cx.outputs.broadcast_first(&WorkerMessage::Deltas { peer, worthwhile });
+        }
+    }
+
     /// Handles a peer restart. The new incarnation knows none of the jobs that the previous one accepted.
     fn peer_restarted(&mut self, peer: PeerId) {
         // The peer's job IDs may restart too, so stored final frames no longer apply.

@@ -89,7 +89,7 @@ impl Engine {
             Input::PathRate { peer, bytes_per_s, rtt_ns } => send.path_rate(cx, peer, bytes_per_s, rtt_ns),
             Input::LaneRate { peer, bytes_per_s } => cx.lane_rate(peer, bytes_per_s),
             Input::Alive { peer } => cx.peers.get_or_insert(peer).alive = cx.now,
-            Input::Deltas { peer, worthwhile } => cx.peers.get_or_insert(peer).deltas = worthwhile,
+            Input::Deltas { peer, worthwhile } => self.set_deltas(peer, worthwhile),
             Input::DialFailed { peer, text } => self.dial_failed(peer, text),
             Input::LaneUp { lane, peer, instance, end } => self.lane_up(lane, peer, instance, end),
             Input::TakesDeferrals { lane } => cx.lanes.allow_deferrals(lane),

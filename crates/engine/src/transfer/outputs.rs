@@ -43,6 +43,13 @@ impl Outputs {
         self.send_to(job.home(self.workers), message);
     }
 
+    /// Like [`Self::broadcast`], but ahead of all queued actions.
+    pub(super) fn broadcast_first(&mut self, message: &WorkerMessage) {
+        for worker in (0..self.workers).filter(|&worker| worker != self.worker) {
+            self.queue.push_front(Output::ToWorker { worker, message: message.clone() });
+        }
+    }
+
     /// Sends a message to all other workers.
     pub(super) fn broadcast(&mut self, message: &WorkerMessage) {
         let this = self.worker;

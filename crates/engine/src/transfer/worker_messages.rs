@@ -20,6 +20,7 @@ impl Engine {
             WorkerMessage::PeerFeatures { peer, accepts_urgent } => {
                 cx.peers.get_or_insert(peer).accepts_urgent = accepts_urgent;
             }
+            WorkerMessage::Deltas { peer, worthwhile } => cx.peers.get_or_insert(peer).deltas = worthwhile,
             WorkerMessage::Work { job, attempt, streams } => send.work_announced(cx, job, attempt, streams),
             WorkerMessage::Share { job, share } => send.apply_home_share(cx, job, share),
             WorkerMessage::RequestWork { job, attempt } => send.delegate(cx, worker, job, attempt),
