@@ -88,7 +88,8 @@ impl Scenario {
         Self {
             nodes,
             workers: (0..nodes).map(|_| rng.between(1, 3) as u16).collect(),
-            buffers: rng.between(1, 8) as u32,
+            // A hostile peer can hold one buffer forever, so each peer of a node needs its own.
+            buffers: rng.between(if hostile { 2 } else { 1 }, 8) as u32,
             packs_max: rng.between(1, 8) as u32,
             objects_max: rng.between(1, 12) as u32,
             streams: rng.between(1, 10) as u16,
