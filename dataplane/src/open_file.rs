@@ -102,7 +102,9 @@ impl OpenFile {
         let result =
             bytes.map_or(Ok(()), |bytes| self.write_data(bytes, extent.object_start + extent.offset));
         if let Some(partial) = &self.partial {
-            if result.is_ok() && partial.completes(extent.offset, u64::from(extent.length)) {
+            if bytes.is_none() && extent.length > CHUNK_BYTES {
+                partial.mark_hole(extent.offset, u64::from(extent.length));
+            } else if result.is_ok() && partial.completes(extent.offset, u64::from(extent.length)) {
                 partial.mark((extent.offset / u64::from(CHUNK_BYTES)) as u32, 1);
             } else {
                 partial.end(1);

@@ -14,7 +14,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use dwcp_abi::wire::hello::{FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPECULATION, FEATURE_STREAM_RESUME};
+use dwcp_abi::wire::hello::{
+    FEATURE_COMPARE, FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_SPARSE, FEATURE_SPECULATION,
+    FEATURE_STREAM_RESUME,
+};
 use dwcp_engine::{JobKey, Owner, PeerId, WorkerMessage};
 use dwcp_hde::VersionRules;
 use dwcp_sys::proactor::Waker;
@@ -305,6 +308,18 @@ impl SharedState {
     #[must_use]
     pub fn accepts_patches(&self, peer: PeerId) -> bool {
         self.has(peer, FEATURE_PATCHES)
+    }
+
+    /// Whether a peer supports sparse digests. False before the first handshake.
+    #[must_use]
+    pub fn accepts_sparse_digests(&self, peer: PeerId) -> bool {
+        self.has(peer, FEATURE_SPARSE)
+    }
+
+    /// Whether a peer compares large files by segments and pages. False before the first handshake.
+    #[must_use]
+    pub fn compares_segments(&self, peer: PeerId) -> bool {
+        self.has(peer, FEATURE_COMPARE)
     }
 
     /// Whether a peer can resume an interrupted stream. False before the first handshake.

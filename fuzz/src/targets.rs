@@ -79,6 +79,8 @@ const WIRE: &[Check] = values![
     wire::ObjectOpened,
     wire::ObjectPlain,
     wire::SignatureRequest,
+    wire::CompareRequest<'_>,
+    wire::CompareReply<'_>,
     wire::Signature<'_>,
     wire::OfferReply<'_>,
     wire::DictionaryMessage<'_>,

@@ -13,12 +13,12 @@ use dwcp_abi::ipc::{
 use dwcp_abi::wire::hello::{HandshakeMessage, Hello, Refuse, VersionRange, Welcome};
 use dwcp_abi::wire::{
     Ack, Attribute, BaselineRef, BlockHeader, Change, ChangedName, ChunkHead, ChunkRanges, Close, Codec,
-    ContentDigest, ContentId, DELTA_HEAD_BYTES, DeltaHead, DeltaKind, DictionaryMessage, Entry,
-    EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_EXTENSIONS, FetchRequest, FilterAction,
-    FilterRule, FrameHeader, FrameKind, JobAbort, JobAccept, JobChanges, JobDone, JobEnd, JobOpen, JobShare,
-    Node, NodeKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, OldVersionSignature,
-    OldVersionsHead, OwnerName, Pack, PackHead, PatchHead, PatchStep, Ping, Signature, SignatureRequest,
-    TreeOptions, check_name, extension_records, open_pack,
+    CompareReply, CompareRequest, ContentDigest, ContentId, DELTA_HEAD_BYTES, DeltaHead, DeltaKind,
+    DictionaryMessage, Entry, EntryExtension, EntryHeader, EntryKind, ErrorCode, FLAG_EXTENSIONS,
+    FetchRequest, FilterAction, FilterRule, FrameHeader, FrameKind, JobAbort, JobAccept, JobChanges, JobDone,
+    JobEnd, JobOpen, JobShare, Node, NodeKind, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply,
+    OldVersionSignature, OldVersionsHead, OwnerName, Pack, PackHead, PatchHead, PatchStep, Ping, Signature,
+    SignatureRequest, TreeOptions, check_name, extension_records, open_pack,
 };
 use dwcp_tests::mutate;
 use dwcp_tests::sim::Rng;
@@ -90,6 +90,8 @@ fn wire_frames() {
         },
         ObjectPlain: ObjectPlain { object: 5, chunks: ChunkRanges::of_bytes([(0, 1 << 20)], 1 << 30) },
         SignatureRequest: SignatureRequest { object: 5, seed: 1 << 60 },
+        CompareRequest<'_>: CompareRequest { object: 5, offset: 1 << 17, seed: 1 << 60, entries: &[8; 16] },
+        CompareReply<'_>: CompareReply { object: 5, offset: 1 << 17, present: [1; 16], described: [2; 16], sums: &[8; 128] },
         OfferReply<'_>: OfferReply { offer_id: 6, missing: b"\x05" },
         OldVersionsHead: OldVersionsHead { factor: 1 << 60 },
         OldVersionSignature<'_>: OldVersionSignature { index: 1, length: 2, sums: b"12345" },
@@ -118,6 +120,7 @@ fn wire_frames() {
         EntryExtension<'_>: EntryExtension::Similar(ContentId([6; 16])),
         EntryExtension<'_>: EntryExtension::Allocated(1 << 40),
         EntryExtension<'_>: EntryExtension::Part(ContentId([6; 16])),
+        EntryExtension<'_>: EntryExtension::Sparse(&[6; 32]),
         JobAbort<'_>: JobAbort { code, text },
         Ping: Ping { token: 9 },
         Close<'_>: Close { code, text },

@@ -15,6 +15,7 @@ struct Total {
     done: usize,
     not_done: usize,
     resumed: u64,
+    copied: u64,
     undecodable: u64,
     speculative: u64,
     returned: u64,
@@ -26,6 +27,7 @@ impl Total {
         self.done += other.done;
         self.not_done += other.not_done;
         self.resumed += other.resumed;
+        self.copied += other.copied;
         self.undecodable += other.undecodable;
         self.speculative += other.speculative;
         self.returned += other.returned;
@@ -39,6 +41,7 @@ impl Total {
         self.done += summary.done;
         self.not_done += summary.not_done;
         self.resumed += summary.resumed;
+        self.copied += summary.copied;
         self.undecodable += summary.undecodable;
         self.speculative += summary.speculative;
         self.returned += summary.returned;
@@ -68,14 +71,16 @@ fn every_seed_keeps_the_invariants() {
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(some)).collect();
         threads.into_iter().for_each(|thread| total.add(thread.join().expect("a seed's panic is caught")));
     });
-    let Total { failed, done, not_done, resumed, undecodable, speculative, returned } = total;
+    let Total { failed, done, not_done, resumed, copied, undecodable, speculative, returned } = total;
     println!(
         "{seeds} seeds: {done} jobs done, {not_done} not, as the faults allow; {resumed} objects resumed, \
+         {copied} segments were copied from baselines, \
          {undecodable} delta chunks could not be decoded; {speculative} were sent speculatively, {returned} were returned"
     );
     assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
     assert!(seeds < SEEDS || done > not_done, "most jobs get through");
     assert!(seeds < SEEDS || resumed > seeds / 20, "objects resume from partial files");
+    assert!(seeds < SEEDS || copied > seeds / 5, "objects are compared with their baselines");
     assert!(seeds < SEEDS || undecodable > seeds / 5, "deltas are sent, and some cannot be decoded");
     assert!(
         seeds < SEEDS || speculative > seeds && returned > seeds / 20,

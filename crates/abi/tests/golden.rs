@@ -3,6 +3,8 @@
 //! test -p dwcp-abi --test golden`, and review the diff.
 #[path = "golden/cluster_fleet.rs"]
 mod cluster_fleet;
+#[path = "golden/compare.rs"]
+mod compare;
 #[path = "golden/manifest.rs"]
 mod manifest;
 #[path = "golden/shm.rs"]

@@ -65,6 +65,11 @@ impl FileBaseline {
         self.parts.iter().all(Part::is_usable)
     }
 
+    /// The baseline's file, unless it is a concatenation.
+    pub(crate) fn only_file(&self) -> Option<&File> {
+        if let [only] = &self.parts[..] { Some(&only.file) } else { None }
+    }
+
     /// The content ID and length that are reported to the sender.
     #[must_use]
     pub const fn held(&self) -> BaselineRef {

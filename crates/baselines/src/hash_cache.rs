@@ -107,6 +107,17 @@ impl BaselineParts {
 }
 
 impl HashCache {
+    /// Takes a single file of at least `length_min` bytes as a baseline without a content ID, unless its ID is cached.
+    /// A file that is restricted to one content must be hashed, and is left in `parts`.
+    pub fn take_unhashed(&self, parts: &mut BaselineParts, length_min: u64) -> Option<FileBaseline> {
+        let is_single = parts.hashed.is_empty() && parts.unhashed.len() == 1;
+        let pending = parts.unhashed.pop_front_if(|pending| {
+            let is_large = pending.walk.length >= length_min;
+            is_single && is_large && pending.only.is_none() && !self.lock().contains_key(&pending.seen)
+        })?;
+        FileBaseline::unhashed(pending.file.into()).ok()
+    }
+
     /// Drops the files that exceed a read budget of `bytes`. Cached files cost nothing, and earlier files take
     /// precedence.
     pub fn apply_read_budget(&self, parts: &mut BaselineParts, mut bytes: u64) {

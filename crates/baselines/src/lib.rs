@@ -5,9 +5,11 @@
 //! that resemble a new file (`sent_catalog`).
 //!
 //! If both sides have the same content, `prepared` prepares it for searching. If only the receiver has it, its
-//! signature shows which ranges of the new file match (`signature`).
+//! signature shows which ranges of the new file match (`signature`). Large files are first compared at equal
+//! offsets (`comparison`).
 //! `delta_search` chooses the encoding of each chunk.
 mod admin;
+mod comparison;
 mod delta_file;
 mod delta_search;
 pub mod dictionaries;
@@ -30,6 +32,7 @@ mod test_data;
 mod writer;
 
 pub use admin::{PruneRequest, PruneResult};
+pub use comparison::{COMPARED_BYTES_MIN, ComparedRanges, SegmentCopier, SegmentTarget, hash_segments};
 pub use delta_search::{DeltaOptions, Search};
 pub use estimate::{DeltaEstimate, estimate_delta};
 pub use file::{FileBaseline, FilePrefix, SingleBaseline};

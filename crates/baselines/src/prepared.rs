@@ -14,12 +14,14 @@ use dwcp_hde::{
 
 use self::archive_index::LazyArchiveIndex;
 use crate::metadata::name;
-use crate::{CommonRanges, FileBaseline, memory_cache};
+use crate::{CommonRanges, ComparedRanges, FileBaseline, memory_cache};
 
 /// The baseline that one file's chunks are delta-encoded against. Shared by all workers.
 pub struct PreparedBaseline {
     kind: Kind,
     is_disabled: AtomicBool,
+    /// Replaces the ranges of [`Kind::Remote`] for a file that is compared while it is sent.
+    compared: Option<ComparedRanges>,
     pub(crate) unpacked: LazyArchiveIndex,
 }
 
@@ -209,7 +211,12 @@ impl PreparedBaseline {
                 Kind::Large { baseline, coarse, index }
             }
         };
-        Self { kind, is_disabled: AtomicBool::new(false), unpacked: LazyArchiveIndex::default() }
+        Self {
+            kind,
+            compared: None,
+            is_disabled: AtomicBool::new(false),
+            unpacked: LazyArchiveIndex::default(),
+        }
     }
 
     /// Creates a baseline that only the receiver has, from the ranges that it shares with the file.
@@ -217,9 +224,24 @@ impl PreparedBaseline {
     pub fn remote(shared: CommonRanges) -> Self {
         Self {
             kind: Kind::Remote(shared),
+            compared: None,
             is_disabled: AtomicBool::new(false),
             unpacked: LazyArchiveIndex::default(),
         }
+    }
+
+    /// Creates a baseline that only the receiver has, and whose matching ranges become known while the file is sent.
+    #[must_use]
+    pub fn comparing(content: ContentId) -> Self {
+        let mut baseline = Self::remote(CommonRanges { content, copied: Vec::new() });
+        baseline.compared = Some(ComparedRanges::default());
+        baseline
+    }
+
+    /// The matching ranges of a baseline from [`Self::comparing`].
+    #[must_use]
+    pub const fn compared(&self) -> Option<&ComparedRanges> {
+        self.compared.as_ref()
     }
 
     /// The content ID of the local baseline, or `None` if only the receiver has it.
@@ -284,6 +306,8 @@ impl PreparedBaseline {
             return Some(EncodedDelta { encoded, hint_next: 0, literals: 0 });
         }
         if let Kind::Remote(CommonRanges { content, copied }) = &self.kind {
+            let compared = self.compared().map(|ranges| ranges.copies(offset, plain.len() as u64));
+            let copied = compared.as_ref().unwrap_or(copied);
             let encoded = encoder
                 .encode_copies(
                     offset,

@@ -215,7 +215,8 @@ fn listed_contents(incoming: IncomingFile<'_>) -> (Vec<ContentId>, Vec<ContentId
             | EntryExtension::User(_)
             | EntryExtension::Group(_)
             | EntryExtension::Node(_)
-            | EntryExtension::Allocated(_) => {}
+            | EntryExtension::Allocated(_)
+            | EntryExtension::Sparse(_) => {}
         }
     }
     (like, parts)

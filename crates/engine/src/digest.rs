@@ -4,15 +4,24 @@
 //! BLAKE3 tree (BLAKE3 specification, section 2.1). Its chaining value can therefore be computed while the piece is in
 //! the CPU cache, and only 32 bytes go to the object's home worker. Siblings are merged as soon as both are known, so
 //! memory use depends on the number of gaps, not on the size of the object.
+//!
+//! BLAKE3 binds every block to its offset, so a hole costs as much as data. The *sparse digest* is the same tree with
+//! one more rule: a subtree of at least [`PIECE_BYTES`] that holds only zeros has the value [`ZEROS`]. A hole of any
+//! length then costs a few merges, and the digest still depends only on the content, not on which zeros are holes. It
+//! does not cover the length of trailing zeros, so the size must be compared as well.
 use alloc::collections::BTreeMap;
 
 use blake3::hazmat::{Mode, merge_subtrees_non_root, merge_subtrees_root};
-use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
+use dwcp_abi::wire::{CHUNK_BYTES, HOLE_BYTES_MAX, PIECE_BYTES};
 
 use crate::io::Hash;
 
 /// The content of a chunk in a hole of a sparse file.
 pub static ZERO_CHUNK: [u8; CHUNK_BYTES as usize] = [0; CHUNK_BYTES as usize];
+
+/// The value of a run of zeros in a sparse digest. No checksum leaf has this value, and no data with this chaining
+/// value can be found.
+pub const ZEROS: Hash = [0xff; 32];
 
 /// Chaining values of an object's pieces, merged as far as possible.
 #[derive(Debug)]
@@ -45,6 +54,23 @@ impl SubtreeDigests {
         blake3::Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
     }
 
+    /// Like [`SubtreeDigests::leaf`], for a sparse digest.
+    #[must_use]
+    pub fn sparse_leaf(bytes: &[u8], offset: u64, size: u64) -> Hash {
+        let pieces = bytes.chunks(PIECE_BYTES as usize);
+        let zeros = pieces.clone().filter(|piece| **piece == ZERO_CHUNK[..piece.len()]).count();
+        if zeros == 0 {
+            return Self::leaf(bytes, offset, size);
+        }
+        if zeros == pieces.len() {
+            return ZEROS;
+        }
+        let (left, right) = bytes.split_at(bytes.len().next_power_of_two() / 2);
+        let right = Self::sparse_leaf(right, offset + left.len() as u64, size);
+        let left = Self::sparse_leaf(left, offset, size);
+        if bytes.len() as u64 >= size { merge_root(&left, &right) } else { merge(&left, &right) }
+    }
+
     /// Builds the leaf for an object that is verified by checksums ([`TreeOptions::CRC32C`]). The tree above the leaves
     /// still binds each chunk to its position.
     ///
@@ -56,14 +82,19 @@ impl SubtreeDigests {
         leaf
     }
 
-    /// Adds the digest of the `length` bytes at `offset`, which must satisfy [`is_piece`]. Pieces must not overlap.
+    /// Adds the digest of the `length` bytes at `offset`, which must satisfy [`is_piece`]. If the digest is [`ZEROS`],
+    /// they may satisfy [`is_long_hole`] instead. Pieces must not overlap.
     pub fn insert(&mut self, offset: u64, length: u64, digest: Hash) {
-        if !is_piece(offset, length, self.size) || self.root.is_some() {
+        let is_hole = digest == ZEROS && is_long_hole(offset, length, self.size);
+        if !(is_hole || is_piece(offset, length, self.size)) || self.root.is_some() {
             return;
         }
         if length == self.size {
             self.root = Some(digest);
             return;
+        }
+        if is_hole {
+            return self.place_zeros(offset, offset + length);
         }
         let level = (length.div_ceil(u64::from(PIECE_BYTES))).next_power_of_two().ilog2() as u8;
         self.place(level, (offset / u64::from(PIECE_BYTES)) >> level, digest);
@@ -73,6 +104,16 @@ impl SubtreeDigests {
     #[must_use]
     pub fn root(&self) -> Option<Hash> {
         self.root
+    }
+
+    /// Covers a range with the largest complete subtrees.
+    fn place_zeros(&mut self, start: u64, end: u64) {
+        let (mut at, end) = (start / u64::from(PIECE_BYTES), end.div_ceil(u64::from(PIECE_BYTES)));
+        while at < end {
+            let level = at.trailing_zeros().min((end - at).ilog2());
+            self.place(level as u8, at >> level, ZEROS);
+            at += 1 << level;
+        }
     }
 
     fn place(&mut self, level: u8, index: u64, digest: Hash) {
@@ -88,16 +129,39 @@ impl SubtreeDigests {
             let Some(other) = self.nodes.remove(&(level, sibling)) else { break };
             let (left, right) = if index & 1 == 0 { (digest, other) } else { (other, digest) };
             if (2u64 << level) >= self.leaves {
-                self.root = Some(*merge_subtrees_root(&left, &right, Mode::Hash).as_bytes());
+                self.root = Some(merge_root(&left, &right));
                 self.nodes.clear();
                 return;
             }
-            digest = merge_subtrees_non_root(&left, &right, Mode::Hash);
+            digest = merge(&left, &right);
             level += 1;
             index >>= 1;
         }
         self.nodes.insert((level, index), digest);
     }
+}
+
+fn merge(left: &Hash, right: &Hash) -> Hash {
+    if (*left, *right) == (ZEROS, ZEROS) { ZEROS } else { merge_subtrees_non_root(left, right, Mode::Hash) }
+}
+
+fn merge_root(left: &Hash, right: &Hash) -> Hash {
+    if (*left, *right) == (ZEROS, ZEROS) {
+        ZEROS
+    } else {
+        *merge_subtrees_root(left, right, Mode::Hash).as_bytes()
+    }
+}
+
+/// Whether one task can carry this range of a sparse object as a hole: a run of whole chunks of at most
+/// [`HOLE_BYTES_MAX`]. The last chunk of the object may be shorter.
+#[must_use]
+pub fn is_long_hole(offset: u64, length: u64, size: u64) -> bool {
+    let chunk = u64::from(CHUNK_BYTES);
+    let Some(end) = offset.checked_add(length).filter(|&end| end <= size) else { return false };
+    (1..=u64::from(HOLE_BYTES_MAX)).contains(&length)
+        && offset.is_multiple_of(chunk)
+        && (end.is_multiple_of(chunk) || end == size)
 }
 
 /// Whether this range of an object of `size` bytes is a complete subtree of at most [`CHUNK_BYTES`]. Its length must be
@@ -179,6 +243,37 @@ mod tests {
             }
             assert_eq!(digests.root(), Some(*blake3::hash(&data).as_bytes()), "{last}");
         }
+    }
+
+    #[test]
+    fn sparse_digest_depends_on_the_content_and_not_on_its_pieces_or_holes() {
+        let (chunk, least) = (CHUNK_BYTES as usize, PIECE_BYTES as usize);
+        let sparse = |bytes: &[u8], piece: usize, holes: &[(usize, usize)]| {
+            let (size, mut digests) = (bytes.len() as u64, SubtreeDigests::new(bytes.len() as u64));
+            for (at, piece) in (0..).step_by(piece).zip(bytes.chunks(piece)) {
+                if !holes.iter().any(|&(start, end)| (start..end).contains(&at)) {
+                    let leaf = SubtreeDigests::sparse_leaf(piece, at as u64, size);
+                    digests.insert(at as u64, piece.len() as u64, leaf);
+                }
+            }
+            holes.iter().for_each(|&(start, end)| digests.insert(start as u64, (end - start) as u64, ZEROS));
+            digests.root().unwrap()
+        };
+        let mut seen = Vec::new();
+        for size in [8 * chunk, 8 * chunk + 5, 11 * chunk + 3 * least + 1] {
+            for at in [3 * chunk, 3 * chunk + 1, 3 * chunk + least, 4 * chunk - 1] {
+                let mut bytes = alloc::vec![0; size];
+                bytes[at] = 1;
+                let digest = sparse(&bytes, chunk, &[]);
+                assert_eq!(sparse(&bytes, least, &[(chunk, 3 * chunk)]), digest);
+                assert_eq!(sparse(&bytes, 2 * least, &[(4 * chunk, size), (0, 3 * chunk)]), digest);
+                assert!(!seen.contains(&(size, digest)), "{size} {at}");
+                seen.push((size, digest));
+            }
+        }
+        assert_eq!(sparse(&alloc::vec![0; 3 * chunk], chunk, &[(0, chunk)]), ZEROS);
+        let dense = data(2 * chunk + 77);
+        assert_eq!(sparse(&dense, chunk, &[]), *blake3::hash(&dense).as_bytes());
     }
 
     #[test]

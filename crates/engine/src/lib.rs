@@ -18,11 +18,12 @@ mod transfer;
 mod tunnel;
 
 pub use counters::ErrorCounters;
-pub use digest::{SubtreeDigests, ZERO_CHUNK, is_piece};
+pub use digest::{SubtreeDigests, ZERO_CHUNK, ZEROS, is_long_hole, is_piece};
 pub use io::{
-    BufferId, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input, JobKey, LaneEnd,
-    LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy, PeerId, SendSpec,
-    Source, TargetState, TaskId, Time, WorkerMessage,
+    BufferId, ComparedSegment, Digest, FetchSpec, FileId, Files, FinalCheck, FoundObject, Hash, Input,
+    JobKey, LaneEnd, LaneId, MissingInput, Offers, OpenedObject, Output, Owner, PackId, PartialFilePolicy,
+    PeerId, SegmentHashes, SegmentRange, SegmentTag, SendSpec, Source, TargetState, TaskId, Time,
+    UnchangedPages, WorkerMessage,
 };
 pub use range::RangeSet;
 pub use rate_control::{

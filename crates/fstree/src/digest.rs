@@ -1,11 +1,16 @@
 //! Digests that verify received data: BLAKE3, or CRC-32C if the job requests it.
 use nix::errno::Errno;
+use nix::sys::stat::fstat;
 use nix::sys::uio::pread;
 use std::os::fd::OwnedFd;
 
-use dwcp_abi::wire::{CHUNK_BYTES, PACK_DIGEST_BYTES, TreeOptions, checksum, combine_checksums};
-use dwcp_engine::SubtreeDigests;
+use dwcp_abi::wire::{
+    CHUNK_BYTES, HOLE_BYTES_MAX, PACK_DIGEST_BYTES, TreeOptions, checksum, combine_checksums,
+};
+use dwcp_engine::{SubtreeDigests, ZERO_CHUNK, ZEROS};
 use dwcp_sys::checksum::crc32c;
+
+use crate::storage::extents::{Extent, holes};
 
 /// The kind of digest that protects a job's objects and packs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -15,6 +20,10 @@ pub enum DigestKind {
     Blake3,
     /// CRC-32C of each chunk, combined in the same hash tree.
     Crc32c,
+    /// The sparse form of `Blake3`, in which runs of zeros are not hashed ([`ZEROS`]). It is not a content ID.
+    SparseBlake3,
+    /// The sparse form of `Crc32c`.
+    SparseCrc32c,
 }
 
 impl DigestKind {
@@ -24,12 +33,28 @@ impl DigestKind {
         if tree.has(TreeOptions::CRC32C) { Self::Crc32c } else { Self::Blake3 }
     }
 
+    /// The kind of one object's digest in a job of this kind.
+    #[must_use]
+    pub const fn of_object(self, is_sparse: bool) -> Self {
+        match self {
+            Self::Blake3 if is_sparse => Self::SparseBlake3,
+            Self::Crc32c if is_sparse => Self::SparseCrc32c,
+            Self::Blake3 | Self::Crc32c | Self::SparseBlake3 | Self::SparseCrc32c => self,
+        }
+    }
+
+    /// Whether holes have the digest [`ZEROS`].
+    #[must_use]
+    pub const fn is_sparse(self) -> bool {
+        matches!(self, Self::SparseBlake3 | Self::SparseCrc32c)
+    }
+
     /// The digest of a pack's entries.
     #[must_use]
     pub fn of_pack(self, entries: &[u8]) -> [u8; 32] {
         match self {
-            Self::Blake3 => *blake3::hash(entries).as_bytes(),
-            Self::Crc32c => SubtreeDigests::leaf_of_checksum(crc32c(entries)),
+            Self::Blake3 | Self::SparseBlake3 => *blake3::hash(entries).as_bytes(),
+            Self::Crc32c | Self::SparseCrc32c => SubtreeDigests::leaf_of_checksum(crc32c(entries)),
         }
     }
 
@@ -43,7 +68,9 @@ impl DigestKind {
                 let of_entries = combine_checksums(checksum(digest), of_all, entries.len() as u64);
                 SubtreeDigests::leaf_of_checksum(of_entries)
             }
-            (Self::Crc32c, None) | (Self::Blake3, _) => self.of_pack(entries),
+            (Self::Crc32c, None) | (Self::Blake3 | Self::SparseBlake3 | Self::SparseCrc32c, _) => {
+                self.of_pack(entries)
+            }
         };
         found == *digest
     }
@@ -61,27 +88,57 @@ impl DigestKind {
     pub fn of_chunk(self, bytes: &[u8], offset: u64, size: u64) -> [u8; 32] {
         match self {
             Self::Blake3 => SubtreeDigests::leaf(bytes, offset, size),
-            Self::Crc32c => SubtreeDigests::leaf_of_checksum(crc32c(bytes)),
+            Self::SparseBlake3 => SubtreeDigests::sparse_leaf(bytes, offset, size),
+            Self::SparseCrc32c if ZERO_CHUNK.starts_with(bytes) => ZEROS,
+            Self::Crc32c | Self::SparseCrc32c => SubtreeDigests::leaf_of_checksum(crc32c(bytes)),
         }
     }
 
     /// The digest of a file's first `size` bytes, with holes read as zeros, or `None` if the file is shorter. Reads on
-    /// the calling thread.
+    /// the calling thread. A sparse kind skips the holes.
     ///
     /// # Errors
     /// A read fails.
     pub fn of_file(self, file: &OwnedFd, size: u64) -> Result<Option<[u8; 32]>, Errno> {
-        let (mut digests, mut at) = (SubtreeDigests::new(size), 0);
-        let mut buffer = vec![0; size.min(u64::from(CHUNK_BYTES)) as usize];
-        while at < size {
-            let wanted = usize::try_from(size - at).map_or(buffer.len(), |rest| rest.min(buffer.len()));
-            if !fill(file, &mut buffer[..wanted], at)? {
+        let mut digests = SubtreeDigests::new(size);
+        if !self.is_sparse() {
+            let is_read = self.add_data(&mut digests, file, Extent { offset: 0, length: size }, size)?;
+            return Ok(digests.root().filter(|_| is_read));
+        }
+        let mut at = 0;
+        for data in holes(file, size, u64::from(CHUNK_BYTES)).chain([Extent { offset: size, length: 0 }]) {
+            for start in (at..data.offset).step_by(HOLE_BYTES_MAX as usize) {
+                digests.insert(start, (data.offset - start).min(u64::from(HOLE_BYTES_MAX)), ZEROS);
+            }
+            if !self.add_data(&mut digests, file, data, size)? {
                 return Ok(None);
+            }
+            at = data.offset + data.length;
+        }
+        // `SEEK_DATA` reports the range after the end of a file as a hole.
+        let is_long_enough = fstat(file)?.st_size.unsigned_abs() >= size;
+        Ok(digests.root().filter(|_| is_long_enough))
+    }
+
+    /// Reads and hashes a range of whole chunks. Returns false if the file ends first.
+    fn add_data(
+        self,
+        digests: &mut SubtreeDigests,
+        file: &OwnedFd,
+        data: Extent,
+        size: u64,
+    ) -> Result<bool, Errno> {
+        let (mut at, end) = (data.offset, data.offset + data.length);
+        let mut buffer = vec![0; data.length.min(u64::from(CHUNK_BYTES)) as usize];
+        while at < end {
+            let wanted = usize::try_from(end - at).map_or(buffer.len(), |rest| rest.min(buffer.len()));
+            if !fill(file, &mut buffer[..wanted], at)? {
+                return Ok(false);
             }
             digests.insert(at, wanted as u64, self.of_chunk(&buffer[..wanted], at, size));
             at += wanted as u64;
         }
-        Ok(digests.root())
+        Ok(true)
     }
 }
 
@@ -119,6 +176,24 @@ mod tests {
                     assert_eq!(digest_kind.is_of_pack(&digest, &pack[PACK_DIGEST_BYTES..], of_all), !damaged);
                 }
             }
+        }
+    }
+
+    #[test]
+    fn sparse_digest_is_the_same_for_holes_and_written_zeros() {
+        use std::os::unix::fs::FileExt as _;
+        let (chunk, size) = (u64::from(CHUNK_BYTES), (1 << 40) + 5);
+        for kind in [DigestKind::SparseBlake3, DigestKind::SparseCrc32c] {
+            let file = tempfile::tempfile().unwrap();
+            let digest = |size| kind.of_file(&file.try_clone().unwrap().into(), size).unwrap();
+            file.set_len(size).unwrap();
+            file.write_all_at(b"data", 7 * chunk + 1).unwrap();
+            let thin = digest(size).unwrap();
+            file.write_all_at(&ZERO_CHUNK, 9 * chunk + 1).unwrap();
+            file.write_all_at(&[0], size - 1).unwrap();
+            assert_eq!((digest(size), digest(size + chunk)), (Some(thin), None));
+            file.write_all_at(&[1], 1 << 39).unwrap();
+            assert_ne!(digest(size).unwrap(), thin);
         }
     }
 

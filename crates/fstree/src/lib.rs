@@ -43,7 +43,7 @@ pub use receive::write::staged::BYTES_PER_FLUSH_MAX;
 pub use receive::write::stream_file::{StreamFile, StreamOptions};
 pub use source::consistency::{OpenedVersion, StreamedVersion};
 pub use source::roots::{Base, Source};
-pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner};
+pub use source::scanner::{Filled, Limits, PACK_BYTES_MIN, Scanner, SparseDigests};
 pub use source::selection::Selection;
 pub use source::sent_files::SentFiles;
 pub use source::similar::{LIKE_MAX, SimilarFiles, SimilarityIndex};

@@ -17,6 +17,7 @@ mod delta_method;
 mod dictionary;
 mod encode;
 mod limits;
+mod page_sums;
 mod retention;
 mod rsync_delta;
 pub mod selector;
@@ -39,6 +40,7 @@ pub use dictionary::{
 pub use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BLOCK_PLAIN_MAX, BlockCodec, ContentId, REFERENCE_PLAIN_MAX};
 pub use encode::{EncodeError, Encoded, EncodedDelta, Encoder, RemoteBaseline, encoded_length_max};
 pub use limits::{Limits, LimitsError};
+pub use page_sums::PageHasher;
 pub use retention::{ChainError, Discard, Eviction, ObjectStats, VersionRecord, VersionRules, Versions};
 pub use rsync_delta::{apply_patch, block_sums, block_sums_bytes, make_patch};
 pub use signature::{Chunker, Copied, Copies, ENTRY_BYTES, SIGNATURE_BYTES_MAX, SignedChunk};

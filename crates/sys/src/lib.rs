@@ -22,6 +22,7 @@ pub mod proactor;
 pub mod process;
 pub mod qdisc;
 pub mod rdma;
+pub mod reflink;
 pub mod roots;
 pub mod scheduling;
 pub mod service;

@@ -42,9 +42,9 @@ impl BaselineAccess {
         Some(pending.only(content))
     }
 
-    /// Returns the file that a stream will replace, if the peer may use it. The file is not hashed, so for a write-only
-    /// peer its metadata must prove that it is unmodified.
-    pub(super) fn replaced_by_stream(&self, node: &SharedState, file: OwnedFd) -> Option<FileBaseline> {
+    /// Returns the file that a stream or a sparse file will replace, if the peer may use it. The file is not hashed, so
+    /// for a write-only peer its metadata must prove that it is unmodified.
+    pub(super) fn replaced_unhashed(&self, node: &SharedState, file: OwnedFd) -> Option<FileBaseline> {
         if self.may_read {
             return FileBaseline::unhashed(file).ok();
         }

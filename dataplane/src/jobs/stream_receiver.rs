@@ -256,6 +256,9 @@ impl StreamReceiver {
                 }
                 self.send_signature();
             }
+            ReceiveCommand::CompareSegments { .. } => {
+                self.give_up((ErrorCode::Protocol, "a stream cannot be compared by segments".to_owned()));
+            }
             ReceiveCommand::Abandon => {}
         }
     }

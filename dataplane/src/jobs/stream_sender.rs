@@ -202,7 +202,7 @@ impl StreamSender {
             ScanCommand::FillDirMetadata(_) => {
                 self.reply(TreeReply::DirMetadataFilled { job, pack: Vec::new(), entries: 0, end: true });
             }
-            ScanCommand::Check { object, digest } => {
+            ScanCommand::Check { object, digest, .. } => {
                 let check = match &mut self.origin {
                     Origin::Program(_) => FinalCheck::Unchanged,
                     Origin::File { seen, .. } => seen.check_part(&self.file, object, digest),
@@ -210,7 +210,7 @@ impl StreamSender {
                 self.reply(TreeReply::Checked { job, object, check });
             }
             // Parts are not offered.
-            ScanCommand::OnOfferReply { .. } => {}
+            ScanCommand::OnOfferReply { .. } | ScanCommand::HashSegments(_) => {}
             ScanCommand::OnSignature { part, .. } => self.on_signature(&part),
             ScanCommand::Prepare { object, baseline, .. } => {
                 if let Some(part) = StreamPart::new(object) {

@@ -52,7 +52,7 @@ impl Sink {
                 })?;
                 let access = BaselineAccess::new(job, may_read);
                 let replaced =
-                    joined.previous_version().and_then(|replaced| access.replaced_by_stream(node, replaced));
+                    joined.previous_version().and_then(|replaced| access.replaced_unhashed(node, replaced));
                 Ok((Self::File(joined, fsync), replaced.map(Arc::new)))
             }
             Destination::Local(_) => {

@@ -1,5 +1,6 @@
 //! The thread of a receiving job. It unpacks packs and commits complete objects. Existing files that must be hashed or
 //! signed are read incrementally between commands, so that they delay nothing else.
+mod comparison;
 mod objects;
 mod opening;
 
@@ -23,6 +24,7 @@ use crate::runtime_config::Refusal;
 use crate::shared::{ArrivedPack, Inbox, ReceiveCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use crate::temporary::PartialTag;
+use comparison::Comparisons;
 use dwcp_fstree::{
     BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Offered, Options, Receiver, TreeError, Unpacked,
     failure_line, line_of,
@@ -84,6 +86,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             }
             Err(refusal) => (None, false, None, None, Err(refusal)),
         };
+        let comparisons = Comparisons::new(&shared, job.peer);
         let mut thread = Store {
             current_file: shared.current_files.track(job, attempt),
             node: shared,
@@ -99,6 +102,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             digest_kind,
             files: HashMap::new(),
             readings: Vec::new(),
+            comparisons,
             lines: Vec::new(),
             failures: 0,
             log,
@@ -129,6 +133,7 @@ struct Store {
     /// Pending reads for unfinished objects. Objects that wait for a baseline hash count towards the receiver's limit
     /// on open objects.
     readings: Vec<PendingRead>,
+    comparisons: Comparisons,
     lines: Vec<String>,
     failures: u64,
     log: FailureLog,
@@ -146,10 +151,12 @@ impl Store {
                 }
                 ReceiveCommand::Commit { object, digest, verify } => self.commit(object, digest, verify),
                 ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
+                ReceiveCommand::CompareSegments { range, tags } => self.comparisons.push(range, tags),
                 ReceiveCommand::Discard { object, text, omitted } => self.discard(object, &text, omitted),
                 ReceiveCommand::Finish => self.finish(),
                 ReceiveCommand::Abandon => {
                     self.readings.clear();
+                    self.comparisons.clear();
                     if let Some(receiver) = self.receiver.take() {
                         if self.attempt > 1 {
                             receiver.abandon_all();
@@ -186,8 +193,9 @@ impl Store {
     /// Returns the next command. One read step runs before each command, so that a busy queue cannot starve the reads.
     /// While the queue is empty, all reads proceed.
     fn next(&mut self, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
-        while !self.readings.is_empty() {
+        while !self.readings.is_empty() || !self.comparisons.is_empty() {
             self.advance_reads();
+            self.compare_next();
             match commands.try_recv() {
                 Ok(command) => return Some(command),
                 Err(TryRecvError::Disconnected) => return None,
@@ -301,12 +309,14 @@ impl Store {
     }
 
     fn commit(&mut self, object: u64, digest: Hash, verify: bool) {
+        let digest_kind = self.digest_kind.of_object(self.is_sparse(object));
         let Some(receiver) = &mut self.receiver else { return };
         let path = receiver.path(object).unwrap_or_default().to_vec();
         let known = self.files.remove(&object);
         self.readings.retain(|reading| reading.object() != object);
+        self.comparisons.remove(object);
         let verified = match &known {
-            Some((_, file, size)) if verify => verify_file(file, *size, self.digest_kind, digest),
+            Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
             _ => Ok(()),
         };
         let result = verified.and_then(|()| {
@@ -320,7 +330,7 @@ impl Store {
         if let Some((file, descriptor, _)) = known {
             self.node.files.remove(file);
             if result.is_ok() {
-                let content = (self.digest_kind == DigestKind::Blake3).then(|| id_of_digest(&digest));
+                let content = (digest_kind == DigestKind::Blake3).then(|| id_of_digest(&digest));
                 if let Some(content) = content {
                     self.node.hash_cache.note(&descriptor, content);
                 }
@@ -338,6 +348,7 @@ impl Store {
         }
         // Otherwise a peer could abandon object after object and leave their large baselines queued for signing.
         self.readings.retain(|reading| reading.object() != object);
+        self.comparisons.remove(object);
         self.failures += 1;
         let Some(receiver) = &mut self.receiver else { return };
         let path = if is_omitted { receiver.leave_out(object) } else { receiver.discard(object) };
@@ -349,6 +360,7 @@ impl Store {
     fn finish(&mut self) {
         let Some(receiver) = self.receiver.take() else { return };
         self.readings.clear();
+        self.comparisons.clear();
         let mut changes = Vec::new();
         let finished = receiver.finish();
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.

@@ -1,5 +1,7 @@
 //! The thread of a sending job. It walks the sources and fills packs on request.
-use std::collections::{HashMap, VecDeque};
+mod comparison;
+
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
@@ -17,7 +19,7 @@ use crate::current_file::FileTracker;
 use crate::shared::{Inbox, ScanCommand, SharedState, TreeReply};
 use crate::stalls::ThreadWatch;
 use dwcp_baselines::{DeltaEstimate, PreparedBaseline, SignatureProgress, SignatureRequest, estimate_delta};
-use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, holes};
+use dwcp_fstree::{DigestKind, Filled, Filters, Limits, OpenedVersion, Scanner, Side, SparseDigests, holes};
 
 /// A handle to a sending job's thread. Dropping it stops the thread.
 #[derive(Debug)]
@@ -101,6 +103,8 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
             serial,
             sources: HashMap::new(),
             parts: HashMap::new(),
+            sparse: HashSet::new(),
+            compared: HashMap::new(),
             signature_requests: HashMap::new(),
             queued_requests: VecDeque::new(),
             digest_kind: DigestKind::of(tree),
@@ -141,6 +145,10 @@ struct Scan {
     sources: HashMap<u64, (Arc<OwnedFd>, OpenedVersion)>,
     /// For some objects, the sent files that contain parts of them.
     parts: HashMap<u64, Vec<BaselineRef>>,
+    /// Objects whose announcement offers a sparse digest.
+    sparse: HashSet<u64>,
+    /// The baselines of objects that are or were compared by segments.
+    compared: HashMap<u64, Arc<PreparedBaseline>>,
     /// Objects with a signature request in flight.
     signature_requests: HashMap<u64, (FileId, SignatureRequest)>,
     /// Objects that wait for a free request slot.
@@ -150,6 +158,10 @@ struct Scan {
 /// Maximum number of signature requests in flight, at up to three megabytes each. It covers all objects of a pack, so
 /// that they share one RTT.
 const QUESTIONS_MAX: usize = 32;
+
+/// A file of this size without a known baseline waits for the receiver's reply. The RTT hardly adds to its transfer
+/// time, but speculative chunks could exceed all changes if the receiver has an old version.
+const BLIND_SPECULATION_BYTES_MAX: u64 = 1 << 30;
 
 impl Scan {
     fn run(&mut self, commands: &Receiver<ScanCommand>, watch: &ThreadWatch) {
@@ -167,7 +179,10 @@ impl Scan {
                     self.fill_if_ready();
                 }
                 ScanCommand::FillDirMetadata(buffer) => self.finals(buffer),
-                ScanCommand::Check { object, digest } => self.check(object, digest),
+                ScanCommand::Check { object, digest, is_sparse } => {
+                    self.check(object, self.digest_kind.of_object(is_sparse), digest);
+                }
+                ScanCommand::HashSegments(range) => self.hash_segments(range),
                 ScanCommand::Prepare { object, file, baseline } => self.prepare(object, file, baseline),
                 ScanCommand::OnSignature { object, part } => self.on_signature(object, &part),
                 ScanCommand::Forget { object, keep } => self.forget(object, keep),
@@ -193,6 +208,12 @@ impl Scan {
     fn fill(&mut self, mut buffer: Vec<u8>) {
         buffer.resize(CHUNK_BYTES as usize, 0);
         self.scanner.may_offer(self.node.answers_offers(self.job.peer));
+        let is_supported = self.node.accepts_sparse_digests(self.job.peer);
+        self.scanner.set_sparse_digests(if is_supported {
+            SparseDigests::Supported
+        } else {
+            SparseDigests::Offered
+        });
         let filled = self.scanner.fill(&mut buffer);
         // A file system may have been unmounted before the scan reached it. The receiver deletes only after the last
         // pack.
@@ -239,11 +260,18 @@ impl Scan {
         if !found.parts.is_empty() {
             self.parts.insert(found.object, found.parts);
         }
+        if found.is_sparse {
+            self.sparse.insert(found.object);
+        }
         let id = self.node.files.insert_source(Arc::clone(&file), self.digest_kind);
         // Before the first handshake the peer's features are unknown, so only files without a baseline are sent
         // speculatively.
         let may_take = |expected: &BaselineRef| {
-            expected.length == 0 || self.node.accepts_speculative_chunks(self.job.peer)
+            if expected.length == 0 {
+                found.size < BLIND_SPECULATION_BYTES_MAX
+            } else {
+                self.node.accepts_speculative_chunks(self.job.peer)
+            }
         };
         let mut expected_baseline =
             found.old_version.filter(|expected| self.is_speculative && may_take(expected));
@@ -283,11 +311,17 @@ impl Scan {
         self.reply(TreeReply::DirMetadataFilled { job, pack: buffer, entries, end });
     }
 
-    /// Looks up the receiver's baseline among the stored versions, and requests its signature on a miss.
+    /// Looks up the receiver's baseline among the stored versions, and on a miss starts a comparison or
+    /// requests a signature.
     fn prepare(&mut self, object: u64, file: FileId, baseline: BaselineRef) {
         let parts = self.parts.get(&object).and_then(|parts| parts_of(baseline, parts));
-        if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
-            return self.prepared(object, Some((file, against)));
+        if !self.compared.contains_key(&object) {
+            if let Some(against) = self.node.sender_cache.find_all(&parts.unwrap_or_else(|| vec![baseline])) {
+                return self.prepared(object, Some((file, against)));
+            }
+            if self.try_comparison(object, file, baseline) {
+                return;
+            }
         }
         if self.signature_requests.len() >= QUESTIONS_MAX {
             return self.queued_requests.push_back((object, file, baseline));
@@ -322,7 +356,11 @@ impl Scan {
         let Some((file, request)) = self.signature_requests.remove(&object) else { return };
         let shared =
             if progress == SignatureProgress::Complete { request.shared().ok().flatten() } else { None };
-        self.prepared(object, shared.map(|shared| (file, PreparedBaseline::remote(shared))));
+        if self.compared.contains_key(&object) {
+            self.use_moved_ranges(object, shared);
+        } else {
+            self.prepared(object, shared.map(|shared| (file, PreparedBaseline::remote(shared))));
+        }
         self.request_next_signatures();
     }
 
@@ -340,6 +378,8 @@ impl Scan {
             self.request_next_signatures();
         }
         self.parts.remove(&object);
+        self.sparse.remove(&object);
+        self.compared.remove(&object);
         let Some((file, seen)) = self.sources.remove(&object) else { return };
         if let Some(digest) = keep.filter(|_| self.digest_kind == DigestKind::Blake3)
             && let Some(peer) = self.node.identity(self.job.peer)
@@ -348,10 +388,9 @@ impl Scan {
         }
     }
 
-    fn check(&mut self, object: u64, digest: Hash) {
+    fn check(&mut self, object: u64, kind: DigestKind, digest: Hash) {
         let source = self.sources.get(&object);
-        let check =
-            source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, self.digest_kind, digest));
+        let check = source.map_or(FinalCheck::Changed, |(file, seen)| seen.check(file, kind, digest));
         self.reply(TreeReply::Checked { job: self.job, object, check });
     }
 }

@@ -1,6 +1,9 @@
 //! The commands that workers send to the threads of jobs, and the replies.
-use dwcp_abi::wire::{AttachmentKind, BaselineRef};
-use dwcp_engine::{FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject, TaskId};
+use dwcp_abi::wire::{AttachmentKind, BaselineRef, ErrorCode};
+use dwcp_engine::{
+    ComparedSegment, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, Offers, OpenedObject,
+    SegmentHashes, SegmentRange, SegmentTag, TaskId,
+};
 use dwcp_sys::proactor::SharedBytes;
 
 use crate::runtime_config::Refusal;
@@ -15,7 +18,9 @@ pub enum ScanCommand {
     /// Fill the next pack of final directory metadata.
     FillDirMetadata(Vec<u8>),
     /// Check whether an object's source has changed since content with this digest was read from it.
-    Check { object: u64, digest: Hash },
+    Check { object: u64, digest: Hash, is_sparse: bool },
+    /// Hash segments of an object that is being compared.
+    HashSegments(SegmentRange),
     /// Look for the receiver's baseline locally, so that the file's chunks can be sent as deltas.
     Prepare { object: u64, file: FileId, baseline: BaselineRef },
     /// A part of a requested [`dwcp_abi::wire::Signature`] has arrived.
@@ -37,6 +42,8 @@ pub enum ReceiveCommand {
     Commit { object: u64, digest: Hash, verify: bool },
     /// Compute the signature of the file that an object will replace.
     Sign { object: u64, seed: u64 },
+    /// Copy the segments that have these tags from an object's baseline.
+    CompareSegments { range: SegmentRange, tags: Vec<Option<SegmentTag>> },
     /// Discard the object for the reason in `text`. With `omitted`, it was skipped and has not failed.
     Discard { object: u64, text: String, omitted: bool },
     /// Finalise the tree.
@@ -79,6 +86,12 @@ pub enum TreeReply {
     Prepared { job: JobKey, object: u64, whole: bool },
     /// The baseline is not stored here, so the receiver must send its signature.
     Unknown { job: JobKey, object: u64, seed: u64 },
+    /// The baseline is large and not stored here, so the object is compared with it.
+    Compare { job: JobKey, object: u64, seed: u64, baseline: BaselineRef },
+    /// Segments of a source were hashed.
+    SegmentsHashed { job: JobKey, range: SegmentRange, result: Result<Vec<SegmentHashes>, ErrorCode> },
+    /// Segments of a baseline were compared.
+    SegmentsCompared { job: JobKey, range: SegmentRange, result: Result<Vec<ComparedSegment>, Refusal> },
     /// A source was checked for changes.
     Checked { job: JobKey, object: u64, check: FinalCheck },
     /// The receiver is ready or has failed.

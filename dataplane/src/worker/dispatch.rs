@@ -77,8 +77,12 @@ impl Parts {
                 jobs.command_scanner(job, ScanCommand::OnOfferReply { offer_id, missing });
             }
             Output::SendPlain { file } => Codec::disable_deltas(cx, file),
-            Output::CheckSource { job, object, digest, .. } => {
-                jobs.command_scanner(job, ScanCommand::Check { object, digest });
+            Output::HashSegments { job, range } => {
+                jobs.command_scanner(job, ScanCommand::HashSegments(range))
+            }
+            Output::CopyPages { file, pages } => Codec::copy_pages(cx, file, &pages),
+            Output::CheckSource { job, object, digest, is_sparse, .. } => {
+                jobs.command_scanner(job, ScanCommand::Check { object, digest, is_sparse });
             }
             Output::CloseFile { job, object, file, keep } => {
                 files.close(cx, file);
@@ -99,6 +103,9 @@ impl Parts {
             }
             Output::Sign { job, object, seed } => {
                 command_receiver(cx, job, ReceiveCommand::Sign { object, seed })
+            }
+            Output::CompareSegments { job, range, tags } => {
+                command_receiver(cx, job, ReceiveCommand::CompareSegments { range, tags });
             }
             Output::Discard { job, object, text, omitted } => {
                 command_receiver(cx, job, ReceiveCommand::Discard { object, text, omitted });

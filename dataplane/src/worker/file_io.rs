@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dwcp_abi::shm::WorkerCounter as Counter;
 use dwcp_abi::wire::ErrorCode;
-use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK};
+use dwcp_engine::{BufferId, Digest, FileId, Hash, Input, Source, SubtreeDigests, TaskId, ZERO_CHUNK, ZEROS};
 use dwcp_sys::proactor::{Backend, Errno, Handle, Proactor, Span, read_cached};
 
 use super::buffer_layout;
@@ -74,7 +74,7 @@ impl FileIo {
         let Some(file) = self.acquire(cx, id) else {
             return cx.input(Input::Read { task, result: Err(ErrorCode::Io) });
         };
-        let digest_kind = file.digest_kind;
+        let digest_kind = file.digest_kind.of_object(request.digest.is_sparse);
         if request.source == Source::Hole {
             self.release(id);
             return cx.input(Input::Read { task, result: Ok(request.hash_of_zeros(digest_kind)) });
@@ -126,7 +126,7 @@ impl FileIo {
         let Some(file) = self.acquire(cx, id) else {
             return cx.input(Input::Written { task, result: Err(ErrorCode::Io), text: CLOSED });
         };
-        let digest_kind = file.digest_kind;
+        let digest_kind = file.digest_kind.of_object(request.digest.is_sparse);
         let data = (request.source == Source::File).then(|| request.data());
         cx.tracer.end_stage(buffer, Stage::Place);
         let hash = match data {
@@ -253,12 +253,17 @@ impl ChunkRequest {
     fn hash_of_data(&self, cx: &mut Context, kind: DigestKind) -> Hash {
         let bytes = cx.proactor.bytes(self.data());
         match kind {
-            DigestKind::Blake3 => kind.of_chunk(bytes, self.offset, self.digest.object_size),
+            DigestKind::Blake3 | DigestKind::SparseBlake3 | DigestKind::SparseCrc32c => {
+                kind.of_chunk(bytes, self.offset, self.digest.object_size)
+            }
             DigestKind::Crc32c => SubtreeDigests::leaf_of_checksum(cx.checksums.of(self.data(), bytes)),
         }
     }
 
     fn hash_of_zeros(&self, kind: DigestKind) -> Hash {
+        if kind.is_sparse() {
+            return ZEROS;
+        }
         kind.of_chunk(&ZERO_CHUNK[..self.length as usize], self.offset, self.digest.object_size)
     }
 }

@@ -18,6 +18,7 @@ mod fuse_support;
 mod hostile;
 mod hostile_peer;
 mod identity;
+mod images;
 mod keepalive;
 mod kills;
 mod load;

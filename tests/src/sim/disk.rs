@@ -2,8 +2,9 @@
 //! tree operations are in `scanner`, and the receiver's in `tree`.
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{BaselineRef, ContentId, EARLY_PACKS_MAX, ErrorCode, PACK_HEAD_BYTES, PackHead};
-use dwcp_engine::{Hash, Source, SubtreeDigests, Time, ZERO_CHUNK};
+use dwcp_engine::{Hash, Source, Time, ZERO_CHUNK, ZEROS};
 
+use super::comparison::leaf;
 use super::node::File;
 use super::op::{Completion, Op, Piece};
 use super::scenario::MS;
@@ -48,6 +49,10 @@ impl World {
             Op::Sign { job, serial, object } => {
                 let signature = vec![7; self.rng.below(SIGNATURE_BYTES) as usize];
                 Some(Completion::Signed { job, serial, object, signature })
+            }
+            Op::HashSegments { job, serial, range } => self.hash_segments(node, job, serial, range),
+            Op::CompareSegments { job, serial, range, tags } => {
+                self.compare_segments(node, job, serial, range, &tags)
             }
             Op::CheckSource { job, serial, object } => self.check_source(node, job, serial, object),
             Op::OpenReceiver { job, serial, destination } => {
@@ -105,6 +110,7 @@ impl World {
             return Err(ErrorCode::Io);
         }
         let bytes = match piece.source {
+            Source::Hole if piece.digest.is_sparse => return Ok(ZEROS),
             Source::Hole => &ZERO_CHUNK[..piece.length as usize],
             Source::File => &entry.current()[range],
         };
@@ -113,7 +119,7 @@ impl World {
             buffer.clear();
             buffer.extend_from_slice(bytes);
         }
-        Ok(SubtreeDigests::leaf(bytes, piece.offset, piece.object_size))
+        Ok(leaf(bytes, piece.offset, piece.digest))
     }
 
     fn execute_write(&mut self, node: usize, worker: usize, piece: Piece) -> Completion {
@@ -145,6 +151,11 @@ impl World {
         let range = piece.offset as usize..piece.offset as usize + piece.length as usize;
         let target = partial.bytes.get_mut(range).expect("a write beyond the end of its file");
         let payload = match piece.source {
+            Source::Hole if piece.digest.is_sparse => {
+                target.fill(0);
+                partial.record_write(piece.offset, u64::from(piece.length), flushes);
+                return Ok(ZEROS);
+            }
             Source::Hole => &ZERO_CHUNK[..piece.length as usize],
             Source::File => {
                 let buffer = &node.workers[worker].buffers[piece.buffer.0 as usize];
@@ -153,7 +164,7 @@ impl World {
         };
         target.copy_from_slice(payload);
         partial.record_write(piece.offset, u64::from(piece.length), flushes);
-        Ok(SubtreeDigests::leaf(payload, piece.offset, piece.object_size))
+        Ok(leaf(payload, piece.offset, piece.digest))
     }
 
     pub(super) fn is_full(&self, node: usize) -> bool {

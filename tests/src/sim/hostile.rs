@@ -2,9 +2,10 @@
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{
     Ack, AttachmentKind, AttachmentMessage, AttachmentPart, BaselineRef, CHUNK_BYTES, ChunkRanges, Close,
-    ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER, FLAG_SPECULATIVE, FetchRequest, FrameHeader,
-    FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened,
-    ObjectPlain, OfferReply, Signature, SignatureRequest, TreeOptions, checksum,
+    CompareReply, CompareRequest, ContentId, DictionaryMessage, ErrorCode, FLAG_OWNER, FLAG_SPECULATIVE,
+    FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare,
+    ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature, SignatureRequest, TreeOptions,
+    checksum,
 };
 use dwcp_engine::{LaneId, PeerId};
 
@@ -213,7 +214,17 @@ impl World {
                 filters: &path,
             }
             .encode(&mut bytes),
-            FrameKind::ObjectOpened => {
+            FrameKind::CompareRequest => {
+                let entries = &[7; 64][..8 * self.rng.below(9) as usize];
+                CompareRequest { object, offset: self.rng.pick(&[0, 1 << 17, a]), seed: b, entries }
+                    .encode(&mut bytes)
+            }
+            FrameKind::CompareReply => {
+                let (present, described) = ([a as u8; 16], [b as u8; 16]);
+                CompareReply { object, offset: self.rng.pick(&[0, c]), present, described, sums: text }
+                    .encode(&mut bytes)
+            }
+            FrameKind::ObjectOpened | FrameKind::SparseOpened => {
                 let chunks = ChunkRanges::of_bytes([(a.min(b), b)], c);
                 let baseline = BaselineRef { content: ContentId([1; 16]), length: if flag { 0 } else { a } };
                 ObjectOpened { object, held: flag, chunks, baseline }.encode(&mut bytes)

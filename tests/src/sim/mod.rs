@@ -3,6 +3,7 @@
 //!
 //! Sockets, real files and threads are not simulated; the dataplane's tests cover them.
 mod check;
+mod comparison;
 mod control;
 mod disk;
 mod hostile;
@@ -31,6 +32,8 @@ pub struct Summary {
     pub not_done: usize,
     /// Objects that resumed from an earlier attempt's partial file.
     pub resumed: u64,
+    /// Segments that the receiver copied from its baseline.
+    pub copied: u64,
     /// Delta chunks that the receiver could not decode.
     pub undecodable: u64,
     /// Chunks that were sent speculatively, before any response from the receiver.

@@ -1,8 +1,8 @@
 //! Operations in flight and their completions: owned counterparts of the engine's outputs and inputs.
-use dwcp_abi::wire::{ErrorCode, JobShare, TreeOptions};
+use dwcp_abi::wire::{BaselineRef, ErrorCode, JobShare, TreeOptions};
 use dwcp_engine::{
-    BufferId, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers, OpenedObject,
-    PackId, PeerId, Source, TaskId,
+    BufferId, ComparedSegment, Digest, FileId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId,
+    Offers, OpenedObject, PackId, PeerId, SegmentHashes, SegmentRange, SegmentTag, Source, TaskId,
 };
 
 /// A chunk's location on disk and in memory.
@@ -14,7 +14,7 @@ pub(super) struct Piece {
     pub(super) length: u32,
     pub(super) source: Source,
     pub(super) buffer: BufferId,
-    pub(super) object_size: u64,
+    pub(super) digest: Digest,
 }
 
 /// A disk or tree operation. `serial` names the scanner or tree that it was started on.
@@ -28,6 +28,8 @@ pub(super) enum Op {
     Prepare { job: JobKey, serial: u64, object: u64, file: FileId },
     CheckSource { job: JobKey, serial: u64, object: u64 },
     Sign { job: JobKey, serial: u64, object: u64 },
+    HashSegments { job: JobKey, serial: u64, range: SegmentRange },
+    CompareSegments { job: JobKey, serial: u64, range: SegmentRange, tags: Vec<Option<SegmentTag>> },
     OpenReceiver { job: JobKey, serial: u64, destination: Option<Vec<u8>> },
     Unpack { task: TaskId, job: JobKey, attempt: u32, polls_left: u32, buffer: BufferId, length: u32 },
     Commit { job: JobKey, serial: u64, object: u64, verify: Option<Hash> },
@@ -134,6 +136,24 @@ pub(super) enum Completion {
         job: JobKey,
         serial: u64,
         object: u64,
+    },
+    Compare {
+        job: JobKey,
+        serial: u64,
+        object: u64,
+        baseline: BaselineRef,
+    },
+    SegmentsHashed {
+        job: JobKey,
+        serial: u64,
+        range: SegmentRange,
+        result: Result<Vec<SegmentHashes>, ErrorCode>,
+    },
+    SegmentsCompared {
+        job: JobKey,
+        serial: u64,
+        range: SegmentRange,
+        result: Result<Vec<ComparedSegment>, ErrorCode>,
     },
     Signed {
         job: JobKey,

@@ -48,12 +48,14 @@ impl Partial {
         self.held.get((offset / CHUNK) as usize).copied().unwrap_or(false)
     }
 
-    /// Records a write of part of a chunk, and optionally a flush of the file.
+    /// Records a write of part of a chunk or of a long hole, and optionally a flush of the file.
     pub(super) fn record_write(&mut self, offset: u64, length: u64, flushes: bool) {
-        let (chunk, size) = ((offset / CHUNK) as usize, self.bytes.len() as u64);
-        self.parts[chunk].insert(offset, offset + length);
-        let whole = CHUNK.min(size - chunk as u64 * CHUNK);
-        self.written[chunk] |= self.parts[chunk].covered() == whole;
+        let size = self.bytes.len() as u64;
+        for chunk in offset / CHUNK..(offset + length).div_ceil(CHUNK) {
+            let (start, end) = (chunk * CHUNK, size.min((chunk + 1) * CHUNK));
+            self.parts[chunk as usize].insert(offset, offset + length);
+            self.written[chunk as usize] |= self.parts[chunk as usize].covers(start, end);
+        }
         if flushes {
             self.synced.clone_from(&self.written);
         }

@@ -29,14 +29,12 @@ impl World {
                 self.close(connection, side);
             }
             Output::Read { task, file, offset, length, source, buffer, digest } => {
-                let object_size = digest.object_size;
-                let piece = Piece { task, file, offset, length, source, buffer, object_size };
+                let piece = Piece { task, file, offset, length, source, buffer, digest };
                 self.use_buffer(node, worker, buffer);
                 self.start(node, worker, Op::Read(piece));
             }
             Output::Write { task, file, offset, length, source, buffer, digest } => {
-                let object_size = digest.object_size;
-                let piece = Piece { task, file, offset, length, source, buffer, object_size };
+                let piece = Piece { task, file, offset, length, source, buffer, digest };
                 self.use_buffer(node, worker, buffer);
                 if let Some(File::Partial { writes, committing, .. }) = self.nodes[node].files.get_mut(&file)
                 {
@@ -86,6 +84,17 @@ impl World {
                 let serial = serial.expect("an object is signed while its tree is open");
                 self.start(node, worker, Op::Sign { job, serial, object });
             }
+            Output::HashSegments { job, range } => {
+                let serial = self.nodes[node].scanners.get(&job).map(|scanner| scanner.serial);
+                let serial = serial.expect("segments are hashed while their scanner is open");
+                self.start(node, worker, Op::HashSegments { job, serial, range });
+            }
+            Output::CompareSegments { job, range, tags } => {
+                let serial = self.nodes[node].trees.get(&job).map(|tree| tree.serial);
+                let serial = serial.expect("segments are compared while their tree is open");
+                self.start(node, worker, Op::CompareSegments { job, serial, range, tags });
+            }
+            Output::CopyPages { .. } => {}
             Output::SendPlain { file } => match self.nodes[node].files.get_mut(&file) {
                 Some(File::Source { encoding, .. }) => *encoding = Encoding::PlainOnRequest,
                 Some(File::Partial { .. }) | None => panic!("a source is sent plain that is not open"),

@@ -13,6 +13,8 @@ use super::world::World;
 
 /// Probability that the sender has the receiver's baseline.
 const FOUND_PER_MILLE: u64 = 800;
+/// Probability that an object is compared by segments first.
+const COMPARE_PER_MILLE: u64 = 400;
 /// Probability that a sender without that baseline requests a signature.
 const SIGNATURE_PER_MILLE: u64 = 800;
 
@@ -113,6 +115,7 @@ impl World {
             let file = FileId(self.nodes[node].number());
             let expected_baseline = match self.rng.below(4) {
                 0 => None,
+                _ if self.jobs[job].entries[entry].is_sparse() => None,
                 1 => Some(baseline(self.rng.between(1, 2))),
                 _ => Some(BaselineRef::NOTHING),
             };
@@ -192,6 +195,13 @@ impl World {
             && found
         {
             *encoding = Encoding::Baseline;
+        }
+        if self.rng.chance(COMPARE_PER_MILLE)
+            && let Some(&File::Source { job, entry, .. }) = self.nodes[node].files.get(&file)
+        {
+            let size = self.jobs[job].entries[entry].size();
+            let baseline = baseline(self.rng.pick(&[size, size, size + 1, size / 2 + 1]));
+            return Some(Completion::Compare { job: key, serial, object, baseline });
         }
         if !found && self.rng.chance(SIGNATURE_PER_MILLE) {
             return Some(Completion::BaselineMissing { job: key, serial, object });

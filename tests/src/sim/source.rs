@@ -83,6 +83,11 @@ impl Entry {
         self.versions.push(Rc::new(content(rng, size, &self.holes)));
     }
 
+    /// Whether the sender offers a sparse digest. Some files with holes keep the plain one.
+    pub(super) fn is_sparse(&self) -> bool {
+        self.holes.contains(&true) && self.keeps_mtime
+    }
+
     /// Stands for the modification time.
     pub(super) fn stamp(&self) -> u64 {
         if self.keeps_mtime { 0 } else { self.versions.len() as u64 }

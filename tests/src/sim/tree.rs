@@ -6,6 +6,7 @@ use dwcp_abi::codec::Encoded;
 use dwcp_abi::wire::{BaselineRef, ErrorCode, PACK_HEAD_BYTES, PackHead, TreeOptions};
 use dwcp_engine::{FileId, Files, Hash, JobKey, OpenedObject, PartialFilePolicy, TargetState, TaskId};
 
+use super::comparison::sparse_digest;
 use super::disk::{DIR_METADATA, FAILED, LARGE, OFFERED, SMALL, baseline, job_of};
 use super::node::{File, TreeObject};
 use super::op::Completion;
@@ -157,7 +158,10 @@ impl World {
     /// The existing file's baseline, if the sender has asked for baselines.
     fn baseline(&mut self, node: usize, key: JobKey, target: TargetState) -> BaselineRef {
         let is_requested = self.nodes[node].trees.get(&key).is_some_and(|tree| tree.baselines);
-        if !is_requested || !matches!(target, TargetState::Open(_)) || self.rng.chance(300) {
+        if !is_requested
+            || !matches!(target, TargetState::Open(_) | TargetState::Sparse(_))
+            || self.rng.chance(300)
+        {
             return BaselineRef::NOTHING;
         }
         baseline(self.rng.between(1, 2))
@@ -205,10 +209,11 @@ impl World {
                 tree.text = format!("entry {entry}: not allowed");
                 TargetState::Refused(ErrorCode::Forbidden)
             }
+            (false, false) if source.is_some_and(|entry| entry.is_sparse()) => TargetState::Sparse(file),
             (false, false) => TargetState::Open(file),
         };
         let (mut object_file, mut held) = (None, Vec::new());
-        if target == TargetState::Open(file) {
+        if matches!(target, TargetState::Open(_) | TargetState::Sparse(_)) {
             let partial = Partial::open(node.partial_files.remove(&(job, entry)), job, entry, size, stamp);
             held = partial.held();
             self.resumed += u64::from(!held.is_empty());
@@ -236,7 +241,9 @@ impl World {
         let Some(File::Partial { partial, .. }) = node.files.remove(&file) else { return None };
         let bytes = partial.bytes;
         let original = &self.jobs[job].entries[entry];
-        let (attempt, digest) = (tree.attempt, *blake3::hash(&bytes).as_bytes());
+        let attempt = tree.attempt;
+        let digest =
+            if original.is_sparse() { sparse_digest(&bytes)? } else { *blake3::hash(&bytes).as_bytes() };
         let failure = if verify.is_some_and(|hash| digest != hash) {
             Some(ErrorCode::Integrity)
         } else if original.commit_fails {

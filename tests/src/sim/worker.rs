@@ -159,6 +159,16 @@ impl World {
             Completion::BaselineMissing { job, object, .. } => {
                 Input::RequestSignature { job: *job, object: *object, seed: 5 }
             }
+            Completion::Compare { job, object, baseline, .. } => {
+                Input::Compare { job: *job, object: *object, seed: 5, baseline: *baseline }
+            }
+            Completion::SegmentsHashed { job, range, result, .. } => {
+                Input::SegmentsHashed { job: *job, range: *range, result: result.clone() }
+            }
+            Completion::SegmentsCompared { job, range, result, .. } => {
+                let result = result.clone().map_err(|code| (code, error_text));
+                Input::SegmentsCompared { job: *job, range: *range, result }
+            }
             Completion::Signed { job, object, signature, .. } => {
                 Input::Signed { job: *job, object: *object, signature: signature.clone() }
             }
@@ -238,7 +248,8 @@ impl World {
             } else {
                 return self.protocol_error(node, worker, id);
             };
-            if matches!(header.kind, FrameKind::JobAccept | FrameKind::ObjectOpened) {
+            if matches!(header.kind, FrameKind::JobAccept | FrameKind::ObjectOpened | FrameKind::SparseOpened)
+            {
                 let owner = if header.flags & FLAG_OWNER == 0 { Owner::Local } else { Owner::Remote };
                 self.answered.insert((node, JobKey { peer, owner, id: header.job }));
             }
@@ -433,11 +444,14 @@ impl World {
             | Completion::Offers { job, serial, .. }
             | Completion::Prepared { job, serial, .. }
             | Completion::BaselineMissing { job, serial, .. }
+            | Completion::Compare { job, serial, .. }
+            | Completion::SegmentsHashed { job, serial, .. }
             | Completion::SourceChecked { job, serial, .. } => {
                 (node.scanners.get(job).map(|scanner| scanner.serial), serial)
             }
             Completion::ReceiverOpened { job, serial, .. }
             | Completion::Signed { job, serial, .. }
+            | Completion::SegmentsCompared { job, serial, .. }
             | Completion::TargetOpened { job, serial, .. }
             | Completion::OffersChecked { job, serial, .. }
             | Completion::Committed { job, serial, .. } => {

@@ -27,6 +27,8 @@ pub(super) struct World {
     pub(super) digests: BTreeMap<(usize, u32, u64), Hash>,
     /// Objects that resumed from a partial file.
     pub(super) resumed: u64,
+    /// Segments that a receiver copied from its baseline.
+    pub(super) copied: u64,
     /// Delta chunks that could not be decoded.
     pub(super) undecodable: u64,
     /// Jobs for which the sender has received a response.
@@ -105,6 +107,7 @@ impl World {
             hostile: Hostile::default(),
             digests: BTreeMap::new(),
             resumed: 0,
+            copied: 0,
             undecodable: 0,
             answered: BTreeSet::new(),
             speculative: 0,
@@ -147,6 +150,7 @@ impl World {
             done,
             not_done: self.jobs.len() - done,
             resumed: self.resumed,
+            copied: self.copied,
             undecodable: self.undecodable,
             speculative: self.speculative,
             returned: self.returned,

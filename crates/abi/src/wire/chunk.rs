@@ -25,7 +25,8 @@ records! {
         /// shortens the chunk.
         pub offset: u64,
         /// The decoded size: [`super::CHUNK_BYTES`] or a power-of-two fraction of it down to [`super::PIECE_BYTES`].
-        /// The last chunk of an object may be shorter.
+        /// The last chunk of an object may be shorter. A hole in a sparse object may instead cover any run of whole
+        /// chunks, up to [`super::HOLE_BYTES_MAX`].
         pub length: u64,
         /// The encoding.
         pub codec: Codec,

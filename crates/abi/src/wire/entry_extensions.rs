@@ -24,9 +24,13 @@ messages! {
         Allocated(u64) = 7,
         /// Previously sent content that holds parts of the file that the other `Part` records lack. The receiver
         /// concatenates the contents that it has, in record order, into one baseline.
-        /// `crates/hde/src/concat_baseline.rs` defines how [`super::BaselineRef`] identifies that baseline. This record
-        /// comes last, because a node that does not know it stops reading there.
+        /// `crates/hde/src/concat_baseline.rs` defines how [`super::BaselineRef`] identifies that baseline. It follows
+        /// all records above, because a node that does not know it stops reading there.
         Part(ContentId) = 8,
+        /// The file has large holes, and the sender offers to verify it with a sparse digest
+        /// (`crates/engine/src/digest.rs`). The value is empty, or it is that digest and replaces `Digest`. It follows
+        /// all records above, because a node that does not know it stops reading there.
+        Sparse(&'a [u8]) = 16,
     }
 }
 

@@ -51,6 +51,13 @@ codes! {
         /// `FEATURE_DEFERRAL`, a ninth byte with the value 1 may follow. It means that the receiver defers the chunk or
         /// pack because the job's storage is stalled.
         TaskReturn = 22,
+        /// Replaces `ObjectOpened` from the receiver, and accepts the sender's [`super::EntryExtension::Sparse`]. The
+        /// object then has a sparse digest, and one chunk may carry a hole of up to [`super::HOLE_BYTES_MAX`].
+        SparseOpened = 23,
+        /// The sender asks which segments of an object are unchanged (`CompareRequest`).
+        CompareRequest = 24,
+        /// The receiver's reply (`CompareReply`).
+        CompareReply = 25,
         /// A part of a job's attachment, or its acknowledgement (`AttachmentMessage`).
         Attachment = 29,
     }

@@ -133,6 +133,13 @@ pub const FEATURE_SWARM: u64 = 1 << 12;
 /// Feature bit: this end accepts [`super::FLAG_URGENT`].
 pub const FEATURE_URGENT: u64 = 1 << 17;
 
+/// Feature bit: this side supports sparse digests and long holes ([`super::EntryExtension::Sparse`]).
+pub const FEATURE_SPARSE: u64 = 1 << 18;
+
+/// Feature bit: this side compares large files by segments and pages ([`super::CompareRequest`]), and accepts a
+/// baseline that has not been hashed, whose content ID is all zeros.
+pub const FEATURE_COMPARE: u64 = 1 << 19;
+
 /// Feature bit: this end takes back any chunk or pack that the receiver defers because its storage is stalled, and
 /// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskReturn`]).
 pub const FEATURE_DEFERRAL: u64 = 1 << 16;

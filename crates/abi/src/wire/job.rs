@@ -116,7 +116,8 @@ records! {
         pub object: u64,
         /// Its size.
         pub size: u64,
-        /// BLAKE3 of all its bytes as they were read, holes as zeros.
+        /// BLAKE3 of all its bytes as they were read, holes as zeros. After [`super::FrameKind::SparseOpened`], it is
+        /// the sparse digest.
         pub digest: [u8; 32],
     }
 

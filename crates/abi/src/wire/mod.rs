@@ -20,6 +20,7 @@ mod chunk;
 mod cluster;
 mod cluster_commands;
 mod cluster_fleet;
+mod compare;
 mod delta;
 mod dictionary;
 mod entry;
@@ -75,6 +76,10 @@ pub use cluster_fleet::{
     FleetProfile, FleetRecord, FleetSnapshotRecord, FleetTable, InvitationContact, InvitationTerms,
     InvitationToken, LongBytes, MemberAttributes, RecordContent, RecordName, RecordOperation, RecordVersion,
     SIGNER_OWNER_KEY, SignedAction, SignedInvitation, TableVersion,
+};
+pub use compare::{
+    COMPARED_SEGMENTS_MAX, CompareReply, CompareRequest, SEGMENT_BYTES, SEGMENT_ENTRY_BYTES, SEGMENT_PAGES,
+    SEGMENT_SUMS_BYTES, SEGMENT_TAG_BYTES,
 };
 pub use delta::{
     DELTA_HEAD_BYTES, DELTA_PIECE_BYTES, DELTA_SEGMENT_BYTES_MIN, DeltaHead, DeltaKind, PAGE_BYTES,
@@ -137,6 +142,9 @@ pub const CHUNK_BYTES: u32 = 512 * 1024;
 /// The smallest piece into which a chunk is split, except at the end of an object. Pieces shrink when little data is
 /// left to send, so that all lanes finish together. It is a power of two and a multiple of 1024.
 pub const PIECE_BYTES: u32 = 64 * 1024;
+
+/// Maximum length of one [`Codec::Hole`] chunk of a sparse object ([`FrameKind::SparseOpened`]).
+pub const HOLE_BYTES_MAX: u32 = 1 << 31;
 
 /// The number of a job's packs that may arrive before the receiver has accepted it. If packs overtake [`JobOpen`], the
 /// receiver holds them until the job exists. Nodes without [`hello::FEATURE_SPECULATION`] hold only the first

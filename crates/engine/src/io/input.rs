@@ -1,11 +1,13 @@
 //! Inputs of an engine: commands from control, lane events, I/O completions, worker messages and timer ticks.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{ChunkHead, ErrorCode, FrameHeader, FrameKind, JobShare, PackHead, TreeOptions};
+use dwcp_abi::wire::{
+    BaselineRef, ChunkHead, ErrorCode, FrameHeader, FrameKind, JobShare, PackHead, TreeOptions,
+};
 
 use super::{
-    BufferId, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers, OpenedObject, PackId,
-    PeerId, TaskId, Time, WorkerMessage,
+    BufferId, ComparedSegment, Files, FinalCheck, FoundObject, Hash, JobKey, LaneEnd, LaneId, Offers,
+    OpenedObject, PackId, PeerId, SegmentHashes, SegmentRange, TaskId, Time, WorkerMessage,
 };
 
 /// An event for the engine to handle.
@@ -118,6 +120,11 @@ pub enum Input<'a> {
     /// The baseline is not stored locally, so its signature must be requested from the receiver. The signature arrives
     /// as `OnSignature`. `Prepared` always follows, but the object may stop waiting before that.
     RequestSignature { job: JobKey, object: u64, seed: u64 },
+    /// The baseline is large and not stored locally, so the object is compared with it segment by segment. This
+    /// replaces `Prepared`. Another `Prepare` follows if much of the object may have moved.
+    Compare { job: JobKey, object: u64, seed: u64, baseline: BaselineRef },
+    /// Segments of a source file were read and hashed.
+    SegmentsHashed { job: JobKey, range: SegmentRange, result: Result<Vec<SegmentHashes>, ErrorCode> },
     /// The final check of an object's source file has finished.
     SourceChecked { job: JobKey, object: u64, check: FinalCheck },
 
@@ -144,6 +151,12 @@ pub enum Input<'a> {
     Committed { job: JobKey, object: u64, result: Result<(), (ErrorCode, &'a str)> },
     /// The signature of the existing file at an object's destination. It is empty if none could be computed.
     Signed { job: JobKey, object: u64, signature: Vec<u8> },
+    /// Segments of a baseline were compared, or one of them could not be written into the target.
+    SegmentsCompared {
+        job: JobKey,
+        range: SegmentRange,
+        result: Result<Vec<ComparedSegment>, (ErrorCode, &'a str)>,
+    },
     /// All of the job's data is durable, or finishing failed. `changes` is an encoded [`dwcp_abi::wire::JobChanges`],
     /// or empty.
     Finished {

@@ -1,5 +1,6 @@
 //! The engine's interface: inputs, outputs, messages between workers, and the types that they share.
 #![expect(missing_docs, reason = "each variant's documentation covers its fields")]
+mod comparison;
 mod input;
 mod output;
 mod worker_message;
@@ -8,6 +9,7 @@ use alloc::vec::Vec;
 
 use dwcp_abi::wire::{BaselineRef, ErrorCode};
 
+pub use comparison::{ComparedSegment, SegmentHashes, SegmentRange, SegmentTag, UnchangedPages};
 pub use input::{Input, MissingInput};
 pub use output::Output;
 pub use worker_message::WorkerMessage;
@@ -112,6 +114,8 @@ pub enum Source {
 pub struct Digest {
     /// The object's size, which determines whether the chunk is the root of the hash tree.
     pub object_size: u64,
+    /// The object has a sparse digest, and a hole may be longer than a chunk.
+    pub is_sparse: bool,
 }
 
 /// A large file that a scanner found and announced in a pack.
@@ -162,6 +166,8 @@ pub enum PartialFilePolicy {
 pub enum TargetState {
     /// Its bytes go to this open partial file.
     Open(FileId),
+    /// As `Open`, and the receiver accepts the sender's offer of a sparse digest.
+    Sparse(FileId),
     /// The receiver already has an up-to-date file.
     Held,
     /// It cannot be stored.

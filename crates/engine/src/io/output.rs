@@ -5,8 +5,8 @@ use dwcp_abi::ipc::{Counts, JobState, Outcome};
 use dwcp_abi::wire::{BaselineRef, ChunkHead, ErrorCode, PackHead, TreeOptions};
 
 use super::{
-    BufferId, Digest, FetchSpec, FileId, Hash, JobKey, LaneId, PackId, PartialFilePolicy, PeerId, SendSpec,
-    Source, TaskId, WorkerMessage,
+    BufferId, Digest, FetchSpec, FileId, Hash, JobKey, LaneId, PackId, PartialFilePolicy, PeerId,
+    SegmentRange, SegmentTag, SendSpec, Source, TaskId, UnchangedPages, WorkerMessage,
 };
 
 /// An action for the driver to perform.
@@ -65,6 +65,10 @@ pub enum Output {
     /// Look up the receiver's baseline for an object, so that its chunks can be sent as deltas. Completes with
     /// `Prepared`.
     Prepare { job: JobKey, object: u64, file: FileId, baseline: BaselineRef },
+    /// Read and hash segments of a source file. Completes with `SegmentsHashed`.
+    HashSegments { job: JobKey, range: SegmentRange },
+    /// Encode these pages of a file as copies from the baseline.
+    CopyPages { file: FileId, pages: Vec<UnchangedPages> },
     /// Process a part of a requested signature ([`dwcp_abi::wire::Signature`]).
     OnSignature { job: JobKey, object: u64, part: Vec<u8> },
     /// Process the receiver's reply to an offer, which lists the files that it needs.
@@ -73,7 +77,7 @@ pub enum Output {
     SendPlain { file: FileId },
     /// Check an object's source file again. `digest` is that of the content that was read. Completes with
     /// `SourceChecked`.
-    CheckSource { job: JobKey, object: u64, file: FileId, digest: Hash },
+    CheckSource { job: JobKey, object: u64, file: FileId, digest: Hash, is_sparse: bool },
     /// Close an object's file. `keep` is the digest of the content that the receiver now has. It is always set for a
     /// stream. For a file, it is set if future deltas against that content will be worthwhile.
     CloseFile { job: JobKey, object: u64, file: FileId, keep: Option<Hash> },
@@ -89,6 +93,9 @@ pub enum Output {
     Unpack { task: TaskId, job: JobKey, attempt: u32, early: bool, buffer: BufferId, length: u32 },
     /// Compute the signature of the existing file at an object's destination. Completes with `Signed`.
     Sign { job: JobKey, object: u64, seed: u64 },
+    /// Write the segments of an object's baseline that have these tags into its target. A segment without a tag is
+    /// skipped. Completes with `SegmentsCompared`, unless the object is discarded first.
+    CompareSegments { job: JobKey, range: SegmentRange, tags: Vec<Option<SegmentTag>> },
     /// Make an object durable under its final name. `verify` is set if a part may have been written twice or comes from
     /// a previous attempt; the file is then removed unless it matches `digest`. Completes with `Committed`.
     Commit { job: JobKey, object: u64, digest: Hash, verify: bool },
@@ -141,6 +148,9 @@ impl Output {
             | Self::DropPack { .. }
             | Self::Prepare { .. }
             | Self::OnSignature { .. }
+            | Self::HashSegments { .. }
+            | Self::CopyPages { .. }
+            | Self::CompareSegments { .. }
             | Self::OnOfferReply { .. }
             | Self::Sign { .. }
             | Self::SendPlain { .. }

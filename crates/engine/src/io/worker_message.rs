@@ -35,6 +35,8 @@ pub enum WorkerMessage {
         whole: bool,
         /// The part is speculative: the receiver may not have opened its target yet.
         speculative: bool,
+        /// The object has a sparse digest.
+        sparse: bool,
         object: u64,
         file: FileId,
         size: u64,
@@ -77,7 +79,7 @@ pub enum WorkerMessage {
     JobEnded { job: JobKey },
 
     /// From the receiving home: write chunks of this object to this file.
-    Object { job: JobKey, attempt: u32, object: u64, file: FileId, size: u64 },
+    Object { job: JobKey, attempt: u32, object: u64, file: FileId, size: u64, sparse: bool },
     /// From the receiving home: accept no more chunks of this object.
     ObjectClosed { job: JobKey, attempt: u32, object: u64 },
     /// The worker that sends this message has no more writes of the object in flight.

@@ -4,9 +4,9 @@ use alloc::string::String;
 
 use dwcp_abi::codec::{CodecError, Encoded};
 use dwcp_abi::wire::{
-    Ack, Close, ErrorCode, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind, JobAbort, JobAccept, JobDone,
-    JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened, ObjectPlain, OfferReply, Signature,
-    SignatureRequest,
+    Ack, Close, CompareReply, CompareRequest, ErrorCode, FLAG_URGENT, FetchRequest, FrameHeader, FrameKind,
+    JobAbort, JobAccept, JobDone, JobEnd, JobOpen, JobShare, ObjectDone, ObjectEnd, ObjectOpened,
+    ObjectPlain, OfferReply, Signature, SignatureRequest,
 };
 
 use super::Engine;
@@ -44,6 +44,9 @@ impl Engine {
             FrameKind::JobOpen
             | FrameKind::JobAccept
             | FrameKind::ObjectOpened
+            | FrameKind::SparseOpened
+            | FrameKind::CompareRequest
+            | FrameKind::CompareReply
             | FrameKind::ObjectEnd
             | FrameKind::ObjectDone
             | FrameKind::ObjectPlain
@@ -132,6 +135,9 @@ impl Engine {
                     receive.object_queried(cx, job, opened);
                 }
             }
+            FrameKind::SparseOpened => send.sparse_opened(cx, job, ObjectOpened::decode(payload)?),
+            FrameKind::CompareRequest => receive.compare_requested(cx, job, CompareRequest::decode(payload)?),
+            FrameKind::CompareReply => send.compare_answered(cx, job, CompareReply::decode(payload)?),
             FrameKind::ObjectEnd => receive.object_ended(cx, job, ObjectEnd::decode(payload)?),
             FrameKind::ObjectDone => {
                 let done = ObjectDone::decode(payload)?;

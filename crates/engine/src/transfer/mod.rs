@@ -125,6 +125,13 @@ impl Engine {
             }
             Input::Prepared { job, object, whole } => send.object_prepared(cx, job, object, whole),
             Input::RequestSignature { job, object, seed } => send.request_signature(cx, job, object, seed),
+            Input::Compare { job, object, seed, baseline } => {
+                send.start_comparison(job, object, seed, baseline)
+            }
+            Input::SegmentsHashed { job, range, result } => send.segments_hashed(cx, job, range, result),
+            Input::SegmentsCompared { job, range, result } => {
+                receive.segments_compared(cx, job, range, result)
+            }
             Input::Signed { job, object, signature } => receive.signed(job, object, signature),
             Input::SourceChecked { job, object, check } => send.source_checked(cx, job, object, check),
             Input::ReceiverOpened { job, result } => receive.receiver_opened(cx, job, result),
@@ -177,6 +184,8 @@ impl Engine {
         receive.resync_all(cx);
         cx.peers.clear_resync();
         receive.send_signatures(cx);
+        receive.send_compare_replies(cx);
+        send.advance_comparisons(cx);
         for lane in cx.lanes.ids() {
             if cx.lanes.get(lane).is_some_and(|lane| lane.ack.is_some() && !lane.closing) {
                 cx.send_ack(lane);

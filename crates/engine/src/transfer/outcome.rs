@@ -1,6 +1,6 @@
 //! The rules for ending a job that both sides share: outcomes, messages, timeouts and limits.
 use dwcp_abi::ipc::Outcome;
-use dwcp_abi::wire::{ErrorCode, TreeOptions};
+use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES, TreeOptions};
 
 use crate::io::Time;
 
@@ -33,6 +33,14 @@ pub(super) fn job_timeout(timeout: Time, is_running: bool, options: TreeOptions)
     if is_running && options.has(TreeOptions::STREAM) { timeout.max(STREAM_TIMEOUT) } else { timeout }
 }
 
+/// The part of [`COMPARE_WINDOW_SEGMENTS`] that a request for this many bytes takes. The minimum limits the number of
+/// requests.
+pub(super) fn window_share(bytes: u64) -> u64 {
+    bytes.div_ceil(u64::from(SEGMENT_BYTES)).max(4)
+}
+
+/// The segments that a job compares concurrently. These 512 MiB keep both nodes busy at an RTT of 300 ms.
+pub(super) const COMPARE_WINDOW_SEGMENTS: u64 = 4096;
 /// Maximum number of gaps tracked in a job's received data. An honest sender leaves no more gaps than it has lanes and
 /// objects.
 pub(super) const FRAGMENTS_MAX: usize = 16_384;

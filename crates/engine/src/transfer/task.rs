@@ -1,7 +1,7 @@
 //! Tasks in flight, and the parts of objects and the packs that they carry.
 use alloc::vec::Vec;
 
-use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, PIECE_BYTES, PackHead};
+use dwcp_abi::wire::{CHUNK_BYTES, ErrorCode, HOLE_BYTES_MAX, PIECE_BYTES, PackHead};
 
 use super::lanes::LaneRef;
 use crate::io::{BufferId, FileId, FileRange, JobKey, OpenedObject, PackId, Source};
@@ -118,6 +118,7 @@ impl Task {
 pub(super) struct Extent {
     pub(super) whole: bool,
     pub(super) speculative: bool,
+    pub(super) sparse: bool,
     pub(super) object: u64,
     pub(super) file: FileId,
     pub(super) size: u64,
@@ -128,13 +129,16 @@ pub(super) struct Extent {
 
 impl Extent {
     /// Splits off the first piece: a complete subtree of the object's digest, of at most `bytes_max` bytes (a power of
-    /// two).
+    /// two). A hole in a sparse object is split only if it is too long for one task.
     pub(super) fn cut(&mut self, bytes_max: u64) -> Piece {
         let aligned = if self.start == 0 { u64::MAX } else { 1 << self.start.trailing_zeros() };
         let most = aligned.min(if self.whole { u64::from(CHUNK_BYTES) } else { bytes_max });
         let left = self.end - self.start;
         let is_last = self.end == self.size;
-        let length = if left >= most {
+        let is_long_hole = self.sparse && self.source == Source::Hole;
+        let length = if is_long_hole {
+            left.min(u64::from(HOLE_BYTES_MAX))
+        } else if left >= most {
             most
         } else if is_last {
             left
@@ -145,6 +149,7 @@ impl Extent {
         let piece = Piece {
             whole: self.whole,
             speculative: self.speculative,
+            sparse: self.sparse,
             object: self.object,
             file: self.file,
             size: self.size,
@@ -164,6 +169,8 @@ pub(super) struct Piece {
     pub(super) whole: bool,
     /// The piece is speculative: the receiver may not have opened its target yet.
     pub(super) speculative: bool,
+    /// The object has a sparse digest.
+    pub(super) sparse: bool,
     pub(super) object: u64,
     pub(super) file: FileId,
     pub(super) size: u64,
@@ -188,8 +195,8 @@ impl Piece {
 
 impl From<Piece> for Extent {
     fn from(piece: Piece) -> Self {
-        let Piece { whole, speculative, object, file, size, offset: start, length, source } = piece;
-        Self { whole, speculative, object, file, size, start, end: start + length, source }
+        let Piece { whole, speculative, sparse, object, file, size, offset: start, length, source } = piece;
+        Self { whole, speculative, sparse, object, file, size, start, end: start + length, source }
     }
 }
 

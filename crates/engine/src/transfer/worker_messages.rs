@@ -4,7 +4,7 @@ use super::Engine;
 use super::lane_events::LaneReport;
 use super::receive::chunks::Target;
 use super::task::{Extent, FullPack, PackTotals, UnpackResult};
-use crate::io::{AttemptId, FileRange, WorkerMessage};
+use crate::io::{AttemptId, Digest, FileRange, WorkerMessage};
 
 impl Engine {
     pub(super) fn handle_worker_message(&mut self, worker: u16, message: WorkerMessage) {
@@ -29,6 +29,7 @@ impl Engine {
                 attempt,
                 whole,
                 speculative,
+                sparse,
                 object,
                 file,
                 size,
@@ -36,7 +37,7 @@ impl Engine {
                 end,
                 source,
             } => {
-                let extent = Extent { whole, speculative, object, file, size, start, end, source };
+                let extent = Extent { whole, speculative, sparse, object, file, size, start, end, source };
                 send.part_delegated(cx, job, attempt, extent);
             }
             WorkerMessage::Pack { job, attempt, pack, number, entries, bytes, weight } => {
@@ -63,8 +64,12 @@ impl Engine {
                 send.drop_delegated(cx, job);
                 receive.forget_job(cx, job);
             }
-            WorkerMessage::Object { job, attempt, object, file, size } => {
-                receive.open_target(job, object, Target::new(attempt, file, size));
+            WorkerMessage::Object { job, attempt, object, file, size, sparse } => {
+                receive.open_target(
+                    job,
+                    object,
+                    Target::new(attempt, file, Digest { object_size: size, is_sparse: sparse }),
+                );
                 receive.resume_lanes(cx, job);
             }
             WorkerMessage::ObjectClosed { job, attempt, object } => {

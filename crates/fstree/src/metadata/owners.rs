@@ -67,6 +67,7 @@ impl OwnerIds {
                 | EntryExtension::Node(_)
                 | EntryExtension::Similar(_)
                 | EntryExtension::Allocated(_)
+                | EntryExtension::Sparse(_)
                 | EntryExtension::Part(_) => {}
             }
         }

@@ -305,6 +305,7 @@ fn attributes_in(extra: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
         | EntryExtension::Node(_)
         | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
+        | EntryExtension::Sparse(_)
         | EntryExtension::Part(_) => None,
     })
 }

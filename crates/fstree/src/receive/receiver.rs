@@ -30,6 +30,7 @@ use crate::metadata::{Policy, may_chown};
 use crate::options::Options;
 use crate::paths::fetch_scope::FetchScope;
 use crate::paths::temp_name::TemporaryNames;
+use crate::storage::extents::sparse_record;
 use dwcp_abi::wire::{EntryHeader, ErrorCode, open_pack};
 use dwcp_engine::Files;
 use std::path::Path;
@@ -363,6 +364,11 @@ impl Receiver {
     /// The path of an object that is open.
     pub fn path(&self, object: u64) -> Option<&[u8]> {
         self.objects.path(object).or_else(|| Some(&self.sync.in_place.0.get(&object)?.path))
+    }
+
+    /// Whether the sender has offered a sparse digest for an open object.
+    pub fn offers_sparse_digest(&self, object: u64) -> bool {
+        self.objects.incoming(object).is_some_and(|incoming| sparse_record(incoming.extra).is_some())
     }
 
     /// Describes an open object for the baseline search, if the job uses baselines.

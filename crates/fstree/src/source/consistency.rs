@@ -52,6 +52,12 @@ impl OpenedVersion {
         self.check_with(file, || digest_kind.of_file(file, self.size()) == Ok(Some(digest)))
     }
 
+    /// Whether the file is known, without reading it, to have had the same content since it was opened.
+    #[must_use]
+    pub fn is_untouched(&self, file: &OwnedFd) -> bool {
+        self.check_with(file, || false) == FinalCheck::Unchanged
+    }
+
     fn check_with(&self, file: &OwnedFd, second_read_matches: impl FnOnce() -> bool) -> FinalCheck {
         let is_consistent = match compare(file, &self.fingerprint) {
             Timestamps::Same if !self.had_writer && !may_have_writer(file, &self.fingerprint) => true,

@@ -1,6 +1,6 @@
 //! Adds one item of the scanner's walk to a pack.
 use super::consistency::{Timestamps, compare};
-use super::scanner::Scanner;
+use super::scanner::{Scanner, SparseDigests};
 use super::seen_files::Linked;
 use super::similar::{LIKE_MAX, SimilarFiles};
 use super::source_file::{self, FileStamp, FoundObject, Read, SIZELESS};
@@ -9,7 +9,7 @@ use crate::digest::DigestKind;
 use crate::error::EntryError;
 use crate::metadata::entry_extensions::ExtraList;
 use crate::metadata::{header, kind_of};
-use crate::storage::extents::allocated;
+use crate::storage::extents::{allocated, has_large_holes};
 use dwcp_abi::wire::{
     COMPONENT_BYTES_MAX, COMPONENTS_MAX, CONTENT_ID_BYTES, ContentDigest, EntryExtension, EntryHeader,
     EntryKind, ErrorCode, NAME_BYTES_MAX, Node, NodeKind, PackWriter, SkipReason, SyncFlag, TEXT_BYTES_MAX,
@@ -242,7 +242,7 @@ impl Scanner {
             if !self.fits(extra, pack) {
                 return Some(Visited::PackFull);
             }
-            let digest = self.digest(file, stat).ok()?;
+            let digest = self.digest(file, stat, DigestKind::Blake3).ok()?;
             // If the digest does not fit next to the other records, the receiver requests the file.
             extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
@@ -274,12 +274,21 @@ impl Scanner {
         if !self.fits(&extra, pack) {
             return Ok(Visited::PackFull);
         }
-        if self.tree.has(TreeOptions::CHECKSUM) {
-            let digest = self.digest(&file, stat)?;
+        let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
+        let is_sparse = self.sparse_digests != SparseDigests::Off
+            && allocated(&file, stat).is_some()
+            && has_large_holes(&file, size);
+        let mut sparse_digest = None;
+        if self.tree.has(TreeOptions::CHECKSUM)
+            && is_sparse
+            && self.sparse_digests == SparseDigests::Supported
+        {
+            sparse_digest = Some(self.digest(&file, stat, DigestKind::SparseBlake3)?);
+        } else if self.tree.has(TreeOptions::CHECKSUM) {
+            let digest = self.digest(&file, stat, DigestKind::Blake3)?;
             // If the digest does not fit next to the other records, the file is sent.
             extra.push(&EntryExtension::Digest(ContentDigest { digest }));
         }
-        let (size, object) = (u64::try_from(stat.st_size).unwrap_or(0), self.objects + 1);
         let sent = self.sent.as_ref().filter(|_| !self.tree.has(TreeOptions::DRY_RUN));
         let SimilarFiles { previous_version, like, parts } =
             sent.map_or(SimilarFiles::NOTHING, |sent| sent.similar_files(&file, size));
@@ -289,6 +298,9 @@ impl Scanner {
         self.push_allocated(&file, stat, &mut extra);
         for part in &parts {
             extra.push(&EntryExtension::Part(part.content));
+        }
+        if is_sparse {
+            extra.push(&EntryExtension::Sparse(sparse_digest.as_ref().map_or(&[], |digest| digest)));
         }
         let flags = self.walk.sole_flag();
         let header = EntryHeader { flags, size, object, ..header(EntryKind::Object, stat) };
@@ -305,16 +317,18 @@ impl Scanner {
             file,
             size,
             fingerprint,
-            old_version: previous_version,
+            // The receiver's reply selects the digest, so no chunk of a sparse file can be hashed before it.
+            old_version: previous_version.filter(|_| !is_sparse),
+            is_sparse,
             parts,
         }))
     }
 
     /// The digest of a file's content, for a receiver that compares content before it requests the file.
-    fn digest(&self, file: &OwnedFd, stat: &FileStat) -> Result<[u8; 32], EntryError> {
+    fn digest(&self, file: &OwnedFd, stat: &FileStat, kind: DigestKind) -> Result<[u8; 32], EntryError> {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         self.settle();
-        let read = || DigestKind::Blake3.of_file(file, size);
+        let read = || kind.of_file(file, size);
         let digest = read().map_err(|errno| self.walk.entry_error(errno))?;
         let is_consistent = match compare(file, &FileStamp::of(stat)) {
             Timestamps::Same => true,
@@ -485,5 +499,5 @@ impl Scanner {
     }
 }
 
-/// Space for a digest record, the content ID records and an allocated-size record.
-const CONTENT_RECORDS_BYTES_MAX: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8;
+/// Space for a digest record, the content ID records, an allocated-size record and a sparse record.
+const CONTENT_RECORDS_BYTES_MAX: usize = 1 + 32 + (LIKE_MAX + PARTS_MAX) * (1 + CONTENT_ID_BYTES) + 1 + 8 + 3;

@@ -104,6 +104,7 @@ pub struct Scanner {
     /// The current file's new header, if links to it were sent with another mtime.
     pub(crate) renewed: Option<EntryHeader>,
     pub(crate) offering: OfferState,
+    pub(crate) sparse_digests: SparseDigests,
     /// The header of the source directory whose contents are sent, once it has been packed.
     pub(crate) root_header: Option<EntryHeader>,
     /// The files sent to this receiver before, for finding similar ones.
@@ -119,6 +120,17 @@ pub struct Scanner {
     dir_metadata_list: DirMetadata,
     #[cfg(test)]
     settle: Option<Settle>,
+}
+
+/// Whether files with large holes are announced with [`dwcp_abi::wire::EntryExtension::Sparse`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SparseDigests {
+    /// They are not.
+    Off,
+    /// They are, but the receiver may ignore the record, so `--checksum` uses the plain digest.
+    Offered,
+    /// The receiver is known to support the record.
+    Supported,
 }
 
 /// The smallest buffer for a pack: twice the longest name and text, plus the largest optional records.
@@ -156,6 +168,7 @@ impl Scanner {
             pending_error: None,
             renewed: None,
             offering: OfferState::default(),
+            sparse_digests: SparseDigests::Off,
             root_header: None,
             sent: None,
             sizes: 0..=u64::MAX,
@@ -238,6 +251,11 @@ impl Scanner {
     /// Sets whether the receiver replies to offers. Until this is enabled, all content is sent immediately.
     pub fn may_offer(&mut self, answers: bool) {
         self.offering.is_answered = answers;
+    }
+
+    /// Sets how files with large holes are announced.
+    pub fn set_sparse_digests(&mut self, sparse_digests: SparseDigests) {
+        self.sparse_digests = sparse_digests;
     }
 
     /// On a fast network path, small files are sent whole and signatures are ignored, because a single thread would

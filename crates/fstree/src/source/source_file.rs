@@ -60,6 +60,8 @@ pub struct FoundObject {
     pub fingerprint: FileStamp,
     /// The baseline that the receiver most likely has under this name. `None` if only the receiver knows.
     pub old_version: Option<BaselineRef>,
+    /// The announcement offers a sparse digest.
+    pub is_sparse: bool,
     /// Files that contain parts of this one. The receiver may have combined those that it has into one baseline.
     pub parts: Vec<BaselineRef>,
 }

@@ -1,6 +1,6 @@
 //! Finds the data extents of a sparse source file, and keeps the destination file equally sparse.
 use super::free_space::CHECKED_BYTES_MIN;
-use dwcp_abi::wire::{EntryExtension, extension_records};
+use dwcp_abi::wire::{CHUNK_BYTES, EntryExtension, extension_records};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{FileStat, fstat};
@@ -41,6 +41,24 @@ pub(crate) fn allocated(file: &OwnedFd, stat: &FileStat) -> Option<u64> {
     // A compressed file also has fewer allocated bytes than its size, and a device has none.
     let has_holes = is_sparse && seek(file, 0, Whence::SeekHole).is_ok_and(|hole| hole < size);
     has_holes.then_some(allocated)
+}
+
+/// Whether a file has enough holes for a sparse digest. That digest is not a content ID, so a file with few holes keeps
+/// the plain one and can be stored as a baseline. Moves the file offset.
+pub(crate) fn has_large_holes(file: &OwnedFd, size: u64) -> bool {
+    let data = || holes(file, size, u64::from(CHUNK_BYTES)).map(|extent| extent.length).sum::<u64>();
+    size >= SPARSE_HOLE_BYTES_MIN && size - data() >= SPARSE_HOLE_BYTES_MIN.max(size / 8)
+}
+
+/// Smaller holes are hashed in a few milliseconds.
+const SPARSE_HOLE_BYTES_MIN: u64 = 64 << 20;
+
+/// The value of an entry's [`EntryExtension::Sparse`] record, if it has one.
+pub(crate) fn sparse_record(extra: &[u8]) -> Option<&[u8]> {
+    extension_records(extra).map_while(Result::ok).find_map(|extra| match extra {
+        EntryExtension::Sparse(value) => Some(value),
+        _ => None,
+    })
 }
 
 /// How the receiver treats an object's all-zero pages.

@@ -225,12 +225,23 @@ impl Partial {
     /// Marks `count` chunks from `first` as written and ends their writes. If marking fails, they are merely sent
     /// again.
     pub fn mark(&self, first: u32, count: u32) {
-        let ones = [CHUNK_WRITTEN; MARKS_MAX as usize];
+        self.record(first, count);
+        self.end(count);
+    }
+
+    /// Marks the chunks of a hole that was one write, and ends that write.
+    pub fn mark_hole(&self, offset: u64, length: u64) {
+        self.record((offset / CHUNK) as u32, length.div_ceil(CHUNK) as u32);
+        self.end(1);
+    }
+
+    fn record(&self, first: u32, count: u32) {
+        static ONES: [u8; MARKS_MAX as usize] = [CHUNK_WRITTEN; MARKS_MAX as usize];
         let mut at = first;
         while at < first + count {
             let now = (first + count - at).min(MARKS_MAX);
             if let Err(errno) =
-                write_all(&self.file, &ones[..now as usize], self.layout.written_at + u64::from(at))
+                write_all(&self.file, &ONES[..now as usize], self.layout.written_at + u64::from(at))
             {
                 tracing::debug!(%errno, "cannot mark a written chunk in the resume map");
             }
@@ -244,7 +255,6 @@ impl Partial {
         // Release pairs with the swap in `flush`, which then sees the marks and flushes their chunks.
         let widened = self.dirty.fetch_update(Ordering::AcqRel, Ordering::Relaxed, widen);
         debug_assert!(widened.is_ok(), "the update never declines");
-        self.end(count);
     }
 
     /// Makes the marked chunks durable and records them in the `synced` map.
@@ -299,7 +309,7 @@ impl Partial {
 }
 
 /// The number of marks per system call.
-const MARKS_MAX: u32 = 64;
+const MARKS_MAX: u32 = 4096;
 
 fn expected(header: &EntryHeader, path: [u8; 32], boot: [u8; 16]) -> PartialHeader {
     let EntryHeader { size, mtime_s, mtime_ns, .. } = *header;

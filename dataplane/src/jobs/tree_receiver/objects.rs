@@ -47,7 +47,7 @@ impl Store {
         if let Some((file, _, _)) = self.files.get(&object) {
             // This reply may overtake the one to the first copy of the pack. It must include the ranges that earlier
             // attempts wrote (`held`), because they cause the file to be read back for verification.
-            return Some(OpenedObject { held: partly.held, ..reply(TargetState::Open(*file)) });
+            return Some(OpenedObject { held: partly.held, ..reply(self.target_state(object, *file)) });
         }
         let is_it =
             |reading: &PendingRead| matches!(reading, PendingRead::Hash { object: of, .. } if *of == object);
@@ -55,7 +55,10 @@ impl Store {
             return None;
         }
         let replaced = partly.old_version.take();
-        let choose_baseline = self.choose_baseline(object, replaced.as_deref());
+        let mut choose_baseline = self.choose_baseline(object, replaced.as_deref());
+        if let Some(baseline) = self.unhashed_baseline(object, &mut choose_baseline, replaced.as_deref()) {
+            return Some(self.open(object, size, partly, Some(baseline)));
+        }
         self.hash_baseline(object, size, partly, choose_baseline)
     }
 
@@ -116,7 +119,7 @@ impl Store {
             baseline_file.map(Arc::new),
         );
         self.files.insert(object, (id, file, size));
-        OpenedObject { object, target: TargetState::Open(id), size, held, baseline }
+        OpenedObject { object, target: self.target_state(object, id), size, held, baseline }
     }
 
     /// Signs the file that an object will replace.
@@ -184,6 +187,7 @@ mod tests {
         let node = SharedState::for_tests(directory);
         let log = FailureLog::new(&node, job, b"in");
         Store {
+            comparisons: super::super::Comparisons::new(&node, job.peer),
             watch: crate::stalls::Stalls::default().watch_thread(job),
             node,
             worker: 0,

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::shm::{Algorithm, AlgorithmStats, WorkerCounter as Counter};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CHUNK_BYTES};
-use dwcp_engine::{BufferId, FileId, JobKey, LaneId, MissingInput, PeerId};
+use dwcp_engine::{BufferId, FileId, JobKey, LaneId, MissingInput, PeerId, UnchangedPages};
 use dwcp_hde::{DecodeError, Decoder, Encoded, Encoder, Limits, Resolver};
 
 pub(super) use delta_decoding::{Decode, DecodedChunk};
@@ -201,6 +201,13 @@ impl Codec {
     /// Stops waiting for a delta encoding that is overdue. Returns whether there was one.
     pub(super) fn abandon_overdue_encoding(&mut self, now: Instant) -> bool {
         self.delta_encoding.abandon_overdue(now)
+    }
+
+    /// Lets the deltas of a compared file copy these pages from the receiver's baseline.
+    pub(super) fn copy_pages(cx: &Context, file: FileId, pages: &[UnchangedPages]) {
+        if let Some(ranges) = cx.node.files.against(file).as_ref().and_then(|baseline| baseline.compared()) {
+            ranges.add_pages(pages);
+        }
     }
 
     /// Sends no more deltas of a file, because the receiver cannot decode them.

@@ -28,12 +28,15 @@ impl JobTable {
             | TreeReply::DirMetadataFilled { job, .. }
             | TreeReply::Prepared { job, .. }
             | TreeReply::Unknown { job, .. }
+            | TreeReply::Compare { job, .. }
+            | TreeReply::SegmentsHashed { job, .. }
             | TreeReply::Checked { job, .. } => self.scanners.get(job).map(|tree| tree.serial),
             TreeReply::ReceiverOpened { job, .. }
             | TreeReply::TargetOpened { job, .. }
             | TreeReply::OffersChecked { job, .. }
             | TreeReply::Committed { job, .. }
             | TreeReply::Signed { job, .. }
+            | TreeReply::SegmentsCompared { job, .. }
             | TreeReply::Finished { job, .. } => cx.node.receive_trees.serial(*job),
             TreeReply::Attachment { job, kind, .. } => self.attachments.serial(*job, *kind),
             // A task must complete, whatever has happened to its job.
@@ -78,6 +81,18 @@ impl JobTable {
             }
             TreeReply::Signed { job, object, signature } => {
                 cx.input(Input::Signed { job, object, signature });
+            }
+            TreeReply::Compare { job, object, seed, baseline } => {
+                cx.input(Input::Compare { job, object, seed, baseline });
+            }
+            TreeReply::SegmentsHashed { job, range, result } => {
+                cx.input(Input::SegmentsHashed { job, range, result })
+            }
+            TreeReply::SegmentsCompared { job, range, result: Ok(segments) } => {
+                cx.input(Input::SegmentsCompared { job, range, result: Ok(segments) });
+            }
+            TreeReply::SegmentsCompared { job, range, result: Err((code, text)) } => {
+                cx.input(Input::SegmentsCompared { job, range, result: Err((code, &text)) });
             }
             TreeReply::Checked { job, object, check } => {
                 cx.input(Input::SourceChecked { job, object, check });

@@ -6,7 +6,7 @@ use dwcp_abi::wire::{CHUNK_HEAD_BYTES, ChunkHead, Codec, ErrorCode, FLAG_SPECULA
 
 use super::ReceiveSide;
 use super::packs::wire_bytes;
-use crate::digest::is_piece;
+use crate::digest::{is_long_hole, is_piece};
 use crate::io::{
     AttemptId, BufferId, Digest, FileId, FileRange, Hash, JobKey, LaneId, MissingInput, Output, Source,
     TaskId, WorkerMessage,
@@ -19,7 +19,7 @@ use crate::transfer::task::{Origin, Task};
 pub(crate) struct Target {
     pub(super) attempt: u32,
     pub(super) file: FileId,
-    pub(super) size: u64,
+    pub(super) digest: Digest,
     /// Writes in flight on this worker.
     pub(super) writes: u32,
     /// No more chunks are accepted.
@@ -27,8 +27,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn new(attempt: u32, file: FileId, size: u64) -> Self {
-        Self { attempt, file, size, writes: 0, closed: false }
+    pub(crate) fn new(attempt: u32, file: FileId, digest: Digest) -> Self {
+        Self { attempt, file, digest, writes: 0, closed: false }
     }
 }
 
@@ -52,7 +52,7 @@ impl ReceiveSide {
         };
         let target = self.targets.get(&(job, head.object));
         let wanted = target.filter(|target| !target.closed && target.attempt == head.attempt);
-        let Some(&Target { attempt, file, size, writes, .. }) = wanted else {
+        let Some(&Target { attempt, file, digest, writes, .. }) = wanted else {
             self.release_buffer(cx, job.peer, buffer);
             return self.handle_missing_target(cx, from, job, &header, &head);
         };
@@ -72,7 +72,10 @@ impl ReceiveSide {
             Codec::Raw | Codec::Block => Source::File,
         };
         let expected_coded = if source == Source::Hole { 0 } else { head.length };
-        if !is_piece(head.offset, head.length, size) {
+        let size = digest.object_size;
+        let is_hole =
+            digest.is_sparse && source == Source::Hole && is_long_hole(head.offset, head.length, size);
+        if !is_hole && !is_piece(head.offset, head.length, size) {
             self.release_buffer(cx, job.peer, buffer);
             return cx.close_lane(lane, ErrorCode::Protocol, "sent a chunk that does not fit its object");
         }
@@ -88,15 +91,8 @@ impl ReceiveSide {
         }
         let wire = wire_bytes(&header);
         let task = cx.tasks.insert(Task::Write { job, attempt, object, offset, length, from, buffer, wire });
-        let write = Output::Write {
-            task: TaskId(task),
-            file,
-            offset,
-            length: length as u32,
-            source,
-            buffer,
-            digest: Digest { object_size: size },
-        };
+        let write =
+            Output::Write { task: TaskId(task), file, offset, length: length as u32, source, buffer, digest };
         self.store(cx, job, TaskId(task), write);
     }
 

@@ -1,5 +1,6 @@
 //! The receiving side: the jobs that this node receives, from reading tasks off the lanes to storing them.
 pub(super) mod chunks;
+mod comparison;
 mod job;
 mod object;
 mod packs;
@@ -14,6 +15,7 @@ use super::buffers::BufferPool;
 use super::storage_queue::StorageQueue;
 use crate::io::{BufferId, JobKey, LaneId};
 use chunks::Target;
+use comparison::QueuedReply;
 use job::ReceiveJob;
 use signatures::SignatureReply;
 
@@ -33,6 +35,8 @@ pub(super) struct ReceiveSide {
     stores: StorageQueue,
     /// Signatures that wait for space on the lanes.
     signature_replies: VecDeque<SignatureReply>,
+    /// Replies to comparison requests that wait for space on the lanes.
+    compare_replies: VecDeque<QueuedReply>,
 }
 
 impl ReceiveSide {
@@ -45,6 +49,7 @@ impl ReceiveSide {
             awaiting_buffer: VecDeque::new(),
             stores: StorageQueue::new(buffers.len()),
             signature_replies: VecDeque::new(),
+            compare_replies: VecDeque::new(),
         }
     }
 

@@ -1,4 +1,5 @@
 //! The receiver's side of an object on its home worker, from the opening of its target to its commit.
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use dwcp_abi::wire::{
@@ -8,28 +9,35 @@ use dwcp_abi::wire::{
 
 use super::ReceiveSide;
 use super::chunks::Target;
+use super::comparison::PendingComparison;
 use super::job::ReceiveJob;
 use crate::digest::SubtreeDigests;
-use crate::io::{AttemptId, FileRange, Hash, JobKey, OpenedObject, Output, TargetState, WorkerMessage};
+use crate::io::{
+    AttemptId, Digest, FileRange, Hash, JobKey, OpenedObject, Output, TargetState, WorkerMessage,
+};
 use crate::range::RangeSet;
 use crate::transfer::context::Context;
 use crate::transfer::outcome::FRAGMENTS_MAX;
 
 #[derive(Debug)]
 pub(super) struct ReceiveObject {
-    size: u64,
+    pub(super) size: u64,
+    /// The object has a sparse digest.
+    pub(super) sparse: bool,
     /// The content at the destination when the object was announced.
     pub(super) baseline: BaselineRef,
     /// How often the baseline's signature has been computed.
     pub(super) signed: u8,
     /// A signature is being computed, and a repeated request shares its result.
     pub(super) signing: bool,
-    written: RangeSet,
+    /// The requests that the driver is comparing with the baseline, by offset.
+    pub(super) comparing: BTreeMap<u64, PendingComparison>,
+    pub(super) written: RangeSet,
     /// Parts whose delta could not be decoded.
     undecoded: RangeSet,
     digests: SubtreeDigests,
     end: Option<Hash>,
-    committing: bool,
+    pub(super) committing: bool,
     /// During the commit: the number of workers that have no more writes in flight.
     drained_workers: u16,
     /// A part was written twice or comes from a previous attempt, so the file may differ from what was hashed.
@@ -47,6 +55,8 @@ impl ReceiveObject {
         let resumed = written.covered() > 0;
         Self {
             size,
+            sparse: false,
+            comparing: BTreeMap::new(),
             baseline,
             signed: 0,
             signing: false,
@@ -255,7 +265,8 @@ impl ReceiveSide {
         let chunks = ChunkRanges::of_bytes(state.written.iter(), state.size);
         let attempt = receive.attempt;
         let opened = ObjectOpened { object, held: false, chunks, baseline: state.baseline };
-        cx.send_frame(AttemptId { job, attempt }, FrameKind::ObjectOpened, &opened);
+        let kind = if state.sparse { FrameKind::SparseOpened } else { FrameKind::ObjectOpened };
+        cx.send_frame(AttemptId { job, attempt }, kind, &opened);
     }
 
     /// Retransmits an object's `ObjectDone`.
@@ -271,12 +282,13 @@ impl ReceiveSide {
     }
 
     /// Commits an object once every byte is written and the digest matches the sender's.
-    fn check_object(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+    pub(super) fn check_object(&mut self, cx: &mut Context, job: JobKey, object: u64) {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         let attempt = receive.attempt;
         let Some(state) = receive.objects.get_mut(&object) else { return };
         let (Some(expected), false) = (state.end, state.committing) else { return };
-        if state.written.covered() < state.size {
+        // A comparison in progress may still write into the file.
+        if state.written.covered() < state.size || !state.comparing.is_empty() {
             return;
         }
         // A resumed object is verified by reading it back during the commit.
@@ -377,26 +389,28 @@ impl ReceiveSide {
             TargetState::Refused(code) => {
                 self.finish_object(cx, job, object, code, b"it cannot be stored; see the job's result")
             }
-            TargetState::Open(file) => {
+            TargetState::Open(file) | TargetState::Sparse(file) => {
                 if !receive.objects.contains_key(&object) {
                     if receive.objects.len() >= OBJECTS_OPEN_MAX {
                         let text = "the peer announces too many objects at once";
                         return self.abort(cx, job, ErrorCode::Busy, text);
                     }
                     receive.counts.bytes_total = receive.counts.bytes_total.saturating_add(size);
-                    let state = ReceiveObject::new(size, &held, baseline);
+                    let sparse = matches!(target, TargetState::Sparse(_));
+                    let state = ReceiveObject { sparse, ..ReceiveObject::new(size, &held, baseline) };
                     let resumed = state.written.covered();
                     receive.counts.bytes_done = receive.counts.bytes_done.saturating_add(resumed);
                     receive.counts.bytes_resumed = receive.counts.bytes_resumed.saturating_add(resumed);
                     receive.objects.insert(object, state);
-                    self.targets.insert((job, object), Target::new(attempt, file, size));
-                    cx.outputs.broadcast(&WorkerMessage::Object { job, attempt, object, file, size });
+                    let digest = Digest { object_size: size, is_sparse: sparse };
+                    self.targets.insert((job, object), Target::new(attempt, file, digest));
+                    cx.outputs.broadcast(&WorkerMessage::Object { job, attempt, object, file, size, sparse });
                 }
                 self.send_opened(cx, job, object);
             }
         }
         let end = self.jobs.get_mut(&job).and_then(|receive| receive.ends.remove(&object));
-        if let Some(end) = end.filter(|_| matches!(target, TargetState::Open(_))) {
+        if let Some(end) = end.filter(|_| matches!(target, TargetState::Open(_) | TargetState::Sparse(_))) {
             self.object_ended(cx, job, end);
         }
     }

@@ -106,6 +106,7 @@ impl SendSide {
             Some(DelegatedWork::Part(Extent {
                 whole,
                 speculative,
+                sparse,
                 object,
                 file,
                 size,
@@ -117,6 +118,7 @@ impl SendSide {
                 attempt,
                 whole,
                 speculative,
+                sparse,
                 object,
                 file,
                 size,
@@ -174,7 +176,17 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job).filter(|send| send.attempt == attempt) else { return };
         let Some(known) = send.objects.get_mut(&object) else { return };
         let (whole, file, size, end) = (known.whole, known.file, known.size, start + length);
-        let extent = Extent { whole, speculative: false, object, file, size, start, end, source };
+        let extent = Extent {
+            whole,
+            speculative: false,
+            sparse: known.sparse,
+            object,
+            file,
+            size,
+            start,
+            end,
+            source,
+        };
         if !known.opened || known.preparing {
             // A returned speculative part waits until the object is open and prepared.
             return known.waiting.push(extent);

@@ -16,6 +16,7 @@ use dwcp_abi::wire::{
 };
 
 use super::SendSide;
+use super::comparison::Comparison;
 use super::object::{End, SendObject};
 use super::queue::SendQueue;
 use crate::io::{AttemptId, FetchSpec, JobKey, Output, Owner, SendSpec, Time, WorkerMessage};
@@ -62,6 +63,8 @@ pub(super) struct SendJob {
     /// The size of the next pack, or 0 if it equals the size of its files.
     pub(super) pack_bytes: u64,
     pub(super) objects: BTreeMap<u64, SendObject>,
+    /// The objects that are being compared with the receiver's baseline.
+    pub(super) comparisons: BTreeMap<u64, Comparison>,
     pub(super) counts: Counts,
     pub(super) lanes_peak: u16,
 }
@@ -158,6 +161,7 @@ impl SendSide {
             only_offered: 0,
             pack_bytes: 0,
             objects: BTreeMap::new(),
+            comparisons: BTreeMap::new(),
             counts: Counts::NOTHING,
             lanes_peak: 0,
         };
@@ -294,7 +298,7 @@ impl SendSide {
         let arrived = outcome == Outcome::Done && cx.peers.deltas_are_worthwhile(job.peer);
         for (&object, state) in &send.objects {
             let keep = match state.end {
-                Some(End::Sent(digest)) if arrived => Some(digest),
+                Some(End::Sent(digest)) if arrived && !state.sparse => Some(digest),
                 _ => None,
             };
             cx.outputs.push(Output::CloseFile { job, object, file: state.file, keep });

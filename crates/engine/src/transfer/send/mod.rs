@@ -1,6 +1,7 @@
 //! The sending side: the jobs that this node sends, from reading their files to queueing tasks on the lanes.
 mod activity;
 mod cancel;
+mod comparison;
 mod delegation;
 mod fair_queue;
 mod job;

@@ -29,6 +29,8 @@ pub(super) struct SendObject {
     pub(super) speculated_to: u64,
     /// The object is not split into pieces smaller than a chunk.
     pub(super) whole: bool,
+    /// The receiver has chosen a sparse digest, which is not a content ID.
+    pub(super) sparse: bool,
     /// Parts that wait until it is known whether they can be sent as deltas.
     pub(super) waiting: Vec<Extent>,
     /// The baseline is being looked up.
@@ -59,6 +61,7 @@ impl SendObject {
             speculated_to: 0,
             // A checksum-based digest is defined over whole chunks.
             whole: whole || options.has(TreeOptions::CRC32C),
+            sparse: false,
             waiting: Vec::new(),
             preparing: false,
             pending_signature: None,
@@ -79,6 +82,16 @@ pub(super) enum End {
 }
 
 impl SendSide {
+    /// The receiver has opened an object's target, and accepts a sparse digest.
+    pub(crate) fn sparse_opened(&mut self, cx: &mut Context, job: JobKey, opened: ObjectOpened) {
+        let send = self.jobs.get_mut(&job).filter(|send| !send.options.has(TreeOptions::STREAM));
+        let object = send.and_then(|send| send.objects.get_mut(&opened.object));
+        if let Some(object) = object.filter(|object| !object.opened && object.speculated_to == 0) {
+            object.sparse = true;
+        }
+        self.object_opened(cx, job, opened);
+    }
+
     /// The receiver has opened an object's target, or already has the file.
     pub(crate) fn object_opened(&mut self, cx: &mut Context, job: JobKey, opened: ObjectOpened) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
@@ -107,8 +120,8 @@ impl SendSide {
             // A speculative read failed, so nothing more is read.
             return self.send_object_end(cx, job, opened.object);
         }
-        let (whole, file, size, speculated_to) =
-            (object.whole, object.file, object.size, object.speculated_to);
+        let (whole, sparse, file, size, speculated_to) =
+            (object.whole, object.sparse, object.file, object.size, object.speculated_to);
         let (number, speculative, expected) = (opened.object, false, object.expected_baseline);
         let extents = core::mem::take(&mut object.extents);
         let mut held = RangeSet::new();
@@ -124,7 +137,8 @@ impl SendSide {
         for (start, end, source) in behind.map(|(start, end, source)| (start.max(speculated_to), end, source))
         {
             for (start, end, is_held) in cut(start, end, &held) {
-                let extent = Extent { whole, speculative, object: number, file, size, start, end, source };
+                let extent =
+                    Extent { whole, speculative, sparse, object: number, file, size, start, end, source };
                 if is_held { send.resumed_extents.push_back(extent) } else { object.waiting.push(extent) }
             }
         }
@@ -167,7 +181,7 @@ impl SendSide {
             return;
         }
         let (object, file, size, source) = (plain.object, state.file, state.size, Source::File);
-        let (whole, speculative) = (true, false);
+        let (whole, speculative, sparse) = (true, false, state.sparse);
         cx.outputs.push(Output::SendPlain { file });
         let SendObject { read, plain: again, done, .. } = state;
         // Skip chunks that are not fully read yet or that exceed the queue's capacity. The receiver requests them again
@@ -184,6 +198,7 @@ impl SendSide {
             send.work.extents.push_front(Extent {
                 whole,
                 speculative,
+                sparse,
                 object,
                 file,
                 size,
@@ -234,7 +249,13 @@ impl SendSide {
         };
         if let (None, Some(digest)) = (state.end, state.digests.root()) {
             state.end = Some(End::Checking);
-            cx.outputs.push(Output::CheckSource { job, object, file: state.file, digest });
+            cx.outputs.push(Output::CheckSource {
+                job,
+                object,
+                file: state.file,
+                digest,
+                is_sparse: state.sparse,
+            });
         }
     }
 
@@ -255,7 +276,7 @@ impl SendSide {
     }
 
     /// Abandons an object that cannot be sent, and asks the receiver to discard it and confirm.
-    fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode) {
+    pub(super) fn abandon_object(&mut self, cx: &mut Context, job: JobKey, object: u64, code: ErrorCode) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(state) = send.objects.get_mut(&object) else { return };
         if matches!(state.end, Some(End::Abandoned(_))) {
@@ -263,6 +284,7 @@ impl SendSide {
         }
         state.end = Some(End::Abandoned(code));
         state.waiting.clear();
+        send.comparisons.remove(&object);
         send.resumed_extents.retain(|extent| extent.object != object);
         send.work.remove_object(object);
         self.send_object_end(cx, job, object);
@@ -329,7 +351,7 @@ impl SendSide {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         send.last_seen = cx.now;
         let Some(object) = send.objects.get(&done.object) else { return };
-        let end = object.end;
+        let end = object.end.filter(|_| !object.sparse);
         if done.code != ErrorCode::Ok && send.options.has(TreeOptions::STREAM) {
             // A stream is useless without one of its parts.
             return self.abort(cx, job, done.code, &String::from_utf8_lossy(done.text));
@@ -353,6 +375,7 @@ impl SendSide {
     fn finish_object(&mut self, cx: &mut Context, job: JobKey, object: u64, keep: Option<Hash>) {
         let Some(send) = self.jobs.get_mut(&job) else { return };
         let Some(state) = send.objects.remove(&object) else { return };
+        send.comparisons.remove(&object);
         send.resumed_extents.retain(|extent| extent.object != object);
         send.work.remove_object(object);
         cx.outputs.push(Output::CloseFile { job, object, file: state.file, keep });

@@ -56,6 +56,10 @@ impl SendQueue {
     pub(super) fn share(&self, lanes: u64) -> u64 {
         let (chunk, rounds) = (u64::from(CHUNK_BYTES), 2 * lanes);
         let is_cut = self.returned.is_empty() && self.hedged.is_empty() && self.packs.is_empty();
+        // A changed segment of a compared file is small on the wire, so no lane needs to wait for a share of it.
+        let is_segment =
+            |extent: &Extent| extent.whole && extent.end - extent.start < chunk && extent.end < extent.size;
+        let is_cut = is_cut && !self.extents.front().is_some_and(is_segment);
         let mut left = 0;
         for extent in self.extents.iter().take_while(|_| is_cut) {
             left += extent.end - extent.start;

@@ -10,6 +10,7 @@ use dwcp_abi::ipc::{JobState, Outcome};
 use dwcp_abi::wire::{BaselineRef, ChunkRanges, FrameKind, ObjectOpened};
 
 use super::SendSide;
+use super::comparison::Comparison;
 use super::job::Stage;
 use crate::io::{AttemptId, JobKey, Output, Owner, PeerId};
 use crate::range::RangeSet;
@@ -56,6 +57,7 @@ impl SendSide {
             // Nothing is in flight, so honour the receiver's next request for any chunk.
             send.objects.values_mut().for_each(|object| object.plain = RangeSet::new());
         }
+        send.comparisons.values_mut().for_each(Comparison::suspect_loss);
         let (attempt, ending) = (send.attempt, send.stage == Stage::Ending);
         let objects: Vec<(u64, bool)> =
             send.objects.iter().map(|(&object, state)| (object, state.opened)).collect();

@@ -47,7 +47,17 @@ impl SendSide {
         for (start, end, source) in with_holes(&object.extents, size) {
             let (speculative, end) = (true, end.min(most));
             if start < end {
-                let extent = Extent { whole, speculative, object: number, file, size, start, end, source };
+                let extent = Extent {
+                    whole,
+                    speculative,
+                    sparse: false,
+                    object: number,
+                    file,
+                    size,
+                    start,
+                    end,
+                    source,
+                };
                 send.work.extents.push_back(extent);
             }
         }

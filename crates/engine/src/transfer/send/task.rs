@@ -70,7 +70,7 @@ impl SendSide {
             length: piece.length as u32,
             source: piece.source,
             buffer: buffer.unwrap_or(BufferId(u32::MAX)),
-            digest: Digest { object_size: piece.size },
+            digest: Digest { object_size: piece.size, is_sparse: piece.sparse },
         };
         if buffer.is_none() {
             return cx.outputs.push(read);

@@ -10,6 +10,7 @@ use crate::paths::regular::{is_regular, open_leaf, open_regular};
 use crate::paths::temp_name::Escaped;
 use crate::receive::preview::forecast::Existing;
 use crate::source::source_file::read_from_start;
+use crate::storage::extents::sparse_record;
 use dwcp_abi::wire::{Entry, EntryExtension, EntryHeader, EntryKind, PATCHED_BYTES_MAX, extension_records};
 use dwcp_sys::xattr;
 use nix::errno::Errno;
@@ -201,11 +202,13 @@ fn with_content(parent: impl AsFd, leaf: &[u8], entry: &Entry<'_>) -> Option<Own
     if u64::try_from(stat.st_size) != Ok(entry.header.size) {
         return None;
     }
-    let is_equal = match (entry.header.kind, digest(entry)) {
+    let sparse = sparse_record(entry.extra).and_then(|value| value.try_into().ok());
+    let is_equal = match (entry.header.kind, digest(entry).or(sparse)) {
         (EntryKind::InlineFile, _) => holds(&file, entry.content),
-        (_, Some(wanted)) => {
-            DigestKind::Blake3.of_file(&file, entry.header.size).map(|found| found == Some(wanted))
-        }
+        (_, Some(wanted)) => DigestKind::Blake3
+            .of_object(sparse == Some(wanted))
+            .of_file(&file, entry.header.size)
+            .map(|found| found == Some(wanted)),
         (_, None) => Ok(false),
     };
     is_equal.unwrap_or(false).then_some(file)
@@ -221,6 +224,7 @@ pub(crate) fn digest(entry: &Entry<'_>) -> Option<[u8; 32]> {
         | EntryExtension::Node(_)
         | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
+        | EntryExtension::Sparse(_)
         | EntryExtension::Part(_) => None,
     })
 }

@@ -18,6 +18,7 @@ pub(crate) fn node(extra: &[u8]) -> Option<Node> {
         | EntryExtension::Group(_)
         | EntryExtension::Similar(_)
         | EntryExtension::Allocated(_)
+        | EntryExtension::Sparse(_)
         | EntryExtension::Part(_) => None,
     })
 }

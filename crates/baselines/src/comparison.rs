@@ -1,0 +1,53 @@
+//! The file I/O of comparing a large file with the receiver's old version at equal offsets. The sender hashes segments
+//! and records their unchanged pages, and the receiver copies the unchanged segments into the new file. The engine runs
+//! the protocol (`crates/engine/src/transfer/send/comparison.rs`). Everything here may block.
+mod copier;
+mod ranges;
+
+use std::os::fd::OwnedFd;
+
+use dwcp_abi::wire::{ErrorCode, SEGMENT_BYTES};
+use dwcp_engine::{Hash, SegmentHashes, SegmentRange};
+use dwcp_fstree::DigestKind;
+use dwcp_hde::PageHasher;
+use nix::errno::Errno;
+use nix::sys::uio::pread;
+
+pub use copier::{SegmentCopier, SegmentTarget};
+pub use ranges::ComparedRanges;
+
+/// Smallest size of a file and its baseline at which they are compared. The signature of a smaller file has chunks of
+/// at most half a page, and finds moved data in the same pass.
+pub const COMPARED_BYTES_MIN: u64 = 64 << 20;
+
+/// Reads and hashes segments of a source file.
+///
+/// # Errors
+/// [`ErrorCode::Changed`] if the file has shrunk, and [`ErrorCode::Io`] if a read fails.
+pub fn hash_segments(file: &OwnedFd, range: SegmentRange) -> Result<Vec<SegmentHashes>, ErrorCode> {
+    let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
+    let hash = |(offset, length): (u64, u32)| {
+        let segment = &mut buffer[..length as usize];
+        read_exact(file, segment, offset)?;
+        Ok(SegmentHashes { leaf: leaf(segment, offset, range), pages: hasher.sums(segment) })
+    };
+    range.segments().map(hash).collect()
+}
+
+/// A segment's node in the digest tree. A job with CRC-32C digests has no such nodes, and compares nothing.
+fn leaf(segment: &[u8], offset: u64, range: SegmentRange) -> Hash {
+    DigestKind::Blake3.of_object(range.digest.is_sparse).of_chunk(segment, offset, range.digest.object_size)
+}
+
+fn read_exact(file: &OwnedFd, buffer: &mut [u8], offset: u64) -> Result<(), ErrorCode> {
+    let mut done = 0;
+    while done < buffer.len() {
+        match pread(file, &mut buffer[done..], (offset + done as u64) as i64) {
+            Ok(0) => return Err(ErrorCode::Changed),
+            Ok(count) => done += count,
+            Err(Errno::EINTR) => {}
+            Err(_) => return Err(ErrorCode::Io),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! The receiver's part of a comparison: it reads each segment of the baseline once, and puts the unchanged ones into
+//! the new file.
+//!
+//! If the file system supports it, the new file shares their blocks (a reflink). Otherwise they are written from the
+//! buffer that was hashed. A reflink takes the baseline's current blocks, not the hashed bytes, so it is used only
+//! while the baseline is known to be unmodified.
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use dwcp_abi::wire::SEGMENT_BYTES;
+use dwcp_engine::{ComparedSegment, SegmentRange, SegmentTag, ZERO_CHUNK};
+use dwcp_fstree::{FileStamp, OpenedVersion};
+use dwcp_hde::{Baseline as _, PageHasher};
+use dwcp_sys::reflink::clone_range;
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, fallocate};
+
+use super::leaf;
+use crate::FileBaseline;
+
+/// The file that receives the unchanged segments.
+pub trait SegmentTarget {
+    /// The open file.
+    fn file(&self) -> &OwnedFd;
+
+    /// Writes a segment, or only records it as written if it has no `bytes`.
+    ///
+    /// # Errors
+    /// The write fails.
+    fn write(&self, offset: u64, length: u32, bytes: Option<&[u8]>) -> Result<(), Errno>;
+}
+
+/// Copies the unchanged segments of one object's baseline.
+#[derive(Debug)]
+pub struct SegmentCopier {
+    baseline: Arc<FileBaseline>,
+    /// The baseline's file and its version before the first read, until a reflink has failed.
+    reflink_source: Option<(OwnedFd, OpenedVersion)>,
+}
+
+/// Why the segments of a request were not stored.
+enum Failure {
+    Write(Errno),
+    /// They must be written instead. This range may have received blocks of the baseline.
+    Reflink {
+        start: u64,
+        end: u64,
+    },
+}
+
+impl SegmentCopier {
+    /// Must be called before the baseline is read.
+    #[must_use]
+    pub fn new(baseline: Arc<FileBaseline>) -> Self {
+        let file = baseline.only_file().and_then(|file| file.try_clone().ok()).map(OwnedFd::from);
+        let reflink_source = file.and_then(|file| {
+            let version = OpenedVersion::new(&file, FileStamp::of_file(&file).ok()?);
+            version.is_untouched(&file).then_some((file, version))
+        });
+        Self { baseline, reflink_source }
+    }
+
+    /// Compares the segments that have a tag, and stores the unchanged ones in `target`.
+    ///
+    /// # Errors
+    /// The target cannot be written. A segment of the baseline that cannot be read is only skipped.
+    pub fn compare(
+        &mut self,
+        range: SegmentRange,
+        tags: &[Option<SegmentTag>],
+        target: &impl SegmentTarget,
+    ) -> Result<Vec<ComparedSegment>, Errno> {
+        loop {
+            match self.try_compare(range, tags, target) {
+                Ok(segments) => return Ok(segments),
+                Err(Failure::Write(errno)) => return Err(errno),
+                Err(Failure::Reflink { start, end }) => {
+                    // Without a source, the next round cannot fail in this way.
+                    self.reflink_source = None;
+                    let requested = range.segments().zip(tags).filter(|(_, tag)| tag.is_some());
+                    for ((offset, length), _) in
+                        requested.filter(|((offset, _), _)| (start..end).contains(offset))
+                    {
+                        // Pages of zeros are not written into a sparse file, so they must be holes again.
+                        fallocate(target.file(), PUNCH_HOLE, offset as i64, i64::from(length))?;
+                    }
+                }
+            }
+        }
+    }
+
+    fn try_compare(
+        &self,
+        range: SegmentRange,
+        tags: &[Option<SegmentTag>],
+        target: &impl SegmentTarget,
+    ) -> Result<Vec<ComparedSegment>, Failure> {
+        let (hasher, mut buffer) = (PageHasher::new(range.seed), vec![0; SEGMENT_BYTES as usize]);
+        let (mut segments, mut shared) = (Vec::with_capacity(tags.len()), Vec::new());
+        for ((offset, length), tag) in range.segments().zip(tags) {
+            let bytes = &mut buffer[..length as usize];
+            if tag.is_none() || self.baseline.read(offset, bytes).is_err() {
+                segments.push(ComparedSegment::Skipped);
+                continue;
+            }
+            let leaf = leaf(bytes, offset, range);
+            if *tag != Some(SegmentTag::new(&leaf, range.seed)) {
+                segments.push(ComparedSegment::Differs(hasher.sums(bytes)));
+                continue;
+            }
+            // A short segment does not end at a block boundary. Zeros are written, so that the source and not the
+            // baseline decides whether they are a hole.
+            if self.reflink_source.is_some() && length == SEGMENT_BYTES && !ZERO_CHUNK.starts_with(bytes) {
+                shared.push(offset);
+            } else {
+                target.write(offset, length, Some(bytes)).map_err(Failure::Write)?;
+            }
+            segments.push(ComparedSegment::Copied(leaf));
+        }
+        self.share(&shared, target)?;
+        Ok(segments)
+    }
+
+    /// Reflinks the full segments at these ascending offsets.
+    fn share(&self, offsets: &[u64], target: &impl SegmentTarget) -> Result<(), Failure> {
+        let (Some((file, version)), Some(&start)) = (&self.reflink_source, offsets.first()) else {
+            return Ok(());
+        };
+        let (segment, mut end) = (u64::from(SEGMENT_BYTES), start);
+        for run in offsets.chunk_by(|offset, next| offset + segment == *next) {
+            let length = run.len() as u64 * segment;
+            match clone_range(file, target.file(), run[0], length) {
+                Ok(()) => end = run[0] + length,
+                // These errors leave the target unchanged, and its file system may be unable to punch holes.
+                Err(
+                    Errno::EOPNOTSUPP
+                    | Errno::EXDEV
+                    | Errno::EINVAL
+                    | Errno::ENOTTY
+                    | Errno::ENOSYS
+                    | Errno::EPERM,
+                ) => {
+                    return Err(Failure::Reflink { start, end });
+                }
+                Err(_) => return Err(Failure::Reflink { start, end: run[0] + length }),
+            }
+        }
+        if !version.is_untouched(file) {
+            return Err(Failure::Reflink { start, end });
+        }
+        offsets
+            .iter()
+            .try_for_each(|&offset| target.write(offset, SEGMENT_BYTES, None))
+            .map_err(Failure::Write)
+    }
+}
+
+const PUNCH_HOLE: FallocateFlags =
+    FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);

@@ -1,0 +1,137 @@
+//! The receiving thread's handling of large and sparse files: it selects their digest, opens their baseline without
+//! hashing it first, and compares that baseline with the sender's segments between other commands.
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::os::fd::OwnedFd;
+
+use dwcp_abi::wire::{EntryExtension, ErrorCode, extension_records};
+use dwcp_baselines::{BaselineParts, COMPARED_BYTES_MIN, FileBaseline, SegmentCopier, SegmentTarget};
+use dwcp_engine::{ComparedSegment, FileId, PeerId, SegmentRange, SegmentTag, TargetState};
+use dwcp_fstree::DigestKind;
+use dwcp_sys::proactor::Errno;
+
+use super::Store;
+use crate::open_file::{Extent, OpenFile, WriteError};
+use crate::runtime_config::Refusal;
+use crate::shared::{SharedState, TreeReply};
+
+/// The comparisons of one job.
+pub(super) struct Comparisons {
+    /// The sender's feature bits when the attempt started.
+    accepts_sparse_digests: bool,
+    compares_segments: bool,
+    /// Requests in order of arrival. The engine limits their number.
+    requests: VecDeque<(SegmentRange, Vec<Option<SegmentTag>>)>,
+    copiers: HashMap<u64, SegmentCopier>,
+}
+
+impl Comparisons {
+    pub(super) fn new(node: &SharedState, peer: PeerId) -> Self {
+        Self {
+            accepts_sparse_digests: node.accepts_sparse_digests(peer),
+            compares_segments: node.compares_segments(peer),
+            requests: VecDeque::new(),
+            copiers: HashMap::new(),
+        }
+    }
+
+    pub(super) fn push(&mut self, range: SegmentRange, tags: Vec<Option<SegmentTag>>) {
+        self.requests.push_back((range, tags));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn remove(&mut self, object: u64) {
+        self.requests.retain(|(range, _)| range.object != object);
+        self.copiers.remove(&object);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.requests.clear();
+        self.copiers.clear();
+    }
+}
+
+impl Store {
+    /// Whether an open object has a sparse digest.
+    pub(super) fn is_sparse(&self, object: u64) -> bool {
+        self.comparisons.accepts_sparse_digests
+            && self.receiver.as_ref().is_some_and(|receiver| receiver.offers_sparse_digest(object))
+    }
+
+    pub(super) fn target_state(&self, object: u64, file: FileId) -> TargetState {
+        if self.is_sparse(object) { TargetState::Sparse(file) } else { TargetState::Open(file) }
+    }
+
+    /// Returns the baseline of an object that will be compared, if its content ID is not worth a read of the whole
+    /// file. The ID helps only a sender that has stored this content, and such a sender lists content IDs.
+    pub(super) fn unhashed_baseline(
+        &self,
+        object: u64,
+        chosen: &mut BaselineParts,
+        replaced: Option<&OwnedFd>,
+    ) -> Option<FileBaseline> {
+        let incoming = self.receiver.as_ref()?.incoming_file(object)?;
+        let is_sparse = self.is_sparse(object);
+        let lists_content = extension_records(incoming.extra)
+            .any(|record| matches!(record, Ok(EntryExtension::Similar(_) | EntryExtension::Part(_))));
+        let is_unneeded = is_sparse || incoming.size >= COMPARED_BYTES_MIN && !lists_content;
+        if !self.comparisons.compares_segments || !is_unneeded {
+            return None;
+        }
+        // A sparse file that a write-only peer sent earlier has no content ID to be checked against.
+        let has_no_id = is_sparse && chosen.left() == 0;
+        self.node.hash_cache.take_unhashed(chosen, COMPARED_BYTES_MIN).or_else(|| {
+            let file = replaced.filter(|_| has_no_id)?.try_clone().ok()?;
+            self.baseline_access.replaced_unhashed(&self.node, file)
+        })
+    }
+
+    /// Answers the oldest request.
+    pub(super) fn compare_next(&mut self) {
+        let Some((range, tags)) = self.comparisons.requests.pop_front() else { return };
+        let result = self.compare(range, &tags);
+        self.reply(self.worker, TreeReply::SegmentsCompared { job: self.job, range, result });
+    }
+
+    fn compare(
+        &mut self,
+        range: SegmentRange,
+        tags: &[Option<SegmentTag>],
+    ) -> Result<Vec<ComparedSegment>, Refusal> {
+        let unexpected =
+            || (ErrorCode::Protocol, "the peer asked to compare a file that cannot be compared".to_owned());
+        let known = self.files.get(&range.object).filter(|_| self.digest_kind == DigestKind::Blake3);
+        let (id, files) = (known.ok_or_else(unexpected)?.0, &self.node.files);
+        let target = files.get(id).ok_or_else(unexpected)?;
+        let copier = match self.comparisons.copiers.entry(range.object) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert(SegmentCopier::new(files.previous_version(id).ok_or_else(unexpected)?))
+            }
+        };
+        copier.compare(range, tags, &*target).map_err(|errno| {
+            if !matches!(errno, Errno::ENOSPC | Errno::EDQUOT) {
+                return (ErrorCode::Io, format!("writing at the receiver failed: {errno}"));
+            }
+            let text = format!("{}: {}: free up space at the receiver", files.path(id), errno.desc());
+            files.set_no_space_error(id, &text);
+            (ErrorCode::NoSpace, text)
+        })
+    }
+}
+
+impl SegmentTarget for OpenFile {
+    fn file(&self) -> &OwnedFd {
+        &self.fd
+    }
+
+    fn write(&self, offset: u64, length: u32, bytes: Option<&[u8]>) -> Result<(), Errno> {
+        Self::write(self, Extent { object_start: 0, offset, length }, bytes).map_err(|error| match error {
+            WriteError::Closed => Errno::EBADF,
+            WriteError::System(errno) => errno,
+        })
+    }
+}
