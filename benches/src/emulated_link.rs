@@ -158,6 +158,8 @@ pub struct LinkCounters {
     pub settled: Counters,
     /// The forward direction for the whole measurement.
     pub all: Counters,
+    /// The reverse direction for the whole measurement.
+    pub back: Counters,
 }
 
 impl EmulatedLink {
@@ -231,6 +233,7 @@ impl EmulatedLink {
                 resent,
                 settled: end.there.since(&settled.unwrap_or_else(|| before.clone()).there),
                 all: end.there.since(&before.there),
+                back: end.back.since(&before.back),
             },
         ))
     }

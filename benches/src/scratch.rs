@@ -1,4 +1,4 @@
-//! A temporary directory in memory, removed on drop, and generators for benchmark data.
+//! A temporary directory in memory or on disk, removed on drop, and generators for benchmark data.
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use nix::fcntl::{FallocateFlags, fallocate};
 
-/// A directory on tmpfs.
+/// A directory on tmpfs, or on the disk that a benchmark measures.
 #[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
@@ -35,6 +35,17 @@ impl Scratch {
             scratch.is_mounted = true;
         }
         Ok(scratch)
+    }
+
+    /// Creates an empty directory in `DWCP_BENCH_DISK`, or in `/var/tmp`.
+    ///
+    /// # Errors
+    /// Fails if that directory is not writable.
+    pub fn on_disk() -> Result<Self> {
+        let parent = std::env::var_os("DWCP_BENCH_DISK").map_or(PathBuf::from("/var/tmp"), PathBuf::from);
+        let path = parent.join(format!("dwcp-bench-{}", std::process::id()));
+        fs::create_dir(&path).with_context(|| path.display().to_string())?;
+        Ok(Self { path, is_mounted: false })
     }
 
     /// Keeps `bytes` of free memory backed by the host, for the files to be received. A VM returns free 2 MiB blocks to
