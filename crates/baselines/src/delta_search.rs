@@ -1,6 +1,6 @@
 //! One worker's delta search in one file, which chooses an `hde` encoding for each chunk. It matches against the
-//! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Archives are decompressed if
-//! the network path is slow enough.
+//! baseline first ([`PreparedBaseline`]), then against earlier parts of the file itself. Changed gzip and zip data is
+//! unpacked if the network path is slow enough.
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -85,13 +85,18 @@ impl Search {
             encoder.encode_repeats(plain, own.as_mut()?, against.referenced_id(), options.level, out).ok()?
         });
         let length = found.map_or(plain.len(), |found| found.length);
-        if !options.archives || length < plain.len() / 8 || !self.is_due() {
+        let range = offset..offset + plain.len() as u64;
+        if !options.archives
+            || length < plain.len() / 8
+            || !against.has_changed_archive(source.as_deref(), &range)
+            || !self.is_due()
+        {
             return found;
         }
-        let Some(archive) = against.archive() else { return found };
         let before = front.as_ref().map(|front| front as _);
-        let unpacked =
-            encoder.encode_archive(plain, before, archive, options.level, length, out).ok().flatten();
+        let unpacked = against.with_archive(|archive| {
+            encoder.encode_archive(plain, before, archive, options.level, length, out).ok()?
+        });
         let has_gained = unpacked.is_some_and(|unpacked| length - unpacked.length > plain.len() / 16);
         self.failed_unpacks = if has_gained { 0 } else { (self.failed_unpacks + 1).min(FAILED_UNPACKS_MAX) };
         self.chunks_to_skip = (1 << self.failed_unpacks) / 4;

@@ -178,6 +178,13 @@ pub struct FilePrefix<'a> {
     pub length: u64,
 }
 
+impl<'a> FilePrefix<'a> {
+    /// All of a file, or `None` if `fstat` fails.
+    pub(crate) fn whole(file: &'a OwnedFd) -> Option<Self> {
+        Some(Self { file, length: FileStamp::of_file(file).ok()?.size.unsigned_abs() })
+    }
+}
+
 impl Baseline for FilePrefix<'_> {
     fn id(&self) -> ContentId {
         BaselineRef::NOTHING.content

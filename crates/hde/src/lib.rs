@@ -24,8 +24,8 @@ pub mod selector;
 mod signature;
 mod strategy;
 
-pub use archive::ArchiveIndex;
 pub use archive::block::ArchiveBaseline;
+pub use archive::{ArchiveIndex, ArchiveMembers, ChangedMembers};
 pub use baseline::{Baseline, BaselineError, MemoryBaseline, content_id, id_of_digest};
 pub use codec_params::{Choice, ChoiceError};
 pub use compressibility::{Estimate, Probe};

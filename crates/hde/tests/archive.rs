@@ -3,8 +3,8 @@ mod data;
 
 use data::{limits, mixed, next, text};
 use dwcp_hde::{
-    ArchiveIndex, BLOCK_HEADER_BYTES, Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder,
-    MemoryBaseline, Resolver, encoded_length_max,
+    ArchiveIndex, ArchiveMembers, BLOCK_HEADER_BYTES, Baseline, ChangedMembers, ContentId, DecodeError,
+    Decoder, Dictionary, Encoder, MemoryBaseline, Resolver, encoded_length_max,
 };
 use miniz_oxide::deflate::compress_to_vec;
 use proptest::prelude::*;
@@ -103,6 +103,66 @@ fn archives_are_detected_by_magic() {
     let is = |bytes: &[u8]| ArchiveIndex::is_archive(&MemoryBaseline::new(bytes));
     assert!(is(b"PK\x03\x04...") && is(&[0x1f, 0x8b, 8, 0, 0]));
     assert!(!is(b"PK") && !is(b"\x7fELF...") && !is(b""));
+}
+
+/// A ustar file. Only the fields that the search reads are set.
+fn tar(members: &[&[u8]]) -> Vec<u8> {
+    let mut tar = Vec::new();
+    for member in members {
+        let mut header = [0; 512];
+        header[124..135].copy_from_slice(format!("{:011o}", member.len()).as_bytes());
+        header[257..262].copy_from_slice(b"ustar");
+        tar.extend(header.iter().chain(*member));
+        tar.resize(tar.len().next_multiple_of(512), 0);
+    }
+    tar
+}
+
+/// Incompressible bytes behind a gzip signature.
+fn layer(length: usize, mut seed: u64) -> Vec<u8> {
+    [0x1f, 0x8b, 8].into_iter().chain((3..length).map(|_| (next(&mut seed) >> 32) as u8)).collect()
+}
+
+#[test]
+fn gzip_members_are_found_in_nested_and_damaged_tar_files() {
+    let bytes = |file: &[u8]| ArchiveMembers::of(&MemoryBaseline::new(file)).bytes();
+    let (first, second, plain) = (layer(10_000, 1), layer(20_001, 2), text(30_000));
+    let image = tar(&[b"manifest", &first, &plain, &tar(&[&plain, &second])]);
+    assert_eq!(bytes(&image), 30_001);
+    assert_eq!(bytes(&image[..image.len() - 1000]), 10_000, "a truncated member ends the walk");
+    for size in [b"77777777777", b"not octal..", b"\x80\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"] {
+        let mut damaged = image.clone();
+        damaged[124..135].copy_from_slice(size);
+        assert_eq!(bytes(&damaged), 0);
+    }
+    let is_archive = |file: &[u8]| ArchiveIndex::is_archive(&MemoryBaseline::new(file));
+    assert!(is_archive(&image) && !is_archive(&tar(&[&first, &text(200_000)])));
+}
+
+#[test]
+fn only_changed_layers_and_their_neighbouring_chunks_are_indexed() {
+    let (base, old, new) = (layer(4 << 20, 1), layer(100_000, 2), layer(100_000, 3));
+    let (previous, next) = (tar(&[&old, &base]), tar(&[&base, &new]));
+    let (previous, next) = (MemoryBaseline::new(&previous), MemoryBaseline::new(&next));
+    let changed = ChangedMembers::between(&previous, Some(&next));
+    assert_eq!((changed.target.bytes(), changed.target.bytes_within(&(0..4 << 20))), (100_000, 0));
+    assert_eq!(changed.baseline.bytes_within(&(0..1 << 20)), 100_000);
+    assert!((100_001..1 << 20).contains(&changed.baseline.bytes()), "{changed:?}");
+    assert_eq!(ChangedMembers::between(&previous, Some(&previous)), ChangedMembers::default());
+    assert_eq!(ChangedMembers::between(&previous, None).baseline, ArchiveMembers::of(&previous));
+}
+
+#[test]
+fn an_index_that_is_built_in_steps_is_the_same() {
+    let members = [archive([&text(200_000)[..]], 6), layer(5 << 20, 1)];
+    let image = tar(&[&members[0], &members[1]]);
+    let image = MemoryBaseline::new(&image);
+    let (mut index, mut steps) = (ArchiveIndex::new(&ArchiveMembers::of(&image)), 0);
+    while !index.is_complete() {
+        index.extend(&image, 1).unwrap();
+        steps += 1;
+    }
+    assert!(steps > 2 && index == ArchiveIndex::build(&image).unwrap(), "{steps}");
 }
 
 #[test]

@@ -115,3 +115,23 @@ fn archives_are_decompressed_only_on_slow_paths() {
     let [slow, fast] = [SLOW, FAST].map(|rate| Fixture::new(CLEAR, 8, rate, &previous).send(2, &next));
     assert!(slow < next.len() / 10 && fast > next.len() / 2, "{slow} and {fast} of {}", next.len());
 }
+
+/// A container image in the OCI layout: a tar file of layers that are named after their digests.
+fn image(directory: &Path, layers: &[&[u8]]) -> Vec<u8> {
+    let (mut tar, mut names) = (Command::new("tar"), Vec::new());
+    for layer in layers {
+        names.push(blake3::hash(layer).to_hex().to_string());
+        fs::write(directory.join(&names[names.len() - 1]), layer).unwrap();
+    }
+    tar.arg("-cC").arg(directory).args(names).output().expect("Debian has tar").stdout
+}
+
+#[test]
+fn a_changed_layer_of_an_image_is_sent_as_a_delta() {
+    let space = tempfile::tempdir().unwrap();
+    let [old, new] = ["-- Monday\n", "-- Wednesday\n"].map(|first| gzipped(space.path(), first));
+    let base = [&old[..10], &bytes(MIB + 12_345, 1)].concat();
+    let [previous, next] = [[&old[..], &base], [&base, &new]].map(|layers| image(space.path(), &layers));
+    let wire = Fixture::new(CLEAR, 8, SLOW, &previous).send(2, &next);
+    assert!(wire < new.len() / 10, "{wire} of {}", new.len());
+}

@@ -1,18 +1,22 @@
-//! The index of a baseline that is a compressed archive. It is built only when a network path is first slow enough to
-//! make decompression worthwhile.
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::thread;
+//! The index of a baseline's gzip and zip data. It is built only when a network path is first slow enough to make
+//! unpacking worthwhile, and only for the members that the file being sent has changed.
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::sync::{OnceLock, PoisonError, RwLock};
 
-use dwcp_hde::{ArchiveBaseline, ArchiveIndex, Baseline};
+use dwcp_hde::{ArchiveBaseline, ArchiveIndex, ArchiveMembers, ChangedMembers};
 
 use super::PreparedBaseline;
+use crate::FilePrefix;
 
 /// The lazily built archive index.
 #[derive(Default)]
-pub(crate) struct LazyArchiveIndex {
-    is_begun: AtomicBool,
-    map: OnceLock<ArchiveIndex>,
+pub(crate) struct LazyArchiveIndex(OnceLock<ChangedArchives>);
+
+struct ChangedArchives {
+    /// The ranges of the file being sent that are worth unpacking.
+    target: ArchiveMembers,
+    index: RwLock<ArchiveIndex>,
 }
 
 impl PreparedBaseline {
@@ -22,35 +26,32 @@ impl PreparedBaseline {
         self.baseline().is_some_and(|baseline| ArchiveIndex::is_archive(baseline))
     }
 
-    /// Returns the archive with its index. Returns `None` for other baselines, and while a background thread is still
-    /// indexing a large archive.
-    pub(crate) fn archive(self: &Arc<Self>) -> Option<ArchiveBaseline<'_>> {
-        let baseline = self.baseline()?;
-        if !self.unpacked.is_begun.swap(true, Ordering::Relaxed) && self.is_archive() {
-            if baseline.length() <= INLINE_BYTES_MAX {
-                self.build_archive_index();
-            } else {
-                let against = Arc::clone(self);
-                if let Err(error) = thread::Builder::new()
-                    .name("archive-map".into())
-                    .spawn(move || against.build_archive_index())
-                {
-                    tracing::warn!(%error, "cannot start the indexing thread; comparing an archive without decompressing it");
-                }
-            }
-        }
-        Some(ArchiveBaseline { baseline, index: self.unpacked.map.get()? })
+    /// Whether at least an eighth of a chunk of `source` is gzip or zip data that may match the baseline once it is
+    /// unpacked. `source` is `None` for a stream.
+    pub(crate) fn has_changed_archive(&self, source: Option<&OwnedFd>, chunk: &Range<u64>) -> bool {
+        let Some(baseline) = self.baseline() else { return false };
+        let changed = self.unpacked.0.get_or_init(|| {
+            let source = source.and_then(FilePrefix::whole);
+            let changed = ChangedMembers::between(baseline, source.as_ref().map(|source| source as _));
+            ChangedArchives { target: changed.target, index: ArchiveIndex::new(&changed.baseline).into() }
+        });
+        changed.target.bytes_within(chunk) > (chunk.end - chunk.start) / 8
     }
 
-    fn build_archive_index(&self) {
-        let Some(baseline) = self.baseline() else { return };
-        match ArchiveIndex::build(baseline) {
-            Ok(map) => drop(self.unpacked.map.get_or_init(|| map)),
-            Err(error) => self.on_read_error(baseline, &error),
+    /// Indexes the next part of the baseline and calls `encode`. Call [`Self::has_changed_archive`] first.
+    ///
+    /// Chunks wait for the index, because it is built several times faster than a slow path would carry them. It grows
+    /// by a bounded step for each chunk, so it stays ahead of the chunks and no call blocks for long.
+    pub(crate) fn with_archive<T>(&self, encode: impl FnOnce(ArchiveBaseline<'_>) -> Option<T>) -> Option<T> {
+        let (baseline, index) = (self.baseline()?, &self.unpacked.0.get()?.index);
+        let read = || index.read().unwrap_or_else(PoisonError::into_inner);
+        if !read().is_complete() {
+            let extended = index.write().unwrap_or_else(PoisonError::into_inner).extend(baseline, STEP_BYTES);
+            extended.inspect_err(|error| self.on_read_error(baseline, error)).ok()?;
         }
+        encode(ArchiveBaseline { baseline, index: &read() })
     }
 }
 
-/// Largest archive that a worker indexes itself. This takes as long as loading and indexing the largest in-memory
-/// baseline.
-const INLINE_BYTES_MAX: u64 = 8 << 20;
+/// Bytes that are indexed before each chunk, which takes a fraction of a second.
+const STEP_BYTES: usize = 32 << 20;

@@ -1,12 +1,12 @@
 //! Encodes a chunk of an archive as a delta between its deflate tokens and those of selected baseline records. Called
 //! by [`crate::Encoder`] and [`crate::Decoder`]; the layout is `dwcp_abi::wire::ArchiveHead`.
 use dwcp_abi::codec::Reader;
-use dwcp_abi::wire::{ARCHIVE_BYTES_MAX, ArchiveHead, BlockCodec, TOKEN_BYTES_MAX};
+use dwcp_abi::wire::{ARCHIVE_BYTES_MAX, ArchiveHead, BlockCodec, TOKEN_BYTES_MAX, checksum};
 use zstd_safe::{CCtx, DCtx};
 
 use super::ArchiveIndex;
 use super::codes::Codes;
-use super::scan::{Scan, lead};
+use super::scan::{LONGEST_TOKEN_BYTES, Scan, lead, lead_after};
 use super::tokens::{RECORDS_MAX, Record, pack, unpack};
 use crate::delta::apply::DeltaDecoder;
 use crate::delta::encode::{DeltaEncoder, Target};
@@ -24,6 +24,10 @@ pub(crate) struct ArchiveCodec {
     with_lead: Vec<u8>,
     /// Scratch space: first for baseline bytes, then for the encoded output.
     bytes: Vec<u8>,
+    /// The lead of the chunk that follows the last encoded one, so that the same bytes are not unpacked twice.
+    next_lead: Vec<u8>,
+    /// The offset of that chunk, and a checksum of the bytes just before it. A wrong lead only makes a delta larger.
+    next_chunk: Option<(u64, u32)>,
 }
 
 /// A baseline that is an archive.
@@ -60,12 +64,9 @@ impl ArchiveCodec {
         }
         let lead_length = self.with_lead.len() as u32;
         self.with_lead.extend_from_slice(plain);
-        self.tokens.clear();
-        let mut scan = Scan::new(&self.with_lead, 0);
-        let records = std::iter::from_fn(|| scan.next(&mut self.tokens, TOKEN_BYTES_MAX)).take(RECORDS_MAX);
-        if records.last()?.end < 8 * self.with_lead.len() || self.tokens.len() > TOKEN_BYTES_MAX {
-            return None;
-        }
+        self.unpack_chunk()?;
+        let end = before.map(|before| before.length() + plain.len() as u64);
+        self.next_chunk = end.zip(plain.last_chunk::<TAIL_BYTES>().map(|tail| checksum(tail)));
         let records =
             map.similar_records(&self.tokens, ARCHIVE_BYTES_MAX.min(2 * plain.len() + MARGIN_BYTES));
         if records.is_empty() {
@@ -114,7 +115,34 @@ impl ArchiveCodec {
         Ok(())
     }
 
+    /// Unpacks the chunk and its lead into `tokens`, and derives the lead of the next chunk.
+    fn unpack_chunk(&mut self) -> Option<()> {
+        self.tokens.clear();
+        self.next_lead.clear();
+        let (mut scan, all) = (Scan::new(&self.with_lead, 0), 8 * self.with_lead.len());
+        let near_end = all.saturating_sub(8 * LONGEST_TOKEN_BYTES);
+        for _ in 0..RECORDS_MAX {
+            let record = scan.next(&mut self.tokens, TOKEN_BYTES_MAX)?;
+            if record.start < near_end
+                && record.end >= near_end
+                && lead_after(&self.with_lead, record, &self.tokens, &mut self.next_lead).is_none()
+            {
+                self.next_lead.clear();
+            }
+            if record.end >= all {
+                return (self.tokens.len() <= TOKEN_BYTES_MAX).then_some(());
+            }
+        }
+        None
+    }
+
     fn find_lead(&mut self, before: &dyn Baseline) -> Option<()> {
+        let (mut tail, expected) = ([0; TAIL_BYTES], self.next_chunk.take());
+        before.read(before.length().checked_sub(TAIL_BYTES as u64)?, &mut tail).ok()?;
+        if expected == Some((before.length(), checksum(&tail))) {
+            self.with_lead.clone_from(&self.next_lead);
+            return Some(());
+        }
         let start = before.length().saturating_sub(LOOKBACK_BYTES);
         self.bytes.resize((before.length() - start) as usize, 0);
         before.read(start, &mut self.bytes).ok()?;
@@ -153,6 +181,7 @@ impl ArchiveCodec {
             + self.baseline_tokens.capacity()
             + self.with_lead.capacity()
             + self.bytes.capacity()
+            + self.next_lead.capacity()
     }
 }
 
@@ -171,6 +200,9 @@ const MARGIN_BYTES: usize = 128 << 10;
 
 /// How far to search before a chunk for the header of its first deflate block. zlib and gzip start a new block every 20
 /// to 60 kB.
-const LOOKBACK_BYTES: u64 = 96 << 10;
+pub(super) const LOOKBACK_BYTES: u64 = 96 << 10;
+
+/// Bytes before a chunk that identify it.
+const TAIL_BYTES: usize = 32;
 
 const LIST: DecodeError = DecodeError::Corrupt { field: "archive records" };

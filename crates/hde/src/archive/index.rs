@@ -1,12 +1,16 @@
 //! An index from anchors in an archive's tokens to the records that contain them. The sender builds it once, so that
 //! both sides unpack only the records that resemble a chunk. These can be anywhere, because zip members come in any
 //! order.
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use super::ArchiveMembers;
 use super::scan::Scan;
 use super::tokens::{RECORDS_MAX, Record};
 use crate::delta::each_anchor;
 use crate::{Baseline, BaselineError};
 
-/// The index of a baseline that is an archive. Uses 1/16 of the baseline's size (at most 8 MiB), plus 24 bytes per
+/// The index of a baseline's gzip and zip data. Uses 1/16 of that data's size (at most 8 MiB), plus 24 bytes per
 /// deflate block (at most 6 MiB).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveIndex {
@@ -15,35 +19,71 @@ pub struct ArchiveIndex {
     slots: Box<[(u32, u32)]>,
     /// Only anchors whose hash has none of these bits set are indexed.
     sampling: u32,
+    /// The bit ranges of the baseline that are not indexed yet.
+    pending: VecDeque<Range<usize>>,
 }
 
 impl ArchiveIndex {
-    /// Whether a baseline has a gzip (RFC 1952) or zip signature and is at most 2 GiB long.
+    /// Whether gzip (RFC 1952) or zip data makes up at least a sixteenth of a baseline.
     #[must_use]
     pub fn is_archive(baseline: &dyn Baseline) -> bool {
-        let mut magic = [0; 4];
-        baseline.length() <= BYTES_MAX as u64
-            && baseline.read(0, &mut magic).is_ok()
-            && matches!(magic, [0x1f, 0x8b, 8, _] | [b'P', b'K', 3, 4])
+        ArchiveMembers::of(baseline).bytes() > baseline.length() / 16
     }
 
-    /// Builds the index in one sequential pass. Covers only the first 2 GiB.
+    /// Indexes the gzip and zip data of a baseline, or all of it if it has no known signature.
     ///
     /// # Errors
     /// Fails if the baseline cannot be read.
     pub fn build(baseline: &dyn Baseline) -> Result<Self, BaselineError> {
-        let length = baseline.length().min(BYTES_MAX as u64) as usize;
+        let members = Some(ArchiveMembers::of(baseline)).filter(|members| members.bytes() > 0);
+        let mut index = Self::new(&members.unwrap_or_else(|| ArchiveMembers::whole(baseline.length())));
+        index.extend(baseline, usize::MAX)?;
+        Ok(index)
+    }
+
+    /// Creates an empty index for the first 2 GiB of these members. [`Self::extend`] fills it.
+    #[must_use]
+    pub fn new(members: &ArchiveMembers) -> Self {
+        let mut left = BYTES_MAX;
+        let in_bits = |member: &Range<u64>| {
+            let (start, length) = (member.start as usize, left.min((member.end - member.start) as usize));
+            left -= length;
+            (length > 0).then_some(8 * start..8 * (start + length))
+        };
+        let pending = members.ranges().iter().map_while(in_bits).collect();
+        let length = BYTES_MAX - left;
         let spacing = (length / SLOTS_MAX).max(BYTES_PER_SLOT).next_power_of_two();
         let (slots, sampling) = (vec![(0, 0); length / spacing + 1].into(), (spacing / 32 - 1) as u32);
-        let mut map = Self { records: Vec::new(), slots, sampling };
-        let (mut at, mut bytes, mut tokens) = (0, Vec::new(), Vec::new());
-        while at < 8 * length && map.records.len() < MAPPED_MAX {
-            bytes.resize(READ_BYTES.min(length - at / 8), 0);
-            baseline.read(at as u64 / 8, &mut bytes)?;
-            let is_last = at / 8 + bytes.len() == length;
-            at = map.add(&bytes, at, if is_last { bytes.len() } else { READ_BYTES / 4 * 3 }, &mut tokens);
+        Self { records: Vec::new(), slots, sampling, pending }
+    }
+
+    /// Whether nothing is left to index.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.pending.is_empty() || self.records.len() >= MAPPED_MAX
+    }
+
+    /// Indexes about `bytes_max` more bytes of the baseline.
+    ///
+    /// # Errors
+    /// Fails if the baseline cannot be read.
+    pub fn extend(&mut self, baseline: &dyn Baseline, bytes_max: usize) -> Result<(), BaselineError> {
+        let (mut done, mut bytes, mut tokens) = (0, Vec::new(), Vec::new());
+        while done < bytes_max
+            && !self.is_complete()
+            && let Some(Range { start, end }) = self.pending.pop_front()
+        {
+            bytes.resize(READ_BYTES.min(end / 8 - start / 8), 0);
+            baseline.read(start as u64 / 8, &mut bytes)?;
+            let is_last = start / 8 + bytes.len() == end / 8;
+            let enough = if is_last { bytes.len() } else { READ_BYTES / 4 * 3 };
+            let reached = self.add(&bytes, start, enough, &mut tokens);
+            if !is_last {
+                self.pending.push_front(reached..end);
+            }
+            done += enough;
         }
-        Ok(map)
+        Ok(())
     }
 
     /// Indexes records from bit `at` of the baseline, which is in `bytes[0]`, until at least `enough` bytes are

@@ -3,13 +3,16 @@
 //! deflate window and works for any compressor, so chunks stay independent and the exact bits are restored with table
 //! lookups. The idea comes from Chromium's Puffin.
 //!
-//! [`scan`] finds deflate blocks in arbitrary bytes, [`codes`] parses their headers, [`tokens`] converts them to
-//! comparable bytes and back, [`index`] indexes a baseline's blocks, and [`block`] encodes the delta.
+//! [`members`] finds the gzip and zip data in a file, [`scan`] finds deflate blocks in arbitrary bytes, [`codes`] parses
+//! their headers, [`tokens`] converts them to comparable bytes and back, [`index`] indexes a baseline's blocks, and
+//! [`block`] encodes the delta.
 mod bits;
 pub(crate) mod block;
 mod codes;
 mod index;
+mod members;
 mod scan;
 mod tokens;
 
 pub use index::ArchiveIndex;
+pub use members::{ArchiveMembers, ChangedMembers};

@@ -48,7 +48,12 @@ pub(super) fn lead(before: &[u8], tokens: &mut Vec<u8>, lead: &mut Vec<u8>) -> O
         tokens.clear();
         last = scan.next(tokens, usize::MAX);
     }
-    let last = last.filter(|last| last.header < last.end && is_cut(tokens))?;
+    lead_after(before, last?, tokens, lead)
+}
+
+/// Like [`lead`], if `before` is already unpacked. `tokens` ends with the record `last`.
+pub(super) fn lead_after(before: &[u8], last: Record, tokens: &[u8], lead: &mut Vec<u8>) -> Option<()> {
+    (last.header < last.end && is_cut(tokens)).then_some(())?;
     let parts = [last.header..Codes::read(before, last.header)?.end, last.end..8 * before.len()];
     let bits: usize = parts.iter().map(ExactSizeIterator::len).sum();
     lead.resize(bits.div_ceil(8), 0);
@@ -98,7 +103,7 @@ static KRAFT_SUMS: [u16; 1 << 12] = {
 };
 
 /// The longest token has 48 bits.
-const LONGEST_TOKEN_BYTES: usize = 6;
+pub(super) const LONGEST_TOKEN_BYTES: usize = 6;
 
 /// After this many bytes without a deflate block, the gap becomes a separate record.
 const GAP_BYTES_MAX: usize = 64 << 10;
