@@ -1,6 +1,8 @@
 //! Decides from the estimate of a network path whether compression, deltas and unpacking archives are faster than
 //! sending the bytes. An unmeasured path counts as slow if it is long, and as fast if it is short. The codec of each
 //! block is then chosen by a [`CodecSelector`](crate::selector::CodecSelector).
+use std::time::Duration;
+
 use dwcp_abi::wire::BlockCodec;
 
 use crate::Choice;
@@ -43,10 +45,21 @@ impl PathEstimate {
         self.limit_bytes_per_s.map_or(has_allowance && may_be_slow, |limit| limit < UNPACKED_BYTES_PER_S)
     }
 
-    /// The Zstandard level for deltas, unless the configuration fixes one.
+    /// The Zstandard level for a delta, unless the configuration fixes one. `backlog` is the time that the path still
+    /// needs for the blocks that are already encoded.
+    ///
+    /// Most deltas are so small that the path waits for the encoder, and a higher level would only prolong the transfer.
+    /// The level therefore rises only while a backlog hides the extra time, as with `zstd --adapt`. The exception is a
+    /// path that is known to be so slow that the saved bytes always outweigh that time.
     #[must_use]
-    pub fn delta_level(self) -> u8 {
-        if self.bytes_per_s.is_some_and(|rate| rate < SLOW_BYTES_PER_S) { 9 } else { 3 }
+    pub fn delta_level(self, backlog: Duration) -> u8 {
+        let is_slow = self.limit_bytes_per_s.is_some_and(|limit| limit < SLOW_BYTES_PER_S);
+        match backlog.as_millis() {
+            _ if is_slow => 9,
+            ..120 => 3,
+            120..240 => 6,
+            240.. => 9,
+        }
     }
 }
 
@@ -71,8 +84,9 @@ const DELTA_BYTES_PER_S: u64 = 250_000_000;
 const UNPACKED_BYTES_PER_S: u64 = 15_000_000;
 /// Bytes unpacked optimistically during start-up of rate control. This costs half a second if the path proves fast.
 const OPTIMISTIC_BYTES: usize = 8 << 20;
-/// Below this rate, deltas use Zstandard level 9. Level 3 is four times as fast.
-const SLOW_BYTES_PER_S: u64 = 12_500_000;
+/// Below this rate, deltas always use Zstandard level 9. For each literal byte, it takes about 15 ns longer than level 3
+/// and saves about 0.03 bytes.
+const SLOW_BYTES_PER_S: u64 = 2_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -90,9 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_path_gets_a_higher_delta_level() {
-        let paths = [measured(SLOW_BYTES_PER_S - 1), measured(SLOW_BYTES_PER_S), PathEstimate::default()];
-        assert_eq!(paths.map(PathEstimate::delta_level), [9, 3, 3]);
+    fn the_delta_level_rises_only_with_a_backlog_or_a_known_low_limit() {
+        let levels =
+            [0, 100, 200, 1000].map(|ms| measured(12_500_000).delta_level(Duration::from_millis(ms)));
+        assert!(levels.is_sorted() && levels[0] <= 3 && levels[3] == 9, "{levels:?}");
+        let app_limited = measured(SLOW_BYTES_PER_S - 1);
+        assert_eq!(app_limited.delta_level(Duration::ZERO), levels[0]);
+        let slow = PathEstimate { limit_bytes_per_s: app_limited.bytes_per_s, ..app_limited };
+        assert_eq!(slow.delta_level(Duration::ZERO), 9);
     }
 
     #[test]

@@ -123,7 +123,9 @@ impl DeltaEncoding {
             return Some(request);
         }
         let request = self.queue.pop_startable()?;
-        let options = policy.delta_options(policy.path(request.lane.peer), request.lane.features);
+        let peer = request.lane.peer;
+        let options =
+            policy.delta_options(policy.path(peer), policy.backlog(peer, cx.now), request.lane.features);
         let Some(mut encode) = self.prepare(&request, options, limits) else { return Some(request) };
         encode.workspace.plain.clear();
         encode.workspace.plain.extend_from_slice(cx.proactor.bytes(request.chunk.data()));

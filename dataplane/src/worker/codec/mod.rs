@@ -116,7 +116,9 @@ impl Codec {
         peer: PeerId,
         chunk: &OutgoingChunk,
     ) -> Option<usize> {
-        self.compress_after(cx, peer, chunk, Duration::ZERO)
+        let block_length = self.compress_after(cx, peer, chunk, Duration::ZERO);
+        self.policy.record_chunk(peer, block_length.unwrap_or(chunk.head.length as usize), cx.now);
+        block_length
     }
 
     /// Like [`Self::compress_chunk`], after `wasted` time was spent looking for a delta.
@@ -195,6 +197,7 @@ impl Codec {
             }
             None => self.compress_after(cx, lane.peer, &chunk, took),
         };
+        self.policy.record_chunk(lane.peer, block_length.unwrap_or(chunk.head.length as usize), cx.now);
         Some(EncodedChunk { lane: lane.id, chunk, block_length })
     }
 

@@ -2,7 +2,7 @@
 //! adaptive mode, the thresholds of [`PathEstimate`] decide whether to try, and the selector picks the codec within the
 //! [`Conditions`] that are defined here. Otherwise the configuration decides.
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dwcp_abi::ipc::Transport;
 use dwcp_abi::wire::BlockCodec;
@@ -17,6 +17,8 @@ use crate::baselines::DeltaOptions;
 pub(in crate::worker) struct CodecPolicy {
     /// The estimate of the path to each peer.
     paths: HashMap<PeerId, PathEstimate>,
+    /// When each path will have carried the chunks that this worker has encoded for it.
+    drained_at: HashMap<PeerId, Instant>,
     configured: Option<Choice>,
     is_adaptive: bool,
     has_portfolio: bool,
@@ -35,6 +37,7 @@ impl CodecPolicy {
         let dictionary_interval = Duration::from_secs(u64::from(transport.dictionary_interval_s));
         Self {
             paths: HashMap::new(),
+            drained_at: HashMap::new(),
             configured,
             is_adaptive: transport.codec_adaptive,
             has_portfolio: transport.delta_portfolio,
@@ -74,11 +77,26 @@ impl CodecPolicy {
         !self.is_adaptive || path.compression_is_worthwhile(choice, self.workers)
     }
 
+    /// Adds a chunk of `wire_bytes` to the backlog of the path to a peer. The workers share the path's rate equally.
+    pub(super) fn record_chunk(&mut self, peer: PeerId, wire_bytes: usize, now: Instant) {
+        let path = self.path(peer);
+        let Some(rate) = path.bytes_per_s else { return };
+        let senders = if path.at_home { 1 } else { u64::from(self.workers) };
+        let duration = Duration::from_nanos(wire_bytes as u64 * senders * 1_000_000 / rate.max(1) * 1000);
+        let backlog = (self.backlog(peer, now) + duration).min(BACKLOG_MAX);
+        self.drained_at.insert(peer, now + backlog);
+    }
+
+    /// The time that the path to a peer still needs for the chunks that this worker has encoded.
+    pub(super) fn backlog(&self, peer: PeerId, now: Instant) -> Duration {
+        self.drained_at.get(&peer).map_or(Duration::ZERO, |drained| drained.saturating_duration_since(now))
+    }
+
     /// The delta methods that are allowed for a chunk on a lane with these features.
-    pub(super) fn delta_options(&self, path: PathEstimate, features: u64) -> DeltaOptions {
+    pub(super) fn delta_options(&self, path: PathEstimate, backlog: Duration, features: u64) -> DeltaOptions {
         let level = match self.configured {
             Some(choice) if !self.is_adaptive && choice.codec() == BlockCodec::Zstd => choice.level(),
-            _ => path.delta_level(),
+            _ => path.delta_level(backlog),
         };
         let allows = |feature| self.has_portfolio && features & feature != 0;
         let archives = allows(FEATURE_ARCHIVES) && path.unpacking_is_worthwhile(self.unpacked_bytes);
@@ -114,6 +132,9 @@ fn configured(transport: &Transport) -> Option<Choice> {
         _ => None,
     }
 }
+
+/// Limits how long a rate estimate that was too low can affect the level.
+const BACKLOG_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {
@@ -160,7 +181,7 @@ mod tests {
     fn archives_are_unpacked_below_a_limit_and_for_peers_that_can() {
         let limited = |rate| PathEstimate { limit_bytes_per_s: Some(rate), ..SLOW };
         let options = |policy: &mut CodecPolicy, path, features| {
-            let DeltaOptions { repeats, archives, .. } = policy.delta_options(path, features);
+            let DeltaOptions { repeats, archives, .. } = policy.delta_options(path, Duration::ZERO, features);
             (repeats, archives)
         };
         let (auto, all) = (&mut policy(3, true), FEATURE_REPEATS | FEATURE_ARCHIVES);
@@ -175,6 +196,20 @@ mod tests {
             1,
         );
         assert_eq!(options(anchors, limited(10_000_000), all), (false, false));
+    }
+
+    #[test]
+    fn the_backlog_grows_only_while_encoding_outpaces_the_path() {
+        let (mut policy, peer, start) = (policy(3, true), PeerId(1), Instant::now());
+        policy.set_path(peer, PathEstimate { at_home: true, ..SLOW });
+        let at = |ms| start + Duration::from_millis(ms);
+        (0..100).for_each(|ms| policy.record_chunk(peer, 5_000, at(ms)));
+        assert_eq!(policy.backlog(peer, at(100)), Duration::ZERO);
+        (100..200).for_each(|ms| policy.record_chunk(peer, 40_000, at(ms)));
+        assert_eq!(policy.backlog(peer, at(200)), Duration::from_millis(300));
+        assert_eq!(policy.backlog(PeerId(2), at(200)), Duration::ZERO);
+        policy.record_chunk(peer, 100_000_000, at(200));
+        assert_eq!(policy.backlog(peer, at(200)), BACKLOG_MAX);
     }
 
     /// A codec that several cores could keep up with would slow down a job that has only one.
