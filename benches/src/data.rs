@@ -19,11 +19,15 @@ pub struct Pair {
     pub baseline: Vec<u8>,
 }
 
-/// Returns the pairs whose name contains `only`, or `None` if the data set is missing.
+/// Returns the pairs whose name contains `only`, or `None` if the data set is missing. If `DWCP_BENCH_PAIRS` is set, the
+/// pairs are the files `NAME.a.EXT` (old) and `NAME.b.EXT` (new) in that directory.
 ///
 /// # Errors
 /// Fails if the data cannot be unpacked or a file is missing.
 pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
+    if let Some(directory) = std::env::var_os("DWCP_BENCH_PAIRS") {
+        return pairs_in(Path::new(&directory), only).map(Some);
+    }
     let Some(set) = Set::open()? else { return Ok(None) };
     let mut pairs = Vec::new();
     for (name, baselines) in set.named(only, "target") {
@@ -39,6 +43,20 @@ pub fn pairs(only: &str) -> Result<Option<Vec<Pair>>> {
         pairs.push(Pair { name: disk::NAME.to_owned(), target, baseline });
     }
     Ok(Some(pairs))
+}
+
+fn pairs_in(directory: &Path, only: &str) -> Result<Vec<Pair>> {
+    let read = |name: &str| fs::read(directory.join(name)).with_context(|| format!("cannot read {name}"));
+    let mut pairs = Vec::new();
+    for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.contains(".b.") && name.contains(only) {
+            pairs.push(Pair { target: read(&name)?, baseline: read(&name.replacen(".b.", ".a.", 1))?, name });
+        }
+    }
+    ensure!(!pairs.is_empty(), "{} has no matching files NAME.a.EXT and NAME.b.EXT", directory.display());
+    pairs.sort_by(|left, right| left.name.cmp(&right.name));
+    Ok(pairs)
 }
 
 /// A name and its bytes.

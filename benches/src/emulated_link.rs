@@ -42,7 +42,16 @@ impl LinkProfile {
     }
 }
 
-/// The link for first transfers and new versions of the data set.
+/// The link for new versions of the data set.
+pub const VERSIONS_LINK: LinkProfile = LinkProfile {
+    name: "100 Mbit/s 40 ms",
+    rate_bits_per_s: GBIT / 10,
+    delay_ms: 20,
+    jitter_ms: 0,
+    loss: 0.0,
+};
+
+/// The link for first transfers of the data set.
 pub const SLOW_LINK: LinkProfile = LinkProfile {
     name: "200 Mbit/s 50 ms",
     rate_bits_per_s: GBIT / 5,

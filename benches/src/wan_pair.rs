@@ -120,17 +120,6 @@ impl WanPair {
         Ok(())
     }
 
-    /// Deletes the sender's baselines, as if it had never sent anything.
-    ///
-    /// # Errors
-    /// Fails if the files cannot be deleted.
-    pub fn clear_baselines(&self) -> Result<()> {
-        for entry in std::fs::read_dir(self.sender.root.join("state/baselines"))? {
-            std::fs::remove_file(entry?.path())?;
-        }
-        Ok(())
-    }
-
     /// The receiver's export directory.
     #[must_use]
     pub fn export_dir(&self) -> PathBuf {

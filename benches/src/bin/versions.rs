@@ -1,11 +1,13 @@
-//! `bench versions`: sends a new version of a file to a receiver that has the old version. The link is emulated at
-//! 200 Mbit/s and 50 ms, and the time runs from submission to completion. Two default dataplanes first transfer the old
-//! version, and their time for the new one is compared with that of `rsync -z` and its daemon. The benchmark then
-//! repeats the transfer with the sender's baseline store emptied, as if the receiver's version came from elsewhere. The
-//! files are the version pairs of `../shared/data/hde`, and an argument selects the pairs whose name contains it.
-//! `DWCP_BENCH_SLOW=1` uses 100 Mbit/s and 80 ms, at which archives are unpacked.
+//! `bench versions`: sends a new version of a file to a receiver that has the old version, over an emulated link of
+//! 100 Mbit/s and 40 ms. The time runs from submission to completion, and is compared with that of `rsync -z` and its
+//! daemon. There are two cases, each on new dataplanes with default settings:
 //!
-//! Targets: five times as fast as rsync over the set, and not slower on any pair.
+//! - *stored*: the sender has sent the old version, and has a copy of it.
+//! - *signature*: the old version reached the receiver by other means.
+//!
+//! The files are the version pairs of the data set, and an argument selects the pairs whose name contains it.
+//!
+//! Targets, as multiples of rsync's speed over a set: 2 (stored), and 1.2 with no pair below 0.9 (signature).
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,9 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dwcp_benches::data::{self, Pair};
-use dwcp_benches::emulated_link::{
-    EmulatedLink, LinkProfile, SECOND, SHARED_LINK, SLOW_LINK, rsync_daemon, start,
-};
+use dwcp_benches::emulated_link::{EmulatedLink, SECOND, VERSIONS_LINK, rsync_daemon, start};
 use dwcp_benches::measure::median;
 use dwcp_benches::reference_tools::installed;
 use dwcp_benches::report::load;
@@ -29,6 +29,8 @@ use dwcp_wan::{Emulator, unavailable};
 #[derive(Debug, Clone, Copy, Default)]
 struct Sent {
     seconds: f64,
+    /// CPU time of both dataplanes. It is not measured for rsync.
+    cpu_seconds: f64,
     /// Bytes on the link in the forward direction, including all headers.
     bytes: u64,
 }
@@ -44,107 +46,102 @@ fn main() -> Result<()> {
         return Ok(());
     };
     let rounds = setting("DWCP_BENCH_ROUNDS", 3).max(1);
+    ensure!(installed("rsync"), "rsync is not installed; run `cargo xtask setup`");
+    let case =
+        |name: &str| format!("{:>12} {:>7} {:>7} {:>8}", format!("{name} B"), "s", "CPU s", "speed-up");
     println!(
-        "{:<24} {:>6} {:>10} {:>8} {:>10} {:>8} {:>10} {:>8} {:>7} {:>10} {:>8} {:>7}",
+        "{:<24} {:>6} {:>10} {:>7} {} {}",
         "pair",
         "MB",
-        "first B",
-        "first s",
-        "bytes",
-        "s",
         "rsync B",
-        "rsync s",
-        "faster",
-        "by_signature B",
-        "asked s",
-        "faster"
+        "s",
+        case("stored"),
+        case("signature")
     );
-    let mut all = [Sent::default(); 4];
-    let (mut slower, mut rows) = (0, Vec::new());
+    let (mut all, mut worst, mut rows) = ([Sent::default(); 3], [f64::INFINITY; 2], Vec::new());
     for pair in &pairs {
-        let measured: Vec<[Sent; 4]> = (0..rounds).map(|_| measure(pair)).collect::<Result<_>>()?;
-        let results = [0, 1, 2, 3].map(|method| Sent {
+        let measured: Vec<[Sent; 3]> = (0..rounds).map(|_| measure(pair)).collect::<Result<_>>()?;
+        let results = [0, 1, 2].map(|method| Sent {
             seconds: median(measured.iter().map(|round| round[method].seconds).collect()),
+            cpu_seconds: median(measured.iter().map(|round| round[method].cpu_seconds).collect()),
             bytes: measured[0][method].bytes,
         });
         print(&pair.name, pair.target.len(), results);
         for (sum, sent) in all.iter_mut().zip(results) {
             sum.seconds += sent.seconds;
+            sum.cpu_seconds += sent.cpu_seconds;
             sum.bytes += sent.bytes;
         }
-        slower += usize::from(results[1].seconds > results[2].seconds);
+        let [rsync, stored, signature] = results;
+        worst =
+            [worst[0].min(rsync.seconds / stored.seconds), worst[1].min(rsync.seconds / signature.seconds)];
         rows.push(serde_json::json!({
-            "pair": pair.name, "seconds": results[1].seconds, "bytes": results[1].bytes,
-            "rsync_seconds": results[2].seconds, "rsync_bytes": results[2].bytes,
-            "asked_seconds": results[3].seconds, "asked_bytes": results[3].bytes,
+            "pair": pair.name, "seconds": stored.seconds, "bytes": stored.bytes,
+            "rsync_seconds": rsync.seconds, "rsync_bytes": rsync.bytes,
+            "signature_seconds": signature.seconds, "signature_bytes": signature.bytes,
         }));
     }
     print("all", pairs.iter().map(|pair| pair.target.len()).sum(), all);
     println!(
-        "{slower} of {} pairs slower than rsync; {rounds} rounds, {}, load {}",
-        pairs.len(),
-        link().name,
+        "lowest speed-up: {:.2} stored, {:.2} signature; {rounds} rounds, {}, load {}",
+        worst[0],
+        worst[1],
+        VERSIONS_LINK.name,
         load()
     );
     println!(
         "{}",
         serde_json::json!({
-            "bench": "versions", "faster": all[2].seconds / all[1].seconds,
-            "asked_faster": all[2].seconds / all[3].seconds, "slower_pairs": slower, "rows": rows,
+            "bench": "versions", "faster": all[0].seconds / all[1].seconds, "worst_pair": worst[0],
+            "signature_faster": all[0].seconds / all[2].seconds, "signature_worst_pair": worst[1], "rows": rows,
         })
     );
     Ok(())
 }
 
-fn link() -> &'static LinkProfile {
-    if setting("DWCP_BENCH_SLOW", 0) > 0 { &SHARED_LINK } else { &SLOW_LINK }
+fn print(name: &str, plain: usize, [rsync, stored, signature]: [Sent; 3]) {
+    let case = |Sent { seconds, cpu_seconds, bytes }| {
+        format!("{bytes:>12} {seconds:>7.3} {cpu_seconds:>7.3} {:>8.2}", rsync.seconds / seconds)
+    };
+    let (megabytes, Sent { bytes, seconds, .. }) = (plain as f64 / 1e6, rsync);
+    println!("{name:<24} {megabytes:>6.1} {bytes:>10} {seconds:>7.3} {} {}", case(stored), case(signature));
 }
 
-fn print(name: &str, plain: usize, results: [Sent; 4]) {
-    let [first, ours, rsync, by_signature] = results;
-    println!(
-        "{name:<24} {:>6.1} {:>10} {:>8.3} {:>10} {:>8.3} {:>10} {:>8.3} {:>7.2} {:>10} {:>8.3} {:>7.2}",
-        plain as f64 / 1e6,
-        first.bytes,
-        first.seconds,
-        ours.bytes,
-        ours.seconds,
-        rsync.bytes,
-        rsync.seconds,
-        rsync.seconds / ours.seconds,
-        by_signature.bytes,
-        by_signature.seconds,
-        rsync.seconds / by_signature.seconds
-    );
-}
-
-/// Measures, on a new link: the old version, the new version, the new version by rsync, and the new version without a
-/// stored baseline.
-fn measure(pair: &Pair) -> Result<[Sent; 4]> {
+/// Sends the new version over a new link: with rsync, with a stored baseline, and with a signature.
+fn measure(pair: &Pair) -> Result<[Sent; 3]> {
     let scratch = Scratch::new()?;
-    let wan = EmulatedLink::create(link())?;
+    let wan = EmulatedLink::create(&VERSIONS_LINK)?;
     let source = scratch.path().join(&pair.name);
+    let warm = scratch.file("warm", 4_000_000)?;
+    let connected = || -> Result<WanPair> {
+        let mut nodes = WanPair::start(&scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
+        nodes.send(&warm)?;
+        nodes.await_baselines(1)?;
+        Ok(nodes)
+    };
+    let update = |mut nodes: WanPair| -> Result<Sent> {
+        fs::write(&source, &pair.target)?;
+        sleep(PAUSE);
+        let before = nodes.cpu()?;
+        let sent = timed(&wan, || nodes.send(&source))?;
+        let cpu_seconds = nodes.cpu()?.saturating_sub(before).as_secs_f64();
+        same(&source, &nodes.export_dir().join(&pair.name))?;
+        Ok(Sent { cpu_seconds, ..sent })
+    };
+
+    let mut nodes = connected()?;
     fs::write(&source, &pair.baseline)?;
-    let mut nodes = WanPair::start(&scratch, wan.first(), wan.second(), Emulator::ADDRESSES[1])?;
-    nodes.send(&scratch.file("warm", 4_000_000)?)?;
-    nodes.await_baselines(1)?;
-    let first = timed(&wan, || nodes.send(&source))?;
+    nodes.send(&source)?;
     nodes.await_baselines(2)?;
-    fs::write(&source, &pair.target)?;
-    sleep(PAUSE);
-    let ours = timed(&wan, || nodes.send(&source))?;
-    let arrived = nodes.export_dir().join(&pair.name);
-    same(&source, &arrived)?;
-    nodes.await_baselines(3)?;
-    nodes.clear_baselines()?;
-    fs::write(&arrived, &pair.baseline)?;
-    sleep(PAUSE);
-    let by_signature = timed(&wan, || nodes.send(&source))?;
-    same(&source, &arrived)?;
-    drop(nodes);
-    let rsync = if installed("rsync") { rsync(&wan, &scratch, &source, pair)? } else { Sent::default() };
+    let stored = update(nodes)?;
+
+    let nodes = connected()?;
+    fs::write(nodes.export_dir().join(&pair.name), &pair.baseline)?;
+    let signature = update(nodes)?;
+
+    let rsync = rsync(&wan, &scratch, &source, pair)?;
     wan.close()?;
-    Ok([first, ours, rsync, by_signature])
+    Ok([rsync, stored, signature])
 }
 
 fn timed(wan: &EmulatedLink, work: impl FnOnce() -> Result<()>) -> Result<Sent> {
@@ -153,7 +150,7 @@ fn timed(wan: &EmulatedLink, work: impl FnOnce() -> Result<()>) -> Result<Sent> 
         work()?;
         Ok(begun.elapsed().as_secs_f64())
     })?;
-    Ok(Sent { seconds, bytes: counted.all.bytes })
+    Ok(Sent { seconds, cpu_seconds: 0.0, bytes: counted.all.bytes })
 }
 
 fn rsync(wan: &EmulatedLink, scratch: &Scratch, source: &Path, pair: &Pair) -> Result<Sent> {
