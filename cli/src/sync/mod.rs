@@ -28,7 +28,10 @@ use route::{Plan, Route, configured_peer};
 pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, CliError> {
     let (settings, operands) = (&arguments.rsync.0, Operands::parse(&arguments.places)?);
     let printer = Printer::new(settings, context.verbose, operands.host.is_some() && !operands.is_pull)?;
-    let mut resolved = settings.resolve()?;
+    // Here -v lists the changes, and nothing else.
+    let mut context = context.clone();
+    context.verbose = false;
+    let (context, mut resolved) = (&context, settings.resolve()?);
     resolved.sync.flags.extend(printer.needs_items().then_some(SyncFlag::Itemize));
     let peer = configured_peer(context, operands.host.as_ref()).await?;
     if arguments.detach && (peer.is_none() || settings.has(Switch::DeleteBefore)) {
@@ -60,7 +63,7 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
 fn reads_device(request: &SafeguardedRequest) -> bool {
     let is_device = |source: &dwcp_api::PathText| match request.direction {
         Direction::Send => source.as_path().metadata().is_ok_and(|found| found.file_type().is_block_device()),
-        Direction::Fetch => source.as_bytes().starts_with(b"/dev/"),
+        Direction::Fetch => source.as_path().starts_with("/dev") && !source.as_path().starts_with("/dev/shm"),
     };
     request.sync.has(SyncFlag::Inplace) && request.sources.iter().any(is_device)
 }

@@ -63,12 +63,15 @@ impl BackupRequest<'_> {
     /// gives it the same file.
     pub(super) fn resolve_link_dest(self, node: &SharedState) -> Result<Root, Refusal> {
         if self.destination.export.is_none() {
-            let (config, path) = (node.config(), bytes(self.joined_to(&self.destination.path)));
-            let canonical = || JobRoot::local(&path, Role::Destination).canonical().unwrap_or_default();
-            if config.temporary.is_some() && self.is_unnamed(&config, &canonical()) {
-                return Err((ErrorCode::Forbidden, format!("--link-dest {}: {UNNAMED}", Escaped(self.path))));
+            let refused = |code, why: &str| (code, format!("--link-dest {}: {why}", Escaped(self.path)));
+            // The kernel cannot resolve `..` below a destination that does not exist yet.
+            let path = JobRoot::local(&bytes(self.joined_to(&self.destination.path)), Role::Destination)
+                .canonical()
+                .map_err(|error| refused(ErrorCode::Io, &error.to_string()))?;
+            if self.is_unnamed(&node.config(), &path) {
+                return Err(refused(ErrorCode::Forbidden, UNNAMED));
             }
-            return Ok(Root::Local { destination: path });
+            return Ok(Root::Local { destination: bytes(path) });
         }
         let outside =
             format!("--link-dest {}: it lies outside the export of the destination", Escaped(self.path));

@@ -17,6 +17,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_sys::xattr;
 use nix::errno::Errno;
+use nix::sys::stat::{Mode, fchmod, fstat};
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString};
 use std::os::fd::AsFd;
@@ -202,7 +203,12 @@ impl Attributes {
             return;
         }
         let kinds = self.kinds_for(extra);
-        if let Err(errno) = apply_all(&file, Kinds { capability: false, trusted: false, ..kinds }, extra) {
+        let ordinary = Kinds { capability: false, trusted: false, ..kinds };
+        let applied = match apply_all(&file, ordinary, extra) {
+            Err(Errno::EACCES) => apply_to_read_only(&file, ordinary, extra),
+            applied => applied,
+        };
+        if let Err(errno) = applied {
             let mut lacking = self.lacking.borrow_mut();
             if lacking.0 == 0 {
                 lacking.1 = format!("{}: {}", Escaped(path), errno.desc());
@@ -329,6 +335,15 @@ fn apply_all(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
         xattr::set(&file, &name, value)?;
     }
     Ok(())
+}
+
+/// Even the owner needs write permission to change `user.*` attributes, so the file has it meanwhile.
+fn apply_to_read_only(file: impl AsFd, kinds: Kinds, extra: &[u8]) -> Result<(), Errno> {
+    let mode = Mode::from_bits_truncate(fstat(&file)?.st_mode);
+    fchmod(&file, mode | Mode::S_IWUSR).map_err(|_| Errno::EACCES)?;
+    let applied = apply_all(&file, Kinds { acls: false, ..kinds }, extra);
+    fchmod(&file, mode).and(applied)?;
+    apply_all(&file, Kinds { users: false, ..kinds }, extra)
 }
 
 fn ignore_none(removed: Result<(), Errno>) -> Result<(), Errno> {

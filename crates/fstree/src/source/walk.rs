@@ -146,6 +146,11 @@ impl Walk {
             (self.followed, self.place) = (None, Place::default());
             let item = self.next_found()?;
             let item = self.resolve(item);
+            if !self.place.below.is_empty() && self.place.naming == Naming::Listed && self.is_excluded(&item)
+            {
+                // The directory still leads to other listed paths.
+                self.place.naming = Naming::Implied;
+            }
             if self.is_excluded(&item) || self.is_pruned(&item) {
                 continue;
             }

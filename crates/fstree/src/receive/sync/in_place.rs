@@ -75,7 +75,7 @@ impl Receiver {
         if !self.sync.spec.has(SyncFlag::Inplace) || !is_object && header.kind != EntryKind::InlineFile {
             return None;
         }
-        if let Some(open) = self.sync.in_place.0.get(&header.object) {
+        if let Some(open) = self.sync.in_place.0.get(&header.object).filter(|_| is_object) {
             return Some(Ok(open.opened()));
         }
         if is_object && (self.objects.is_settled(header.object) || self.is_open(entry)) {

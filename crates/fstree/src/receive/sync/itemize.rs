@@ -24,8 +24,14 @@ pub(super) struct Comparison {
     changes: u16,
     /// The destination lacks the entry, and `--link-dest` has one of its kind that needs no transfer.
     is_from_basis: bool,
-    /// The destination has this symbolic link or special file with the same metadata.
-    pub(super) is_identical_node: bool,
+    /// The destination has this symbolic link or special file, possibly with other metadata.
+    pub(super) has_node: bool,
+}
+
+impl Comparison {
+    pub(super) fn is_unchanged(&self) -> bool {
+        self.changes == 0
+    }
 }
 
 impl Receiver {
@@ -44,14 +50,13 @@ impl Receiver {
             existing.filter(|existing| !existing.is_new && kind_of_stat(&existing.stat) == kind)
         {
             let changes = self.differences(entry, existing);
-            return Comparison { changes, is_from_basis: false, is_identical_node: is_node && changes == 0 };
+            let has_node = is_node && changes & ItemChange::Content.bit() == 0;
+            return Comparison { changes, is_from_basis: false, has_node };
         }
+        // As in rsync, a link or special file that replaces another kind of entry is new.
+        let basis = basis.filter(|_| !is_node || existing.is_none());
         let changes = basis.map_or(ItemChange::New.bit(), |basis| self.differences(entry, &basis.entry));
-        Comparison {
-            changes,
-            is_from_basis: basis.is_some_and(|basis| basis.has_content),
-            is_identical_node: false,
-        }
+        Comparison { changes, is_from_basis: basis.is_some_and(|basis| basis.has_content), has_node: false }
     }
 
     /// The differences between an entry and an existing one of its kind, except the content of a regular file.
@@ -69,8 +74,12 @@ impl Receiver {
         };
         let is_same_time =
             spec.is_same_time((header.mtime_s, header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
-        let compares_mode =
-            kind != ItemKind::Symlink && (!spec.has(SyncFlag::NoPerms) || spec.has(SyncFlag::Executability));
+        let has_other_mode = if spec.has(SyncFlag::NoPerms) {
+            let differs = (header.mode & 0o111 == 0) != (stat.st_mode & 0o111 == 0);
+            differs && kind == ItemKind::File && spec.has(SyncFlag::Executability)
+        } else {
+            kind != ItemKind::Symlink && self.policy.for_kept(stat).has_other_mode(&header, stat)
+        };
         let has_attributes = self.attributes.any() && matches!(kind, ItemKind::File | ItemKind::Directory);
         let file = has_attributes.then(|| open_leaf(parent, leaf).ok()).flatten();
         let (acl, xattr) = file.map_or((false, false), |file| self.attributes.differences(file, entry.extra));
@@ -83,7 +92,7 @@ impl Receiver {
             (ItemChange::Content, has_other_content),
             (ItemChange::Size, has_other_size),
             (ItemChange::Time, self.policy.sets_time(&header) && !is_same_time),
-            (ItemChange::Mode, compares_mode && self.policy.for_kept(stat).has_other_mode(&header, stat)),
+            (ItemChange::Mode, has_other_mode),
             (ItemChange::Owner, self.policy.has_other_owner(&header, stat)),
             (ItemChange::Group, self.policy.has_other_group(&header, stat)),
             (ItemChange::Acl, acl),

@@ -9,12 +9,15 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 
-use dwcp_abi::wire::{Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ReportRecord, SkipReason, SyncFlag};
+use dwcp_abi::wire::{
+    Change, Entry, EntryKind, ErrorCode, ItemAction, ItemKind, ReportRecord, SkipReason, SyncFlag,
+};
 use nix::dir::Type;
 
-use super::preview::forecast::Existing;
+use super::preview::forecast::{Existing, Forecast};
 use super::receiver::Receiver;
 use super::write::large_files::{OpenedObject, Opening};
+use super::write::special;
 use super::write::write_entry::EntryOutcome;
 use crate::destination::target::{IsOnlyEntry, Root};
 use crate::error::{EntryError, TreeError};
@@ -110,7 +113,17 @@ impl Receiver {
             SkipReason::NotRegular => ItemKind::Special,
             SkipReason::Directory => ItemKind::Directory,
         };
-        // A source whose contents are sent has no name of its own.
+        let spec = &self.sync.spec;
+        let (needs_existing, needs_missing) =
+            (spec.has(SyncFlag::Existing), spec.has(SyncFlag::IgnoreExisting));
+        if (needs_existing || needs_missing) && kind == ItemKind::Special {
+            // The entry would have been skipped silently anyway.
+            let exists = self.stat_of(entry.name).is_some();
+            if exists && needs_missing || !exists && needs_existing {
+                return Ok(EntryOutcome::Skipped);
+            }
+        }
+        // A source whose contents are sent has no name.
         let name = if entry.content == b"." { b"." } else { entry.name };
         self.report_skipped(&Entry { name, content: &[], ..*entry }, kind);
         Ok(EntryOutcome::Skipped)
@@ -163,14 +176,34 @@ impl Receiver {
             return Ok(Ok(self.keep(entry)));
         }
         let comparison = self.compare_for_report(entry, existing.as_ref(), basis.as_ref());
-        let result = if comparison.is_identical_node {
-            Ok(EntryOutcome::Skipped)
-        } else if let Some(written) = self.write_in_place(entry, sole, existing.as_ref()) {
-            written
-        } else {
-            self.process(entry, sole)?
-        };
+        let kept_node = existing.as_ref().filter(|_| comparison.has_node);
+        let result =
+            if kept_node.is_some_and(|node| comparison.is_unchanged() || self.update_node(entry, node)) {
+                Ok(EntryOutcome::Skipped)
+            } else if let Some(written) = self.write_in_place(entry, sole, existing.as_ref()) {
+                written
+            } else {
+                self.process(entry, sole)?
+            };
         Ok(result.inspect(|outcome| self.report_change(entry, &comparison, outcome)))
+    }
+
+    /// Gives an existing symbolic link or special file the entry's metadata. Returns false if it must be replaced.
+    fn update_node(&mut self, entry: &Entry<'_>, node: &Existing) -> bool {
+        let is_admitted =
+            entry.header.kind == EntryKind::Symlink || special::admit(&self.options, entry).is_ok();
+        if self.options.dry_run || !is_admitted {
+            return false;
+        }
+        let unapplied = self.policy.finish_named(&*node.parent, node.leaf(), &entry.header);
+        if !unapplied.is_ok_and(|unapplied| !(unapplied.owner || unapplied.mode || unapplied.time)) {
+            return false;
+        }
+        self.directories.volumes.mark(&node.parent);
+        if self.counts_changes() {
+            self.count_entry(entry, &Forecast::certain(Some(Change::Metadata)), &EntryOutcome::Skipped);
+        }
+        true
     }
 
     /// Whether `--existing`, `--ignore-existing` or `--update` skips an entry, or the receiver cannot create its kind.
@@ -185,11 +218,14 @@ impl Receiver {
         if self.is_open(entry) {
             return false;
         }
+        if existing.is_none() && spec.has(SyncFlag::Existing) {
+            return true;
+        }
         if kind == ItemKind::Device && spec.has(SyncFlag::Rsync) && !self.may_create_devices() {
             self.report_skipped(entry, kind);
             return true;
         }
-        let Some(Existing { stat, .. }) = existing else { return spec.has(SyncFlag::Existing) };
+        let Some(Existing { stat, .. }) = existing else { return false };
         let (theirs, ours) =
             ((entry.header.mtime_s, entry.header.mtime_ns.into()), (stat.st_mtime, stat.st_mtime_nsec));
         match (kind, kind_of(stat)) {

@@ -87,12 +87,13 @@ fn adopt(file: impl AsFd, original: &FileStat, bits: u32) {
 /// mode. A backup of such an entry would only displace an older, useful one.
 pub(super) fn is_identical(old: Existing<'_>, stat: &FileStat, new: &[u8]) -> bool {
     let Ok(other) = fstatat(old.directory, new, AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
-    if (stat.st_mode, stat.st_size, stat.st_rdev) != (other.st_mode, other.st_size, other.st_rdev) {
+    if (kind_of(stat), stat.st_size, stat.st_rdev) != (kind_of(&other), other.st_size, other.st_rdev) {
         return false;
     }
     match kind_of(stat) {
         Some(Type::File) => {
-            (stat.st_mtime, stat.st_mtime_nsec) == (other.st_mtime, other.st_mtime_nsec)
+            (stat.st_mode, stat.st_mtime, stat.st_mtime_nsec)
+                == (other.st_mode, other.st_mtime, other.st_mtime_nsec)
                 && has_equal_bytes(old, new, stat.st_size.unsigned_abs()).unwrap_or(false)
         }
         Some(Type::Symlink) => readlinkat(old.directory, old.leaf)
