@@ -39,6 +39,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "link", run: |bytes| chosen(LINK, bytes), seeds: || one_each(LINK) },
     Target { name: "head", run: |bytes| chosen(HEADS, bytes), seeds: head_seeds },
     Target { name: "pack", run: pack, seeds: pack_seeds },
+    Target { name: "chmod", run: chmod, seeds: || vec![b"D2755,Fug+rwX,o-w,=t".to_vec()] },
     Target { name: "block", run: block, seeds: block_seeds },
     Target { name: "archive", run: archive, seeds: || vec![deflated(5)] },
     Target { name: "dictionary", run: dictionary, seeds: dictionary_seeds },
@@ -121,6 +122,10 @@ const WIRE: &[Check] = values![
     wire::manifest::SegmentHeader,
     wire::manifest::PieceRecord,
     wire::manifest::Withdrawal<'_>,
+    wire::SyncOptions<'_>,
+    wire::ListRecord<'_>,
+    wire::ReportRecord<'_>,
+    wire::AttachmentMessage<'_>,
 ];
 
 const LINK: &[Check] = values![
@@ -203,6 +208,18 @@ fn pack(bytes: &[u8]) {
             wire::extension_records(entry.extra).count() <= entry.extra.len(),
             "zero-length extension records"
         );
+    }
+}
+
+/// The clauses of `--chmod`, which a peer may send.
+fn chmod(bytes: &[u8]) {
+    for change in wire::mode_changes(bytes).filter_map(Result::ok) {
+        for (mode, is_directory) in [(0, false), (0o7777, false), (0o755, true)] {
+            assert!(
+                change.apply(mode, mode, is_directory, 0o022) <= 0o7777,
+                "a clause changes the file type"
+            );
+        }
     }
 }
 

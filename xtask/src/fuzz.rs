@@ -7,11 +7,12 @@ use anyhow::{Context as _, Result};
 use crate::{Outcome, shell, suggest};
 
 /// Must match `fuzz/src/targets.rs`.
-const TARGETS: [&str; 15] = [
+const TARGETS: [&str; 16] = [
     "wire",
     "link",
     "head",
     "pack",
+    "chmod",
     "block",
     "archive",
     "dictionary",

@@ -10,6 +10,7 @@ mod fleet;
 mod incoming;
 mod members;
 mod node;
+mod pair;
 mod path;
 mod ports;
 mod prediction;
@@ -20,6 +21,7 @@ mod signals;
 mod slots;
 mod ssh;
 mod streams;
+mod sync;
 #[path = "../../../dataplane/tests/pair/throttle_proxy.rs"]
 #[expect(dead_code, reason = "these tests do not query the proxy's state")]
 mod throttle_proxy;

@@ -2,21 +2,12 @@
 //! the command and the dataplane see differently.
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::node::{Node, address};
-
-/// The peers `a` and `b`. Commands go to `a`.
-struct Pair {
-    a: Node,
-    b: Node,
-    space: TempDir,
-}
+use crate::pair::Pair;
 
 /// A mount that is unmounted on drop.
 struct Mounted(PathBuf);
@@ -29,44 +20,6 @@ struct Disk {
 }
 
 impl Pair {
-    fn start() -> Self {
-        let space = TempDir::new().unwrap();
-        let [a, b] = ["a", "b"].map(|name| Node::start(name, &space.path().join(name), &address()));
-        a.add_peer(&b, b.listen());
-        b.add_peer(&a, a.listen());
-        Self { a, b, space }
-    }
-
-    /// Starts the pair. Returns `None` without root, which mounting requires.
-    fn start_as_root() -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounting needs root");
-            return None;
-        }
-        Some(Self::start())
-    }
-
-    /// Runs a shell script in the test's directory, with `dwcp` connected to `a`. Returns its exit code and output.
-    fn run(&self, script: &str) -> (i32, String) {
-        let script = format!("exec 2>&1; {}", script.replace("dwcp", &self.a.command_line()));
-        let output =
-            Command::new("sh").args(["-ec", &script]).current_dir(self.space.path()).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned())
-    }
-
-    #[track_caller]
-    fn must(&self, script: &str) -> String {
-        let (code, output) = self.run(script);
-        assert_eq!(code, 0, "{script}: {output}");
-        output
-    }
-
-    #[track_caller]
-    fn fails(&self, script: &str, words: &str) {
-        let (code, output) = self.run(script);
-        assert!(code != 0 && output.contains(words), "{script}: exit {code}: {output}");
-    }
-
     /// Attaches a new disk at this path below the test's directory.
     fn disk(&self, point: &str) -> Disk {
         let (store, point) = (self.space.path().join("disk"), self.space.path().join(point));

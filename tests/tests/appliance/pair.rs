@@ -1,0 +1,53 @@
+//! Two nodes that are each other's peers, and shell scripts that use them.
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::node::{Node, address};
+
+/// The peers `a` and `b`. Commands go to `a`.
+pub(crate) struct Pair {
+    pub(crate) a: Node,
+    pub(crate) b: Node,
+    pub(crate) space: TempDir,
+}
+
+impl Pair {
+    pub(crate) fn start() -> Self {
+        let space = TempDir::new().unwrap();
+        let [a, b] = ["a", "b"].map(|name| Node::start(name, &space.path().join(name), &address()));
+        a.add_peer(&b, b.listen());
+        b.add_peer(&a, a.listen());
+        Self { a, b, space }
+    }
+
+    /// Starts the pair. Returns `None` without root, which mounting requires.
+    pub(crate) fn start_as_root() -> Option<Self> {
+        if !nix::unistd::geteuid().is_root() {
+            eprintln!("skipped: mounting needs root");
+            return None;
+        }
+        Some(Self::start())
+    }
+
+    /// Runs a shell script in the test's directory, with `dwcp` connected to `a`. Returns its exit code and output.
+    pub(crate) fn run(&self, script: &str) -> (i32, String) {
+        let script = format!("exec 2>&1; {}", script.replace("dwcp", &self.a.command_line()));
+        let output =
+            Command::new("sh").args(["-ec", &script]).current_dir(self.space.path()).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    #[track_caller]
+    pub(crate) fn must(&self, script: &str) -> String {
+        let (code, output) = self.run(script);
+        assert_eq!(code, 0, "{script}: {output}");
+        output
+    }
+
+    #[track_caller]
+    pub(crate) fn fails(&self, script: &str, words: &str) {
+        let (code, output) = self.run(script);
+        assert!(code != 0 && output.contains(words), "{script}: exit {code}: {output}");
+    }
+}

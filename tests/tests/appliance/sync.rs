@@ -1,0 +1,116 @@
+//! End-to-end tests of `dwcp sync`, `ls` and `check` with a configured peer, and of what rsync cannot serve as an
+//! oracle for. `tests/tests/differential` compares the options with rsync.
+use std::fs;
+use std::process::Command;
+
+use crate::pair::Pair;
+
+const TREE: &str =
+    "mkdir -p src/sub; echo one > src/a; head -c 600000 /dev/urandom > src/sub/large; ln -s a src/link";
+
+/// Adds exports to `b`. Each is a directory of the same name in the test's directory.
+fn export(pair: &Pair, exports: &[(&str, &str)]) {
+    for (name, access) in exports {
+        let (b, path) = (pair.b.command_line(), pair.space.path().join(name));
+        fs::create_dir_all(&path).unwrap();
+        let script = format!("{b} exports add {name} {} --access {access}", path.display());
+        assert!(Command::new("sh").args(["-ec", &script]).status().unwrap().success());
+    }
+    let last = exports.last().unwrap().0;
+    pair.a.until("the exports are listed", || pair.run("dwcp ls b:").1.contains(last).then_some(()));
+}
+
+#[test]
+fn a_second_run_sends_only_what_changed_in_either_direction() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    pair.must("dwcp sync -rlptz --delete src/ b:incoming/m/; diff -r src b/incoming/m");
+    assert_eq!(pair.must("dwcp sync -rlpti --delete src/ b:incoming/m/"), "");
+    pair.must("echo longer > src/a; touch -d 2020-01-01 src/a; rm src/link");
+    let output = pair.must("dwcp sync -rlptiO --delete src/ b:incoming/m/");
+    assert_eq!(output, "*deleting   link\n<f.st...... a\n");
+    let output = pair.must("dwcp sync -rti b:incoming/m/ back; diff -r src back");
+    assert_eq!(output, "cd+++++++++ ./\n>f+++++++++ a\ncd+++++++++ sub/\n>f+++++++++ sub/large\n");
+    let output = pair.must("dwcp sync -rt --stats --log-file log -I b:incoming/m/ back");
+    assert!(output.contains("Number of regular files transferred: 2\n"), "{output}");
+    pair.must("grep -q '>f.* sub/large' log");
+    assert!(pair.must("dwcp send src/ b:incoming/m/").contains("--skip-unchanged"));
+    pair.must("dwcp send -avzP --exclude-from /dev/null --max-size 1K src/ b:incoming/small/");
+    pair.must("test -f b/incoming/small/a; test ! -e b/incoming/small/sub/large");
+}
+
+#[test]
+fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    pair.must("mkdir b/incoming/m; touch b/incoming/m/x b/incoming/m/y");
+    assert_eq!(pair.run("dwcp sync -rl --delete --max-delete=1 src/ b:incoming/m/").0, 25);
+    assert_eq!(pair.run("dwcp sync -rl --delete src/ missing b:incoming/m/").0, 23);
+    assert_eq!(pair.run("dwcp sync -rl --remove-source-files src/ missing b:incoming/m/").0, 23);
+    pair.must("test -f b/incoming/m/x; test -f b/incoming/m/y; test -f src/a");
+    pair.fails("dwcp sync -r src/ b:incoming/no/such/", "--mkpath");
+    pair.fails("dwcp sync -r --append src/ b:incoming/", "--append");
+    pair.must("dwcp sync -rl --mkpath --remove-source-files src/ b:incoming/no/such/");
+    assert_eq!(pair.must("test -f b/incoming/no/such/sub/large; find src | sort"), "src\nsrc/sub\n");
+}
+
+#[test]
+fn lists_of_a_hundred_thousand_patterns_or_files_work() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    pair.must("(seq -f 'other-%g.bin' 50000; seq -f '*.ext%g' 49999; echo large) > patterns");
+    pair.must("(seq -f 'none/%g' 99999; echo sub/large) > files; mkdir b/incoming/m; touch b/incoming/m/other-7.bin");
+    pair.must("dwcp sync -rl --delete --exclude-from patterns src/ b:incoming/m/");
+    assert_eq!(pair.must("cd b/incoming/m; find . | sort"), ".\n./a\n./link\n./other-7.bin\n./sub\n");
+    pair.must(
+        "cp -r src b/incoming/; dwcp sync --files-from - --ignore-missing-args b:incoming/src back < files",
+    );
+    assert_eq!(pair.must("find back -type f"), "back/sub/large\n");
+}
+
+#[test]
+fn ls_and_check_stay_within_what_the_peer_may_read() {
+    let pair = Pair::start();
+    export(&pair, &[("public", "read"), ("drop", "write")]);
+    pair.must(&format!("{TREE}; cp -a src public/; echo secret > drop/hidden; mkdir drop/in"));
+    assert_eq!(pair.must("dwcp ls b:"), "write      drop\nread-write incoming\nread       public\n");
+    let listing = pair.must("dwcp ls b:public/src");
+    let names: Vec<_> = listing.lines().map(|line| &line[47..]).collect();
+    assert_eq!(names, ["a", "link -> a", "sub/"], "{listing}");
+    assert!(pair.must("dwcp ls -r b:public").contains("600,000"));
+    assert_eq!(pair.must("dwcp check src b:public/src"), "no differences\n");
+    pair.must("echo two > src/a; touch -r public/src/a src/a; rm src/link; touch src/new");
+    let expected = "only in src: new\ndiffers: a\nonly in b:public/src: link\n";
+    assert_eq!(pair.run("dwcp check src b:public/src"), (1, expected.to_owned()));
+    for command in
+        ["ls b:drop", "check src b:drop", "ls b:public/..", "sync -r --link-dest=.. src/ b:drop/in/"]
+    {
+        let (code, output) = pair.run(&format!("dwcp {command}"));
+        assert!(code != 0 && !output.contains("hidden"), "{command}: {output}");
+    }
+    assert!(pair.run("dwcp sync -r --remove-source-files b:public/src moved").0 != 0);
+    pair.must("test -f public/src/a");
+    // The output must not show that a file exists in a write-only export.
+    let output = pair.must("cp drop/hidden src/; dwcp sync -in src/hidden b:drop/");
+    assert!(output.starts_with("<f+++++++++ hidden\n"), "{output}");
+}
+
+#[test]
+fn inplace_keeps_the_inode_and_writes_to_a_block_device() {
+    let pair = Pair::start();
+    pair.must("head -c 3000000 /dev/urandom > image; truncate -s 4M image; echo small > small");
+    pair.must(
+        "cd b/incoming; yes | head -c 5000000 > image; cp image small; ln image image2; ln small small2",
+    );
+    pair.must("dwcp sync --inplace image small b:incoming/; cmp image b/incoming/image2; cmp small b/incoming/small2");
+    if !nix::unistd::geteuid().is_root() {
+        return println!("skipped: a loop device needs root");
+    }
+    pair.must(
+        "yes | head -c 8388608 > backing; device=$(losetup --find --show backing); trap 'losetup -d $device' EXIT
+         if dwcp sync b:incoming/image $device; then exit 1; fi
+         dwcp sync --inplace b:incoming/image $device; test -b $device; cmp -n 4194304 image backing
+         truncate -s 9M b/incoming/image
+         if dwcp sync --inplace b:incoming/image $device; then exit 1; fi",
+    );
+}

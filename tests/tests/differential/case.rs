@@ -1,0 +1,198 @@
+//! Generates a case from a seed: the trees, and a command line that avoids the documented differences from rsync.
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use dwcp_tests::sim::Rng;
+
+use crate::tree::{Features, Kind, Tree};
+
+/// The remote shell runs the far end on this host.
+const HOST: &str = "127.0.0.1:";
+
+/// Groups of options that exclude each other, each with its chance in thousandths.
+const OPTIONS: &[(u64, &[&str])] = &[
+    (1000, &["-a", "-a", "-a", "-a", "-rlptgoD", "-rlt", "-rt", "-r", "-rl", "-rp", "-rlE", "-dlt"]),
+    (150, &["--no-perms", "--no-times", "--no-owner", "--no-g", "--no-links", "--no-D", "-O", "-J"]),
+    (400, &["-c", "-u", "-I", "--size-only", "--modify-window=1", "--existing", "--ignore-existing"]),
+    (400, &["--delete", "--delete", "--delete-after", "--delete-before", "--delete-excluded"]),
+    (
+        200,
+        &[
+            "-b",
+            "-b --suffix=.old",
+            "-b --backup-dir=../saved",
+            "--backup-dir=../saved --suffix=.1",
+            "--inplace",
+        ],
+    ),
+    (200, &["-L", "-K", "-k"]),
+    (150, &["--max-size=1K", "--min-size=101", "--min-size=1 --max-size=20kb"]),
+    (100, &["--chmod=D750,F640", "--chmod=go-rwx", "--chmod=a+X,Fu+w"]),
+    (100, &["--chown=1:2", "--chown=:4322", "--numeric-ids"]),
+    (100, &["--link-dest=../old"]),
+    (70, &["--remove-source-files"]),
+    (150, &["-H"]),
+    (150, &["-pX", "-AX"]),
+    (100, &["-m"]),
+    (100, &["-n"]),
+    (300, &["-z", "-S", "-W", "-x", "--partial", "--bwlimit=100M", "--timeout=600", "--mkpath"]),
+];
+
+/// Pairs of options whose combination is a row of docs/guide/rsync.md.
+const DIFFERENT: &[(&str, &str)] = &[
+    ("--remove-source-files", "--delete"),
+    ("-I", "-b"),
+    ("-I", "--backup-dir"),
+    ("-H", "-k"),
+    ("-H", "-L"),
+    ("-H", "-u"),
+    ("-H", "--existing"),
+    ("-H", "--ignore-existing"),
+];
+
+const PATTERNS: &[&str] = &[
+    "*.log", "*.tmp", "a", "b/", "/c", "/src/a", "a/*", "**/d", "a/**", "b/***", "*/", "[a-c]", "?", ".*",
+    "* *", "*",
+];
+
+#[derive(Debug)]
+pub(crate) struct Case {
+    /// The user and group that run the commands; root if none.
+    pub(crate) user: Option<(u32, u32)>,
+    pub(crate) arguments: Vec<OsString>,
+    trees: Vec<(&'static str, Tree)>,
+    lists: Vec<(&'static str, Vec<u8>)>,
+}
+
+impl Case {
+    /// `user` is the unprivileged user. If `may_be_root`, half of the cases run as root instead.
+    pub(crate) fn generate(seed: u64, user: (u32, u32), may_be_root: bool) -> Self {
+        let rng = &mut Rng::new(seed);
+        let user = (rng.chance(500) || !may_be_root).then_some(user);
+        let mut case = Self { user, arguments: vec!["-i".into()], trees: Vec::new(), lists: Vec::new() };
+        case.choose_options(rng);
+        let features = Features { owner: user, hard_links: case.has("-H") };
+        let source = Tree::generate(rng, features);
+        let is_remote = [(false, false), (false, true), (true, false)];
+        let (is_pull, is_push) = rng.pick(&is_remote);
+        let (sources, place) = case.choose_sources(rng, &source);
+        let operand = |is_remote: bool, path: &Path| {
+            OsString::from_iter([if is_remote { HOST.as_ref() } else { "".as_ref() }, path.as_os_str()])
+        };
+        // In rsync, a filter that excludes a relative path also drops its parents.
+        if !case.has("-R") {
+            case.choose_filters(rng);
+        }
+        case.arguments.extend(sources.iter().map(|path| operand(is_pull, path)));
+        // rsync renames the only entry of its list to a missing destination, even with -R or -d.
+        let exists = rng.chance(850);
+        let may_rename = !exists && ["-R", "-d", "--files-from"].iter().any(|option| case.has(option));
+        case.arguments
+            .push(operand(is_push, if may_rename { "dst/" } else { rng.pick(&["dst", "dst/"]) }.as_ref()));
+        if exists {
+            case.trees.push((place, source.changed(rng, features)));
+        }
+        if case.has("--link-dest") {
+            case.trees.push((if place == "dst" { "old" } else { "old/src" }, source.changed(rng, features)));
+        }
+        case.trees.push(("src", source));
+        case
+    }
+
+    pub(crate) fn has(&self, prefix: &str) -> bool {
+        self.arguments.iter().any(|argument| argument.as_bytes().starts_with(prefix.as_bytes()))
+    }
+
+    fn choose_options(&mut self, rng: &mut Rng) {
+        for (chance, group) in OPTIONS {
+            let option = rng.pick(group);
+            let conflicts = |(first, second): &(&str, &str)| {
+                option.starts_with(first) && self.has(second) || option.starts_with(second) && self.has(first)
+            };
+            let is_allowed =
+                !DIFFERENT.iter().any(conflicts) && (self.user.is_none() || !option.starts_with("--chown"));
+            if rng.chance(*chance) && is_allowed {
+                self.arguments.extend(option.split(' ').map(OsString::from));
+            }
+        }
+    }
+
+    /// Returns the sources, and the directory that corresponds to `src` after the transfer.
+    fn choose_sources(&mut self, rng: &mut Rng, source: &Tree) -> (Vec<PathBuf>, &'static str) {
+        // A remote shell would expand or split unusual names, so only lists contain them.
+        let is_plain =
+            |path: &&PathBuf| path.to_str().is_some_and(|text| !text.is_empty() && !text.contains(' '));
+        let mut some = |count, filter: &dyn Fn(&&PathBuf) -> bool| {
+            let mut paths: Vec<_> = source.0.keys().filter(filter).cloned().collect();
+            rng.shuffle(&mut paths);
+            paths.truncate(count);
+            paths
+        };
+        let (named, listed) = (some(2, &is_plain), some(5, &|path| !path.as_os_str().is_empty()));
+        let top = some(3, &|path| is_plain(path) && path.parent() == Some(Path::new("")));
+        let below =
+            |prefix: &str, paths: &[PathBuf]| paths.iter().map(|path| Path::new(prefix).join(path)).collect();
+        let is_file = |path: &PathBuf| matches!(source.0[path].kind, Kind::File { .. });
+        match rng.below(12) {
+            0 | 1 => (vec!["src".into()], "dst/src"),
+            2 if !named.is_empty() => {
+                self.arguments.push("-R".into());
+                if rng.chance(500) {
+                    (below("src", &named), "dst/src")
+                } else {
+                    (below("src/.", &named), "dst")
+                }
+            }
+            3 => {
+                self.lists.push((
+                    "files",
+                    listed.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"\0"].concat()).collect(),
+                ));
+                self.arguments.extend(["--files-from=files", "--from0"].map(OsString::from));
+                self.arguments.extend(rng.chance(500).then(|| "-r".into()));
+                (vec!["src".into()], "dst")
+            }
+            4 if top.len() > 1 || top.iter().any(is_file) => (below("src", &top), "dst"),
+            5 if rng.chance(300) => (vec!["src/".into(), "missing".into()], "dst"),
+            _ => (vec!["src/".into()], "dst"),
+        }
+    }
+
+    fn choose_filters(&mut self, rng: &mut Rng) {
+        let end = if self.has("--from0") { '\0' } else { '\n' };
+        for name in &["rules1", "rules2", "rules3"][..rng.pick(&[0, 0, 0, 1, 1, 2, 3])] {
+            let (pattern, other) = (rng.pick(PATTERNS), rng.pick(PATTERNS));
+            let argument = match rng.below(8) {
+                0..=2 => format!("--exclude={pattern}"),
+                3 => format!("--include={pattern}"),
+                4 | 5 if self.has("-m") => format!("--filter={} {pattern}", rng.pick(&["-", "+", "-!"])),
+                4 | 5 => format!(
+                    "--filter={} {pattern}",
+                    rng.pick(&["-", "+", "P", "protect", "H", "R", "S", "-!"])
+                ),
+                6 => {
+                    self.lists.push((name, format!("# comment{end}{pattern}{end}{end}+ {other}").into()));
+                    format!("--{}-from={name}", rng.pick(&["exclude", "include"]))
+                }
+                _ => {
+                    self.lists.push((name, format!("+ {other}{end}- {pattern}{end}").into()));
+                    format!("--filter=merge {name}")
+                }
+            };
+            self.arguments.push(argument.into());
+        }
+    }
+
+    /// Creates the case's files in a new directory.
+    pub(crate) fn write(&self, directory: &Path) {
+        fs::create_dir(directory).unwrap();
+        self.trees.iter().for_each(|(place, tree)| tree.write(&directory.join(place)));
+        self.lists.iter().for_each(|(name, content)| fs::write(directory.join(name), content).unwrap());
+        for parent in self.trees.iter().filter_map(|(place, _)| Path::new(place).parent()) {
+            let (user, group) = self.user.unzip();
+            std::os::unix::fs::chown(directory.join(parent), user, group).unwrap();
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Records what a command did, as lines that can be compared: its exit code, its output and the files afterwards.
+//! Whatever is left out here is a row of docs/guide/rsync.md.
+use std::collections::{BTreeSet, HashMap};
+use std::fs::{self, File, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use crate::case::Case;
+use crate::tree::EPOCH;
+
+pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<String> {
+    let mut lines = BTreeSet::from([format!("exit code {:?}", output.status.code())]);
+    // After a failure, DWCP deletes and removes nothing.
+    if output.status.code() == Some(23) && (case.has("--delete") || case.has("--remove-source-files")) {
+        return lines;
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    lines.extend(text.lines().filter(|line| is_compared(case, line)).map(|line| format!("output {line}")));
+    let mut first_names = HashMap::new();
+    for (path, status) in entries(directory, Path::new("")) {
+        let is_backup_directory = path.starts_with("saved") && status.is_dir();
+        let is_empty_destination =
+            path == Path::new("dst") && status.is_dir() && entries(directory, &path).is_empty();
+        if !is_backup_directory && !is_empty_destination {
+            let first = first_names.entry(status.ino()).or_insert_with(|| path.clone());
+            lines.insert(format!(
+                "entry {path:?} {} inode of {first:?}",
+                describe(case, &directory.join(&path), &status)
+            ));
+        }
+    }
+    lines
+}
+
+fn is_compared(case: &Case, line: &str) -> bool {
+    let is_remark = ["created ", "cannot delete "].iter().any(|start| line.starts_with(start));
+    // Either name of a file with two may be the one that is transferred.
+    let may_be_link = case.has("-H") && line.get(1..2) == Some("f");
+    let is_made_path = case.has("--mkpath") && line.ends_with(" ./");
+    !is_remark && !may_be_link && !is_made_path
+}
+
+/// The entries below `path`, in order.
+fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
+    let names: BTreeSet<_> =
+        fs::read_dir(root.join(path)).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let with_contents = |path: PathBuf| {
+        let status = fs::symlink_metadata(root.join(&path)).unwrap();
+        let below = if status.is_dir() { entries(root, &path) } else { Vec::new() };
+        std::iter::once((path, status)).chain(below)
+    };
+    names.iter().map(|name| path.join(name)).flat_map(with_contents).collect()
+}
+
+fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
+    let (age, mut mode) = (status.mtime() - EPOCH, status.mode());
+    let time = if age < 86_400 { age.to_string() } else { "now".to_owned() };
+    let content = if status.is_symlink() {
+        format!("target {:?}", fs::read_link(path).unwrap())
+    } else if status.is_file() || status.is_dir() {
+        let hash = blake3::hash(&if status.is_file() { fs::read(path).unwrap() } else { Vec::new() });
+        let attribute =
+            dwcp_sys::xattr::value(File::open(path).unwrap(), c"user.test", &mut [0; 8]).map(<[u8]>::to_vec);
+        format!("content {:.8} attribute {:?}", hash.to_hex(), attribute.ok())
+    } else {
+        // Without -p, rsync gives a special file the mode of whatever it replaces.
+        if case.has("--no-perms") {
+            mode &= !0o7777;
+        }
+        format!("device {}", status.rdev())
+    };
+    format!("mode {mode:o} owner {}:{} time {time} {content}", status.uid(), status.gid())
+}

@@ -1,0 +1,199 @@
+//! Generates directory trees and changed copies of them, and writes them to disk.
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use dwcp_tests::sim::Rng;
+use nix::fcntl::AT_FDCWD;
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
+use nix::sys::time::TimeSpec;
+
+/// All generated times lie within a day of this one.
+pub(crate) const EPOCH: i64 = 1_600_000_000;
+
+const NAMES: &[&[u8]] = &[
+    b"a",
+    b"b",
+    b"c",
+    b"d",
+    b"x.log",
+    b"y.log",
+    b"z.tmp",
+    b".hidden",
+    b"two words",
+    "é".as_bytes(),
+    b"\xff\n",
+    b"-n",
+];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory,
+    File {
+        seed: u64,
+        size: usize,
+    },
+    /// Another name of a file, or a file if that one is gone.
+    HardLink(PathBuf),
+    Symlink(PathBuf),
+    Fifo,
+    Device(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) kind: Kind,
+    mode: u32,
+    seconds: i64,
+    owner: (u32, u32),
+    attribute: Option<u8>,
+}
+
+/// What a tree may contain besides files, directories, symbolic links and pipes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Features {
+    /// The owner of every entry. Without one, owners vary and devices occur.
+    pub(crate) owner: Option<(u32, u32)>,
+    pub(crate) hard_links: bool,
+}
+
+/// Entries by their relative paths. The empty path is the root.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Tree(pub(crate) BTreeMap<PathBuf, Entry>);
+
+impl Tree {
+    pub(crate) fn generate(rng: &mut Rng, features: Features) -> Self {
+        let mut tree = Self::default();
+        tree.0.insert(PathBuf::new(), Entry::generate(rng, Kind::Directory, features));
+        (0..rng.between(3, 30)).for_each(|_| tree.add(rng, features));
+        tree
+    }
+
+    /// A copy with some entries added, removed, replaced and modified.
+    pub(crate) fn changed(&self, rng: &mut Rng, features: Features) -> Self {
+        let mut tree = self.clone();
+        for _ in 0..rng.between(0, 12) {
+            let path = tree.any(rng, |_| true).unwrap_or_default();
+            let fresh = Entry::generate(rng, tree.0[&path].kind.clone(), features);
+            let entry = tree.0.get_mut(&path).unwrap();
+            match (rng.below(10), &mut entry.kind) {
+                (0, _) => entry.mode = fresh.mode,
+                (1, _) => entry.seconds += rng.pick(&[-100, -1, 1, 100]),
+                (2, _) => (entry.owner, entry.attribute) = (fresh.owner, fresh.attribute),
+                (3, Kind::File { seed, .. }) => *seed += 1,
+                (4, Kind::File { size, .. }) => (*size, entry.seconds) = (*size + 7, fresh.seconds),
+                (5, Kind::File { seed, .. }) => (*seed, entry.seconds) = (*seed + 1, fresh.seconds),
+                (3..=5, Kind::Symlink(target)) => target.push("other"),
+                (6 | 7, _) if !path.as_os_str().is_empty() => {
+                    tree.0.retain(|other, _| !other.starts_with(&path));
+                    if rng.chance(400) {
+                        let kind = tree.kind(rng, &path, features);
+                        tree.0.insert(path, Entry::generate(rng, kind, features));
+                    }
+                }
+                _ => tree.add(rng, features),
+            }
+        }
+        tree
+    }
+
+    /// The path of a random entry that passes the test.
+    pub(crate) fn any(&self, rng: &mut Rng, test: impl Fn(&Kind) -> bool) -> Option<PathBuf> {
+        let paths: Vec<_> =
+            self.0.iter().filter(|(_, entry)| test(&entry.kind)).map(|(path, _)| path).collect();
+        (!paths.is_empty()).then(|| rng.pick(&paths).clone())
+    }
+
+    fn add(&mut self, rng: &mut Rng, features: Features) {
+        let parent = self.any(rng, |kind| *kind == Kind::Directory).unwrap_or_default();
+        let path = parent.join(OsStr::from_bytes(rng.pick(NAMES)));
+        let kind = self.kind(rng, &path, features);
+        self.0.entry(path).or_insert_with(|| Entry::generate(rng, kind, features));
+    }
+
+    fn kind(&self, rng: &mut Rng, path: &Path, features: Features) -> Kind {
+        let file = self.any(rng, |kind| matches!(kind, Kind::File { .. }));
+        match (rng.below(20), file) {
+            (0..=4, _) => Kind::Directory,
+            (5..=7, _) => {
+                // A sibling as the target keeps --copy-links from following a link to its own ancestor.
+                let is_sibling = |other: &&PathBuf| other.parent() == path.parent() && *other != path;
+                let siblings: Vec<_> =
+                    self.0.keys().filter(is_sibling).filter_map(|path| path.file_name()).collect();
+                Kind::Symlink(if siblings.is_empty() || rng.chance(150) {
+                    "nowhere".into()
+                } else {
+                    rng.pick(&siblings).into()
+                })
+            }
+            (8, _) => Kind::Fifo,
+            (9, _) if features.owner.is_none() => Kind::Device(rng.pick(&[3, 5])),
+            (10 | 11, Some(file)) if features.hard_links => Kind::HardLink(file),
+            _ => Kind::File {
+                seed: rng.below(1 << 32),
+                size: rng.pick(&[0, 1, 100, 100, 1500, 5000, 20_000, 300_000]),
+            },
+        }
+    }
+
+    pub(crate) fn write(&self, root: &Path) {
+        let target = |entry: &Entry| match &entry.kind {
+            Kind::HardLink(to) if matches!(self.0.get(to)?.kind, Kind::File { .. }) => Some(root.join(to)),
+            _ => None,
+        };
+        let own = || self.0.iter().filter(|(_, entry)| target(entry).is_none());
+        own().for_each(|(path, entry)| entry.create(&root.join(path)));
+        for (path, entry) in &self.0 {
+            target(entry).into_iter().for_each(|target| fs::hard_link(target, root.join(path)).unwrap());
+        }
+        own().rev().for_each(|(path, entry)| entry.finish(&root.join(path)));
+    }
+}
+
+impl Entry {
+    fn generate(rng: &mut Rng, kind: Kind, features: Features) -> Self {
+        let modes: &[u32] = if kind == Kind::Directory {
+            &[0o755, 0o755, 0o700, 0o775, 0o1777]
+        } else {
+            &[0o644, 0o644, 0o600, 0o755, 0o666, 0o444]
+        };
+        Self {
+            kind,
+            mode: rng.pick(modes),
+            seconds: EPOCH + 10 * rng.below(5000) as i64,
+            owner: features.owner.unwrap_or_else(|| (rng.pick(&[0, 0, 1, 4321]), rng.pick(&[0, 0, 2, 4322]))),
+            attribute: rng.chance(200).then(|| rng.pick(b"pq")),
+        }
+    }
+
+    fn create(&self, path: &Path) {
+        match &self.kind {
+            Kind::Directory => fs::create_dir_all(path).unwrap(),
+            Kind::File { seed, size } => {
+                let mut content = vec![0; *size];
+                // Every fourth file ends in zeros, which --sparse turns into a hole.
+                Rng::new(*seed).fill(&mut content[..if seed % 4 == 0 { size / 3 } else { *size }]);
+                fs::write(path, content).unwrap();
+            }
+            Kind::HardLink(_) => fs::write(path, "no longer linked").unwrap(),
+            Kind::Symlink(target) => symlink(target, path).unwrap(),
+            Kind::Fifo => mknod(path, SFlag::S_IFIFO, Mode::S_IRWXU, 0).unwrap(),
+            Kind::Device(minor) => mknod(path, SFlag::S_IFCHR, Mode::S_IRWXU, makedev(1, *minor)).unwrap(),
+        }
+        if let (Some(value), Kind::Directory | Kind::File { .. }) = (self.attribute, &self.kind) {
+            dwcp_sys::xattr::set(File::open(path).unwrap(), c"user.test", &[value]).unwrap();
+        }
+    }
+
+    fn finish(&self, path: &Path) {
+        lchown(path, Some(self.owner.0), Some(self.owner.1)).unwrap();
+        if !matches!(self.kind, Kind::Symlink(_)) {
+            fs::set_permissions(path, fs::Permissions::from_mode(self.mode)).unwrap();
+        }
+        let time = TimeSpec::new(self.seconds, 0);
+        utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink).unwrap();
+    }
+}
