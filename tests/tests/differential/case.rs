@@ -86,9 +86,10 @@ impl Case {
             case.choose_filters(rng);
         }
         case.arguments.extend(sources.iter().map(|path| operand(is_pull, path)));
-        // rsync renames the only entry of its list to a missing destination, even with -R or -d.
-        let exists = rng.chance(850);
-        let may_rename = !exists && ["-R", "-d", "--files-from"].iter().any(|option| case.has(option));
+        let exists = rng.chance(850) || case.has("--mkpath") || case.has("--existing") && case.has("-n");
+        // rsync renames the only entry of its list to a missing destination.
+        let may_rename = !exists
+            && (sources.len() > 1 || ["-R", "-d", "--files-from"].iter().any(|option| case.has(option)));
         case.arguments
             .push(operand(is_push, if may_rename { "dst/" } else { rng.pick(&["dst", "dst/"]) }.as_ref()));
         if exists {

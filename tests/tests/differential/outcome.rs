@@ -23,7 +23,11 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
         let is_empty_destination =
             path == Path::new("dst") && status.is_dir() && entries(directory, &path).is_empty();
         if !is_backup_directory && !is_empty_destination {
-            let first = first_names.entry(status.ino()).or_insert_with(|| path.clone());
+            let first = if status.is_file() {
+                first_names.entry(status.ino()).or_insert_with(|| path.clone())
+            } else {
+                &path
+            };
             lines.insert(format!(
                 "entry {path:?} {} inode of {first:?}",
                 describe(case, &directory.join(&path), &status)
@@ -37,8 +41,8 @@ fn is_compared(case: &Case, line: &str) -> bool {
     let is_remark = ["created ", "cannot delete "].iter().any(|start| line.starts_with(start));
     // Either name of a file with two may be the one that is transferred.
     let may_be_link = case.has("-H") && line.get(1..2) == Some("f");
-    let is_made_path = case.has("--mkpath") && line.ends_with(" ./");
-    !is_remark && !may_be_link && !is_made_path
+    let has_basis = case.has("--link-dest") && line.starts_with("cd");
+    !is_remark && !may_be_link && !has_basis
 }
 
 /// The entries below `path`, in order.
@@ -55,7 +59,13 @@ fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
 
 fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
     let (age, mut mode) = (status.mtime() - EPOCH, status.mode());
-    let time = if age < 86_400 { age.to_string() } else { "now".to_owned() };
+    // With --link-dest, rsync also links other entries than files, which then have the time of their basis.
+    let may_be_linked = case.has("--link-dest") && !status.is_file() && !status.is_dir();
+    let time = if age < 86_400 && !may_be_linked { age.to_string() } else { "now".to_owned() };
+    // rsync makes a read-only file writable before it moves the file to its backup.
+    if case.has("--delete") && (case.has("-b") || case.has("--backup-dir")) {
+        mode |= 0o200;
+    }
     let content = if status.is_symlink() {
         format!("target {:?}", fs::read_link(path).unwrap())
     } else if status.is_file() || status.is_dir() {
