@@ -107,6 +107,12 @@ impl Plan<'_> {
         let mut directories = Vec::new();
         if expands_first {
             (sources, directories) = sources.iter().map(|source| marked(source)).unzip();
+            if directories.iter().flatten().any(|byte| b"*?[".contains(byte)) {
+                return Err(CliError::usage(
+                    "--relative does not support a wildcard before /./ in a remote source",
+                )
+                .with_hint("name each directory as a separate source"));
+            }
         } else {
             sources = select(&mut self.resolved, sources, Origin::FileSystem)?;
         }
