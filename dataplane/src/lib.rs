@@ -36,6 +36,7 @@ pub mod runtime_config;
 pub mod shared;
 pub mod stalls;
 pub mod swarm;
+mod tcp_control;
 pub mod temporary;
 pub mod tls_record;
 pub mod tunnel;

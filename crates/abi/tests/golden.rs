@@ -406,6 +406,8 @@ fn tunnel_frames() {
          target at most {TUNNEL_TARGET_MAX}\ntext at most {TUNNEL_TEXT_MAX}\nfeature {}\n",
         hello::FEATURE_TUNNEL
     );
+    writeln!(text, "striping {}\nstripe lane {}", hello::FEATURE_STRIPING, hello::FEATURE_STRIPE_LANE)
+        .unwrap();
     for kind in TunnelKind::ALL {
         let mut bytes = [0; 256];
         // Exhaustive, so that a new frame cannot be left out.
@@ -419,9 +421,11 @@ fn tunnel_frames() {
                 let flags = TUNNEL_FLAG_BLOCKED | TUNNEL_FLAG_COMPRESSED;
                 write_tunnel_header(*kind, flags, connection, offset, 5, &mut bytes)
             }
-            TunnelKind::Accept | TunnelKind::Fin | TunnelKind::Ping | TunnelKind::Pong => {
-                write_tunnel_header(*kind, 0, connection, offset, 0, &mut bytes)
-            }
+            TunnelKind::Accept
+            | TunnelKind::Fin
+            | TunnelKind::Ping
+            | TunnelKind::Pong
+            | TunnelKind::Stripes => write_tunnel_header(*kind, 0, connection, offset, 0, &mut bytes),
             TunnelKind::Ack => {
                 let ack = TunnelAck { credit: 0x4142_4344_4546_4748 };
                 tunnel_frame(*kind, 0, connection, offset, &ack, &mut bytes)

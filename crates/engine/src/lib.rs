@@ -30,4 +30,4 @@ pub use rate_control::{
     Congestion, Demand, PathConfig, PathMode, PathSample, RateController, RateDecision, Reason,
 };
 pub use transfer::{BURST_BYTES_PER_S, Config, Engine, JobWait, LONG_RTT_NS, LaneWait};
-pub use tunnel::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
+pub use tunnel::{ConnectionKey, Mux, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits, Violation};

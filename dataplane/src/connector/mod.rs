@@ -36,8 +36,8 @@ use dwcp_abi::bpf::TUNNEL_DSCP;
 use dwcp_abi::wire::hello::{
     FEATURE_ARCHIVES, FEATURE_COMPARE, FEATURE_DEFERRAL, FEATURE_DICTIONARIES, FEATURE_HISTORY,
     FEATURE_OFFERS, FEATURE_PATCHES, FEATURE_REPEATS, FEATURE_SAFEGUARDS, FEATURE_SPARSE,
-    FEATURE_SPECULATION, FEATURE_STREAM_RESUME, FEATURE_SWARM, FEATURE_SYNC, FEATURE_TUNNEL, FEATURE_URGENT,
-    VERSIONS, VersionRange,
+    FEATURE_SPECULATION, FEATURE_STREAM_RESUME, FEATURE_STRIPE_LANE, FEATURE_STRIPING, FEATURE_SWARM,
+    FEATURE_SYNC, FEATURE_TUNNEL, FEATURE_URGENT, VERSIONS, VersionRange,
 };
 use dwcp_sys::rdma::QueuePair;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -145,19 +145,22 @@ pub enum Purpose {
     Jobs,
     /// Frames of tunnelled connections.
     Tunnels,
+    /// The data of bulk connections in tunnels.
+    Stripes,
     /// Pieces of orders.
     Swarm,
 }
 
 impl Purpose {
     /// The feature bits that an acceptor offers, so that the dialler can choose the purpose.
-    const ALL_FEATURES: u64 = Self::Tunnels.features() | Self::Swarm.features();
+    const ALL_FEATURES: u64 = Self::Stripes.features() | Self::Swarm.features();
 
     /// The feature bits to offer in the handshake.
     const fn features(self) -> u64 {
         match self {
             Self::Jobs => 0,
-            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY,
+            Self::Tunnels => FEATURE_TUNNEL | FEATURE_HISTORY | FEATURE_STRIPING,
+            Self::Stripes => Self::Tunnels.features() | FEATURE_STRIPE_LANE,
             Self::Swarm => FEATURE_SWARM,
         }
     }
@@ -166,14 +169,14 @@ impl Purpose {
     const fn dscp(self) -> u8 {
         match self {
             Self::Jobs | Self::Swarm => 0,
-            Self::Tunnels => TUNNEL_DSCP,
+            Self::Tunnels | Self::Stripes => TUNNEL_DSCP,
         }
     }
 
     /// Derives the purpose from the negotiated feature bits.
     const fn of(features: u64) -> Self {
         if features & FEATURE_TUNNEL != 0 {
-            Self::Tunnels
+            if features & FEATURE_STRIPE_LANE != 0 { Self::Stripes } else { Self::Tunnels }
         } else if features & FEATURE_SWARM != 0 {
             Self::Swarm
         } else {

@@ -231,7 +231,9 @@ impl LaneSink for Sink {
         self.dialling(lane.remote);
         match lane.purpose {
             Purpose::Jobs => {}
-            Purpose::Tunnels => return self.tunnels.post(TunnelMessage::Lane(Box::new(lane))),
+            Purpose::Tunnels | Purpose::Stripes => {
+                return self.tunnels.post(TunnelMessage::Lane(Box::new(lane)));
+            }
             Purpose::Swarm => return self.swarms.add_lane(lane),
         }
         let worker = self.round_robin.take(&lane.peer, self.node.worker_count());
@@ -267,7 +269,9 @@ impl LaneSink for Sink {
     fn dial_failed(&mut self, failed: DialFailed) {
         match failed.purpose {
             Purpose::Jobs => {}
-            Purpose::Tunnels => return self.tunnels.post(TunnelMessage::DialFailed(failed)),
+            Purpose::Tunnels | Purpose::Stripes => {
+                return self.tunnels.post(TunnelMessage::DialFailed(failed));
+            }
             Purpose::Swarm => return self.swarms.dial_failed(failed),
         }
         let mut pool = self.node.lane_pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

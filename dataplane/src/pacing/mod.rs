@@ -6,6 +6,7 @@ mod bottleneck;
 mod decision;
 mod fair_share;
 mod starvation;
+mod stripes;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -71,6 +72,7 @@ struct Path {
     tunnels: Option<(u64, Instant)>,
     /// The same for swarm lanes.
     swarm: Option<(u64, Instant)>,
+    stripes: stripes::Pending,
     reported: (PathMode, Option<u16>, Reason, Congestion),
     reported_rate: ReportedRate,
     /// Whether control has received a status from a period in which the path was in use.
@@ -120,7 +122,7 @@ impl Paths {
         path.lanes.insert(worker, Lanes { busy, spare_thousandths, sharing, established, seen: now });
         path.limits = *limits;
         path.control.configure(limits.config);
-        path.sample.add(measured);
+        path.sample.add(&path.stripes.add_to(measured, now));
         path.control.set_initial_rtt(measured.rtt_min_ns);
         if measured.rtt_min_ns > 0 {
             path.rtt_min_ns = measured.rtt_min_ns;
@@ -264,6 +266,7 @@ impl Path {
             lanes: HashMap::new(),
             tunnels: None,
             swarm: None,
+            stripes: stripes::Pending::default(),
             reported,
             reported_rate: ReportedRate::new(now),
             has_reported: false,

@@ -47,6 +47,7 @@ pub(super) struct EventLoop {
     pacer: Pacer,
     start: Instant,
     next_housekeeping: Instant,
+    next_stripe_update: Instant,
     /// Whether unused inherited listeners have been closed.
     has_closed_inherited: bool,
     is_stopping: bool,
@@ -100,6 +101,7 @@ impl EventLoop {
             pacer: Pacer::new(start),
             start,
             next_housekeeping: start,
+            next_stripe_update: start,
             has_closed_inherited: false,
             is_stopping: false,
         })
@@ -120,6 +122,9 @@ impl EventLoop {
             }
             self.take_messages();
             self.accept();
+            if Instant::now() >= self.next_stripe_update {
+                self.update_stripes();
+            }
             progress = self.work();
             self.poll_targets();
             for (token, rtt_ns, text) in self.pongs.drain(..) {
@@ -138,6 +143,7 @@ impl EventLoop {
     fn timeout_ms(&self, progress: Progress) -> u16 {
         match progress {
             Progress::More => 0,
+            Progress::Done if self.peers.values().any(Peer::is_striping) => STRIPE_UPDATE_MS,
             Progress::Done if self.peers.values().any(Peer::has_delayed_acks) => ACK_DELAY_MS,
             Progress::Done if self.peers.is_empty() && self.listeners.is_empty() => IDLE_MS,
             Progress::Done => HOUSEKEEPING_MS,
@@ -179,10 +185,16 @@ impl EventLoop {
                 TunnelMessage::Config(config) => self.apply_config(config),
                 TunnelMessage::Lane(ready) => {
                     let (name, fingerprint) = (ready.peer.clone(), ready.fingerprint);
-                    self.with_peer(&name, |peer, cx| peer.lane_up(*ready, cx));
+                    let free_slots = self.free_stripe_slots();
+                    self.with_peer(&name, |peer, cx| peer.lane_up(*ready, free_slots, cx));
                     // The connector may have established the lane under an older configuration.
                     if self.config.peer(&name).is_none_or(|peer| peer.fingerprint != fingerprint) {
                         self.end_peer(&name);
+                    }
+                }
+                TunnelMessage::DialFailed(failed) if failed.purpose == Purpose::Stripes => {
+                    if let Some(peer) = self.peers.get_mut(&failed.peer) {
+                        peer.stripe_dial_failed(failed.lanes, &failed.reason, Instant::now());
                     }
                 }
                 TunnelMessage::DialFailed(failed) => {
@@ -372,6 +384,26 @@ impl EventLoop {
         }
     }
 
+    /// Paces the stripe lanes of all peers, and dials missing ones.
+    fn update_stripes(&mut self) {
+        self.next_stripe_update = Instant::now() + Duration::from_millis(u64::from(STRIPE_UPDATE_MS));
+        let (node, connector) = (Arc::clone(&self.node), self.connector.clone());
+        let mut free_slots = self.free_stripe_slots();
+        let (peers, mut cx) = self.split();
+        for (name, peer) in peers {
+            let lanes = peer.update_stripes(&node, free_slots, &mut cx);
+            free_slots -= lanes;
+            let request = DialRequest { peer: name.clone(), lanes, token: 0, purpose: Purpose::Stripes };
+            if lanes > 0 && connector.dial(request).is_err() {
+                peer.stripe_dial_failed(lanes, "the connector is busy", cx.now);
+            }
+        }
+    }
+
+    fn free_stripe_slots(&self) -> u16 {
+        NODE_STRIPES_MAX.saturating_sub(self.peers.values().map(Peer::stripe_lanes).sum())
+    }
+
     /// Calls `act` with a peer, which is created if necessary, and the shared state.
     fn with_peer<R>(&mut self, name: &PeerName, act: impl FnOnce(&mut Peer, &mut LoopContext<'_>) -> R) -> R {
         let (peers, mut cx) = self.split();
@@ -412,5 +444,9 @@ const ACCEPTS_PER_ITERATION: usize = 64;
 const SCRATCH_BYTES: usize = 64 * 1024;
 /// The timer interval while delayed acknowledgements are pending.
 const ACK_DELAY_MS: u16 = 20;
+/// A quarter of the rate controller's shortest interval.
+const STRIPE_UPDATE_MS: u16 = 10;
+/// Stripe lanes to all peers.
+const NODE_STRIPES_MAX: u16 = 256;
 const HOUSEKEEPING_MS: u16 = 200;
 const IDLE_MS: u16 = 1000;

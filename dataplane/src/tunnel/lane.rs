@@ -13,13 +13,15 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::compression::DecompressError;
 use super::pacing::PacingState;
-use crate::connector::{Incarnation, LaneReady, socket::set_dscp};
+use crate::connector::{Incarnation, LaneReady, Purpose, socket::set_dscp};
+use crate::pacing::PacingDecision;
 use crate::tls_record::{BODY_MAX, HEADER_LENGTH, Opened, Opener, RecordError, Sealer, sealed_length};
 
 /// A lane.
 pub(super) struct Lane {
     stream: TcpStream,
     pub(super) number: u64,
+    pub(super) is_stripe: bool,
     keys: Option<Keys>,
     inbound: Buffer,
     plain: Buffer,
@@ -77,7 +79,8 @@ impl Lane {
     pub(super) fn new(ready: LaneReady) -> Result<Self, LaneError> {
         let stream = TcpStream::from(ready.fd);
         stream.set_nonblocking(true)?;
-        prioritise(&stream);
+        let is_stripe = ready.purpose == Purpose::Stripes;
+        prioritise(&stream, if is_stripe { STRIPE_PRIORITY } else { PRIORITY });
         let keys = match &ready.secrets {
             None => None,
             Some(secrets) => {
@@ -87,6 +90,7 @@ impl Lane {
         Ok(Self {
             stream,
             number: 0,
+            is_stripe,
             keys,
             inbound: Buffer::new(INBOUND_BYTES),
             plain: Buffer::new(PLAIN_BYTES),
@@ -97,7 +101,7 @@ impl Lane {
             readable: false,
             writable: true,
             has_received: false,
-            paced: PacingState::default(),
+            paced: PacingState::new(Instant::now()),
             retired: None,
             _incarnation: ready.incarnation,
         })
@@ -105,6 +109,13 @@ impl Lane {
 
     pub(super) fn stream(&self) -> &TcpStream {
         &self.stream
+    }
+
+    /// Applies the congestion control that the rate controller has chosen. `number` differs between a peer's lanes.
+    pub(super) fn select_congestion(&mut self, decision: &PacingDecision, number: u32, now: Instant) {
+        let is_sending = self.paced.reported.is_some_and(|stats| stats.unsent_bytes > 0);
+        let paced = decision.bottleneck_bytes_per_s.filter(|_| is_sending);
+        self.paced.congestion.select(&self.stream, decision.congestion, paced, number, now);
     }
 
     /// Whether the peer has failed to close a retired lane in time.
@@ -153,7 +164,13 @@ impl Lane {
         &mut self,
         mut next: impl FnMut(&mut [u8], bool) -> Option<usize>,
     ) -> Result<Progress, LaneError> {
-        for _ in 0..SENDS_PER_ITERATION {
+        // Stripe lanes take turns, so that data which arrives slowly is spread over all of them.
+        let (sends, backpressure) = if self.is_stripe {
+            (1, STRIPE_BACKPRESSURE_SENDS)
+        } else {
+            (SENDS_PER_ITERATION, BACKPRESSURE_SENDS)
+        };
+        for _ in 0..sends {
             if !self.writable {
                 return Ok(Progress::Done);
             }
@@ -163,7 +180,7 @@ impl Lane {
             match self.stream.write(&self.outbound[self.outbound_at..]) {
                 Ok(count) => self.outbound_at += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    (self.writable, self.backpressure) = (false, BACKPRESSURE_SENDS);
+                    (self.writable, self.backpressure) = (false, backpressure);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
@@ -240,10 +257,10 @@ fn take_frames(
 
 /// Keeps the socket's queue short, and gives it priority over bulk traffic on this host and on networks that honour
 /// DSCP.
-fn prioritise(stream: &TcpStream) {
+fn prioritise(stream: &TcpStream, priority: i32) {
     let results = [
         ("IP_TOS", set_dscp(stream, TUNNEL_DSCP)),
-        ("SO_PRIORITY", setsockopt(stream, sockopt::Priority, &PRIORITY).map_err(io::Error::from)),
+        ("SO_PRIORITY", setsockopt(stream, sockopt::Priority, &priority).map_err(io::Error::from)),
         ("TCP_NOTSENT_LOWAT", set_unsent_low_water(stream, UNSENT_BYTES)),
         ("TCP_USER_TIMEOUT", set_user_timeout(stream, USER_TIMEOUT)),
     ];
@@ -306,9 +323,13 @@ const SENDS_PER_ITERATION: usize = 8;
 /// few megabytes, because the socket also drains if a flow-control window is exhausted, which does not mean that the
 /// network is faster.
 const BACKPRESSURE_SENDS: u16 = 64;
+/// The same for a stripe lane. It is small, so that compression stops as soon as it cannot keep up with a fast path.
+const STRIPE_BACKPRESSURE_SENDS: u16 = 3;
 /// Urgent frames cannot overtake data that is already queued in the kernel.
 const UNSENT_BYTES: u32 = 64 * 1024;
 /// `TC_PRIO_INTERACTIVE`: the first band of pfifo_fast (tc-prio(8)).
 const PRIORITY: i32 = 6;
+/// `TC_PRIO_BESTEFFORT`, as for the lanes of jobs.
+const STRIPE_PRIORITY: i32 = 0;
 /// The connection is dead if sent data stays unacknowledged for this long (RFC 5482).
 const USER_TIMEOUT: Duration = Duration::from_secs(15);

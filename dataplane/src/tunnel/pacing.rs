@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use dwcp_sys::socket::{set_pacing_rate, tcp_stats};
+use dwcp_sys::socket::{TcpStats, set_pacing_rate, tcp_stats};
 
 use super::lane::Lane;
 use super::peer::Peer;
 use crate::peer::PeerName;
 use crate::runtime_config::RuntimeConfig;
 use crate::shared::SharedState;
+use crate::tcp_control::CongestionState;
 
 /// Tracks when the lanes were last measured.
 pub(super) struct Pacer {
@@ -17,10 +18,27 @@ pub(super) struct Pacer {
 }
 
 /// A lane's pacing state.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct PacingState {
     arrived_bytes: u64,
+    /// The lane's share of the configured limits, in bytes per second.
     rate_limit: Option<u64>,
+    /// A stripe lane's share of the rate controller's rate.
+    pub(super) controlled_rate: Option<u64>,
+    /// The statistics that were last reported to the rate controller.
+    pub(super) reported: Option<TcpStats>,
+    pub(super) congestion: CongestionState,
+}
+
+impl PacingState {
+    pub(super) fn new(now: Instant) -> Self {
+        let congestion = CongestionState::new(now);
+        Self { arrived_bytes: 0, rate_limit: None, controlled_rate: None, reported: None, congestion }
+    }
+
+    fn rate(&self) -> Option<u64> {
+        self.rate_limit.into_iter().chain(self.controlled_rate).min()
+    }
 }
 
 impl Pacer {
@@ -51,7 +69,10 @@ impl Pacer {
                 let mut paths = node.paths.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                 let each = paths.report_tunnels(node.peer_id(name), bytes_per_s, busy, &limits, now);
                 drop(paths);
-                peer.lanes().for_each(|lane| limit(lane, each));
+                // All stripe lanes start to send together, so an idle one gets no more than its share either.
+                let stripes = u64::from(peer.active_stripes().max(1));
+                let each_stripe = each.map(|each| each.min(each * u64::from(busy.max(1)) / stripes).max(1));
+                peer.lanes().for_each(|lane| limit(lane, if lane.is_stripe { each_stripe } else { each }));
             } else {
                 peer.lanes().for_each(|lane| limit(lane, None));
             }
@@ -74,10 +95,16 @@ fn measure(lane: &mut Lane) -> Measured {
 }
 
 fn limit(lane: &mut Lane, rate_limit: Option<u64>) {
-    if std::mem::replace(&mut lane.paced.rate_limit, rate_limit) == rate_limit {
-        return;
-    }
-    if let Err(error) = set_pacing_rate(lane.stream(), rate_limit) {
+    change_rate(lane, |paced| paced.rate_limit = rate_limit);
+}
+
+/// Lets `change` update a lane's rates, and paces the lane to the lower one.
+pub(super) fn change_rate(lane: &mut Lane, change: impl FnOnce(&mut PacingState)) {
+    let before = lane.paced.rate();
+    change(&mut lane.paced);
+    if lane.paced.rate() != before
+        && let Err(error) = set_pacing_rate(lane.stream(), lane.paced.rate())
+    {
         tracing::warn!(%error, "cannot pace a tunnel lane");
     }
 }

@@ -2,12 +2,14 @@
 //! it the state that peers share ([`LoopContext`]).
 mod lanes;
 mod local_sockets;
+mod stripes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use dwcp_abi::wire::ErrorCode;
+use dwcp_abi::wire::hello::FEATURE_STRIPING;
 use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
 
 use super::event_loop::LoopContext;
@@ -17,9 +19,10 @@ use super::local_socket::{LocalSocket, Role};
 use super::poller::{Ready, Source};
 use super::target::{Refusal, check_target};
 use crate::backoff::Backoff;
-use crate::connector::{Direction, LaneReady, no_address};
+use crate::connector::{Direction, LaneReady, Purpose, no_address};
 use crate::peer::PeerName;
 use crate::shared::PeerReport;
+use stripes::{STRIPES_MAX, Stripes};
 
 /// One peer.
 pub(super) struct Peer {
@@ -32,7 +35,9 @@ pub(super) struct Peer {
     sockets: HashMap<ConnectionKey, LocalSocket>,
     /// Local sockets that may have work to do.
     active: BTreeSet<ConnectionKey>,
+    /// Home lanes that are being dialled.
     dialling: u16,
+    stripes: Stripes,
     /// Delays dials after one failed, or after the peer closed a lane without sending anything.
     backoff: Backoff,
     last_dial_error: Option<String>,
@@ -58,6 +63,7 @@ impl Peer {
             sockets: HashMap::new(),
             active: BTreeSet::new(),
             dialling: 0,
+            stripes: Stripes::default(),
             backoff: Backoff::default(),
             last_dial_error: None,
             lost_last_lane: false,
@@ -67,15 +73,24 @@ impl Peer {
         }
     }
 
-    /// Adds a lane from the connector.
-    pub(super) fn lane_up(&mut self, ready: LaneReady, cx: &mut LoopContext<'_>) {
+    /// Adds a lane from the connector. The node has `free_stripe_slots` for further stripe lanes.
+    pub(super) fn lane_up(&mut self, ready: LaneReady, free_stripe_slots: u16, cx: &mut LoopContext<'_>) {
         let (direction, incarnation, remote) = (ready.direction, ready.incarnation.number(), ready.remote);
-        if direction == Direction::Dialled {
+        let (is_stripe, can_stripe) =
+            (ready.purpose == Purpose::Stripes, ready.features & FEATURE_STRIPING != 0);
+        if direction == Direction::Dialled && is_stripe {
+            self.stripes.dialling = self.stripes.dialling.saturating_sub(1);
+        } else if direction == Direction::Dialled {
             self.dialling = self.dialling.saturating_sub(1);
             self.backoff.end(cx.now);
             self.last_dial_error = None;
         }
-        if self.lanes.len() >= LANES_MAX {
+        let is_over_limit = if is_stripe {
+            free_stripe_slots == 0 || self.stripe_lanes() >= STRIPES_MAX
+        } else {
+            self.home_lanes() >= LANES_MAX
+        };
+        if is_over_limit {
             return tracing::debug!(peer = %self.name, "closed a tunnel lane over the limit");
         }
         let (encrypted, context) = (ready.secrets.is_some(), LaneContext::of(ready.features));
@@ -97,10 +112,15 @@ impl Peer {
             self.dialled.insert(id);
         }
         self.lanes.insert(id, lane);
-        self.lost_last_lane = false;
         self.contexts.extend(context.map(|context| (id, context)));
-        self.mux.handle_lane_up(id, end, incarnation, cx.time);
-        tracing::debug!(peer = %self.name, lane = id.0, %remote, encrypted, "tunnel lane up");
+        if is_stripe {
+            self.mux.handle_stripe_up(id, end, incarnation, cx.time);
+        } else {
+            self.lost_last_lane = false;
+            self.mux.handle_lane_up(id, end, incarnation, cx.time);
+            self.mux.set_striping_support(can_stripe);
+        }
+        tracing::debug!(peer = %self.name, lane = id.0, %remote, encrypted, is_stripe, "tunnel lane up");
     }
 
     /// Handles a failed dial.
@@ -112,7 +132,7 @@ impl Peer {
     /// Starts a backoff. If there is no lane either, pending pings fail immediately.
     fn back_off(&mut self, reason: String, cx: &mut LoopContext<'_>) {
         self.backoff.begin(cx.now);
-        if self.lanes.is_empty() {
+        if !self.has_lane() {
             let tokens = std::mem::take(&mut self.pings).into_keys();
             cx.pongs.extend(tokens.map(|token| (token, 0, reason.clone())));
         }
@@ -138,11 +158,11 @@ impl Peer {
             return 0;
         }
         // A ping dials at once, because the operator may just have removed the cause of the last failure.
-        let is_pinged = !self.pings.is_empty() && self.lanes.is_empty() && self.dialling == 0;
+        let is_pinged = !self.pings.is_empty() && !self.has_lane() && self.dialling == 0;
         if self.backoff.is_active(now) && !is_pinged {
             return 0;
         }
-        let missing = LANES_WANTED.saturating_sub(self.lanes.len() as u16 + self.dialling);
+        let missing = LANES_WANTED.saturating_sub(self.home_lanes() + self.dialling);
         // After a failure, a single lane probes whether the peer is back.
         let is_probe = self.last_dial_error.is_some() || !is_needed;
         let missing = if is_probe { missing.min(1) } else { missing };
@@ -242,7 +262,7 @@ impl Peer {
             }
         }
         self.take_events(cx);
-        if self.transmit(cx) == Progress::More || !self.active.is_empty() {
+        if self.transmit(cx) == Progress::More || !self.active.is_empty() || self.mux.has_events() {
             progress = Progress::More;
         }
         progress
@@ -293,7 +313,7 @@ impl Peer {
                         tracing::warn!(peer = %self.name, lane = lane.0, "tunnel lane silent; its connections continue");
                     }
                     self.remove_lane(lane, cx);
-                    self.lost_last_lane = self.lanes.is_empty();
+                    self.lost_last_lane = !self.has_lane();
                 }
                 TunnelEvent::Stale { lane } => self.remove_lane(lane, cx),
             }
@@ -304,7 +324,7 @@ impl Peer {
         // If there is no lane, add the reason.
         let is_out_of_reach = cx.config.peer(&self.name).is_some_and(|peer| peer.address.is_empty());
         let why = if is_out_of_reach { Some(no_address(&self.name)) } else { self.last_dial_error.clone() };
-        let why = why.filter(|_| self.lanes.is_empty());
+        let why = why.filter(|_| !self.has_lane());
         let text = why.map_or_else(|| text.to_owned(), |why| format!("{text}: {why}"));
         tracing::warn!(peer = %self.name, text, "a tunnelled connection was refused");
         let Some(socket) = self.detach(key, cx) else { return };
@@ -318,6 +338,7 @@ impl Peer {
     /// Runs the timers. `is_wanted` is as in [`Self::lanes_to_dial`].
     pub(super) fn handle_time(&mut self, is_wanted: bool, cx: &mut LoopContext<'_>) {
         self.drop_overdue_lanes(cx);
+        self.close_idle_stripes(cx);
         self.mux.handle_time(cx.time);
         self.pings.retain(|_, deadline| *deadline > cx.now);
         let idle = cx.now.saturating_duration_since(self.last_used);
@@ -340,9 +361,13 @@ impl Peer {
         self.lanes.values_mut()
     }
 
-    /// Whether any lane is established.
+    /// Whether any home lane is established.
     pub(super) fn has_lane(&self) -> bool {
-        !self.lanes.is_empty()
+        self.home_lanes() > 0
+    }
+
+    fn home_lanes(&self) -> u16 {
+        self.lanes.len() as u16 - self.stripe_lanes()
     }
 
     /// Leaves pending connection requests unanswered, so that the peer repeats them after this node restarts.
@@ -385,6 +410,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// One in use, and one for immediate failover.
 const LANES_WANTED: u16 = 2;
 /// Both sides may have dialled, and dead lanes may not have been detected yet.
-const LANES_MAX: usize = 8;
+const LANES_MAX: u16 = 8;
 /// Unused lanes are closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);

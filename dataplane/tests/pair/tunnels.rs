@@ -1,6 +1,7 @@
 //! Tunnels between two real dataplanes. Client connections deliver all data, close correctly and survive lane failures.
 mod changing;
 mod reconnect;
+mod stripes;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

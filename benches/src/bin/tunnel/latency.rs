@@ -56,7 +56,7 @@ pub(crate) fn run(scratch: &Scratch, seconds: u64) -> Result<Value> {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Route {
+pub(crate) enum Route {
     Plain,
     Tunnel,
 }
@@ -190,7 +190,7 @@ fn serve(far: &Namespace) -> Result<SocketAddr> {
 }
 
 /// Connects from one end, retrying because a tunnel's listener may take a moment to start.
-fn connect(end: &Namespace, address: SocketAddr) -> Result<TcpStream> {
+pub(crate) fn connect(end: &Namespace, address: SocketAddr) -> Result<TcpStream> {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         match end.run(|| TcpStream::connect(address)) {

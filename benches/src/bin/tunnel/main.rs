@@ -1,12 +1,15 @@
 //! `bench tunnel`: the overhead of a tunnel. It measures the latency of small requests over an emulated 100 Mbit/s, 50
 //! ms link, through a tunnel and over a plain connection, both idle and during a bulk transfer. It also measures
-//! loopback throughput through a tunnel, through two socats, and directly.
+//! the goodput of one connection over two long links, and loopback throughput through a tunnel, through two socats, and
+//! directly.
 //!
-//! `DWCP_BENCH_SECONDS` sets the duration of each latency row, and `DWCP_BENCH_MIB` the volume of the throughput test.
+//! `DWCP_BENCH_SECONDS` sets the duration of each row on an emulated link, and `DWCP_BENCH_MIB` the volume over
+//! loopback. `DWCP_BENCH_LINKS` replaces the long links. `DWCP_BENCH_ONLY` selects `latency`, `links` or `loopback`.
 mod latency;
+mod long_links;
 mod throughput;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use dwcp_abi::ipc::{Setup, Tunnel, TunnelAllow};
 use dwcp_benches::report::load;
 use dwcp_benches::scratch::Scratch;
@@ -16,15 +19,28 @@ use dwcp_wan::unavailable;
 fn main() -> Result<()> {
     let scratch = Scratch::new()?;
     let mut json = serde_json::Map::new();
+    let only = std::env::var("DWCP_BENCH_ONLY").unwrap_or_default();
+    ensure!(
+        ["", "latency", "links", "loopback"].contains(&&*only),
+        "DWCP_BENCH_ONLY must be latency, links or loopback"
+    );
+    let is_selected = |part: &str| only.is_empty() || only == part;
     match unavailable() {
-        Some(reason) => println!("bench tunnel: round trips skipped: {reason}"),
+        Some(reason) => println!("bench tunnel: emulated links skipped: {reason}"),
         None => {
             let seconds = setting("DWCP_BENCH_SECONDS", 15).clamp(5, 600);
-            json.insert("trips".into(), latency::run(&scratch, seconds)?);
+            if is_selected("latency") {
+                json.insert("trips".into(), latency::run(&scratch, seconds)?);
+            }
+            if is_selected("links") {
+                json.insert("links".into(), long_links::run(&scratch, seconds)?);
+            }
         }
     }
     let bytes = setting("DWCP_BENCH_MIB", 1024).max(1) << 20;
-    json.insert("copies".into(), throughput::run(&scratch, bytes, setting("DWCP_BENCH_ROUNDS", 3))?);
+    if is_selected("loopback") {
+        json.insert("copies".into(), throughput::run(&scratch, bytes, setting("DWCP_BENCH_ROUNDS", 3))?);
+    }
     println!("one run, load {}", load());
     println!("{}", serde_json::json!({ "bench": "tunnel", "rows": json }));
     Ok(())

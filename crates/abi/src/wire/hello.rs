@@ -144,6 +144,14 @@ pub const FEATURE_COMPARE: u64 = 1 << 19;
 /// slows the job down until an acknowledgement arrives ([`super::FrameKind::TaskReturn`]).
 pub const FEATURE_DEFERRAL: u64 = 1 << 16;
 
+/// Feature bit of a tunnel lane: this side accepts a connection's data out of order, accepts stripe lanes
+/// ([`FEATURE_STRIPE_LANE`]), and dials them on request ([`super::TunnelKind::Stripes`]).
+pub const FEATURE_STRIPING: u64 = 1 << 23;
+
+/// Feature bit of a tunnel lane: it is a stripe lane, which carries only the data of bulk connections, pings and pongs.
+/// It is negotiated like [`FEATURE_TUNNEL`].
+pub const FEATURE_STRIPE_LANE: u64 = 1 << 24;
+
 /// Feature bit: this end honours [`super::SyncOptions`] and exchanges [attachments](super::AttachmentMessage).
 pub const FEATURE_SYNC: u64 = 1 << 27;
 

@@ -10,6 +10,7 @@
 //! ```
 //! Each direction of a connection is a byte stream with offsets from 0, and its FIN counts as one more byte. If a lane
 //! fails, unacknowledged data is retransmitted on another lane, and the receiver recognizes duplicates by their offset.
+//! With [`super::hello::FEATURE_STRIPING`], data and the FIN may arrive in any order within the window.
 use super::frame::checksum;
 use super::job::ErrorCode;
 use crate::codec::{CodecError, Encoded, Reader, Writer, codes, records};
@@ -40,6 +41,9 @@ codes! {
         /// The reply to `Seek`, which echoes `offset`. It holds the baseline ([`super::BaselineRef`]), which stays
         /// available until the next query, or [`super::BaselineRef::NOTHING`].
         Found = 10,
+        /// Asks the peer to dial stripe lanes until `offset` of them are open. It requires
+        /// [`super::hello::FEATURE_STRIPING`].
+        Stripes = 11,
     }
 }
 
@@ -70,7 +74,8 @@ records! {
 /// Set when the sender of the frame numbered the connection.
 pub const TUNNEL_FLAG_OPENER: u8 = 1;
 
-/// For data: the sender has more but no credit. A receiver that keeps up grows the window.
+/// For data: the sender has more but no credit, or a striped connection has half of its window in flight. A receiver
+/// that keeps up grows the window.
 pub const TUNNEL_FLAG_BLOCKED: u8 = 2;
 
 /// For data: the payload is a compressed block ([`super::BlockHeader`]), and `offset` refers to its decoded bytes.

@@ -6,21 +6,24 @@ use alloc::vec::Vec;
 use dwcp_abi::wire::{TUNNEL_INITIAL_WINDOW, TUNNEL_PAYLOAD_MAX};
 
 use super::TunnelLane;
+use super::reassembly::Reassembly;
+use super::stripes::{FRAME_BYTES, StripedFrames};
 use crate::io::Time;
 
 /// A tunnelled connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// The lane on which this side sends the connection's frames.
+    /// The home lane, on which this side sends all frames of the connection that are not striped.
     pub(super) lane: Option<TunnelLane>,
     pub(super) opening: Opening,
     pub(super) pending: PendingControl,
     pub(super) out: Outgoing,
     pub(super) incoming: Incoming,
-    /// Whether the connection is in its lane's data queue and control queue.
     pub(super) queued: Queued,
     pub(super) readable_notified: bool,
     pub(super) writable_notified: bool,
+    /// The bytes that had been written and consumed at the last check for idleness.
+    progress_checked: u64,
 }
 
 /// The progress of connection setup.
@@ -42,11 +45,12 @@ pub(super) struct PendingControl {
     pub(super) ack: bool,
 }
 
-/// The lane queues that contain a connection.
+/// The queues that contain a connection.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Queued {
     pub(super) data: bool,
     pub(super) control: bool,
+    pub(super) stripe: bool,
 }
 
 /// The sending direction. Offsets count from the first byte of the stream.
@@ -55,7 +59,7 @@ pub(super) struct Outgoing {
     /// Unacknowledged data, starting at `acked`.
     pub(super) buffer: VecDeque<u8>,
     pub(super) acked: u64,
-    /// The next offset to send on the current lane.
+    /// The next offset to send.
     pub(super) sent: u64,
     /// The highest offset ever sent.
     pub(super) sent_max: u64,
@@ -66,20 +70,25 @@ pub(super) struct Outgoing {
     pub(super) end_acked: bool,
     /// The credit at which the peer was last notified that this side is blocked.
     pub(super) blocked_sent_at: Option<u64>,
+    /// The last offset at which all written data was acknowledged.
+    pub(super) burst_start: u64,
+    pub(super) striped: StripedFrames,
 }
 
 /// The receiving direction.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    /// Received data that has not been consumed.
-    pub(super) buffer: VecDeque<u8>,
-    pub(super) received: u64,
-    pub(super) consumed: u64,
+    pub(super) buffer: Reassembly,
+    /// Data has arrived on a stripe lane.
+    pub(super) is_striped: bool,
     pub(super) window: u64,
     /// The window may grow again once the peer has sent up to this offset.
     pub(super) grown_until: u64,
     pub(super) acked_sent: u64,
     pub(super) credit_sent: u64,
+    /// The offset of the FIN, which may overtake striped data.
+    pub(super) final_offset: Option<u64>,
+    /// The same offset, once all data before it has arrived.
     pub(super) end: Option<u64>,
     pub(super) end_taken: bool,
     pub(super) end_acked: bool,
@@ -96,6 +105,7 @@ impl Connection {
             queued: Queued::default(),
             readable_notified: false,
             writable_notified: false,
+            progress_checked: 0,
         }
     }
 
@@ -122,7 +132,7 @@ impl Connection {
     /// Whether the peer's request is pending, and the peer has sent nothing that it could not safely resend.
     pub(super) fn is_unanswered(&self) -> bool {
         matches!(self.opening, Opening::Connecting)
-            && self.incoming.received == 0
+            && self.incoming.buffer.highest() == 0
             && self.incoming.end.is_none()
     }
 
@@ -130,11 +140,39 @@ impl Connection {
         matches!(self.opening, Opening::Requesting { since, .. } if now.saturating_sub(since) > answer_max)
     }
 
-    /// Whether the connection belongs in the data queue.
+    /// Whether the connection has data, a FIN or a blocked signal to send.
     pub(super) fn has_data(&self) -> bool {
         // The acceptor sends no data before it has accepted.
         !matches!(self.opening, Opening::Connecting)
             && (self.out.may_send() || self.out.must_signal_blocked())
+    }
+
+    /// Whether the connection belongs in the data queue of its home lane.
+    pub(super) fn has_home_data(&self, stripes_are_exclusive: bool) -> bool {
+        self.has_data() && !(stripes_are_exclusive && self.has_stripe_data())
+    }
+
+    /// Whether a stripe lane could send a frame of this connection.
+    pub(super) fn has_stripe_data(&self) -> bool {
+        self.out.striped.has_lost() || self.is_bulk() && self.out.sendable() >= FRAME_BYTES
+    }
+
+    /// Whether the application has written a lot without a pause. The peer must also have acknowledged data, so that
+    /// striped frames cannot overtake `Open` or `Accept`.
+    pub(super) fn is_bulk(&self) -> bool {
+        let out = &self.out;
+        matches!(self.opening, Opening::Done)
+            && out.acked > 0
+            && out.written() - out.burst_start >= BULK_BYTES
+    }
+
+    /// Frees unused buffer memory if nothing was written or consumed since the last call.
+    pub(super) fn shrink_if_idle(&mut self) {
+        let progress = self.out.written() + self.incoming.buffer.consumed();
+        if core::mem::replace(&mut self.progress_checked, progress) == progress {
+            self.out.buffer.shrink_to_fit();
+            self.incoming.buffer.shrink();
+        }
     }
 
     pub(super) fn has_control_frames(&self) -> bool {
@@ -150,7 +188,8 @@ impl Outgoing {
             return 0;
         }
         let credit = self.credit.saturating_sub(self.acked).min(window_max);
-        (credit as usize + TUNNEL_PAYLOAD_MAX).saturating_sub(self.buffer.len())
+        let within_credit = (credit as usize + TUNNEL_PAYLOAD_MAX).saturating_sub(self.buffer.len());
+        within_credit.min(UNSENT_BYTES_MAX.saturating_sub(self.written() - self.sent) as usize)
     }
 
     /// The offset after the last written byte.
@@ -164,7 +203,7 @@ impl Outgoing {
     }
 
     pub(super) fn may_send(&self) -> bool {
-        self.sendable() > 0 || self.may_end()
+        self.sendable() > 0 || self.may_end() || self.striped.has_lost()
     }
 
     /// Whether only the FIN remains to be sent.
@@ -181,24 +220,30 @@ impl Outgoing {
         self.sent == self.credit && self.written() > self.sent
     }
 
+    /// Whether more than half of the window is in flight.
+    pub(super) fn is_window_half_used(&self) -> bool {
+        self.sent - self.acked > self.credit.saturating_sub(self.sent)
+    }
+
     /// Restarts sending at the last acknowledged offset.
     pub(super) fn rewind(&mut self) {
         self.sent = self.acked;
         self.end_sent = self.end_acked;
         self.blocked_sent_at = None;
+        self.striped = StripedFrames::default();
     }
 }
 
 impl Incoming {
     fn new() -> Self {
         Self {
-            buffer: VecDeque::new(),
-            received: 0,
-            consumed: 0,
+            buffer: Reassembly::default(),
+            is_striped: false,
             window: TUNNEL_INITIAL_WINDOW,
             grown_until: 0,
             acked_sent: 0,
             credit_sent: TUNNEL_INITIAL_WINDOW,
+            final_offset: None,
             end: None,
             end_taken: false,
             end_acked: false,
@@ -207,7 +252,7 @@ impl Incoming {
 
     /// The offset up to which the peer may send.
     pub(super) fn credit(&self) -> u64 {
-        self.consumed + self.window
+        self.buffer.consumed() + self.window
     }
 
     /// Whether a window update is due, because the peer is blocked or soon will be.
@@ -217,11 +262,25 @@ impl Incoming {
 
     /// Whether received data or a FIN is unacknowledged.
     pub(super) fn needs_ack(&self) -> bool {
-        self.received > self.acked_sent || (self.end.is_some() && !self.end_acked)
+        self.buffer.received() > self.acked_sent || (self.end.is_some() && !self.end_acked)
     }
 
     /// The offset to acknowledge. The FIN counts as one byte.
     pub(super) fn acknowledged(&self) -> u64 {
-        self.received + u64::from(self.end.is_some())
+        self.buffer.received() + u64::from(self.end.is_some())
+    }
+
+    /// Whether the data has more gaps than striping can cause. Striped frames are full, so an honest peer causes at
+    /// most one gap per frame.
+    pub(super) fn is_fragmented(&self) -> bool {
+        self.buffer.gaps() as u64 > GAPS_SPARE + 2 * self.window / FRAME_BYTES
     }
 }
+
+/// A connection counts as bulk after this many bytes without a pause. Smaller requests and responses stay on one lane.
+const BULK_BYTES: u64 = 256 * 1024;
+/// The most unsent data in a send buffer. Further data waits in the application's socket, so a large window costs
+/// memory only while it is in flight.
+pub(super) const UNSENT_BYTES_MAX: u64 = 1 << 20;
+/// Allows for the gaps between small frames from home lanes that have failed.
+const GAPS_SPARE: u64 = 16;

@@ -56,14 +56,26 @@ pub enum TunnelEvent {
     Stale { lane: TunnelLane },
 }
 
+/// How this side sends the data of bulk connections. The default uses no stripe lanes.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Striping {
+    /// The maximum number of stripe lanes that take data.
+    pub lanes: u16,
+    /// If false, home lanes send bulk data too. They always do if no stripe lane is usable.
+    pub is_exclusive: bool,
+}
+
 /// Limits of a tunnel. Times are in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelLimits {
     /// Maximum number of connections that each side may open.
     pub connections_max: usize,
-    /// Maximum receive window, and maximum send buffer, of a connection in bytes.
+    /// Maximum receive window of a connection that is not striped, in bytes.
     pub window_max: u64,
-    /// Maximum total of all receive windows beyond their initial size. The same limit applies to all send buffers.
+    /// Maximum receive window of a striped connection, and maximum send buffer of any connection.
+    pub striped_window_max: u64,
+    /// Maximum total of all receive windows between their initial size and `window_max`. The same limit applies
+    /// separately to their parts beyond `window_max`, and to all send buffers.
     pub windows_total_max: u64,
     /// A lane is pinged after receiving nothing for this long.
     pub ping_after: Time,
@@ -101,13 +113,15 @@ impl core::fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-/// Allows 1024 connections per side, and windows of up to 8 MiB (670 Mbit/s at 100 ms). Windows may grow by 128 MiB in
-/// total beyond their initial 128 MiB. An unreachable peer is tolerated for 30 seconds.
+/// Allows 1024 connections per side, and windows of up to 8 MiB (670 Mbit/s at 100 ms). A striped connection may have
+/// 64 MiB, because it needs several bandwidth-delay products to keep sending while one lane recovers from loss. An
+/// unreachable peer is tolerated for 30 seconds.
 impl Default for TunnelLimits {
     fn default() -> Self {
         Self {
             connections_max: 1024,
             window_max: 8 << 20,
+            striped_window_max: 64 << 20,
             windows_total_max: 2 * 1024 * TUNNEL_INITIAL_WINDOW,
             ping_after: 5 * SECOND,
             silence_max: 10 * SECOND,

@@ -5,9 +5,21 @@ use super::connection::{Connection, Opening};
 use super::{ConnectionKey, Mux, Opener, Reset, TunnelLane};
 use crate::io::{LaneEnd, Time};
 
+/// The frames that a lane carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LaneKind {
+    /// All kinds of frames. Each connection is assigned to one such lane.
+    Home,
+    /// Only the data of bulk connections, pings and pongs.
+    Stripe,
+}
+
 /// An established lane.
 #[derive(Debug)]
 pub(super) struct Lane {
+    pub(super) kind: LaneKind,
+    /// This is a stripe lane on which this side sends data.
+    pub(super) takes_bulk: bool,
     /// Number of connections assigned to this lane.
     pub(super) pinned: usize,
     /// Connections with pending control frames.
@@ -34,8 +46,10 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub(super) fn new(end: LaneEnd, now: Time) -> Self {
+    pub(super) fn new(kind: LaneKind, end: LaneEnd, now: Time) -> Self {
         Self {
+            kind,
+            takes_bulk: false,
             pinned: 0,
             control: VecDeque::new(),
             fresh: VecDeque::new(),
@@ -82,7 +96,7 @@ impl Mux {
             self.usable_lanes().min_by_key(|(_, lane)| load(lane)).map(|(lane, _)| *lane);
         let Some(connection) = self.connections.get_mut(&key) else { return };
         connection.lane = lane;
-        connection.queued = super::connection::Queued::default();
+        (connection.queued.data, connection.queued.control) = (false, false);
         connection.out.rewind();
         resend_control_frames(connection, key.opener);
         if let Some(lane) = lane.and_then(|lane| self.lanes.get_mut(&lane)) {
@@ -92,9 +106,9 @@ impl Mux {
         self.queue_data(key);
     }
 
-    /// Lanes on which this side may send.
+    /// Home lanes on which this side may send.
     fn usable_lanes(&self) -> impl Iterator<Item = (&TunnelLane, &Lane)> {
-        self.lanes.iter().filter(|(_, lane)| !lane.awaits_first_frame)
+        self.lanes.iter().filter(|(_, lane)| lane.kind == LaneKind::Home && !lane.awaits_first_frame)
     }
 
     pub(super) fn has_usable_lane(&self) -> bool {
@@ -122,8 +136,11 @@ impl Mux {
     /// Queues a connection that has data, a FIN or a blocked signal to send.
     pub(super) fn queue_data(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
+        self.stripes.enqueue(key, connection);
         let Some(lane) = connection.lane.and_then(|lane| self.lanes.get_mut(&lane)) else { return };
-        if connection.has_data() && !core::mem::replace(&mut connection.queued.data, true) {
+        if connection.has_home_data(self.stripes.is_exclusive())
+            && !core::mem::replace(&mut connection.queued.data, true)
+        {
             lane.fresh.push_back(key);
         }
     }

@@ -5,14 +5,17 @@
 //! Unlike the rest of this crate, it holds payload: writes range from one byte to megabytes, and unacknowledged data
 //! must be buffered for retransmission.
 //!
-//! **Ordering.** This side sends all frames of a connection on one lane, so they arrive in order. If that lane fails,
-//! the connection moves to another and restarts at the last acknowledged byte. The frames on each lane therefore start
-//! at or before the received offset and continue without a gap. Duplicate bytes are recognized by their offset.
+//! **Ordering.** This side sends the frames of a connection on one *home lane*, so they arrive in order. If that lane
+//! fails, the connection moves to another and restarts at the last acknowledged byte. Duplicate bytes are recognized by
+//! their offset. Only the data of bulk connections also travels on other lanes ([`stripes`]), and the receiver restores
+//! its order ([`reassembly`]).
 mod connection;
 mod events;
 mod id_window;
 mod lane;
+mod reassembly;
 mod receive;
+mod stripes;
 mod transmit;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -23,9 +26,10 @@ use dwcp_abi::wire::{ErrorCode, TUNNEL_INITIAL_WINDOW, TUNNEL_TARGET_MAX, TUNNEL
 
 use crate::io::{LaneEnd, Time};
 use connection::{Connection, Opening};
-pub use events::{ConnectionKey, Opener, TunnelEvent, TunnelLane, TunnelLimits, Violation};
+pub use events::{ConnectionKey, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits, Violation};
 use id_window::IdWindow;
-use lane::Lane;
+use lane::{Lane, LaneKind};
+use stripes::Stripes;
 
 /// All tunnelled connections with one peer.
 #[derive(Debug)]
@@ -46,8 +50,13 @@ pub struct Mux {
     resets: VecDeque<Reset>,
     /// Connections that recently closed cleanly. The peer may not know that yet.
     closed: VecDeque<ConnectionKey>,
-    /// Sum of all receive windows.
-    windows_total: u64,
+    stripes: Stripes,
+    /// Sum of the receive windows' growth up to `window_max`.
+    grown_total: u64,
+    /// Sum of their growth beyond it. It has a separate limit, so that striped connections cannot starve the others.
+    striped_total: u64,
+    /// When to free the unused buffer memory of idle connections.
+    shrink_at: Time,
     /// Sum of all send buffers.
     buffered_total: u64,
     /// Some acknowledgements are being delayed.
@@ -81,7 +90,10 @@ impl Mux {
             events: VecDeque::new(),
             resets: VecDeque::new(),
             closed: VecDeque::new(),
-            windows_total: 0,
+            stripes: Stripes::default(),
+            grown_total: 0,
+            striped_total: 0,
+            shrink_at: 0,
             buffered_total: 0,
             delayed_acks: false,
             probes: VecDeque::new(),
@@ -89,14 +101,18 @@ impl Mux {
         }
     }
 
-    /// Adds an established lane. `instance` is the peer's incarnation; a new one has lost all connections.
+    /// Adds an established home lane. `instance` is the peer's incarnation; a new one has lost all connections.
     pub fn handle_lane_up(&mut self, lane: TunnelLane, end: LaneEnd, instance: u64, now: Time) {
-        if self.instance.replace(instance).is_some_and(|before| before != instance) {
-            self.handle_peer_restart(now);
-        }
-        self.lanes.insert(lane, Lane::new(end, now));
+        self.check_incarnation(instance, now);
+        self.lanes.insert(lane, Lane::new(LaneKind::Home, end, now));
         if end == LaneEnd::Dialled {
             self.adopt_orphans();
+        }
+    }
+
+    fn check_incarnation(&mut self, instance: u64, now: Time) {
+        if self.instance.replace(instance).is_some_and(|before| before != instance) {
+            self.handle_peer_restart(now);
         }
     }
 
@@ -114,11 +130,16 @@ impl Mux {
         self.seen = IdWindow::default();
         self.resets.clear();
         self.closed.clear();
+        // The new incarnation may be a version without striping.
+        self.stripes = Stripes::default();
     }
 
     /// Removes a lane, and retransmits on other lanes whatever may have been lost with it.
     pub fn handle_lane_down(&mut self, lane: TunnelLane, now: Time) {
         let Some(lost) = self.lanes.remove(&lane) else { return };
+        if lost.kind == LaneKind::Stripe {
+            return self.handle_stripe_down(lane);
+        }
         for reset in lost.unconfirmed {
             self.queue_reset(reset.key, reset.code, &reset.text);
         }
@@ -191,7 +212,7 @@ impl Mux {
     #[must_use]
     pub fn send_capacity(&self, key: ConnectionKey) -> usize {
         let Some(connection) = self.connections.get(&key) else { return 0 };
-        let own = connection.out.free_space(self.limits.window_max);
+        let own = connection.out.free_space(self.limits.striped_window_max);
         // If the total limit is reached, each connection may still buffer one initial window.
         let crowded = self.buffered_total >= self.limits.windows_total_max;
         let least = (TUNNEL_INITIAL_WINDOW as usize).saturating_sub(connection.out.buffer.len());
@@ -224,16 +245,14 @@ impl Mux {
     /// The first contiguous part of the received data that has not been consumed.
     #[must_use]
     pub fn readable(&self, key: ConnectionKey) -> &[u8] {
-        self.connections.get(&key).map_or(&[], |connection| connection.incoming.buffer.as_slices().0)
+        self.connections.get(&key).map_or(&[], |connection| connection.incoming.buffer.readable())
     }
 
     /// Marks `count` bytes of [`Self::readable`] as consumed.
     pub fn consume(&mut self, key: ConnectionKey, count: usize) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
         let incoming = &mut connection.incoming;
-        let count = count.min(incoming.buffer.len());
-        incoming.buffer.drain(..count);
-        incoming.consumed += count as u64;
+        incoming.buffer.consume(count);
         if incoming.needs_window_update() {
             self.queue_control(key, |connection| connection.pending.ack = true);
         }
@@ -244,7 +263,7 @@ impl Mux {
     pub fn take_end(&mut self, key: ConnectionKey) -> bool {
         let Some(connection) = self.connections.get_mut(&key) else { return false };
         let incoming = &mut connection.incoming;
-        if incoming.end.is_none() || !incoming.buffer.is_empty() || incoming.end_taken {
+        if incoming.end.is_none() || incoming.buffer.held_bytes() > 0 || incoming.end_taken {
             return false;
         }
         incoming.end_taken = true;
@@ -274,12 +293,22 @@ impl Mux {
         Some(event)
     }
 
+    /// Whether an event is pending. [`Self::poll_frame`] can cause events too.
+    #[must_use]
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     /// Runs the timers: delayed acknowledgements, pings, and timeouts of lanes and connections.
     pub fn handle_time(&mut self, now: Time) {
         if core::mem::take(&mut self.delayed_acks) {
             for key in self.keys(|connection| connection.incoming.needs_ack()) {
                 self.queue_control(key, |connection| connection.pending.ack = true);
             }
+        }
+        if now >= self.shrink_at {
+            self.shrink_at = now + SHRINK_INTERVAL;
+            self.connections.values_mut().for_each(Connection::shrink_if_idle);
         }
         let (ping_after, silence_max) = (self.limits.ping_after, self.limits.silence_max);
         let mut silent = Vec::new();
@@ -335,12 +364,11 @@ impl Mux {
     /// Bytes buffered for all connections, in both directions.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
-        let incoming = self.connections.values().map(|connection| connection.incoming.buffer.len() as u64);
+        let incoming = self.connections.values().map(|connection| connection.incoming.buffer.held_bytes());
         self.buffered_total + incoming.sum::<u64>()
     }
 
     fn insert(&mut self, key: ConnectionKey, connection: Connection) {
-        self.windows_total += connection.incoming.window;
         self.connections.insert(key, connection);
         self.reassign_lane(key);
     }
@@ -348,7 +376,13 @@ impl Mux {
     /// Removes a connection and releases its buffers.
     fn remove(&mut self, key: ConnectionKey) -> Option<Connection> {
         let connection = self.connections.remove(&key)?;
-        self.windows_total -= connection.incoming.window;
+        let window = connection.incoming.window;
+        let striped = window.saturating_sub(self.limits.window_max.max(TUNNEL_INITIAL_WINDOW));
+        self.striped_total -= striped;
+        self.grown_total -= window - striped - TUNNEL_INITIAL_WINDOW;
+        if connection.queued.stripe {
+            self.stripes.dequeue(key);
+        }
         self.buffered_total -= connection.out.buffer.len() as u64;
         if let Some(lane) = connection.lane.and_then(|lane| self.lanes.get_mut(&lane)) {
             lane.pinned -= 1;
@@ -418,3 +452,5 @@ const PROBES_MAX: usize = 64;
 const RESETS_MAX: usize = 4096;
 /// Maximum number of cleanly closed connections to remember.
 const CLOSED_MAX: usize = 1024;
+/// A connection that has been idle for this many nanoseconds frees its unused buffer memory.
+const SHRINK_INTERVAL: Time = 5_000_000_000;

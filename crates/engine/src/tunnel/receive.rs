@@ -10,6 +10,7 @@ use dwcp_abi::wire::{
 };
 
 use super::connection::{Connection, Opening};
+use super::lane::LaneKind;
 use super::{ConnectionKey, Mux, Opener, TunnelEvent, TunnelLane, Violation};
 use crate::io::Time;
 
@@ -31,8 +32,16 @@ impl Mux {
         if header.flags & TUNNEL_FLAG_COMPRESSED != 0 {
             return Err(Violation::Order("unexpected compressed frame"));
         }
-        if is_first {
-            self.adopt_orphans();
+        let kind = state.kind;
+        match (kind, header.kind) {
+            (LaneKind::Stripe, TunnelKind::Data) => self.stripes.last_used = now,
+            (LaneKind::Stripe, TunnelKind::Ping | TunnelKind::Pong) | (LaneKind::Home, _) => {}
+            (LaneKind::Stripe, _) => return Err(Violation::Order("control frame on a stripe lane")),
+        }
+        match kind {
+            LaneKind::Home if is_first => self.adopt_orphans(),
+            LaneKind::Stripe if is_first => self.select_stripes(),
+            LaneKind::Home | LaneKind::Stripe => {}
         }
         let Some(state) = self.lanes.get_mut(&lane) else { return Ok(()) };
         // The flag is set by the side that opened the connection, which here is the peer.
@@ -55,10 +64,14 @@ impl Mux {
             TunnelKind::Pong => state.handle_pong(header.offset, now),
             TunnelKind::Open => self.handle_open(key, frame.payload)?,
             TunnelKind::Accept => self.handle_accept(key),
-            TunnelKind::Data => self.handle_data(key, header, frame.payload),
+            TunnelKind::Data => self.handle_data(key, kind, header, frame.payload),
             TunnelKind::Fin => self.handle_end(key, header.offset),
             TunnelKind::Ack => self.handle_ack(key, header.offset, TunnelAck::decode(frame.payload)?.credit),
             TunnelKind::Reset => self.handle_reset(key, TunnelReset::decode(frame.payload)?),
+            TunnelKind::Stripes if self.stripes.is_supported => {
+                self.stripes.peer_request = Some(u16::try_from(header.offset).unwrap_or(u16::MAX));
+            }
+            TunnelKind::Stripes => return Err(Violation::Order("unexpected request for stripe lanes")),
             TunnelKind::Seek | TunnelKind::Found => {
                 return Err(Violation::Order("unexpected baseline query or reply"));
             }
@@ -100,47 +113,56 @@ impl Mux {
         }
     }
 
-    fn handle_data(&mut self, key: ConnectionKey, header: &TunnelHeader, payload: &[u8]) {
+    fn handle_data(&mut self, key: ConnectionKey, lane: LaneKind, header: &TunnelHeader, payload: &[u8]) {
         let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let incoming = &mut connection.incoming;
-        let end = header.offset.saturating_add(payload.len() as u64);
-        if header.offset > incoming.received
+        let (before, end) = (incoming.buffer.received(), header.offset.saturating_add(payload.len() as u64));
+        if header.offset > before && !self.stripes.is_supported
             || end > incoming.credit_sent
-            || incoming.end.is_some_and(|last| end > last)
+            || incoming.final_offset.is_some_and(|last| end > last)
         {
             return self.abort(key, "data beyond the window, after the end of the stream, or after a gap");
         }
-        // Skip bytes that already arrived on another lane.
-        let known = (incoming.received - header.offset).min(payload.len() as u64) as usize;
-        incoming.buffer.extend(&payload[known..]);
-        incoming.received = incoming.received.max(end);
-        let is_new = known < payload.len();
-        let is_late = incoming.received - incoming.acked_sent >= ACK_AFTER.min(incoming.window / 4);
+        incoming.is_striped |= lane == LaneKind::Stripe;
+        incoming.buffer.insert(header.offset, payload);
+        if incoming.is_fragmented() {
+            return self.abort(key, "data with too many gaps");
+        }
+        let received = incoming.buffer.received();
+        let is_late = received - incoming.acked_sent >= ACK_AFTER.min(incoming.window / 4);
         if header.flags & TUNNEL_FLAG_BLOCKED != 0 {
-            self.grow_window(key);
+            self.grow_window(key, end);
         }
         if is_late {
             self.queue_control(key, |connection| connection.pending.ack = true);
         }
-        self.delayed_acks |= is_new;
-        if is_new {
+        if received > before {
+            self.delayed_acks = true;
             self.notify_readable(key);
+            self.end_if_complete(key);
         }
     }
 
-    /// Grows the window of a blocked peer, provided that the local reader keeps up.
-    fn grow_window(&mut self, key: ConnectionKey) {
-        let first = dwcp_abi::wire::TUNNEL_INITIAL_WINDOW;
-        let beyond = self.windows_total - self.connections.len() as u64 * first;
+    /// Doubles the window of a peer that signalled at `offset` that it is blocked, provided that the local reader keeps
+    /// up. Data that waits behind a gap does not count against the reader.
+    fn grow_window(&mut self, key: ConnectionKey, offset: u64) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
-        let incoming = &mut connection.incoming;
-        let more = incoming.window.min(self.limits.window_max.saturating_sub(incoming.window));
-        let keeps_up = incoming.received - incoming.consumed <= incoming.window / 2;
-        let used_up = incoming.received >= incoming.grown_until;
-        if keeps_up && used_up && more > 0 && beyond + more <= self.limits.windows_total_max {
+        let (incoming, limits) = (&mut connection.incoming, &self.limits);
+        let (window_max, total) = if incoming.is_striped && incoming.window >= limits.window_max {
+            (limits.striped_window_max, &mut self.striped_total)
+        } else {
+            (limits.window_max, &mut self.grown_total)
+        };
+        let more = incoming.window.min(window_max.saturating_sub(incoming.window));
+        let keeps_up = incoming.buffer.unread_bytes() <= incoming.window / 2;
+        if keeps_up && offset >= incoming.grown_until && more > 0 && *total + more <= limits.windows_total_max
+        {
             incoming.window += more;
-            incoming.grown_until = incoming.credit();
-            self.windows_total += more;
+            *total += more;
+            // A striping sender signals before it is blocked. Data beyond the previous credit shows that it knows the
+            // new window.
+            incoming.grown_until =
+                if incoming.is_striped { incoming.credit_sent + 1 } else { incoming.credit() };
             self.queue_control(key, |connection| connection.pending.ack = true);
         }
     }
@@ -148,10 +170,24 @@ impl Mux {
     fn handle_end(&mut self, key: ConnectionKey, offset: u64) {
         let Some(connection) = self.connections.get_mut(&key) else { return self.reply_to_unknown(key) };
         let incoming = &mut connection.incoming;
-        if offset != incoming.received || incoming.end.is_some_and(|end| end != offset) {
+        let last = if self.stripes.is_supported { incoming.credit_sent } else { incoming.buffer.received() };
+        if !(incoming.buffer.highest()..=last).contains(&offset)
+            || incoming.final_offset.replace(offset).is_some_and(|end| end != offset)
+        {
             return self.abort(key, "the end of the stream does not follow its last byte");
         }
-        let is_new = incoming.end.replace(offset).is_none();
+        self.end_if_complete(key);
+    }
+
+    /// Ends the incoming stream if its FIN and all of its data have arrived.
+    fn end_if_complete(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connections.get_mut(&key) else { return };
+        let incoming = &mut connection.incoming;
+        let received = incoming.buffer.received();
+        if incoming.final_offset != Some(received) {
+            return;
+        }
+        let is_new = incoming.end.replace(received).is_none();
         self.queue_control(key, |connection| connection.pending.ack = true);
         if is_new {
             self.notify_readable(key);
@@ -171,6 +207,10 @@ impl Mux {
         out.buffer.drain(..freed as usize);
         out.acked = out.acked.max(offset);
         out.sent = out.sent.max(out.acked);
+        out.striped.handle_ack(out.acked);
+        if out.buffer.is_empty() {
+            out.burst_start = out.acked;
+        }
         out.end_sent |= out.end_acked;
         out.credit = out.credit.max(credit);
         self.buffered_total -= freed;
@@ -195,6 +235,7 @@ impl Mux {
             self.buffered_total -= out.buffer.len() as u64;
             out.buffer.clear();
             out.acked = out.end.unwrap_or(out.acked);
+            out.striped.handle_ack(out.acked);
             (out.sent, out.end_sent, out.end_acked) = (out.acked, true, true);
             connection.incoming.end_acked = true;
             return self.close_if_finished(key);

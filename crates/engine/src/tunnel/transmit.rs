@@ -1,12 +1,16 @@
 //! Produces tunnel frames in priority order: pings, pongs and resets, then the connections' control frames, then data
 //! round-robin.
+use core::ops::Range;
+
 use dwcp_abi::codec::CodecError;
 use dwcp_abi::wire::{
-    TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelAck, TunnelKind,
-    TunnelOpen, TunnelReset, tunnel_frame, write_tunnel_header,
+    TUNNEL_FLAG_BLOCKED, TUNNEL_FLAG_OPENER, TUNNEL_HEADER_BYTES, TunnelAck, TunnelKind, TunnelOpen,
+    TunnelReset, tunnel_frame, write_tunnel_header,
 };
 
-use super::connection::{Connection, Opening, Outgoing};
+use super::connection::{Connection, Opening, Outgoing, UNSENT_BYTES_MAX};
+use super::lane::LaneKind;
+use super::stripes::FRAME_BYTES;
 use super::{ConnectionKey, Mux, Opener, TunnelLane};
 use crate::io::Time;
 
@@ -33,6 +37,12 @@ impl Mux {
         }
         if let Some(number) = lane.pongs.pop_front() {
             return Some(write_tunnel_header(TunnelKind::Pong, 0, 0, number, 0, bytes));
+        }
+        if lane.kind == LaneKind::Stripe {
+            return if lane.takes_bulk { self.next_striped(id, now, bytes) } else { None };
+        }
+        if let Some(lanes) = self.stripes.request.take() {
+            return Some(write_tunnel_header(TunnelKind::Stripes, 0, 0, lanes.into(), 0, bytes));
         }
         if let Some(number) = self.probes.pop_front() {
             self.probes_sent.insert(number, now);
@@ -79,21 +89,40 @@ impl Mux {
     }
 
     fn next_data(&mut self, id: TunnelLane, bytes: &mut [u8]) -> Option<Result<usize, CodecError>> {
+        let is_exclusive = self.stripes.is_exclusive();
         loop {
             let lane = self.lanes.get_mut(&id)?;
             let key = lane.fresh.pop_front().or_else(|| lane.busy.pop_front())?;
             // The connection may have closed or moved since it was queued.
             let here = self.connections.get_mut(&key).filter(|connection| connection.lane == Some(id));
             let Some(connection) = here else { continue };
-            let frame = connection.has_data().then(|| data(&mut connection.out, key, bytes)).flatten();
-            if connection.has_data() {
+            if !connection.has_home_data(is_exclusive) {
+                connection.queued.data = false;
+                self.stripes.enqueue(key, connection);
+                continue;
+            }
+            let out = &mut connection.out;
+            let (range, frame) = if out.may_end() {
+                out.end_sent = true;
+                (0..0, write_tunnel_header(TunnelKind::Fin, flag(key), key.number, out.sent, 0, bytes))
+            } else {
+                data_frame(out, key, LaneKind::Home, bytes)
+            };
+            if connection.has_home_data(is_exclusive) {
                 lane.busy.push_back(key);
             } else {
                 connection.queued.data = false;
             }
-            if frame.is_some() {
-                return frame;
-            }
+            self.notify_if_drained(key, range);
+            return Some(frame);
+        }
+    }
+
+    /// Asks for more data if sending the offsets in `sent` has reduced the unsent data to half of its limit.
+    pub(super) fn notify_if_drained(&mut self, key: ConnectionKey, sent: Range<u64>) {
+        let Some(connection) = self.connections.get(&key) else { return };
+        if sent.contains(&connection.out.written().wrapping_sub(UNSENT_BYTES_MAX / 2)) {
+            self.notify_writable(key);
         }
     }
 }
@@ -116,7 +145,7 @@ fn control_frame(
     }
     if core::mem::take(&mut pending.ack) {
         let incoming = &mut connection.incoming;
-        (incoming.acked_sent, incoming.credit_sent) = (incoming.received, credit);
+        (incoming.acked_sent, incoming.credit_sent) = (incoming.buffer.received(), credit);
         incoming.end_acked = incoming.end.is_some();
         let offset = incoming.acknowledged();
         return Some(tunnel_frame(
@@ -131,29 +160,41 @@ fn control_frame(
     None
 }
 
-/// Encodes a stream's next data frame, FIN or blocked signal.
-fn data(out: &mut Outgoing, key: ConnectionKey, bytes: &mut [u8]) -> Option<Result<usize, CodecError>> {
-    if out.may_end() {
-        out.end_sent = true;
-        return Some(write_tunnel_header(TunnelKind::Fin, flag(key), key.number, out.sent, 0, bytes));
-    }
-    let free_space = bytes.get_mut(TUNNEL_HEADER_BYTES..)?;
-    let count = (out.sendable() as usize).min(TUNNEL_PAYLOAD_MAX).min(free_space.len());
-    copy(out, count, free_space);
-    let offset = out.sent;
-    out.sent += count as u64;
-    out.sent_max = out.sent_max.max(out.sent);
+/// Encodes a stream's next retransmission, data or blocked signal. Returns the offsets of its payload too.
+pub(super) fn data_frame(
+    out: &mut Outgoing,
+    key: ConnectionKey,
+    lane: LaneKind,
+    bytes: &mut [u8],
+) -> (Range<u64>, Result<usize, CodecError>) {
+    let range = match out.striped.take_lost() {
+        // The peer may have received the first part in an earlier frame with other boundaries.
+        Some(offset) => offset.max(out.acked)..offset + FRAME_BYTES,
+        None => {
+            let offset = out.sent;
+            out.sent += out.sendable().min(FRAME_BYTES);
+            out.sent_max = out.sent_max.max(out.sent);
+            offset..out.sent
+        }
+    };
+    let count = (range.end - range.start) as usize;
+    copy(out, range.start, &mut bytes[TUNNEL_HEADER_BYTES..][..count]);
     let mut flags = flag(key);
-    if out.is_blocked() {
+    if out.is_blocked() && range.end == out.sent {
         out.blocked_sent_at = Some(out.credit);
         flags |= TUNNEL_FLAG_BLOCKED;
     }
-    Some(write_tunnel_header(TunnelKind::Data, flags, key.number, offset, count, bytes))
+    // A sender that waited until it was blocked would leave its lanes idle for an RTT after every loss.
+    if lane == LaneKind::Stripe && out.is_window_half_used() {
+        flags |= TUNNEL_FLAG_BLOCKED;
+    }
+    let frame = write_tunnel_header(TunnelKind::Data, flags, key.number, range.start, count, bytes);
+    (range, frame)
 }
 
-/// Copies `count` bytes, starting at the first unsent byte.
-fn copy(out: &Outgoing, count: usize, target: &mut [u8]) {
-    let at = (out.sent - out.acked) as usize;
+/// Fills `target` with the stream's bytes from `offset` on.
+fn copy(out: &Outgoing, offset: u64, target: &mut [u8]) {
+    let (at, count) = ((offset - out.acked) as usize, target.len());
     let (front, back) = out.buffer.as_slices();
     let first = front.get(at..).unwrap_or_default();
     let first = &first[..first.len().min(count)];

@@ -9,6 +9,7 @@ use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, 
 use crate::Rng;
 
 const LANE: TunnelLane = TunnelLane(1);
+const STRIPE: TunnelLane = TunnelLane(2);
 const SECOND: u64 = 1_000_000_000;
 
 fn mux() -> Mux {
@@ -34,6 +35,27 @@ fn data(mux: &mut Mux, number: u32, offset: u64, length: usize) -> Result<(), Vi
     let flags = TUNNEL_FLAG_OPENER;
     write_tunnel_header(TunnelKind::Data, flags, number, offset, length, &mut bytes).unwrap();
     receive(mux, &bytes)
+}
+
+/// A multiplexer whose peer has a stripe lane and has opened connection 1.
+fn striping_mux() -> Mux {
+    let mut mux = mux();
+    mux.handle_stripe_up(STRIPE, LaneEnd::Dialled, 1, 1);
+    open(&mut mux, 1).unwrap();
+    mux
+}
+
+/// Receives a frame of connection 1.
+fn frame(
+    mux: &mut Mux,
+    lane: TunnelLane,
+    kind: TunnelKind,
+    offset: u64,
+    payload: &[u8],
+) -> Result<(), Violation> {
+    let mut bytes = [&[0; TUNNEL_HEADER_BYTES], payload].concat();
+    write_tunnel_header(kind, TUNNEL_FLAG_OPENER, 1, offset, payload.len(), &mut bytes).unwrap();
+    mux.handle_frame(lane, &TunnelFrame::decode_front(&bytes).unwrap().unwrap(), 2)
 }
 
 fn key(number: u32) -> ConnectionKey {
@@ -75,6 +97,56 @@ fn data_beyond_the_window_or_after_a_gap_resets_the_connection() {
     data(&mut mux, 1, 64_000, 16_000).unwrap();
     assert!(is_reset(&mut mux, 1, ErrorCode::Protocol), "the window is full because nothing was consumed");
     assert_eq!(mux.held_bytes(), 0);
+}
+
+#[test]
+fn gaps_are_never_readable_and_readable_data_cannot_be_changed() {
+    let mut mux = striping_mux();
+    frame(&mut mux, LANE, TunnelKind::Fin, 6, b"").unwrap();
+    frame(&mut mux, STRIPE, TunnelKind::Data, 4, b"ef").unwrap();
+    frame(&mut mux, STRIPE, TunnelKind::Data, 0, b"ab").unwrap();
+    assert_eq!(mux.readable(key(1)), b"ab");
+    frame(&mut mux, STRIPE, TunnelKind::Data, 0, b"XXc").unwrap();
+    assert_eq!(mux.readable(key(1)), b"abc");
+    mux.consume(key(1), 100);
+    assert!(mux.readable(key(1)).is_empty() && !mux.take_end(key(1)), "one byte is missing");
+    frame(&mut mux, LANE, TunnelKind::Data, 3, b"d").unwrap();
+    assert_eq!(mux.readable(key(1)), b"def");
+    mux.consume(key(1), 3);
+    assert!(mux.take_end(key(1)));
+}
+
+#[test]
+fn invalid_striped_data_resets_the_connection() {
+    use TunnelKind::{Data, Fin};
+    let fragments: Vec<_> = (1..100).map(|gap| (Data, 2 * gap)).collect();
+    let cases: [&[(TunnelKind, u64)]; 7] = [
+        &[(Data, TUNNEL_INITIAL_WINDOW)],
+        &[(Data, u64::MAX)],
+        &[(Fin, TUNNEL_INITIAL_WINDOW + 1)],
+        &[(Data, 10), (Fin, 10)],
+        &[(Fin, 10), (Data, 10)],
+        &[(Fin, 10), (Fin, 11)],
+        &fragments,
+    ];
+    for case in cases {
+        let mut mux = striping_mux();
+        for &(kind, offset) in case {
+            let (lane, payload) = if kind == Data { (STRIPE, &b"x"[..]) } else { (LANE, &b""[..]) };
+            frame(&mut mux, lane, kind, offset, payload).unwrap();
+        }
+        assert!(is_reset(&mut mux, 1, ErrorCode::Protocol), "{case:?}");
+        assert_eq!(mux.held_bytes(), 0);
+    }
+}
+
+#[test]
+fn frames_that_do_not_belong_on_a_lane_close_it() {
+    for &kind in TunnelKind::ALL {
+        let is_allowed = matches!(kind, TunnelKind::Data | TunnelKind::Ping | TunnelKind::Pong);
+        assert_eq!(frame(&mut striping_mux(), STRIPE, kind, 0, b"").is_ok(), is_allowed, "{kind:?}");
+    }
+    assert!(frame(&mut mux(), LANE, TunnelKind::Stripes, 4, b"").is_err(), "striping was not negotiated");
 }
 
 #[test]
@@ -164,7 +236,7 @@ fn silent_lane_times_out() {
 #[test]
 fn random_frames_never_panic_and_use_bounded_memory() {
     for seed in 1..=2000 {
-        let (mut rng, mut mux) = (Rng::new(seed), mux());
+        let (mut rng, mut mux) = (Rng::new(seed), if seed % 2 == 0 { mux() } else { striping_mux() });
         for _ in 0..200 {
             let kind = TunnelKind::ALL[rng.below(TunnelKind::ALL.len() as u64) as usize];
             let (number, flags) = (rng.below(6) as u32, rng.below(8) as u8);

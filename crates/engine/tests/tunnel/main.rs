@@ -4,6 +4,7 @@
 //! prints the command that replays it.
 mod hostile;
 mod reconnect;
+mod stripes;
 mod world;
 
 use std::panic::{catch_unwind, resume_unwind};
@@ -42,6 +43,7 @@ fn with_lane_failures(seed: u64) -> Scenario {
         lane_failures: u64::MAX,
         resets: false,
         slow: seed.is_multiple_of(3),
+        stripes: 0,
     }
 }
 
@@ -52,6 +54,18 @@ fn with_resets(seed: u64) -> Scenario {
         lane_failures: seed % 8,
         resets: true,
         slow: seed.is_multiple_of(3),
+        stripes: 0,
+    }
+}
+
+/// Long streams are striped. Lanes of both kinds fail, and in some runs applications abort.
+fn with_stripes(seed: u64) -> Scenario {
+    Scenario {
+        connections: 1 + seed % 3,
+        lane_failures: if seed.is_multiple_of(2) { u64::MAX } else { seed % 11 },
+        resets: seed.is_multiple_of(7),
+        slow: seed.is_multiple_of(5),
+        stripes: 1 + seed as usize % 6,
     }
 }
 
@@ -65,7 +79,7 @@ fn run(seed: u64, scenario: Scenario) -> Summary {
 #[test]
 fn replay() {
     let seed = std::env::var("DWCP_TUNNEL_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
-    for scenario in [with_lane_failures(seed), with_resets(seed)] {
+    for scenario in [with_lane_failures(seed), with_resets(seed), with_stripes(seed)] {
         let first = run(seed, scenario);
         println!("{scenario:?}: {first:?}");
         assert_eq!(first, run(seed, scenario), "a seed replays exactly");
@@ -93,8 +107,20 @@ fn resets_reach_the_other_end_and_touch_no_other_connection() {
 }
 
 #[test]
+fn striped_data_arrives_in_order_despite_lane_failures() {
+    let (runs, mut striped_bytes) = (seeds().div_ceil(10), 0);
+    for seed in 1..=runs {
+        striped_bytes += run(seed, with_stripes(seed)).striped_bytes;
+    }
+    assert!(
+        striped_bytes > runs * 200_000,
+        "{striped_bytes}: too little was striped for this to mean anything"
+    );
+}
+
+#[test]
 fn windows_grow_if_the_reader_keeps_up() {
-    let scenario = Scenario { connections: 1, lane_failures: 0, resets: false, slow: false };
+    let scenario = Scenario { connections: 1, lane_failures: 0, resets: false, slow: false, stripes: 0 };
     let mut world = World::new(7, scenario);
     world.length = Some(8 << 20);
     let ended = world.run();

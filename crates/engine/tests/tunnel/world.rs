@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dwcp_abi::wire::{ErrorCode, TUNNEL_HEADER_BYTES, TUNNEL_PAYLOAD_MAX, TunnelFrame};
-use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, TunnelEvent, TunnelLane, TunnelLimits};
+use dwcp_engine::{ConnectionKey, LaneEnd, Mux, Opener, Striping, TunnelEvent, TunnelLane, TunnelLimits};
 
 use crate::Rng;
 
@@ -14,6 +14,8 @@ pub(crate) struct Scenario {
     pub(crate) lane_failures: u64,
     pub(crate) resets: bool,
     pub(crate) slow: bool,
+    /// The number of stripe lanes. If there are any, streams are long enough to use them.
+    pub(crate) stripes: usize,
 }
 
 /// The results of a run.
@@ -23,6 +25,8 @@ pub(crate) struct Summary {
     /// Connections that were aborted.
     pub(crate) broken: u64,
     pub(crate) held_max: u64,
+    /// Bytes sent on stripe lanes.
+    pub(crate) striped_bytes: u64,
 }
 
 pub(crate) struct World {
@@ -45,6 +49,7 @@ pub(crate) struct World {
 struct Wire {
     towards: [VecDeque<(u64, Vec<u8>)>; 2],
     believed: [bool; 2],
+    is_stripe: bool,
 }
 
 /// The two applications of a connection: the client and the target.
@@ -130,6 +135,7 @@ impl World {
         };
         let mut application = || {
             let random = if self.rng.one_in(4) { self.rng.below(400_000) } else { self.rng.below(2000) };
+            let random = if self.scenario.stripes > 0 { 500_000 + 2 * random } else { random };
             Application { to_write: self.length.unwrap_or(random), ..Application::default() }
         };
         let mut applications = [application(), application()];
@@ -140,9 +146,11 @@ impl World {
 
     /// Randomly adds lanes, fails lanes and aborts connections.
     fn inject_faults(&mut self) {
-        if self.lanes.values().filter(|lane| lane.believed == [true, true]).count() < 2 && self.rng.one_in(40)
-        {
+        if self.healthy_lanes(|lane| !lane.is_stripe) < 2 && self.rng.one_in(40) {
             self.lane_up();
+        }
+        if self.scenario.stripes > 0 {
+            self.vary_striping();
         }
         if self.ended.lanes_failed < self.scenario.lane_failures
             && self.rng.one_in(60)
@@ -183,7 +191,29 @@ impl World {
         self.next_lane += 1;
         self.ends[0].handle_lane_up(lane, LaneEnd::Dialled, 11, self.now);
         self.ends[1].handle_lane_up(lane, LaneEnd::Accepted, 12, self.now);
-        self.lanes.insert(lane, Wire { towards: Default::default(), believed: [true, true] });
+        self.ends.iter_mut().for_each(|end| end.set_striping_support(self.scenario.stripes > 0));
+        self.lanes
+            .insert(lane, Wire { towards: Default::default(), believed: [true, true], is_stripe: false });
+    }
+
+    fn healthy_lanes(&self, wanted: impl Fn(&Wire) -> bool) -> usize {
+        self.lanes.values().filter(|lane| lane.believed == [true, true] && wanted(lane)).count()
+    }
+
+    /// Replaces failed stripe lanes, and changes how each side uses them.
+    fn vary_striping(&mut self) {
+        if self.healthy_lanes(|lane| lane.is_stripe) < self.scenario.stripes && self.rng.one_in(10) {
+            let lane = TunnelLane(self.next_lane);
+            self.next_lane += 1;
+            self.ends[0].handle_stripe_up(lane, LaneEnd::Dialled, 11, self.now);
+            self.ends[1].handle_stripe_up(lane, LaneEnd::Accepted, 12, self.now);
+            self.lanes
+                .insert(lane, Wire { towards: Default::default(), believed: [true, true], is_stripe: true });
+        }
+        if self.rng.one_in(20) {
+            let setting = Striping { lanes: self.rng.below(8) as u16, is_exclusive: !self.rng.one_in(4) };
+            self.ends[self.rng.below(2) as usize].set_striping(setting);
+        }
     }
 
     /// One side notices that a lane has failed. Some frames that it had sent still arrive, whatever the other side's
@@ -221,11 +251,12 @@ impl World {
     fn transmit(&mut self, end: usize) {
         let mut bytes = [0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
         for (&lane, wire) in &mut self.lanes {
-            for _ in 0..self.rng.below(24) {
+            for _ in 0..self.rng.below(if self.scenario.stripes > 0 { 2 } else { 24 }) {
                 if !wire.believed[end] {
                     break;
                 }
                 let Some(length) = self.ends[end].poll_frame(lane, self.now, &mut bytes) else { break };
+                self.ended.striped_bytes += if wire.is_stripe { length as u64 } else { 0 };
                 let queue = &mut wire.towards[1 - end];
                 let earliest = queue.back().map_or(0, |(at, _)| *at);
                 let at = earliest.max(self.now + self.rng.below(30) * STEP);

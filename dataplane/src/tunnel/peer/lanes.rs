@@ -2,6 +2,7 @@
 use dwcp_engine::TunnelLane;
 
 use super::Peer;
+use super::stripes::STRIPES_IDLE_MAX;
 use crate::tunnel::event_loop::LoopContext;
 use crate::tunnel::lane::{LaneError, Progress};
 
@@ -64,14 +65,19 @@ impl Peer {
         let connections = self.mux.connections().len();
         let is_dialled = self.dialled.contains(&id);
         let is_silent = self.lanes.get(&id).is_some_and(|lane| !lane.has_received);
-        let is_clean = self.lanes.get(&id).is_some_and(|lane| lane.ends_cleanly(error));
+        let is_stripe = self.lanes.get(&id).is_some_and(|lane| lane.is_stripe);
+        // The peer closes stripe lanes that are idle or over its limit.
+        let is_unused = is_stripe && (is_silent || self.stripes_idle_for(cx) > STRIPES_IDLE_MAX / 2);
+        let is_clean = is_unused || self.lanes.get(&id).is_some_and(|lane| lane.ends_cleanly(error));
         self.mux.handle_lane_down(id, cx.time);
         self.remove_lane(id, cx);
-        if is_dialled {
+        if is_dialled && !is_stripe {
             // A running peer has no reason to close a lane that this node dialled.
-            self.lost_last_lane = self.lanes.is_empty();
+            self.lost_last_lane = !self.has_lane();
         }
-        if is_dialled && is_silent {
+        if is_dialled && is_silent && is_stripe {
+            self.stripes.backoff.begin(cx.now);
+        } else if is_dialled && is_silent {
             let reason = format!("the peer `{}` closes lanes without sending anything: {error}", self.name);
             self.back_off(reason, cx);
         }

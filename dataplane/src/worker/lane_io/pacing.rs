@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use dwcp_abi::ipc::CONGESTION_AUTO;
 use dwcp_engine::{Input, PeerId};
 use dwcp_hde::PathEstimate;
-use dwcp_sys::socket::TcpStats;
 
 use super::lane::{Lane, LaneTable};
 use super::socket::Sample;
 use crate::pacing::{Measurement, PacingDecision, PathLimits, Starvation};
+use crate::tcp_control::spare_thousandths;
 use crate::worker::codec::CodecPolicy;
 use crate::worker::context::Context;
 
@@ -237,14 +237,6 @@ fn measure(cx: &Context, lanes: &mut LaneTable, peer: PeerId) -> (Measurement, u
     measured.rtt_ns = (weighted_rtt_ns / weight.max(1)) as u64;
     measured.job_limited = cx.engine.waits_for_rates(peer);
     (measured, received_bytes)
-}
-
-/// The fraction of its pacing rate that a lane cannot use in the next RTT, even if its window doubles. The window is
-/// that small if the lane is new or has had heavy loss.
-fn spare_thousandths(stats: &TcpStats, rate_bytes_per_s: u64) -> u32 {
-    let window = f64::from(stats.window_segments) * f64::from(stats.segment_bytes);
-    let bytes_per_s_max = 2.0 * window * 1e6 / f64::from(stats.rtt_us.max(1));
-    (1000.0 * (1.0 - bytes_per_s_max / rate_bytes_per_s as f64)).max(0.0) as u32
 }
 
 /// Measurement interval while there are no lanes.

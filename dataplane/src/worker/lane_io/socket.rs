@@ -2,14 +2,15 @@
 //! nor `fq`; the proactor paces a queue pair. Each option is cached, so that only a change costs a system call.
 use std::time::{Duration, Instant};
 
-use dwcp_engine::{Congestion, LaneId};
+use dwcp_engine::LaneId;
 use dwcp_sys::proactor::{Handle, Proactor};
 use dwcp_sys::socket::{
-    Keepalive, TcpStats, congestion_control, set_congestion_control, set_keepalive, set_pacing_rate,
-    set_unsent_bound, set_user_timeout, tcp_stats,
+    Keepalive, TcpStats, congestion_control, set_keepalive, set_pacing_rate, set_unsent_bound,
+    set_user_timeout, tcp_stats,
 };
 
 use crate::pacing::PacingDecision;
+use crate::tcp_control::CongestionState;
 use crate::worker::context::Context;
 
 /// Limit on a socket's unsent bytes, unless it is the only lane on a short path: 10 ms at 100 Mbit/s.
@@ -22,9 +23,7 @@ pub(super) struct Socket {
     /// Its pacing rate in bytes per second; `None` means unpaced.
     rate: Option<u64>,
     limits_unsent: bool,
-    /// The congestion control that was last selected, and when.
-    congestion: Congestion,
-    congestion_since: Instant,
+    congestion: CongestionState,
     /// The last sample.
     counters: TcpCounters,
     user_timeout: Duration,
@@ -62,8 +61,7 @@ impl Socket {
             is_rdma: false,
             rate: None,
             limits_unsent: false,
-            congestion: Congestion::Bbr,
-            congestion_since: now,
+            congestion: CongestionState::new(now),
             counters: TcpCounters::default(),
             user_timeout: USER_TIMEOUT,
         }
@@ -138,8 +136,7 @@ impl Socket {
         }
     }
 
-    /// Applies the congestion control of a decision. The connector opens lanes with BBR, because the best algorithm is
-    /// known only once the path is measured. BBR is restarted only on a lane that `is_active`.
+    /// Applies the congestion control of a decision. BBR is restarted only on a lane that `is_active`.
     pub(super) fn select_congestion(
         &mut self,
         cx: &Context,
@@ -147,24 +144,9 @@ impl Socket {
         decision: &PacingDecision,
         is_active: bool,
     ) {
-        let is_paced = decision.bottleneck_bytes_per_s.is_some_and(|rate| rate >= RESTART_MIN_BYTES_PER_S);
-        let restart_at =
-            self.congestion_since + RESTART_INTERVAL + RESTART_STAGGER * (lane.0 % STAGGER_SLOTS);
-        let names: &[&str] = match (self.congestion, decision.congestion) {
-            (Congestion::Cubic, Congestion::Bbr) => &["bbr"],
-            (Congestion::Bbr, Congestion::Cubic) => &["cubic"],
-            // The kernel ignores setting the current algorithm, so switch through Reno, which is always allowed.
-            (Congestion::Bbr, Congestion::Bbr) if is_paced && is_active && cx.now >= restart_at => {
-                &["bbr", "reno", "bbr"]
-            }
-            (Congestion::Bbr, Congestion::Bbr) | (Congestion::Cubic, Congestion::Cubic) => return,
-        };
-        (self.congestion, self.congestion_since) = (decision.congestion, cx.now);
         let Some(fd) = cx.proactor.fd(self.handle) else { return };
-        // If BBR is not allowed, the first call fails and the lane is not left with Reno.
-        if let Err(error) = names.iter().try_for_each(|name| set_congestion_control(&fd, name)) {
-            tracing::debug!(?names, %error, "cannot change a lane's congestion control");
-        }
+        let paced = decision.bottleneck_bytes_per_s.filter(|_| is_active);
+        self.congestion.select(&fd, decision.congestion, paced, lane.0, cx.now);
     }
 
     /// The kernel's name of the congestion control in use.
@@ -209,16 +191,6 @@ const KEEPALIVE: Keepalive =
     Keepalive { idle: Duration::from_secs(10), interval: Duration::from_secs(5), probes: 3 };
 /// A connection is dead if sent bytes stay unacknowledged for this long (RFC 5482).
 const USER_TIMEOUT: Duration = Duration::from_secs(25);
-
-/// Every ten seconds BBR enters PROBE_RTT and sends almost nothing for 200 ms plus one RTT (`bbr_min_rtt_win_sec`,
-/// net/ipv4/tcp_bbr.c). With packet loss, it needs seconds to recover. Lanes that are paced together build no queue, so
-/// BBR is restarted before that, one lane at a time and with its current window.
-const RESTART_INTERVAL: Duration = Duration::from_secs(4);
-const RESTART_STAGGER: Duration = Duration::from_millis(160);
-const STAGGER_SLOTS: u32 = 16;
-
-/// On slower paths the rate estimate is coarse, and a restarted BBR may overshoot it.
-const RESTART_MIN_BYTES_PER_S: u64 = 1_250_000;
 
 #[cfg(test)]
 mod tests {
