@@ -1,14 +1,17 @@
 //! `demo`: installs missing tools, builds, starts two nodes, sends real files of this machine, fetches some back,
-//! verifies everything and prints statistics. This file holds the sequence of steps. Nothing is left behind unless
-//! `--keep` is given.
+//! verifies everything and prints statistics. It ends with a comparison with rsync over an emulated long link. This file
+//! holds the sequence of steps. Nothing is left behind unless `--keep` is given.
 mod cleanup;
 mod cluster;
 mod data;
+mod emulator;
 mod fleet;
 mod json;
+mod long_link;
 mod network;
 mod node;
 pub(crate) mod process;
+mod release;
 mod report;
 mod star;
 mod verify;
@@ -23,7 +26,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 
 use self::{cleanup::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
-use crate::{Outcome, build, setup, suggest};
+use crate::{Outcome, build, setup, shell, suggest};
 
 /// Name of the node that sends.
 const SENDER: &str = "berlin";
@@ -48,6 +51,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         None => {
             setup::prepare(&[setup::Group::Demo]);
             match options.subject {
+                Subject::Transfers if shell::is_root() => build::emulator()?,
                 Subject::Transfers => {}
                 Subject::Cluster => build::byzantine_member()?,
                 Subject::Fleet => build::emulator()?,
@@ -83,7 +87,7 @@ struct Options {
     programs: Option<PathBuf>,
     afterwards: Afterwards,
     subject: Subject,
-    /// Skip the large file and truncate the versioned file.
+    /// Skip the large file and truncate the versioned files.
     short: bool,
 }
 
@@ -147,7 +151,9 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
     let large_bytes = if options.data.is_none() && !options.short { data::LARGE_FILE_BYTES } else { 0 };
     let program_bytes = if options.short { versions::SHORT_BYTES } else { u64::MAX };
     // The directory must hold the copies at the receiver, the large file at the sender, and the fetched files.
-    let run = work_dir::find(choice.bytes.saturating_mul(2).saturating_add(2 * large_bytes + SPACE_BYTES))?;
+    let long_link_bytes = if options.short { 0 } else { long_link::SPACE_BYTES };
+    let fixed_bytes = 2 * large_bytes + long_link_bytes + SPACE_BYTES;
+    let run = work_dir::find(choice.bytes.saturating_mul(2).saturating_add(fixed_bytes))?;
     janitor.directory(&run)?;
     fs::create_dir_all(&run).with_context(|| run.display().to_string())?;
     let (sites, network) = network::create(janitor)?;
@@ -173,6 +179,8 @@ fn show(options: &Options, programs: &Path, janitor: &mut Janitor) -> Result<()>
         equal.bytes >> 20,
         equal.entries
     );
+    let scale = if options.short { long_link::SHORT } else { long_link::FULL };
+    long_link::show(&run, programs, scale, janitor)?;
     if options.afterwards == Afterwards::Keep {
         print_keep_instructions(&run, programs, &nodes);
     }

@@ -138,7 +138,7 @@ fn print_metrics(node: &Node) -> Result<()> {
 }
 
 /// The first row is the header. The first column is left-aligned and the others are right-aligned.
-fn print_table(rows: &[Vec<String>]) {
+pub(super) fn print_table(rows: &[Vec<String>]) {
     for line in table(rows) {
         println!("{line}");
     }

@@ -1,14 +1,12 @@
 //! The network of the fleet demo: an emulated star if permitted, and otherwise loopback with configured bandwidth
 //! limits.
-use std::io::{BufRead as _, BufReader};
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Child;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::network::{self, Site};
-use super::{Afterwards, cleanup::Janitor};
+use super::{Afterwards, cleanup::Janitor, emulator};
 use crate::shell;
 
 const UPLINK_MBIT_PER_S: u32 = 20;
@@ -64,23 +62,11 @@ fn emulate(
 ) -> Result<(Vec<Site>, Child)> {
     ensure!(shell::is_root(), "not root");
     ensure!(afterwards == Afterwards::CleanUp, "it would not outlive the demo");
-    ensure!(shell::find("nsenter").is_some(), "nsenter is not installed");
-    let program = programs.join("dwcp-wan");
     let arguments = format!(
         "--sites {count} --up rate={UPLINK_MBIT_PER_S}mbit --down rate={DOWNLINK_MBIT_PER_S}mbit --path delay={}ms",
         RTT_MS / 2
     );
-    let mut command = shell::command(&program);
-    command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-    // The emulator prints its counters when it ends, and would complain that the demo no longer reads them.
-    command.stderr(Stdio::null());
-    let mut emulator = command.spawn().with_context(|| format!("start {}", program.display()))?;
-    janitor.process(emulator.id())?;
-    // The emulator prints a line for each site that ends in `nsenter --net=PATH`.
-    let lines = BufReader::new(emulator.stdout.as_mut().context("the output is a pipe")?).lines().take(count);
-    let paths: Vec<String> =
-        lines.filter_map(|line| Some(line.ok()?.split_once("--net=")?.1.to_owned())).collect();
-    ensure!(paths.len() == count, "it cannot create network namespaces or TUN devices here");
+    let (paths, emulator) = emulator::start(programs, &arguments, count, janitor)?;
     let site = |(number, path)| Site {
         emulated: Some(path),
         peer_listen: format!("10.79.0.{number}:9000"),

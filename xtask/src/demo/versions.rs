@@ -52,7 +52,8 @@ pub(super) fn show(
 /// Length of the file with `--short`.
 pub(super) const SHORT_BYTES: u64 = 4 << 20;
 
-fn next(mut content: Vec<u8>) -> Vec<u8> {
+/// The next version of a program.
+pub(super) fn next(mut content: Vec<u8>) -> Vec<u8> {
     let offset = content.len() / 10;
     content.splice(offset..offset, std::iter::repeat_n(b'+', 1024));
     content.iter_mut().step_by(100_000).for_each(|byte| *byte ^= 1);

@@ -43,7 +43,9 @@ impl Group {
 
     fn packages(self) -> &'static [&'static str] {
         match self {
-            Self::Demo | Self::Ci => &[],
+            // util-linux has nsenter, which enters the namespaces of the emulated link.
+            Self::Demo => &["rsync", "util-linux"],
+            Self::Ci => &[],
             Self::Test => &[
                 "bpftool",
                 "postgresql",

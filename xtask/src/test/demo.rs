@@ -12,12 +12,22 @@ use anyhow::{Context as _, Result, bail};
 use super::tally::Tally;
 use crate::shell;
 
-/// Runs the demo to completion.
+/// Runs the demo to completion. It must compare with rsync, or report that it cannot.
 ///
 /// # Errors
-/// It fails or leaves something behind.
+/// It fails, omits the comparison silently, or leaves something behind.
 pub(super) fn whole() -> Result<Tally> {
-    Demo::start("--short")?.finished()
+    let mut demo = Demo::start("--short")?;
+    let tally = demo.finished()?;
+    let has_line = |start: &str| demo.lines.iter().any(|line| line.trim_start().starts_with(start));
+    let can_emulate = shell::is_root()
+        && shell::find("rsync").is_some()
+        && shell::try_output(Command::new(shell::target().join("debug/dwcp-wan")).args(EMULATOR_TRIAL))
+            .is_some();
+    if !has_line(if can_emulate { "next version " } else { "demo: skipped the comparison with rsync" }) {
+        bail!("the demo did not compare with rsync as expected{}", demo.transcript());
+    }
+    Ok(tally)
 }
 
 /// Runs the cluster demo, which must include a Byzantine member.
@@ -140,6 +150,8 @@ impl Demo {
     }
 }
 
+/// The emulator succeeds with these arguments if it can run on this machine.
+const EMULATOR_TRIAL: [&str; 4] = ["--there", "delay=1ms", "--", "true"];
 /// A running demo has at least this many resources: its directory, and three processes for each of the two nodes.
 const RUNNING_MIN: usize = 7;
 /// The demo takes about 15 s on a busy machine.
