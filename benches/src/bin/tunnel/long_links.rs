@@ -21,7 +21,7 @@ const LINKS: &str = "rate=500mbit,delay=75ms rate=200mbit,delay=50ms,loss=0.5%";
 
 /// Measures each link with as much data as it carries in `seconds`.
 pub(crate) fn run(scratch: &Scratch, seconds: u64) -> Result<Value> {
-    let links = std::env::var("DWCP_BENCH_LINKS").unwrap_or_else(|_| LINKS.to_owned());
+    let links = std::env::var("DWCP_BENCH_LONG_LINKS").unwrap_or_else(|_| LINKS.to_owned());
     println!(
         "{:<40} {:<8} {:>7} {:>6} {:>12} {:>12}",
         "one connection", "route", "Mbit/s", "share", "echo p50 ms", "echo p99 ms"

@@ -4,7 +4,7 @@
 //! directly.
 //!
 //! `DWCP_BENCH_SECONDS` sets the duration of each row on an emulated link, and `DWCP_BENCH_MIB` the volume over
-//! loopback. `DWCP_BENCH_LINKS` replaces the long links. `DWCP_BENCH_ONLY` selects `latency`, `links` or `loopback`.
+//! loopback. `DWCP_BENCH_LONG_LINKS` replaces the long links. `DWCP_BENCH_ONLY` selects `latency`, `links` or `loopback`.
 mod latency;
 mod long_links;
 mod throughput;
