@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_sys::proactor::Errno;
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{SFlag, fstat};
 use nix::sys::statfs::{
     BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, HUGETLBFS_MAGIC, TMPFS_MAGIC, XFS_SUPER_MAGIC,
@@ -99,8 +100,12 @@ impl OpenFile {
         if self.partial.as_ref().is_some_and(|partial| !partial.begin()) {
             return Err(WriteError::Closed);
         }
-        let result =
-            bytes.map_or(Ok(()), |bytes| self.write_data(bytes, extent.object_start + extent.offset));
+        let offset = extent.object_start + extent.offset;
+        let result = match bytes {
+            Some(bytes) => self.write_data(bytes, offset),
+            None if self.zeros == Zeros::Overwritten => self.clear(offset, extent.length),
+            None => Ok(()),
+        };
         if let Some(partial) = &self.partial {
             if bytes.is_none() && extent.length > CHUNK_BYTES {
                 partial.mark_hole(extent.offset, u64::from(extent.length));
@@ -111,6 +116,18 @@ impl OpenFile {
             }
         }
         result.map_err(WriteError::System)
+    }
+
+    /// Makes a range read as zeros. Not every file system and device can punch a hole.
+    fn clear(&self, offset: u64, length: u32) -> Result<(), Errno> {
+        static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+        let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        fallocate(&*self.fd, flags, offset as i64, length.into()).or_else(|_| {
+            let mut starts = (0..length as usize).step_by(ZEROS.len());
+            starts.try_for_each(|at| {
+                self.write_all(&ZEROS[..ZEROS.len().min(length as usize - at)], offset + at as u64)
+            })
+        })
     }
 
     /// Leaves out the zero pages of a sparse file.

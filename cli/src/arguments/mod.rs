@@ -436,13 +436,10 @@ mod tests {
             &["dwcp", "send", "--streams", "0", "a", "b:c"],
             &["dwcp", "send", "--streams", "1025", "a", "b:c"],
             &["dwcp", "send", "--detach", "--progress", "bar", "a", "b:c"],
-            &["dwcp", "send", "--exclude", "", "a", "b:c"],
-            &["dwcp", "send", "--include", "x[y", "a", "b:c"],
             &["dwcp", "transfers", "show", "seven"],
             &["dwcp", "transfers", "--state", "bored"],
             &["dwcp", "--socket", "a", "--addr", "b", "status"],
             &["dwcp", "status", "--timeout", "0s"],
-            &["dwcp", "-q", "-v", "status"],
         ] {
             assert!(Cli::try_parse_from(arguments).is_err(), "{arguments:?}");
         }

@@ -19,8 +19,9 @@ pub(crate) fn prepare(mut arguments: Vec<OsString>) -> Vec<OsString> {
             arguments.extend(std::iter::once(word).chain(rest));
             break;
         }
-        let is_mode =
-            |next: &OsString| ["auto", "bar", "line", "json", "none"].iter().any(|mode| next == mode);
+        let is_mode = |next: &OsString| {
+            ["auto", "bar", "line", "json", "none"].iter().any(|mode| next.eq_ignore_ascii_case(mode))
+        };
         if !is_sync && word == "--progress" && !rest.peek().is_some_and(is_mode) {
             word.push("=auto");
         }

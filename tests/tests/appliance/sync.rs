@@ -49,6 +49,9 @@ fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
     assert_eq!(pair.run("dwcp sync -rl --remove-source-files src/ missing b:incoming/m/").0, 23);
     pair.must("test -f b/incoming/m/x; test -f b/incoming/m/y; test -f src/a");
     pair.fails("dwcp sync -r src/ b:incoming/no/such/", "--mkpath");
+    for pattern in ["''", "'x[y'"] {
+        assert_eq!(pair.run(&format!("dwcp send --exclude {pattern} src b:incoming/")).0, 2, "{pattern}");
+    }
     pair.fails("dwcp sync -r --append src/ b:incoming/", "--append");
     pair.must("dwcp sync -rl --mkpath --remove-source-files src/ b:incoming/no/such/");
     assert_eq!(pair.must("test -f b/incoming/no/such/sub/large; find src | sort"), "src\nsrc/sub\n");
@@ -98,7 +101,7 @@ fn ls_and_check_stay_within_what_the_peer_may_read() {
 #[test]
 fn inplace_keeps_the_inode_and_writes_to_a_block_device() {
     let pair = Pair::start();
-    pair.must("head -c 3000000 /dev/urandom > image; truncate -s 4M image; echo small > small");
+    pair.must("head -c 3000000 /dev/urandom > image; truncate -s 6M image; echo small > small");
     pair.must(
         "cd b/incoming; yes | head -c 5000000 > image; cp image small; ln image image2; ln small small2",
     );
@@ -109,7 +112,7 @@ fn inplace_keeps_the_inode_and_writes_to_a_block_device() {
     pair.must(
         "yes | head -c 8388608 > backing; device=$(losetup --find --show backing); trap 'losetup -d $device' EXIT
          if dwcp sync b:incoming/image $device; then exit 1; fi
-         dwcp sync --inplace b:incoming/image $device; test -b $device; cmp -n 4194304 image backing
+         dwcp sync --inplace b:incoming/image $device; test -b $device; cmp -n 6291456 image backing
          truncate -s 9M b/incoming/image
          if dwcp sync --inplace b:incoming/image $device; then exit 1; fi",
     );

@@ -73,6 +73,8 @@ pub enum Zeros {
     Written,
     /// They are skipped. The range already reads as zeros, because the file is new or the range was punched out.
     Skipped,
+    /// They are written, and a hole must be cleared too, because the file has old data there.
+    Overwritten,
 }
 
 impl Zeros {

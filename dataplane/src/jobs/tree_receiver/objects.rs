@@ -197,6 +197,7 @@ mod tests {
             receiver: None,
             baseline_access: BaselineAccess::new(job, true),
             report: None,
+            partial_tag: None,
             reports_changes: false,
             digest_kind: DigestKind::Blake3,
             files: HashMap::new(),

@@ -46,7 +46,7 @@ impl InPlaceFile {
             partial: None,
             is_persistent: true,
             old_version: None,
-            zeros: Zeros::Written,
+            zeros: Zeros::Overwritten,
         };
         let EntryHeader { object, size, .. } = self.header;
         EntryOutcome::Opened(OpenedObject { object, size, opening: Opening::Write(partial) })

@@ -236,7 +236,7 @@ impl Store<'_> {
     fn fill(&mut self, parent: &Directory, file: &OwnedFd, entry: &Entry<'_>) -> Result<(), Errno> {
         match Zeros::of(entry.content.len() as u64, entry.extra) {
             Zeros::Skipped if parent.writes().random => write_data(file, entry.content)?,
-            Zeros::Skipped | Zeros::Written => write_all(file, entry.content)?,
+            Zeros::Skipped | Zeros::Written | Zeros::Overwritten => write_all(file, entry.content)?,
         }
         let unset = if self.attributes.any() {
             // An inherited ACL may have given the file another mode than the one it was created with.
