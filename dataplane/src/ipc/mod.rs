@@ -5,5 +5,6 @@ mod config_builder;
 mod server;
 mod startup;
 mod watchdog;
+mod worker_count;
 
 pub use server::{Paths, ServeError, ServiceManager, serve};

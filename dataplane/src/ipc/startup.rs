@@ -2,6 +2,7 @@
 //! `Attach`.
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -15,6 +16,7 @@ use dwcp_sys::topology::Topology;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::server::{Paths, ServeError, ServiceManager};
+use super::worker_count::default_workers;
 use crate::connector::{Connector, ConnectorConfig, DialFailed, Direction, LaneReady, LaneSink, Purpose};
 use crate::identity::Identity;
 use crate::kernel_features::WorkerUp;
@@ -177,7 +179,7 @@ fn cores(attach: &Attach<'_>, topology: &Topology) -> Vec<Option<usize>> {
         .map(|core| usize::from(u16::from_le_bytes([core[0], core[1]])))
         .collect();
     let workers = match (usize::from(attach.workers), named.len()) {
-        (0, 0) => topology.physical_cores().saturating_sub(1).clamp(1, WORKERS_AUTO_MAX),
+        (0, 0) => default_workers(topology.physical_cores(), Path::new("/sys/class/net")),
         (0, named) => named,
         (workers, _) => workers.min(usize::from(dwcp_abi::shm::WORKERS_MAX)),
     };
@@ -196,9 +198,6 @@ fn memory_nodes(topology: &Topology, cores: &[Option<usize>]) -> Vec<usize> {
     let runs = |core| cores.contains(&Some(core));
     topology.processors().iter().filter(|found| runs(found.core)).map(|found| found.node).collect()
 }
-
-/// Upper bound of the default worker count, because each worker needs buffers.
-const WORKERS_AUTO_MAX: usize = 8;
 
 fn listen(attach: &Attach<'_>) -> Result<Vec<SocketAddr>, ServeError> {
     if attach.listen.is_empty() {

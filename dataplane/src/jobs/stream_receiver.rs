@@ -48,6 +48,7 @@ pub fn start_stream_receiver(
     let (Destination::Exported(path) | Destination::Local(path)) = &destination;
     let path = path.clone();
     let thread = thread::Builder::new().name(format!("join-{}", job.id)).spawn(move || {
+        dwcp_sys::topology::unpin_current_thread();
         // The previous attempt's thread may remove a file of the same name. If it panicked, that is already logged.
         previous_thread.map(thread::JoinHandle::join);
         let log = FailureLog::new(&shared, job, &path);

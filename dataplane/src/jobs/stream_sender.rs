@@ -50,6 +50,7 @@ pub fn start_stream_sender(
     }
     let node = Arc::clone(node);
     thread::Builder::new().name(format!("stream-{}", job.id)).spawn(move || {
+        dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
         let (file, header, origin) = match open(&node, job, sources) {
             Ok(opened) => opened,

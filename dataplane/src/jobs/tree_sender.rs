@@ -86,6 +86,7 @@ pub fn start_scanner(node: &Arc<SharedState>, worker: u16, mut scan: ScanTree) -
     let (serial, node) = (node.next_serial(), Arc::clone(node));
     let (job, tree, attempt) = (scan.job, scan.tree, scan.attempt);
     thread::Builder::new().name(format!("scan-{}", job.id)).spawn(move || {
+        dwcp_sys::topology::unpin_current_thread();
         let watch = node.stalls.watch_thread(job);
         let (scanner, pins) = match open(&node, &mut scan, &watch) {
             Ok(opened) => opened,

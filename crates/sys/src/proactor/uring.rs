@@ -57,6 +57,9 @@ impl Uring {
     }
 
     fn register(&mut self, options: &Options, pool: &Pool, features: &mut Features) {
+        if let Err(errno) = probe::unpin_kernel_threads(&self.ring) {
+            tracing::debug!(%errno, "io_uring's kernel threads keep their default CPUs");
+        }
         let buffers = probe::register_buffers(&self.ring, pool);
         self.buffers_registered = buffers.is_ok();
         features.record("registered buffers", buffers);

@@ -134,6 +134,19 @@ pub fn pin_current_thread_to(cores: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(THIS_THREAD, &mask)?)
 }
 
+/// Lets the calling thread, and the threads that it starts, run on all CPUs of the process. A new thread inherits its
+/// creator's affinity (pthread_create(3)), so one that a pinned thread starts would compete with it for one CPU.
+pub fn unpin_current_thread() {
+    if let Err(errno) = process_cpus().and_then(|mask| sched_setaffinity(THIS_THREAD, &mask)) {
+        tracing::debug!(%errno, "a thread stays on the CPU of the thread that started it");
+    }
+}
+
+/// The affinity mask of the main thread, which is never pinned.
+pub(crate) fn process_cpus() -> nix::Result<CpuSet> {
+    sched_getaffinity(Pid::this())
+}
+
 /// Cores in the calling thread's affinity mask.
 ///
 /// # Errors

@@ -124,3 +124,15 @@ fn this_machine_has_a_core_to_pin_to() {
     .join()
     .unwrap();
 }
+
+#[test]
+fn a_thread_of_a_pinned_thread_can_get_all_cpus_back() {
+    let cpus = allowed_cores().unwrap();
+    pin_current_thread(*cpus.first().unwrap()).unwrap();
+    let child = std::thread::spawn(|| {
+        let inherited = allowed_cores().unwrap();
+        unpin_current_thread();
+        (inherited.len(), allowed_cores().unwrap())
+    });
+    assert_eq!(child.join().unwrap(), (1, cpus));
+}

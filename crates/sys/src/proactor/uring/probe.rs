@@ -81,6 +81,19 @@ pub(super) fn zero_copy(ring: &mut IoUring) -> Result<(), String> {
     }
 }
 
+/// Lets the ring's kernel threads run on all CPUs of the process (Linux 5.14). Some kernels would confine them to the
+/// CPU of the thread that submits.
+pub(super) fn unpin_kernel_threads(ring: &IoUring) -> Result<(), Errno> {
+    let cpus = crate::topology::process_cpus()?;
+    // SAFETY: a `cpu_set_t` is an array of integers, for which all zeros are valid.
+    let mut mask: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    for cpu in (0..nix::sched::CpuSet::count()).filter(|cpu| cpus.is_set(*cpu) == Ok(true)) {
+        // SAFETY: `CpuSet::count` is the number of bits in a `cpu_set_t`.
+        unsafe { libc::CPU_SET(cpu, &mut mask) };
+    }
+    ring.submitter().register_iowq_aff(&mask).map_err(errno_of)
+}
+
 /// Registers the pool's large buffers as one buffer. Registered memory stays resident even if it is unused.
 pub(super) fn register_buffers(ring: &IoUring, pool: &Pool) -> Result<(), String> {
     let large = libc::iovec { iov_base: pool.mapping().start().cast(), iov_len: pool.large_bytes() };
