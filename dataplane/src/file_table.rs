@@ -56,8 +56,17 @@ impl FileTable {
         partial: Option<Arc<Partial>>,
         previous_version: Option<Arc<FileBaseline>>,
     ) -> FileId {
-        let file = Arc::new(OpenFile::new(file, digest_kind, zeros, partial));
-        self.insert(Entry { path: path.into(), previous_version, ..Entry::new(file) })
+        self.insert_opened(OpenFile::new(file, digest_kind, zeros, partial), path, previous_version)
+    }
+
+    /// As [`Self::insert_target`], for a file that the caller has set up.
+    pub(crate) fn insert_opened(
+        &self,
+        file: OpenFile,
+        path: &[u8],
+        previous_version: Option<Arc<FileBaseline>>,
+    ) -> FileId {
+        self.insert(Entry { path: path.into(), previous_version, ..Entry::new(Arc::new(file)) })
     }
 
     fn insert(&self, entry: Entry) -> FileId {

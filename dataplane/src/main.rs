@@ -14,6 +14,7 @@ use dwcp_dataplane::temporary::Temporary;
 use dwcp_sys::identity::STATE_DIRECTORY;
 use dwcp_sys::process::return_allocations_from;
 use dwcp_sys::service::{Notifier, inherited};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 
 const USAGE: &str = "\
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
     // Return large allocations, such as baselines, to the kernel when they are freed. Pack buffers are smaller and
     // reused.
     return_allocations_from(2 << 20);
+    raise_open_file_limit();
     let stop = Arc::new(AtomicBool::new(false));
     if let Err(error) = catch_signals(&stop) {
         tracing::error!(%error, "cannot install signal handling");
@@ -64,6 +66,15 @@ fn main() -> ExitCode {
             tracing::error!(%error, "dataplane is exiting");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// The usual soft limit of 1024 protects programs that use select(2). Small files are received faster if thousands of
+/// them can stay open until their flush.
+fn raise_open_file_limit() {
+    let limits = getrlimit(Resource::RLIMIT_NOFILE);
+    if let Err(errno) = limits.and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard)) {
+        tracing::debug!(%errno, "cannot raise the limit of open files");
     }
 }
 

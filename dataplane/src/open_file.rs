@@ -13,7 +13,7 @@ use nix::sys::statfs::{
 };
 use nix::sys::uio::{pread, pwrite};
 
-use crate::tree::{DigestKind, Partial, Zeros, next_data};
+use crate::tree::{BulkWriter, DigestKind, Partial, Zeros, next_data};
 
 /// A file whose chunks are read or written. Dropping it may close the file, which can block.
 pub(crate) struct OpenFile {
@@ -24,6 +24,7 @@ pub(crate) struct OpenFile {
     pub(crate) digest_kind: DigestKind,
     zeros: Zeros,
     partial: Option<Arc<Partial>>,
+    writer: Option<BulkWriter>,
 }
 
 /// Which operations on a file can be done without waiting for storage.
@@ -77,7 +78,24 @@ impl OpenFile {
             ) => Medium::Local,
             _ => Medium::Other,
         };
-        Self { fd, medium, device: stat.map_or(0, |stat| stat.st_dev), digest_kind, zeros, partial }
+        Self {
+            fd,
+            medium,
+            device: stat.map_or(0, |stat| stat.st_dev),
+            digest_kind,
+            zeros,
+            partial,
+            writer: None,
+        }
+    }
+
+    pub(crate) fn with_writer(self, writer: Option<BulkWriter>) -> Self {
+        Self { writer, ..self }
+    }
+
+    /// Whether writes bypass the page cache, so that several can be in progress at the same time.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.writer.as_ref().is_some_and(BulkWriter::is_direct)
     }
 
     /// Reads until the buffer is full or the file ends.
@@ -95,7 +113,8 @@ impl OpenFile {
     }
 
     /// Writes a chunk, or nothing for a hole, and then marks it in the resume map. The chunk is acknowledged after this
-    /// returns, so a chunk that the sender knows to be written is never requested again.
+    /// returns, so a chunk that the sender knows to be written is never requested again. The marks of direct
+    /// writes are delayed, so a few of those chunks may be requested again after the process is killed.
     pub(crate) fn write(&self, extent: Extent, bytes: Option<&[u8]>) -> Result<(), WriteError> {
         if self.partial.as_ref().is_some_and(|partial| !partial.begin()) {
             return Err(WriteError::Closed);
@@ -107,12 +126,15 @@ impl OpenFile {
             None => Ok(()),
         };
         if let Some(partial) = &self.partial {
+            let chunk = (extent.offset / u64::from(CHUNK_BYTES)) as u32;
             if bytes.is_none() && extent.length > CHUNK_BYTES {
                 partial.mark_hole(extent.offset, u64::from(extent.length));
-            } else if result.is_ok() && partial.completes(extent.offset, u64::from(extent.length)) {
-                partial.mark((extent.offset / u64::from(CHUNK_BYTES)) as u32, 1);
-            } else {
+            } else if result.is_err() || !partial.completes(extent.offset, u64::from(extent.length)) {
                 partial.end(1);
+            } else if self.is_direct() {
+                partial.mark_soon(chunk);
+            } else {
+                partial.mark(chunk, 1);
             }
         }
         result.map_err(WriteError::System)
@@ -148,7 +170,11 @@ impl OpenFile {
 
     fn write_all(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), Errno> {
         while !bytes.is_empty() {
-            match pwrite(&*self.fd, bytes, offset as i64) {
+            let written = match &self.writer {
+                Some(writer) => writer.write(bytes, offset),
+                None => pwrite(&*self.fd, bytes, offset as i64),
+            };
+            match written {
                 Ok(0) => return Err(Errno::EIO),
                 Ok(count) => (bytes, offset) = (&bytes[count..], offset + count as u64),
                 Err(Errno::EINTR) => {}

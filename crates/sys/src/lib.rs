@@ -33,4 +33,5 @@ pub mod state_dir;
 pub mod topology;
 pub mod tun;
 pub mod wildcard;
+pub mod writeback;
 pub mod xattr;

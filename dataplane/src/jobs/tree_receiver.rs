@@ -1,6 +1,7 @@
 //! The thread of a receiving job. It unpacks packs and commits complete objects. Existing files that must be hashed or
 //! signed are read incrementally between commands, so that they delay nothing else.
 mod comparison;
+mod flushing;
 mod objects;
 mod opening;
 
@@ -9,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
 
-use crossbeam_channel::{Receiver as Orders, TryRecvError, unbounded};
+use crossbeam_channel::{Receiver as Orders, Select, TryRecvError, unbounded};
 use dwcp_abi::wire::{BaselineRef, ErrorCode};
 use dwcp_engine::{FileId, Hash, JobKey, OpenedObject, TargetState, TaskId};
 use dwcp_hde::id_of_digest;
@@ -26,9 +27,9 @@ use crate::stalls::ThreadWatch;
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
 use dwcp_fstree::{
-    BYTES_PER_FLUSH_MAX, DigestKind, Failure, FetchScope, Offered, Options, Receiver, TreeError, Unpacked,
-    failure_line, line_of,
+    DigestKind, Failure, FetchScope, Offered, Options, Receiver, TreeError, Unpacked, failure_line, line_of,
 };
+use flushing::Unflushed;
 use objects::PendingRead;
 use opening::{Opened, open};
 
@@ -74,6 +75,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
     let previous_thread = node.receive_trees.take_ending(job);
     let shared = Arc::clone(node);
     let thread = thread::Builder::new().name(format!("store-{}", job.id)).spawn(move || {
+        dwcp_sys::topology::unpin_current_thread();
         // The previous attempt's thread removes files with the same names as ours. If it panicked, that is already
         // logged.
         previous_thread.map(thread::JoinHandle::join);
@@ -104,6 +106,7 @@ pub fn start_receiver(node: &Arc<SharedState>, worker: u16, tree: ReceiveTree) -
             readings: Vec::new(),
             comparisons,
             lines: Vec::new(),
+            unflushed: Unflushed::default(),
             failures: 0,
             log,
             watch,
@@ -135,6 +138,7 @@ struct Store {
     readings: Vec<PendingRead>,
     comparisons: Comparisons,
     lines: Vec<String>,
+    unflushed: Unflushed,
     failures: u64,
     log: FailureLog,
     current_file: Option<FileTracker>,
@@ -143,18 +147,24 @@ struct Store {
 
 impl Store {
     fn run(&mut self, commands: &Orders<ReceiveCommand>) {
-        let mut next = self.watch.idle(|| commands.recv().ok());
-        while let Some(command) = next.take() {
+        while let Some(command) = self.next(commands) {
             match command {
                 ReceiveCommand::Unpack { worker, task, attempt, pack } => {
-                    next = self.unpack_many(QueuedPack { worker, task, attempt, pack }, commands);
+                    self.add_pack(QueuedPack { worker, task, attempt, pack });
                 }
-                ReceiveCommand::Commit { object, digest, verify } => self.commit(object, digest, verify),
+                ReceiveCommand::Commit { object, digest, verify } => self.add_object(object, digest, verify),
                 ReceiveCommand::Sign { object, seed } => self.sign(object, seed),
                 ReceiveCommand::CompareSegments { range, tags } => self.comparisons.push(range, tags),
-                ReceiveCommand::Discard { object, text, omitted } => self.discard(object, &text, omitted),
-                ReceiveCommand::Finish => self.finish(),
+                ReceiveCommand::Discard { object, text, omitted } => {
+                    self.commit_objects();
+                    self.discard(object, &text, omitted);
+                }
+                ReceiveCommand::Finish => {
+                    self.flush_all();
+                    self.finish();
+                }
                 ReceiveCommand::Abandon => {
+                    self.flush_all();
                     self.readings.clear();
                     self.comparisons.clear();
                     if let Some(receiver) = self.receiver.take() {
@@ -167,14 +177,9 @@ impl Store {
                     }
                 }
             }
-            if let Some(tracker) = &mut self.current_file {
-                let is_pending = |object| self.readings.iter().any(|reading| reading.object() == object);
-                tracker.publish(|object| self.files.contains_key(&object) || is_pending(object));
-            }
-            if next.is_none() {
-                next = self.next(commands);
-            }
+            self.publish_current_file();
         }
+        self.flush_all();
         for (file, _, _) in self.files.values() {
             if let Some(reason) = self.node.files.no_space_error(*file) {
                 self.log.ends(ErrorCode::NoSpace, &reason);
@@ -184,6 +189,13 @@ impl Store {
         self.node.close_files();
     }
 
+    fn publish_current_file(&mut self) {
+        if let Some(tracker) = &mut self.current_file {
+            let is_pending = |object| self.readings.iter().any(|reading| reading.object() == object);
+            tracker.publish(|object| self.files.contains_key(&object) || is_pending(object));
+        }
+    }
+
     /// Removes the records that only a later attempt needs.
     fn forget(&self) {
         self.node.first_seen.forget(self.node.job_tag(self.job));
@@ -191,18 +203,31 @@ impl Store {
     }
 
     /// Returns the next command. One read step runs before each command, so that a busy queue cannot starve the reads.
-    /// While the queue is empty, all reads proceed.
+    /// While the queue is empty, all reads and flushes proceed.
     fn next(&mut self, commands: &Orders<ReceiveCommand>) -> Option<ReceiveCommand> {
-        while !self.readings.is_empty() || !self.comparisons.is_empty() {
+        loop {
+            if !self.unflushed.published.is_empty() {
+                self.end_publish();
+            }
             self.advance_reads();
             self.compare_next();
             match commands.try_recv() {
                 Ok(command) => return Some(command),
                 Err(TryRecvError::Disconnected) => return None,
-                Err(TryRecvError::Empty) => {}
+                Err(TryRecvError::Empty) => self.start_flushes(),
             }
+            if !self.readings.is_empty() || !self.comparisons.is_empty() {
+                continue;
+            }
+            if !self.unflushed.is_publishing {
+                return self.watch.idle(|| commands.recv().ok());
+            }
+            // This wait is for storage, so it counts as a stall if it lasts.
+            let mut either = Select::new();
+            either.recv(commands);
+            either.recv(&self.unflushed.published);
+            either.ready();
         }
-        self.watch.idle(|| commands.recv().ok())
     }
 
     fn reply(&self, worker: u16, reply: TreeReply) {
@@ -210,47 +235,11 @@ impl Store {
         self.node.post(worker, Inbox::Tree { serial: self.serial, reply });
     }
 
-    /// Unpacks a pack and those queued behind it with a single flush, up to a limit on packs and bytes. Returns the
-    /// first other command that it dequeued.
-    fn unpack_many(
-        &mut self,
-        first: QueuedPack,
-        commands: &Orders<ReceiveCommand>,
-    ) -> Option<ReceiveCommand> {
-        let mut staged = Vec::with_capacity(PACKS_PER_FLUSH_MAX);
-        let mut other = None;
-        staged.push(self.stage(first));
-        while staged.len() < PACKS_PER_FLUSH_MAX && bytes_of(&staged) < BYTES_PER_FLUSH_MAX && other.is_none()
-        {
-            match commands.try_recv() {
-                Ok(ReceiveCommand::Unpack { worker, task, attempt, pack }) => {
-                    staged.push(self.stage(QueuedPack { worker, task, attempt, pack }));
-                }
-                Ok(command) => other = Some(command),
-                Err(_) => break,
-            }
-        }
-        let published = self.receiver.as_mut().map_or(Ok(Vec::new()), Receiver::publish);
-        let fatal = match published {
-            Ok(failures) => {
-                let failed: Vec<OpenedObject> =
-                    failures.into_iter().filter_map(|failure| self.failed(failure)).collect();
-                debug_assert!(failed.is_empty(), "objects are committed, not published");
-                None
-            }
-            Err(error) => Some((error.code(), error.to_string())),
-        };
-        for (worker, mut reply) in staged {
-            if let (TreeReply::Unpacked { fatal: slot @ None, .. }, Some(fatal)) = (&mut reply, &fatal) {
-                *slot = Some(fatal.clone());
-            }
-            self.reply(worker, reply);
-        }
-        other
-    }
-
     fn stage(&mut self, queued: QueuedPack) -> (u16, TreeReply) {
         let QueuedPack { worker, task, attempt, pack } = queued;
+        if let Some(failure) = self.unflushed.failure.clone().filter(|_| attempt == self.attempt) {
+            return (worker, fatal_reply(task, failure));
+        }
         let receiver = self.receiver.as_mut().filter(|_| attempt == self.attempt);
         let ArrivedPack { bytes, checksum } = pack;
         let staged = receiver.map_or(Ok(Unpacked::default()), |receiver| receiver.stage(&bytes, checksum));
@@ -286,9 +275,10 @@ impl Store {
                     // A patch did not apply, so the next attempt receives small files in full.
                     self.node.first_seen.note_mismatch(self.node.job_tag(self.job));
                 }
-                let fatal = Some((error.code(), error.to_string()));
-                let (opened, failures) = (Vec::new(), 0);
-                TreeReply::Unpacked { task, entries: 0, bytes: 0, opened, failures, fatal }
+                let failure = (error.code(), error.to_string());
+                // The error may have removed the staged files of earlier packs.
+                self.unflushed.failure = Some(failure.clone());
+                fatal_reply(task, failure)
             }
         };
         (worker, reply)
@@ -308,17 +298,11 @@ impl Store {
         })
     }
 
-    fn commit(&mut self, object: u64, digest: Hash, verify: bool) {
+    fn commit(&mut self, object: u64, digest: Hash, verified: Result<(), Refusal>) {
         let digest_kind = self.digest_kind.of_object(self.is_sparse(object));
         let Some(receiver) = &mut self.receiver else { return };
         let path = receiver.path(object).unwrap_or_default().to_vec();
         let known = self.files.remove(&object);
-        self.readings.retain(|reading| reading.object() != object);
-        self.comparisons.remove(object);
-        let verified = match &known {
-            Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
-            _ => Ok(()),
-        };
         let result = verified.and_then(|()| {
             receiver.commit(object).map_err(|error: TreeError| (error.code(), error.to_string()))
         });
@@ -362,7 +346,13 @@ impl Store {
         self.readings.clear();
         self.comparisons.clear();
         let mut changes = Vec::new();
-        let finished = receiver.finish();
+        let finished = match self.unflushed.failure.clone() {
+            Some(failure) => {
+                drop(receiver);
+                Err(failure)
+            }
+            None => receiver.finish().map_err(|error| (error.code(), error.to_string())),
+        };
         // The next job may start as soon as the reply is sent, and needs the same tag to resume an earlier run.
         self.partial_tag = None;
         let (result, failed) = match finished {
@@ -384,16 +374,13 @@ impl Store {
                 self.forget();
                 (Ok(()), failed)
             }
-            Err(error) => (Err((error.code(), error.to_string())), 0),
+            Err(failure) => (Err(failure), 0),
         };
         let (job, failures, text) = (self.job, self.failures + failed, self.lines.join("\n"));
         self.reply(self.worker, TreeReply::Finished { job, result, failures, text, changes });
         self.node.received_catalog.save();
     }
 }
-
-/// Maximum number of packs per flush.
-const PACKS_PER_FLUSH_MAX: usize = 32;
 
 /// A pack with its worker, task and attempt number.
 struct QueuedPack {
@@ -403,13 +390,9 @@ struct QueuedPack {
     pack: ArrivedPack,
 }
 
-/// Total size of the files in the staged packs.
-fn bytes_of(staged: &[(u16, TreeReply)]) -> u64 {
-    let bytes = staged.iter().map(|(_, reply)| match reply {
-        TreeReply::Unpacked { bytes, .. } => *bytes,
-        _ => 0,
-    });
-    bytes.sum()
+/// The reply for a pack that ends the attempt.
+fn fatal_reply(task: TaskId, failure: Refusal) -> TreeReply {
+    TreeReply::Unpacked { task, entries: 0, bytes: 0, opened: Vec::new(), failures: 0, fatal: Some(failure) }
 }
 
 /// The reply for a pack that belongs to no job or to another attempt.

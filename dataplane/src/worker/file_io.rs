@@ -142,7 +142,7 @@ impl FileIo {
         }
         let write = Operation::Write { task, file, extent, bytes: data.map(|data| cx.proactor.share(data)) };
         if let Some(cached) = self.cached.get_mut(&id) {
-            let preferred = cached.writer.filter(|_| cached.in_flight > 1);
+            let preferred = cached.writer.filter(|_| cached.in_flight > 1 && !cached.file.is_direct());
             cached.writer = Some(cx.io_threads.submit(write, preferred, cx.now));
         }
     }

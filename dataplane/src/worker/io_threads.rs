@@ -95,7 +95,7 @@ impl IoThreads {
     }
 
     /// Queues an operation and returns its thread. It goes to `preferred` if that thread is still busy with its queue:
-    /// parallel writes to one file would only contend for the inode's lock.
+    /// parallel buffered writes to one file would only contend for the inode's lock.
     pub(super) fn submit(
         &mut self,
         operation: Operation,

@@ -307,7 +307,10 @@ fn invalid_or_unknown_dictionary_closes_the_lane() {
     line.receive(FrameKind::JobAccept);
     line.send_bytes(&frame(FrameKind::Pack, 2, 0, &coded));
     line.receive(FrameKind::Ack);
-    assert_eq!(fs::read_to_string(fixture.victim.export().join("a.json")).unwrap(), document);
+    // A pack is acknowledged before its flush.
+    let arrived = fixture.victim.export().join("a.json");
+    fixture.victim.until("the file has its name", |_| arrived.exists());
+    assert_eq!(fs::read_to_string(arrived).unwrap(), document);
     fixture.assert_unharmed();
 }
 

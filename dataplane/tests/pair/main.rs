@@ -14,6 +14,7 @@ mod fetch;
 mod files;
 mod filters;
 #[path = "../../../crates/fstree/tests/fuse_support/mod.rs"]
+#[expect(dead_code, reason = "the tests of dwcp-fstree use the rest")]
 mod fuse_support;
 mod hostile;
 mod hostile_peer;

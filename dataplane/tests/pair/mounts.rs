@@ -66,3 +66,20 @@ fn an_error_that_only_the_first_close_reports_is_not_lost() {
         assert!(fs::read(mount.join(name)).unwrap() == b"old", "{name}");
     }
 }
+
+/// Packs are acknowledged before their flush, so its failure must still reach the sender.
+#[test]
+fn a_flush_that_fails_after_its_pack_was_acknowledged_ends_the_attempt() {
+    let (directory, mut sender, receiver) = pair(CLEAR);
+    let mount = receiver.export().join("mount");
+    let quirks = Quirks { fsync_error: Some(Errno::EDQUOT), ..Quirks::default() };
+    let Some(_mock) = Mock::mount(&mount, quirks) else { return };
+    let source = directory.path().join("tree");
+    fs::create_dir(&source).unwrap();
+    fs::write(source.join("a"), "!lost").unwrap();
+    ["a", "extraneous"].iter().for_each(|name| fs::write(mount.join(name), "old").unwrap());
+    sender.tree = TreeOptions::DELETE;
+    sender.send(1, &[&source.join("")], "data/mount/");
+    sender.end_of(1).assert_outcome(Outcome::NoSpace, &["flush"]);
+    assert_eq!((files(&mount).len(), fs::read(mount.join("a")).unwrap()), (2, b"old".to_vec()));
+}

@@ -130,7 +130,7 @@ pub enum Input<'a> {
 
     /// A job's destination tree is ready, or failed to open.
     ReceiverOpened { job: JobKey, result: Result<(), (ErrorCode, &'a str)> },
-    /// A pack is unpacked and its content is durable.
+    /// A pack is unpacked. Its content is durable at the latest when the tree has finished.
     Unpacked {
         task: TaskId,
         entries: u64,

@@ -199,7 +199,7 @@ fn open_child(
                 Ok(()) | Err(Errno::EEXIST) => {}
                 Err(errno) => return Err(errno),
             }
-            volumes.mark(parent);
+            volumes.mark_directory(parent);
             open()
         }
         (Err(Errno::EACCES), MkdirPolicy::Create(_)) => {

@@ -49,11 +49,16 @@ struct Volume {
     tmpfile: bool,
     /// Whether the file system is case-insensitive.
     folds: bool,
-    /// A directory on this file system, for `syncfs`.
-    directory: OwnedFd,
+    file_system: FileSystem,
+    capabilities: Arc<Capabilities>,
+}
+
+/// A handle for `syncfs`. Its clones share one open directory, so each failed write is reported to exactly one of them.
+#[derive(Debug, Clone)]
+pub(crate) struct FileSystem {
+    directory: Arc<OwnedFd>,
     /// `directory` is open for reading. `syncfs` rejects an `O_PATH` descriptor.
     is_readable: bool,
-    capabilities: Arc<Capabilities>,
 }
 
 /// Every file system on which this job has opened a directory, up to [`VOLUMES_MAX`]. Any further file systems share
@@ -61,8 +66,8 @@ struct Volume {
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
     known: Vec<Volume>,
-    /// Changed directories that need their own `fsync`, by serial number.
-    dirty_directories: Vec<(u64, OwnedFd)>,
+    /// Changed directories that need their own `fsync`.
+    dirty_directories: Vec<DirtyDirectory>,
     /// The first error from syncing directories ahead of [`Volumes::flush`], which returns it.
     failure: Option<Errno>,
     serial_last: u64,
@@ -70,6 +75,13 @@ pub(crate) struct Volumes {
     pub(crate) is_dry_run: bool,
     /// Metadata that could not be set.
     pub(crate) refused: RefusedMetadata,
+}
+
+#[derive(Debug)]
+struct DirtyDirectory {
+    serial: u64,
+    volume: VolumeIndex,
+    descriptor: OwnedFd,
 }
 
 impl Volumes {
@@ -94,8 +106,8 @@ impl Volumes {
         let device = fstat(directory)?.st_dev;
         if let Some(at) = self.known.iter().position(|volume| volume.device == device) {
             let volume = &mut self.known[at];
-            if !volume.is_readable && is_readable(directory)? {
-                (volume.directory, volume.is_readable) = (dup_directory(directory)?, true);
+            if !volume.file_system.is_readable && is_readable(directory)? {
+                volume.file_system = FileSystem::of(directory)?;
             }
             return Ok(VolumeIndex(at as u8));
         }
@@ -110,8 +122,7 @@ impl Volumes {
             dirty: false,
             tmpfile: durability == Durability::Volatile,
             folds: folds_case(directory),
-            directory: dup_directory(directory)?,
-            is_readable: is_readable(directory)?,
+            file_system: FileSystem::of(directory)?,
             capabilities: Arc::new(Capabilities::new(kind, self.is_dry_run)),
         });
         Ok(VolumeIndex(self.known.len() as u8 - 1))
@@ -130,9 +141,18 @@ impl Volumes {
     pub(crate) fn syncs_per_file(&self, index: VolumeIndex) -> bool {
         self.get(index).is_none_or(|volume| match volume.durability {
             Durability::Volatile => false,
-            Durability::Syncfs => !volume.is_readable,
+            Durability::Syncfs => !volume.file_system.is_readable,
             Durability::PerFile => true,
         })
+    }
+
+    /// Whether one `syncfs` makes any number of files durable.
+    pub(crate) fn uses_syncfs(&self, index: VolumeIndex) -> bool {
+        self.is_persistent(index) && !self.syncs_per_file(index)
+    }
+
+    pub(crate) fn file_system(&self, index: VolumeIndex) -> Option<FileSystem> {
+        self.get(index).map(|volume| volume.file_system.clone())
     }
 
     /// Whether the file system is case-insensitive.
@@ -158,8 +178,8 @@ impl Volumes {
         self.dirty_directories.is_empty() && self.known.iter().all(|volume| !volume.dirty)
     }
 
-    /// Whether to create files with `O_TMPFILE` and link them when they are complete. On tmpfs that is 10% cheaper than
-    /// a rename. It does not help if files are flushed in batches, because they would have to stay open.
+    /// Whether to create files with `O_TMPFILE` and link them as soon as they are complete, without a flush. On tmpfs
+    /// that is 10% cheaper than a rename.
     pub(crate) fn uses_tmpfile(&self, index: VolumeIndex) -> bool {
         self.get(index).is_some_and(|volume| volume.tmpfile)
     }
@@ -171,38 +191,52 @@ impl Volumes {
         }
     }
 
-    /// Records that the entries or the metadata of a directory have changed. [`Volumes::flush`] makes that durable.
+    /// Records that a directory, or anything in it, has changed. [`Volumes::flush`] makes that durable.
     pub(crate) fn mark(&mut self, directory: &Directory) {
         match self.known.get_mut(usize::from(directory.volume.0)) {
             Some(Volume { durability: Durability::Volatile, .. }) => {}
             Some(volume @ Volume { durability: Durability::Syncfs, .. }) => volume.dirty = true,
-            Some(Volume { durability: Durability::PerFile, .. }) | None => self.mark_directory(directory),
+            Some(Volume { durability: Durability::PerFile, .. }) | None => self.queue_fsync(directory),
         }
     }
 
-    fn mark_directory(&mut self, directory: &Directory) {
-        if self.dirty_directories.iter().rev().any(|(serial, _)| *serial == directory.serial) {
+    /// As [`Volumes::mark`], if only the directory itself has changed: its metadata, or the names of entries that are
+    /// durable or marked themselves. A few such directories get an `fsync` each, because `syncfs` would also wait for
+    /// the data of all other programs.
+    pub(crate) fn mark_directory(&mut self, directory: &Directory) {
+        let is_clean = self.get(directory.volume).is_some_and(|volume| !volume.dirty);
+        let is_cheap = self.uses_syncfs(directory.volume)
+            && is_clean
+            && self.dirty_directories.len() < DIRTY_DIRECTORIES_MAX
+            && is_readable(&directory.descriptor) == Ok(true);
+        if is_cheap { self.queue_fsync(directory) } else { self.mark(directory) }
+    }
+
+    fn queue_fsync(&mut self, directory: &Directory) {
+        if self.dirty_directories.iter().rev().any(|dirty| dirty.serial == directory.serial) {
             return;
         }
         if self.dirty_directories.len() >= DIRTY_DIRECTORIES_MAX {
             self.sync_directories();
         }
+        let (serial, volume) = (directory.serial, directory.volume);
         match dup_directory(&directory.descriptor) {
-            Ok(descriptor) => self.dirty_directories.push((directory.serial, descriptor)),
+            Ok(descriptor) => self.dirty_directories.push(DirtyDirectory { serial, volume, descriptor }),
             Err(_) => self.failure = self.failure.or(sync_directory(&directory.descriptor).err()),
         }
     }
 
     fn sync_directories(&mut self) {
         let directories = std::mem::take(&mut self.dirty_directories);
-        let results = concurrently(directories, |(_, directory)| sync_directory(&directory));
+        let results = concurrently(directories, |dirty| sync_directory(&dirty.descriptor));
         self.failure = self.failure.or(results.into_iter().find_map(Result::err));
     }
 
     /// Makes all marked directories durable, and with them the files that do not need their own `fsync`.
     pub(crate) fn flush(&mut self) -> Result<(), Errno> {
-        for volume in self.known.iter_mut().filter(|volume| volume.dirty) {
-            volume.sync()?;
+        for (index, volume) in self.known.iter_mut().enumerate().filter(|(_, volume)| volume.dirty) {
+            volume.file_system.sync()?;
+            self.dirty_directories.retain(|dirty| usize::from(dirty.volume.0) != index);
             volume.dirty = false;
         }
         self.sync_directories();
@@ -210,8 +244,13 @@ impl Volumes {
     }
 }
 
-impl Volume {
-    fn sync(&self) -> Result<(), Errno> {
+impl FileSystem {
+    fn of(directory: &OwnedFd) -> Result<Self, Errno> {
+        Ok(Self { directory: Arc::new(dup_directory(directory)?), is_readable: is_readable(directory)? })
+    }
+
+    /// Makes everything on the file system durable.
+    pub(crate) fn sync(&self) -> Result<(), Errno> {
         if self.is_readable {
             return syncfs(&self.directory);
         }
@@ -254,6 +293,25 @@ const DIRTY_DIRECTORIES_MAX: usize = 64;
 mod tests {
     use super::*;
     use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC};
+
+    #[test]
+    fn only_a_few_changed_directories_are_synced_one_by_one() {
+        let space = tempfile::tempdir().unwrap();
+        let mut volumes = Volumes::default();
+        let mut change = |count| {
+            for _ in 0..count {
+                let directory = volumes.adopt(std::fs::File::open(space.path()).unwrap().into()).unwrap();
+                volumes.keep_all();
+                volumes.mark_directory(&directory);
+            }
+            let needs = (volumes.dirty_directories.len(), volumes.known[0].dirty);
+            volumes.flush().unwrap();
+            assert!(volumes.is_flushed());
+            needs
+        };
+        assert_eq!(change(3), (3, false));
+        assert_eq!(change(DIRTY_DIRECTORIES_MAX + 1), (DIRTY_DIRECTORIES_MAX, true));
+    }
 
     #[test]
     fn syncfs_is_trusted_only_on_listed_file_systems_and_recent_kernels() {

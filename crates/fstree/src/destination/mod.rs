@@ -1,5 +1,6 @@
 //! The receiver's view of its destination: open directories, file systems and their capabilities, and temporary files.
 pub(crate) mod assembly;
+pub(crate) mod descriptors;
 pub(crate) mod dir_cache;
 pub(crate) mod files;
 pub(crate) mod filesystems;
@@ -9,3 +10,4 @@ pub(crate) mod orphans;
 pub(crate) mod probe;
 pub(crate) mod stale_cleanup;
 pub(crate) mod target;
+pub(crate) mod unnamed;

@@ -5,6 +5,7 @@ use super::dir_cache::Directory;
 use super::files::{Access, create_exclusive, remove};
 use super::filesystems::SYNCFS_TYPES;
 use super::object_stores::is_object_store;
+use super::unnamed::LinkMethod;
 use crate::metadata::{is_refusal, mode};
 use crate::paths::temp_name::{NameBuffer, TemporaryNames};
 use dwcp_abi::wire::EntryHeader;
@@ -26,6 +27,7 @@ pub(crate) struct Capabilities {
     is_dry_run: bool,
     granularity_ns: OnceLock<i128>,
     writes: OnceLock<Writes>,
+    link_method: OnceLock<Option<LinkMethod>>,
 }
 
 /// What a file system allows on a new file.
@@ -48,7 +50,7 @@ impl Capabilities {
     pub(crate) fn new(kind: FsType, is_dry_run: bool) -> Self {
         let is_posix = kind == TMPFS_MAGIC || SYNCFS_TYPES.contains(&kind);
         let writes = if is_posix { OnceLock::from(Writes::POSIX) } else { OnceLock::new() };
-        Self { is_dry_run, granularity_ns: OnceLock::new(), writes }
+        Self { is_dry_run, granularity_ns: OnceLock::new(), writes, link_method: OnceLock::new() }
     }
 }
 
@@ -87,6 +89,14 @@ impl Directory {
             self.with_file(|file, _| probe_writes(file))
         };
         cached(&self.capabilities.writes, probe).unwrap_or(Writes::POSIX)
+    }
+
+    /// How an unnamed file can be linked on this file system, if at all.
+    pub(super) fn link_method(
+        &self,
+        probe: impl FnOnce() -> Result<Option<LinkMethod>, Errno>,
+    ) -> Option<LinkMethod> {
+        cached(&self.capabilities.link_method, probe).flatten()
     }
 
     fn granularity_ns(&self) -> Option<i128> {

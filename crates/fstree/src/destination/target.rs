@@ -426,7 +426,7 @@ fn make_all(
                 let parent = directories.adopt(open_for_job(cursor.directory())?)?;
                 let creation_mode = if index + 1 == components.len() { last } else { mode(0o777) };
                 is_created = make_directory(&parent, component, creation_mode)?;
-                directories.volumes.mark(&parent);
+                directories.volumes.mark_directory(&parent);
                 cursor.enter(component)?;
             }
             other => other?,

@@ -191,6 +191,11 @@ impl Policy {
 }
 
 impl Policy {
+    /// Whether both the owner and the group are preserved.
+    pub(crate) fn owns_all(self) -> bool {
+        self.owner && self.group
+    }
+
     /// Whether the owner or the group is preserved.
     pub(crate) fn owns(self) -> bool {
         self.owner || self.group

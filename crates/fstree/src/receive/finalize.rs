@@ -149,7 +149,7 @@ fn finish_directory(
 ) -> Result<(), EntryError> {
     let failed = |errno| EntryError::system(errno, "set the directory's mode and time", path);
     let now = fstat(&directory.descriptor).map_err(failed)?;
-    directories.volumes.mark(directory);
+    directories.volumes.mark_directory(directory);
     if pass == Pass::Trial {
         let header = EntryHeader { mode: header.mode | 0o700, ..*header };
         // Without CAP_DAC_OVERRIDE, the deletion could not enter a directory that already belongs to another user.

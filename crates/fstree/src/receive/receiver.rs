@@ -1,6 +1,7 @@
 //! The receiver, which turns packs into a tree. Nothing is visible under its final name before it is complete, verified
 //! and durable, and nothing outside the root is ever opened.
 mod entries;
+mod publishing;
 
 use super::compare::case_collision::CaseCollisions;
 use super::compare::offer_reply::Offered;
@@ -237,7 +238,7 @@ impl Receiver {
         Ok(unpacked)
     }
 
-    /// Writes a pack's entries under temporary names. They are in place, and the pack may be acknowledged, only after
+    /// Writes a pack's entries under temporary names. They are in place only after
     /// [`Receiver::publish`], which can flush many packs for the cost of one. `checksum` is the CRC-32C of exactly
     /// these bytes, if the caller has it.
     ///

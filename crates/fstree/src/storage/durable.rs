@@ -68,4 +68,4 @@ fn is_unsupported(errno: Errno) -> bool {
 }
 
 /// On a network file system each `fsync` waits for at least one round trip, so several overlap.
-const THREADS_MAX: usize = 16;
+const THREADS_MAX: usize = 32;

@@ -2,7 +2,7 @@
 //! of received data. There is one per process, separate from the workers, because a flush can block for a long time.
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::resume_map::Partial;
 
@@ -26,7 +26,12 @@ struct State {
 }
 
 /// The pause between two rounds. It starts when a round ends, so that flushing alone does not keep a slow disk busy.
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_millis(125);
+/// Every file is flushed in the first round after this time.
+const AGE_MAX: Duration = Duration::from_secs(1);
+/// A file with this much new data is flushed in any round. A device with a large write cache then empties it during the
+/// transfer, and the final flush is short.
+const EARLY_FLUSH_BYTES: u64 = 32 << 20;
 
 impl Flusher {
     /// Registers a partial file.
@@ -55,9 +60,13 @@ impl Drop for Flusher {
 
 fn run(shared: &Shared) {
     let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut flushed_all = Instant::now();
     loop {
         let idle = |state: &mut State| state.partials.is_empty() && !state.over;
-        state = shared.changed.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner);
+        if idle(&mut state) {
+            state = shared.changed.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner);
+            flushed_all = Instant::now();
+        }
         let waited = shared.changed.wait_timeout_while(state, INTERVAL, |state| !state.over);
         state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if state.over {
@@ -67,7 +76,13 @@ fn run(shared: &Shared) {
         let partials = state.partials.clone();
         drop(state);
         // Upgrade one reference at a time: the last holder closes the file, and a flush may take long.
-        partials.iter().filter_map(Weak::upgrade).for_each(|partial| partial.flush());
+        let is_due = flushed_all.elapsed() >= AGE_MAX;
+        let open = partials.iter().filter_map(Weak::upgrade);
+        open.filter(|partial| is_due || partial.unflushed_bytes() >= EARLY_FLUSH_BYTES)
+            .for_each(|partial| partial.flush());
+        if is_due {
+            flushed_all = Instant::now();
+        }
         state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
     }
 }

@@ -28,12 +28,16 @@ pub struct Partial {
     writers: AtomicU32,
     /// The range of chunks marked since the last flush: its start in the upper 32 bits, its exclusive end in the lower.
     dirty: AtomicU64,
+    /// The number of chunks marked since the last flush.
+    unflushed: AtomicU32,
     /// The errno of a failed flush, or 0. The kernel reports a writeback error only once, so it must be stored.
     failure: AtomicI32,
     /// The file has resumed or marked chunks.
     used: AtomicBool,
     /// Incomplete chunks that arrive in pieces, each with a bitmap of its written eighths.
     parts: Mutex<BTreeMap<u64, u8>>,
+    /// Written chunks whose marks [`Partial::mark_soon`] has not written yet.
+    unmarked: Mutex<Vec<u32>>,
     size: u64,
     flushing: Mutex<Flushing>,
     /// Held only while waiting for the last write. It is separate from `flushing`, because a worker must not wait for a
@@ -147,9 +151,11 @@ impl Partial {
             layout,
             writers: AtomicU32::new(0),
             dirty: AtomicU64::new(CLEAN),
+            unflushed: AtomicU32::new(0),
             failure: AtomicI32::new(0),
             used: AtomicBool::new(false),
             parts: Mutex::default(),
+            unmarked: Mutex::default(),
             size,
             flushing: Mutex::new(Flushing::default()),
             closing: Mutex::new(()),
@@ -225,6 +231,7 @@ impl Partial {
     /// Marks `count` chunks from `first` as written and ends their writes. If marking fails, they are merely sent
     /// again.
     pub fn mark(&self, first: u32, count: u32) {
+        self.unflushed.fetch_add(count, Ordering::Relaxed);
         self.record(first, count);
         self.end(count);
     }
@@ -233,6 +240,29 @@ impl Partial {
     pub fn mark_hole(&self, offset: u64, length: u64) {
         self.record((offset / CHUNK) as u32, length.div_ceil(CHUNK) as u32);
         self.end(1);
+    }
+
+    /// As [`Partial::mark`] for one chunk, but the mark may wait for further ones, the next flush or the end of the
+    /// attempt. A mark takes the inode's lock exclusively, so it would wait for all direct writes in progress.
+    pub fn mark_soon(&self, chunk: u32) {
+        self.used.store(true, Ordering::Relaxed);
+        self.unflushed.fetch_add(1, Ordering::Relaxed);
+        let mut unmarked = self.unmarked.lock().unwrap_or_else(PoisonError::into_inner);
+        unmarked.push(chunk);
+        let is_due = unmarked.len() >= UNMARKED_MAX;
+        drop(unmarked);
+        if is_due {
+            self.write_unmarked();
+        }
+        self.end(1);
+    }
+
+    fn write_unmarked(&self) {
+        let mut chunks = std::mem::take(&mut *self.unmarked.lock().unwrap_or_else(PoisonError::into_inner));
+        chunks.sort_unstable();
+        for run in chunks.chunk_by(|chunk, next| chunk + 1 == *next) {
+            self.record(run[0], run.len() as u32);
+        }
     }
 
     fn record(&self, first: u32, count: u32) {
@@ -257,9 +287,18 @@ impl Partial {
         debug_assert!(widened.is_ok(), "the update never declines");
     }
 
+    /// About how many bytes were written since the last flush began.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        u64::from(self.unflushed.load(Ordering::Relaxed)) * CHUNK
+    }
+
     /// Makes the marked chunks durable and records them in the `synced` map.
     pub fn flush(&self) {
         let mut flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        if !flushing.over {
+            self.write_unmarked();
+        }
+        self.unflushed.store(0, Ordering::Relaxed);
         let dirty = self.dirty.swap(CLEAN, Ordering::AcqRel);
         let (first, end) = (dirty >> 32, dirty & u64::from(u32::MAX));
         if flushing.over || first >= end && !flushing.unsettled {
@@ -289,7 +328,9 @@ impl Partial {
         let waited = self.quiet.wait_timeout_while(closing, QUIET_MAX, busy);
         let (closing, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         drop(closing);
-        self.flushing.lock().unwrap_or_else(PoisonError::into_inner).over = true;
+        if !std::mem::replace(&mut self.flushing.lock().unwrap_or_else(PoisonError::into_inner).over, true) {
+            self.write_unmarked();
+        }
         !timeout.timed_out()
     }
 
@@ -308,6 +349,8 @@ impl Partial {
     }
 }
 
+/// A killed process loses the marks of fewer chunks than this, per file.
+const UNMARKED_MAX: usize = 32;
 /// The number of marks per system call.
 const MARKS_MAX: u32 = 4096;
 
@@ -435,6 +478,22 @@ mod tests {
         write(&partial, 3);
         partial.flush();
         assert_eq!(find(&file, 0), [(0, CHUNK), (3 * CHUNK, SIZE)]);
+    }
+
+    #[test]
+    fn delayed_marks_are_written_by_a_flush_and_at_the_end_of_the_attempt() {
+        let (file, handle) = file();
+        let partial = Partial::create(&handle, &entry(7), [1; 32], [1; 16]).unwrap().unwrap();
+        let write = |chunk| {
+            assert!(partial.begin());
+            partial.mark_soon(chunk);
+        };
+        [1, 0, 1].into_iter().for_each(write);
+        partial.flush();
+        write(3);
+        assert!(partial.leave());
+        assert_eq!(find(&file, 1), [(0, 2 * CHUNK), (3 * CHUNK, SIZE)]);
+        assert_eq!(find(&file, 2), [(0, 2 * CHUNK)]);
     }
 
     #[test]

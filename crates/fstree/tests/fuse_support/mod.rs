@@ -8,8 +8,9 @@ use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Condvar, Mutex};
+use std::thread::Scope;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How the file system differs from a local one.
 #[derive(Debug, Default, Clone, Copy)]
@@ -32,6 +33,8 @@ pub(crate) struct Quirks {
     pub(crate) owner: u32,
     /// Times are truncated to a multiple of this; 0 keeps nanoseconds.
     pub(crate) granularity_ns: u64,
+    /// Each `fsync` is answered after this time. Other requests are served meanwhile.
+    pub(crate) fsync_delay: Duration,
 }
 
 /// A mounted file system. It is unmounted when this is dropped.
@@ -53,10 +56,24 @@ impl Mock {
         let kind = format!("fuse.{}", quirks.subtype.unwrap_or("mock"));
         mount(Some("mock"), path, Some(kind.as_str()), MsFlags::empty(), Some(options.as_str())).unwrap();
         let nodes = vec![Node::default(), Node::new(S_IFDIR | 0o755)];
-        let state = Arc::new(Mutex::new(State { quirks, nodes, renamed_unsynced: 0 }));
+        let state = Arc::new(Mutex::new(State { quirks, nodes, ..State::default() }));
         let shared = Arc::clone(&state);
-        std::thread::spawn(move || serve(&device, &shared));
+        std::thread::spawn(move || {
+            let arrived = Condvar::new();
+            std::thread::scope(|scope| serve(scope, &device, &shared, &arrived));
+        });
         Some(Self { path: path.to_owned(), state })
+    }
+
+    /// Answers no `fsync` until `count` of them wait together, or for 20 s.
+    pub(crate) fn hold_fsyncs_until(&self, count: usize) {
+        let mut state = self.state.lock().unwrap();
+        (state.quirks.fsync_delay, state.fsyncs_awaited) = (Duration::from_secs(20), count);
+    }
+
+    /// The largest number of delayed `fsync` calls that were in progress together.
+    pub(crate) fn concurrent_fsyncs(&self) -> usize {
+        self.state.lock().unwrap().fsyncs_peak
     }
 
     /// Asserts that every file was synced before it was renamed, and every directory after its last change.
@@ -78,7 +95,7 @@ impl Drop for Mock {
     }
 }
 
-fn serve(mut device: &File, state: &Mutex<State>) {
+fn serve<'a>(scope: &'a Scope<'a, '_>, mut device: &'a File, state: &'a Mutex<State>, arrived: &'a Condvar) {
     let mut buffer = vec![0; 2 * WRITE_BYTES_MAX as usize];
     loop {
         let request = match device.read(&mut buffer) {
@@ -86,24 +103,52 @@ fn serve(mut device: &File, state: &Mutex<State>) {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             Err(_) => return,
         };
-        let (opcode, unique, node) = (u32_at(request, 4), &request[8..16], u64_at(request, 16) as usize);
-        if matches!(opcode, FORGET | BATCH_FORGET | INTERRUPT) {
-            continue;
-        }
-        let result = state.lock().unwrap().handle(opcode, node, &request[40..]);
-        let (error, body) = result.map_or_else(|errno| (-(errno as i32), Vec::new()), |body| (0, body));
-        let reply = [&u32s(&[16 + body.len() as u32, error as u32]), unique, &body].concat();
-        if device.write(&reply).is_err() {
-            return;
+        let (fsync_delay, fsyncs_awaited) = {
+            let state = state.lock().unwrap();
+            (state.quirks.fsync_delay, state.fsyncs_awaited)
+        };
+        match u32_at(request, 4) {
+            FORGET | BATCH_FORGET | INTERRUPT => {}
+            FSYNC | FSYNCDIR if !fsync_delay.is_zero() => {
+                let request = request.to_vec();
+                scope.spawn(move || {
+                    let mut locked = state.lock().unwrap();
+                    locked.fsyncs += 1;
+                    locked.fsyncs_peak = locked.fsyncs_peak.max(locked.fsyncs);
+                    if locked.fsyncs == fsyncs_awaited {
+                        arrived.notify_all();
+                    }
+                    let waits = |state: &mut State| !(1..=state.fsyncs_peak).contains(&fsyncs_awaited);
+                    arrived.wait_timeout_while(locked, fsync_delay, waits).unwrap().0.fsyncs -= 1;
+                    answer(device, state, &request)
+                });
+            }
+            _ if answer(device, state, request) => {}
+            _ => return,
         }
     }
 }
 
+/// Returns false if the file system has been unmounted.
+fn answer(mut device: &File, state: &Mutex<State>, request: &[u8]) -> bool {
+    let (opcode, unique, node) = (u32_at(request, 4), &request[8..16], u64_at(request, 16) as usize);
+    let result = state.lock().unwrap().handle(opcode, node, &request[40..]);
+    let (error, body) = result.map_or_else(|errno| (-(errno as i32), Vec::new()), |body| (0, body));
+    let reply = [&u32s(&[16 + body.len() as u32, error as u32]), unique, &body].concat();
+    device.write(&reply).is_ok()
+}
+
+#[derive(Default)]
 struct State {
     quirks: Quirks,
     /// By inode number; the root is 1.
     nodes: Vec<Node>,
     renamed_unsynced: usize,
+    /// The delayed `fsync` calls that are waiting, and the most that ever did.
+    fsyncs: usize,
+    fsyncs_peak: usize,
+    /// `fsync` has no more delay once this many calls have waited together; 0 = never.
+    fsyncs_awaited: usize,
 }
 
 #[derive(Default)]
@@ -121,6 +166,12 @@ struct Node {
 impl Node {
     fn new(mode: u32) -> Self {
         Self { mode, modified_ns: now_ns(), ..Self::default() }
+    }
+
+    /// `Vec::resize` fills byte by byte in an unoptimised build.
+    fn resize(&mut self, length: usize) {
+        self.content.truncate(length);
+        self.content.extend_from_slice(&vec![0; length - self.content.len()]);
     }
 }
 
@@ -179,7 +230,7 @@ impl State {
             return Err(Errno::EINVAL);
         }
         let end = offset + bytes.len();
-        node.content.resize(node.content.len().max(end), 0);
+        node.resize(node.content.len().max(end));
         if bytes.starts_with(b"!") && quirks.close_error.or(quirks.fsync_error).is_some() {
             node.has_lost_a_write = true;
         } else {
@@ -205,7 +256,7 @@ impl State {
             if self.quirks.sequential {
                 return Err(Errno::EPERM);
             }
-            node.content.resize(u64_at(body, 16) as usize, 0);
+            node.resize(u64_at(body, 16) as usize);
             (node.is_dirty, node.modified_ns) = (true, now_ns());
             return Ok(());
         }

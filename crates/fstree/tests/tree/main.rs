@@ -7,6 +7,7 @@ mod deleting;
 mod destinations;
 mod dry_run;
 mod filtering;
+mod flushing;
 #[path = "../fuse_support/mod.rs"]
 mod fuse_support;
 mod manifests;

@@ -7,9 +7,10 @@ use dwcp_abi::wire::BaselineRef;
 use dwcp_engine::{OpenedObject, TargetState};
 
 use super::Store;
+use crate::open_file::OpenFile;
 use crate::shared::TreeReply;
 use dwcp_baselines::{BaselineParts, FileBaseline, SignatureBuilder};
-use dwcp_fstree::{OpenPartial, Opening};
+use dwcp_fstree::{BulkWriter, Content, OpenPartial, Opening};
 
 /// A file that is read between commands.
 pub(super) enum PendingRead {
@@ -110,14 +111,11 @@ impl Store {
         }
         let baseline = baseline_file.as_ref().map_or(BaselineRef::NOTHING, FileBaseline::held);
         let path = self.receiver.as_ref().and_then(|receiver| receiver.path(object)).unwrap_or_default();
-        let id = self.node.files.insert_target(
-            Arc::clone(&file),
-            self.digest_kind,
-            zeros,
-            path,
-            partial,
-            baseline_file.map(Arc::new),
-        );
+        let has_holes = self.receiver.as_ref().is_none_or(|receiver| receiver.has_holes(object));
+        let is_fresh = partial.is_some() && held.is_empty() && baseline_file.is_none() && !has_holes;
+        let writer = BulkWriter::new(&file, size, if is_fresh { Content::Fresh } else { Content::Mixed });
+        let target = OpenFile::new(Arc::clone(&file), self.digest_kind, zeros, partial).with_writer(writer);
+        let id = self.node.files.insert_opened(target, path, baseline_file.map(Arc::new));
         self.files.insert(object, (id, file, size));
         OpenedObject { object, target: self.target_state(object, id), size, held, baseline }
     }
@@ -195,6 +193,7 @@ mod tests {
             attempt: 1,
             serial: 1,
             receiver: None,
+            partial_tag: None,
             baseline_access: BaselineAccess::new(job, true),
             report: None,
             partial_tag: None,
@@ -203,6 +202,7 @@ mod tests {
             files: HashMap::new(),
             readings: Vec::new(),
             lines: Vec::new(),
+            unflushed: crate::jobs::tree_receiver::Unflushed::default(),
             failures: 0,
             log,
             current_file: None,

@@ -145,7 +145,7 @@ pub(super) struct Peer {
     pub(super) inflight_limit: Option<InflightLimit>,
     /// The time from sending a chunk to its acknowledgement.
     pub(super) latency: LatencyEstimator,
-    /// The same for a full pack, which is acknowledged only once it is durable.
+    /// The same for a full pack, which is acknowledged only once it is unpacked.
     pub(super) pack_latency: LatencyEstimator,
     /// The latest send time among the acknowledged tasks.
     pub(super) newest_acked_at: Time,

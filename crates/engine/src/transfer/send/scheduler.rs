@@ -239,7 +239,7 @@ mod tests {
         }
     }
 
-    /// A peer acknowledges a pack only when its files are on disk.
+    /// A peer acknowledges a pack only when it has written its files.
     #[test]
     fn packs_flow_while_the_peer_stores_earlier_ones() {
         let mut engine = engine(4);

@@ -26,7 +26,9 @@ pub(crate) struct Tally {
     /// A real run counts its changes.
     is_enabled: bool,
     /// Entries that wait for the next flush.
-    staged: Vec<Pending>,
+    pub(crate) staged: Vec<Pending>,
+    /// The number of those that belong to the batch that is being published in the background.
+    pub(crate) publishing: usize,
     /// Large files that are being written, by object number.
     objects: HashMap<u64, Pending>,
     /// Entries that replace a non-empty directory when the job ends.
@@ -60,6 +62,7 @@ impl Tally {
     /// Forgets the entries that wait for a flush, because they were discarded.
     pub(crate) fn discard_staged(&mut self) {
         self.staged.clear();
+        self.publishing = 0;
     }
 
     /// Removes the change of a large file that is committed or discarded.
@@ -153,6 +156,7 @@ impl Receiver {
     /// Counts the staged entries after a flush, except those that failed.
     pub(crate) fn count_published(&mut self, failures: &[Failure]) {
         let failed: HashSet<&[u8]> = failures.iter().map(|failure| failure.path.as_slice()).collect();
+        self.tally.publishing = 0;
         for pending in std::mem::take(&mut self.tally.staged) {
             if !failed.contains(pending.name.as_slice()) {
                 self.count(pending);

@@ -3,16 +3,18 @@ use super::rename_into_place::RenameContext;
 use crate::destination::assembly::{SpoolDirectory, Upload};
 use crate::destination::dir_cache::Directory;
 use crate::destination::files::{Access, create_exclusive, remove};
+use crate::destination::filesystems::Volumes;
 use crate::destination::orphans::{Orphans, lock, unlock};
 use crate::error::EntryError;
 use crate::metadata::Policy;
+use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
 use crate::options::Options;
 use crate::paths::regular::{is_regular, regular_file};
 use crate::paths::temp_name::{Escaped, NameBuffer, TemporaryNames, object_key};
-use crate::storage::durable::sync_shared;
+use crate::storage::durable::{concurrently, sync_shared};
 use crate::storage::extents::{Zeros, clear_outside};
-use crate::storage::free_space::FreeSpaceCheck;
+use crate::storage::free_space::{self, FreeSpaceCheck};
 use crate::storage::resume_map::{self, Partial, ResumeRejected, Resumed};
 use dwcp_abi::wire::{Entry, EntryHeader, ErrorCode};
 use nix::errno::Errno;
@@ -34,6 +36,14 @@ pub struct IncomingFile<'a> {
     pub modified: (i64, i64),
     /// The entry's extension records; see [`dwcp_abi::wire::extension_records`].
     pub extra: &'a [u8],
+}
+
+impl IncomingFile<'_> {
+    /// Whether the source has holes, or preallocated ranges that are sent as holes.
+    #[must_use]
+    pub fn has_holes(&self) -> bool {
+        free_space::needed(self.size, self.extra) != Some(self.size)
+    }
 }
 
 /// An object that a pack announced.
@@ -124,6 +134,8 @@ pub(crate) struct OpenObject {
     leaf: Vec<u8>,
     /// The optional records of its entry.
     extra: Vec<u8>,
+    /// The result of [`Objects::flush`].
+    flushed: Option<Result<UnappliedMetadata, EntryError>>,
 }
 
 /// How the temporary name of an object is derived.
@@ -241,6 +253,7 @@ impl Objects {
             path,
             leaf,
             extra,
+            flushed: None,
         };
         self.open.insert(open.header.object, open);
         Ok(opening)
@@ -256,6 +269,33 @@ impl Objects {
         let OpenObject { header, leaf, extra, .. } = self.open.get(&object)?;
         let modified = (header.mtime_s, i64::from(header.mtime_ns));
         Some(IncomingFile { name: leaf, size: header.size, modified, extra })
+    }
+
+    /// Sets the metadata of complete objects and flushes them at the same time. Objects in the spool are left to
+    /// [`OpenObject::commit`].
+    pub(crate) fn flush(
+        &mut self,
+        objects: &[u64],
+        policy: Policy,
+        attributes: &Attributes,
+        names: &TemporaryNames,
+        volumes: &Volumes,
+    ) {
+        let mut unsynced = Vec::new();
+        for object in objects {
+            let is_due = |open: &&mut OpenObject| open.spool.is_none() && open.flushed.is_none();
+            let Some(open) = self.open.get_mut(object).filter(is_due) else { continue };
+            let completed = open.complete(policy, attributes);
+            if completed.is_ok() && volumes.is_persistent(open.directory.volume) {
+                unsynced.push(*object);
+            }
+            open.flushed = Some(completed);
+        }
+        for (object, synced) in concurrently(unsynced, |object| (object, self.open[&object].sync(names))) {
+            if let (Err(entry_error), Some(open)) = (synced, self.open.get_mut(&object)) {
+                open.flushed = Some(Err(entry_error));
+            }
+        }
     }
 
     /// Removes an open object from the table and returns it.
@@ -400,27 +440,16 @@ impl OpenObject {
     ) -> Result<u64, EntryError> {
         let mut space = NameBuffer::new();
         let temporary = self.temporary.name(replacing.names, &mut space);
-        let (file, size, volume) = (&self.open_partial.file, self.header.size, self.directory.volume);
-        let failed =
-            |action: &'static str| move |errno| EntryError::storage(errno, action, &self.path, volume);
-        if let Some(partial) = &self.open_partial.partial {
-            partial.cut(size).map_err(failed("complete it"))?;
-        }
-        let set_metadata = |file: &OwnedFd| {
-            attributes.apply(file, &self.extra, &self.path);
-            policy
-                .finish_private(file, &self.header)
-                .inspect(|_| attributes.restore_capability(file, &self.extra))
-        };
+        let (file, size) = (&self.open_partial.file, self.header.size);
         let unset = if self.spool.is_some() {
+            self.cut()?;
             let upload = Upload { directory: &self.directory, name: temporary, mode: self.mode, size };
-            upload.run(file, set_metadata).map_err(failed("copy it from the spool"))?
+            let set_metadata = |file: &OwnedFd| self.set_metadata(file, policy, attributes);
+            upload.run(file, set_metadata).map_err(self.failed("copy it from the spool"))?
         } else {
-            let unset = set_metadata(file).map_err(failed("set its mode and time"))?;
-            if replacing.directories.volumes.is_persistent(volume) {
-                // The page cache may still serve data that failed to be written, so no later attempt may find the file.
-                let synced = sync_shared(file).inspect_err(|_| self.discard(replacing.names));
-                synced.map_err(failed("flush it to disk"))?;
+            let unset = self.flushed.clone().unwrap_or_else(|| self.complete(policy, attributes))?;
+            if self.flushed.is_none() && replacing.directories.volumes.is_persistent(self.directory.volume) {
+                self.sync(replacing.names)?;
             }
             if let Temporary::Numbered(_) = self.temporary {
                 unlock(file);
@@ -435,8 +464,42 @@ impl OpenObject {
         }
         renamed?;
         replacing.directories.volumes.refused.add(unset, &self.path);
-        replacing.directories.volumes.mark(&self.directory);
+        replacing.directories.volumes.mark_directory(&self.directory);
         Ok(size)
+    }
+
+    /// Removes the resume map and sets the metadata.
+    fn complete(&self, policy: Policy, attributes: &Attributes) -> Result<UnappliedMetadata, EntryError> {
+        self.cut()?;
+        self.set_metadata(&self.open_partial.file, policy, attributes)
+            .map_err(self.failed("set its mode and time"))
+    }
+
+    fn cut(&self) -> Result<(), EntryError> {
+        let partial = self.open_partial.partial.as_ref();
+        partial.map_or(Ok(()), |partial| partial.cut(self.header.size)).map_err(self.failed("complete it"))
+    }
+
+    fn set_metadata(
+        &self,
+        file: &OwnedFd,
+        policy: Policy,
+        attributes: &Attributes,
+    ) -> Result<UnappliedMetadata, Errno> {
+        attributes.apply(file, &self.extra, &self.path);
+        policy
+            .finish_private(file, &self.header)
+            .inspect(|_| attributes.restore_capability(file, &self.extra))
+    }
+
+    fn sync(&self, names: &TemporaryNames) -> Result<(), EntryError> {
+        // The page cache may still serve data that failed to be written, so no later attempt may find the file.
+        let synced = sync_shared(&self.open_partial.file).inspect_err(|_| self.discard(names));
+        synced.map_err(self.failed("flush it to disk"))
+    }
+
+    fn failed(&self, action: &'static str) -> impl Fn(Errno) -> EntryError {
+        move |errno| EntryError::storage(errno, action, &self.path, self.directory.volume)
     }
 
     /// Stops using the partial file. If the next attempt can resume it, it is kept once all writes have finished.

@@ -1,4 +1,5 @@
 //! Writes entries under temporary names, and renames them once they are complete.
+mod batch;
 pub(crate) mod deferred_rename;
 pub(crate) mod hard_links;
 pub(crate) mod large_files;

@@ -1,206 +1,167 @@
-//! A batch of complete small files and links under temporary names. They are flushed together and then renamed.
+//! The complete small files and links that do not have their final names yet. The job's thread fills one
+//! [`Batch`] while another thread flushes the previous one and renames its entries.
+pub(crate) use super::batch::Written;
+use super::batch::{Batch, State, Usage};
 use super::rename_into_place::RenameContext;
-use crate::destination::dir_cache::Directory;
-use crate::destination::files::remove;
 use crate::destination::filesystems::Volumes;
-use crate::error::{EntryError, Failure};
-use crate::paths::temp_name::{NameBuffer, TemporaryNames};
-use crate::receive::deletion::backups::Existing;
-use crate::storage::durable::{concurrently, sync_and_close};
+use crate::destination::unnamed::UnnamedFile;
+use crate::error::Failure;
+use crate::paths::temp_name::TemporaryNames;
+use crate::receive::compare::identical::IdenticalFiles;
 use dwcp_abi::wire::checksum;
 use nix::errno::Errno;
 use nix::unistd::close;
 use std::collections::HashSet;
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
+use std::mem::take;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
 
-/// Files that wait for one common flush.
+/// The batches of one receiver.
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
-    files: Vec<StagedFile>,
-    /// The path and the final name of each file, concatenated.
-    names: Vec<u8>,
-    /// The number of times that the directory changed between consecutive files.
-    directories: usize,
-    /// The total size of the files.
-    bytes: u64,
-    /// Files that are still open because they need their own `fsync`.
-    unsynced: usize,
-    /// The checksums of the paths of the symlinks and special files.
+    filling: Batch,
+    /// The checksums of the paths of the symlinks and special files in `filling`.
     node_paths: HashSet<u32>,
+    running: Option<Running>,
+    /// The number of entries that the job has staged.
+    count: u64,
+    pub(crate) identical: IdenticalFiles,
 }
 
-/// A complete file, link or special file under its temporary name.
-pub(crate) struct Written<'a> {
-    pub(crate) directory: Arc<Directory>,
-    /// The number in its temporary name.
-    pub(crate) number: u64,
-    pub(crate) bytes: u64,
-    /// The path of its entry.
-    pub(crate) path: &'a [u8],
-    /// Its final name in `directory`.
-    pub(crate) leaf: &'a [u8],
-    /// The descriptor through which a regular file was written.
-    pub(crate) file: Option<OwnedFd>,
-}
-
+/// A batch that was handed to another thread.
 #[derive(Debug)]
-struct StagedFile {
-    directory: Arc<Directory>,
-    number: u64,
-    path: (u32, u32),
-    leaf_end: u32,
-    /// Stays open if the file may need its own `fsync`.
-    file: Option<OwnedFd>,
-    /// The error from `fsync` or `close`. Such a file never gets its final name.
-    error: Option<Errno>,
+struct Running {
+    batch: Arc<Mutex<Batch>>,
+    node_paths: HashSet<u32>,
+    /// `None` if no thread could be started, and the job's thread has done the work.
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Staged {
-    /// Adds a file to the batch.
-    pub(crate) fn push(&mut self, written: Written<'_>, volumes: &Volumes) {
-        let Written { directory, number, bytes, path, leaf, file } = written;
-        if !self.files.last().is_some_and(|last| Arc::ptr_eq(&last.directory, &directory)) {
-            self.directories += 1;
-        }
-        self.bytes += bytes;
-        let start = self.names.len() as u32;
-        self.names.extend_from_slice(path);
-        let end = self.names.len() as u32;
-        self.names.extend_from_slice(leaf);
-        let leaf_end = self.names.len() as u32;
-        let needs_fsync = file.is_some() && volumes.syncs_per_file(directory.volume);
-        self.unsynced += usize::from(needs_fsync);
-        let (file, error) = match file {
-            Some(file) if !needs_fsync && self.files.len() >= FLUSHED_ONE_BY_ONE_MAX => {
-                (None, close(file).err())
-            }
-            file => (file, None),
-        };
-        self.files.push(StagedFile { directory, number, path: (start, end), leaf_end, file, error });
+    /// Whether the job has so many files that `syncfs` is cheaper than an `fsync` for each.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.count >= SYNCED_ONE_BY_ONE_MAX
     }
 
-    /// Adds a symlink or special file to the batch.
+    /// Adds an entry that has its temporary name.
+    pub(crate) fn push(&mut self, mut written: Written<'_>, volumes: &Volumes) {
+        let volume = written.directory.volume;
+        let needs_fsync = volumes.syncs_per_file(volume) || volumes.is_persistent(volume) && !self.is_bulk();
+        let state = match written.file.take() {
+            Some(file) if needs_fsync => State::Open(file),
+            Some(file) => State::after(close(file)),
+            None => State::Named,
+        };
+        self.count += 1;
+        self.filling.push(written, state, volumes);
+    }
+
+    /// Adds a file that has no name. Its file system must use `syncfs`.
+    pub(crate) fn push_unnamed(&mut self, written: Written<'_>, file: UnnamedFile, volumes: &Volumes) {
+        self.filling.push(written, State::Unnamed(file), volumes);
+    }
+
+    /// Adds a symlink or special file.
     pub(crate) fn push_node(&mut self, written: Written<'_>, volumes: &Volumes) {
         self.node_paths.insert(checksum(written.path));
         self.push(written, volumes);
     }
 
-    /// Whether a symlink or special file of the batch may be renamed to `path`. False positives are possible.
+    /// Whether a staged symlink or special file may be renamed to `path`. False positives are possible.
     pub(crate) fn may_have_node(&self, path: &[u8]) -> bool {
-        !self.node_paths.is_empty() && self.node_paths.contains(&checksum(path))
+        let has = |paths: &HashSet<u32>| !paths.is_empty() && paths.contains(&checksum(path));
+        has(&self.node_paths) || self.running.as_ref().is_some_and(|running| has(&running.node_paths))
     }
 
-    /// Whether the batch should be published. Each directory and each unsynced file holds a descriptor, and a pack of
-    /// patches can produce many times its own size.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.filling.usage.files == 0
+    }
+
+    /// Whether the batch must be published before it gets another entry. Descriptors are limited, and a pack of patches
+    /// can produce many times its own size.
     pub(crate) fn is_full(&self) -> bool {
-        self.directories >= DIRECTORIES_MAX
-            || self.files.len() >= FILES_MAX
-            || self.unsynced >= UNSYNCED_MAX
-            || self.bytes >= BYTES_PER_FLUSH_MAX
+        self.reaches_limits_times(1)
     }
 
-    /// Makes every file durable, then renames it. A file whose `fsync` or `close` failed is removed and added to
-    /// `failures`.
-    ///
-    /// An error means that the job must stop: either `syncfs` failed and nothing was renamed, or a file's late error
-    /// shows that the destination is full or read-only.
+    /// Whether the next pack might fill the batch.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.reaches_limits_times(2)
+    }
+
+    fn reaches_limits_times(&self, factor: usize) -> bool {
+        let Usage { files, bytes, unsynced, descriptors } = self.filling.usage;
+        files * factor >= FILES_MAX
+            || bytes * factor as u64 >= BYTES_PER_FLUSH_MAX
+            || unsynced * factor >= UNSYNCED_MAX
+            || descriptors * factor >= DESCRIPTORS_MAX
+    }
+
+    /// Runs the current batch on another thread, which calls `notify` when it is done. The previous batch must have
+    /// been concluded.
+    pub(crate) fn start(&mut self, replacing: &RenameContext<'_>, notify: Arc<dyn Fn() + Send + Sync>) {
+        assert!(self.running.is_none(), "batches are published in order");
+        let batch = Arc::new(Mutex::new(take(&mut self.filling)));
+        let (shared, names) = (Arc::clone(&batch), plain_renames(replacing).cloned());
+        let run = move || {
+            shared.lock().unwrap_or_else(PoisonError::into_inner).run(names.as_ref());
+            notify();
+        };
+        let thread = thread::Builder::new().name("publish".to_owned()).spawn(run.clone());
+        let thread = thread.inspect_err(|_| run()).ok();
+        self.running = Some(Running { batch, node_paths: take(&mut self.node_paths), thread });
+    }
+
+    /// Waits for the batch that [`Staged::start`] has handed over, if any. See [`Batch::conclude`].
+    pub(crate) fn conclude_started(
+        &mut self,
+        replacing: &mut RenameContext<'_>,
+        failures: &mut Vec<Failure>,
+    ) -> Result<(), Errno> {
+        self.running.take().map_or(Ok(()), |running| running.join().conclude(replacing, failures))
+    }
+
+    /// Makes every entry of both batches durable, then renames it. See [`Batch::conclude`].
     pub(crate) fn publish(
         &mut self,
         replacing: &mut RenameContext<'_>,
         failures: &mut Vec<Failure>,
     ) -> Result<(), Errno> {
-        if self.files.is_empty() {
-            return Ok(());
-        }
-        self.flush(&mut replacing.directories.volumes)?;
-        let mut space = NameBuffer::new();
-        if replacing.options.backs_up {
-            // Make all backups first, so that one flush covers them. If a backup fails, the rename below retries it and
-            // reports the error.
-            for file in self.files.iter().filter(|file| file.error.is_none()) {
-                let temporary = replacing.names.inline(file.number, &mut space);
-                let leaf = &self.names[file.path.1 as usize..file.leaf_end as usize];
-                let path = &self.names[file.path.0 as usize..file.path.1 as usize];
-                let old = Existing { directory: file.directory.as_fd(), leaf, path };
-                drop(replacing.backups.before_replace(old, Some(temporary)));
-            }
-        }
-        let mut result = Ok(());
-        for file in &self.files {
-            let temporary = replacing.names.inline(file.number, &mut space);
-            let leaf = &self.names[file.path.1 as usize..file.leaf_end as usize];
-            let path = &self.names[file.path.0 as usize..file.path.1 as usize];
-            let placed = match file.error {
-                None => replacing.rename(&file.directory, temporary, leaf, path),
-                Some(errno) => {
-                    let entry_error =
-                        EntryError::storage(errno, "flush it to disk", path, file.directory.volume);
-                    if entry_error.stops_job {
-                        result = Err(errno);
-                    }
-                    Err(entry_error)
-                }
-            };
-            if let Err(entry_error) = placed {
-                remove(&file.directory, temporary);
-                failures.push(entry_error.of(path, None));
-            }
-            replacing.directories.volumes.mark(&file.directory);
-        }
-        self.clear();
-        result
-    }
-
-    /// Removes every file.
-    pub(crate) fn discard(&mut self, names: &TemporaryNames) {
-        let mut space = NameBuffer::new();
-        for file in &mut self.files {
-            // Some file systems refuse to remove an open file, or keep it under another name.
-            file.file = None;
-            remove(&file.directory, names.inline(file.number, &mut space));
-        }
-        self.clear();
-    }
-
-    /// Syncs and closes all files, and records the error of each.
-    fn flush(&mut self, volumes: &mut Volumes) -> Result<(), Errno> {
-        let few = self.files.len() <= FLUSHED_ONE_BY_ONE_MAX;
-        let (mut one_by_one, mut needs_syncfs) = (Vec::new(), false);
-        for (index, staged) in self.files.iter_mut().enumerate() {
-            let volume = staged.directory.volume;
-            let (keeps, per_file) = (volumes.is_persistent(volume), volumes.syncs_per_file(volume));
-            match staged.file.take() {
-                Some(file) if per_file || few && keeps => one_by_one.push((index, file)),
-                file => {
-                    staged.error = staged.error.or(file.and_then(|file| close(file).err()));
-                    if keeps && !per_file && !few {
-                        volumes.mark(&staged.directory);
-                        needs_syncfs = true;
-                    }
-                }
-            }
-        }
-        for (index, result) in concurrently(one_by_one, |(index, file)| (index, sync_and_close(file))) {
-            self.files[index].error = result.err();
-        }
-        if needs_syncfs { volumes.flush() } else { Ok(()) }
-    }
-
-    fn clear(&mut self) {
-        self.files.clear();
-        self.names.clear();
+        self.conclude_started(replacing, failures)?;
         self.node_paths.clear();
-        (self.directories, self.bytes, self.unsynced) = (0, 0, 0);
+        let mut batch = take(&mut self.filling);
+        batch.run(plain_renames(replacing));
+        batch.conclude(replacing, failures)
+    }
+
+    /// Removes every entry that does not have its final name.
+    pub(crate) fn discard(&mut self, names: &TemporaryNames) {
+        if let Some(running) = self.running.take() {
+            running.join().discard(names);
+        }
+        self.node_paths.clear();
+        take(&mut self.filling).discard(names);
     }
 }
 
-/// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each; for 4
-/// files of 120 KB, a third. But syncfs also waits for other writers' data, so one or two files are synced
-/// individually.
-const FLUSHED_ONE_BY_ONE_MAX: usize = 2;
-const DIRECTORIES_MAX: usize = 128;
-const FILES_MAX: usize = 8192;
-const UNSYNCED_MAX: usize = 64;
-/// The limit on staged bytes that wait for a flush.
-pub const BYTES_PER_FLUSH_MAX: u64 = 16 << 20;
+impl Running {
+    fn join(self) -> Batch {
+        if let Some(Err(panic)) = self.thread.map(JoinHandle::join) {
+            std::panic::resume_unwind(panic);
+        }
+        take(&mut self.batch.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The temporary names, if a rename that succeeds needs no other step.
+fn plain_renames<'a>(replacing: &RenameContext<'a>) -> Option<&'a TemporaryNames> {
+    (!replacing.options.backs_up).then_some(replacing.names)
+}
+
+/// Measured on ext4: for 5000 files of 400 bytes, one syncfs takes a fifteenth of the time of one fdatasync each. But
+/// syncfs also waits for other writers' data, so a job's first files are synced individually, all at the same time.
+const SYNCED_ONE_BY_ONE_MAX: u64 = 32;
+const FILES_MAX: usize = 12_288;
+const UNSYNCED_MAX: usize = 256;
+const DESCRIPTORS_MAX: usize = 96;
+/// The limit on the bytes of one batch.
+pub const BYTES_PER_FLUSH_MAX: u64 = 48 << 20;

@@ -220,7 +220,7 @@ impl StreamFile {
         };
         self.stays = true;
         self.directories.volumes.refused.add(unset, &self.destination);
-        self.directories.volumes.mark(directory);
+        self.directories.volumes.mark_directory(directory);
         self.directories.volumes.flush()
     }
 }

@@ -7,7 +7,9 @@ use crate::destination::dir_cache::Directory;
 use crate::destination::files::write_all;
 use crate::destination::files::{Access, create_exclusive, remove};
 use crate::destination::filesystems::Volumes;
+use crate::destination::unnamed::UnnamedFile;
 use crate::error::{EntryError, Failure};
+use crate::metadata::capabilities::Capability;
 use crate::metadata::refused::UnappliedMetadata;
 use crate::metadata::xattr::Attributes;
 use crate::metadata::{self, Policy};
@@ -23,10 +25,10 @@ use dwcp_abi::wire::{Entry, EntryHeader, EntryKind, ErrorCode, FLAG_ONLY_ENTRY};
 use dwcp_hde::apply_patch;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{Mode, fstatat};
+use nix::sys::stat::{FileStat, Mode, fstatat};
 use nix::unistd::{Whence, ftruncate, linkat, lseek, symlinkat};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The result of processing one entry.
 pub(crate) enum EntryOutcome {
@@ -96,6 +98,24 @@ impl Store<'_> {
         let temporary = self.names.inline(number, &mut space);
         let volume = parent.volume;
         let failed = |errno| EntryError::storage(errno, "write it", entry.name, volume);
+        let (bytes, path) = (entry.header.size, entry.name);
+        if self.staged.is_bulk() && self.volumes.uses_syncfs(volume) && !self.options.backs_up {
+            match fstatat(&*parent, leaf, AtFlags::AT_SYMLINK_NOFOLLOW) {
+                Ok(stat) if self.keep_identical(&parent, leaf, &stat, entry) => {
+                    return Ok(EntryOutcome::Stored(bytes));
+                }
+                Err(Errno::ENOENT) if !self.policy.owns() || *LINKS_ANY_FILE => {
+                    let mode = self.policy.creation_mode(&entry.header);
+                    if let Some(unnamed) = UnnamedFile::create(&parent, mode, temporary) {
+                        self.fill(&parent, &unnamed.descriptor, entry).map_err(failed)?;
+                        let written = Written { directory: parent, number, bytes, path, leaf, file: None };
+                        self.staged.push_unnamed(written, unnamed, self.volumes);
+                        return Ok(EntryOutcome::Stored(bytes));
+                    }
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
         let mut file = None;
         if self.options.backs_up {
             // The backup journal must see every final name, and an unnamed file gets its name without a rename.
@@ -119,9 +139,27 @@ impl Store<'_> {
             }
             file = Some(created);
         }
-        let (bytes, path) = (entry.header.size, entry.name);
         self.staged.push(Written { directory: parent, number, bytes, path, leaf, file }, self.volumes);
         Ok(EntryOutcome::Stored(entry.header.size))
+    }
+
+    /// Keeps the existing file if writing the entry would change nothing. A write-only peer could tell from the time
+    /// that this saves which files exist.
+    fn keep_identical(
+        &mut self,
+        parent: &Directory,
+        leaf: &[u8],
+        stat: &FileStat,
+        entry: &Entry<'_>,
+    ) -> bool {
+        let is_kept = !self.options.write_only
+            && self.attributes.wanted(entry.extra).next().is_none()
+            && !self.staged.may_have_node(entry.name)
+            && self.staged.identical.matches(parent, leaf, stat, entry, self.policy);
+        if is_kept {
+            self.volumes.mark(parent);
+        }
+        is_kept
     }
 
     /// Handles an offered file that is missing or differs: copies it from another name, or requests it.
@@ -377,8 +415,10 @@ impl Store<'_> {
         if !self.shared_inodes.claim(&same.stat, entry, self.policy, self.attributes) {
             return false;
         }
-        if same.is_recent() {
-            // The process that renamed it may have been killed before the rename was durable.
+        // The process that renamed a recent file may have been killed before the rename was durable.
+        let header = parent.as_stored(&entry.header, &same.stat);
+        let may_change = self.attributes.any() || self.policy.would_change(&header, &same.stat);
+        if same.is_recent() || may_change && self.volumes.uses_syncfs(parent.volume) {
             self.volumes.mark(parent);
         }
         let unset = same.finish(self.policy, self.attributes, parent, leaf, entry);
@@ -389,6 +429,8 @@ impl Store<'_> {
 /// The minimum size of a file and its old version for a delta. In smaller files one block is a large share, and the
 /// checksums of a few bytes would reveal them.
 const PATCHED_BYTES_MIN: usize = 2048;
+/// With `fs.protected_hardlinks`, a file that was given to another user can be linked only with this capability.
+static LINKS_ANY_FILE: LazyLock<bool> = LazyLock::new(|| Capability::Fowner.is_held());
 const CHANGED: &str = "changed at the destination while its delta was in transit: the job is retried";
 
 /// The name that a file created with `O_TMPFILE` has received.

@@ -1,0 +1,27 @@
+//! Control over the writeback of one file (sync_file_range(2)). Neither call makes the file durable. Used by the
+//! receiver of a tree.
+#![expect(unsafe_code, reason = "sync_file_range, which nix does not wrap")]
+use std::os::fd::{AsFd, AsRawFd};
+
+use nix::errno::Errno;
+
+/// Starts writing the file's dirty pages, without waiting for them. A later `fsync` still reports their errors.
+///
+/// # Errors
+/// The system's error.
+pub fn start_writeback(file: impl AsFd) -> Result<(), Errno> {
+    sync_whole_file(file, libc::SYNC_FILE_RANGE_WRITE)
+}
+
+/// Waits for the pages that are being written.
+///
+/// # Errors
+/// A write has failed, and no other process has been told of that.
+pub fn await_writeback(file: impl AsFd) -> Result<(), Errno> {
+    sync_whole_file(file, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
+}
+
+fn sync_whole_file(file: impl AsFd, flags: libc::c_uint) -> Result<(), Errno> {
+    // SAFETY: the call takes no pointer, and the descriptor is borrowed for its duration.
+    Errno::result(unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, flags) }).map(drop)
+}

@@ -1,0 +1,116 @@
+//! Group commit for a receiving job. Packs are staged while the previous ones are flushed, and complete objects are
+//! collected so that their flushes overlap. Nothing waits for a timer: a group starts as soon as the job's thread has
+//! no other command.
+//!
+//! A pack is answered when it is staged, so that a slow flush holds neither receive buffers nor the sender's window.
+//! That answer promises nothing to a later attempt, which asks for every file again. The job's result waits for all
+//! flushes.
+use std::mem::take;
+
+use crossbeam_channel::{Receiver as Signals, Sender, bounded};
+use dwcp_engine::{Hash, OpenedObject};
+use dwcp_fstree::Receiver;
+
+use super::{QueuedPack, Store, verify_file};
+use crate::runtime_config::Refusal;
+
+/// The work that waits for a flush.
+pub(super) struct Unflushed {
+    /// The number of packs that were staged since the last publication began.
+    packs: usize,
+    pub(super) is_publishing: bool,
+    /// The error of a flush that has lost files of packs that were already answered. Every later pack and the end of
+    /// the job fail with it.
+    pub(super) failure: Option<Refusal>,
+    /// Complete objects, with their digests and the results of reading them back.
+    objects: Vec<(u64, Hash, Result<(), Refusal>)>,
+    notifier: Sender<()>,
+    /// Receives one message when the running publication is done.
+    pub(super) published: Signals<()>,
+}
+
+impl Default for Unflushed {
+    fn default() -> Self {
+        let (notifier, published) = bounded(1);
+        Self { packs: 0, is_publishing: false, failure: None, objects: Vec::new(), notifier, published }
+    }
+}
+
+impl Store {
+    pub(super) fn add_pack(&mut self, pack: QueuedPack) {
+        let (worker, reply) = self.stage(pack);
+        self.reply(worker, reply);
+        self.unflushed.packs += 1;
+        if self.receiver.as_ref().is_some_and(Receiver::should_publish) {
+            self.end_publish();
+            self.start_flushes();
+        } else if self.unflushed.packs >= PACKS_MIN && !self.unflushed.is_publishing {
+            self.start_flushes();
+        }
+    }
+
+    pub(super) fn add_object(&mut self, object: u64, digest: Hash, verify: bool) {
+        self.readings.retain(|reading| reading.object() != object);
+        self.comparisons.remove(object);
+        let digest_kind = self.digest_kind.of_object(self.is_sparse(object));
+        let verified = match self.files.get(&object) {
+            Some((_, file, size)) if verify => verify_file(file, *size, digest_kind, digest),
+            _ => Ok(()),
+        };
+        self.unflushed.objects.push((object, digest, verified));
+        if self.unflushed.objects.len() >= OBJECTS_MAX {
+            self.start_flushes();
+        }
+    }
+
+    /// Starts publishing the staged packs unless a publication is running, and commits the complete objects.
+    pub(super) fn start_flushes(&mut self) {
+        if !self.unflushed.is_publishing && take(&mut self.unflushed.packs) > 0 {
+            let notifier = self.unflushed.notifier.clone();
+            // The channel is empty, because `end_publish` has taken the previous message.
+            let notify = move || notifier.try_send(()).unwrap_or_default();
+            self.unflushed.is_publishing =
+                self.receiver.as_mut().is_some_and(|receiver| receiver.begin_publish(notify));
+        }
+        self.commit_objects();
+    }
+
+    /// Waits for the running publication, if any.
+    pub(super) fn end_publish(&mut self) {
+        let is_publishing = take(&mut self.unflushed.is_publishing);
+        let Some(receiver) = self.receiver.as_mut().filter(|_| is_publishing) else { return };
+        let published = receiver.end_publish();
+        self.unflushed.published.try_iter().for_each(drop);
+        match published {
+            Ok(failures) => {
+                let failed: Vec<OpenedObject> =
+                    failures.into_iter().filter_map(|failure| self.failed(failure)).collect();
+                debug_assert!(failed.is_empty(), "objects are committed, not published");
+            }
+            Err(error) => drop(self.unflushed.failure.get_or_insert((error.code(), error.to_string()))),
+        }
+    }
+
+    /// Completes everything that waits for a flush.
+    pub(super) fn flush_all(&mut self) {
+        self.end_publish();
+        self.start_flushes();
+        self.end_publish();
+    }
+
+    pub(super) fn commit_objects(&mut self) {
+        let objects = take(&mut self.unflushed.objects);
+        let Some(receiver) = self.receiver.as_mut().filter(|_| !objects.is_empty()) else { return };
+        let verified = objects.iter().filter(|(.., verified)| verified.is_ok());
+        receiver.flush_objects(&verified.map(|(object, ..)| *object).collect::<Vec<_>>());
+        for (object, digest, verified) in objects {
+            self.commit(object, digest, verified);
+        }
+        self.publish_current_file();
+    }
+}
+
+/// A publication starts at this many packs even if more are queued.
+const PACKS_MIN: usize = 8;
+/// Half of the objects that a sender keeps open, so that it can send the other half during the flush.
+const OBJECTS_MAX: usize = 64;
