@@ -4,7 +4,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -318,6 +318,14 @@ pub fn await_listener(end: &Namespace, port: u16) -> Result<()> {
 /// # Errors
 /// Fails if it does not start.
 pub fn rsync_daemon(wan: &EmulatedLink, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
+    rsync_daemon_at(wan.second(), scratch, port)
+}
+
+/// As [`rsync_daemon`], in any namespace.
+///
+/// # Errors
+/// Fails if it does not start.
+pub fn rsync_daemon_at(end: &Namespace, scratch: &Scratch, port: u16) -> Result<(Running, PathBuf)> {
     let to = scratch.fresh("to")?;
     let configuration = scratch.path().join("rsyncd.conf");
     // The timeout ends a session whose client was killed.
@@ -329,8 +337,8 @@ pub fn rsync_daemon(wan: &EmulatedLink, scratch: &Scratch, port: u16) -> Result<
     let mut daemon = Command::new("rsync");
     daemon.args(["--daemon", "--no-detach", &format!("--port={port}")]);
     daemon.arg(format!("--config={}", configuration.display()));
-    let daemon = start(wan.second(), &mut daemon)?;
-    await_listener(wan.second(), port)?;
+    let daemon = start(end, daemon.stdin(Stdio::null()))?;
+    await_listener(end, port)?;
     Ok((daemon, to))
 }
 
