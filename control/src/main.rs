@@ -41,6 +41,7 @@ mod traces;
 mod tunnels;
 mod util;
 mod validation;
+mod watches;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

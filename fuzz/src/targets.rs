@@ -136,6 +136,8 @@ const LINK: &[Check] = values![
     ipc::Event<'_>,
     ipc::BaselineObject<'_>,
     ipc::StreamHello,
+    ipc::WatchStart<'_>,
+    ipc::WatchEvent<'_>,
     ipc::swarm::Command<'_>,
     ipc::swarm::Report<'_>,
     disk::VersionMetadata<'_>,

@@ -49,7 +49,7 @@ pub(crate) use peers::{Exports, NewExport, NewPeer, Peers, Ping, Tunnel};
 pub(crate) use placement::{Datasets, Evacuate, Rebalance, Store};
 pub(crate) use rollout::{Rollout, RolloutStart};
 pub(crate) use service::{Grant, Upgrade};
-pub(crate) use sync::{Check, Ls, Sync};
+pub(crate) use sync::{Check, Ls, Sync, Watches, WatchesCommand};
 use transfers::priority_parser;
 pub(crate) use transfers::{
     AnyTransferId, Fetch, Following, Job, Progress, Send, Transfers, TransfersCommand, TransfersList,
@@ -115,6 +115,8 @@ pub(crate) enum Command {
     Ls(Ls),
     /// Compare two directories or files by content; exits 0 equal, 1 different, 6 not all could be read
     Check(Check),
+    /// List and remove the watches that `dwcp sync --watch --detach` has stored
+    Watches(Watches),
     /// List, show, follow and cancel transfers
     Transfers(Transfers),
     /// Pause a transfer; data already received is kept

@@ -1,7 +1,7 @@
 //! Arguments of `sync`, `ls` and `check`.
 use std::ffi::OsString;
 
-use clap::{ArgAction, Args};
+use clap::{ArgAction, Args, Subcommand};
 use dwcp_api::Priority;
 
 use super::transfers::priority_parser;
@@ -39,11 +39,33 @@ pub(crate) struct Sync {
     /// With a configured peer: print the ID and exit, while the node does the work
     #[arg(long)]
     pub(crate) detach: bool,
+    /// Keep sending each change of the local sources; with --detach, the node stores the watch
+    #[arg(long)]
+    pub(crate) watch: bool,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
     #[command(flatten)]
     pub(crate) rsync: RsyncOptions<SYNC>,
+}
+
+/// Arguments of `watches`.
+#[derive(Debug, Args)]
+pub(crate) struct Watches {
+    #[command(subcommand)]
+    pub(crate) command: Option<WatchesCommand>,
+}
+
+/// Subcommands of `watches`.
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub(crate) enum WatchesCommand {
+    /// List the stored watches with their state, last change and last error (the default)
+    List,
+    /// Remove a watch and cancel its transfer; the destination stays as it is
+    Remove {
+        /// Watch ID
+        id: u64,
+    },
 }
 
 /// Arguments of `ls`.

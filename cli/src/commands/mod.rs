@@ -41,6 +41,7 @@ mod transfers;
 mod tunnel;
 mod version;
 mod wait;
+mod watches;
 
 use dwcp_api::{AuditQuery, TransferChange};
 
@@ -116,6 +117,7 @@ pub(crate) async fn run(cli: Cli) -> Result<Code, CliError> {
         Command::Path { peer } => path::run(&context, &peer).await,
         Command::Baseline(command) => baseline::run(&context, command).await,
         Command::Tunnel(command) => tunnel::run(&context, command).await,
+        Command::Watches(arguments) => watches::run(&context, arguments).await,
         Command::Ping(arguments) => ping::run(&context, &arguments).await,
         Command::Peers { command } => peers::run(&context, command).await,
         Command::Exports { command } => exports::run(&context, command).await,

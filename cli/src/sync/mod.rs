@@ -6,7 +6,10 @@ mod items;
 mod outcome;
 mod places;
 mod route;
+mod watch;
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileTypeExt as _;
 
 use dwcp_api::{Direction, ItemAction, SafeguardedRequest, SyncFlag, TransferOptions};
@@ -15,7 +18,7 @@ use crate::arguments::Sync;
 use crate::context::Context;
 use crate::exit::{CliError, Code};
 use crate::output::{self, plain};
-use crate::rsync_options::{Settings, Switch, bandwidth_limit, deletion_pass};
+use crate::rsync_options::{Field, Settings, Switch, bandwidth_limit, deletion_pass};
 pub(crate) use follow::Ended;
 use follow::Following;
 pub(crate) use inspect::{check, ls};
@@ -33,6 +36,10 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
     context.verbose = false;
     let (context, mut resolved) = (&context, settings.resolve()?);
     resolved.sync.flags.extend(printer.needs_items().then_some(SyncFlag::Itemize));
+    if arguments.watch && operands.is_pull {
+        return Err(CliError::usage("--watch needs a local source; run the command on the host that has it"));
+    }
+    let local_destination = operands.host.is_none().then(|| OsString::from_vec(operands.destination.clone()));
     let peer = configured_peer(context, operands.host.as_ref()).await?;
     if arguments.detach && (peer.is_none() || settings.has(Switch::DeleteBefore)) {
         return Err(CliError::usage(
@@ -51,7 +58,19 @@ pub(crate) async fn run(context: &Context, arguments: &Sync) -> Result<Code, Cli
         // The time of a device does not show whether its content has changed.
         request.options.skip_unchanged = false;
     }
-    let result = if arguments.detach {
+    let result = if arguments.watch {
+        let log_file = settings.value(Field::LogFile).map(OsString::from);
+        match watch::check(&request, &[("the destination", local_destination), ("--log-file", log_file)]) {
+            Err(failure) => Err(failure),
+            Ok(()) if arguments.detach => watch::store(route.context(), &request).await,
+            Ok(()) => {
+                watch::run(&route, request, async |request| {
+                    run_once(&route, request, settings, &printer).await
+                })
+                .await
+            }
+        }
+    } else if arguments.detach {
         detach(route.context(), &request).await
     } else {
         run_once(&route, request, settings, &printer).await

@@ -3,12 +3,14 @@
 //!
 //! # Lock order
 //!
-//! 1. `ActiveConfig::begin_change`, which is held while configuration files are read and written.
+//! 1. `ActiveConfig::begin_change`, which is held while configuration files are read and written, or
+//!    `Watches::table`, which is held while a watch is stored.
 //! 2. [`App::lock`] and [`App::change`], which guard [`NodeState`]. They are held briefly, and never across an
 //!    `await` or disk I/O.
 //! 3. The lock of any other part. Code that holds one takes no other lock of `App`. The exception is gossip, which
 //!    reads the cluster member's status under its lock.
 //! 4. The log buffer, because code may log under any lock.
+mod attachments;
 mod baselines;
 mod configuration;
 mod health;
@@ -54,6 +56,7 @@ use crate::traces::Traces;
 use crate::tunnels::Tunnels;
 use crate::util::{Now, lock, unix_ms};
 use crate::validation::Validator;
+use crate::watches::Watches;
 use baselines::PendingBaselineLists;
 use ipc_signals::IpcSignals;
 use listeners::ListenerStatus;
@@ -95,6 +98,7 @@ pub(crate) struct App {
     pub(crate) orders: Orders,
     pub(crate) deadlines: Deadlines,
     pub(crate) pools: Pools,
+    pub(crate) watches: Watches,
     /// Token signing keys. Their lock is held while their file is written.
     tokens: Mutex<Keyring>,
     state: Mutex<NodeState>,
@@ -164,6 +168,7 @@ impl App {
             deadlines: Deadlines::default(),
             orders: Orders::new(&files.state_dir),
             pools: Pools::default(),
+            watches: Watches::default(),
             tokens: Mutex::new(Keyring::open(&files.state_dir)),
             files,
             state: Mutex::new(state),

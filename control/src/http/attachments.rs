@@ -2,7 +2,6 @@
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -18,20 +17,9 @@ use super::status::json;
 use crate::app::App;
 use crate::jobs::SyncRecord;
 
-/// Stores a new job's lists, if it has any, and removes the old files that no unfinished job needs.
+/// Stores a new job's lists, if it has any.
 pub(super) async fn store(app: &App, sync: &SyncRecord, lists: Option<Vec<u8>>) -> Result<(), ApiError> {
-    let attachments = Attachments::of(&app.files.state_dir);
-    let mut needed = Vec::new();
-    for (record, _) in app.lock().jobs.list() {
-        needed.push(attachments.report(record.id));
-        needed.extend(record.request.sync.attached_digest().map(|digest| attachments.lists(&digest)));
-    }
-    let lists = sync.attached_digest().zip(lists);
-    let stored = tokio::task::spawn_blocking(move || {
-        attachments.prune(KEPT_FOR, &needed);
-        lists.map_or(Ok(()), |(digest, lists)| attachments.store_lists(&digest, &lists))
-    });
-    stored.await.map_err(io::Error::other).flatten().map_err(|error| {
+    app.store_lists(sync, lists).await.map_err(|error| {
         let detail =
             format!("nothing was started: the lists cannot be stored in the state directory: {error}");
         ApiError::new(StatusCode::INSUFFICIENT_STORAGE, Problem::REFUSED, "Not stored", detail)
@@ -120,4 +108,3 @@ fn summary(summary: &wire::ReportSummary) -> ReportSummary {
 }
 
 const PAGE_BYTES: usize = 1 << 20;
-const KEPT_FOR: Duration = Duration::from_secs(3600);

@@ -41,6 +41,7 @@ mod tokens;
 mod transfers;
 mod tunnels;
 mod validation;
+mod watches;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -239,6 +240,8 @@ fn documented() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(transfers::list, transfers::create))
         .routes(routes!(transfers::show, transfers::cancel, transfers::change))
         .routes(routes!(attachments::report))
+        .routes(routes!(watches::list, watches::create))
+        .routes(routes!(watches::remove))
         .routes(routes!(transfers::pause))
         .routes(routes!(transfers::resume))
         .routes(routes!(events::follow))

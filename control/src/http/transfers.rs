@@ -22,7 +22,9 @@ use super::body::{read_json, read_json_up_to};
 use super::problem::ApiError;
 use super::status::json;
 use crate::app::App;
-use crate::jobs::{CommandResult, JobRequest, LiveStats, SyncRecord, fits_the_ring, join_filters};
+use crate::jobs::{
+    CommandResult, JOBS_ACTIVE_MAX, JobRequest, LiveStats, SyncRecord, fits_the_ring, join_filters,
+};
 use crate::state::NodeState;
 use crate::store::PageQuery;
 
@@ -55,11 +57,7 @@ pub(super) async fn create(
     }
     request.peer = resolve_peer(&app, &request.peer)?;
     let request = Arc::new(JobRequest { deadline, sync, ..request.with_safeguards(safeguards).into() });
-    if !fits_the_ring(&request) {
-        return Err(ApiError::unprocessable(
-            "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
-        ));
-    }
+    check_size(&request)?;
     if let Some(key) = &key
         && let Some(response) = replay(&app, key, &request).await?
     {
@@ -97,6 +95,28 @@ pub(super) async fn create(
         super::deadlines::await_outlook(&app, id, deadline).await;
     }
     created(&app, id).await
+}
+
+/// Validates a send of files without creating it. Returns the peer's name in the dataplane.
+pub(super) fn check_send(app: &App, request: &SafeguardedRequest) -> Result<String, ApiError> {
+    request.check_sync().map_err(ApiError::unprocessable)?;
+    let (sync, _) = SyncRecord::encode(&request.sync).map_err(ApiError::unprocessable)?;
+    let (plain, safeguards) = request.clone().into_parts();
+    check_options(&plain)?;
+    check_safeguards(&plain, &safeguards)?;
+    check_paths(&plain)?;
+    let peer = resolve_peer(app, &plain.peer)?;
+    check_size(&JobRequest { sync, peer: peer.clone(), ..plain.with_safeguards(safeguards).into() })?;
+    Ok(peer)
+}
+
+fn check_size(request: &JobRequest) -> Result<(), ApiError> {
+    if fits_the_ring(request) {
+        return Ok(());
+    }
+    Err(ApiError::unprocessable(
+        "the sources and filters are too long for one transfer (16 KiB together): split it into several transfers",
+    ))
 }
 
 fn not_stored(state: &NodeState) -> ApiError {
@@ -447,6 +467,5 @@ fn unreadable(error: crate::store::StoreError) -> ApiError {
 }
 
 /// The longest lists of patterns and paths take about this much as JSON.
-const REQUEST_BYTES_MAX: usize = 2 * LISTS_BYTES_MAX;
-const JOBS_ACTIVE_MAX: usize = 1000;
+pub(super) const REQUEST_BYTES_MAX: usize = 2 * LISTS_BYTES_MAX;
 const STREAMS_MAX: u16 = 1024;

@@ -266,5 +266,8 @@ impl Jobs {
     }
 }
 
+/// The limit of unfinished jobs.
+pub(crate) const JOBS_ACTIVE_MAX: usize = 1000;
+
 #[cfg(test)]
 mod tests;

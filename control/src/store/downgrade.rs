@@ -53,6 +53,7 @@ const REVERSALS: [&str; schema::NEWEST - RELEASED] = [
         error = 'the node was rolled back to a version without the options of dwcp sync'
         WHERE finished_ms IS NULL AND length(sync) > 0;
     ALTER TABLE jobs DROP COLUMN sync",
+    "DROP TABLE watches",
 ];
 
 #[cfg(test)]

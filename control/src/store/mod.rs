@@ -17,6 +17,7 @@ mod sqlite;
 #[cfg(test)]
 mod tests;
 mod tunnels;
+mod watches;
 mod writer;
 
 use std::path::PathBuf;
@@ -33,6 +34,7 @@ use database::{Database, Fault};
 pub(crate) use downgrade::downgrade;
 pub(crate) use open::Location;
 pub(crate) use postgres::Server;
+pub(crate) use watches::StoredWatch;
 
 /// A store error.
 #[derive(Debug, thiserror::Error)]

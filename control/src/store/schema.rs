@@ -38,11 +38,11 @@ pub(super) fn for_postgres(sql: &str) -> String {
 }
 
 /// The tables that a backup copies.
-pub(super) const TABLES: [&str; 7] =
-    ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming"];
+pub(super) const TABLES: [&str; 8] =
+    ["jobs", "api_keys", "audit", "tunnels", "performance", "allocations", "incoming", "watches"];
 
 /// The number of migrations. Each new one needs its inverse in `downgrade`.
-pub(super) const NEWEST: usize = 19;
+pub(super) const NEWEST: usize = 20;
 
 pub(super) const MIGRATIONS: [&str; NEWEST] = [
     JOBS,
@@ -64,6 +64,7 @@ pub(super) const MIGRATIONS: [&str; NEWEST] = [
     SAFEGUARDS,
     DEADLINE,
     SYNC,
+    super::watches::TABLE,
 ];
 
 const DEADLINE: &str = "ALTER TABLE jobs ADD COLUMN deadline_ms INTEGER;

@@ -14,6 +14,7 @@ mod swarm;
 mod trace_export;
 mod traffic;
 pub(crate) mod training;
+mod watches;
 
 use std::sync::Arc;
 
@@ -38,6 +39,7 @@ pub(crate) async fn start(app: &Arc<App>, notifier: &Arc<Notifier>) {
     tokio::spawn(trace_export::run(Arc::clone(app)));
     tokio::spawn(traffic::run(Arc::clone(app)));
     tokio::spawn(swarm::run(Arc::clone(app)));
+    tokio::spawn(watches::run(Arc::clone(app)));
     tokio::spawn(gossip::run(Arc::clone(app)));
     tokio::spawn(fleet::orders::run(Arc::clone(app)));
     tokio::spawn(fleet::deadlines::run(Arc::clone(app)));

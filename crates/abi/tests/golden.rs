@@ -13,6 +13,8 @@ mod shm;
 mod swarm;
 #[path = "golden/sync.rs"]
 mod sync;
+#[path = "golden/watch.rs"]
+mod watch;
 
 use std::fmt::Write as _;
 use std::path::Path;

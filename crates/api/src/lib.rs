@@ -81,6 +81,8 @@ mod transfer_report;
 mod transfer_request;
 mod tunnel;
 mod validation;
+mod watch;
+pub mod watcher;
 
 pub use access::{
     AuditEntry, AuditList, AuditQuery, KeyCreated, KeyList, KeyRequest, KeyStats, Role, TokenIssued,
@@ -184,3 +186,4 @@ pub use validation::{
     DeploymentEnvironment, ExpectedSettings, Installation, NodeValidation, StoreIntegrity, ValidationCheck,
     ValidationRequest, ValidationStatus,
 };
+pub use watch::{ChangeBatch, Watch, WatchList, WatchState};

@@ -141,6 +141,10 @@ pub const TRANSFER_PATTERN: &str = "/api/v1/dwcp/transfers/{id}";
 pub const TRANSFER_PAUSE_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/pause";
 /// Route pattern that resumes a transfer (POST).
 pub const TRANSFER_RESUME_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/resume";
+/// The stored watches.
+pub const WATCHES: &str = "/api/v1/dwcp/watches";
+/// Route pattern of one stored watch.
+pub const WATCH_PATTERN: &str = "/api/v1/dwcp/watches/{id}";
 /// Route pattern of one transfer's report.
 pub const TRANSFER_REPORT_PATTERN: &str = "/api/v1/dwcp/transfers/{id}/report";
 /// Route pattern of one transfer's server-sent events.

@@ -45,6 +45,8 @@ impl Problem {
     pub const UNKNOWN_DATASET: &str = "urn:dwcp:problem:unknown-dataset";
     /// `type`: no tunnel listens at this address.
     pub const UNKNOWN_TUNNEL: &str = "urn:dwcp:problem:unknown-tunnel";
+    /// No stored watch has that ID.
+    pub const UNKNOWN_WATCH: &str = "urn:dwcp:problem:unknown-watch";
     /// The deadline of an order cannot be promised.
     pub const DEADLINE: &str = "urn:dwcp:problem:deadline";
     /// This node has no report on that rollout or transfer.

@@ -144,6 +144,8 @@ mirrored! {
         List,
         /// With `list`, in a fetch: report the peer's exports.
         ListExports,
+        /// One of `paths` counts as missing if a symbolic link is on the way to it.
+        NoImpliedLinks,
     }
 }
 

@@ -33,7 +33,7 @@ pub use paths::beneath::open_inside;
 pub use paths::export::ExportDirectory;
 pub use paths::fetch_scope::FetchScope;
 pub use paths::inode_search::{find_moved, open_placed};
-pub use paths::temp_name::Escaped;
+pub use paths::temp_name::{Escaped, is_temporary};
 pub use paths::tree_reader::TreeReader;
 pub use receive::compare::offer_reply::Offered;
 pub use receive::deletion::backups::BackupDir;

@@ -1,5 +1,6 @@
-//! Serves [`PATHS_SOCKET`]. Control uses it to pin the roots of an accepted job, and the CLI to compare its view of a
-//! path with the dataplane's. Each connection has its own thread, because a file system may hang.
+//! Serves [`PATHS_SOCKET`]. Control uses it to pin the roots of an accepted job and to run a watcher, and the CLI to
+//! compare its view of a path with the dataplane's. Each connection has its own thread, because a file system may
+//! hang.
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Write};
@@ -76,6 +77,7 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
                 PathRequest::Stat(stat) => fs::metadata(OsStr::from_bytes(stat.path))
                     .map(|found| PathStatus { device: found.dev(), inode: found.ino(), ..SUCCESS }),
                 PathRequest::Pin(paths) => pin(&paths, state).map(|()| SUCCESS),
+                PathRequest::Watch(id) => return watch(connection, id),
             };
         let status = result.unwrap_or_else(|error| PathStatus {
             errno: error.raw_os_error().unwrap_or(Errno::EIO as i32).cast_unsigned(),
@@ -85,6 +87,15 @@ fn serve(mut connection: UnixStream, state: &Path) -> io::Result<()> {
         status.encode(&mut response).map_err(io::Error::other)?;
         connection.write_all(&response)?;
     }
+}
+
+fn watch(connection: UnixStream, id: u64) -> io::Result<()> {
+    // Control reads nothing while it stores a watch's pins.
+    connection.set_write_timeout(None)?;
+    if let Err(error) = dwcp_watch::serve(connection) {
+        tracing::warn!(watch = id, %error, "a watcher has failed");
+    }
+    Ok(())
 }
 
 fn pin(request: &PinPaths<'_>, state: &Path) -> io::Result<()> {

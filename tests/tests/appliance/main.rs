@@ -25,6 +25,7 @@ mod sync;
 #[path = "../../../dataplane/tests/pair/throttle_proxy.rs"]
 #[expect(dead_code, reason = "these tests do not query the proxy's state")]
 mod throttle_proxy;
+mod watch;
 
 use std::fs;
 use std::io::{Read, Write};

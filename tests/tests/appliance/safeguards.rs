@@ -13,7 +13,7 @@ use crate::pair::Pair;
 struct Mounted(PathBuf);
 
 /// A tmpfs that keeps its files while it is not attached to its mount point.
-struct Disk {
+pub(crate) struct Disk {
     attached: Option<Mounted>,
     point: PathBuf,
     store: Mounted,
@@ -21,7 +21,7 @@ struct Disk {
 
 impl Pair {
     /// Attaches a new disk at this path below the test's directory.
-    fn disk(&self, point: &str) -> Disk {
+    pub(crate) fn disk(&self, point: &str) -> Disk {
         let (store, point) = (self.space.path().join("disk"), self.space.path().join(point));
         [&store, &point].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
         mount(Some("disk"), &store, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
@@ -52,12 +52,12 @@ impl Pair {
 }
 
 impl Disk {
-    fn attach(&mut self) {
+    pub(crate) fn attach(&mut self) {
         mount(Some(&self.store.0), &self.point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
         self.attached = Some(Mounted(self.point.clone()));
     }
 
-    fn detach(&mut self) {
+    pub(crate) fn detach(&mut self) {
         self.attached = None;
     }
 }

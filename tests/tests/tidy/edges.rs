@@ -3,7 +3,7 @@ use crate::{File, holds};
 
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
-    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "models", "sys"]),
+    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "models", "sys", "watch"]),
     (
         "control",
         &[
@@ -22,7 +22,7 @@ const MAP: &[(&str, &[&str])] = &[
             "sys",
         ],
     ),
-    ("dataplane", &["abi", "baselines", "engine", "fstree", "hde", "log", "pieces", "swarm", "sys"]),
+    ("dataplane", &["abi", "baselines", "engine", "fstree", "hde", "log", "pieces", "swarm", "sys", "watch"]),
     ("ebpf", &["abi"]),
     ("train", &["abi", "evaluate", "hde", "learn"]),
     ("xtask", &[]),
@@ -53,6 +53,7 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/swarm", &["abi"]),
     ("crates/sys", &["abi"]),
     ("crates/wan", &["sys"]),
+    ("crates/watch", &["abi", "fstree", "sys"]),
 ];
 
 const ALL: &[&str] = &[

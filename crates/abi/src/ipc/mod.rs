@@ -12,6 +12,7 @@ mod paths;
 mod setup;
 mod stream;
 pub mod swarm;
+mod watch;
 
 pub use command::{
     BaselinesQuery, CancelJob, Command, FetchJob, ForgetJob, JobOptions, LeaseShare, PauseJob, Ping, SendJob,
@@ -35,6 +36,10 @@ pub use setup::{
     Rdma, Selector, SelectorKind, Setup, Transport, Tunnel, TunnelAllow, envelope, strings,
 };
 pub use stream::{STREAM_FRAME_BYTES_MAX, STREAM_HELLO_BYTES, STREAM_SOCKET, StreamDirection, StreamHello};
+pub use watch::{
+    BatchKind, BatchOutcome, LongBytes, WATCH_MESSAGE_BYTES_MAX, WatchBatch, WatchEvent, WatchStart,
+    split_source,
+};
 
 /// The version of everything in this module. It must be equal on both sides; otherwise the other process must restart.
 pub const IPC_VERSION: u32 = 22;

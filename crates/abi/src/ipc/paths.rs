@@ -11,6 +11,9 @@ messages! {
         Stat(StatPath<'a>) = 1,
         /// Pin the local roots of a job that control has accepted.
         Pin(PinPaths<'a>) = 2,
+        /// Turn the connection into that of a watcher, which expects a [`super::WatchStart`] and sends no status. The
+        /// number is the ID of the watch, for the log.
+        Watch(u64) = 3,
     }
 }
 

@@ -72,6 +72,8 @@ codes! {
         List = 28,
         /// With `List`: the source is the list of exports.
         ListExports = 29,
+        /// A listed path counts as missing if a symbolic link is on the way to it.
+        NoImpliedLinks = 30,
     }
 }
 

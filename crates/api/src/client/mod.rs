@@ -20,6 +20,7 @@ mod tests;
 mod transfer_report;
 mod validation;
 mod view;
+mod watches;
 
 use std::fmt;
 use std::path::PathBuf;

@@ -113,7 +113,7 @@ impl Filters {
     }
 
     /// Whether a path below the destination is excluded. `is_directory` is called only if a rule depends on the type.
-    pub(crate) fn exclude(&self, path: &[u8], is_directory: impl FnOnce() -> bool) -> bool {
+    pub fn exclude(&self, path: &[u8], is_directory: impl FnOnce() -> bool) -> bool {
         let is_directory = LazyCell::new(is_directory);
         let matches = |pattern: &Pattern| pattern.matches(path, pattern.depends_on_type() && *is_directory);
         let applies = |rule: &&Rule| {

@@ -114,7 +114,8 @@ pub(crate) fn object_key(path: &[u8], leaf: &[u8]) -> (u128, [u8; 32]) {
 }
 
 /// Whether a component is a temporary name of any job. Peers may not use such names, and the scanner skips them.
-pub(crate) fn is_temporary(component: &[u8]) -> bool {
+#[must_use]
+pub fn is_temporary(component: &[u8]) -> bool {
     let rest = component.strip_prefix(PREFIX.as_bytes()).and_then(|rest| rest.split_at_checked(TAG_DIGITS));
     rest.is_some_and(|(tag, rest)| {
         tag.iter().all(u8::is_ascii_hexdigit) && rest.starts_with(b".") && rest.ends_with(SUFFIX.as_bytes())

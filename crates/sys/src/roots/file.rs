@@ -147,12 +147,12 @@ impl JobFiles {
             bytes => bytes?,
         };
         let damaged = |error| io::Error::new(ErrorKind::InvalidData, format!("{}: {error}", path.display()));
-        decode(&bytes).map(Some).map_err(damaged)
+        decode_pins(&bytes).map(Some).map_err(damaged)
     }
 
     fn store(&self, pins: &[Option<Pin>], storing: Storing, replaces: bool) -> io::Result<()> {
         static TEMPORARIES: AtomicU64 = AtomicU64::new(0);
-        let bytes = encode(pins.iter().flatten()).map_err(io::Error::other)?;
+        let bytes = encode_pins(pins.iter().flatten()).map_err(io::Error::other)?;
         fs::create_dir_all(&self.directory)?;
         let number = TEMPORARIES.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!("{}.{}-{number}", self.stem, std::process::id()));
@@ -178,7 +178,11 @@ fn remove(path: &Path) -> io::Result<()> {
         .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-fn encode<'a>(pins: impl Iterator<Item = &'a Pin>) -> Result<Vec<u8>, CodecError> {
+/// Encodes pins as in a job's file.
+///
+/// # Errors
+/// A path is too long.
+pub fn encode_pins<'a>(pins: impl Iterator<Item = &'a Pin>) -> Result<Vec<u8>, CodecError> {
     let (mut bytes, mut buffer) = (PINS_MAGIC.to_vec(), vec![0; 2 * SHORT_BYTES_MAX]);
     for pin in pins {
         let DirectoryId { inode, birth_ns } = pin.directory;
@@ -198,7 +202,11 @@ fn encode<'a>(pins: impl Iterator<Item = &'a Pin>) -> Result<Vec<u8>, CodecError
     Ok(bytes)
 }
 
-fn decode(bytes: &[u8]) -> Result<Vec<Pin>, CodecError> {
+/// The inverse of [`encode_pins`].
+///
+/// # Errors
+/// The bytes are damaged.
+pub fn decode_pins(bytes: &[u8]) -> Result<Vec<Pin>, CodecError> {
     let mut reader = Reader::new(bytes.strip_prefix(PINS_MAGIC).ok_or(CodecError::Truncated)?);
     let mut pins: Vec<Pin> = Vec::new();
     while reader.remaining() > 0 {
@@ -297,13 +305,13 @@ mod tests {
         let table = MountTable::read().unwrap();
         let mut pin = Pin::take(&root, &table).unwrap();
         pin.mounts = vec![("a b".into(), pin.location.clone())];
-        let bytes = encode([&pin].into_iter()).unwrap();
-        assert_eq!(decode(&bytes).unwrap(), [pin.clone()]);
+        let bytes = encode_pins([&pin].into_iter()).unwrap();
+        assert_eq!(decode_pins(&bytes).unwrap(), [pin.clone()]);
         for at in 0..bytes.len() {
-            assert_ne!(decode(&bytes[..at]).ok(), Some(vec![pin.clone()]));
+            assert_ne!(decode_pins(&bytes[..at]).ok(), Some(vec![pin.clone()]));
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x81;
-            for read in decode(&damaged).into_iter().flatten() {
+            for read in decode_pins(&damaged).into_iter().flatten() {
                 assert_ne!(read, pin);
                 drop(read.verify(&root, &table));
             }

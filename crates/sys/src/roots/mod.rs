@@ -14,7 +14,7 @@ mod root;
 
 pub use attachments::Attachments;
 pub use client::PathClient;
-pub use file::{JobFiles, Pinned, Storing};
+pub use file::{JobFiles, Pinned, Storing, decode_pins, encode_pins};
 pub use mounts::MountTable;
 pub use pin::{Mismatch, MissingMount, Pin};
 pub use root::{Confined, JobRoot, Role};

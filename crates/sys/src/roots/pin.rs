@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use nix::errno::Errno;
@@ -59,7 +59,8 @@ pub struct MissingMount {
 
 impl Pin {
     /// Records the identity of a root. Returns `None` if this process cannot examine the root.
-    pub(super) fn take(root: &JobRoot, table: &MountTable) -> Option<Self> {
+    #[must_use]
+    pub fn take(root: &JobRoot, table: &MountTable) -> Option<Self> {
         let anchor = root.anchor(root.follows_last()).ok().filter(|anchor| !anchor.is_obscured)?;
         let location = locate(&anchor, table).ok()?;
         let directory = DirectoryId::of(&anchor.directory, &location).ok()?;
@@ -69,6 +70,11 @@ impl Pin {
             mounts.extend(below.map(|(point, location)| (point.to_owned(), location)));
         }
         Some(Self { name: root.name.clone(), location, depth: anchor.depth, directory, mounts })
+    }
+
+    /// Keeps only the mounts below the root whose relative mount point satisfies `is_kept`.
+    pub fn retain_mounts(&mut self, is_kept: impl Fn(&Path) -> bool) {
+        self.mounts.retain(|(point, _)| is_kept(point));
     }
 
     /// Compares the root with its pin, and returns the mounts that are missing below it. A directory that was removed

@@ -21,7 +21,8 @@ impl Walk {
     pub(super) fn resolve(&mut self, item: Item) -> Item {
         let Item::Name(kind) = item else { return item };
         let is_listed = self.place.naming != Naming::Found;
-        let follows_directories = matches!(self.place.naming, Naming::Implied | Naming::Contents)
+        let follows_directories = self.place.naming == Naming::Contents
+            || self.is_implied() && !self.flags.has(SyncFlag::NoImpliedLinks)
             || self.flags.has_any(&[SyncFlag::CopyLinks, SyncFlag::CopyDirlinks]);
         if !is_listed && !follows_directories {
             return item;

@@ -1,0 +1,59 @@
+//! `dwcp watches`: lists and removes the watches that `dwcp sync --watch --detach` has stored.
+use std::time::SystemTime;
+
+use dwcp_api::{Timestamp, WatchList};
+
+use super::peers::last_error;
+use crate::arguments::{Watches, WatchesCommand};
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::table::{Align, Table};
+use crate::units;
+
+pub(super) async fn run(context: &Context, arguments: Watches) -> Result<Code, CliError> {
+    let client = context.client()?;
+    let command = arguments.command.unwrap_or(WatchesCommand::List);
+    let list = match command {
+        WatchesCommand::List => client.watches().await?,
+        WatchesCommand::Remove { id } => client.remove_watch(id).await?,
+    };
+    match command {
+        _ if context.json => output::json(&list)?,
+        WatchesCommand::Remove { id } => {
+            context.note(&format!("watch {id} removed; its destination stays as it is"))
+        }
+        WatchesCommand::List if list.watches.is_empty() => {
+            context.note("no watches: add one with `dwcp sync -a --watch --detach SRC/ PEER:DEST`");
+        }
+        WatchesCommand::List => output::result(&render(&list))?,
+    }
+    Ok(Code::Ok)
+}
+
+fn render(list: &WatchList) -> String {
+    let mut table = Table::new(&[
+        ("ID", Align::Right),
+        ("SOURCE", Align::Left),
+        ("DESTINATION", Align::Left),
+        ("STATE", Align::Left),
+        ("LAST CHANGE", Align::Right),
+        ("LAST ERROR", Align::Left),
+    ]);
+    let now_ms = Timestamp::from(SystemTime::now()).unix_ms();
+    let ago = |at: Timestamp| format!("{} ago", units::seconds(now_ms.saturating_sub(at.unix_ms()) / 1000));
+    for watch in &list.watches {
+        let first = watch.sources.first().map(ToString::to_string).unwrap_or_default();
+        let more = watch.sources.len().saturating_sub(1);
+        let transfer = watch.transfer.map(|id| format!(" (transfer {id})")).unwrap_or_default();
+        table.row([
+            watch.id.to_string(),
+            plain(&if more > 0 { format!("{first} and {more} more") } else { first }),
+            plain(&format!("{}:{}", watch.peer, watch.destination)),
+            format!("{}{transfer}", watch.state.name()),
+            watch.last_change_at.map_or_else(|| "-".to_owned(), ago),
+            last_error(watch.last_error.as_deref(), watch.last_error_at),
+        ]);
+    }
+    table.render()
+}

@@ -1,0 +1,140 @@
+//! `dwcp sync --watch`: runs a watcher on a thread and a transfer for each of its batches, or stores the watch in the
+//! node.
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use dwcp_api::watcher::{BatchOutcome, Event, Watcher};
+use dwcp_api::{SafeguardedRequest, WatchState};
+use dwcp_sys::roots::{JobRoot, Role};
+
+use super::route::Route;
+use crate::context::Context;
+use crate::exit::{CliError, Code};
+use crate::output::{self, plain};
+use crate::signals::Interrupts;
+
+/// Validates a watch. `written` has the local paths that the command writes, each with its name in messages.
+pub(super) fn check(
+    request: &SafeguardedRequest,
+    written: &[(&str, Option<OsString>)],
+) -> Result<(), CliError> {
+    request.check_watch().map_err(CliError::usage)?;
+    let mut written = written.iter().filter_map(|(what, path)| Some((what, path.as_ref()?)));
+    written.try_for_each(|(what, path)| check_outside(request, what, Path::new(path)))
+}
+
+fn check_outside(request: &SafeguardedRequest, what: &str, written: &Path) -> Result<(), CliError> {
+    let canonical = |path: &Path| {
+        let path = std::path::absolute(path).ok()?;
+        JobRoot::local(path.as_os_str().as_bytes(), Role::Destination).canonical().ok()
+    };
+    let Some(written) = canonical(written) else { return Ok(()) };
+    let mut sources = request.sources.iter().filter_map(|source| canonical(source.as_path()));
+    match sources.find(|source| written.starts_with(source)) {
+        Some(source) => Err(CliError::usage(format!(
+            "{what} is inside the watched source {}, so each transfer would cause another; move it elsewhere",
+            plain(&source.to_string_lossy())
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Stores the watch in the configured node and prints its ID.
+pub(super) async fn store(context: &Context, request: &SafeguardedRequest) -> Result<Code, CliError> {
+    let watch = context.client()?.create_watch(request).await?;
+    if context.json { output::json(&watch) } else { output::result(&format!("{}\n", watch.id)) }?;
+    if watch.state == WatchState::Suspended {
+        let reason = plain(watch.last_error.as_deref().unwrap_or_default());
+        return Err(CliError::general(format!("watch {} is stored, but suspended: {reason}", watch.id))
+            .with_hint(format!(
+                "it resumes once the cause is gone; `dwcp watches remove {}` removes it",
+                watch.id
+            )));
+    }
+    context.note(&format!("watch {} runs in the node; `dwcp watches` shows its state", watch.id));
+    Ok(Code::Ok)
+}
+
+/// Runs `request`, and then a transfer for each batch of changes, until the command is interrupted.
+pub(super) async fn run(
+    route: &Route,
+    request: SafeguardedRequest,
+    mut run_once: impl AsyncFnMut(SafeguardedRequest) -> Result<Code, CliError>,
+) -> Result<Code, CliError> {
+    let (context, mut interrupts) = (route.context(), Interrupts::new()?);
+    let mut watcher = start(&request).await.map_err(stopped)?;
+    let (mut has_started, mut is_suspended, mut is_announced) = (false, false, false);
+    loop {
+        let event = tokio::select! {
+            event = watcher.next() => event.map_err(stopped)?,
+            code = interrupts.next() => return Ok(code),
+            failure = route.lost() => return Err(failure),
+        };
+        match event {
+            Event::Pinned(_) => watcher.answer(BatchOutcome::Done).await.map_err(stopped)?,
+            Event::Batch(batch) => {
+                if std::mem::take(&mut is_suspended) {
+                    context.note("dwcp: the watch resumes with a full comparison");
+                }
+                let result =
+                    run_once(if has_started { request.for_batch(&batch) } else { request.clone() }).await;
+                let outcome = match result {
+                    // The first transfer fails as it would without --watch, for example because of a wrong path.
+                    Ok(Code::General) if !has_started => return result,
+                    Ok(code) => outcome_of(code),
+                    Err(failure) if is_retried(route, failure.code, has_started) => {
+                        failure.print(context.json);
+                        outcome_of(failure.code)
+                    }
+                    Err(failure) => return Err(failure),
+                };
+                has_started = true;
+                watcher.answer(outcome).await.map_err(stopped)?;
+            }
+            Event::Waiting { .. } if !std::mem::replace(&mut is_announced, true) => {
+                context.note("dwcp: watching for changes; Ctrl-C stops");
+            }
+            Event::Waiting { .. } => {}
+            Event::Suspended(reason) if !has_started => return Err(CliError::general(plain(&reason))),
+            Event::Suspended(reason) => {
+                is_suspended = true;
+                output::error(&format!("dwcp: the watch is suspended: {}", plain(&reason)));
+            }
+            Event::Warning(warning) => output::error(&format!("dwcp: {}", plain(&warning))),
+        }
+    }
+}
+
+async fn start(request: &SafeguardedRequest) -> io::Result<Watcher> {
+    let (ours, theirs) = UnixStream::pair()?;
+    std::thread::Builder::new().name("watch".to_owned()).spawn(move || {
+        if let Err(error) = dwcp_watch::serve(theirs) {
+            output::error(&format!("dwcp: {error}"));
+        }
+    })?;
+    ours.set_nonblocking(true)?;
+    Watcher::start(tokio::net::UnixStream::from_std(ours)?, request, &[]).await
+}
+
+fn outcome_of(code: Code) -> BatchOutcome {
+    match code {
+        Code::Ok => BatchOutcome::Done,
+        Code::SyncPartial | Code::Vanished | Code::MaxDelete => BatchOutcome::Partial,
+        _ => BatchOutcome::Failed,
+    }
+}
+
+/// Whether the watch continues after an error. A configured node may be restarting or draining, but temporary nodes do
+/// not come back.
+fn is_retried(route: &Route, code: Code, has_started: bool) -> bool {
+    let may_pass = matches!(code, Code::General | Code::Unreachable | Code::Timeout | Code::Refused);
+    outcome_of(code) == BatchOutcome::Partial
+        || has_started && may_pass && matches!(route, Route::Configured(_))
+}
+
+fn stopped(error: io::Error) -> CliError {
+    CliError::general(format!("the watcher has stopped: {error}"))
+}

@@ -1,0 +1,69 @@
+//! Rows of stored watches.
+use dwcp_api::SafeguardedRequest;
+
+use super::database::{Database, Fault, Value};
+use super::{Store, StoreError};
+
+/// `request` is the JSON of the request, and `pins` the identity of its sources as the dataplane reported it.
+pub(super) const TABLE: &str = "CREATE TABLE watches (
+    id INTEGER PRIMARY KEY,
+    request TEXT NOT NULL,
+    pins BLOB NOT NULL
+) STRICT";
+
+/// One row.
+#[derive(Debug, Clone)]
+pub(crate) struct StoredWatch {
+    pub(crate) id: u64,
+    pub(crate) request: SafeguardedRequest,
+    pub(crate) pins: Vec<u8>,
+}
+
+impl Store {
+    /// All watches.
+    pub(crate) async fn watches(&self) -> Result<Vec<StoredWatch>, StoreError> {
+        self.run(all).await
+    }
+
+    /// Stores a new watch, or the new pins of an existing one.
+    pub(crate) async fn write_watch(&self, watch: StoredWatch) -> Result<(), StoreError> {
+        self.run(move |database| {
+            let request =
+                serde_json::to_string(&watch.request).map_err(|error| Fault::Refused(error.to_string()))?;
+            let sql = "INSERT INTO watches (id, request, pins) VALUES ($1, $2, $3)
+                ON CONFLICT (id) DO UPDATE SET request = excluded.request, pins = excluded.pins";
+            database.execute(sql, &[watch.id.into(), Value::Text(request), watch.pins.into()]).map(drop)
+        })
+        .await
+    }
+
+    /// Deletes a watch.
+    pub(crate) async fn delete_watch(&self, id: u64) -> Result<(), StoreError> {
+        self.run(move |database| {
+            database.execute("DELETE FROM watches WHERE id = $1", &[id.into()]).map(drop)
+        })
+        .await
+    }
+
+    /// Removes a finished job of a watch from the history. The newest job stays, so that no ID is reused.
+    pub(crate) async fn delete_batch(&self, job: u64) -> Result<(), StoreError> {
+        let sql =
+            "DELETE FROM jobs WHERE id = $1 AND finished_ms IS NOT NULL AND id < (SELECT max(id) FROM jobs)";
+        self.run(move |database| database.execute(sql, &[job.into()]).map(drop)).await
+    }
+}
+
+/// A row that this version cannot parse is logged and skipped.
+fn all(database: &mut dyn Database) -> Result<Vec<StoredWatch>, Fault> {
+    let mut watches = Vec::new();
+    for row in database.query("SELECT * FROM watches ORDER BY id", &[])? {
+        let (id, pins) = (row.number("id")?, row.bytes("pins")?);
+        match serde_json::from_str(&row.text("request")?) {
+            Ok(request) => watches.push(StoredWatch { id, request, pins }),
+            Err(error) => {
+                tracing::error!(component = "store", id, %error, "a watch cannot be read: create it again")
+            }
+        }
+    }
+    Ok(watches)
+}

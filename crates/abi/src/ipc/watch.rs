@@ -1,0 +1,98 @@
+//! The messages between a watcher, which observes the sources of `dwcp sync --watch`, and its client, which creates the
+//! transfers. Control reaches the dataplane's watcher with [`super::PathRequest::Watch`].
+//!
+//! The client sends a [`WatchStart`], and the watcher then sends [`WatchEvent`]s. Each of these is preceded by its
+//! `u32` length. The client answers `Pinned` and `Batch` with one [`BatchOutcome`] byte, and the watcher sends nothing
+//! until it has that answer. Closing the connection ends the watcher.
+use crate::codec::{CodecError, Encoded, Reader, Writer, codes, messages, records};
+
+records! {
+    /// What to watch.
+    pub struct WatchStart<'a> {
+        /// The transfers delete.
+        pub deletes: bool,
+        /// The transfers do not enter mount points.
+        pub one_file_system: bool,
+        /// Absolute paths of directories, as in [`super::strings`].
+        pub sources: LongBytes<'a>,
+        /// The filter rules, as in [`crate::wire::list_records`].
+        pub rules: LongBytes<'a>,
+        /// The last [`WatchEvent::Pinned`]; empty for a new watch.
+        pub pins: LongBytes<'a>,
+    }
+
+    /// Changes to send in one transfer.
+    pub struct WatchBatch<'a> {
+        /// How to send them.
+        pub kind: BatchKind,
+        /// Paths relative to the destination, as in [`super::strings`]. The empty path is the destination itself.
+        pub paths: LongBytes<'a>,
+    }
+}
+
+messages! {
+    /// A message from the watcher.
+    pub enum WatchEvent<'a> {
+        /// The identity of the sources, which a later watcher needs.
+        Pinned(LongBytes<'a>) = 1,
+        /// The client must run a transfer.
+        Batch(WatchBatch<'a>) = 2,
+        /// The watcher waits for changes; true if failed changes also wait for a retry.
+        Waiting(bool) = 3,
+        /// The watcher sends nothing for this reason. It resumes by itself with a full comparison.
+        Suspended(&'a [u8]) = 4,
+        /// Some changes will be missed for this reason.
+        Warning(&'a [u8]) = 5,
+    }
+}
+
+codes! {
+    /// What a batch sends.
+    pub enum BatchKind: u8 {
+        /// A full comparison; there are no paths.
+        Everything = 1,
+        /// The paths with everything below them. A path that the sources lack was removed.
+        Paths = 2,
+        /// Only the attributes of these directories.
+        Attributes = 3,
+    }
+
+    /// How a batch's transfer ended.
+    pub enum BatchOutcome: u8 {
+        /// Everything arrived.
+        Done = 1,
+        /// Some entries failed.
+        Partial = 2,
+        /// The transfer failed as a whole, or did not start.
+        Failed = 3,
+    }
+}
+
+/// Bytes that are prefixed with a `u32` length.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LongBytes<'a>(pub &'a [u8]);
+
+impl<'a> Encoded<'a> for LongBytes<'a> {
+    fn read(reader: &mut Reader<'a>) -> Result<Self, CodecError> {
+        let length = reader.u32()?;
+        reader.bytes(length as usize).map(Self)
+    }
+
+    fn write(&self, writer: &mut Writer<'_>) -> Result<(), CodecError> {
+        writer.u32(u32::try_from(self.0.len()).map_err(|_| CodecError::Truncated)?)?;
+        writer.bytes(self.0)
+    }
+}
+
+/// Splits a source into the directory that corresponds to the destination, and the name under which the source arrives.
+/// The name is empty if the source's contents are sent.
+#[must_use]
+pub fn split_source(source: &[u8]) -> (&[u8], &[u8]) {
+    match source.split_at(source.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)) {
+        (_, b"." | b"..") => (source, b""),
+        parts => parts,
+    }
+}
+
+/// Maximum size of a [`WatchStart`] or a [`WatchEvent`].
+pub const WATCH_MESSAGE_BYTES_MAX: usize = 2 * crate::wire::LISTS_BYTES_MAX;

@@ -1,0 +1,210 @@
+//! Watches, which keep a mirror current by sending each change of their sources, and the transfers that they create.
+use dwcp_abi::ipc::{BatchKind, split_source};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::schema::documents;
+use crate::{
+    Direction, PathText, SafeguardedRequest, SchemaName, SyncFlag, Timestamp, TransferId, TransferOptions,
+};
+
+documents!(Watch = "dwcp.watch/1", WatchList = "dwcp.watches/1");
+
+/// Response of `GET /api/v1/dwcp/watches`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WatchList {
+    /// `dwcp.watches/1`.
+    pub schema: SchemaName,
+    /// Sorted by ID.
+    pub watches: Vec<Watch>,
+}
+
+/// A stored watch. Its errors and times cover the period since control started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Watch {
+    /// `dwcp.watch/1`.
+    pub schema: SchemaName,
+    /// Unique among the node's current watches.
+    pub id: u64,
+    /// Name of the peer.
+    pub peer: String,
+    /// Absolute paths of local directories.
+    pub sources: Vec<PathText>,
+    /// The path at the peer.
+    pub destination: PathText,
+    /// The options of its transfers.
+    pub options: TransferOptions,
+    /// What it is doing.
+    pub state: WatchState,
+    /// Its unfinished transfer.
+    pub transfer: Option<TransferId>,
+    /// When a transfer last delivered changes or finished a full comparison.
+    pub last_change_at: Option<Timestamp>,
+    /// Why it is suspended, why its transfer waits, or why a transfer last failed.
+    pub last_error: Option<String>,
+    /// Time of that error; null if it belongs to the unfinished transfer.
+    pub last_error_at: Option<Timestamp>,
+    /// The transfers that it has created.
+    pub transfers: u64,
+    /// Those of them that compared everything.
+    pub full_comparisons: u64,
+}
+
+/// What a watch is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum WatchState {
+    /// It is reading the directories of its sources.
+    Starting,
+    /// It waits for changes.
+    Watching,
+    /// It has an unfinished transfer.
+    Sending,
+    /// It waits for changes, and for the time to retry those that failed.
+    Retrying,
+    /// It sends nothing until the cause in `last_error` is gone.
+    Suspended,
+}
+
+impl WatchState {
+    /// The name, as in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Watching => "watching",
+            Self::Sending => "sending",
+            Self::Retrying => "retrying",
+            Self::Suspended => "suspended",
+        }
+    }
+}
+
+/// The changes that a watcher wants to have sent in one transfer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeBatch {
+    pub(crate) kind: BatchKind,
+    /// Relative to the destination.
+    pub(crate) paths: Vec<Vec<u8>>,
+}
+
+impl ChangeBatch {
+    /// A full comparison.
+    pub const EVERYTHING: Self = Self { kind: BatchKind::Everything, paths: Vec::new() };
+}
+
+impl SafeguardedRequest {
+    /// Checks that a watch can keep this request's destination current.
+    ///
+    /// # Errors
+    /// A message that names the options as the command does.
+    pub fn check_watch(&self) -> Result<(), String> {
+        let Self { options, sync, .. } = self;
+        let conflicts = [
+            (
+                self.direction == Direction::Fetch,
+                "needs a local source; run the command on the host that has it",
+            ),
+            (
+                crate::is_stream(self.direction, &self.sources, &self.destination),
+                "needs directories as its sources",
+            ),
+            (options.dry_run, "cannot be combined with --dry-run or --list-only; omit --watch to preview"),
+            (sync.has(SyncFlag::NoRecursive), "needs -r or -a"),
+            (
+                !sync.paths.is_empty(),
+                "cannot be combined with --files-from or -R; select paths with --include",
+            ),
+            (
+                sync.has(SyncFlag::CopyLinks) || sync.has(SyncFlag::CopyDirlinks),
+                "cannot be combined with -L or -k, because it does not observe the targets of links",
+            ),
+            (
+                options.hard_links,
+                "cannot be combined with -H, because sending one changed name would separate it from its other names",
+            ),
+            (
+                sync.has(SyncFlag::RemoveSourceFiles),
+                "cannot be combined with --remove-source-files, which would remove files that are still being written",
+            ),
+            (self.deadline.is_some(), "has no end, so it cannot have a deadline"),
+        ];
+        conflicts
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Ok(()), |(_, text)| Err(format!("--watch {text}")))
+    }
+
+    /// The transfer that sends a batch of this watch.
+    #[must_use]
+    pub fn for_batch(&self, batch: &ChangeBatch) -> Self {
+        let mut request = self.clone();
+        // Whole seconds would hide a second change within the same second. A wider window describes the destination's
+        // file system, so a full comparison keeps it.
+        request.sync.modify_window = self.sync.modify_window.filter(|window| *window > 0);
+        let selections = self.sources.iter().map(|source| selection(source, &batch.paths));
+        let selections =
+            selections.collect::<Option<Vec<_>>>().filter(|_| batch.kind != BatchKind::Everything);
+        // A path that is too long for a list is left to a full comparison, which reports it.
+        let Some(selections) = selections else { return request };
+        (request.sources, request.sync.paths) =
+            selections.into_iter().filter(|(_, paths)| !paths.is_empty()).unzip();
+        request.sync.modify_window = None;
+        // A source without a trailing slash may be a mount point below its parent. The watcher lists no other mounts.
+        request.options.one_file_system = false;
+        let flags = &mut request.sync.flags;
+        if batch.kind == BatchKind::Attributes {
+            flags.extend([SyncFlag::NoRecursive, SyncFlag::Dirs]);
+            flags.retain(|flag| !matches!(flag, SyncFlag::DeleteExcluded | SyncFlag::DeleteMissing));
+            (request.options.delete, request.safeguards.max_delete) = (false, None);
+        }
+        let missing = if request.options.delete { SyncFlag::DeleteMissing } else { SyncFlag::IgnoreMissing };
+        flags.extend([missing, SyncFlag::NoImpliedLinks]);
+        request
+    }
+}
+
+/// The directory to send in place of a source, and the paths to list for it. Each source lists every path that it could
+/// have, so that a path that one source has lost is not deleted while another has it.
+fn selection(source: &PathText, paths: &[Vec<u8>]) -> Option<(PathText, Vec<PathText>)> {
+    let (base, name) = split_source(source.as_bytes());
+    let is_inside = |path: &&Vec<u8>| {
+        name.is_empty() || path.strip_prefix(name).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+    };
+    let listed = |path: &Vec<u8>| PathText::new(if path.is_empty() { &b"."[..] } else { path }).ok();
+    Some((PathText::new(base).ok()?, paths.iter().filter(is_inside).map(listed).collect::<Option<_>>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn batch(kind: BatchKind, paths: &[&str]) -> Value {
+        let request = json!({"direction": "send", "peer": "b", "sources": ["/x/", "/y/named"], "destination": "d",
+            "options": {"delete": true}, "safeguards": {"max_delete": 3}, "sync": {"modify_window": 0}});
+        let request: SafeguardedRequest = serde_json::from_value(request).unwrap();
+        let paths = paths.iter().map(|path| path.as_bytes().to_vec()).collect();
+        let request = request.for_batch(&ChangeBatch { kind, paths });
+        request.check_sync().unwrap();
+        serde_json::to_value(request).unwrap()
+    }
+
+    #[test]
+    fn each_source_lists_the_paths_that_it_could_have() {
+        let request = batch(BatchKind::Paths, &["f", "named/g", "named2"]);
+        assert_eq!(request["sources"], json!(["/x/", "/y/"]));
+        let paths = json!([["f", "named/g", "named2"], ["named/g"]]);
+        assert_eq!(request["sync"], json!({"flags": ["delete_missing", "no_implied_links"], "paths": paths}));
+    }
+
+    #[test]
+    fn attributes_delete_nothing_and_a_full_comparison_lists_nothing() {
+        let request = batch(BatchKind::Attributes, &[""]);
+        assert_eq!((&request["sources"], &request["sync"]["paths"]), (&json!(["/x/"]), &json!([["."]])));
+        assert_eq!((&request["options"]["delete"], &request["safeguards"]), (&Value::Null, &Value::Null));
+        let request = batch(BatchKind::Everything, &[]);
+        assert_eq!((&request["sources"], &request["sync"]), (&json!(["/x/", "/y/named"]), &Value::Null));
+    }
+}

@@ -1,0 +1,167 @@
+//! Tests of the schedule in virtual time.
+use std::collections::BTreeSet;
+
+use super::*;
+use BatchOutcome::{Done, Failed, Partial};
+use Change::{Attributes, Contents, Removed};
+
+fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+fn names(batch: &Batch) -> String {
+    let paths: Vec<_> = batch.paths.iter().map(|(path, _)| String::from_utf8_lossy(path)).collect();
+    format!("{:?} {}", batch.kind, paths.join(" ")).trim_end().to_owned()
+}
+
+/// Runs the next batch as soon as it is due. Returns its time in milliseconds and its paths.
+fn run(schedule: &mut Schedule, now: &mut Duration, outcome: BatchOutcome) -> (u128, String) {
+    loop {
+        *now = schedule.poll_timeout().unwrap().max(*now);
+        if let Some(batch) = schedule.poll_batch(*now) {
+            let names = names(&batch);
+            schedule.handle_outcome(*now, batch, outcome);
+            return (now.as_millis(), names);
+        }
+    }
+}
+
+#[test]
+fn a_directory_replaces_its_descendants_but_not_its_siblings() {
+    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20), ms(0));
+    let changes = [
+        ("d/a", Contents),
+        ("d.x", Contents),
+        ("d0", Removed),
+        ("d/e", Attributes),
+        ("d", Contents),
+        ("d/b", Removed),
+        ("d", Attributes),
+        ("e", Attributes),
+        ("e/f", Contents),
+    ];
+    changes.iter().for_each(|(path, change)| schedule.handle_change(now, path.as_bytes(), *change));
+    assert_eq!(schedule.poll_batch(ms(199)), None);
+    assert_eq!(run(&mut schedule, &mut now, Done), (200, "Paths d d.x d0 e/f".into()));
+    assert_eq!(run(&mut schedule, &mut now, Done), (200, "Attributes e".into()));
+    assert_eq!(schedule.poll_timeout(), None);
+}
+
+#[test]
+fn a_file_that_is_written_continuously_is_sent_once_a_second() {
+    let (mut schedule, mut starts) = (Schedule::new(false, 1 << 20), Vec::new());
+    for now in (0..3500).step_by(50) {
+        schedule.handle_change(ms(now), b"log", Contents);
+        if let Some(batch) = schedule.poll_batch(ms(now)) {
+            starts.push(now);
+            schedule.handle_outcome(ms(now), batch, Done);
+        }
+    }
+    assert_eq!(starts, [1000, 2050, 3100]);
+}
+
+#[test]
+fn too_many_paths_become_a_full_comparison() {
+    let (mut schedule, mut now) = (Schedule::new(false, 1000), ms(0));
+    (0..20).for_each(|number| schedule.handle_change(now, &[b'a' + number], Contents));
+    assert_eq!(run(&mut schedule, &mut now, Done).1, "Everything");
+    assert_eq!(schedule.poll_timeout(), None);
+}
+
+#[test]
+fn a_failing_file_delays_neither_deletions_nor_later_changes() {
+    let (mut schedule, mut now) = (Schedule::new(true, 1 << 20), ms(0));
+    schedule.handle_change(now, b"bad", Contents);
+    schedule.handle_change(now, b"old", Removed);
+    assert_eq!(run(&mut schedule, &mut now, Partial), (200, "Paths bad old".into()));
+    assert_eq!(run(&mut schedule, &mut now, Done), (200, "Paths old".into()));
+    schedule.handle_change(ms(2000), b"new", Contents);
+    assert_eq!(run(&mut schedule, &mut now, Done), (2200, "Paths new".into()));
+    let retries: Vec<_> = (0..6).map(|_| run(&mut schedule, &mut now, Partial).0 / 1000).collect();
+    assert_eq!(retries, [5, 25, 105, 425, 1325, 2225]);
+    assert_eq!(run(&mut schedule, &mut now, Done).1, "Paths bad");
+    assert!(!schedule.has_retries());
+}
+
+#[test]
+fn a_failing_peer_gets_few_transfers_and_then_every_change() {
+    let (mut schedule, mut attempts) = (Schedule::new(false, 1 << 20), 0);
+    for second in 0..600 {
+        schedule.handle_change(ms(second * 1000), second.to_string().as_bytes(), Contents);
+        while let Some(batch) = schedule.poll_batch(ms(second * 1000)) {
+            attempts += 1;
+            schedule.handle_outcome(ms(second * 1000), batch, Failed);
+        }
+    }
+    assert!((20..30).contains(&attempts), "{attempts}");
+    let (mut now, mut sent) = (ms(600_000), 0);
+    while schedule.poll_timeout().is_some() {
+        sent += run(&mut schedule, &mut now, Done).1.split(' ').count() - 1;
+    }
+    assert_eq!(sent, 600);
+    assert!(now <= ms(630_000), "{now:?}");
+}
+
+#[test]
+fn deletions_wait_for_the_end_of_a_burst_up_to_a_limit() {
+    for (burst_ms, expected) in [(10_000, 10_000..12_000), (400_000, 300_000..302_000)] {
+        let (mut schedule, mut deleted_at, mut sent_at) = (Schedule::new(true, 1 << 30), None, None);
+        for now in (0..burst_ms + 2000).step_by(25) {
+            if now < burst_ms {
+                schedule.handle_change(ms(now), format!("gone{}", now % 1000).as_bytes(), Removed);
+            }
+            if now == 5000 {
+                schedule.handle_change(ms(now), b"new", Contents);
+            }
+            let Some(batch) = schedule.poll_batch(ms(now)) else { continue };
+            let first = if names(&batch).contains("gone") { &mut deleted_at } else { &mut sent_at };
+            first.get_or_insert(now);
+            schedule.handle_outcome(ms(now), batch, Done);
+        }
+        assert!(expected.contains(&deleted_at.unwrap()), "{deleted_at:?}");
+        assert!((5000..=6000).contains(&sent_at.unwrap()), "{sent_at:?}");
+    }
+}
+
+#[test]
+fn every_change_is_covered_by_a_later_successful_batch() {
+    for seed in 1..=200_u64 {
+        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut random = |bound: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) % bound
+        };
+        let (mut schedule, mut now) = (Schedule::new(seed % 2 == 0, 600), ms(0));
+        let mut stale: BTreeSet<(Vec<u8>, bool)> = BTreeSet::new();
+        let mut in_flight: Option<(Batch, Vec<_>)> = None;
+        for step in 0.. {
+            let is_busy = step < 300;
+            now += ms(random(300));
+            if is_busy && random(2) == 0 {
+                let path =
+                    (0..=random(3)).map(|_| vec![b'a' + random(3) as u8]).collect::<Vec<_>>().join(&b'/');
+                let change = [Attributes, Contents, Removed][random(3) as usize];
+                schedule.handle_change(now, &path, change);
+                stale.insert((path, change == Attributes));
+            } else if let Some((batch, covered)) = in_flight.take() {
+                let outcome = if is_busy { [Done, Partial, Failed][random(3) as usize] } else { Done };
+                stale.extend(covered.into_iter().filter(|_| outcome != Done));
+                schedule.handle_outcome(now, batch, outcome);
+            } else if let Some(batch) = schedule.poll_batch(now) {
+                let covers = |(path, is_attributes): &(Vec<u8>, bool)| match batch.kind {
+                    BatchKind::Everything => true,
+                    BatchKind::Paths => batch.paths.iter().any(|(listed, _)| path.starts_with(listed)),
+                    BatchKind::Attributes => {
+                        *is_attributes && batch.paths.iter().any(|(listed, _)| listed == path)
+                    }
+                };
+                let covered = stale.extract_if(.., covers).collect();
+                in_flight = Some((batch, covered));
+            } else if !is_busy {
+                let Some(due) = schedule.poll_timeout() else { break };
+                now = now.max(due);
+            }
+        }
+        assert!(stale.is_empty(), "seed {seed}: {stale:?}");
+    }
+}

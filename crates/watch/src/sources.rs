@@ -1,0 +1,127 @@
+//! The sources of a watch, with their filters and pins. Each batch is a new job that pins whatever it finds, so only
+//! these pins notice that a source was removed, replaced or unmounted between two batches.
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use dwcp_abi::ipc::{WatchStart, split_source, strings};
+use dwcp_fstree::{Escaped, Filters, Side, SyncSpec};
+use dwcp_sys::roots::{JobRoot, Mismatch, MountTable, Pin, Role, decode_pins, encode_pins};
+
+/// The directories that a watch mirrors.
+#[derive(Debug)]
+pub(crate) struct Sources {
+    pub(crate) roots: Vec<Source>,
+    pub(crate) filters: Filters,
+    pub(crate) one_file_system: bool,
+    deletes: bool,
+    /// One for each source; empty before the first check of a new watch.
+    pins: Vec<Pin>,
+}
+
+/// One source.
+#[derive(Debug)]
+pub(crate) struct Source {
+    root: JobRoot,
+    /// The directory that corresponds to the destination.
+    base: PathBuf,
+    /// The source's path relative to the destination; empty if its contents are sent.
+    pub(crate) name: Vec<u8>,
+}
+
+impl Sources {
+    /// # Errors
+    /// A message for the user.
+    pub(crate) fn new(start: &WatchStart<'_>) -> Result<Self, String> {
+        let source = |path: &[u8]| {
+            let (base, name) = split_source(path);
+            let root = JobRoot::local(path, Role::Source);
+            Source { root, base: OsStr::from_bytes(base).into(), name: name.to_vec() }
+        };
+        let roots: Result<Vec<_>, _> = strings(start.sources.0).map(|path| path.map(source)).collect();
+        let roots = roots.map_err(|error| format!("the list of sources is damaged: {error}"))?;
+        let mut spec = SyncSpec::default();
+        spec.lists = start.rules.0.to_vec();
+        let pins = match start.pins.0 {
+            [] => Some(Vec::new()),
+            bytes => decode_pins(bytes).ok().filter(|pins| pins.len() == roots.len()),
+        };
+        Ok(Self {
+            roots,
+            filters: Filters::for_side(Side::Sender, &spec, &[])?,
+            one_file_system: start.one_file_system,
+            deletes: start.deletes,
+            pins: pins.ok_or("the stored identity of the sources is damaged; create the watch again")?,
+        })
+    }
+
+    /// Verifies that each source is the directory that was pinned. Returns the new pins if there were none yet, or if the
+    /// mounts inside a source have changed harmlessly.
+    ///
+    /// # Errors
+    /// The reason why nothing may be sent.
+    pub(crate) fn check(&mut self) -> Result<Option<Vec<u8>>, String> {
+        let table = MountTable::read().map_err(|error| format!("cannot read the mount table: {error}"))?;
+        let check = |(index, source)| self.check_one(source, self.pins.get(index), &table);
+        let pins = self.roots.iter().enumerate().map(check).collect::<Result<Vec<_>, _>>()?;
+        if pins == self.pins {
+            return Ok(None);
+        }
+        let encoded = encode_pins(pins.iter()).map_err(|error| format!("cannot pin the sources: {error}"))?;
+        self.pins = pins;
+        Ok(Some(encoded))
+    }
+
+    fn check_one(&self, source: &Source, pin: Option<&Pin>, table: &MountTable) -> Result<Pin, String> {
+        let name = Escaped(&source.root.name);
+        let lost = |what: &str| format!("{name}: {what}; restore it, or create the watch again");
+        // The new pin is taken first, so that the checks below also cover it.
+        let current = Pin::take(&source.root, table);
+        match pin.map(|pin| pin.verify(&source.root, table)) {
+            Some(Err(Mismatch::Location)) => return Err(lost("its file system was unmounted or replaced")),
+            Some(Err(Mismatch::Directory)) => return Err(lost("it was replaced by another directory")),
+            Some(Err(Mismatch::Unreadable(error))) => return Err(format!("{name}: {error}")),
+            Some(Ok(missing)) if self.deletes && !missing.is_empty() => {
+                let point = Escaped(missing[0].point.as_os_str().as_bytes());
+                return Err(lost(&format!("the file system that was mounted at {point} inside it is gone")));
+            }
+            Some(Ok(_)) | None => {}
+        }
+        match source.path().symlink_metadata() {
+            Ok(found) if found.is_dir() => {}
+            Ok(_) => return Err(format!("{name} is not a directory; watch its directory, with --include")),
+            Err(error) if pin.is_some() => return Err(lost(&error.to_string())),
+            Err(error) => return Err(format!("{name}: {error}")),
+        }
+        let mut current = current.ok_or_else(|| format!("{name}: its file system cannot be identified"))?;
+        current.retain_mounts(|point| {
+            !self.one_file_system
+                && !self.filters.exclude_directory(&join(&source.name, point.as_os_str().as_bytes()))
+        });
+        Ok(current)
+    }
+
+    /// Opens the sources of a watch that deletes. umount(2) fails while they are open, so it cannot succeed between the
+    /// last check and the moment at which a batch's job pins its sources.
+    pub(crate) fn hold(&self) -> Vec<File> {
+        let held = self.roots.iter().filter(|_| self.deletes);
+        held.filter_map(|source| File::open(source.path().join(".")).ok()).collect()
+    }
+}
+
+impl Source {
+    fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.root.path))
+    }
+
+    /// The local path of a path that is relative to the destination.
+    pub(crate) fn locate(&self, path: &[u8]) -> PathBuf {
+        self.base.join(OsStr::from_bytes(path))
+    }
+}
+
+/// Appends a name to a relative path, which may be empty.
+pub(crate) fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
+    if directory.is_empty() { name.to_vec() } else { [directory, b"/", name].concat() }
+}

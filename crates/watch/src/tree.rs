@@ -1,0 +1,230 @@
+//! One inotify watch for each directory that the transfers read. This module keeps the watches current and translates
+//! their events into changed paths. A new directory is watched before it is reported, so its transfer finds whatever
+//! was created before the watch existed.
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use dwcp_fstree::{Escaped, is_temporary};
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::io::Errno;
+
+use crate::change_set::{Change, below};
+use crate::sources::{Sources, join};
+
+/// The watched directories. Their paths are relative to the destination.
+#[derive(Debug)]
+pub(crate) struct Tree {
+    inotify: OwnedFd,
+    /// For each source, the watch descriptor of each path.
+    descriptors: Vec<BTreeMap<Vec<u8>, i32>>,
+    /// The sources and paths of each watch descriptor. A directory has several if sources overlap, or if it has moved
+    /// and that event is still queued.
+    places: HashMap<i32, Vec<(usize, Vec<u8>)>>,
+    /// Describes a directory that cannot be watched.
+    warning: Option<String>,
+}
+
+/// The watches no longer cover the sources, so the tree must be built again and everything must be compared.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Stale;
+
+/// Whether a walk has skipped a mount point because of `--one-file-system`.
+#[derive(Debug, PartialEq, Eq)]
+enum Mounts {
+    None,
+    Skipped,
+}
+
+impl Tree {
+    /// Watches all directories of the sources.
+    ///
+    /// # Errors
+    /// A message that names the exhausted limit, or the source that cannot be watched.
+    pub(crate) fn build(sources: &Sources) -> Result<Self, String> {
+        let inotify =
+            inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).map_err(|errno| match errno {
+                Errno::MFILE => INSTANCES_EXHAUSTED.to_owned(),
+                errno => format!("cannot use inotify: {errno}"),
+            })?;
+        let descriptors = vec![BTreeMap::new(); sources.roots.len()];
+        let mut tree = Self { inotify, descriptors, places: HashMap::new(), warning: None };
+        for (index, source) in sources.roots.iter().enumerate() {
+            if !sources.filters.exclude_directory(&source.name) {
+                tree.add(sources, index, &source.name)?;
+            }
+        }
+        Ok(tree)
+    }
+
+    pub(crate) fn take_warning(&mut self) -> Option<String> {
+        self.warning.take()
+    }
+
+    /// Reads a bounded number of queued events and reports their changes. Returns whether the queue is empty now.
+    pub(crate) fn read(
+        &mut self,
+        sources: &Sources,
+        mut report: impl FnMut(&[u8], Change),
+    ) -> Result<bool, Stale> {
+        let mut buffer = [MaybeUninit::uninit(); 16 << 10];
+        let mut reader = inotify::Reader::new(&self.inotify, &mut buffer);
+        let mut events = Vec::new();
+        let is_drained = loop {
+            match reader.next() {
+                Ok(event) => {
+                    events.push((
+                        event.wd(),
+                        event.events(),
+                        event.file_name().map(|name| name.to_bytes().to_vec()),
+                    ));
+                }
+                Err(Errno::AGAIN) => break true,
+                Err(_) => return Err(Stale),
+            }
+            if events.len() >= EVENTS_PER_READ && reader.is_buffer_empty() {
+                break false;
+            }
+        };
+        for (descriptor, flags, name) in events {
+            if flags.intersects(ReadFlags::QUEUE_OVERFLOW | ReadFlags::UNMOUNT) {
+                return Err(Stale);
+            }
+            for (source, directory) in self.places.get(&descriptor).cloned().unwrap_or_default() {
+                // A directory's parent reports the same events with a name, but a source's parent is not watched.
+                let change = match &name {
+                    Some(name) if is_temporary(name) => None,
+                    Some(name) => {
+                        let path = join(&directory, name);
+                        self.handle_entry(sources, source, &path, flags)?.map(|change| (path, change))
+                    }
+                    None if directory != sources.roots[source].name => None,
+                    None if flags.contains(ReadFlags::ATTRIB) => Some((directory, Change::Attributes)),
+                    None => return Err(Stale),
+                };
+                change.into_iter().for_each(|(path, change)| report(&path, change));
+            }
+        }
+        Ok(is_drained)
+    }
+
+    fn handle_entry(
+        &mut self,
+        sources: &Sources,
+        source: usize,
+        path: &[u8],
+        flags: ReadFlags,
+    ) -> Result<Option<Change>, Stale> {
+        let is_directory = flags.contains(ReadFlags::ISDIR);
+        if sources.filters.exclude(path, || is_directory) {
+            return Ok(None);
+        }
+        let is_removed = flags.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM);
+        if is_directory {
+            let is_new = flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO);
+            // New permissions may allow watching a directory that was unreadable.
+            if !is_new && !is_removed && self.descriptors[source].contains_key(path) {
+                return Ok(Some(Change::Attributes));
+            }
+            self.remove(source, path);
+            // A batch of paths would enter a mount point, so only a full comparison may send this directory.
+            if !is_removed && self.add(sources, source, path) != Ok(Mounts::None) {
+                return Err(Stale);
+            }
+        }
+        Ok(Some(if is_removed { Change::Removed } else { Change::Contents }))
+    }
+
+    /// Watches a directory and those below it. Each is watched before it is listed, so no subdirectory is missed.
+    fn add(&mut self, sources: &Sources, index: usize, top: &[u8]) -> Result<Mounts, String> {
+        let source = &sources.roots[index];
+        let device = |path: &Path| path.symlink_metadata().ok().map(|found| found.dev());
+        let own_device = sources.one_file_system.then(|| device(&source.locate(&source.name))).flatten();
+        let (mut pending, mut mounts) = (vec![top.to_vec()], Mounts::None);
+        while let Some(path) = pending.pop() {
+            let local = source.locate(&path);
+            if own_device.is_some_and(|own| device(&local).is_some_and(|found| found != own)) {
+                mounts = Mounts::Skipped;
+                continue;
+            }
+            let watched = inotify::add_watch(&self.inotify, &local, EVENTS).map_err(io::Error::from);
+            let entries = watched.and_then(|descriptor| {
+                self.descriptors[index].insert(path.clone(), descriptor);
+                self.places.entry(descriptor).or_default().push((index, path.clone()));
+                fs::read_dir(&local)
+            });
+            let listed = entries.and_then(|entries| {
+                for entry in entries {
+                    let entry = entry?;
+                    if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                        let name = entry.file_name();
+                        let child = join(&path, name.as_bytes());
+                        if !is_temporary(name.as_bytes()) && !sources.filters.exclude(&child, || true) {
+                            pending.push(child);
+                        }
+                    }
+                }
+                Ok(())
+            });
+            let Err(error) = listed else { continue };
+            let text = format!("cannot watch {}: {error}", Escaped(local.as_os_str().as_bytes()));
+            match Errno::from_io_error(&error) {
+                Some(Errno::NOSPC) => return Err(watches_exhausted(self.places.len())),
+                _ if path == source.name => return Err(text),
+                // A queued event reports where the directory has gone.
+                Some(Errno::NOENT | Errno::NOTDIR) => {}
+                Some(Errno::ACCESS | Errno::PERM | Errno::NAMETOOLONG) => self.warning = Some(text),
+                _ => return Err(text),
+            }
+        }
+        Ok(mounts)
+    }
+
+    /// Stops watching a directory and those below it.
+    fn remove(&mut self, source: usize, top: &[u8]) {
+        let descriptors = &mut self.descriptors[source];
+        let own = descriptors.remove_entry(top);
+        for (path, descriptor) in descriptors.extract_if(below(top), |_, _| true).chain(own) {
+            let Some(places) = self.places.get_mut(&descriptor) else { continue };
+            places.retain(|place| place.0 != source || place.1 != path);
+            if places.is_empty() {
+                self.places.remove(&descriptor);
+                // The kernel has already removed the watch of a deleted directory.
+                inotify::remove_watch(&self.inotify, descriptor).unwrap_or_default();
+            }
+        }
+    }
+}
+
+impl AsFd for Tree {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.inotify.as_fd()
+    }
+}
+
+fn watches_exhausted(watched: usize) -> String {
+    format!(
+        "the user's inotify watches are exhausted after {watched} directories; raise the sysctl \
+         fs.inotify.max_user_watches, or exclude directories"
+    )
+}
+
+/// `CLOSE_WRITE` is the only event after writes through a memory mapping.
+const EVENTS: WatchFlags = WatchFlags::MODIFY
+    .union(WatchFlags::CLOSE_WRITE)
+    .union(WatchFlags::ATTRIB)
+    .union(WatchFlags::CREATE)
+    .union(WatchFlags::DELETE)
+    .union(WatchFlags::MOVE)
+    .union(WatchFlags::MOVE_SELF)
+    .union(WatchFlags::ONLYDIR)
+    .union(WatchFlags::DONT_FOLLOW)
+    .union(WatchFlags::EXCL_UNLINK);
+const EVENTS_PER_READ: usize = 4096;
+const INSTANCES_EXHAUSTED: &str = "the user's inotify instances or file descriptors are exhausted; raise the sysctl \
+    fs.inotify.max_user_instances or the limit of open files";
