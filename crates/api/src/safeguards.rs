@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{Direction, PathText, SyncOptions, TransferOptions, TransferRequest};
+use crate::{Direction, PathText, SyncFlag, SyncOptions, TransferOptions, TransferRequest};
 
 /// Limits on what a transfer may destroy at its receiver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -88,6 +88,59 @@ impl SafeguardedRequest {
     pub fn into_parts(self) -> (TransferRequest, Safeguards) {
         let Self { direction, peer, sources, destination, options, safeguards, .. } = self;
         (TransferRequest { direction, peer, sources, destination, options }, safeguards)
+    }
+}
+
+impl SafeguardedRequest {
+    /// Validates `sync` and its combination with the other options.
+    ///
+    /// # Errors
+    /// A message that names the options as the command does.
+    pub fn check_sync(&self) -> Result<(), String> {
+        use SyncFlag::{
+            Backup, DeleteExcluded, DeleteMissing, Inplace, List, ListExports, RemoveSourceFiles,
+        };
+        let Self { sync, options, safeguards, .. } = self;
+        let backs_up = sync.has(Backup) || safeguards.backup_dir.is_some();
+        let conflicts = [
+            (
+                !sync.is_empty() && crate::is_stream(self.direction, &self.sources, &self.destination),
+                "rsync's options do not apply to a stream (`-`): omit them",
+            ),
+            (
+                !sync.paths.is_empty() && sync.paths.len() != self.sources.len(),
+                "sync.paths must have one list for each source",
+            ),
+            (
+                sync.has(Backup) && sync.suffix.is_none() && safeguards.backup_dir.is_none(),
+                "--backup needs a --suffix or a --backup-dir",
+            ),
+            (
+                sync.has(Inplace) && backs_up,
+                "--inplace overwrites the old version, so it cannot be combined with --backup; omit one of them",
+            ),
+            (
+                sync.has(RemoveSourceFiles) && options.delete,
+                "--remove-source-files cannot be combined with --delete, because a retry would delete the files that \
+                 were moved; omit one of them",
+            ),
+            (
+                (sync.has(DeleteExcluded) || sync.has(DeleteMissing)) && !options.delete,
+                "the flags delete_excluded and delete_missing need options.delete",
+            ),
+            (
+                sync.has(List) && !options.dry_run || sync.has(ListExports) && !sync.has(List),
+                "the flag list_exports needs list, and list needs options.dry_run",
+            ),
+            (
+                sync.user.is_some() && !options.owner || sync.group.is_some() && !options.group,
+                "--chown needs --owner for a user and --group for a group",
+            ),
+        ];
+        match conflicts.into_iter().find(|(applies, _)| *applies) {
+            Some((_, text)) => Err(text.to_owned()),
+            None => sync.check_values(),
+        }
     }
 }
 

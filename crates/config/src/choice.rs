@@ -1,6 +1,6 @@
 //! Matches a typed word against the allowed values of a key or flag, ignoring case and separators, and knowing the
 //! names that other programs use for the same value.
-use crate::suggest::nearest;
+use crate::suggest::{fold, nearest};
 
 /// The one of `words` that `text` stands for: `INFO` is `info`, `T-PBFT` is `tpbft`, and `rw` is `read-write`.
 #[must_use]
@@ -41,12 +41,6 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
 /// Whether `text` says that there is no limit.
 pub(crate) fn is_unlimited(text: &str) -> bool {
     parse_bool(text) == Some(false) || matches!(fold(text).as_str(), "none" | "unlimited" | "nolimit")
-}
-
-/// Lower case, without separators.
-pub(crate) fn fold(text: &str) -> String {
-    let is_separator = |c: &char| c.is_whitespace() || matches!(c, '-' | '_' | '/');
-    text.chars().filter(|c| !is_separator(c)).flat_map(char::to_lowercase).collect()
 }
 
 /// A value, and its other names after [`fold`].

@@ -1,6 +1,6 @@
 //! Interprets names that are not in the table of configuration keys: list entries, and unknown keys.
-use crate::choice::fold;
 use crate::keys::{KEYS, LISTS};
+use crate::suggest::fold;
 use crate::suggest::similar;
 
 /// The list and entry name of an entry's key, or `None` for any other key.

@@ -1,5 +1,4 @@
 //! "Did you mean" suggestions for unknown keys, flags and peer names. The search is linear, so it suits only short lists.
-use crate::choice::fold;
 
 /// The candidate closest to `word`, or `None` if no candidate is close enough to suggest a typo.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -49,6 +48,12 @@ fn distance(a: &str, b: &str) -> usize {
 const SIMILAR_MAX: usize = 3;
 const WORD_MAX: usize = 96;
 const DISTANCE_MAX: usize = 4;
+
+/// Lower case, without separators.
+pub(crate) fn fold(text: &str) -> String {
+    let is_separator = |c: &char| c.is_whitespace() || matches!(c, '-' | '_' | '/');
+    text.chars().filter(|c| !is_separator(c)).flat_map(char::to_lowercase).collect()
+}
 
 #[cfg(test)]
 mod tests {

@@ -107,6 +107,8 @@ fn an_export_decides_over_owners() {
 
     receiver.privileged = true;
     receiver.know(&[sender.named("peer", "")]);
+    // Resending unchanged files would add a note.
+    fs::remove_dir_all(receiver.export().join("source")).unwrap();
     sender.send(2, &[&from], "data");
     let end = sender.end_of(2);
     end.assert_done();

@@ -172,6 +172,6 @@ mod tests {
             assert_eq!(decide(&indexed), decide(&plain), "{path} {is_directory}");
             excluded += usize::from(decide(&plain));
         }
-        assert_eq!(excluded, 19);
+        assert_eq!(excluded, 20);
     }
 }

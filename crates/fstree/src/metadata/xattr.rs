@@ -7,7 +7,6 @@
 use super::capabilities::Capability;
 use super::entry_extensions::ExtraList;
 use crate::error::{EntryError, Failures};
-use crate::options::Options;
 use crate::paths::temp_name::Escaped;
 use crate::warnings::Notes;
 use dwcp_abi::codec::SHORT_BYTES_MAX;
@@ -126,9 +125,9 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
-    /// Applies `user.*` attributes and ACLs as the options request.
-    pub(crate) fn new(options: &Options) -> Self {
-        let kinds = Kinds { users: options.xattrs, acls: options.acls, ..Kinds::default() };
+    /// Applies `user.*` attributes and ACLs if they are selected.
+    pub(crate) fn new(users: bool, acls: bool) -> Self {
+        let kinds = Kinds { users, acls, ..Kinds::default() };
         Self { kinds, allows_privileged: false, lacking: RefCell::default(), refused: Cell::new(None) }
     }
 

@@ -176,7 +176,7 @@ impl Receiver {
             errors: 0,
             no_space: None,
             links: Links::new(LINKS_MEMORY_MAX),
-            attributes: Attributes::new(&options),
+            attributes: Attributes::new(options.xattrs, options.acls),
             owner_ids: OwnerIds::default(),
             shared_inodes: SharedInodes::new(options.hard_links),
             directories_before: DirectoriesBefore::default(),

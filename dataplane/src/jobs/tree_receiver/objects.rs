@@ -196,7 +196,6 @@ mod tests {
             partial_tag: None,
             baseline_access: BaselineAccess::new(job, true),
             report: None,
-            partial_tag: None,
             reports_changes: false,
             digest_kind: DigestKind::Blake3,
             files: HashMap::new(),
