@@ -109,7 +109,8 @@ impl Line<'_> {
 
     fn takes_value(&self, is_it: impl Fn(&Arg) -> bool) -> bool {
         let mut options = self.command.get_arguments();
-        options.any(|arg| is_it(arg) && arg.get_action().takes_values() && !arg.is_require_equals_set())
+        let has_value = |arg: &Arg| arg.get_num_args().is_some_and(|count| count.takes_values());
+        options.any(|arg| is_it(arg) && has_value(arg) && !arg.is_require_equals_set())
     }
 }
 

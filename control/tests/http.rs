@@ -79,7 +79,9 @@ fn every_error_is_a_problem_document() {
         "paris"
     );
     let large = format!("{{\"peer\":\"{}\"}}", "x".repeat(2 << 20));
-    assert_eq!(control.request("POST", TRANSFERS, &large).status, 413);
+    assert_eq!(control.request("POST", "/api/v1/dwcp/tunnels", &large).status, 413);
+    // A transfer may have long lists.
+    assert_eq!(control.request("POST", TRANSFERS, &large.repeat(32)).status, 413);
     let long: Vec<String> = (0..10).map(|n| format!("\"/{n}{}\"", "x".repeat(4000))).collect();
     let sources = TRANSFER.replace(r#""/srv/a","/srv/b""#, &long.join(","));
     assert_eq!(control.request("POST", TRANSFERS, &sources).status, 422);

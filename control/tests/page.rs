@@ -66,8 +66,8 @@ fn page_loads_its_data_and_escapes_names() {
     text("DWCP &lt;b id=x&gt;berlin&lt;/b&gt;");
     assert!(!document.contains("<b id=\"x\"") && !document.contains("<b id=x>"), "a name became markup");
     text(">running<");
-    text("/srv/a and 1 more<");
-    text("/srv/a and 1 more (dry run)<");
+    text("/srv/a and 1 more → in/x<");
+    text("/srv/a and 1 more → in/x (dry run)<");
     text(">paris<");
     text(">forecast<");
     text(">in-1<");

@@ -405,8 +405,8 @@ mod tests {
         let versions = send_versions(&kept, &space.path().join("source"), 6);
         let is_packed =
             |held: &&BaselineRef| !space.path().join("baselines").join(name(held.content)).exists();
+        wait_until(&kept, |_| versions.iter().filter(is_packed).count() >= 3);
         let packed: Vec<_> = versions.iter().filter(is_packed).collect();
-        assert!(packed.len() >= 3, "{packed:?}");
         for (number, held) in packed.iter().enumerate() {
             let note = space.path().join("versions").join(name(held.content));
             let mut bytes = fs::read(&note).unwrap();

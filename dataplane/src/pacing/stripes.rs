@@ -113,12 +113,13 @@ mod tests {
     fn find_bottleneck(stripes: u16, job_lanes: Option<u16>) -> (u64, u64) {
         let (mut paths, start, limits) = (Paths::default(), Instant::now(), PathLimits::default());
         let all = u64::from(stripes + job_lanes.unwrap_or(0));
-        for tick in 0..100 {
+        paths.report_stripes(PEER, &measured(stripes, all, 0), &limits, start);
+        for tick in 1..100 {
             let now = start + Duration::from_millis(20 * tick);
-            if let Some(busy) = job_lanes.filter(|_| tick % 5 == 0) {
-                paths.report(PEER, 0, &measured(busy, all, 100), &limits, now);
-            }
             let decision = paths.report_stripes(PEER, &measured(stripes, all, 20), &limits, now);
+            if let Some(busy) = job_lanes {
+                paths.report(PEER, 0, &measured(busy, all, 20), &limits, now);
+            }
             if let Some(found) = decision.bottleneck_bytes_per_s {
                 return (found, decision.rates(false).of(true).unwrap() * all);
             }

@@ -60,7 +60,7 @@ fn a_deadline_is_judged_at_once_and_survives_a_restart() {
         let status = west.spawn(&["send", "--detach", "--by", by, &source, "east:incoming/"]).wait().unwrap();
         (status.code(), fs::read_to_string(directory.path().join("west/command.log")).unwrap())
     };
-    let (code, output) = send("yesterday");
+    let (code, output) = send("whenever");
     assert!(code == Some(2) && output.contains("expected a time such as 06:00"), "{output}");
     let (code, output) = send("in 2 minutes");
     let verdict = "infeasible: it needs 1.3 Mbit/s, but the bandwidth limits allow 1.0 Mbit/s";

@@ -33,7 +33,7 @@ const OPTIONS: &[(u64, &[&str])] = &[
     (100, &["--chown=1:2", "--chown=:4322", "--numeric-ids"]),
     (100, &["--link-dest=../old"]),
     (70, &["--remove-source-files"]),
-    (150, &["-H"]),
+    (150, &["-pH"]),
     (150, &["-pX", "-AX"]),
     (100, &["-m"]),
     (100, &["-n"]),
@@ -45,11 +45,11 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("--remove-source-files", "--delete"),
     ("-I", "-b"),
     ("-I", "--backup-dir"),
-    ("-H", "-k"),
-    ("-H", "-L"),
-    ("-H", "-u"),
-    ("-H", "--existing"),
-    ("-H", "--ignore-existing"),
+    ("-pH", "-k"),
+    ("-pH", "-L"),
+    ("-pH", "-u"),
+    ("-pH", "--existing"),
+    ("-pH", "--ignore-existing"),
 ];
 
 const PATTERNS: &[&str] = &[
@@ -73,7 +73,7 @@ impl Case {
         let user = (rng.chance(500) || !may_be_root).then_some(user);
         let mut case = Self { user, arguments: vec!["-i".into()], trees: Vec::new(), lists: Vec::new() };
         case.choose_options(rng);
-        let features = Features { owner: user, hard_links: case.has("-H") };
+        let features = Features { owner: user, hard_links: case.has("-pH") };
         let source = Tree::generate(rng, features);
         let is_remote = [(false, false), (false, true), (true, false)];
         let (is_pull, is_push) = rng.pick(&is_remote);

@@ -40,7 +40,7 @@ pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<
 fn is_compared(case: &Case, line: &str) -> bool {
     let is_remark = ["created ", "cannot delete "].iter().any(|start| line.starts_with(start));
     // Either name of a file with two may be the one that is transferred.
-    let may_be_link = case.has("-H") && line.get(1..2) == Some("f");
+    let may_be_link = case.has("-pH") && line.get(1..2) == Some("f");
     let has_basis = case.has("--link-dest") && line.starts_with("cd");
     !is_remark && !may_be_link && !has_basis
 }

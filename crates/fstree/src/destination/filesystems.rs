@@ -2,15 +2,14 @@
 use super::dir_cache::Directory;
 use super::probe::Capabilities;
 use crate::metadata::refused::RefusedMetadata;
+use crate::storage::durable::SYNCFS_TYPES;
 use crate::storage::durable::{concurrently, sync_directory};
 use crate::volume_index::VolumeIndex;
 use dwcp_sys::xattr::folds_case;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
 use nix::sys::stat::{Mode, fstat};
-use nix::sys::statfs::{
-    BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs,
-};
+use nix::sys::statfs::{FsType, TMPFS_MAGIC, fstatfs};
 use nix::unistd::{sync, syncfs};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -278,9 +277,6 @@ fn is_at_least_5_8(release: &str) -> bool {
     matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (5, 8))
 }
 
-/// Local file systems that implement `syncfs` in full. ext2 and ext3 have the number of ext4.
-pub(crate) const SYNCFS_TYPES: [FsType; 4] =
-    [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC, F2FS_SUPER_MAGIC];
 /// `syncfs` reports failed writes since Linux 5.8 (syncfs(2)).
 static SYNCFS_REPORTS_ERRORS: LazyLock<bool> = LazyLock::new(|| {
     nix::sys::utsname::uname().is_ok_and(|system| is_at_least_5_8(&system.release().to_string_lossy()))

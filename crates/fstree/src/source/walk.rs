@@ -211,6 +211,12 @@ impl Walk {
         match item {
             // As in rsync, the rules apply to listed paths but not to the directories on the way to them.
             Item::Name(_) if self.is_implied() => false,
+            // rsync reports a missing source even if a rule matches its name.
+            Item::Name(_)
+                if self.flags.has(SyncFlag::Rsync) && self.stack.is_empty() && self.stat().is_err() =>
+            {
+                false
+            }
             Item::Name(kind) => self.filters.exclude(&self.path, || {
                 // An entry that cannot be inspected counts as a non-directory here. Its visit reports the error.
                 kind.or_else(|| self.file_type().ok().flatten()) == Some(Type::Directory)

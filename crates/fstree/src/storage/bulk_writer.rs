@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::destination::filesystems::SYNCFS_TYPES;
+use crate::storage::durable::SYNCFS_TYPES;
 
 /// The writer of one file. Several threads may use it at the same time.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! `fsync` and `close` with their results checked. Network and FUSE file systems accept a write into a cache and report
 //! its failure only from one of these two calls (close(2), "Dealing with error returns from close()").
 use nix::errno::Errno;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, F2FS_SUPER_MAGIC, FsType, XFS_SUPER_MAGIC};
 use nix::unistd::{close, dup, fsync};
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
@@ -69,3 +70,7 @@ fn is_unsupported(errno: Errno) -> bool {
 
 /// On a network file system each `fsync` waits for at least one round trip, so several overlap.
 const THREADS_MAX: usize = 32;
+
+/// Local file systems that implement `syncfs` in full. ext2 and ext3 have the number of ext4.
+pub(crate) const SYNCFS_TYPES: [FsType; 4] =
+    [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC, F2FS_SUPER_MAGIC];
