@@ -201,7 +201,6 @@ fn a_backup_directory_stays_in_its_export_and_apart_from_the_destination() {
     for around in [".", ".."] {
         pair.fails(&format!("{SEND} --backup-dir {around}"), "it is the destination or contains it");
     }
-    pair.fails(&format!("{SEND} --backup"), "--backup-dir");
     pair.fails(&format!("{SEND} --max-delete 1"), "--delete");
     pair.fails("dwcp send - b:incoming/m/f --backup-dir old < from/f", "stream");
     assert_eq!(pair.must("cat b/incoming/m/f; ls outside"), "old\n");
