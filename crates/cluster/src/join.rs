@@ -9,7 +9,7 @@ use dwcp_abi::wire::{
 };
 use dwcp_consensus::{Anchor, Ed25519, PublicKeys};
 use dwcp_sys::identity::{Fingerprint, Identity, has_signed};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -265,9 +265,14 @@ async fn accept_dial_back(listener: TcpListener, acceptor: TlsAcceptor, member: 
             continue;
         };
         let handshake = tokio::time::timeout(DIAL_TIMEOUT, acceptor.accept(stream)).await;
-        let Ok(Ok(stream)) = handshake else { continue };
+        let Ok(Ok(mut stream)) = handshake else { continue };
         let shown = stream.get_ref().1.peer_certificates().and_then(|certificates| certificates.first());
-        if shown.is_some_and(|shown| Fingerprint::of_certificate(shown) == member) {
+        if shown.is_none_or(|shown| Fingerprint::of_certificate(shown) != member) {
+            continue;
+        }
+        // A dial-back ends without data. The member may also still be delivering messages for an earlier membership.
+        let read = tokio::time::timeout(Duration::from_secs(1), stream.read(&mut [0])).await;
+        if matches!(read, Ok(Ok(0) | Err(_))) {
             return;
         }
     }
@@ -366,5 +371,19 @@ mod tests {
             assert!(!is_proven(&forged), "{forged:?}");
         }
         assert!(!is_fresh(&ReplicatedCandidate { requested_at: sound.requested_at - 700, ..sound }));
+    }
+
+    #[tokio::test]
+    async fn a_connection_with_messages_is_not_the_dial_back() {
+        let [member, node] = [(); 2].map(|()| dwcp_sys::identity::Identity::generate().unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, tls) = (listener.local_addr().unwrap().to_string(), Tls::new(&member));
+        let acceptor = Tls::new(&node).acceptor().unwrap();
+        let accepting = tokio::spawn(accept_dial_back(listener, acceptor, member.fingerprint()));
+        let dial = || crate::connections::connect(&tls, node.fingerprint(), &address);
+        let mut stale = dial().await.unwrap();
+        tokio::io::AsyncWriteExt::write_all(&mut stale, b"a late vote").await.unwrap();
+        drop(dial().await.unwrap());
+        accepting.await.unwrap();
     }
 }
