@@ -49,6 +49,10 @@ impl Printer {
         let (mut none, transfer) = (Vec::new(), &ended.transfer);
         let (changes, summary) =
             ended.report.as_mut().map_or((&mut none, None), |report| (&mut report.items, report.summary));
+        // The receiver reports an entry before its rename, which can still fail.
+        let failed =
+            || transfer.failures.iter().filter(|failure| !failure.left_out).flat_map(|failure| &failure.path);
+        changes.retain(|item| !failed().any(|path| *path == item.path));
         items::arrange(changes);
         let line = |item: &ReportItem| match item.action {
             _ if self.itemizes => Some(items::itemized(item, self.is_push)),

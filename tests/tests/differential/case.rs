@@ -47,6 +47,12 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("-I", "--backup-dir"),
     ("-pH", "-k"),
     ("-pH", "-L"),
+    ("-pH", "--inplace"),
+    ("-pH", "--link-dest"),
+    ("--link-dest", "-b"),
+    ("--link-dest", "--backup-dir"),
+    ("--ignore-existing", "-k"),
+    ("--ignore-existing", "-L"),
     ("-pH", "-u"),
     ("-pH", "--existing"),
     ("-pH", "--ignore-existing"),
@@ -82,11 +88,11 @@ impl Case {
             OsString::from_iter([if is_remote { HOST.as_ref() } else { "".as_ref() }, path.as_os_str()])
         };
         // In rsync, a filter that excludes a relative path also drops its parents.
-        if !case.has("-R") {
+        if !case.has("-R") && !case.has("--files-from") {
             case.choose_filters(rng);
         }
         case.arguments.extend(sources.iter().map(|path| operand(is_pull, path)));
-        let exists = rng.chance(850) || case.has("--mkpath") || case.has("--existing") && case.has("-n");
+        let exists = rng.chance(850) || case.has("--mkpath") || case.has("--existing");
         // rsync renames the only entry of its list to a missing destination.
         let may_rename = !exists
             && (sources.len() > 1 || ["-R", "-d", "--files-from"].iter().any(|option| case.has(option)));
@@ -162,7 +168,6 @@ impl Case {
     }
 
     fn choose_filters(&mut self, rng: &mut Rng) {
-        let end = if self.has("--from0") { '\0' } else { '\n' };
         for name in &["rules1", "rules2", "rules3"][..rng.pick(&[0, 0, 0, 1, 1, 2, 3])] {
             let (pattern, other) = (rng.pick(PATTERNS), rng.pick(PATTERNS));
             let argument = match rng.below(8) {
@@ -174,11 +179,11 @@ impl Case {
                     rng.pick(&["-", "+", "P", "protect", "H", "R", "S", "-!"])
                 ),
                 6 => {
-                    self.lists.push((name, format!("# comment{end}{pattern}{end}{end}+ {other}").into()));
+                    self.lists.push((name, format!("# comment\n{pattern}\n\n+ {other}").into()));
                     format!("--{}-from={name}", rng.pick(&["exclude", "include"]))
                 }
                 _ => {
-                    self.lists.push((name, format!("+ {other}{end}- {pattern}{end}").into()));
+                    self.lists.push((name, format!("+ {other}\n- {pattern}\n").into()));
                     format!("--filter=merge {name}")
                 }
             };

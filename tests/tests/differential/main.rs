@@ -65,8 +65,8 @@ fn agrees(seed: u64, programs: &Path) -> bool {
     fs::set_permissions(space.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let (expected, rsync_errors) = run(&case, programs, &["rsync"], &space.path().join("rsync"));
     let (found, errors) = run(&case, programs, &["dwcp", "sync"], &space.path().join("dwcp"));
-    // rsync's receiver applies the filters to the parents of listed paths, and aborts, although its sender does not.
-    if expected == found || rsync_errors.contains("rejecting excluded file-list name") {
+    // rsync 3.5.0 cannot set the mode of a directory behind a link that -K keeps.
+    if expected == found || case.has("-K") && rsync_errors.contains("failed to set permissions on") {
         return true;
     }
     let mut report = format!("seed {seed}, user {:?}: {:?}\n", case.user, case.arguments);

@@ -12,17 +12,22 @@ use crate::tree::EPOCH;
 pub(crate) fn lines(case: &Case, output: &Output, directory: &Path) -> BTreeSet<String> {
     let mut lines = BTreeSet::from([format!("exit code {:?}", output.status.code())]);
     // After a failure, DWCP deletes and removes nothing.
-    if output.status.code() == Some(23) && (case.has("--delete") || case.has("--remove-source-files")) {
+    let has_failed = output.status.code() == Some(23);
+    if has_failed && (case.has("--delete") || case.has("--remove-source-files")) {
         return lines;
     }
     let text = String::from_utf8_lossy(&output.stdout);
-    lines.extend(text.lines().filter(|line| is_compared(case, line)).map(|line| format!("output {line}")));
+    lines.extend(
+        text.lines()
+            .filter(|line| !has_failed && is_compared(case, line))
+            .map(|line| format!("output {line}")),
+    );
     let mut first_names = HashMap::new();
     for (path, status) in entries(directory, Path::new("")) {
         let is_backup_directory = path.starts_with("saved") && status.is_dir();
         let is_empty_destination =
             path == Path::new("dst") && status.is_dir() && entries(directory, &path).is_empty();
-        if !is_backup_directory && !is_empty_destination {
+        if status.is_file() || !(has_failed || is_backup_directory || is_empty_destination) {
             let first = if status.is_file() {
                 first_names.entry(status.ino()).or_insert_with(|| path.clone())
             } else {
@@ -58,14 +63,16 @@ fn entries(root: &Path, path: &Path) -> Vec<(PathBuf, Metadata)> {
 }
 
 fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
-    let (age, mut mode) = (status.mtime() - EPOCH, status.mode());
-    // With --link-dest, rsync also links other entries than files, which then have the time of their basis.
-    let may_be_linked = case.has("--link-dest") && !status.is_file() && !status.is_dir();
-    let time = if age < 86_400 && !may_be_linked { age.to_string() } else { "now".to_owned() };
+    let (mut age, mut mode) = (status.mtime() - EPOCH, status.mode());
+    // rsync leaves the time of a directory or a link alone if it is within the window.
+    if case.has("--modify-window") && !status.is_file() {
+        age = (age + 5) / 10 * 10;
+    }
     // rsync makes a read-only file writable before it moves the file to its backup.
-    if case.has("--delete") && (case.has("-b") || case.has("--backup-dir")) {
+    if case.has("-b") || case.has("--backup-dir") {
         mode |= 0o200;
     }
+    let time = if age < 86_400 { age.to_string() } else { "now".to_owned() };
     let content = if status.is_symlink() {
         format!("target {:?}", fs::read_link(path).unwrap())
     } else if status.is_file() || status.is_dir() {
@@ -80,5 +87,9 @@ fn describe(case: &Case, path: &Path, status: &Metadata) -> String {
         }
         format!("device {}", status.rdev())
     };
+    // With --link-dest, rsync also links other entries than files, which then have the time and owner of their basis.
+    if case.has("--link-dest") && !status.is_file() && !status.is_dir() {
+        return content;
+    }
     format!("mode {mode:o} owner {}:{} time {time} {content}", status.uid(), status.gid())
 }

@@ -140,7 +140,9 @@ impl Receiver {
         }
         if !is_new && action != ItemAction::Updated && !is_from_basis && !self.policy.sets_time(&entry.header)
         {
-            changes |= ItemChange::CurrentTime.bit();
+            // rsync shows a link's new time as `t` even with --omit-link-times.
+            let is_plain = entry.header.kind == EntryKind::Symlink && !self.sync.spec.has(SyncFlag::NoTimes);
+            changes |= if is_plain { ItemChange::Time } else { ItemChange::CurrentTime }.bit();
         }
         if self.sync.spec.has(SyncFlag::Itemize) {
             self.sync.report.push(&ReportRecord::Item(ReportItem { changes, ..item(action, entry) }));
