@@ -1,5 +1,8 @@
 //! Signatures of the receiver's files: how long an object waits for one, and how often one is computed.
-use dwcp_abi::wire::{BaselineRef, ChunkRanges, ContentId, FrameKind, ObjectOpened, SignatureRequest};
+use dwcp_abi::wire::{
+    BaselineRef, ChunkRanges, CompareRequest, ContentId, ErrorCode, FrameKind, ObjectOpened, SEGMENT_ENTRY_BYTES,
+    SignatureRequest,
+};
 use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, TargetState};
 
 use crate::driver::{
@@ -63,4 +66,24 @@ fn repeated_request_shares_the_pending_signature() {
     let emitted = sent_kinds(&mut engine, 0);
     assert_eq!(emitted.iter().filter(|emitted| emitted.0 == FrameKind::Signature).count(), 1, "{emitted:?}");
     assert!(signs(&mut engine), "the reply may have been lost");
+}
+
+/// The sender repeats these requests if the `ObjectDone` that reported the failure was lost with its lane.
+#[test]
+fn a_request_about_a_failed_object_is_answered_with_the_failure() {
+    let mut engine = engine_of(0, 1);
+    receiving(&mut engine);
+    let (job, object, seed) = (REMOTE_JOB, 2, 6);
+    let (target, size, baseline) = (TargetState::Refused(ErrorCode::Io), CHUNK, BASELINE);
+    let opened = OpenedObject { object, target, size, held: Vec::new(), baseline };
+    engine.handle(1, Input::TargetOpened { job, opened });
+    outputs(&mut engine);
+    sent_kinds(&mut engine, 0);
+    let reports_failure =
+        |engine: &mut Engine| sent_kinds(engine, 0).iter().any(|emitted| emitted.0 == FrameKind::ObjectDone);
+    inject(&mut engine, 0, FrameKind::SignatureRequest, job, 1, &SignatureRequest { object, seed });
+    assert!(reports_failure(&mut engine), "a signature request");
+    let request = CompareRequest { object, offset: 0, seed, entries: &[0; SEGMENT_ENTRY_BYTES] };
+    inject(&mut engine, 0, FrameKind::CompareRequest, job, 1, &request);
+    assert!(reports_failure(&mut engine), "a comparison request");
 }

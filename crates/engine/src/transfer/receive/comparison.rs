@@ -39,7 +39,9 @@ impl ReceiveSide {
         let pending = receive.objects.values().flat_map(|state| state.comparing.values());
         let window: u64 = pending.map(|pending| window_share(pending.bytes)).sum();
         let CompareRequest { object, offset: start, seed, entries } = request;
-        let Some(state) = receive.objects.get_mut(&object) else { return };
+        let Some(state) = receive.objects.get_mut(&object) else {
+            return self.repeat_failure(cx, job, object);
+        };
         let (entries, rest) = entries.as_chunks::<SEGMENT_ENTRY_BYTES>();
         let segments_left = state.size.saturating_sub(start).div_ceil(SEGMENT);
         let count_max = segments_left.min(COMPARED_SEGMENTS_MAX as u64);

@@ -269,6 +269,14 @@ impl ReceiveSide {
         cx.send_frame(AttemptId { job, attempt }, kind, &opened);
     }
 
+    /// Answers a request about an object that has failed. The `ObjectDone` may have been lost, and the sender would then
+    /// wait for the reply to its request forever.
+    pub(super) fn repeat_failure(&mut self, cx: &mut Context, job: JobKey, object: u64) {
+        if self.jobs.get(&job).is_some_and(|receive| receive.failed.contains(object)) {
+            self.resend_object_done(cx, job, object);
+        }
+    }
+
     /// Retransmits an object's `ObjectDone`.
     fn resend_object_done(&mut self, cx: &mut Context, job: JobKey, object: u64) {
         let Some(receive) = self.jobs.get(&job) else { return };

@@ -25,7 +25,9 @@ impl ReceiveSide {
         let Some(receive) = self.jobs.get_mut(&job) else { return };
         receive.last_seen = cx.now;
         let SignatureRequest { object, seed } = request;
-        let Some(state) = receive.objects.get_mut(&object) else { return };
+        let Some(state) = receive.objects.get_mut(&object) else {
+            return self.repeat_failure(cx, job, object);
+        };
         if state.signed < SIGNED_MAX && state.baseline.length > 0 && !state.signing {
             state.signed += 1;
             state.signing = true;
