@@ -62,6 +62,8 @@ pub struct RateController {
     ambient_delay_ns: Time,
     /// Queueing delay of the last sample.
     queue_delay_ns: Time,
+    /// The highest queueing delay so far, as an estimate of the bottleneck's buffer.
+    deepest_queue_ns: Time,
     /// Delivery rate of the last sample, in bytes per second.
     latest: f64,
     jitter: Jitter,
@@ -114,6 +116,7 @@ impl Default for RateController {
             delivered_long: MaxFilter::default(),
             ambient_delay_ns: 0,
             queue_delay_ns: 0,
+            deepest_queue_ns: 0,
             latest: 0.0,
             jitter: Jitter::default(),
             startup: Startup::default(),
@@ -144,9 +147,24 @@ impl RateController {
         match self.mode {
             PathMode::Datacenter if self.rtt_min_ns > 0 => INTERVAL_MAX_NS,
             PathMode::Datacenter | PathMode::Internet => {
-                self.rtt_min_ns.clamp(INTERVAL_MIN_NS, INTERVAL_MAX_NS)
+                self.feedback_ns().clamp(INTERVAL_MIN_NS, INTERVAL_MAX_NS)
             }
         }
+    }
+
+    /// How long a change of the rate takes to show in the samples. That is one RTT, except on a slow path: the kernel's
+    /// smoothed RTT needs several ACKs on each lane to follow, and a few segments do not measure a rate.
+    fn feedback_ns(&self) -> Time {
+        self.rtt_min_ns.max(self.segments_ns(SAMPLE_SEGMENTS))
+    }
+
+    /// The time that the bottleneck takes for this many segments, or 0 if its rate is not known yet.
+    fn segments_ns(&self, segments: f64) -> Time {
+        if self.phase == Phase::Starting {
+            return 0;
+        }
+        let rate = self.delivered_long.value().max(self.rate).max(RATE_MIN_BYTES_PER_S as f64);
+        (segments * steady_state::SEGMENT_BYTES / rate * 1e9) as Time
     }
 
     /// Sets the fairness policy.
@@ -253,6 +271,7 @@ impl RateController {
         let sent = ((sample.delivered_bytes + sample.resent_bytes) as f64).max(usual).max(1.0);
         let loss = sample.resent_bytes as f64 / sent;
         let queue_delay_ns = sample.rtt_ns.saturating_sub(sample.rtt_min_ns);
+        self.deepest_queue_ns = self.deepest_queue_ns.max(queue_delay_ns);
         match (self.mode, self.phase) {
             (PathMode::Datacenter, _) => (self.phase, self.reason) = (Phase::Starting, Reason::Short),
             (PathMode::Internet, Phase::Starting) => self.step_startup(arrived, queue_delay_ns, loss),
@@ -377,6 +396,8 @@ const DATACENTER_BELOW_NS: Time = 4_000_000;
 const LONG_NS: Time = 4_000_000_000;
 const INTERVAL_MIN_NS: Time = 40_000_000;
 const INTERVAL_MAX_NS: Time = 500_000_000;
+/// The segments that a sample should cover. Two of them are acknowledged at once, so its error is then about 4 %.
+const SAMPLE_SEGMENTS: f64 = 48.0;
 /// Backlogged intervals after which measurements are no longer affected by an app-limited period.
 const BACKLOGGED_INTERVALS: u32 = 3;
 /// A spurious delay resumes startup only if it is recognized within this many intervals after startup ended.

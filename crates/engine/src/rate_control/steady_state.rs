@@ -39,7 +39,10 @@ impl RateController {
             .ambient_delay_ns
             .max(self.jitter.ambient_delay_ns().min(self.rtt_min_ns / 2))
             .max(lane_delay_ns);
-        let bounds = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, ack_delay_ns);
+        let mut bounds = Bounds::new(self.fairness, self.rtt_min_ns, ambient_delay_ns, ack_delay_ns);
+        // A wide range would hide the queue of a small buffer.
+        let width_ns = self.segments_ns(RANGE_SEGMENTS).min(self.deepest_queue_ns / 4);
+        bounds.high_ns = bounds.high_ns.max(bounds.low_ns + width_ns);
         let Bounds { low_ns: low, high_ns: high } = bounds;
         if is_contended && queue_delay_ns > high {
             return self.yield_to_others();
@@ -119,7 +122,10 @@ impl RateController {
         drain.intervals = 0;
         // With a standing queue, the delivery rate equals the bottleneck rate.
         self.bottleneck_rate = delivered.max(self.latest);
-        let excess = queue_delay_ns.saturating_sub(low) as f64 / (4 * self.rtt_min_ns) as f64;
+        // If the buffer is nearly full, the delay understates the excess.
+        let has_room = queue_delay_ns < self.deepest_queue_ns / 2;
+        let drain_ns = 4 * if has_room { self.feedback_ns() } else { self.rtt_min_ns };
+        let excess = queue_delay_ns.saturating_sub(low) as f64 / drain_ns as f64;
         // Low delay with a low delivery rate means that the lanes are pausing by themselves, as in BBR's ProbeRTT.
         let is_ours = queue_delay_ns > self.rtt_min_ns / 4 || self.is_lossy(loss);
         let least = self.rate * if is_ours { 0.5 } else { 0.85 };
@@ -205,4 +211,6 @@ const LEAD_MAX: f64 = 1.25;
 const CUT_MIN: f64 = 0.02;
 const CUT_MAX: f64 = 0.3;
 pub(super) const SEGMENT_BYTES: f64 = 1448.0;
+/// The queue changes by two segments at a time, so a slow path would often miss a narrower target range.
+const RANGE_SEGMENTS: f64 = 4.0;
 const DELAYED_ACK_NS: f64 = 40_000_000.0;

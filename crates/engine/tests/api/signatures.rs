@@ -1,7 +1,7 @@
 //! Signatures of the receiver's files: how long an object waits for one, and how often one is computed.
 use dwcp_abi::wire::{
-    BaselineRef, ChunkRanges, CompareRequest, ContentId, ErrorCode, FrameKind, ObjectOpened, SEGMENT_ENTRY_BYTES,
-    SignatureRequest,
+    BaselineRef, ChunkRanges, CompareRequest, ContentId, ErrorCode, FrameKind, ObjectOpened,
+    SEGMENT_ENTRY_BYTES, SignatureRequest,
 };
 use dwcp_engine::{Engine, FileId, Input, OpenedObject, Output, TargetState};
 

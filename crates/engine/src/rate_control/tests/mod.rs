@@ -187,6 +187,19 @@ fn a_slow_path_stays_full_and_drops_to_few_lanes() {
     }
 }
 
+/// At 4 Mbit/s, one RTT of 10 ms carries only three segments.
+#[test]
+fn a_sample_of_a_slow_path_covers_many_segments() {
+    for (capacity, least_ms, most_ms) in [(0.5e6, 110, 150), (12.5e6, 40, 40)] {
+        let mut run = Run::new(capacity, 10, 0.0);
+        run.link.buffer_bytes = 200_000.0;
+        run.run(8.0, f64::MAX);
+        let interval_ms = run.control.interval_ns() / 1_000_000;
+        assert!((least_ms..=most_ms).contains(&interval_ms), "{capacity}: {interval_ms} ms");
+        assert!(run.share(8.0) > 0.95, "{capacity}: {}", run.share(8.0));
+    }
+}
+
 /// The lanes' send buffers hold 3 MB each, or 1.2 MB of progress per RTT with loss.
 #[test]
 fn lanes_are_added_during_startup_if_their_buffers_cannot_fill_the_path() {
