@@ -175,14 +175,15 @@ fn configure(end: &Namespace, number: usize, mtu_bytes: u16) -> io::Result<()> {
     Ok(())
 }
 
-/// Capacity for the packets in flight and in the buffer, including the headers of small packets.
+/// Capacity for the packets in flight and in the buffer. The factor covers the headers of small packets, and the dropped
+/// segments of large ones: a packet is stored whole if any of its segments fits into a full buffer.
 fn arena_bytes(spec: &Spec, round_trip_ns: u64) -> usize {
     let peak = spec.scaled_trace().map(|trace| trace.peak_bits_per_s());
     let Some(rate_bits_per_s) = peak.or(spec.rate_bits_per_s) else { return ARENA_BYTES_UNLIMITED };
     let held_ns = spec.reorder.map_or(0, |reorder| reorder.delay_ns);
     let in_flight = (spec.delay_ns + spec.jitter_ns + held_ns) as f64 / 1e9 * rate_bits_per_s as f64 / 8.0;
     let buffered = spec.buffer_bytes(round_trip_ns).unwrap_or(0) as f64;
-    ((in_flight + buffered) * 1.5) as usize + ARENA_BYTES_SPARE
+    ((in_flight + buffered) * 3.0) as usize + ARENA_BYTES_SPARE
 }
 
 pub(crate) const DEVICE: &str = "wan0";

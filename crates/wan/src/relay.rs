@@ -63,10 +63,13 @@ impl Channel {
         Activity::Moved
     }
 
-    /// Writes the segments that are due.
+    /// Writes a bounded batch of the segments that are due. The kernel may answer each write with a packet, as it does
+    /// with a reset after a socket is closed. The batch is smaller than that of [`Self::receive`], so that these answers
+    /// cannot overflow the device's queue.
     fn deliver(&mut self, to: &Tun, start: Instant) -> Activity {
         let mut turn = Activity::Idle;
-        while let Some(departure) = self.direction.poll_departure(nanoseconds(start)) {
+        for _ in 0..BATCH_PACKETS_MAX / 2 {
+            let Some(departure) = self.direction.poll_departure(nanoseconds(start)) else { break };
             let (shape, bytes) = self.arena.packet(departure.packet);
             let (headers, payload) = Headers::of_run(bytes, &shape, departure.first, departure.count);
             let parts = [IoSlice::new(headers.as_slice()), IoSlice::new(&bytes[payload])];
