@@ -21,6 +21,8 @@ pub(super) fn of_sample(sample: &SampleTotals, reason: Reason, uses_rate: bool) 
             PathLimit::Startup
         }
         Reason::AppLimited => PathLimit::Headroom,
+        // Startup never ends if the send buffers keep the queue below its threshold.
+        Reason::Startup if is_link_full => PathLimit::Queue,
         reason => limit(reason),
     })
 }

@@ -46,34 +46,74 @@ fn a_configured_rate_limit_is_reported() {
     });
 }
 
-fn assert_limit_reported(case: &Case) {
-    if let Some(reason) = unavailable() {
-        return println!("skipped: {reason}");
-    }
-    let emulator = Emulator::start(&Link::both_ways(case.link).unwrap()).unwrap();
-    let directory = TempDir::new().unwrap();
-    let start = |name, end: usize, address: IpAddr| {
-        let (home, listen) = (directory.path().join(name), format!("{address}:9000"));
-        let namespace = if end == 0 { emulator.first() } else { emulator.second() };
-        namespace.run(|| Ok::<_, io::Error>(Node::start(name, &home, &listen))).unwrap()
+/// The idle time after a transfer, and the wait for its last confirmation, must not replace the diagnosis.
+#[test]
+fn a_full_link_is_still_reported_after_the_transfer() {
+    let Some(Sites { sender, emulator, source, .. }) = &Sites::start("rate=40mbit,delay=20ms", "", 20 << 20)
+    else {
+        return;
     };
-    let [near, far] = Emulator::ADDRESSES;
-    let (sender, receiver) = (start("near", 0, near), start("far", 1, far));
-    sender.add_peer_with(&receiver, &format!("{far}:9000"), case.sender);
-    receiver.add_peer(&sender, "");
-    let source = directory.path().join("source");
-    // Random, so that it cannot be compressed.
-    io::copy(
-        &mut io::Read::take(File::open("/dev/urandom").unwrap(), 400 << 20),
-        &mut File::create(&source).unwrap(),
-    )
-    .unwrap();
-    let mut command = sender.spawn(&["send", source.to_str().unwrap(), "far:incoming/"]);
+    assert!(sender.spawn(&["send", source, "far:incoming/"]).wait().unwrap().success(), "{}", sender.log());
+    for _ in 0..10 {
+        std::thread::park_timeout(POLL_INTERVAL);
+        let path = path_of(sender);
+        if let Some(reason) = emulator.snapshot().void() {
+            return println!("skipped: the emulator was too late: {reason}");
+        }
+        assert!(path["limit"] == "queue" || path["limit"] == "room", "{path}");
+    }
+}
+
+/// Two nodes at the ends of a link, and a file to send.
+struct Sites {
+    sender: Node,
+    _receiver: Node,
+    emulator: Emulator,
+    source: String,
+    _directory: TempDir,
+}
+
+impl Sites {
+    /// `settings` is additional configuration of the sender. Returns `None` if the test must be skipped.
+    fn start(link: &str, settings: &str, source_bytes: u64) -> Option<Self> {
+        if let Some(reason) = unavailable() {
+            println!("skipped: {reason}");
+            return None;
+        }
+        let emulator = Emulator::start(&Link::both_ways(link).unwrap()).unwrap();
+        let directory = TempDir::new().unwrap();
+        let start = |name, end: usize, address: IpAddr| {
+            let (home, listen) = (directory.path().join(name), format!("{address}:9000"));
+            let namespace = if end == 0 { emulator.first() } else { emulator.second() };
+            namespace.run(|| Ok::<_, io::Error>(Node::start(name, &home, &listen))).unwrap()
+        };
+        let [near, far] = Emulator::ADDRESSES;
+        let (sender, receiver) = (start("near", 0, near), start("far", 1, far));
+        sender.add_peer_with(&receiver, &format!("{far}:9000"), settings);
+        receiver.add_peer(&sender, "");
+        let source = directory.path().join("source").to_str().unwrap().to_owned();
+        // Random, so that it cannot be compressed.
+        let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), source_bytes);
+        io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
+        Some(Self { sender, _receiver: receiver, emulator, source, _directory: directory })
+    }
+}
+
+fn path_of(sender: &Node) -> Value {
+    let peers: Value = serde_json::from_str(&sender.get("/api/v1/dwcp/peers").unwrap()).unwrap();
+    peers["peers"][0]["path"].clone()
+}
+
+fn assert_limit_reported(case: &Case) {
+    let Some(Sites { sender, emulator, source, .. }) = &Sites::start(case.link, case.sender, 400 << 20)
+    else {
+        return;
+    };
+    let mut command = sender.spawn(&["send", source, "far:incoming/"]);
     let (begun, mut seen) = (Instant::now(), Vec::new());
     let path = loop {
         std::thread::park_timeout(POLL_INTERVAL);
-        let peers: Value = serde_json::from_str(&sender.get("/api/v1/dwcp/peers").unwrap()).unwrap();
-        let path = peers["peers"][0]["path"].clone();
+        let path = path_of(sender);
         if case.limits.iter().any(|&limit| path["limit"] == limit) {
             break path;
         }
