@@ -143,6 +143,8 @@ pub enum Inbox {
     Tunnels(Box<TunnelReport>),
     /// A job has finished: close the files that were removed from the table.
     CloseFiles,
+    /// There is a new runtime configuration.
+    Configured,
     /// Finish the current work and exit.
     Stop,
 }
@@ -211,7 +213,7 @@ impl SharedState {
         self.config_generation.load(Ordering::Relaxed)
     }
 
-    /// Installs a new runtime configuration.
+    /// Installs a new runtime configuration, and wakes the workers so that they apply it.
     pub fn set_config(&self, config: Arc<RuntimeConfig>) {
         let transport = &config.transport;
         self.sender_cache.limit(VersionRules {
@@ -222,6 +224,8 @@ impl SharedState {
         let mut current = self.config.write().unwrap_or_else(PoisonError::into_inner);
         self.config_generation.store(config.generation, Ordering::Relaxed);
         *current = config;
+        drop(current);
+        (0..self.worker_count()).for_each(|worker| self.post(worker, Inbox::Configured));
     }
 
     /// Records a peer address. Returns whether it is new.

@@ -185,6 +185,8 @@ fn configuration(peer: &Peer) -> String {
     let mut entry = json!({"name": peer.name, "identity": peer.fingerprint});
     if let Some(address) = peer.address {
         entry["address"] = address.to_string().into();
+        // The first lane for jobs is then dialled while the ping verifies the route.
+        entry["stay_connected"] = true.into();
     }
     let mut config = json!({
         "peers": [entry],

@@ -66,7 +66,9 @@ async fn send_all(app: &App, id: u64, events: &mpsc::Sender<Result<Event, Infall
             () = tokio::time::sleep(REFRESH) => {}
             () = events.closed() => return,
         }
-        tokio::time::sleep(PAUSE).await;
+        // The pause limits the rate of progress events. It must not delay the final one.
+        let ended = async { while changed.changed().await.is_ok() {} };
+        drop(tokio::time::timeout(PAUSE, ended).await);
     }
 }
 

@@ -184,6 +184,10 @@ impl Worker {
                 }
                 cx.input(Input::FromWorker { worker, message });
             }
+            Inbox::Configured => {
+                // Housekeeping dials the peers that stay connected.
+                self.next_housekeeping = cx.now;
+            }
             Inbox::Tree { serial, reply } => jobs.on_reply(cx, files, serial, reply),
             Inbox::Lane(ready) => {
                 let Some(lane) = lanes.add(cx, *ready) else { return };
