@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use nix::sys::signal::Signal;
+
 use crate::pair::Pair;
 
 const TREE: &str =
@@ -55,6 +57,30 @@ fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
     pair.fails("dwcp sync -r --append src/ b:incoming/", "--append");
     pair.must("dwcp sync -rl --mkpath --remove-source-files src/ b:incoming/no/such/");
     assert_eq!(pair.must("test -f b/incoming/no/such/sub/large; find src | sort"), "src\nsrc/sub\n");
+}
+
+/// The sender opens only some of the large files at a time, so it finds the others gone.
+#[test]
+fn files_that_vanish_during_the_transfer_give_exit_code_24() {
+    let pair = Pair::start();
+    pair.must("mkdir src; head -c 42000000 /dev/urandom | split -b 140000 - src/");
+    let (code, output) = pair.run(
+        "dwcp sync -r --bwlimit=4M src/ b:incoming/m/ &
+         while kill -0 $! && [ -z \"$(ls -A b/incoming/m 2>/dev/null)\" ]; do sleep 0.05; done
+         rm src/*; wait $!",
+    );
+    assert!(code == 24 && output.contains("vanished"), "exit {code}: {output}");
+}
+
+#[test]
+fn a_silent_peer_gives_exit_code_30() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    let dataplane = pair.b.dataplane();
+    pair.b.signal(dataplane, Signal::SIGSTOP);
+    let (code, output) = pair.run("dwcp sync -r --timeout=1 src/ b:incoming/m/");
+    pair.b.signal(dataplane, Signal::SIGCONT);
+    assert!(code == 30 && output.contains("has waited for more than"), "exit {code}: {output}");
 }
 
 #[test]

@@ -70,6 +70,7 @@ impl Group {
                 "bindfs",
                 "fuse3",
                 "attr",
+                "xfsprogs",
                 // The C header that our RDMA declarations are compared with.
                 "libibverbs-dev",
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.

@@ -8,6 +8,8 @@ const EXPECTED: &[&str] = &[
     "this kernel has no fq",
     "this machine has no RDMA ports",
     "it wants a system of its own",
+    // The kernel of a CI machine cannot be changed.
+    "this kernel has no XFS",
     // The virtual machine has D-Bus only if its host has it installed.
     "this machine has no D-Bus",
     // CI runs as root. The scanner's test of unreadable files drops its privileges and does run.

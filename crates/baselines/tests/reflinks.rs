@@ -1,0 +1,106 @@
+//! Copies the unchanged segments of a baseline on XFS, which has reflinks. The test mounts an image, so it needs root.
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use dwcp_abi::wire::SEGMENT_BYTES;
+use dwcp_baselines::{FileBaseline, SegmentCopier, SegmentTarget, hash_segments};
+use dwcp_engine::{Digest, SegmentRange, SegmentTag};
+use nix::errno::Errno;
+
+const SEGMENT: usize = SEGMENT_BYTES as usize;
+const SEGMENTS: usize = 5;
+/// The index of the one segment in which the source differs from the baseline.
+const CHANGED: usize = 2;
+
+/// A new file that counts the segments that it gets as bytes.
+struct Target {
+    file: OwnedFd,
+    written: Cell<usize>,
+}
+
+impl SegmentTarget for Target {
+    fn file(&self) -> &OwnedFd {
+        &self.file
+    }
+
+    fn write(&self, offset: u64, _: u32, bytes: Option<&[u8]>) -> Result<(), Errno> {
+        let Some(bytes) = bytes else { return Ok(()) };
+        self.written.set(self.written.get() + 1);
+        nix::sys::uio::pwrite(&self.file, bytes, offset as i64).map(drop)
+    }
+}
+
+#[test]
+fn segments_are_shared_only_while_the_baseline_is_unmodified() {
+    if !nix::unistd::geteuid().is_root() {
+        return println!("skipped: only root can mount file systems");
+    }
+    if !fs::read_to_string("/proc/filesystems").unwrap().contains("xfs") {
+        return println!("skipped: this kernel has no XFS");
+    }
+    let space = tempfile::tempdir().unwrap();
+    let xfs = Mounted::xfs(space.path());
+    assert_eq!(written_segments(&xfs.0, |_| ()), 0, "an untouched baseline");
+    let overwrite = |old: &Path| {
+        let file = File::options().write(true).open(old).unwrap();
+        file.write_all_at(b"later", (CHANGED * SEGMENT) as u64).unwrap();
+        // The kernel's clock may not have advanced since the file was created.
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    };
+    assert_eq!(written_segments(&xfs.0, overwrite), SEGMENTS - 1, "a baseline that was written to");
+}
+
+/// Compares a source with its baseline in `directory`, checks the new file, and returns the number of segments that
+/// were written instead of shared. `disturb` gets the baseline's path after the copier has opened it.
+fn written_segments(directory: &Path, disturb: impl FnOnce(&Path)) -> usize {
+    let [old, source, new] = ["old", "source", "new"].map(|name| directory.join(name));
+    let mut content: Vec<u8> = (0..SEGMENTS * SEGMENT).map(|index| (index % 251) as u8).collect();
+    fs::write(&old, &content).unwrap();
+    content[CHANGED * SEGMENT + 100] ^= 1;
+    fs::write(&source, &content).unwrap();
+    let (size, seed) = (content.len() as u64, 7);
+    let digest = Digest { object_size: size, is_sparse: false };
+    let range = SegmentRange { object: 1, start: 0, end: size, seed, digest };
+    let hashes = hash_segments(&File::open(source).unwrap().into(), range).unwrap();
+    let tags: Vec<_> = hashes.iter().map(|hashes| Some(SegmentTag::new(&hashes.leaf, seed))).collect();
+
+    let baseline = FileBaseline::unhashed(File::open(&old).unwrap().into()).unwrap();
+    let mut copier = SegmentCopier::new(Arc::new(baseline));
+    disturb(&old);
+    let file = File::create(&new).unwrap();
+    file.set_len(size).unwrap();
+    let target = Target { file: file.into(), written: Cell::new(0) };
+    copier.compare(range, &tags, &target).unwrap();
+    content[CHANGED * SEGMENT..][..SEGMENT].fill(0);
+    assert!(fs::read(new).unwrap() == content, "the new file must have exactly the unchanged segments");
+    target.written.get()
+}
+
+struct Mounted(PathBuf);
+
+impl Mounted {
+    fn xfs(parent: &Path) -> Self {
+        let [image, point] = ["image", "mount"].map(|name| parent.join(name));
+        File::create(&image).unwrap().set_len(320 << 20).unwrap();
+        fs::create_dir(&point).unwrap();
+        run(Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1"]).arg(&image));
+        run(Command::new("mount").args(["-o", "loop"]).args([&image, &point]));
+        Self(point)
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        run(Command::new("umount").arg("--lazy").arg(&self.0));
+    }
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
