@@ -8,7 +8,8 @@
 //! - `shifted`: the same image with 1,000 bytes inserted after its first tenth.
 //! - `sparse`: a new file of 1 TiB with 1 MiB of data, and then its next version. Target: 1 s each.
 //!
-//! `DWCP_BENCH_RSYNC_S` limits each run of rsync (default 60 s); 0 omits it.
+//! `DWCP_BENCH_RSYNC_S` limits each run of rsync (default 60 s); 0 omits it. `DWCP_BENCH_RSYNC_FSYNC=0` omits its
+//! `--fsync`.
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
@@ -181,7 +182,8 @@ impl Bench {
         let (_daemon, to) = rsync_daemon(&self.wan, &self.scratch, PORT)?;
         let mut client = Command::new("rsync");
         client
-            .args([options, "--fsync", "--ignore-times"])
+            .args([options, "--ignore-times"])
+            .args((setting("DWCP_BENCH_RSYNC_FSYNC", 1) == 1).then_some("--fsync"))
             .arg(&self.source)
             .arg(format!("rsync://{SECOND}:{PORT}/data/"));
         let (is_done, sent) = self.timed(&to.join(NAME), || {

@@ -16,7 +16,7 @@ mod fuse_support;
 mod stages;
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use data::{same_files, small_size};
@@ -77,13 +77,15 @@ fn tree(scratch: &Scratch) -> Result<()> {
     println!("{files} files, {:.0} MB, {}", bytes as f64 / 1e6, LINKS[0].name);
     let link = EmulatedLink::create(&LINKS[0])?;
     let (rsync, nodes) = (Rsync::start(Ends::of(&link), scratch)?, Nodes::start(Ends::of(&link), scratch)?);
-    let [mut first, mut changed, mut again] = <[Pairs; 3]>::default();
+    let [mut first, mut flushed, mut changed, mut again] = <[Pairs; 4]>::default();
     for round in 0..rounds() {
         let to = format!("{round}/");
         let copy = nodes.export().join(&to).join("source");
         let theirs = rsync.send(&source, &to, &[])?;
+        let sync_s = time_sync();
         let first_s = nodes.send(&source, &to, &[])?;
         first.push(first_s, theirs);
+        flushed.push(first_s, theirs + sync_s);
         data::write(&source, (round..files).step_by(100), |index| small_size(index) + 1)?;
         let theirs = rsync.send(&source, &to, &[])?;
         changed.push(nodes.send(&source, &to, &["--skip-unchanged"])?, theirs);
@@ -91,6 +93,7 @@ fn tree(scratch: &Scratch) -> Result<()> {
         again.push(nodes.send(&source, &to, &[])?, first_s);
     }
     first.print_speed("first copy", 1.5);
+    flushed.print_speed("the same, rsync followed by sync", 1.0);
     changed.print_speed("1 % changed", 1.5);
     again.print_time("sent over itself", "the first copy", 1.5);
     Ok(())
@@ -155,6 +158,13 @@ fn slow_fsync(scratch: &Scratch) -> Result<()> {
     sizes.print_time("500 files of 140 KB, fsync of 20 ms", "files of 120 KB", 2.0);
     tools.print_speed("the same, rsync with --fsync", 1.0);
     Ok(())
+}
+
+/// The seconds that the kernel needs to make rsync's files durable, as DWCP's are when its command ends.
+fn time_sync() -> f64 {
+    let start = Instant::now();
+    nix::unistd::sync();
+    start.elapsed().as_secs_f64()
 }
 
 fn rounds() -> u64 {
