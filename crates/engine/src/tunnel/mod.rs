@@ -61,9 +61,9 @@ pub struct Mux {
     buffered_total: u64,
     /// Some acknowledgements are being delayed.
     delayed_acks: bool,
-    /// RTT probes that wait to be sent. `probes_sent` holds the send times of those in flight.
+    /// RTT probes that wait to be sent. `probes_sent` holds the lanes and send times of those in flight.
     probes: VecDeque<u64>,
-    probes_sent: BTreeMap<u64, Time>,
+    probes_sent: BTreeMap<u64, (TunnelLane, Time)>,
 }
 
 /// A reset to send.
@@ -139,6 +139,10 @@ impl Mux {
         let Some(lost) = self.lanes.remove(&lane) else { return };
         if lost.kind == LaneKind::Stripe {
             return self.handle_stripe_down(lane);
+        }
+        let unanswered = self.probes_sent.extract_if(.., |_, (sent_on, _)| *sent_on == lane);
+        for (number, _) in unanswered.collect::<Vec<_>>() {
+            self.probe(number);
         }
         for reset in lost.unconfirmed {
             self.queue_reset(reset.key, reset.code, &reset.text);
@@ -271,7 +275,7 @@ impl Mux {
         true
     }
 
-    /// Measures the RTT on the next lane that sends. If that lane fails, the probe is lost, like a packet.
+    /// Measures the RTT on the next lane that sends. If that lane fails, the probe is sent again.
     pub fn probe(&mut self, number: u64) {
         self.probes.push_back(number & !PROBE);
         if self.probes.len() > PROBES_MAX {

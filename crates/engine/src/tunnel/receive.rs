@@ -56,7 +56,7 @@ impl Mux {
             }
             TunnelKind::Pong if header.offset & super::PROBE != 0 => {
                 let number = header.offset & !super::PROBE;
-                if let Some(since) = self.probes_sent.remove(&number) {
+                if let Some((_, since)) = self.probes_sent.remove(&number) {
                     let rtt_ns = now.saturating_sub(since).max(1);
                     self.events.push_back(TunnelEvent::Probed { number, rtt_ns });
                 }

@@ -45,7 +45,7 @@ impl Mux {
             return Some(write_tunnel_header(TunnelKind::Stripes, 0, 0, lanes.into(), 0, bytes));
         }
         if let Some(number) = self.probes.pop_front() {
-            self.probes_sent.insert(number, now);
+            self.probes_sent.insert(number, (id, now));
             if self.probes_sent.len() > super::PROBES_MAX {
                 self.probes_sent.pop_first();
             }

@@ -91,3 +91,24 @@ fn connection_opened_during_an_outage_gets_the_full_timeout() {
     mux.handle_time(61 * SECOND);
     assert!(matches!(events(&mut mux)[..], [TunnelEvent::Refused { code: ErrorCode::Timeout, .. }]));
 }
+
+/// A peer closes a lane that it has accepted just before its configuration was complete.
+#[test]
+fn a_probe_that_is_lost_with_its_lane_is_repeated() {
+    let (mut prober, mut peer) = (mux(), Mux::new(TunnelLimits::default(), 1));
+    prober.probe(7);
+    sent_kinds(&mut prober, BEFORE);
+    prober.handle_lane_down(BEFORE, SECOND);
+    prober.handle_lane_up(AFTER, LaneEnd::Dialled, 1, SECOND);
+    peer.handle_lane_up(AFTER, LaneEnd::Accepted, 9, SECOND);
+    let carry = |from: &mut Mux, to: &mut Mux, now: u64| {
+        let mut bytes = vec![0; TUNNEL_HEADER_BYTES + TUNNEL_PAYLOAD_MAX];
+        while let Some(length) = from.poll_frame(AFTER, now, &mut bytes) {
+            let frame = TunnelFrame::decode_front(&bytes[..length]).unwrap().unwrap();
+            to.handle_frame(AFTER, &frame, now).unwrap();
+        }
+    };
+    carry(&mut prober, &mut peer, 2 * SECOND);
+    carry(&mut peer, &mut prober, 3 * SECOND);
+    assert_eq!(events(&mut prober), [TunnelEvent::Probed { number: 7, rtt_ns: SECOND }]);
+}
