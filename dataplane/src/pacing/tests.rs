@@ -167,6 +167,9 @@ fn no_field_of_the_log_hides_another() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let format = tracing_subscriber::fmt().json().flatten_event(true);
     let subscriber = format.with_writer(log.reopen().unwrap()).finish();
+    // While only one subscriber exists, tracing asks the current thread's whether a log statement is enabled, and caches
+    // the answer for all threads. Another test, which has no subscriber, would then disable the statement.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
     tracing::subscriber::with_default(subscriber, || {
         let measured = Measurement { rtt_min_ns: 50_000_000, rtt_ns: 50_000_000, ..busy(4) };
         let (mut paths, start) = (Paths::default(), Instant::now());
