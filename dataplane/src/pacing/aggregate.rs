@@ -86,9 +86,14 @@ impl SampleTotals {
         (self.rtt_weighted / self.rtt_weight.max(1)) as u64
     }
 
-    /// Whether the lanes saw a queue of an eighth of the RTT, or lost more than 2 % of their data.
+    /// Whether the lanes saw a queue of an eighth of the RTT.
+    pub(super) fn has_queue(&self) -> bool {
+        self.rtt_ns() > self.rtt_min_ns + self.rtt_min_ns / 8
+    }
+
+    /// Whether the lanes saw a queue, or lost more than 2 % of their data.
     pub(super) fn is_congested(&self) -> bool {
-        self.rtt_ns() > self.rtt_min_ns + self.rtt_min_ns / 8 || self.resent_bytes > self.sent_bytes / 50
+        self.has_queue() || self.resent_bytes > self.sent_bytes / 50
     }
 
     /// Whether the path was the limit, and not the sender. A few busy lanes do not show that: a slow encoder or disk

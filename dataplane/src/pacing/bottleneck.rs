@@ -22,7 +22,7 @@ pub(super) fn of_sample(sample: &SampleTotals, reason: Reason, uses_rate: bool) 
         }
         Reason::AppLimited => PathLimit::Headroom,
         // Startup never ends if the send buffers keep the queue below its threshold.
-        Reason::Startup if is_link_full => PathLimit::Queue,
+        Reason::Startup if sample.has_queue() => PathLimit::Queue,
         reason => limit(reason),
     })
 }
@@ -168,6 +168,7 @@ const LOSSY_MILLIONTHS: u32 = 500;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pacing::Measurement;
 
     const EVIDENCE: Evidence = Evidence {
         sampled: PathLimit::Startup,
@@ -183,6 +184,22 @@ mod tests {
         buffer_us: 0,
         job_limited: false,
     };
+
+    #[test]
+    fn during_startup_a_queue_shows_a_full_link_and_random_loss_does_not() {
+        for (rtt_ms, resent_bytes, expected) in [(180, 0, PathLimit::Queue), (150, 30, PathLimit::Startup)] {
+            let mut sample = SampleTotals::default();
+            sample.add(&Measurement {
+                sent_bytes: 1000,
+                resent_bytes,
+                rtt_ns: rtt_ms * 1_000_000,
+                rtt_min_ns: 150_000_000,
+                busy: 16,
+                ..Measurement::default()
+            });
+            assert_eq!(of_sample(&sample, Reason::Startup, false), Some(expected), "{rtt_ms} ms");
+        }
+    }
 
     #[test]
     fn the_limiting_factor_is_identified() {
