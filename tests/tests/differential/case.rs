@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use dwcp_tests::sim::Rng;
+use dwcp_transfersim::Rng;
 
 use crate::tree::{Features, Kind, Tree};
 

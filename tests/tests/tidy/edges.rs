@@ -3,7 +3,7 @@ use crate::{File, holds};
 
 /// Each crate's directory and its allowed dependencies. `tests` and `benches` may use the libraries in `ALL`.
 const MAP: &[(&str, &[&str])] = &[
-    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "models", "sys", "watch"]),
+    ("cli", &["api", "config", "evaluate", "hde", "learn", "log", "models", "sys", "version", "watch"]),
     (
         "control",
         &[
@@ -20,9 +20,13 @@ const MAP: &[(&str, &[&str])] = &[
             "models",
             "policy",
             "sys",
+            "version",
         ],
     ),
-    ("dataplane", &["abi", "baselines", "engine", "fstree", "hde", "log", "pieces", "swarm", "sys", "watch"]),
+    (
+        "dataplane",
+        &["abi", "baselines", "engine", "fstree", "hde", "log", "pieces", "swarm", "sys", "version", "watch"],
+    ),
     ("ebpf", &["abi"]),
     ("train", &["abi", "evaluate", "hde", "learn"]),
     ("xtask", &[]),
@@ -52,6 +56,8 @@ const MAP: &[(&str, &[&str])] = &[
     ("crates/policy", &[]),
     ("crates/swarm", &["abi"]),
     ("crates/sys", &["abi"]),
+    ("crates/transfersim", &["abi", "consensus", "crdt", "engine", "evaluate", "hde", "learn"]),
+    ("crates/version", &[]),
     ("crates/wan", &["sys"]),
     ("crates/watch", &["abi", "fstree", "sys"]),
 ];
@@ -75,6 +81,7 @@ const ALL: &[&str] = &[
     "policy",
     "swarm",
     "sys",
+    "transfersim",
     "wan",
 ];
 

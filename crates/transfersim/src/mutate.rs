@@ -1,5 +1,5 @@
 //! Generates malformed input for decoder tests.
-use crate::sim::Rng;
+use crate::Rng;
 
 /// Returns `sample` with one to four random mutations.
 #[must_use]

@@ -1,10 +1,10 @@
 //! Runs the targets of `cargo xtask fuzz` as an ordinary test, on their seeds and on mutations of them.
 //! `DWCP_DECODER_ROUNDS` sets the number of rounds.
-#[path = "../../fuzz/src/targets.rs"]
+#[path = "../../../../fuzz/src/targets.rs"]
 mod targets;
 
-use dwcp_tests::mutate;
-use dwcp_tests::sim::Rng;
+use dwcp_transfersim::Rng;
+use dwcp_transfersim::mutate;
 use targets::TARGETS;
 
 #[test]

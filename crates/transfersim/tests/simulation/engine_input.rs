@@ -12,7 +12,7 @@ use dwcp_engine::{
     BufferId, Config, Engine, FileId, FinalCheck, FoundObject, Input, JobKey, LaneEnd, LaneId, MissingInput,
     OpenedObject, Output, Owner, PackId, PeerId, TargetState, WorkerMessage,
 };
-use dwcp_tests::sim::Rng;
+use dwcp_transfersim::Rng;
 
 const SECOND: u64 = 1_000_000_000;
 const BUFFERS: u32 = 4;
@@ -384,7 +384,7 @@ fn engine_survives_arbitrary_peer_input() {
             (0..3000).for_each(|_| node.step());
             node.shut_down();
         });
-        let line = "cargo test -p dwcp-tests anything_from_a_peer -- --nocapture";
+        let line = "cargo test -p dwcp-transfersim anything_from_a_peer -- --nocapture";
         assert!(survived.is_ok(), "DWCP_INPUT_SEED={seed} {line}");
     }
 }

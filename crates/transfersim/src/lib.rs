@@ -1,5 +1,5 @@
 //! The transfer simulator. Each node has several engines, which a fake driver runs in virtual time with in-memory files
-//! and lanes. A seed determines the whole run, so it replays exactly. Called by `tests/simulator.rs`.
+//! and lanes. A seed determines the whole run, so it replays exactly.
 //!
 //! Sockets, real files and threads are not simulated; the dataplane's tests cover them.
 mod check;
@@ -7,6 +7,7 @@ mod comparison;
 mod control;
 mod disk;
 mod hostile;
+mod mutate;
 mod network;
 mod node;
 mod op;
@@ -20,6 +21,7 @@ mod tree;
 mod worker;
 mod world;
 
+pub use mutate::mutate;
 pub use rng::Rng;
 use scenario::Scenario;
 

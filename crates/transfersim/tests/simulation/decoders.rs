@@ -20,8 +20,8 @@ use dwcp_abi::wire::{
     OldVersionSignature, OldVersionsHead, OwnerName, Pack, PackHead, PatchHead, PatchStep, Ping, Signature,
     SignatureRequest, TreeOptions, check_name, extension_records, open_pack,
 };
-use dwcp_tests::mutate;
-use dwcp_tests::sim::Rng;
+use dwcp_transfersim::Rng;
+use dwcp_transfersim::mutate;
 
 fn rounds() -> u64 {
     std::env::var("DWCP_DECODER_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(3000)

@@ -3,7 +3,7 @@ use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use dwcp_tests::sim;
+use dwcp_transfersim as sim;
 
 /// The default number of seeds. `DWCP_SIM_SEEDS` overrides it, and `DWCP_SIM_FIRST` sets the first seed.
 const SEEDS: u64 = 1000;
@@ -35,7 +35,7 @@ impl Total {
 
     fn run(&mut self, seed: u64) {
         let Ok(summary) = catch_unwind(|| sim::run(seed)) else {
-            println!("DWCP_SIM_SEED={seed} cargo test -p dwcp-tests simulator_replay -- --nocapture");
+            println!("DWCP_SIM_SEED={seed} cargo test -p dwcp-transfersim simulator_replay -- --nocapture");
             return self.failed.push(seed);
         };
         self.done += summary.done;
