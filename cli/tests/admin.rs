@@ -1,13 +1,13 @@
 //! Tests the operator's commands against a well-behaved fake daemon.
-mod support;
-
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use support::{Daemon, Ran, Request, answer, fixture, run};
+
+use crate::support;
+use crate::support::{Daemon, Ran, Request, answer, fixture, run};
 
 const BREAKERS: &str = r#"{"schema":"dwcp.circuit-breakers/1","node":{"state":"closed","failures":0,"probes_in_seconds":null},
     "peers":[{"peer":"paris","state":"open","failures":7,"probes_in_seconds":12},{"peer":"berlin","state":"half-open","failures":5,"probes_in_seconds":null}]}"#;

@@ -1,6 +1,4 @@
 //! Tests `dwcp cert renew`, `dwcp config migrate`, and the verification of server certificates.
-mod support;
-
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -13,6 +11,8 @@ use std::sync::mpsc::{Receiver, channel};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use crate::support;
 
 struct Site(tempfile::TempDir);
 

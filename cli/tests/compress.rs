@@ -1,10 +1,9 @@
 //! Tests `dwcp compress analyze`, which needs no daemon.
-mod support;
-
 use std::fs;
 
 use serde_json::Value;
-use support::run;
+
+use crate::support::run;
 
 /// Two versions of a log file.
 fn versions() -> [Vec<u8>; 2] {

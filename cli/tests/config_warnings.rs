@@ -1,10 +1,9 @@
 //! Every way to validate a configuration names the settings that have no effect.
-mod support;
-
 use std::process::Command;
 
 use serde_json::{Value, json};
-use support::{Daemon, Ran, Request, answer, place_command, run};
+
+use crate::support::{Daemon, Ran, Request, answer, place_command, run};
 
 #[test]
 fn every_spelling_of_validate_names_keys_without_effect() {

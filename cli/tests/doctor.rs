@@ -1,10 +1,9 @@
 //! Tests the `dwcp doctor` checks of peers, tunnels and exports against a running node, and `dwcp report`.
-mod support;
-
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
-use support::{Daemon, Ran, Request, answer, dwcp, fixture, run};
+
+use crate::support::{Daemon, Ran, Request, answer, dwcp, fixture, run};
 
 /// A healthy node that was started with this file and uses these values.
 fn node(file: &str, config: &Value, origins: &Value) -> Daemon {

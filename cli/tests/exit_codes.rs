@@ -1,9 +1,7 @@
 //! Tests the exit codes that scripts rely on, using realistic daemon responses.
-mod support;
-
 use std::os::unix::net::UnixListener;
 
-use support::{Daemon, Ran, Request, answer, dwcp, fixture, run};
+use crate::support::{Daemon, Ran, Request, answer, dwcp, fixture, run};
 
 #[test]
 fn usage_is_2() {

@@ -1,13 +1,12 @@
 //! `dwcp ml` without a daemon: evaluation, and the model files of a stopped node.
-mod support;
-
 use std::fs;
 use std::path::Path;
 
 use dwcp_learn::catalog::AnyModel;
 use dwcp_learn::model::{Card, Component, ModelFile};
 use serde_json::Value;
-use support::{Ran, dwcp};
+
+use crate::support::{Ran, dwcp};
 
 /// Runs `dwcp ml` in `directory`, which is also the state directory of a stopped node.
 fn ml(directory: &Path, arguments: &str) -> Ran {

@@ -1,12 +1,11 @@
 //! Tests `send`, `fetch` and `transfers follow` against a daemon that reports, fails and restarts.
-mod support;
-
 use std::io::{BufRead, BufReader};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use support::{Daemon, Ran, Request, answer, answer_events, end_events, event, fixture, half_event};
+
+use crate::support::{Daemon, Ran, Request, answer, answer_events, end_events, event, fixture, half_event};
 
 const EVENTS: &str = "GET /api/v1/dwcp/transfers/7/events";
 const CREATE: &str = "POST /api/v1/dwcp/transfers";

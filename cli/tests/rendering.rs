@@ -1,9 +1,7 @@
 //! Compares help pages and command output with golden files.
-mod support;
-
 use std::process::Command;
 
-use support::{Daemon, Ran, Request, answer, assert_golden, fixture, run};
+use crate::support::{Daemon, Ran, Request, answer, assert_golden, fixture, run};
 
 /// A daemon that serves every response from its fixture.
 fn node() -> Daemon {
@@ -102,13 +100,22 @@ fn documents_for_people() {
         ("tunnels.txt", &["tunnel", "list"]),
         ("baselines.txt", &["baseline", "list"]),
         ("identity.txt", &["identity"]),
-        ("version.txt", &["version"]),
     ] {
         let ran = node.run(arguments);
         assert_eq!(ran.code, 0, "{}", ran.stderr);
         assert!(!ran.stdout.contains('\x1b'), "no colours and no escapes from elsewhere");
         assert_golden(name, &ran.stdout);
     }
+}
+
+#[test]
+fn the_version_names_the_commit() {
+    let node = Daemon::start(|_: &Request, stream| answer(stream, "200 OK", &fixture("status.json")));
+    let commit = dwcp_version::COMMIT;
+    let own = format!("dwcp {} (commit {commit})\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(node.run(&["--version"]).stdout, own);
+    assert_eq!(node.run(&["version"]).stdout, format!("{own}daemon: 0.1.0\n"));
+    assert!(node.run(&["version", "--json"]).stdout.contains(commit));
 }
 
 /// Each side must list the other, and the printed command can be run on the peer unchanged.

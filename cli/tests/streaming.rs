@@ -1,6 +1,4 @@
 //! Tests streaming `send` and `fetch` against a fake dataplane.
-mod support;
-
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -10,7 +8,8 @@ use std::sync::mpsc::{Receiver, channel};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use support::{Daemon, Ran, Request, answer, answer_events, event, fixture};
+
+use crate::support::{Daemon, Ran, Request, answer, answer_events, event, fixture};
 
 const CREATE: &str = "POST /api/v1/dwcp/transfers";
 const EVENTS: &str = "GET /api/v1/dwcp/transfers/7/events";

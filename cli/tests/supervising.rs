@@ -1,6 +1,4 @@
 //! Tests `dwcp server` with shell scripts as daemons: start, restart, stop, and cleanup after the supervisor dies.
-mod support;
-
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -8,6 +6,8 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+
+use crate::support;
 
 /// A copy of the command with fake daemons next to it, as in an installation.
 struct Installation {

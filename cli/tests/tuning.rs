@@ -1,11 +1,9 @@
 //! Tests `dwcp tune` on real kernel parameters, in a separate network namespace so that the host is unaffected.
-mod support;
-
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Output};
 
-use support::{Ran, run};
+use crate::support::{Ran, run};
 
 /// Removed when dropped.
 struct Namespace(String);

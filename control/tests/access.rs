@@ -1,12 +1,11 @@
 //! Remote access: TLS 1.3, API keys, roles, rate limits and the audit log.
-mod support;
-
 use dwcp_api::client::{Client, ClientError, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
-use support::https::{Authority, certify, request, secure};
-use support::{Control, DEADLINE, Site, TRANSFER, wait_for};
+
+use crate::support::https::{Authority, certify, request, secure};
+use crate::support::{Control, DEADLINE, Site, TRANSFER, wait_for};
 
 const KEYS: &str = "/api/v1/auth/keys";
 

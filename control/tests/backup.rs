@@ -1,11 +1,9 @@
 //! Backups: taken and verified while control serves other requests, and restored over HTTP or offline.
-mod support;
-
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::{Output, Stdio};
 
-use support::{Control, Site, wait_for};
+use crate::support::{Control, Site, wait_for};
 
 const BACKUP: &str = "/api/v1/dwcp/backup";
 const DRAIN: &str = "/api/v1/dwcp/drain";

@@ -1,15 +1,15 @@
 //! A process on the dataplane's socket that is not a dataplane: it sends nothing, garbage or too much. Control reports
 //! this, keeps serving, and attaches to the real dataplane when it appears.
-mod support;
-
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
 use dwcp_abi::codec::Encoded;
 use dwcp_abi::ipc::{Attached, IPC_VERSION};
-use support::dataplane::FakeDataplane;
-use support::{DEADLINE, Site, wait_for};
+
+use crate::support;
+use crate::support::dataplane::FakeDataplane;
+use crate::support::{DEADLINE, Site, wait_for};
 
 /// A complete response to `Attach`, but without its file descriptors.
 fn attached(workers: u16) -> Vec<u8> {

@@ -1,8 +1,6 @@
 //! The baselines API: the dataplane's multi-part response is reassembled, and nothing is deleted by accident.
-mod support;
-
-use support::dataplane::FakeDataplane;
-use support::{Control, Response, Site, wait_for};
+use crate::support::dataplane::FakeDataplane;
+use crate::support::{Control, Response, Site, wait_for};
 
 const BASELINES: &str = "/api/v1/dwcp/hde/baselines";
 

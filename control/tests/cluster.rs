@@ -1,9 +1,5 @@
 //! Clusters of real controls over TLS: init, join, consensus, recovery from `kill -9`, protocol changes and leaving.
 //! Each control listens on its own loopback address.
-#[path = "support/byzantine.rs"]
-mod byzantine;
-mod support;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +7,10 @@ use std::time::Instant;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use support::nodes::{GROUP, MEMBERS, Node, cluster};
-use support::{DEADLINE, wait_for};
+
+use crate::support;
+use crate::support::nodes::{GROUP, MEMBERS, Node, cluster};
+use crate::support::{DEADLINE, wait_for};
 
 #[test]
 fn standalone_node_reports_no_cluster_and_rejects_bad_joins() {
@@ -418,8 +416,9 @@ fn byzantine_member_does_not_stop_consensus() {
         let state = nodes[byzantine].site.path("state");
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let behaviour =
-                scope.spawn(|| byzantine::run_byzantine(&state, byzantine::all_behaviours(), &is_over));
+            let behaviour = scope.spawn(|| {
+                support::byzantine::run_byzantine(&state, support::byzantine::all_behaviours(), &is_over)
+            });
             let honest: Vec<&Node> = nodes.iter().filter(|node| node.control.is_some()).collect();
             for round in 0..30 {
                 let (key, value) = (format!("despite/{round}"), round.to_string());

@@ -1,16 +1,14 @@
 //! Cluster-wide changes: a single member cannot make one, even if it is compromised, but operators can.
-#[path = "support/byzantine.rs"]
-mod byzantine;
-mod support;
-
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dwcp_consensus::ByzantineBehaviour;
 use serde_json::{Value, json};
-use support::nodes::{GROUP, MEMBERS, Node, cluster, unite};
-use support::wait_for;
+
+use crate::support;
+use crate::support::nodes::{GROUP, MEMBERS, Node, cluster, unite};
+use crate::support::wait_for;
 
 fn members(node: &Node) -> usize {
     node.request("GET", MEMBERS, &Value::Null).1["members"].as_array().map_or(0, Vec::len)
@@ -30,10 +28,11 @@ fn one_member_cannot_change_the_cluster_alone() {
     let state = nodes[3].site.path("state");
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let behaviour =
-            scope.spawn(|| byzantine::run_byzantine(&state, ByzantineBehaviour::default(), &is_over));
+        let behaviour = scope
+            .spawn(|| support::byzantine::run_byzantine(&state, ByzantineBehaviour::default(), &is_over));
         // By then it has submitted each proposal several times.
-        let received = || nodes[0].value(byzantine::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
+        let received =
+            || nodes[0].value(support::byzantine::TRACE)?.parse::<u32>().ok().filter(|count| *count > 35);
         wait_for("the Byzantine member's commands", received);
         for node in &nodes[..3] {
             assert_eq!(members(node), 4, "it had a member removed");

@@ -1,9 +1,9 @@
 //! A key of a replicated value reaches the daemon unchanged, whatever characters it has.
-mod support;
-
 use dwcp_api::ClusterPut;
 use dwcp_api::client::{Client, Endpoint};
-use support::DEADLINE;
+
+use crate::support;
+use crate::support::DEADLINE;
 
 #[test]
 fn keys_are_not_normalised_or_confused() {

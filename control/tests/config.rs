@@ -1,12 +1,12 @@
 //! The configuration API: set, validate, reload, and persistence across restarts.
-mod support;
-
 use std::sync::atomic::Ordering;
 
 use dwcp_abi::ipc::{Event, LogLevel, PathDecision, PathLimit, TunnelPeerStats};
 use serde_json::Value;
-use support::dataplane::{FakeDataplane, Received};
-use support::{Site, wait_for};
+
+use crate::support;
+use crate::support::dataplane::{FakeDataplane, Received};
+use crate::support::{Site, wait_for};
 
 const CONFIG: &str = "/api/v1/dwcp/config";
 

@@ -1,9 +1,9 @@
 //! Warnings about settings without effect, and the handling of values that could prevent control from starting.
-mod support;
-
 use serde_json::{Value, json};
-use support::https::{Authority, certify, request_as};
-use support::{Control, Site};
+
+use crate::support;
+use crate::support::https::{Authority, certify, request_as};
+use crate::support::{Control, Site};
 
 const CONFIG: &str = "/api/v1/dwcp/config";
 

@@ -1,9 +1,8 @@
 //! Calls every endpoint in the OpenAPI description anonymously, with invalid bodies, and concurrently.
-mod support;
-
 use serde_json::Value;
-use support::https::{request, secure};
-use support::{Control, Site};
+
+use crate::support::https::{request, secure};
+use crate::support::{Control, Site};
 
 /// The method, path and description of each endpoint, with sample values for the parameters.
 fn endpoints(control: &Control) -> Vec<(String, String, Value)> {

@@ -1,12 +1,11 @@
 //! Malformed requests: mutated, repeated, oversized and truncated. Each gets a proper HTTP status or a closed
 //! connection, and the next request is still served.
-mod support;
-
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use support::{Site, TRANSFER};
+use crate::support;
+use crate::support::{Site, TRANSFER};
 
 /// Seeded mutations of real requests. `DWCP_FUZZ_ROUNDS` sets their number.
 #[test]

@@ -1,6 +1,4 @@
 //! The HTTP interface as anonymous clients, scripts and web pages see it.
-mod support;
-
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
@@ -10,8 +8,10 @@ use std::process::Stdio;
 use dwcp_abi::ipc::{Outcome, TUNNEL_TARGET_DSCP};
 use dwcp_abi::shm::{NodeCounter, NodeStats};
 use nix::sys::socket::{setsockopt, sockopt};
-use support::dataplane::{FakeDataplane, Received};
-use support::{Site, TRANSFER, wait_for};
+
+use crate::support;
+use crate::support::dataplane::{FakeDataplane, Received};
+use crate::support::{Site, TRANSFER, wait_for};
 
 const TRANSFERS: &str = "/api/v1/dwcp/transfers";
 

@@ -1,11 +1,10 @@
 //! Transfers that peers start: the API, the audit log and the metrics, across a crash of control.
-mod support;
-
 use dwcp_abi::ipc::{Event, Outcome};
 use serde_json::{Value, json};
-use support::dataplane::{FakeDataplane, Received};
-use support::incoming::{ended, running};
-use support::{Control, Site, wait_for};
+
+use crate::support::dataplane::{FakeDataplane, Received};
+use crate::support::incoming::{ended, running};
+use crate::support::{Control, Site, wait_for};
 
 fn page(control: &Control, query: &str) -> (Vec<String>, Value) {
     let list = control.get(&format!("/api/v1/dwcp/incoming{query}")).json();

@@ -1,6 +1,4 @@
 //! Jobs from submission to completion, across crashes of either daemon. No accepted job is lost or run twice.
-mod support;
-
 use std::os::unix::net::UnixListener;
 
 use dwcp_abi::codec::Encoded;
@@ -8,8 +6,10 @@ use dwcp_abi::ipc::{Counts, Event, JobProgress, JobState, LaneChange, Outcome};
 use dwcp_abi::wire::{JobChanges, TreeOptions};
 use dwcp_sys::ipc::{Link, receive_message};
 use nix::sys::signal::Signal;
-use support::dataplane::{FakeDataplane, Received};
-use support::{Site, TRANSFER, wait_for};
+
+use crate::support;
+use crate::support::dataplane::{FakeDataplane, Received};
+use crate::support::{Site, TRANSFER, wait_for};
 
 const FIRST: u64 = 0x1111;
 const SECOND: u64 = 0x2222;

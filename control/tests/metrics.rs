@@ -1,14 +1,12 @@
 //! The metrics page as Prometheus sees it: promtool accepts it, and it has every series that the alert tests use. The
 //! promtool check is skipped with a message if the tool is missing; `cargo xtask setup --for test` installs it.
-mod support;
-
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use support::dataplane::FakeDataplane;
-use support::{Control, Site, wait_for};
+use crate::support::dataplane::FakeDataplane;
+use crate::support::{Control, Site, wait_for};
 
 /// promtool's warnings about metric names that must stay for compatibility, or that match such a name.
 const ALLOWED: &[&str] = &[

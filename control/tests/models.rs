@@ -1,12 +1,12 @@
 //! The life cycle of models in a running control daemon.
-mod support;
-
 use dwcp_api::{ModelBytes, ModelExport};
 use dwcp_learn::catalog::AnyModel;
 use dwcp_learn::model::{Card, Component, MODEL_BYTES_MAX, ModelFile, encode};
 use serde_json::{Value, json};
-use support::dataplane::FakeDataplane;
-use support::{Control, Site, wait_for};
+
+use crate::support;
+use crate::support::dataplane::FakeDataplane;
+use crate::support::{Control, Site, wait_for};
 
 const MODELS: &str = "/api/v1/dwcp/ml/models";
 

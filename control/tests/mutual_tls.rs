@@ -1,13 +1,12 @@
 //! Client certificates on the HTTPS interface: which are accepted, their roles, and how access is withdrawn.
-mod support;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dwcp_api::client::{Client, Endpoint, Https, Login, Trust};
 use dwcp_sys::identity::Fingerprint;
 use rustls::pki_types::CertificateDer;
-use support::https::{Authority, ClientIdentity, request_as, secure};
-use support::{Control, DEADLINE, Site, wait_for};
+
+use crate::support::https::{Authority, ClientIdentity, request_as, secure};
+use crate::support::{Control, DEADLINE, Site, wait_for};
 
 const STATUS: &str = "/api/v1/dwcp/status";
 const MODE: &str = "/api/v1/dwcp/mode";

@@ -1,15 +1,15 @@
 //! The status page in a real browser: it loads the node's data and escapes all of it. Skipped with a message if
 //! Chromium is not installed.
-mod support;
-
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
-use support::dataplane::FakeDataplane;
-use support::{Control, Site, TRANSFER, wait_for};
+
+use crate::support;
+use crate::support::dataplane::FakeDataplane;
+use crate::support::{Control, Site, TRANSFER, wait_for};
 
 const FLEET: &str = "/api/v1/dwcp/fleet";
 
@@ -18,7 +18,7 @@ fn opened(address: &str) -> Option<String> {
     browse(address, &["--dump-dom".into()])
 }
 
-/// Saves a screenshot on request: `DWCP_SCREENSHOT=FILE cargo test --package dwcp-control --test page`.
+/// Saves a screenshot on request: `DWCP_SCREENSHOT=FILE cargo test --package dwcp-control --test control page::`.
 fn screenshot(control: &Control) {
     if let Some(file) = std::env::var_os("DWCP_SCREENSHOT") {
         let file = format!("--screenshot={}", std::path::PathBuf::from(file).display());

@@ -1,11 +1,10 @@
 //! Ports that another process holds are reported and retried, and do not stop control.
-mod support;
-
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::Value;
-use support::https::{request, secure};
-use support::{Site, wait_for};
+
+use crate::support::https::{request, secure};
+use crate::support::{Site, wait_for};
 
 #[test]
 fn ports_in_use_are_reported_and_bound_once_they_are_free() {

@@ -1,12 +1,11 @@
 //! The compression selector's REST service, on the main API and on its own listener.
-mod support;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use base64::Engine as _;
 use serde_json::{Value, json};
-use support::{Control, Site, wait_for};
+
+use crate::support::{Control, Site, wait_for};
 
 const SELECT: &str = "/api/v1/compression/select";
 

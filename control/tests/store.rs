@@ -1,15 +1,14 @@
 //! Store failures: a full disk, a read-only directory and a corrupt file. Control reports the cause and the fix, keeps
 //! serving, leaves running jobs alone, accepts nothing that it cannot store, and recovers when it can. Mounts are made
 //! in control's own namespace; without that privilege the tests are skipped with a message.
-mod support;
-
 use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
 use dwcp_abi::ipc::Outcome;
-use support::dataplane::{FakeDataplane, Received};
-use support::{Control, Site, TRANSFER, wait_for};
+
+use crate::support::dataplane::{FakeDataplane, Received};
+use crate::support::{Control, Site, TRANSFER, wait_for};
 
 const INSTANCE: u64 = 0x2222;
 const QUICK: &str = "recovery: {backoff: [200ms], max_retries: 100}\n";

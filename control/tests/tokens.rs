@@ -1,10 +1,9 @@
 //! Access tokens: issuing, authorisation and invalidation.
-mod support;
-
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use support::https::{request, secure};
-use support::{Control, Site, TRANSFER, wait_for};
+
+use crate::support::https::{request, secure};
+use crate::support::{Control, Site, TRANSFER, wait_for};
 
 const TOKEN: &str = "/api/v1/auth/token";
 const TOKEN_KEYS: &str = "/api/v1/auth/token-keys";

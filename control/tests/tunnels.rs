@@ -1,10 +1,9 @@
 //! The tunnels API: a tunnel is added durably or not at all, is part of every runtime configuration, and is listed with
 //! the dataplane's statistics.
-mod support;
-
 use dwcp_abi::ipc::{Event, TunnelPeerStats, TunnelState, TunnelStats};
-use support::dataplane::FakeDataplane;
-use support::{Control, Response, Site, wait_for};
+
+use crate::support::dataplane::FakeDataplane;
+use crate::support::{Control, Response, Site, wait_for};
 
 const TUNNELS: &str = "/api/v1/dwcp/tunnels";
 const DATABASE: &str = r#"{"listen":"15432","peer":"paris","target":"127.0.0.1:5432"}"#;

@@ -1,7 +1,5 @@
 //! Shared test support: runs the command as a process, against a fake daemon that speaks real HTTP/1.1 on a Unix
 //! socket. It knows nothing about individual subcommands.
-#![expect(dead_code, reason = "each test file uses its part of the shared module")]
-
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};

@@ -4,9 +4,9 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use crate::server::Server;
+use super::server::Server;
+use super::{configure, startup_error};
 use crate::support::{Site, wait_for};
-use crate::{configure, startup_error};
 
 const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 

@@ -1,9 +1,9 @@
 //! libpq's TLS parameters against a real server, with certificates made as the PostgreSQL manual describes.
 use std::process::Command;
 
-use crate::server::Server;
+use super::server::Server;
+use super::{configure, startup_error, store_state};
 use crate::support::Site;
-use crate::{configure, startup_error, store_state};
 
 /// A server with TLS, and a node that connects to it.
 struct Setup {

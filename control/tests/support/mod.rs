@@ -1,7 +1,5 @@
 //! Runs the real control binary as a child process, with fakes for its counterparts. Shared by the behaviour tests.
-#![allow(dead_code, reason = "each test binary uses its own part of this")]
-#![allow(clippy::allow_attributes, reason = "whether something is unused differs between the test binaries")]
-
+pub(crate) mod byzantine;
 pub(crate) mod dataplane;
 pub(crate) mod https;
 pub(crate) mod incoming;

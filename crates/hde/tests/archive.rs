@@ -1,13 +1,12 @@
 //! Archive deltas with different compression levels, arbitrary chunk boundaries, and input that is not an archive.
-mod data;
-
-use data::{limits, mixed, next, text};
 use dwcp_hde::{
     ArchiveIndex, ArchiveMembers, BLOCK_HEADER_BYTES, Baseline, ChangedMembers, ContentId, DecodeError,
     Decoder, Dictionary, Encoder, MemoryBaseline, Resolver, encoded_length_max,
 };
 use miniz_oxide::deflate::compress_to_vec;
 use proptest::prelude::*;
+
+use crate::data::{limits, mixed, next, text};
 
 const CHUNK: usize = 128 << 10;
 

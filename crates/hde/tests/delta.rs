@@ -1,9 +1,6 @@
 //! Delta blocks: any input round-trips, small changes give small deltas, and forged blocks never decode to wrong data.
-mod data;
-
 use std::cell::Cell;
 
-use data::{limits, mixed, next, text};
 use dwcp_abi::wire::{
     BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, CONTENT_ID_BYTES, checksum,
 };
@@ -12,6 +9,8 @@ use dwcp_hde::{
     Index, Limits, MatchContext, MemoryBaseline, Resolver, Window, encoded_length_max,
 };
 use proptest::prelude::*;
+
+use crate::data::{limits, mixed, next, text};
 
 /// A resolver with one baseline, whose content may not match its ID.
 struct One<'a> {

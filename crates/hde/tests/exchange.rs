@@ -1,16 +1,15 @@
 //! State that nodes share: signatures, stored versions and dictionaries.
-mod data;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use data::{limits, mixed, next, text};
 use dwcp_hde::{
     Baseline, ChainError, Chunker, ContentId, Copies, DICTIONARY_BYTES_MAX, DecodeError, Decoder, Dictionary,
     DictionaryError, Discard, Encoder, Eviction, MemoryBaseline, PreparedDictionary, Resolver, VersionRecord,
     VersionRules, Versions, encoded_length_max, train,
 };
 use proptest::prelude::*;
+
+use crate::data::{limits, mixed, next, text};
 
 fn noise(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

@@ -1,12 +1,10 @@
 //! Malformed and forged blocks must yield either an error that names the field, or exactly the original bytes.
-mod common;
-mod data;
-
-use common::{choices, decode, encode};
-use data::{PLAIN_MAX, limits, mixed, next, text};
 use dwcp_abi::wire::{BLOCK_HEADER_BYTES, BlockCodec, BlockHeader, BlockReference, checksum};
 use dwcp_hde::{Choice, DecodeError, Decoder, Encoder, Limits};
 use proptest::prelude::*;
+
+use crate::common::{choices, decode, encode};
+use crate::data::{PLAIN_MAX, limits, mixed, next, text};
 
 const PLAIN_LENGTH: u32 = 3000;
 

@@ -1,8 +1,5 @@
 //! rsync-style patches for small files: any change round-trips, a changed line costs about one block, and forged
 //! patches never produce wrong data.
-mod data;
-
-use data::{limits, mixed, next, text};
 use dwcp_abi::codec::{CodecError, Encoded as _};
 use dwcp_abi::wire::{
     ContentId, PATCH_HEAD_BYTES, PATCH_STEP_BYTES, PATCHED_BYTES_MAX, PatchHead, PatchStep,
@@ -11,6 +8,8 @@ use dwcp_hde::{
     Choice, Encoder, apply_patch, block_sums, block_sums_bytes, content_id, encoded_length_max, make_patch,
 };
 use proptest::prelude::*;
+
+use crate::data::{limits, mixed, next, text};
 
 /// A factor such as a reply would choose at random.
 const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,12 +1,10 @@
 //! Blocks that repeat earlier content of their own object.
-#[expect(dead_code, reason = "each test binary uses only some helpers")]
-mod data;
-
-use data::{limits, next};
 use dwcp_hde::{
     Baseline, ContentId, DecodeError, Decoder, Dictionary, Encoder, Index, MatchContext, MemoryBaseline,
     ObjectHistory, Repeats, Resolver, encoded_length_max,
 };
+
+use crate::data::{limits, next};
 
 const CHUNK: usize = 64 << 10;
 const UNNAMED: ContentId = ContentId([0; 16]);

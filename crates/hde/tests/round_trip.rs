@@ -1,14 +1,13 @@
 //! Any input round-trips through every codec, and no block exceeds its maximum length.
-mod common;
-mod data;
-
-use common::{choices, decode, encode};
-use data::{PLAIN_MAX, limits, mixed, text};
 use dwcp_hde::{
     BLOCK_HEADER_BYTES, BlockCodec, Choice, ChoiceError, DecodeError, Decoder, EncodeError, Encoder, Limits,
     encoded_length_max,
 };
 use proptest::prelude::*;
+
+use crate::common::{choices, decode, encode};
+use crate::data;
+use crate::data::{PLAIN_MAX, limits, mixed, text};
 
 #[test]
 fn every_codec_and_size_round_trips() {

@@ -2,14 +2,13 @@
 //! it is not installed.
 mod pooler;
 mod server;
-#[path = "../support/mod.rs"]
-mod support;
 mod tls;
 
 use dwcp_abi::ipc::Outcome;
 use server::Server;
-use support::dataplane::{FakeDataplane, Received};
-use support::{Control, Site, TRANSFER, wait_for};
+
+use crate::support::dataplane::{FakeDataplane, Received};
+use crate::support::{Control, Site, TRANSFER, wait_for};
 
 const INSTANCE: u64 = 0x1111;
 

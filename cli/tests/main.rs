@@ -1,0 +1,14 @@
+//! Tests of the `dwcp` command as a process.
+mod admin;
+mod certificates;
+mod compress;
+mod config_warnings;
+mod doctor;
+mod exit_codes;
+mod ml;
+mod progress;
+mod rendering;
+mod streaming;
+mod supervising;
+mod support;
+mod tuning;

@@ -1,0 +1,26 @@
+//! Tests of control as a process.
+mod access;
+mod backup;
+mod bad_dataplane;
+mod baselines;
+mod cluster;
+mod cluster_approval;
+mod cluster_keys;
+mod config;
+mod config_warnings;
+mod every_endpoint;
+mod hostile;
+mod http;
+mod incoming;
+mod jobs;
+mod metrics;
+mod models;
+mod mutual_tls;
+mod page;
+mod ports;
+mod postgres;
+mod selector;
+mod store;
+mod support;
+mod tokens;
+mod tunnels;
