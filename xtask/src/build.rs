@@ -26,9 +26,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 /// A build fails. A missing eBPF toolchain is printed and is not an error.
 pub(crate) fn shipped() -> Result<PathBuf> {
     let directory = release()?;
-    // The trainer is built separately. Its burn crate enables features in shared dependencies, and the daemons must not
-    // get those features.
-    shell::run(&mut shell::cargo(["build", "--release", "--package", TRAINER]))?;
+    shell::run(trainer("build").arg("--release"))?;
     Ok(directory)
 }
 
@@ -49,15 +47,9 @@ pub(crate) fn programs(profile: &str) -> Result<PathBuf> {
     for package in PACKAGES {
         cargo.args(["--package", package]);
     }
-    cargo.args(hwloc_features());
-    // Values for `dwcp_build_info`. If a query fails, the metric reports the value as unknown.
-    for (name, query) in [
-        ("DWCP_REVISION", ["git", "rev-parse", "--short=12", "HEAD"].as_slice()),
-        ("DWCP_RUSTC", &["rustc", "--version"]),
-    ] {
-        let output = shell::try_output(shell::command(query[0]).args(&query[1..]));
-        cargo.envs(output.map(|output| (name, output.trim().to_owned())));
-    }
+    // A label of `dwcp_build_info`. If the query fails, the metric reports it as unknown.
+    let compiler = shell::try_output(shell::command("rustc").arg("--version"));
+    cargo.envs(compiler.map(|version| ("DWCP_RUSTC", version.trim().to_owned())));
     shell::run(&mut cargo)?;
     match ebpf::build(profile)? {
         Built::Object(object) => println!("build: eBPF programs {}", object.display()),
@@ -73,7 +65,7 @@ pub(crate) fn programs(profile: &str) -> Result<PathBuf> {
 pub(crate) fn byzantine_member() -> Result<()> {
     let mut cargo =
         shell::cargo(["build", "--profile", DEMO_PROFILE, "--package", "dwcp-control", "--example", "liar"]);
-    shell::run(cargo.args(hwloc_features()))
+    shell::run(&mut cargo)
 }
 
 /// Builds the link emulator for the demo.
@@ -82,14 +74,20 @@ pub(crate) fn byzantine_member() -> Result<()> {
 /// The build fails.
 pub(crate) fn emulator() -> Result<()> {
     let mut cargo = shell::cargo(["build", "--profile", DEMO_PROFILE, "--package", "dwcp-wan"]);
-    shell::run(cargo.args(hwloc_features()))
+    shell::run(&mut cargo)
 }
 
-/// A cargo subcommand for every package except the trainer. All steps select the same packages and features, so that
-/// nothing is built twice.
+/// A cargo subcommand for the whole workspace. All steps select the same packages, and therefore the same features, so
+/// that nothing is built twice.
 pub(crate) fn workspace(subcommand: &str) -> Command {
-    let mut cargo = shell::cargo([subcommand, "--workspace", "--exclude", TRAINER]);
-    cargo.args(hwloc_features());
+    shell::cargo([subcommand, "--workspace"])
+}
+
+/// A cargo subcommand for the trainer's workspace. It shares the target directory, so the trainer ends up beside the
+/// other programs.
+pub(crate) fn trainer(subcommand: &str) -> Command {
+    let mut cargo = shell::cargo([subcommand, "--manifest-path", "train/Cargo.toml"]);
+    cargo.env("CARGO_TARGET_DIR", shell::target());
     cargo
 }
 
@@ -101,9 +99,3 @@ pub(crate) const DEMO_PROFILE: &str = "demo";
 
 /// Packages and binaries that an operator runs.
 pub(crate) const PACKAGES: [&str; 3] = ["dwcp-cli", "dwcp-control", "dwcp-dataplane"];
-
-/// Enables libhwloc if it is installed. Otherwise the topology is read from sysfs.
-pub(crate) fn hwloc_features() -> &'static [&'static str] {
-    let is_installed = shell::try_output(Command::new("pkg-config").args(["--exists", "hwloc"])).is_some();
-    if is_installed { &["--features", "dwcp-sys/hwloc"] } else { &[] }
-}

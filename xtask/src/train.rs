@@ -4,7 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::{Outcome, build::TRAINER, shell, suggest};
+use crate::{
+    Outcome,
+    build::{self, TRAINER},
+    shell, suggest,
+};
 
 /// How one model is trained.
 struct Recipe {
@@ -110,7 +114,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
             );
         }
     }
-    shell::run(&mut shell::cargo(["build", "--package", TRAINER, "--profile", "train"]))?;
+    shell::run(build::trainer("build").args(["--profile", "train"]))?;
     for recipe in options.recipes {
         println!("==> train {}", recipe.component);
         let name = format!("{}.safetensors", recipe.component);

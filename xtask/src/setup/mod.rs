@@ -45,7 +45,8 @@ impl Group {
         match self {
             // util-linux has nsenter, which enters the namespaces of the emulated link.
             Self::Demo => &["rsync", "util-linux"],
-            Self::Ci => &[],
+            // For the optional feature `hwloc`.
+            Self::Ci => &["libhwloc-dev", "libudev-dev"],
             Self::Test => &[
                 "bpftool",
                 "postgresql",
@@ -252,20 +253,10 @@ fn parse(arguments: &[String]) -> Result<Vec<Group>, String> {
     Ok(groups)
 }
 
-/// The packages that every build and test needs: a C compiler for vendored libraries, tools for namespaces and file
-/// systems, and libhwloc for pinning.
-const BASE_PACKAGES: &[&str] = &[
-    "gcc",
-    "g++",
-    "libc6-dev",
-    "make",
-    "pkg-config",
-    "ca-certificates",
-    "iproute2",
-    "e2fsprogs",
-    "libhwloc-dev",
-    "libudev-dev",
-];
+/// The packages that every build and test needs: a C compiler for vendored libraries, and tools for namespaces and
+/// file systems.
+const BASE_PACKAGES: &[&str] =
+    &["gcc", "g++", "libc6-dev", "make", "pkg-config", "ca-certificates", "iproute2", "e2fsprogs"];
 
 #[cfg(test)]
 mod tests {

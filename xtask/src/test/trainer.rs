@@ -1,17 +1,15 @@
-//! Lints and tests `dwcp-train`. It depends on burn, which takes minutes to compile, so only `--full` includes it. Both
-//! steps use the dev profile: optimising burn takes far longer than the tiny trainings in the tests do.
+//! Checks `dwcp-train`, which has its own workspace. The tests use the dev profile, because optimising burn takes far
+//! longer than their tiny trainings do.
 use anyhow::Result;
 
 use super::{checked, tally::Tally, watchdog::tallied};
-use crate::{build::TRAINER, shell};
+use crate::build;
 
 pub(super) fn lints() -> Result<Tally> {
-    let mut clippy = shell::cargo(["clippy", "--quiet", "--all-targets"]);
-    checked(clippy.args(SELECTION).args(["--", "-D", "warnings"]))
+    checked(build::trainer("fmt").arg("--check"))?;
+    checked(build::trainer("clippy").args(["--quiet", "--locked", "--all-targets", "--", "-D", "warnings"]))
 }
 
 pub(super) fn tests() -> Result<Tally> {
-    tallied(shell::cargo(["test", "--no-fail-fast"]).args(SELECTION).args(["--", "--show-output"]))
+    tallied(build::trainer("test").args(["--no-fail-fast", "--", "--show-output"]))
 }
-
-const SELECTION: [&str; 2] = ["--package", TRAINER];
