@@ -9,7 +9,7 @@ use dwcp_sys::state_dir::{self, RUNTIME_MODE, STATE_MODE};
 
 /// The DWCP control daemon: serves the HTTP API, manages transfers and monitors health
 #[derive(Debug, Parser)]
-#[command(version, about)]
+#[command(version = dwcp_version::WITH_COMMIT, about)]
 pub(crate) struct Arguments {
     /// Configuration file [default: $DWCP_CONFIG, else the first in /etc/dwcp]
     #[arg(long, value_name = "FILE")]

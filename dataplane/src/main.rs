@@ -98,7 +98,7 @@ fn parse(
             "--read" if is_temporary => temporary.read.push(value()?.into_vec()),
             "--write" if is_temporary => temporary.write.push(value()?.into_vec()),
             "--version" => {
-                println!("dwcp-dataplane {}", env!("CARGO_PKG_VERSION"));
+                println!("dwcp-dataplane {}", dwcp_version::WITH_COMMIT);
                 return Ok(None);
             }
             "--help" | "-h" => {

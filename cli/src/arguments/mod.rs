@@ -58,7 +58,8 @@ pub(crate) use validate::Validate;
 
 /// Transfer data between sites and manage the local DWCP node.
 #[derive(Debug, Parser)]
-#[command(name = "dwcp", version, about, after_help = AFTER_HELP, max_term_width = 100, disable_help_subcommand = true)]
+#[command(name = "dwcp", version = dwcp_version::WITH_COMMIT, about, after_help = AFTER_HELP)]
+#[command(max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,

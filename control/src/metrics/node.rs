@@ -180,10 +180,10 @@ pub(super) fn resources(page: &mut Page, app: &App, config: &dwcp_config::Config
 }
 
 pub(super) fn process(page: &mut Page, uptime: Duration, dialect: &str) {
-    // `cargo xtask build` sets these variables.
-    let revision = option_env!("DWCP_REVISION").unwrap_or("unknown");
+    // `cargo xtask build` sets this variable.
     let rustc = option_env!("DWCP_RUSTC").unwrap_or("unknown");
     let version = env!("CARGO_PKG_VERSION");
+    let revision = dwcp_version::COMMIT;
     let labels = [("version", version), ("revision", revision), ("rustc", rustc), ("dialect", dialect)];
     page.family("dwcp_build_info").sample(&labels, true);
     page.one("dwcp_manager_uptime_seconds", uptime.as_secs_f64());

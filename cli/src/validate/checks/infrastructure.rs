@@ -120,7 +120,7 @@ pub(in crate::validate) fn versions(facts: &Facts<'_>) -> Outcome {
     // The installed file is run instead of the process's image, which the node's user could have replaced.
     let ran = facts.system.runner.run(&program.to_string_lossy(), &["--version"]);
     let ran = ran.map_err(|error| skip(format!("{}: {error}", program.display()), SUDO))?;
-    let dataplane = ran.output.split_whitespace().last().unwrap_or_default();
+    let dataplane = ran.output.split_whitespace().nth(1).unwrap_or_default();
     if dataplane != control {
         return Err(fail(
             format!("control runs {control}, but the installed dataplane is {dataplane}"),

@@ -141,7 +141,7 @@ impl Node {
         }
         self.write(PROGRAM, "machine code");
         self.write("proc/11/exe", "machine code");
-        self.program(&format!("/{PROGRAM}"), "dwcp-dataplane 0.1.0\n");
+        self.program(&format!("/{PROGRAM}"), "dwcp-dataplane 0.1.0 (commit 3f9bbb1)\n");
         let query = r#"rate(dwcp_latency_seconds_sum{job="dwcp_nodes"}[5m]) / dwcp:recorded:rate5m"#;
         self.write(
             DASHBOARD,
