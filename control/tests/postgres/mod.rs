@@ -8,7 +8,7 @@ use dwcp_abi::ipc::Outcome;
 use server::Server;
 
 use crate::support::dataplane::{FakeDataplane, Received};
-use crate::support::{Control, Site, TRANSFER, wait_for};
+use crate::support::{self, Control, Site, TRANSFER, wait_for};
 
 const INSTANCE: u64 = 0x1111;
 
