@@ -245,7 +245,3 @@ pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T 
     }
     panic!("timed out waiting for {what}");
 }
-
-pub(crate) fn wait_for_path(path: &Path) {
-    wait_for(&path.display().to_string(), || path.exists().then_some(()));
-}

@@ -9,17 +9,17 @@ use tempfile::TempDir;
 
 use crate::node::{Node, address};
 
-/// The uplink carries 80 MB in the 40 s until the deadline. Fair sharing would give the urgent transfer about a quarter
-/// of that, because it shares its path with another transfer.
-const URGENT_BYTES: u64 = 32_000_000;
-const BULK_BYTES: u64 = 80_000_000;
+/// The uplink carries 40 MB in the 40 s until the deadline, which is slow enough for a busy machine. Fair sharing would
+/// give the urgent transfer about a quarter of that, because it shares its path with another transfer.
+const URGENT_BYTES: u64 = 16_000_000;
+const BULK_BYTES: u64 = 40_000_000;
 
 #[test]
 fn a_deadline_is_met_under_the_nodes_bandwidth_limit() {
     let directory = TempDir::new().unwrap();
     let nodes =
         ["west", "north", "east"].map(|name| Node::start(name, &directory.path().join(name), &address()));
-    let urgent = race(directory.path(), &nodes, "transport: {bandwidth_limit: 16Mbps}\n");
+    let urgent = race(directory.path(), &nodes, "transport: {bandwidth_limit: 8Mbps}\n");
     assert_met(&nodes[0], &urgent);
 }
 
@@ -29,7 +29,7 @@ fn a_deadline_is_met_on_a_shared_link() {
     if let Some(reason) = unavailable() {
         return println!("skipped: {reason}");
     }
-    let emulator = Emulator::start(&Link::both_ways("rate=17mbit,delay=10ms").unwrap()).unwrap();
+    let emulator = Emulator::start(&Link::both_ways("rate=8500kbit,delay=10ms").unwrap()).unwrap();
     let (directory, [near, far]) = (TempDir::new().unwrap(), Emulator::ADDRESSES);
     let places = [
         ("west", emulator.first(), format!("{near}:9000")),
@@ -42,9 +42,6 @@ fn a_deadline_is_met_on_a_shared_link() {
             .unwrap()
     });
     let urgent = race(directory.path(), &nodes, "");
-    if let Some(reason) = emulator.snapshot().void().filter(|_| urgent["deadline"]["state"] != "met") {
-        return println!("skipped: the emulator was too late: {reason}");
-    }
     assert_met(&nodes[0], &urgent);
 }
 

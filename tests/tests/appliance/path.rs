@@ -1,4 +1,5 @@
-//! Checks that `dwcp path` names the bottleneck, over emulated links that have one bottleneck each.
+//! Checks that `dwcp path` names the bottleneck, over emulated links that have one bottleneck each. The links are
+//! so slow that a busy machine does not become the bottleneck instead.
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
@@ -25,13 +26,13 @@ struct Case {
 
 #[test]
 fn a_link_rate_limit_is_reported() {
-    assert_limit_reported(&Case { link: "rate=80mbit,delay=10ms", sender: "", limits: &["queue", "room"] });
+    assert_limit_reported(&Case { link: "rate=10mbit,delay=10ms", sender: "", limits: &["queue", "room"] });
 }
 
 #[test]
 fn packet_loss_is_reported_if_it_limits_the_lanes() {
     assert_limit_reported(&Case {
-        link: "rate=500mbit,delay=25ms,loss=1%",
+        link: "rate=100mbit,delay=50ms,loss=5%",
         sender: "transport: {congestion_algorithm: cubic}\n",
         limits: &["losses"],
     });
@@ -40,8 +41,8 @@ fn packet_loss_is_reported_if_it_limits_the_lanes() {
 #[test]
 fn a_configured_rate_limit_is_reported() {
     assert_limit_reported(&Case {
-        link: "rate=200mbit,delay=10ms",
-        sender: "transport: {pacing_rate: 40Mbps}\n",
+        link: "rate=40mbit,delay=10ms",
+        sender: "transport: {pacing_rate: 8Mbps}\n",
         limits: &["configured"],
     });
 }
@@ -49,17 +50,13 @@ fn a_configured_rate_limit_is_reported() {
 /// The idle time after a transfer, and the wait for its last confirmation, must not replace the diagnosis.
 #[test]
 fn a_full_link_is_still_reported_after_the_transfer() {
-    let Some(Sites { sender, emulator, source, .. }) = &Sites::start("rate=40mbit,delay=20ms", "", 20 << 20)
-    else {
+    let Some(Sites { sender, source, .. }) = &Sites::start("rate=10mbit,delay=20ms", "", 6 << 20) else {
         return;
     };
     assert!(sender.spawn(&["send", source, "far:incoming/"]).wait().unwrap().success(), "{}", sender.log());
     for _ in 0..10 {
         std::thread::park_timeout(POLL_INTERVAL);
         let path = path_of(sender);
-        if let Some(reason) = emulator.snapshot().void() {
-            return println!("skipped: the emulator was too late: {reason}");
-        }
         assert!(path["limit"] == "queue" || path["limit"] == "room", "{path}");
     }
 }
@@ -68,7 +65,7 @@ fn a_full_link_is_still_reported_after_the_transfer() {
 struct Sites {
     sender: Node,
     _receiver: Node,
-    emulator: Emulator,
+    _emulator: Emulator,
     source: String,
     _directory: TempDir,
 }
@@ -95,7 +92,7 @@ impl Sites {
         // Random, so that it cannot be compressed.
         let mut random = io::Read::take(File::open("/dev/urandom").unwrap(), source_bytes);
         io::copy(&mut random, &mut File::create(&source).unwrap()).unwrap();
-        Some(Self { sender, _receiver: receiver, emulator, source, _directory: directory })
+        Some(Self { sender, _receiver: receiver, _emulator: emulator, source, _directory: directory })
     }
 }
 
@@ -105,8 +102,7 @@ fn path_of(sender: &Node) -> Value {
 }
 
 fn assert_limit_reported(case: &Case) {
-    let Some(Sites { sender, emulator, source, .. }) = &Sites::start(case.link, case.sender, 400 << 20)
-    else {
+    let Some(Sites { sender, source, .. }) = &Sites::start(case.link, case.sender, 64 << 20) else {
         return;
     };
     let mut command = sender.spawn(&["send", source, "far:incoming/"]);
@@ -118,15 +114,7 @@ fn assert_limit_reported(case: &Case) {
             break path;
         }
         seen.push(path["limit"].to_string());
-        if begun.elapsed() >= TIMEOUT {
-            // If the emulator falls behind, it becomes the bottleneck instead of the configured one.
-            if let Some(reason) = emulator.snapshot().void() {
-                command.kill().unwrap();
-                command.wait().unwrap();
-                return println!("skipped: the emulator was too late: {reason}");
-            }
-            panic!("{}: {path}, before {seen:?}\n{}", case.link, sender.log());
-        }
+        assert!(begun.elapsed() < TIMEOUT, "{}: {path}, before {seen:?}\n{}", case.link, sender.log());
     };
     assert!(["bbr", "cubic"].iter().any(|&name| path["congestion"] == name), "{path}");
     let mut report = sender.spawn(&["path", "far"]);

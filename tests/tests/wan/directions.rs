@@ -34,7 +34,7 @@ fn directions_are_configured_independently() {
             }
         }
     }
-    let Some(Snapshot { there, back, .. }) = emulator.stop() else { return };
+    let Snapshot { there, back, .. } = emulator.stop();
     let all = u64::from(REQUESTS);
     assert_eq!([there.segments, there.duplicated], [all, 0], "{}", there.json());
     assert_eq!([back.segments, back.duplicated], [all, all], "{}", back.json());

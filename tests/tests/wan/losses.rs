@@ -47,7 +47,7 @@ enum Packing {
 }
 
 /// Sends numbered datagrams from the first end to the second, and returns those that arrived. Returns `None` if there
-/// is no link or the emulator could not keep up.
+/// is no link.
 fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u32>, dwcp_wan::Snapshot)> {
     let emulator = start(link)?;
     let bind = |end: usize| UdpSocket::bind(SocketAddr::new(Emulator::ADDRESSES[end], 0));
@@ -71,7 +71,7 @@ fn datagrams(link: &Link, count: usize, packing: Packing) -> Option<(BTreeSet<u3
         await_segments(&emulator, (first as u64).saturating_sub(4_000));
     }
     await_segments(&emulator, count as u64);
-    let snapshot = emulator.stop()?;
+    let snapshot = emulator.stop();
     let mut received = BTreeSet::new();
     while let Ok(length) = receiver.recv(&mut block) {
         assert_eq!(length, DATAGRAM_BYTES);

@@ -20,14 +20,11 @@ struct ExclusiveLink {
 }
 
 impl ExclusiveLink {
-    /// Stops the link and returns its counters. Prints a skip message and returns `None` if it could not keep up.
-    fn stop(self) -> Option<Snapshot> {
+    /// Stops the link and returns its counters.
+    fn stop(self) -> Snapshot {
         let snapshot = self.emulator.stop().expect("the relay ran to its end");
-        let refused = snapshot.there.refused + snapshot.back.refused;
-        if refused > 0 {
-            println!("skipped: the emulator was too late: it could not carry {refused} packets");
-        }
-        (refused == 0).then_some(snapshot)
+        assert_eq!(snapshot.there.refused + snapshot.back.refused, 0, "{}", snapshot.json());
+        snapshot
     }
 }
 

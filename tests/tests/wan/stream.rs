@@ -17,7 +17,7 @@ fn a_lossy_link_alters_nothing() {
         let Some(emulator) = start(&Link { offload, ..both_ways(spec) }) else { return };
         let (sent, received) = through(&emulator, SocketAddr::new(Emulator::ADDRESSES[1], 0));
         assert_eq!(sent, received, "{offload:?}");
-        let Some(Snapshot { there, .. }) = emulator.stop() else { return };
+        let Snapshot { there, .. } = emulator.stop();
         assert!(there.lost > 20 && there.reordered > 5 && there.duplicated > 5, "{}", there.json());
     }
 }
@@ -28,7 +28,7 @@ fn ipv6_and_large_packets_pass() {
     let Some(emulator) = start(&link) else { return };
     let (sent, received) = through(&emulator, SocketAddr::new(Emulator::ADDRESSES_6[1], 0));
     assert_eq!(sent, received);
-    let Some(snapshot) = emulator.stop() else { return };
+    let snapshot = emulator.stop();
     assert!(snapshot.there.lost > 0, "{}", snapshot.json());
 }
 

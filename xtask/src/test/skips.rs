@@ -14,8 +14,6 @@ const EXPECTED: &[&str] = &[
     "this machine has no D-Bus",
     // CI runs as root. The scanner's test of unreadable files drops its privileges and does run.
     "this user may read every file",
-    // The link emulator discards a measurement if its thread was scheduled too late.
-    "the emulator was too late",
 ];
 
 pub(super) fn is_ci() -> bool {

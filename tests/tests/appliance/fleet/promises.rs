@@ -10,9 +10,32 @@ use super::member::Member;
 
 const REPLICATE: &str = "replicate paris:builds/image --to all --into data/";
 
+/// The limit is the bottleneck throughout, and is so low that the machine's speed does not matter.
+#[test]
+fn the_earliest_promise_is_kept_under_a_bandwidth_limit() {
+    let limit = |index| if index == 0 { "2Mbps" } else { "16Mbps" };
+    let fleet = Fleet::form_with(3, |index| json!({"transport": {"bandwidth_limit": limit(index)}}));
+    let paris = &fleet[0];
+    let source = paris.export("builds", "--members all").join("image");
+    let copies = [&fleet[1], &fleet[2]].map(|member| member.export("data", "--access write --members all"));
+    write_random(&source, 5 << 20, 1);
+
+    let refused = paris.run(&format!("{REPLICATE} --by 5s --dry-run --json"));
+    assert_eq!(refused.code, 5, "{refused:?}");
+    let earliest_s = seconds_to_earliest(&serde_json::from_str(&refused.stdout).unwrap());
+    // One copy takes 21 s at the limit. A promise far beyond that would be kept whatever the nodes did.
+    assert!((15..90).contains(&earliest_s), "{refused:?}");
+
+    // The margin covers the time that has passed since the quote.
+    let kept = paris.run(&format!("{REPLICATE} --by {}s", earliest_s + 5));
+    assert!(kept.code == 0 && kept.stdout.contains(", promise kept"), "{kept:?}\n{}", paris.logs());
+    copies.iter().for_each(|copy| assert_same(&source, &copy.join("image")));
+    wait_for_metric(paris, "dwcp_order_promises_total{result=\"kept\"} 1");
+}
+
 /// The quotes plan with `fleet.uplink`, which is far below the real rate, so they do not depend on the machine's speed.
 #[test]
-fn one_of_two_concurrent_deadlines_is_promised_watched_and_kept() {
+fn one_of_two_concurrent_deadlines_is_promised_and_watched() {
     let fleet = Fleet::form_with(3, |index| match index {
         0 => json!({"fleet": {"uplink": "80kbps"}, "transport": {"bandwidth_limit": "1Mbps"}}),
         _ => json!({"transport": {"bandwidth_limit": "16Mbps"}}),
@@ -27,8 +50,7 @@ fn one_of_two_concurrent_deadlines_is_promised_watched_and_kept() {
     let quote: OrderQuote = serde_json::from_str(&dry_run.stdout).unwrap();
     assert_eq!(quote.verdict, Some(QuoteVerdict::Infeasible), "{quote:?}");
     assert_eq!(quote.bottleneck.as_deref(), Some("uplink of paris"), "{quote:?}\n{}", paris.logs());
-    let earliest_s =
-        (quote.earliest_at.unwrap().unix_ms() - Timestamp::from(SystemTime::now()).unix_ms()) / 1000;
+    let earliest_s = seconds_to_earliest(&quote);
     assert!((2500..4500).contains(&earliest_s), "{quote:?}");
     assert_eq!(lyon.json("orders")["orders"], json!([]));
 
@@ -54,14 +76,16 @@ fn one_of_two_concurrent_deadlines_is_promised_watched_and_kept() {
     assert_eq!(order(paris).unwrap()["outlook"]["risk"], "the order is paused");
     paris.ok("config set transport.bandwidth_limit=off");
     author.ok("orders resume 1");
-    let followed = author.ok("orders follow 1");
-    assert!(followed.contains(", promise kept"), "{followed}");
+    author.ok("orders follow 1");
     copies.iter().for_each(|copy| assert_same(&source, &copy.join("image")));
-    wait_for_metric(paris, "dwcp_order_promises_total{result=\"kept\"} 1");
     wait_for_metric(paris, "dwcp_order_promises_at_risk 0");
 
     let late = lyon.run(&format!("{REPLICATE} --by 5s --best-effort"));
     assert!(late.code == 0 && late.stderr.contains(", not promised for "), "{late:?}");
+}
+
+fn seconds_to_earliest(quote: &OrderQuote) -> u64 {
+    (quote.earliest_at.unwrap().unix_ms() - Timestamp::from(SystemTime::now()).unix_ms()) / 1000
 }
 
 fn order(member: &Member) -> Option<Value> {
