@@ -73,12 +73,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     Ok(Outcome::Failed(1))
 }
 
-/// Checks that the fuzz targets compile. Part of the lints.
+/// Runs clippy on the fuzz targets.
 ///
 /// # Errors
-/// Compilation fails.
+/// Compilation fails, or clippy warns.
 pub(crate) fn check() -> Result<()> {
-    shell::run(cargo("check").args(["--quiet", "--locked"]))
+    shell::run(cargo("clippy").args(["--quiet", "--locked", "--", "-D", "warnings"]))
 }
 
 fn wanted(arguments: &[String]) -> Result<(Vec<&'static str>, u32), String> {

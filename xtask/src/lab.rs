@@ -22,8 +22,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
     let words: Vec<String> = arguments.iter().filter(|word| *word != "--dev").cloned().collect();
     let is_dev = words.len() < arguments.len();
     if is_dev {
-        // Use the same build options as the tests, so that nothing is built twice.
-        shell::run(build::workspace("build").args(["--quiet", "--bins", "--examples"]))?;
+        build::for_tests(&PROGRAMS)?;
         return start("debug", &words);
     }
     let build = ["build", "--quiet", "--release", "--package", "dwcp-benches", "--package", "dwcp-dataplane"];
@@ -35,7 +34,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
 ///
 /// # Errors
 /// The machine's image cannot be created.
-pub(crate) fn start(profile: &str, words: &[String]) -> Result<Outcome> {
+fn start(profile: &str, words: &[String]) -> Result<Outcome> {
     let Some(tools) = TOOLS.iter().map(|name| find(name)).collect::<Option<Vec<_>>>() else {
         println!("lab: skipped: {} of iproute2 are not installed", TOOLS.join(" and "));
         return Ok(Outcome::Skipped);

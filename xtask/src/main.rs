@@ -89,7 +89,7 @@ struct Command {
 const COMMANDS: &[Command] = &[
     Command {
         name: "setup",
-        arguments: "[--for demo|test|full|vm|bench]...",
+        arguments: "[--for demo|ebpf|test|full|all|vm|bench]...",
         summary: "install missing tools; non-interactive and idempotent",
         run: setup::run,
     },
@@ -113,15 +113,9 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "test",
-        arguments: "[FILTER] [--full | --quick | --checks | --demo | --image | --interface | --links | --lints | --machine | --package | --trainer]",
-        summary: "lints and tests; --full adds the demos, the virtual machine, loom, fuzz targets and the trainer; FILTER selects tests by name; docs/testing.md describes the other options",
+        arguments: "[FILTER] [--quick | --full | --all | --checks | --demo | --image | --interface | --links | --lints | --machine | --package | --trainer]",
+        summary: "lints and tests; --full is what CI runs, and --all runs every check; FILTER selects tests by name; docs/testing.md describes the other options",
         run: test::run,
-    },
-    Command {
-        name: "ci",
-        arguments: "",
-        summary: "test --full and --package, then aarch64, perftest, and the dependencies' licences and advisories",
-        run: test::run_ci,
     },
     Command {
         name: "train",

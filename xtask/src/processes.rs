@@ -84,6 +84,14 @@ impl ThreadSample {
     }
 }
 
+/// The CPU time of the children that this process has waited for, including the children that they waited for.
+pub(crate) fn children_cpu() -> Duration {
+    // proc_pid_stat(5): cutime and cstime are fields 16 and 17, in ticks of 10 ms.
+    let ticks =
+        [16, 17].into_iter().filter_map(|number| field(std::process::id(), number)?.parse::<u64>().ok());
+    Duration::from_millis(10 * ticks.sum::<u64>())
+}
+
 /// A field of `/proc/PID/stat` by its number in proc_pid_stat(5). Only fields after the name are supported.
 pub(crate) fn field(pid: u32, number: usize) -> Option<String> {
     field_of(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, number)

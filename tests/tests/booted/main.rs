@@ -1,6 +1,6 @@
 //! Installs the Debian package on a booted system, runs it under systemd, and upgrades and purges it. The test changes
-//! the system, so it is skipped unless `DWCP_TEST_PACKAGE` names a package. `cargo xtask test` runs it as root in a
-//! virtual machine with systemd as PID 1.
+//! the system, so it is skipped unless `DWCP_TEST_PACKAGE` names a package. `cargo xtask test` runs it as root on a
+//! disposable system with systemd as PID 1, in namespaces or in a virtual machine.
 mod far;
 mod grant;
 mod system;
@@ -48,11 +48,8 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     run("systemctl", &["start", "dwcp.service"]);
     assert_ready();
     assert_privileges();
-    let is_thorough = std::env::var_os("DWCP_TEST_OPERATIONS").is_some_and(|value| value == "true");
-    if is_thorough {
-        step("validate");
-        validation::reaches_go();
-    }
+    step("validate");
+    validation::reaches_go();
     step("reload");
     reloads();
     step("kill control");
@@ -69,12 +66,10 @@ fn the_package_is_installed_run_upgraded_and_purged() {
     restarts_after_repeated_failures();
     step("upgrade in mid-transfer");
     let far = upgrade_in_mid_transfer(package);
-    if is_thorough {
-        step("upgrade to another dataplane");
-        upgrade::in_mid_transfer(package);
-        step("grant");
-        grant::backup_and_restore();
-    }
+    step("upgrade to another dataplane");
+    upgrade::in_mid_transfer(package);
+    step("grant");
+    grant::backup_and_restore();
     drop(far);
     step("stop");
     let pids = DAEMONS.map(main_pid);

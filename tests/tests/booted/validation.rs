@@ -11,10 +11,15 @@ pub(crate) fn reaches_go() {
     assert_eq!(blocking_findings(&[]), ["I2", "S3", "S4"]);
     run("systemctl", &["enable", "dwcp.service"]);
     run("systemctl", &["set-property", "--runtime", "dwcp.slice", "CPUQuota=400%", "MemoryMax=80%"]);
-    assert_eq!(blocking_findings(&[]), [""; 0]);
+    // In namespaces, the host may not pass on the controllers that enforce these limits.
+    let controllers = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap();
+    let lacks = |name: &str| !controllers.split_whitespace().any(|controller| controller == name);
+    let limits = [("S3", "cpu"), ("S4", "memory")];
+    let unenforced: Vec<_> = limits.iter().filter(|(_, name)| lacks(name)).map(|(check, _)| *check).collect();
+    assert_eq!(blocking_findings(&[]), unenforced);
     assert!(std::fs::read_to_string("/var/log/dwcp.log").unwrap().contains(r#""component":"dataplane""#));
     if Path::new("/run/dbus/system_bus_socket").exists() {
-        assert_eq!(blocking_findings(&["--addr", "http://127.0.0.1:8080"]), [""; 0]);
+        assert_eq!(blocking_findings(&["--addr", "http://127.0.0.1:8080"]), unenforced);
     } else {
         println!("skipped: this machine has no D-Bus, which a validation inside control's sandbox needs");
     }

@@ -26,7 +26,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 
 use self::{cleanup::Janitor, json::Fields as _, node::Node, report::Job, verify::Equal};
-use crate::{Outcome, build, setup, shell, suggest};
+use crate::{Outcome, build, setup, suggest};
 
 /// Name of the node that sends.
 const SENDER: &str = "berlin";
@@ -51,12 +51,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<Outcome> {
         None => {
             setup::prepare(&[setup::Group::Demo]);
             match options.subject {
-                Subject::Transfers if shell::is_root() => build::emulator()?,
-                Subject::Transfers => {}
-                Subject::Cluster => build::byzantine_member()?,
-                Subject::Fleet => build::emulator()?,
+                Subject::Transfers | Subject::Fleet => build::demo(&[])?,
+                // The Byzantine member is a Cargo example, so it is never packaged.
+                Subject::Cluster => build::demo(&["--example", "liar"])?,
             }
-            build::programs(build::DEMO_PROFILE)?
         }
     };
     let started = Instant::now();

@@ -179,6 +179,7 @@ const DOCUMENTS: &[&str] = &[
     "CONTRIBUTING.md",
     "LICENSE",
     "README.md",
+    "SECURITY.md",
     "configs/grafana/dwcp-node.json",
     "configs/grafana/dwcp-staging-dashboard.json",
     "configs/grafana/dwcp-v3-deployment.json",

@@ -19,12 +19,14 @@ const CROSS_PACKAGES: &[&str] = &["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cros
 pub(crate) enum Group {
     /// `cargo xtask demo`: build and run everything.
     Demo,
+    /// `cargo xtask build-ebpf`. Every group except `Demo` includes it.
+    Ebpf,
     /// `cargo xtask test`.
     Test,
     /// `cargo xtask test --full`, in addition to `Test` and `Vm`.
     Full,
-    /// `cargo xtask ci`, in addition to the test groups.
-    Ci,
+    /// `cargo xtask test --all`, in addition to the other test groups.
+    All,
     /// `cargo xtask vm`.
     Vm,
     /// `cargo xtask bench`.
@@ -32,11 +34,12 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [(&'static str, Self); 6] = [
+    const ALL: [(&'static str, Self); 7] = [
         ("demo", Self::Demo),
+        ("ebpf", Self::Ebpf),
         ("test", Self::Test),
         ("full", Self::Full),
-        ("ci", Self::Ci),
+        ("all", Self::All),
         ("vm", Self::Vm),
         ("bench", Self::Bench),
     ];
@@ -45,8 +48,9 @@ impl Group {
         match self {
             // util-linux has nsenter, which enters the namespaces of the emulated link.
             Self::Demo => &["rsync", "util-linux"],
+            Self::Ebpf => &[],
             // For the optional feature `hwloc`.
-            Self::Ci => &["libhwloc-dev", "libudev-dev"],
+            Self::All => &["libhwloc-dev", "libudev-dev"],
             Self::Test => &[
                 "bpftool",
                 "postgresql",
@@ -72,6 +76,12 @@ impl Group {
                 "fuse3",
                 "attr",
                 "xfsprogs",
+                "acl",
+                "exfat-fuse",
+                "exfatprogs",
+                "mergerfs",
+                // Gives one node of a test a wrong clock.
+                "faketime",
                 // The C header that our RDMA declarations are compared with.
                 "libibverbs-dev",
                 // Verifies the units and runs the package in the virtual machine. Containers usually lack it.
@@ -130,14 +140,17 @@ pub(crate) fn prepare(groups: &[Group]) {
     let mut report = Report::default();
     let mut packages = BASE_PACKAGES.to_vec();
     packages.extend(groups.iter().flat_map(|group| group.packages()));
-    if groups.contains(&Group::Full) && !cfg!(target_arch = "aarch64") {
+    if groups.contains(&Group::All) && !cfg!(target_arch = "aarch64") {
         packages.extend(CROSS_PACKAGES);
     }
     if packages.contains(&SSH_SERVER) && !disable_new_ssh_service(&mut report) {
         packages.retain(|package| *package != SSH_SERVER);
     }
     apt::install(&packages, &mut report);
-    kernel_toolchain::install(&mut report);
+    // The demo runs without eBPF, and a newcomer should not wait for LLVM and a linker.
+    if groups.iter().any(|group| *group != Group::Demo) {
+        kernel_toolchain::install(&mut report);
+    }
     if groups.contains(&Group::Vm) {
         vm_kernel::fetch(&mut report);
     }
@@ -147,7 +160,7 @@ pub(crate) fn prepare(groups: &[Group]) {
     if groups.contains(&Group::Full) {
         tools::fetch_schemathesis(&mut report);
     }
-    if groups.contains(&Group::Ci) {
+    if groups.contains(&Group::All) {
         tools::install_deny(&mut report);
     }
     report.print(started.elapsed().as_secs_f64());
@@ -273,7 +286,7 @@ mod tests {
             parse(&words("--for=test,vm --for bench")).unwrap(),
             [Group::Test, Group::Vm, Group::Bench]
         );
-        assert_eq!(parse(&[]).unwrap().len(), 6);
+        assert_eq!(parse(&[]).unwrap().len(), 7);
     }
 
     #[test]

@@ -11,7 +11,7 @@ pub(super) fn check() -> Result<Tally> {
     }
     let (Some(toolchain), Some(_)) = (Toolchain::find_compiler(), shell::find("aarch64-linux-gnu-gcc"))
     else {
-        return Ok(Tally::skipped("no aarch64 toolchain; `cargo xtask setup --for full` installs it"));
+        return Ok(Tally::skipped("no aarch64 toolchain; `cargo xtask setup --for all` installs it"));
     };
     let mut cargo = toolchain.cargo(&shell::root());
     cargo.args(["check", "--quiet", "--target", TARGET, "-Z", "build-std=std"]);

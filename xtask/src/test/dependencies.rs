@@ -1,4 +1,4 @@
-//! The cargo-deny checks of `ci`. The rules are in `deny.toml`.
+//! The cargo-deny checks of `test --all`. The rules are in `deny.toml`.
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -35,7 +35,7 @@ pub(super) fn advisories() -> Result<Tally> {
     checked(&mut shell::cargo(["deny", "--offline", "--workspace", "check", "advisories"]))
 }
 
-const NOT_INSTALLED: &str = "cargo-deny is not installed; `cargo xtask setup --for ci` says why";
+const NOT_INSTALLED: &str = "cargo-deny is not installed; `cargo xtask setup --for all` says why";
 
 /// Whether cargo-deny has a cached advisory database, which is a directory next to its lock file.
 fn has_cached_database() -> bool {

@@ -8,8 +8,8 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use super::{
-    FAILED,
     priority::{self, Priority},
+    session::FAILED,
     tally::Tally,
 };
 use crate::shell;

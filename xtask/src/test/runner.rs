@@ -1,9 +1,8 @@
 //! Runs test binaries concurrently. `cargo test` runs one at a time, which leaves the CPUs idle while tests wait for
 //! timers, disks and other processes.
 //!
-//! The suites that measure an emulated link run first, one at a time. The suites that mostly wait follow, several at a
-//! time. Throughout, one simulation runs at idle priority and uses the CPU time that the others leave. Each suite
-//! writes to its own log files, which are printed when it ends.
+//! The suites that mostly wait run several at a time. Beside them, one simulation runs at idle priority and uses the CPU
+//! time that the others leave. Each suite writes to its own log files, which are printed when it ends.
 use std::{
     fs::{self, File},
     io::Write,
@@ -22,16 +21,9 @@ use super::{
     watchdog::{SAMPLE_INTERVAL, SILENCE_MAX, kill_family},
 };
 use crate::{
-    processes::{ProcessTree, WorkClock},
+    processes::{self, ProcessTree, WorkClock},
     shell,
 };
-
-const FEWER_SEEDS: &[(&str, &str)] = &[
-    ("DWCP_SIM_SEEDS", "200"),
-    ("DWCP_TUNNEL_SEEDS", "200"),
-    ("DWCP_CONSENSUS_SEEDS", "50"),
-    ("DWCP_CRDT_SEEDS", "200"),
-];
 
 /// How suites are run.
 pub(super) struct Runner {
@@ -40,7 +32,7 @@ pub(super) struct Runner {
     silence_max: Duration,
     log_directory: PathBuf,
     /// Environment variables for every suite.
-    variables: &'static [(&'static str, &'static str)],
+    variables: Vec<(&'static str, String)>,
 }
 
 impl Runner {
@@ -48,21 +40,14 @@ impl Runner {
     ///
     /// # Errors
     /// The variable is not a positive number.
-    pub(super) fn from_environment() -> Result<Self> {
+    pub(super) fn from_environment(variables: Vec<(&'static str, String)>) -> Result<Self> {
         let concurrency = match std::env::var("DWCP_TEST_JOBS") {
             Ok(text) => (text.trim().parse().ok().filter(|count| *count > 0))
                 .with_context(|| format!("DWCP_TEST_JOBS is '{text}'; set it to a positive number"))?,
             Err(_) => CONCURRENCY_DEFAULT,
         };
         let log_directory = shell::target().join("test-logs");
-        Ok(Self { concurrency, silence_max: SILENCE_MAX, log_directory, variables: &[] })
-    }
-
-    /// Makes the simulators run a fifth of their seeds, unless the user has set a number of seeds.
-    pub(super) fn with_fewer_seeds(self) -> Self {
-        let is_seed_count = |name: &str| name.starts_with("DWCP_") && name.ends_with("SEEDS");
-        let is_set = std::env::vars_os().any(|(name, _)| is_seed_count(&name.to_string_lossy()));
-        Self { variables: if is_set { &[] } else { FEWER_SEEDS }, ..self }
+        Ok(Self { concurrency, silence_max: SILENCE_MAX, log_directory, variables })
     }
 
     /// Runs every suite, writes the relevant parts of their output to `output`, and adds up the results.
@@ -97,15 +82,10 @@ impl Runner {
     /// Takes the next suite that may start now.
     fn next(&self, queues: &mut Queues, running: &[Process]) -> Option<(Suite, Class)> {
         let count = |class| running.iter().filter(|process| process.class == class).count();
-        if count(Class::Measuring) == 0 {
-            if let Some(suite) = queues.measuring.pop_front() {
-                return Some((suite, Class::Measuring));
-            }
-            if count(Class::Waiting) < self.concurrency
-                && let Some(suite) = queues.waiting.pop_front()
-            {
-                return Some((suite, Class::Waiting));
-            }
+        if count(Class::Waiting) < self.concurrency
+            && let Some(suite) = queues.waiting.pop_front()
+        {
+            return Some((suite, Class::Waiting));
         }
         // Once only simulations remain, run two at a time. A simulation uses fewer threads near its end, and the second
         // one keeps the CPUs busy.
@@ -118,7 +98,6 @@ impl Runner {
 /// The queue that a suite came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
-    Measuring,
     Waiting,
     Simulation,
 }
@@ -137,6 +116,8 @@ struct Process {
     sampled: Instant,
     silence: WorkClock,
     is_hung: bool,
+    /// The CPU time of the suite and of the processes that it waited for. It is known once the suite has ended.
+    cpu: Duration,
 }
 
 impl Process {
@@ -146,7 +127,7 @@ impl Process {
         let create = |path: &Path| File::create(path).with_context(|| path.display().to_string());
         let priority = if class == Class::Simulation { Priority::Idle } else { Priority::Normal };
         let mut command = priority.command(&suite.program);
-        command.args(&suite.arguments).current_dir(&suite.directory).envs(runner.variables.iter().copied());
+        command.args(&suite.arguments).current_dir(&suite.directory).envs(runner.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(create(&stdout)?).stderr(create(&stderr)?);
         let child = command.spawn().with_context(|| format!("{} does not start", suite.name))?;
         Ok(Self {
@@ -161,6 +142,7 @@ impl Process {
             sampled: Instant::now(),
             silence: WorkClock::start(),
             is_hung: false,
+            cpu: Duration::ZERO,
         })
     }
 
@@ -174,7 +156,9 @@ impl Process {
 
     /// Returns the exit status once the suite has ended. Kills the suite if it has been silent for too long.
     fn poll(&mut self, silence_max: Duration) -> Result<Option<ExitStatus>> {
+        let cpu_before = processes::children_cpu();
         let status = self.child.try_wait().with_context(|| self.name.clone())?;
+        self.cpu = processes::children_cpu().saturating_sub(cpu_before);
         if status.is_some() || self.sampled.elapsed() < SAMPLE_INTERVAL.min(silence_max) {
             return Ok(status);
         }
@@ -195,7 +179,8 @@ impl Process {
             let bytes = fs::read(path).with_context(|| path.display().to_string())?;
             anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
-        writeln!(output, "--> {} ({:.1} s)", self.name, self.started.elapsed().as_secs_f64())?;
+        let elapsed_s = self.started.elapsed().as_secs_f64();
+        writeln!(output, "--> {} ({elapsed_s:.1} s, {:.1} s of CPU)", self.name, self.cpu.as_secs_f64())?;
         write!(output, "{}", read(&self.stderr)?)?;
         let mut reader = Reader::default();
         for line in read(&self.stdout)?.lines().filter(|line| reader.read(line) == Shown::Yes) {
@@ -244,7 +229,7 @@ mod tests {
     fn runner(test: &str) -> Runner {
         let log_directory = shell::target().join(format!("tmp/runner-{test}"));
         drop(fs::remove_dir_all(&log_directory));
-        Runner { concurrency: 2, silence_max: Duration::from_secs(60), log_directory, variables: &[] }
+        Runner { concurrency: 2, silence_max: Duration::from_secs(60), log_directory, variables: Vec::new() }
     }
 
     fn script(runner: &Runner, name: &str, text: &str) -> Suite {
@@ -253,20 +238,18 @@ mod tests {
     }
 
     #[test]
-    fn waiting_suites_overlap_each_other_but_not_a_measuring_suite() {
+    fn waiting_suites_overlap_each_other_and_a_simulation() {
         let runner = runner("overlap");
         // Each of the two scripts ends only after the other has started.
         let meet = |own: &str, other: &str| {
             let text = format!("touch {own}; until [ -e {other} ]; do sleep 0.01; done; {PASSED}");
             script(&runner, own, &text)
         };
-        let alone = format!("sleep 0.2; [ ! -e a ] && [ ! -e b ] && {PASSED}");
         let queues = Queues {
-            measuring: [meet("link", "simulation"), script(&runner, "alone", &alone)].into(),
-            waiting: [meet("a", "b"), meet("b", "a"), script(&runner, "c", PASSED)].into(),
-            simulations: [meet("simulation", "link")].into(),
+            waiting: [meet("a", "b"), meet("b", "a"), meet("c", "simulation")].into(),
+            simulations: [meet("simulation", "c")].into(),
         };
-        assert_eq!(runner.run(queues, &mut sink()).unwrap().to_string(), "6 passed, 0 failed, 0 skipped");
+        assert_eq!(runner.run(queues, &mut sink()).unwrap().to_string(), "4 passed, 0 failed, 0 skipped");
     }
 
     #[test]

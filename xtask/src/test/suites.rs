@@ -1,4 +1,4 @@
-//! Builds the workspace's test binaries and sorts them into three queues by what they need from the machine.
+//! Builds the workspace's test binaries and sorts them into two queues by what they need from the machine.
 //! [`super::runner`] runs the queues.
 use std::{
     collections::VecDeque,
@@ -25,25 +25,42 @@ pub(super) struct Suite {
 /// The suites, in the order in which they start.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// These suites measure an emulated link in real time. Only simulations run at the same time.
-    pub(super) measuring: VecDeque<Suite>,
     /// These suites start processes and spend much of their time waiting, so several run concurrently.
     pub(super) waiting: VecDeque<Suite>,
     /// These suites only compute and have no timeouts, so they can run at idle priority.
     pub(super) simulations: VecDeque<Suite>,
 }
 
-/// Builds all test binaries except the trainer's.
+/// Builds all test binaries, at a low priority because other steps may run meanwhile.
 ///
 /// # Errors
 /// The build fails.
 pub(super) fn build() -> Result<Vec<Suite>> {
-    let mut cargo = build::workspace("test");
-    cargo.args(["--no-run", "--message-format=json-render-diagnostics"]);
+    build_only(&[])
+}
+
+/// Builds the named integration tests, or everything if none is named.
+///
+/// # Errors
+/// The build fails.
+pub(super) fn build_only(tests: &[&str]) -> Result<Vec<Suite>> {
+    let mut cargo = shell::command("nice");
+    cargo.args(["-n", "19", "cargo"]).args(build::workspace("test").get_args());
+    cargo.args(["--quiet", "--no-run", "--message-format=json-render-diagnostics"]);
+    cargo.args(tests.iter().flat_map(|test| ["--test", test]));
     let output = cargo.stdin(Stdio::null()).stderr(Stdio::inherit()).output().context("cargo test")?;
     ensure!(output.status.success(), "the tests do not compile");
     let root = shell::root();
     Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(|line| parse(line, &root)).collect())
+}
+
+/// The path of a suite's binary.
+///
+/// # Errors
+/// No suite has this name.
+pub(super) fn program(suites: &[Suite], name: &str) -> Result<String> {
+    let suite = suites.iter().find(|suite| suite.name == name);
+    Ok(suite.with_context(|| format!("the test binary {name} is not built"))?.program.display().to_string())
 }
 
 /// Reads one of cargo's JSON messages, and returns a suite if the message reports a test binary.
@@ -65,54 +82,43 @@ fn parse(line: &str, root: &Path) -> Option<Suite> {
 }
 
 impl Queues {
-    /// Sorts the suites. Every test is in exactly one queue. A suite that is not listed as measuring or as a simulation
-    /// goes into the waiting queue.
+    /// Sorts the suites. A suite that is not listed as a simulation goes into the waiting queue.
     pub(super) fn new(mut suites: Vec<Suite>) -> Self {
         let rank = |suite: &Suite| LONGEST_FIRST.iter().position(|name| *name == suite.name);
         suites.sort_by_cached_key(|suite| (rank(suite).unwrap_or(usize::MAX), suite.name.clone()));
         let mut queues = Self::default();
         for mut suite in suites {
-            match MEASURING.iter().find(|measuring| measuring.suite == suite.name) {
-                Some(Measuring { modules: [], .. }) => queues.measuring.push_back(suite),
-                Some(Measuring { modules, .. }) => {
-                    let mut part = suite.clone();
-                    part.name = format!("{} {}", suite.name, modules.join(" "));
-                    part.arguments.extend(modules.iter().map(|module| (*module).to_owned()));
-                    queues.measuring.push_back(part);
-                    suite.arguments.extend(modules.iter().map(|module| format!("--skip={module}")));
-                    queues.waiting.push_back(suite);
-                }
-                None if SIMULATIONS.iter().any(|prefix| suite.name.starts_with(prefix)) => {
-                    queues.simulations.push_back(suite);
-                }
-                None => queues.waiting.push_back(suite),
+            if SIMULATIONS.iter().any(|prefix| suite.name.starts_with(prefix)) {
+                queues.simulations.push_back(suite);
+                continue;
             }
+            if MOSTLY_IDLE.contains(&suite.name.as_str()) {
+                let cores = std::thread::available_parallelism().map_or(1, usize::from);
+                suite.arguments.push(format!("--test-threads={}", cores + EXTRA_THREADS));
+            }
+            queues.waiting.push_back(suite);
         }
         queues
     }
 }
 
-/// Returns the listed measuring suites that do not exist. Without this check, a renamed suite would silently run at the
-/// same time as others.
-pub(super) fn stale_names(suites: &[Suite]) -> Vec<&'static str> {
-    let names = MEASURING.iter().map(|measuring| measuring.suite);
-    names.filter(|name| !suites.iter().any(|suite| suite.name == *name)).collect()
+/// Fails if a listed suite does not exist. Without this check, a renamed suite would silently lose its place.
+///
+/// # Errors
+/// The error names the missing suites.
+pub(super) fn check_names(suites: &[Suite]) -> Result<()> {
+    let listed = LONGEST_FIRST.into_iter().chain(MOSTLY_IDLE);
+    let missing: Vec<_> = listed.filter(|name| !suites.iter().any(|suite| suite.name == *name)).collect();
+    ensure!(missing.is_empty(), "xtask/src/test/suites.rs lists unknown suites: {}", missing.join(", "));
+    Ok(())
 }
 
-/// Tests that use the link emulator, which discards a measurement if its thread is scheduled late.
-struct Measuring {
-    suite: &'static str,
-    /// Filters for those tests. Empty means the whole suite.
-    modules: &'static [&'static str],
-}
-
-const MEASURING: [Measuring; 2] = [
-    Measuring { suite: "tests/wan", modules: &[] },
-    Measuring { suite: "tests/appliance", modules: &["classes::", "deadlines::", "path::"] },
-];
+/// These suites are long and wait for timers most of the time, so they run more than one test per core.
+const MOSTLY_IDLE: [&str; 2] = ["tests/appliance", "control/control"];
+const EXTRA_THREADS: usize = 2;
 
 /// Prefixes of the names of suites that run in virtual time or do not use a clock.
-const SIMULATIONS: [&str; 14] = [
+const SIMULATIONS: [&str; 11] = [
     "crates/fleet/",
     "crates/fleetsim/",
     "crates/swarm/",
@@ -123,24 +129,20 @@ const SIMULATIONS: [&str; 14] = [
     "crates/hde/",
     "crates/learn/",
     "crates/policy/",
-    "tests/decoders",
-    "tests/engine_input",
-    "tests/fuzz_targets",
-    "tests/simulator",
+    "crates/transfersim/",
 ];
 
 /// The largest suites start first, so that none of them runs alone at the end. The runner prints each suite's duration.
-const LONGEST_FIRST: [&str; 10] = [
-    "dataplane/pair",
+const LONGEST_FIRST: [&str; 9] = [
     "tests/appliance",
-    "control/cluster",
-    "control/postgres",
+    "control/control",
+    "dataplane/pair",
     "dataplane/bpf",
-    "control/cluster_approval",
     "tests/compat",
+    "cli/cli",
     "tests/acceptance",
     "crates/consensus/simulation",
-    "tests/simulator",
+    "crates/transfersim/simulation",
 ];
 
 /// Makes libtest print the output of passed tests, in which a test reports that it was skipped.
@@ -176,15 +178,15 @@ mod tests {
     fn every_test_is_in_one_queue_and_long_suites_come_first() {
         let suites = ["cli/admin", "crates/hde/delta", "tests/appliance", "tests/wan", "dataplane/pair"];
         let queues = Queues::new(suites.map(suite).into());
-        assert_eq!(names(&queues.measuring), ["tests/appliance classes:: deadlines:: path::", "tests/wan"]);
-        assert_eq!(names(&queues.waiting), ["dataplane/pair", "tests/appliance", "cli/admin"]);
+        assert_eq!(names(&queues.waiting), ["tests/appliance", "dataplane/pair", "cli/admin", "tests/wan"]);
         assert_eq!(names(&queues.simulations), ["crates/hde/delta"]);
-        assert_eq!(queues.measuring[0].arguments, ["classes::", "deadlines::", "path::"]);
-        assert_eq!(queues.waiting[1].arguments, ["--skip=classes::", "--skip=deadlines::", "--skip=path::"]);
     }
 
     #[test]
     fn a_renamed_suite_is_reported() {
-        assert_eq!(stale_names(&[suite("tests/wan"), suite("tests/renamed")]), ["tests/appliance"]);
+        let mut suites: Vec<_> = LONGEST_FIRST.map(suite).into();
+        assert!(check_names(&suites).is_ok());
+        suites.retain(|suite| suite.name != "tests/compat");
+        assert!(check_names(&suites).unwrap_err().to_string().ends_with("suites: tests/compat"));
     }
 }

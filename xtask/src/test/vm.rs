@@ -1,39 +1,39 @@
 //! The test steps that need the virtual machine. Its kernel has `fq` and RDMA ports and predates tcx. The eBPF and RDMA
-//! tests share one boot; the package and its units are tested under systemd in another.
-use std::{path::Path, process::Stdio};
+//! tests share one boot.
+use anyhow::{Result, ensure};
 
-use anyhow::{Context as _, Result, ensure};
+use super::{
+    suites::{self, Suite},
+    tally::Tally,
+};
+use crate::{Outcome, build, lab, shell, vm};
 
-use super::tally::Tally;
-use crate::{Outcome, build, dist, lab, shell, vm};
-
-/// Runs the subset for `test --full` and CI. It takes minutes because the machine is emulated. The remaining tests of
-/// eBPF pinning run on the host's kernel.
-pub(super) fn essential() -> Result<Tally> {
-    run(&["departure", "guard", "pinning::filters"], &["rdma::rdma_carries_a_tree", "rdma::rdma_falls_back"])
+/// Runs the subset for `test --full`. The remaining tests of eBPF pinning run on the host's kernel.
+pub(super) fn essential(suites: &[Suite]) -> Result<Tally> {
+    let transfers = ["rdma::rdma_carries_a_tree", "rdma::rdma_falls_back"];
+    run(suites, &["departure", "guard", "pinning::filters"], &transfers)
 }
 
 /// All eBPF and RDMA tests.
-pub(super) fn all() -> Result<Tally> {
-    run(&["departure", "guard", "pinning"], &["rdma::"])
+pub(super) fn all(suites: &[Suite]) -> Result<Tally> {
+    run(suites, &["departure", "guard", "pinning"], &["rdma::"])
 }
 
-/// Builds the tests on the host and runs those that match the filters in the virtual machine.
-fn run(ebpf_tests: &[&str], transfers: &[&str]) -> Result<Tally> {
+/// Runs the tests that match the filters in the virtual machine.
+fn run(suites: &[Suite], ebpf_tests: &[&str], transfers: &[&str]) -> Result<Tally> {
     let mut total = Tally::default();
-    let mut suites =
-        vec![Suite { program: "rdma", filters: &[] }, Suite { program: "pair", filters: transfers }];
+    let mut selections = vec![("crates/sys/rdma", [].as_slice()), ("dataplane/pair", transfers)];
     if shell::target().join("bpf/dwcp-ebpf").is_file() {
-        suites.insert(0, Suite { program: "bpf", filters: ebpf_tests });
+        selections.insert(0, ("dataplane/bpf", ebpf_tests));
     } else {
         total.add(Tally::skipped("the eBPF programs are not built"));
     }
     let mut commands = Vec::new();
-    for suite in &suites {
-        let program = test_program(suite.program)?;
-        require_matches(&list_tests(&program)?, suite)?;
+    for (name, filters) in selections {
+        let program = suites::program(suites, name)?;
+        require_tests(&program, filters)?;
         // The tests run one at a time, because the machine is emulated and some tests take network interfaces down.
-        let filters = suite.filters.join(" ");
+        let filters = filters.join(" ");
         commands.push(format!("{} {filters} --test-threads=1 --show-output", vm::image::quoted(&program)));
     }
     let script = script_without_skips(&commands);
@@ -43,17 +43,18 @@ fn run(ebpf_tests: &[&str], transfers: &[&str]) -> Result<Tally> {
     Ok(total)
 }
 
-fn list_tests(program: &str) -> Result<String> {
-    shell::run_quietly(shell::command(program).args(["--list", "--format=terse"]))
+/// libtest exits with 0 if a filter matches nothing, so a renamed test would silently stop running.
+pub(super) fn require_tests(program: &str, filters: &[&str]) -> Result<()> {
+    let listing = shell::run_quietly(shell::command(program).args(["--list", "--format=terse"]))?;
+    require_matches(&listing, program, filters)
 }
 
-/// libtest exits with 0 if a filter matches nothing, so a renamed test would silently stop running.
-fn require_matches(listing: &str, suite: &Suite<'_>) -> Result<()> {
+fn require_matches(listing: &str, program: &str, filters: &[&str]) -> Result<()> {
     let names: Vec<_> = listing.lines().filter_map(|line| line.strip_suffix(": test")).collect();
-    ensure!(!names.is_empty(), "the test binary '{}' has no tests", suite.program);
-    for filter in suite.filters {
+    ensure!(!names.is_empty(), "the test binary '{program}' has no tests");
+    for filter in filters {
         let matches = names.iter().any(|name| name.contains(filter));
-        ensure!(matches, "the filter '{filter}' matches no test of '{}'", suite.program);
+        ensure!(matches, "the filter '{filter}' matches no test of '{program}'");
     }
     Ok(())
 }
@@ -66,9 +67,9 @@ fn script_without_skips(commands: &[String]) -> String {
     format!("log=$(mktemp)\n{{\n{runs}}} | tee $log\n! grep -qE '^(skipped: |failed: status)' $log\n")
 }
 
-/// Compares an RDMA stream with perftest. The clock counts instructions, so the ratio does not depend on host load. The
-/// binaries must already be built.
+/// Compares an RDMA stream with perftest. The clock counts instructions, so the ratio does not depend on host load.
 pub(super) fn against_perftest() -> Result<Tally> {
+    build::for_tests(&["rdma", "dwcp-dataplane"])?;
     let program = shell::target().join("debug/rdma").display().to_string();
     let machine = ["--rdma", "--counted", "--timeout", "600", "--"];
     let bench = ["env", "DWCP_BENCH_ROUNDS=3", "DWCP_BENCH_MIB=16", &program];
@@ -76,31 +77,12 @@ pub(super) fn against_perftest() -> Result<Tally> {
     in_machine(&arguments)
 }
 
-/// Checks a first transfer over each link of the `lab` benchmark against its target. The binaries must already be
-/// built.
+/// Checks a first transfer over each link of the `lab` benchmark against its target.
 pub(super) fn long_links() -> Result<Tally> {
-    Ok(tally(lab::start("debug", &["--first", "--gate"].map(String::from))?))
+    Ok(tally(lab::run(&["--dev", "--first", "--gate"].map(String::from))?))
 }
 
-/// Packages the test binaries, then installs, runs and purges the package in the virtual machine.
-/// `with_operations` adds `dwcp validate`, `upgrade`, `rollback` and `grant`, which take minutes on an emulated CPU.
-pub(super) fn package_tests(with_operations: bool) -> Result<Tally> {
-    if shell::find("dpkg-deb").is_none() || !Path::new("/lib/systemd/systemd").exists() {
-        return Ok(Tally::skipped("this system has no dpkg-deb or no systemd"));
-    }
-    // The package is not compressed, because an emulated CPU decompresses slowly.
-    let package = dist::package(&shell::target().join("debug"), &shell::target().join("vm/dist"), "none")?;
-    let program = test_program("booted")?;
-    require_matches(&list_tests(&program)?, &Suite { program: "booted", filters: &[] })?;
-    let package = format!("DWCP_TEST_PACKAGE={}", package.display());
-    let operations = format!("DWCP_TEST_OPERATIONS={with_operations}");
-    let words =
-        ["--systemd", "--timeout", "1500", "--", "env", &package, &operations, "RUST_BACKTRACE=0", &program];
-    let arguments: Vec<String> = words.into_iter().chain(["--nocapture"]).map(String::from).collect();
-    in_machine(&arguments)
-}
-
-fn in_machine(arguments: &[String]) -> Result<Tally> {
+pub(super) fn in_machine(arguments: &[String]) -> Result<Tally> {
     Ok(tally(vm::run(arguments)?))
 }
 
@@ -112,37 +94,13 @@ fn tally(outcome: Outcome) -> Tally {
     }
 }
 
-/// Tests of one program.
-struct Suite<'a> {
-    program: &'a str,
-    /// Substrings of test names; empty selects all tests.
-    filters: &'a [&'a str],
-}
-
-/// The path of a test binary, from cargo's JSON messages. It builds the whole workspace, as the `tests` step does,
-/// because a single package would select other features and cause a rebuild.
-fn test_program(test: &str) -> Result<String> {
-    let mut cargo = build::workspace("test");
-    cargo.args(["--quiet", "--test", test, "--no-run"]);
-    let output =
-        cargo.arg("--message-format=json").stderr(Stdio::inherit()).output().context("cargo test")?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let named = text.lines().filter_map(executable).rfind(|path| path.contains(test));
-    named.map(String::from).context("cargo reported no test binary")
-}
-
-fn executable(line: &str) -> Option<&str> {
-    let (_, rest) = line.split_once("\"executable\":\"")?;
-    rest.split_once('"').map(|(path, _)| path)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_filter_that_matches_nothing_is_an_error() {
-        let check = |listing, filters| require_matches(listing, &Suite { program: "bpf", filters });
+        let check = |listing, filters| require_matches(listing, "bpf", filters);
         assert!(check("guard::floods: test\n", &["guard"]).is_ok());
         assert!(
             check("guard::floods: test\n", &["guard", "gone"]).unwrap_err().to_string().contains("'gone'")
@@ -159,13 +117,5 @@ mod tests {
         assert!(passes("echo ok"));
         assert!(!passes("false"));
         assert!(!passes("echo 'skipped: no namespaces'"));
-    }
-
-    #[test]
-    fn the_program_is_named_in_cargos_messages() {
-        let line =
-            r#"{"reason":"compiler-artifact","filenames":["/t/bpf-1"],"executable":"/t/bpf-1","fresh":true}"#;
-        assert_eq!(executable(line), Some("/t/bpf-1"));
-        assert_eq!(executable(r#"{"reason":"compiler-artifact","executable":null}"#), None);
     }
 }

@@ -49,7 +49,8 @@ pub(super) fn make(kernel: &Kernel, directory: &Path, request: &Request) -> Resu
     for name in ["host", "upper", "new"] {
         fs::create_dir_all(root.join(name)).with_context(|| name.to_owned())?;
     }
-    executable(&root.join("command"), &script(request))?;
+    let preparation = if request.rdma { RDMA_PORTS } else { "" };
+    executable(&root.join("command"), &script(&request.command, preparation))?;
     seal(directory, &init(&modules, request.first))
 }
 
@@ -147,15 +148,15 @@ pub(super) fn private_mounts() -> String {
 }
 
 /// The guest script, which runs the command in the workspace with this process's `PATH` and `HOME`.
-fn script(request: &Request) -> String {
-    let words: Vec<String> = request.command.iter().map(|word| quoted(word)).collect();
+pub(super) fn script(command: &[String], preparation: &str) -> String {
+    let words: Vec<String> = command.iter().map(|word| quoted(word)).collect();
     let path = std::env::var("PATH").unwrap_or_default();
     let home = std::env::var("HOME").unwrap_or_else(|_| "/root".into());
     format!(
         "export PATH={} HOME={}\n{}cd {}\nexec {}\n",
         quoted(&path),
         quoted(&home),
-        if request.rdma { RDMA_PORTS } else { "" },
+        preparation,
         quoted(&shell::root().to_string_lossy()),
         words.join(" ")
     )
@@ -238,7 +239,8 @@ mod tests {
             clock: crate::vm::Clock::Wall,
             first,
         };
-        let text = shell::run_quietly(shell::command("sh").args(["-c", &script(&request)])).unwrap();
+        let text =
+            shell::run_quietly(shell::command("sh").args(["-c", &script(&request.command, "")])).unwrap();
         assert_eq!(text, "a b|it's|$HOME|");
     }
 

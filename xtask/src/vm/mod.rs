@@ -3,6 +3,7 @@
 //! retried, but the command never is. With `--systemd`, the command runs as a systemd service. With `--counted`, the
 //! guest's clock counts instructions, so measured rates do not depend on host load.
 pub(crate) mod image;
+pub(crate) mod namespaces;
 mod systemd;
 
 use std::{

@@ -1,48 +1,75 @@
-//! The part of the init script that starts systemd as PID 1 of the virtual machine. The command runs as a service, and
-//! the machine powers off when it exits.
+//! Configures systemd to run one command as a service and then to shut down, and starts it as PID 1 of the virtual
+//! machine.
 
-/// Switches to the overlay root and executes systemd.
+/// The end of the virtual machine's init script, which switches to the overlay root and executes systemd.
 pub(super) fn first() -> String {
     let own_folders = super::image::private_mounts();
-    let masks: String = MASKED.iter().map(|unit| format!("ln -sf /dev/null $units/{unit}\n")).collect();
-    // `/.dockerenv` is removed because systemd would otherwise not mount /proc, /sys and cgroups. Generators are
-    // disabled so that the host's fstab, init.d scripts and database clusters produce no units. A machine ID tells
-    // systemd that this is not the first boot, so it does not enable units from presets.
+    let units = units("/new", &SERIAL_PORTS);
+    // `/.dockerenv` is removed because systemd would otherwise not mount /proc, /sys and cgroups.
     format!(
         "mount --move /dev /new/dev\n\
          {own_folders}\
-         units=/new/etc/systemd/system\n\
-         {masks}\
-         rm -rf $units/multi-user.target.wants $units/sysinit.target.wants $units/timers.target.wants\n\
-         generators=/new/etc/systemd/system-generators; mkdir -p $generators\n\
-         for name in /new/lib/systemd/system-generators/*; do ln -sf /dev/null $generators/${{name##*/}}; done\n\
+         {units}\
          rm -f /new/.dockerenv\n\
-         : > /new/etc/fstab; echo 0123456789abcdef0123456789abcdef > /new/etc/machine-id\n\
          cp /command /new/command\n\
-         cat > $units/xtask.service <<'END'\n{COMMAND_UNIT}END\n\
-         cat > $units/xtask.target <<'END'\n{TARGET_UNIT}END\n\
          /bin/busybox stty -F /new/dev/ttyS0 raw\n\
          exec switch_root /new /lib/systemd/systemd --unit=xtask.target --log-target=kmsg --show-status=no\n"
     )
 }
 
+/// How the command's service reports to the host.
+pub(super) struct Output {
+    /// Receives what the command prints.
+    pub(super) file: &'static str,
+    /// Shell commands that run before the command.
+    pub(super) before: &'static str,
+    /// Shell commands that report `$EXIT_STATUS` and shut the system down.
+    pub(super) after: &'static str,
+}
+
 /// Reports the command's status on the status port, as the plain init script does.
-const COMMAND_UNIT: &str = "\
-[Unit]
-Description=The command of this machine
-After=basic.target
-Requires=basic.target
-[Service]
-Type=oneshot
-ExecStartPre=/bin/sh -c 'echo booted > /dev/ttyS1'
-ExecStart=/bin/sh /command
-StandardInput=null
-StandardOutput=file:/dev/ttyS0
-StandardError=inherit
-TimeoutStartSec=infinity
-LimitMEMLOCK=infinity
-ExecStopPost=/bin/sh -c 'echo \"exit $EXIT_STATUS\" > /dev/ttyS1; sync; systemctl poweroff -ff'
-";
+const SERIAL_PORTS: Output = Output {
+    file: "/dev/ttyS0",
+    before: "echo booted > /dev/ttyS1",
+    after: "echo \"exit $EXIT_STATUS\" > /dev/ttyS1; sync; systemctl poweroff -ff",
+};
+
+/// Script lines that make `xtask.target` run `/command` in the overlay at `root`, and start none of the host's services.
+pub(super) fn units(root: &str, output: &Output) -> String {
+    let masks: String = MASKED.iter().map(|unit| format!("ln -sf /dev/null $units/{unit}\n")).collect();
+    let service = service(output);
+    // Generators are disabled so that the host's fstab, init.d scripts and database clusters produce no units. A machine
+    // ID tells systemd that this is not the first boot, so it does not enable units from presets.
+    format!(
+        "units={root}/etc/systemd/system\n\
+         {masks}\
+         rm -rf $units/multi-user.target.wants $units/sysinit.target.wants $units/timers.target.wants\n\
+         generators={root}/etc/systemd/system-generators; mkdir -p $generators\n\
+         for name in {root}/lib/systemd/system-generators/*; do ln -sf /dev/null $generators/${{name##*/}}; done\n\
+         : > {root}/etc/fstab; echo 0123456789abcdef0123456789abcdef > {root}/etc/machine-id\n\
+         cat > $units/xtask.service <<'END'\n{service}END\n\
+         cat > $units/xtask.target <<'END'\n{TARGET_UNIT}END\n"
+    )
+}
+
+fn service(Output { file, before, after }: &Output) -> String {
+    format!(
+        "[Unit]\n\
+         Description=The command of this machine\n\
+         After=basic.target\n\
+         Requires=basic.target\n\
+         [Service]\n\
+         Type=oneshot\n\
+         ExecStartPre=/bin/sh -c '{before}'\n\
+         ExecStart=/bin/sh /command\n\
+         StandardInput=null\n\
+         StandardOutput=file:{file}\n\
+         StandardError=inherit\n\
+         TimeoutStartSec=infinity\n\
+         LimitMEMLOCK=infinity\n\
+         ExecStopPost=/bin/sh -c '{after}'\n"
+    )
+}
 
 const TARGET_UNIT: &str = "\
 [Unit]

@@ -89,7 +89,7 @@ fn replay() {
 #[test]
 fn all_data_arrives_despite_lane_failures() {
     let mut died = 0;
-    for seed in 1..=seeds() {
+    for seed in selected(1) {
         let ended = run(seed, with_lane_failures(seed));
         assert_eq!(ended.broken, 0, "seed {seed}: lanes died, connections must not");
         died += ended.lanes_failed;
@@ -100,7 +100,7 @@ fn all_data_arrives_despite_lane_failures() {
 #[test]
 fn resets_reach_the_other_end_and_touch_no_other_connection() {
     let mut broken = 0;
-    for seed in 1..=seeds() {
+    for seed in selected(1) {
         broken += run(seed, with_resets(seed)).broken;
     }
     assert!(broken > seeds() / 2, "{broken}");
@@ -108,8 +108,9 @@ fn resets_reach_the_other_end_and_touch_no_other_connection() {
 
 #[test]
 fn striped_data_arrives_in_order_despite_lane_failures() {
-    let (runs, mut striped_bytes) = (seeds().div_ceil(10), 0);
-    for seed in 1..=runs {
+    let runs = seeds().div_ceil(10);
+    let mut striped_bytes = 0;
+    for seed in selected(10) {
         striped_bytes += run(seed, with_stripes(seed)).striped_bytes;
     }
     assert!(
@@ -125,6 +126,13 @@ fn windows_grow_if_the_reader_keeps_up() {
     world.length = Some(8 << 20);
     let ended = world.run();
     assert!(ended.held_max > 256 * 1024, "{}: the window never grew", ended.held_max);
+}
+
+/// The seeds of a test that runs a `divisor`th as many as the others. `DWCP_TUNNEL_FIRST` is the number to skip.
+fn selected(divisor: u64) -> std::ops::RangeInclusive<u64> {
+    let skipped =
+        std::env::var("DWCP_TUNNEL_FIRST").ok().and_then(|text| text.parse().ok()).unwrap_or(0) / divisor;
+    skipped + 1..=skipped + seeds().div_ceil(divisor)
 }
 
 fn seeds() -> u64 {
