@@ -1,0 +1,50 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: rust:1.95.0-bookworm
+      # The tests create namespaces, mounts and loop devices, and load eBPF programs.
+      options: --privileged --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # This is the oldest supported Rust. Without the pin, a new lint could fail an unrelated change.
+      - name: Select the toolchain
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup override set 1.95.0
+          rustup component add clippy rustfmt
+      - name: Test a change
+        if: github.event_name == 'push' || github.event_name == 'pull_request'
+        timeout-minutes: 45
+        run: .ci/run
+      - name: Run every check
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: cargo xtask test --all
+      - name: Keep the logs of a failed run
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-logs
+          path: |
+            target/test-logs
+            target/*.log

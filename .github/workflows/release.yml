@@ -1,0 +1,61 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  package:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # Debian 12 determines the oldest glibc on which the programs start.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Select the toolchain
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup override set 1.95.0
+          rustup component add clippy rustfmt
+      - name: Check the version, and extract its changelog
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          grep -Fx "version = \"$version\"" Cargo.toml
+          awk -v version="$version" '/^## / { wanted = ($2 == version); next } wanted' CHANGELOG.md > notes.md
+          test -s notes.md
+      - name: Run every check
+        run: cargo xtask test --all
+      - name: Build the Debian package and the tarball
+        run: |
+          cargo xtask dist
+          mkdir release
+          cp notes.md target/dist/*.deb target/dist/*.tar.* release
+          cd release
+          sha256sum dwcp* > SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: release
+          if-no-files-found: error
+
+  draft:
+    needs: package
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - name: Create a draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md dwcp* SHA256SUMS
