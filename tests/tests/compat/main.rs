@@ -1,29 +1,40 @@
-//! The compatibility promises of release 0.1.0 (commit 3f9bbb1): programs keep working, its nodes interoperate with this
-//! build, and its stored data opens whole.
+//! The compatibility promises to every release: programs keep working, its nodes interoperate with this build, and its
+//! stored data opens in full.
 //!
-//! The files in `release/` were recorded from that release's binaries and must not be recorded again to make a test pass.
-//! To record a later release, point `DWCP_RECORD_WITH` at the directory of its binaries and run these tests: each one
-//! then records its fixture before it checks it. The tests need root, for private mount and network namespaces.
+//! Each directory in `release/` was recorded from that release's binaries, and must not be recorded again to make a
+//! test pass. [`record`] adds a release, and [`mixed`] runs a release's binaries together with this build. The tests
+//! need root, for private mount and network namespaces and for loop devices.
+mod api_listing;
 mod api_signatures;
 mod client;
-mod handshake;
+mod disk;
+mod fleet_state;
+mod mixed;
 mod node;
+mod record;
+mod recording;
+mod releases;
+mod ssh_startup;
 mod state;
 mod surface;
+mod swarm;
 mod tls_peer;
+mod transfer;
 
-use std::path::{Path, PathBuf};
-
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/release").join(name)
-}
-
-/// The binaries to record fixtures with, if recording was asked for.
-fn release_binaries() -> Option<PathBuf> {
-    std::env::var_os("DWCP_RECORD_WITH").map(PathBuf::from)
-}
+use std::path::PathBuf;
 
 /// The binaries of this build; `cargo build` puts them next to the `deps` directory of the tests.
 fn current_binaries() -> PathBuf {
     std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+}
+
+/// The directory of a release's binaries, if the environment variable is set. A relative path starts at the repository.
+fn binaries_in(variable: &str) -> Option<PathBuf> {
+    let directory = repository().join(std::env::var_os(variable)?);
+    assert!(directory.join("dwcp").exists(), "{variable}: {} does not contain dwcp", directory.display());
+    Some(directory)
+}
+
+fn repository() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
 }

@@ -13,6 +13,8 @@ use tempfile::TempDir;
 
 /// Where every file of a test is, as seen inside its sandbox.
 pub(crate) const ROOT: &str = "/run/compat";
+/// An address at which a test listens in place of a node.
+pub(crate) const RELAY: &str = "127.0.0.3:9003";
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `body` in a thread that has its own loopback interface and an empty, disk-backed [`ROOT`].
@@ -31,7 +33,9 @@ pub(crate) fn sandboxed(body: impl FnOnce() + Send) {
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
         body();
     };
-    std::thread::scope(|scope| scope.spawn(enter).join().unwrap());
+    let name = std::thread::current().name().unwrap_or_default().to_owned();
+    let thread = std::thread::Builder::new().name(name);
+    std::thread::scope(|scope| thread.spawn_scoped(scope, enter).unwrap().join().unwrap());
 }
 
 pub(crate) fn bind(source: &Path, target: &str) {
@@ -52,10 +56,25 @@ pub(crate) fn read(relative: &str) -> Vec<u8> {
     fs::read(path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
 }
 
+/// Incompressible bytes that depend only on `seed`.
+pub(crate) fn random_bytes(seed: &str, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
 #[track_caller]
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    until_some(what, || holds().then_some(()));
+}
+
+#[track_caller]
+pub(crate) fn until_some<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
-    while !holds() {
+    loop {
+        if let Some(found) = poll() {
+            return found;
+        }
         assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -70,13 +89,13 @@ pub(crate) fn dwcp(binaries: &Path) -> Command {
 
 /// A running `dwcp server`, stopped when dropped.
 pub(crate) struct Node {
-    name: char,
+    pub(crate) name: char,
     binaries: PathBuf,
     server: Child,
 }
 
 impl Node {
-    /// Starts node `a` on 127.0.0.1 or `b` on 127.0.0.2. It exports `ROOT/NAME/data` as `data`.
+    /// Starts node `a` on 127.0.0.1, `b` on 127.0.0.2, and so on. It exports `ROOT/NAME/data` as `data`.
     pub(crate) fn start(name: char, binaries: &Path) -> Self {
         let (home, ip) = (path(&name.to_string()), ip_of(name));
         for part in ["state", "run", "data"] {
@@ -113,6 +132,34 @@ impl Node {
         [a, b]
     }
 
+    /// The first node creates a cluster, and the others join it with the label `tier=edge`. Each opens
+    /// `ROOT/NAME/shared` to all members as `shared`.
+    pub(crate) fn form_cluster(nodes: &[&Self]) {
+        nodes[0].run("cluster init --region north");
+        for node in &nodes[1..] {
+            let invitation = nodes[0].run("cluster token --label tier=edge");
+            node.run(&format!("cluster join --token {}", invitation.trim()));
+        }
+        for node in nodes {
+            node.add_export("shared", "--access read-write --members all");
+        }
+    }
+
+    /// Creates and exports `ROOT/NAME/export`.
+    pub(crate) fn add_export(&self, export: &str, flags: &str) {
+        let directory = path(&format!("{}/{export}", self.name));
+        fs::create_dir(&directory).unwrap();
+        self.run(&format!("exports add {export} {directory} {flags}"));
+    }
+
+    /// Waits until this member knows of `count` pools that accept copies.
+    pub(crate) fn wait_for_pools(&self, count: usize) {
+        until("the pools are announced", || {
+            let pools = self.json("datasets pools")["pools"].take();
+            pools.as_array().unwrap().iter().filter(|pool| pool["state"] == "accepting").count() == count
+        });
+    }
+
     pub(crate) fn socket(&self) -> String {
         path(&format!("{}/run/control.sock", self.name))
     }
@@ -136,9 +183,15 @@ impl Node {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// The last document that a command prints. The command must succeed.
     #[track_caller]
     pub(crate) fn json(&self, arguments: &str) -> Value {
-        serde_json::from_str(&self.run(&format!("--json {arguments}"))).unwrap()
+        last_document(self.run(&format!("--json {arguments}")).as_bytes()).expect(arguments)
+    }
+
+    /// The last document that a command prints, whatever its exit code.
+    pub(crate) fn try_json(&self, arguments: &str) -> Option<Value> {
+        last_document(&self.output(&format!("--json {arguments}")).stdout)
     }
 
     /// The body of `GET route`.
@@ -170,6 +223,10 @@ impl Drop for Node {
     }
 }
 
-fn ip_of(name: char) -> &'static str {
-    if name == 'a' { "127.0.0.1" } else { "127.0.0.2" }
+fn last_document(output: &[u8]) -> Option<Value> {
+    serde_json::Deserializer::from_slice(output).into_iter().last()?.ok()
+}
+
+fn ip_of(name: char) -> String {
+    format!("127.0.0.{}", name as u8 - b'a' + 1)
 }

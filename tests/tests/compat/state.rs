@@ -1,26 +1,25 @@
-//! The data that the release stored opens whole: state store, backups, identity, overrides, cluster records, baselines,
-//! dictionaries and a partial file.
+//! The data that each release stored opens in full: state store, backups, identity, overrides, cluster records,
+//! baselines, dictionaries and a partial file.
 //!
-//! `release/state.tar.gz` holds the directories of two stopped nodes. Their keys were made for this test only.
+//! The fixture holds the directories of two stopped nodes. Their keys were made for this test only.
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::node::{Node, ROOT, bind, path, read, sandboxed, until, write};
-use crate::{current_binaries, fixture, release_binaries};
+use crate::node::{Node, path, random_bytes, read, until, write};
+use crate::releases::{Release, check_each};
+use crate::{current_binaries, disk};
+
+pub(crate) const FIXTURE: &str = "state.tar.xz";
 
 #[test]
-fn this_build_takes_over_the_state_of_the_release() {
-    if let Some(binaries) = release_binaries() {
-        sandboxed(|| record(&binaries));
-    }
-    sandboxed(|| check(&current_binaries()));
+fn this_build_takes_over_the_state_of_each_release() {
+    check_each(|release| check(release, &current_binaries()));
 }
 
-/// A cluster that the release created gets data addresses and an owner key.
+/// A cluster that 0.1.0 created gets data addresses and an owner key.
 fn adopt_owner_key(a: &Node, b: &Node) {
     until("both members have published their data addresses", || {
         let status = a.json("cluster status");
@@ -33,8 +32,9 @@ fn adopt_owner_key(a: &Node, b: &Node) {
     assert_eq!(b.json("cluster status")["members"][0]["region"], "north");
 }
 
-fn check(binaries: &Path) {
-    tar(&["-xzpf", fixture("state.tar.gz").to_str().unwrap()]);
+fn check(release: &Release, binaries: &Path) {
+    let is_first_release = release.version == "0.1.0";
+    disk::restore(&release.fixture(if is_first_release { "state.tar.gz" } else { FIXTURE }));
     write_large_source();
     let expected: Value = serde_json::from_slice(&read("expected.json")).unwrap();
     let [a, b] = ['a', 'b'].map(|name| Node::start(name, binaries));
@@ -46,7 +46,10 @@ fn check(binaries: &Path) {
     });
     b.run("cluster set colour blue");
     assert_eq!(a.run("cluster get colour"), "blue\n");
-    adopt_owner_key(&a, &b);
+    // Later releases create the key with the cluster.
+    if is_first_release {
+        adopt_owner_key(&a, &b);
+    }
     until("the dictionary is loaded", || {
         a.json("stats compression")["dictionary_size_bytes"].as_u64() > Some(0)
     });
@@ -78,10 +81,8 @@ fn check(binaries: &Path) {
     }
 }
 
-fn record(binaries: &Path) {
-    // Only flushed chunks of a partial file count after a reboot, so record under another boot ID.
-    write("boot_id", "7a1f0c52-93be-4d0a-8c44-5e2b6f9d1e07\n");
-    bind(Path::new(&path("boot_id")), "/proc/sys/kernel/random/boot_id");
+pub(crate) fn record(release: &Release, binaries: &Path) {
+    disk::create();
     let [a, b] = Node::pair(binaries);
     // Baselines and dictionaries are only kept for slow paths.
     a.run("config set transport.pacing_rate=40Mbps");
@@ -122,22 +123,12 @@ fn record(binaries: &Path) {
     let expected = json!({"a": stored_state(&a), "b": stored_state(&b), "paused": paused, "last_in_backup": last_in_backup});
     write("expected.json", expected.to_string());
     drop((a, b));
-    let archive = fixture("state.tar.gz");
-    let members =
-        "a/state a/data b/state b/data tree image passphrase plain.backup encrypted.backup expected.json";
-    tar(&[
-        &["--format=posix", "-czf", archive.to_str().unwrap()],
-        &members.split(' ').collect::<Vec<_>>()[..],
-    ]
-    .concat());
+    fs::remove_file(path("large")).unwrap();
+    disk::save(&release.fixture(FIXTURE));
 }
 
 /// The part of a node's state that a restart must not change.
 fn stored_state(node: &Node) -> Value {
-    let pick = |list: &Value, fields: &str| -> Vec<Value> {
-        let entries = list.as_array().unwrap_or_else(|| panic!("no list with {fields}")).iter();
-        entries.map(|entry| fields.split(' ').map(|field| (field, entry[field].clone())).collect()).collect()
-    };
     let config = node.json("config show")["config"].clone();
     json!({
         "identity": node.identity(),
@@ -155,9 +146,15 @@ fn stored_state(node: &Node) -> Value {
     })
 }
 
+/// The entries of `list`, each with only the space-separated `fields`.
+pub(crate) fn pick(list: &Value, fields: &str) -> Vec<Value> {
+    let entries = list.as_array().unwrap_or_else(|| panic!("no list with {fields}")).iter();
+    entries.map(|entry| fields.split(' ').map(|field| (field, entry[field].clone())).collect()).collect()
+}
+
 /// Asserts that `actual` has everything in `expected`. Objects may have gained fields, and lists entries.
 #[track_caller]
-fn assert_contains(actual: &Value, expected: &Value, what: &str) {
+pub(crate) fn assert_contains(actual: &Value, expected: &Value, what: &str) {
     fn contains(actual: &Value, expected: &Value) -> bool {
         match (actual, expected) {
             (Value::Object(_), Value::Object(old)) => {
@@ -170,12 +167,11 @@ fn assert_contains(actual: &Value, expected: &Value, what: &str) {
         }
     }
     assert!(!expected.is_null(), "{what} was not recorded");
-    match expected.as_object() {
-        Some(parts) => {
-            parts.iter().for_each(|(key, old)| assert_contains(&actual[key], old, &format!("{what}.{key}")))
-        }
-        None => assert!(contains(actual, expected), "{what}:\nfound    {actual}\nexpected {expected}"),
+    // Comparing the parts one by one gives a shorter message.
+    for (key, old) in expected.as_object().into_iter().flatten() {
+        assert!(contains(&actual[key], old), "{what}.{key}:\nfound    {}\nexpected {old}", actual[key]);
     }
+    assert!(contains(actual, expected), "{what}:\nfound    {actual}\nexpected {expected}");
 }
 
 /// Written again for each run to keep the archive small. Each chunk is a tenth random, so the partial file is small, too.
@@ -190,21 +186,10 @@ fn write_large_source() {
     file.set_modified(UNIX_EPOCH + Duration::new(1_750_000_000, 250)).unwrap();
 }
 
-fn random_bytes(seed: &str, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
-}
-
 /// Small files that share their keys and differ in their values, as a dictionary needs them.
 fn document(number: u64) -> String {
     let key = |index: u64| blake3::hash(&index.to_le_bytes()).to_hex()[..24].to_owned();
     (0..150).map(|index| format!("\"{}\": {},\n", key(index), (index + 1) * number % 97)).collect()
-}
-
-fn tar(arguments: &[&str]) {
-    let status = Command::new("tar").args(["--warning=no-timestamp", "-C", ROOT]).args(arguments).status();
-    assert!(status.unwrap().success());
 }
 
 const CHUNK_BYTES: u64 = 512 << 10;

@@ -1,33 +1,43 @@
-//! The release's commands, flags, configuration keys, routes, JSON fields, metrics and exit codes still exist.
+//! The commands, flags, configuration keys, routes, JSON fields, metrics and exit codes of every release still exist.
 //!
-//! `release/surface.txt` lists them, one per line. This build may offer more.
+//! The fixture lists them, one per line. This build may offer more.
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
 
+use crate::current_binaries;
 use crate::node::{Node, dwcp, path, sandboxed, write};
-use crate::{current_binaries, fixture, release_binaries};
+use crate::releases::Release;
+
+pub(crate) const FIXTURE: &str = "surface.txt";
 
 type Surface = BTreeSet<String>;
 
 #[test]
-fn everything_the_release_offered_is_still_there() {
-    if let Some(binaries) = release_binaries() {
-        sandboxed(|| {
-            let lines: String = surface(&binaries).into_iter().map(|line| line + "\n").collect();
-            fs::write(fixture("surface.txt"), lines).unwrap();
-        });
-    }
+fn everything_that_a_release_offered_is_still_there() {
     sandboxed(|| {
         let binaries = current_binaries();
-        let (released, current) = (fs::read_to_string(fixture("surface.txt")).unwrap(), surface(&binaries));
+        let current = surface(&binaries);
         let is_kept = |line: &str| current.contains(line) || is_hidden_alias(&binaries, line);
         assert!(!is_kept("command send --no-such-flag") && !is_kept("key no.such.key"), "the check can fail");
-        let lost: Vec<_> = released.lines().filter(|line| !is_kept(line)).collect();
-        assert!(lost.is_empty(), "no longer offered:\n{}", lost.join("\n"));
+        for release in Release::all() {
+            let released = release.read(FIXTURE);
+            let lost: Vec<_> = released.lines().filter(|line| !is_kept(line)).collect();
+            assert!(
+                lost.is_empty(),
+                "offered by {}, but not any more:\n{}",
+                release.version,
+                lost.join("\n")
+            );
+        }
     });
+}
+
+pub(crate) fn record(release: &Release, binaries: &Path) {
+    let lines: String = surface(binaries).into_iter().map(|line| line + "\n").collect();
+    fs::write(release.fixture(FIXTURE), lines).unwrap();
 }
 
 /// A renamed command, flag or key may be absent from the listings as long as it is still accepted.
@@ -49,6 +59,8 @@ fn surface(binaries: &Path) -> Surface {
     let mut surface = Surface::new();
     add_commands(binaries, &[], &BTreeSet::new(), &mut surface);
     let [a, _b] = Node::pair(binaries);
+    // Some commands and metrics exist only in a cluster.
+    Node::form_cluster(&[&a]);
     write("file", "content");
     write("invalid.yaml", "transport: {max_streams: many}");
     fs::create_dir(path("with-fifo")).unwrap();
@@ -60,8 +72,34 @@ fn surface(binaries: &Path) -> Surface {
         "send --no-such-flag",
         "config validate invalid.yaml",
         "wait drained --timeout 100ms",
+        "sync file b:data/",
+        "sync -a missing b:data/",
+        "sync --no-such-flag file b:data/",
+        "copy a:shared/ unknown:shared/",
+        "orders show 99",
+        "datasets show missing",
+        "store file --name file",
+        "cluster get missing",
     ] {
         surface.insert(format!("exit {} {arguments}", a.output(arguments).status.code().unwrap()));
+    }
+    // The command builds these documents itself, so the OpenAPI description does not have them.
+    for arguments in [
+        "version",
+        "identity",
+        "exports",
+        "config get mode",
+        "config explain mode",
+        "config validate invalid.yaml",
+        "cluster status",
+        "cluster token",
+        "backup state --output backup",
+        "sync -a file b:data/copy",
+        "ls b:data/",
+        "check invalid.yaml b:data/",
+    ] {
+        let document = a.try_json(arguments).unwrap_or_else(|| panic!("`{arguments}` prints no JSON"));
+        add_fields(&format!("json {arguments}: "), &document, &mut surface);
     }
     let keys = a.json("config show");
     surface.extend(keys["config"].as_object().unwrap().keys().map(|key| format!("key {key}")));
@@ -95,6 +133,18 @@ fn add_commands(binaries: &Path, words: &[&str], global: &BTreeSet<String>, surf
     }
 }
 
+/// Adds the path of every field in `value` after `prefix`.
+fn add_fields(prefix: &str, value: &Value, surface: &mut Surface) {
+    for entry in value.as_array().into_iter().flatten() {
+        add_fields(&format!("{prefix}[]"), entry, surface);
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let path = format!("{prefix}.{name}");
+        add_fields(&path, field, surface);
+        surface.insert(path);
+    }
+}
+
 fn add_routes(openapi: &Value, surface: &mut Surface) {
     let members = |value: &Value| value.as_object().cloned().unwrap_or_default();
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -107,7 +157,9 @@ fn add_routes(openapi: &Value, surface: &mut Surface) {
         }
     }
     for (name, schema) in members(&openapi["components"]["schemas"]) {
-        for (field, kind) in members(&schema["properties"]) {
+        // A schema with a flattened struct has its fields in the parts of `allOf`.
+        let parts = [vec![schema.clone()], items(&schema["allOf"])].concat();
+        for (field, kind) in parts.iter().flat_map(|part| members(&part["properties"])) {
             let kind = [&kind["type"], &kind["$ref"]].into_iter().find(|kind| !kind.is_null());
             let kind = kind.map_or("any".to_owned(), |kind| kind.to_string().replace('"', ""));
             surface

@@ -1,0 +1,137 @@
+//! Runs the binaries of a release (0.2.0 or later) together with this build. A recording cannot show that members of two
+//! versions agree, or that the release accepts what this build sends. The tests run only on request:
+//!
+//! ```sh
+//! DWCP_MIXED_WITH=DIR cargo test -p dwcp-tests --test compat mixed::
+//! ```
+use std::fs;
+use std::path::Path;
+
+use crate::node::{Node, path, random_bytes, read, sandboxed, until, write};
+use crate::ssh_startup::sync_through;
+use crate::{binaries_in, current_binaries};
+
+const VARIABLE: &str = "DWCP_MIXED_WITH";
+
+/// The release forms the cluster, and the members are upgraded one at a time. `a` stores the owner key.
+#[test]
+fn a_cluster_works_at_each_step_of_a_rolling_upgrade() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    sandboxed(|| {
+        let [a, b, c] = ['a', 'b', 'c'].map(|name| Node::start(name, &released));
+        Node::form_cluster(&[&a, &b, &c]);
+        for node in [&a, &b, &c] {
+            node.add_export("pool", "--pool 100MB --members all");
+        }
+
+        let b = upgrade(b);
+        let members = [&a, &b, &c];
+        replicate(&b, &members, "from-upgraded");
+        replicate(&c, &members, "from-released");
+        store(&b, &members, "by-upgraded");
+        store(&c, &members, "by-released");
+
+        // Now this build signs with the owner key, and the release verifies those signatures.
+        let a = upgrade(a);
+        let members = [&a, &b, &c];
+        replicate(&c, &members, "signed-by-upgraded");
+        for name in ["by-upgraded", "by-released"] {
+            a.run(&format!("datasets remove {name}"));
+        }
+        until("every holder deletes its copies", || members.iter().all(|member| copies_at(member) == 0));
+    });
+}
+
+#[test]
+fn sync_pushes_and_pulls_with_the_release_at_either_end() {
+    let Some(released) = binaries_in(VARIABLE) else { return };
+    sandboxed(|| {
+        write_tree("tree");
+        let current = current_binaries();
+        for (near, far) in [(&current, &released), (&released, &current)] {
+            // The lanes go directly to a port of the far node, and then inside the remote shell.
+            for ports in ["50000-50010", "none"] {
+                write("copy/stale", "");
+                sync(near, far, ports, ["tree/", "127.0.0.1:copy/"]);
+                assert!(!Path::new(&path("copy/stale")).exists());
+                sync(near, far, ports, ["127.0.0.1:copy/", "pulled/"]);
+                assert_same_tree("tree", "pulled");
+                fs::remove_dir_all(path("copy")).unwrap();
+                fs::remove_dir_all(path("pulled")).unwrap();
+            }
+        }
+    });
+}
+
+fn upgrade(node: Node) -> Node {
+    let name = node.name;
+    drop(node);
+    let node = Node::start(name, &current_binaries());
+    until("the upgraded member takes part", || node.output("cluster set upgraded yes").status.success());
+    node
+}
+
+/// Sends a tree from `author` to all other members. Meanwhile, the author and then the owner key change the order.
+fn replicate(author: &Node, members: &[&Node], name: &str) {
+    let source = format!("{}/shared/{name}", author.name);
+    write_tree(&source);
+    // At this rate, the order would take minutes.
+    author.run("config set transport.pacing_rate=64kbps");
+    let order = format!("replicate {}:shared/{name} --to all --into shared/ --delete --detach", author.name);
+    let id = author.json(&order)["id"].take();
+    let wait_for = |field: &str, value: &str| {
+        for member in members {
+            until(&format!("{} shows the {field} {value}", member.name), || {
+                member.try_json(&format!("orders show {id}")).is_some_and(|order| order[field] == value)
+            });
+        }
+    };
+    author.run(&format!("orders change {id} --priority high"));
+    wait_for("priority", "high");
+    members[0].run(&format!("orders pause {id}"));
+    wait_for("state", "paused");
+    author.run(&format!("orders resume {id}"));
+    author.run("config unset transport.pacing_rate");
+    wait_for("state", "done");
+    for member in members {
+        assert_same_tree(&source, &format!("{}/shared/{name}", member.name));
+    }
+}
+
+/// Stores a data set on the two other members, and fetches it at every member.
+fn store(author: &Node, members: &[&Node], name: &str) {
+    write_tree(name);
+    author.wait_for_pools(members.len());
+    author.run(&format!("store {name} --name {name} --copies 2 --where all --readers all"));
+    for member in members {
+        until(&format!("{} shows a healthy data set", member.name), || {
+            member.try_json(&format!("datasets show {name}")).is_some_and(|set| set["state"] == "healthy")
+        });
+        member.run(&format!("fetch @{name} {}/fetched/", member.name));
+        assert_same_tree(name, &format!("{}/fetched/{name}", member.name));
+    }
+}
+
+fn copies_at(member: &Node) -> usize {
+    let entries = fs::read_dir(path(&format!("{}/pool", member.name))).unwrap();
+    entries.filter(|entry| entry.as_ref().unwrap().path().join("rule").exists()).count()
+}
+
+fn sync(near: &Path, far: &Path, ports: &str, paths: [&str; 2]) {
+    let mut command = sync_through(near, "shift; exec \"$@\"");
+    command.arg("--dwcp-path").arg(far.join("dwcp")).env("DWCP_SYNC_PORTS", ports);
+    let output = command.args(["-a", "--delete"]).args(paths).output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn write_tree(root: &str) {
+    write(&format!("{root}/random"), random_bytes(root, 2 << 20));
+    write(&format!("{root}/directory/text"), root.repeat(10_000));
+    write(&format!("{root}/directory/small"), root);
+}
+
+fn assert_same_tree(source: &str, copy: &str) {
+    for name in ["random", "directory/text", "directory/small"] {
+        assert!(read(&format!("{source}/{name}")) == read(&format!("{copy}/{name}")), "{copy}/{name}");
+    }
+}

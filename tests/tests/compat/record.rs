@@ -1,0 +1,34 @@
+//! Records the fixtures of a release. Run this as root in a checkout of that release, because the items of `dwcp-api`
+//! and the kinds of frames come from the checkout:
+//!
+//! ```sh
+//! DWCP_RECORD_WITH=DIR DWCP_RECORD_AS=VERSION cargo test -p dwcp-tests --test compat record::
+//! ```
+//! `DIR` holds the release's binaries. A fixture that exists is never replaced.
+use std::fs;
+use std::path::Path;
+
+use crate::node::sandboxed;
+use crate::releases::Release;
+use crate::{api_listing, binaries_in, fleet_state, ssh_startup, state, surface, swarm, transfer};
+
+#[test]
+fn a_release_is_recorded_on_request() {
+    let Some(binaries) = binaries_in("DWCP_RECORD_WITH") else { return };
+    let version = std::env::var("DWCP_RECORD_AS").expect("set DWCP_RECORD_AS to the release's version");
+    let release = Release { version };
+    fs::create_dir_all(release.fixture("")).unwrap();
+    let record_once = |fixture: &str, record: fn(&Release, &Path)| {
+        if !release.fixture(fixture).exists() {
+            sandboxed(|| record(&release, &binaries));
+        }
+    };
+    record_once(api_listing::FIXTURE, |release, _| api_listing::record(release));
+    record_once(surface::FIXTURE, surface::record);
+    record_once(transfer::FIXTURE, transfer::record);
+    record_once(ssh_startup::FIXTURE, ssh_startup::record);
+    record_once(state::FIXTURE, state::record);
+    record_once(fleet_state::FIXTURE, fleet_state::record);
+    // This recording starts from the previous one.
+    record_once(swarm::FIXTURE, swarm::record);
+}

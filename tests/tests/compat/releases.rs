@@ -1,0 +1,53 @@
+//! The recorded releases. Each is a directory in `release/` that is named after its version.
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::Builder;
+
+use crate::node::sandboxed;
+
+pub(crate) struct Release {
+    pub(crate) version: String,
+}
+
+impl Release {
+    pub(crate) fn all() -> Vec<Self> {
+        let entries = fs::read_dir(directory()).unwrap().map(Result::unwrap);
+        let directories = entries.filter(|entry| entry.path().is_dir());
+        directories.map(|entry| Self { version: entry.file_name().into_string().unwrap() }).collect()
+    }
+
+    pub(crate) fn fixture(&self, name: &str) -> PathBuf {
+        directory().join(&self.version).join(name)
+    }
+
+    pub(crate) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.fixture(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    }
+}
+
+/// Runs `check` for every release, each in its own sandbox. A failure names the release as its thread.
+pub(crate) fn check_each(check: impl Fn(&Release) + Sync) {
+    run(&Release::all(), check);
+}
+
+/// Like [`check_each`], but without 0.1.0, which has neither orders nor `dwcp sync`.
+pub(crate) fn check_each_since_0_2(check: impl Fn(&Release) + Sync) {
+    let mut releases = Release::all();
+    releases.retain(|release| release.version != "0.1.0");
+    run(&releases, check);
+}
+
+pub(crate) fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/release")
+}
+
+fn run(releases: &[Release], check: impl Fn(&Release) + Sync) {
+    assert!(!releases.is_empty(), "no release is recorded");
+    let check = &check;
+    std::thread::scope(|scope| {
+        for release in releases {
+            let thread = Builder::new().name(format!("release {}", release.version));
+            thread.spawn_scoped(scope, move || sandboxed(|| check(release))).unwrap();
+        }
+    });
+}
