@@ -27,7 +27,7 @@ use crate::stalls::ThreadWatch;
 use crate::temporary::PartialTag;
 use comparison::Comparisons;
 use dwcp_fstree::{
-    DigestKind, Failure, FetchScope, Offered, Options, Receiver, TreeError, Unpacked, failure_line, line_of,
+    DigestKind, Failure, FetchSources, Offered, Options, Receiver, TreeError, Unpacked, failure_line, line_of,
 };
 use flushing::Unflushed;
 use objects::PendingRead;
@@ -51,9 +51,9 @@ pub struct ReceiveTree {
     pub attempt: u32,
     /// Where the entries go.
     pub destination: Destination,
-    /// The names that the sender may send.
-    pub scope: FetchScope,
-    /// Filter rules that protect entries from deletion, as in [`dwcp_abi::wire::filter_rules`].
+    /// The sources, if this node fetches them. They limit what the sender may send.
+    pub fetched: Option<FetchSources>,
+    /// The job's filter rules, as in [`dwcp_abi::wire::filter_rules`].
     pub rules: Vec<u8>,
     /// The value of `--backup-dir`; empty = none.
     pub backup_dir: Vec<u8>,

@@ -2,6 +2,7 @@
 pub(crate) mod abort;
 pub(crate) mod compare;
 pub(crate) mod deletion;
+pub(crate) mod fetch_scope;
 pub(crate) mod finalize;
 pub(crate) mod preview;
 pub(crate) mod receiver;

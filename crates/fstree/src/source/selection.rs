@@ -58,13 +58,27 @@ impl Selection {
             let selection = selections.get_mut(usize::from(source)).ok_or("a list belongs to no source")?;
             selection.get_or_insert_default().0.extend(listed);
         }
-        for Self(paths) in selections.iter_mut().flatten() {
-            paths.sort_by(|a, b| {
-                compare(&a.path, &b.path).then(b.has_trailing_slash.cmp(&a.has_trailing_slash))
-            });
-            paths.dedup_by(|later, first| later.path == first.path);
-        }
+        selections.iter_mut().flatten().for_each(Self::sort);
         Ok(selections)
+    }
+
+    /// The selection of a whole source that arrives under `name`. An empty name means the source's contents.
+    pub(crate) fn of_source(name: &[u8]) -> Self {
+        Self(vec![Listed { path: name.to_vec(), has_trailing_slash: name.is_empty() }])
+    }
+
+    /// The paths that any of the selections lists.
+    pub(crate) fn union(selections: impl Iterator<Item = Self>) -> Self {
+        let mut union = Self(selections.flat_map(|selection| selection.0).collect());
+        union.sort();
+        union
+    }
+
+    /// Sorts the paths and removes duplicates. A path with a trailing slash selects more, so it is the one that stays.
+    fn sort(&mut self) {
+        self.0
+            .sort_by(|a, b| compare(&a.path, &b.path).then(b.has_trailing_slash.cmp(&a.has_trailing_slash)));
+        self.0.dedup_by(|later, first| later.path == first.path);
     }
 
     /// The place of a path; the empty path is the source itself. `Found` if neither it nor anything below it is listed.

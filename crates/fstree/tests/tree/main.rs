@@ -6,6 +6,7 @@ mod checksum;
 mod deleting;
 mod destinations;
 mod dry_run;
+mod fetch_scope;
 mod filtering;
 mod flushing;
 #[path = "../fuse_support/mod.rs"]

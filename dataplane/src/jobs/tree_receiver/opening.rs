@@ -1,6 +1,11 @@
 //! Opens a job's receiver: checks the peer's rights, pins the destination, and applies the job's options.
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+
 use dwcp_abi::wire::{ErrorCode, SyncFlag};
-use dwcp_fstree::{Filters, Options, Receiver, Root, Side, TreeError};
+use dwcp_fstree::{FetchScope, Filters, Options, Receiver, Root, Side, TreeError};
 
 use super::{Destination, ReceiveTree};
 use crate::clock_guard::abandoned_before_by_wall_clock;
@@ -73,6 +78,11 @@ pub(super) fn open(
         node.first_seen.forget_before(time);
     }
     let placed_since = node.first_seen.attempt(tag, tree.attempt);
+    let scope = tree.fetched.as_ref().map(|sources| FetchScope::new(sources, &spec, &tree.rules));
+    let mut scope = scope.transpose().map_err(|text| (ErrorCode::Protocol, text))?.unwrap_or_default();
+    if tree.fetched.is_some() && placed_since.is_some_and(|since| is_link_since(&name, since)) {
+        scope.note_destination_link();
+    }
     let patches = options.baselines
         && node.first_seen.takes_patches(tag, tree.attempt)
         && node.accepts_patches(tree.job.peer);
@@ -112,8 +122,14 @@ pub(super) fn open(
     if options.delete {
         receiver.count_changes(node.first_seen.changes_path(tag));
     }
-    let receiver = receiver.with_scope(tree.scope).with_filters(filters).spilling_to(node.streams.state());
+    let receiver = receiver.with_scope(scope).with_filters(filters).spilling_to(node.streams.state());
     Ok(Opened { receiver, may_read, report, partial_tag })
+}
+
+/// Whether a local path is a symbolic link that was created at or after `since` (seconds and nanoseconds).
+fn is_link_since(path: &[u8], since: (i64, i64)) -> bool {
+    let found = fs::symlink_metadata(OsStr::from_bytes(path));
+    found.is_ok_and(|found| found.is_symlink() && (found.ctime(), found.ctime_nsec()) >= since)
 }
 
 fn refusal(error: TreeError) -> Refusal {

@@ -10,7 +10,7 @@ use crate::jobs::{
     nothing_unpacked, start_receiver, start_stream_receiver,
 };
 use crate::shared::Inbox;
-use crate::tree::{FetchScope, Options, Side};
+use crate::tree::{FetchSources, Options, Side};
 use crate::worker::context::Context;
 
 /// A pack in its receive buffer.
@@ -52,21 +52,21 @@ impl JobTable {
         options: Options,
     ) -> Result<(), Refusal> {
         let AttemptId { job, attempt } = id;
-        let (destination, scope, safeguards, filters) = match (send, self.local.get(&job)) {
+        let (destination, fetched, safeguards, filters) = match (send, self.local.get(&job)) {
             (Some(send), _) => {
                 let (safeguards, filters) = Safeguards::split(tree, &send.filters).map_err(|error| {
                     (ErrorCode::Protocol, format!("the job's safeguards cannot be read: {error}"))
                 })?;
-                (Destination::Exported(send.destination.clone()), FetchScope::default(), safeguards, filters)
+                (Destination::Exported(send.destination.clone()), None, safeguards, filters)
             }
             (None, Some(local)) => {
                 let destination = Destination::Local(local.destination.clone());
                 let safeguards = Safeguards { max_delete: local.max_delete, backup_dir: &local.backup_dir };
-                let scope = match cx.node.config().temporary {
-                    Some(_) => FetchScope::of_plain_paths(&local.sources),
-                    None => FetchScope::of(&local.sources),
+                let sources = match cx.node.config().temporary {
+                    Some(_) => FetchSources::Plain(local.sources.clone()),
+                    None => FetchSources::Exported(local.sources.clone()),
                 };
-                (destination, scope, safeguards, &local.filters[..])
+                (destination, Some(sources), safeguards, &local.filters[..])
             }
             (None, None) => return Err((ErrorCode::NotFound, "the job's destination is gone".to_owned())),
         };
@@ -81,7 +81,7 @@ impl JobTable {
         let baselines = options.baselines && !sync.spec.sends_whole_files();
         let options = Options { max_delete: safeguards.limit(), baselines, ..options };
         let (backup_dir, rules) = (safeguards.backup_dir.to_vec(), rules.to_vec());
-        let tree = ReceiveTree { job, attempt, destination, scope, rules, backup_dir, options, sync };
+        let tree = ReceiveTree { job, attempt, destination, fetched, rules, backup_dir, options, sync };
         start_receiver(&cx.node, cx.worker, tree).map_err(no_thread)
     }
 

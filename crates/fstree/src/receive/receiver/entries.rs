@@ -4,7 +4,7 @@ use dwcp_abi::wire::{
     SkipReason, WARNING_NAME,
 };
 
-use super::{Receiver, Unpacked, error};
+use super::{Receiver, Unpacked, error, stop};
 use crate::destination::dir_cache::{Directory, MkdirPolicy};
 use crate::destination::filesystems::Volumes;
 use crate::destination::target::IsOnlyEntry;
@@ -13,6 +13,7 @@ use crate::metadata::mode;
 use crate::paths::temp_name::{Escaped, has_temporary, split};
 use crate::receive::compare::resent::RESENT;
 use crate::receive::deletion::seen_names::SeenAs;
+use crate::receive::fetch_scope::{DestinationAge, Rejection};
 use crate::receive::preview::forecast::Forecast;
 use crate::receive::write::write_entry::{EntryOutcome, Store};
 
@@ -84,6 +85,18 @@ impl Receiver {
         Err(TreeError::Destination(Failure { path, object: None, code, text, omitted: false }))
     }
 
+    /// Rejects an entry that a fetch has not requested. The failure also prevents all deletions.
+    fn check_scope(&mut self, entry: &Entry<'_>) -> Result<(), EntryError> {
+        let is_new = self.destination.opened().is_none() || self.destination.is_created();
+        let age = if is_new { DestinationAge::New } else { DestinationAge::Existing };
+        let name = if entry.name.is_empty() { b"destination" } else { entry.name };
+        self.scope.admit(entry, age).map_err(|rejection| match rejection {
+            Rejection::NotRequested => EntryError::new(ErrorCode::Forbidden, name, NOT_REQUESTED),
+            // Every further entry would fail too, and one message explains the fix better.
+            Rejection::ExportContents => stop(EntryError::new(ErrorCode::Forbidden, name, EXPORT_CONTENTS)),
+        })
+    }
+
     /// Processes one entry. The outer error stops the job; the inner one fails only this entry.
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Result<EntryOutcome, EntryError>, TreeError> {
         if entry.header.kind == EntryKind::Failed && entry.name == WARNING_NAME {
@@ -92,11 +105,8 @@ impl Receiver {
             }
             return Ok(Ok(EntryOutcome::Duplicate));
         }
-        let is_link = entry.header.kind == EntryKind::HardLink;
-        let is_requested = self.scope.covers(entry.name) && (!is_link || self.scope.covers(entry.content));
-        if entry.header.kind != EntryKind::Failed && !is_requested {
-            let text = "the peer sent a name that was not requested";
-            return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
+        if let Err(entry_error) = self.check_scope(entry) {
+            return Ok(Err(entry_error));
         }
         self.refuse_missing_mount(entry.name)?;
         let is_skipped = self.sync.is_enabled && entry.header.kind == EntryKind::Failed;
@@ -104,7 +114,7 @@ impl Receiver {
             SkipReason::ALL.iter().find(|reason| is_skipped && **reason as u32 == entry.header.mode);
         if skipped != Some(&SkipReason::Missing) {
             self.sent.insert(entry.name, SeenAs::of(entry.header.kind));
-        } else if !is_requested || has_temporary(entry.name) {
+        } else if has_temporary(entry.name) {
             return Ok(Err(EntryError::new(
                 ErrorCode::Forbidden,
                 entry.name,
@@ -131,6 +141,7 @@ impl Receiver {
                 omitted,
             })));
         }
+        let is_link = entry.header.kind == EntryKind::HardLink;
         if has_temporary(entry.name) || is_link && has_temporary(entry.content) {
             let text = "this name is reserved for incomplete files";
             return Ok(Err(EntryError::new(ErrorCode::Forbidden, entry.name, text)));
@@ -253,3 +264,7 @@ impl Receiver {
         Ok(result.map_err(|entry_error| self.destination.named(entry_error, sole)))
     }
 }
+
+const NOT_REQUESTED: &str = "the peer sent an entry that was not requested, or that is excluded";
+const EXPORT_CONTENTS: &str = "the peer sent a directory's contents instead of the requested name; if the source is \
+    the path of an export, end it with a slash";
