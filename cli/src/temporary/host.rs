@@ -23,9 +23,9 @@ use crate::signals::Interrupts;
 
 pub(crate) async fn run(context: &Context) -> Result<Code, CliError> {
     if io::stdin().is_terminal() {
-        return Err(CliError::usage(
-            "`dwcp temporary-node` is started by `dwcp sync` and cannot use a terminal",
-        )
+        return Err(CliError::usage(format!(
+            "`dwcp temporary-node` is started by `dwcp sync` and {NO_TERMINAL}"
+        ))
         .with_hint("if ssh is configured to request one, pass -e 'ssh -T'"));
     }
     let failed = |error| CliError::general(format!("cannot use standard input and output: {error}"));
@@ -138,5 +138,7 @@ fn raise_file_limit() {
     }
 }
 
+/// The command looks for these words in the output of a far end of any version.
+pub(super) const NO_TERMINAL: &str = "cannot use a terminal";
 const FILES_WANTED: u64 = 65_536;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -224,7 +224,7 @@ const LOG_LEVEL: &str = "DWCP_LOG_LEVEL";
 /// Prefixes of the variables that configure the host's own node, or that a service manager set for the caller.
 const FOREIGN_VARIABLES: [&[u8]; 6] =
     [b"DWCP_", b"FEATURE_FLAG_", b"LISTEN_", b"WATCHDOG_", b"LOGS_DIRECTORY", b"JOURNAL_STREAM"];
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const READY_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -2,14 +2,18 @@
 //!
 //! There are two kinds of candidates. The address at which the far host accepted the ssh connection is right unless
 //! that host is behind NAT. The addresses of its name are right unless only a jump host can resolve that name.
+//!
+//! The far end names the port and the first candidate, and is not trusted. It must not be able to direct the near node
+//! to a service of the near host, or to a well-known port of another host.
 use std::collections::HashSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::message::Listen;
+use super::ssh::RemoteShell;
 use crate::exit::CliError;
 
 /// The ports at which the far node may listen, from `$DWCP_SYNC_PORTS`.
@@ -33,9 +37,45 @@ fn parse_ports(text: &str) -> Option<Listen> {
     }
 }
 
-/// The addresses of a host name, with port 0.
-pub(super) async fn look_up(name: String) -> Vec<SocketAddr> {
-    tokio::net::lookup_host((name, 0)).await.into_iter().flatten().take(ADDRESSES_MAX).collect()
+/// Whether a far node that was asked to listen at `wanted` can have this port.
+pub(super) fn is_possible_port(wanted: Listen, port: u16) -> bool {
+    match wanted {
+        // The kernel never chooses a privileged port.
+        Listen::Ports(0, _) => port >= UNPRIVILEGED_PORT_MIN,
+        Listen::Ports(first, last) => (first..=last).contains(&port),
+        Listen::Nowhere | Listen::Loopback => false,
+    }
+}
+
+/// Whether an address is a unicast address of another host, and means the same at both ends.
+pub(super) fn is_other_host(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    let is_special =
+        is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast();
+    !is_special && !is_own(address)
+}
+
+/// Whether this host has the address. Connecting a UDP socket sends nothing, but selects the source address, which
+/// equals the destination only for an address of this host.
+fn is_own(address: IpAddr) -> bool {
+    let source = || {
+        let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(any)?;
+        socket.connect((address, UNPRIVILEGED_PORT_MIN))?;
+        socket.local_addr()
+    };
+    source().is_ok_and(|source| source.ip() == address)
+}
+
+/// The addresses of the remote shell's host, with port 0.
+pub(super) async fn look_up(shell: RemoteShell) -> Vec<SocketAddr> {
+    let found = tokio::net::lookup_host((shell.host_name(), 0)).await.into_iter().flatten();
+    // Behind a proxy, a name such as `localhost` means the proxy's host and not this one.
+    found.filter(|address| !shell.has_proxy || is_other_host(address.ip())).take(ADDRESSES_MAX).collect()
 }
 
 /// Connects to all candidates concurrently, and returns the first that accepts. Returns `None` if all refuse. A
@@ -90,6 +130,7 @@ pub(super) fn grace(rtt: Duration) -> Duration {
 }
 
 const ADDRESSES_MAX: usize = 8;
+const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 const PROBES: u32 = 4;
 const PROBE_INTERVAL: Duration = Duration::from_millis(30);
 
@@ -105,6 +146,20 @@ mod tests {
         for invalid in ["0", "9-8", "65536", "1-", "all"] {
             assert_eq!(parse_ports(invalid), None, "{invalid}");
         }
+    }
+
+    #[test]
+    fn the_far_end_cannot_choose_this_host_or_another_port() {
+        for address in
+            ["127.0.0.2", "::1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.7.7", "fe80::7", "224.0.0.1"]
+        {
+            assert!(!is_other_host(address.parse().unwrap()), "{address}");
+        }
+        assert!(is_own([127, 0, 0, 1].into()));
+        assert!(is_possible_port(Listen::Ports(0, 0), 40_000) && !is_possible_port(Listen::Ports(0, 0), 22));
+        assert!(
+            is_possible_port(Listen::Ports(80, 81), 81) && !is_possible_port(Listen::Ports(80, 81), 40_000)
+        );
     }
 
     #[tokio::test]

@@ -13,8 +13,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::host::NO_TERMINAL;
 use super::link::{self, End, Event, Link};
 use super::message::{Listen, Message, Peer, Prepare, Prepared, Route};
+use super::node::START_TIMEOUT;
 use super::ssh::{Login, RemoteShell, SUBCOMMAND};
 use super::{Access, route};
 use crate::context::Context;
@@ -56,11 +58,17 @@ impl Plan {
 
 /// Runs a pair until `stop` completes or the pair fails, which it passes to `report`.
 pub(super) async fn run(
-    plan: Plan,
+    mut plan: Plan,
     started: oneshot::Sender<Started>,
-    stop: oneshot::Receiver<()>,
+    mut stop: oneshot::Receiver<()>,
     report: impl FnOnce(CliError),
 ) {
+    if let Some(shell) = &mut plan.shell {
+        tokio::select! {
+            _ = &mut stop => return,
+            () = shell.read_configuration() => {}
+        }
+    }
     let spawn = |shell| Process::spawn(&plan.context, shell);
     let mut session = match spawn(plan.shell.clone()).and_then(|far| Ok((far, spawn(None)?))) {
         Ok((far, near)) => Session { plan, near, far },
@@ -92,8 +100,7 @@ impl Session {
     async fn start(&mut self) -> Result<Started, CliError> {
         let shell = self.plan.shell.clone().filter(|_| self.plan.far.listen != Listen::Loopback);
         // The lookup runs during the login.
-        let named =
-            shell.map(|shell| tokio::spawn(async move { route::look_up(shell.host_name().await).await }));
+        let named = shell.map(|shell| tokio::spawn(route::look_up(shell)));
         self.far.link.send(Message::Prepare(self.plan.far.clone())).await;
         self.near.link.send(Message::Prepare(Prepare::default())).await;
         let near = self.near.prepared().await?;
@@ -145,6 +152,10 @@ impl Session {
         far: &Prepared,
         named: JoinHandle<Vec<SocketAddr>>,
     ) -> Result<Option<SocketAddr>, CliError> {
+        if !route::is_possible_port(self.plan.far.listen, far.port) {
+            return Ok(None);
+        }
+        let ssh_address = far.ssh_address.filter(|address| route::is_other_host(*address));
         let sent = Instant::now();
         self.far.link.send(Message::Echo).await;
         let deadline = async {
@@ -155,7 +166,7 @@ impl Session {
         let named = async { named.await.unwrap_or_default() };
         tokio::select! {
             biased;
-            address = route::first_reachable(far.port, far.ssh_address, named) => Ok(address),
+            address = route::first_reachable(far.port, ssh_address, named) => Ok(address),
             expired = deadline => expired,
         }
     }
@@ -166,8 +177,18 @@ impl Session {
         self.near.is_ready = false;
         self.near.link.send(Message::Start(peer.clone())).await;
         tokio::try_join!(self.near.ready(), self.far.ready())?;
-        let response = context.client()?.ping(&peer.name).await?;
-        Ok(response.error.map_or(Ok(()), Err))
+        let client = context.client_with_timeout(START_TIMEOUT)?;
+        let first_sent = Instant::now();
+        loop {
+            let sent = Instant::now();
+            let response = client.ping(&peer.name).await;
+            let has_failed = !response.as_ref().is_ok_and(|response| response.error.is_none());
+            // Only the direct route crosses a firewall. On the others, a ping times out if a node is short of CPU time.
+            let is_starved = has_failed && peer.route != Route::Direct && sent.elapsed() >= SLOW_PING_MIN;
+            if !is_starved || first_sent.elapsed() >= START_TIMEOUT {
+                return Ok(response?.error.map_or(Ok(()), Err));
+            }
+        }
     }
 }
 
@@ -179,6 +200,8 @@ struct Process {
     link: Link,
     /// Text that the login printed before the greeting.
     noise: Option<String>,
+    /// That text shows that the remote shell has allocated a terminal.
+    has_terminal: bool,
     has_answered: bool,
     is_ready: bool,
 }
@@ -206,6 +229,7 @@ impl Process {
             child,
             link,
             noise: None,
+            has_terminal: false,
             has_answered: false,
             is_ready: false,
         })
@@ -242,7 +266,10 @@ impl Process {
     async fn receive(&mut self) -> Result<Message, CliError> {
         loop {
             match self.link.next().await {
-                Event::Noise(text) => self.noise = Some(excerpt(&text)),
+                Event::Noise(text) => {
+                    self.has_terminal = String::from_utf8_lossy(&text).contains(NO_TERMINAL);
+                    self.noise = Some(excerpt(&text));
+                }
                 Event::Ended(end) => return Err(self.explain(end).await),
                 Event::Message(Message::Failed { message, hint }) => {
                     let error = CliError::general(format!("{}: {}", self.subject(), plain(&message)));
@@ -263,6 +290,13 @@ impl Process {
     async fn explain(&mut self, end: End) -> CliError {
         let lost = |why: String| CliError::new(Code::Unreachable, why);
         let subject = self.subject();
+        // The rest of the output is then the terminal's echo of the link, which would only confuse.
+        if self.has_terminal {
+            return lost(format!(
+                "{subject} cannot start, because the remote shell has allocated a terminal"
+            ))
+            .with_hint("turn that off in the remote shell, as in -e 'ssh -T'");
+        }
         let status = match end {
             End::Closed => timeout(EXIT_TIMEOUT, self.child.wait()).await.ok().and_then(Result::ok),
             End::Silent => {
@@ -340,5 +374,7 @@ fn excerpt(text: &[u8]) -> String {
 }
 
 const RESUME: &str = "run the command again to resume";
+/// A ping that fails after this time has timed out.
+const SLOW_PING_MIN: Duration = Duration::from_secs(4);
 /// Longer than a node takes to stop its daemons.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

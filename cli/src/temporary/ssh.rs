@@ -4,9 +4,11 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use crate::exit::CliError;
 use crate::output::plain;
@@ -30,6 +32,10 @@ pub(super) struct RemoteShell {
     words: Vec<OsString>,
     host: OsString,
     program: OsString,
+    /// The host name behind an alias, if OpenSSH has reported one.
+    host_name: Option<String>,
+    /// OpenSSH reaches the host through `ProxyJump` or `ProxyCommand`.
+    pub(super) has_proxy: bool,
 }
 
 impl RemoteShell {
@@ -45,7 +51,13 @@ impl RemoteShell {
             words.extend(["-l".into(), user.clone()]);
         }
         let program = login.program.clone().unwrap_or_else(|| "dwcp".into());
-        Ok(Self { words, host: OsStr::from_bytes(host).to_owned(), program })
+        Ok(Self {
+            words,
+            host: OsStr::from_bytes(host).to_owned(),
+            program,
+            host_name: None,
+            has_proxy: false,
+        })
     }
 
     /// The local program's name, for messages.
@@ -69,18 +81,40 @@ impl RemoteShell {
         command
     }
 
-    /// The host name behind an alias, as OpenSSH's `-G` prints it. Other programs may not know that option.
-    pub(super) async fn host_name(&self) -> String {
-        if Path::new(&self.words[0]).file_name() == Some(OsStr::new("ssh"))
-            && let Ok(output) =
-                self.local_command().arg("-G").arg(&self.host).stdin(Stdio::null()).output().await
-            && let Some(name) = String::from_utf8_lossy(&output.stdout)
-                .lines()
-                .find_map(|line| line.strip_prefix("hostname "))
-        {
-            return name.to_owned();
+    /// The host name behind an alias.
+    pub(super) fn host_name(&self) -> String {
+        self.host_name.clone().unwrap_or_else(|| self.host())
+    }
+
+    /// Adapts to the configuration that OpenSSH's `-G` prints for the host. Other programs may not know that option.
+    pub(super) async fn read_configuration(&mut self) {
+        if Path::new(&self.words[0]).file_name() != Some(OsStr::new("ssh")) {
+            return;
         }
-        self.host()
+        let mut command = self.local_command();
+        command.arg("-G").arg(&self.host).stdin(Stdio::null()).kill_on_drop(true);
+        // If ssh cannot read its configuration, the login fails too and reports the reason.
+        if let Ok(Ok(output)) = timeout(CONFIGURATION_TIMEOUT, command.output()).await {
+            self.adapt(&String::from_utf8_lossy(&output.stdout));
+        }
+    }
+
+    /// Overrides the settings of ssh_config(5) that do not suit a temporary node.
+    fn adapt(&mut self, configuration: &str) {
+        let value =
+            |key: &str| configuration.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
+        let is_on = |key: &str| value(key).is_some_and(|value| !["no", "false", "none"].contains(&value));
+        self.host_name = value("hostname").map(str::to_owned);
+        self.has_proxy = is_on("proxyjump") || is_on("proxycommand");
+        // Without `ControlPersist`, this ssh process would become the master of the user's later sessions, and they
+        // would end with it. It still uses an existing master. ssh takes the first value of an option.
+        if is_on("controlmaster") && !is_on("controlpersist") {
+            self.words.insert(1, "-oControlMaster=no".into());
+        }
+        // A terminal would echo and alter the bytes of the link. ssh takes the last of `-t` and `-T`.
+        if is_on("requesttty") && value("requesttty") != Some("auto") {
+            self.words.push("-T".into());
+        }
     }
 
     fn local_command(&self) -> Command {
@@ -129,6 +163,7 @@ fn split(shell: &OsStr) -> Result<Vec<OsString>, CliError> {
 }
 
 pub(super) const SUBCOMMAND: &str = "temporary-node";
+const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -148,6 +183,21 @@ mod tests {
             command_line(Some("ann"), "[::1]", r#"ssh  -o "A=b c" 'it''s' '' a\b"#).unwrap(),
             ["ssh", "-o", "A=b c", "it's", "", r"a\b", "-l", "ann", "::1", "dwcp", "temporary-node"]
         );
+    }
+
+    #[test]
+    fn only_unsuitable_settings_of_openssh_are_overridden() {
+        for (configuration, expected) in [
+            ("controlmaster false\ncontrolpersist no\nrequesttty auto", "ssh -v"),
+            ("controlmaster auto\ncontrolpersist 600\nrequesttty false", "ssh -v"),
+            ("controlmaster auto\ncontrolpersist no", "ssh -oControlMaster=no -v"),
+            ("requesttty force", "ssh -v -T"),
+        ] {
+            let login = Login { host: "host".into(), shell: Some("ssh -v".into()), ..Login::default() };
+            let mut shell = RemoteShell::new(&login).unwrap();
+            shell.adapt(configuration);
+            assert_eq!(shell.words.join(" ".as_ref()), expected);
+        }
     }
 
     #[test]
