@@ -28,7 +28,20 @@ pub(super) fn rules(settings: &Settings) -> Result<Vec<SyncRule>, CliError> {
         };
         added.map_err(CliError::usage)?;
     }
+    if let Some(pattern) = settings.value(Field::PartialDir).and_then(partial_dir_pattern) {
+        let added = list.push(RuleAction::Exclude, false, &pattern);
+        added.map_err(|why| CliError::usage(format!("--partial-dir: {why}")))?;
+    }
     Ok(list.rules)
+}
+
+/// The pattern that excludes a relative `--partial-dir` after all other rules, as in rsync. DWCP stores nothing in such
+/// a directory, but it may hold the partial files of an rsync run.
+fn partial_dir_pattern(directory: &OsStr) -> Option<Vec<u8>> {
+    let text = directory.as_bytes();
+    let components = text.split(|byte| *byte == b'/').filter(|component| !matches!(component, [] | [b'.']));
+    let pattern: Vec<u8> = components.flat_map(|component| [component, b"/"].concat()).collect();
+    (!text.starts_with(b"/") && !pattern.is_empty()).then_some(pattern)
 }
 
 /// The lines of a file that are neither empty nor comments, each with its number. `-` is the standard input.

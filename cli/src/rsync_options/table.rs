@@ -76,6 +76,7 @@ pub(crate) enum Field {
     BackupDir,
     Suffix,
     LinkDest,
+    PartialDir,
     Chown,
     Chmod,
     LogFile,
@@ -179,7 +180,9 @@ pub(super) const OPTIONS: &[Row] = {
         sets("m prune-empty-dirs", &[S::PruneEmptyDirs], "Leave out directories that contain no files"),
         sets("L copy-links", &[S::CopyLinks], "Transfer what symbolic links refer to").of(ALL),
         sets("k copy-dirlinks", &[S::CopyDirlinks], "Transfer the directories that symbolic links refer to"),
-        sets("K keep-dirlinks", &[S::KeepDirlinks], "Follow the receiver's symbolic links to directories"),
+        sets("K keep-dirlinks", &[S::KeepDirlinks], 
+            "Follow the receiver's symbolic links to directories. Use it only if you trust the sender: a link from an \
+             earlier run lets it write outside the destination"),
 
         sets("skip-unchanged", &[S::SkipUnchanged],
             "Skip files whose size and modification time match at the receiver; their mode is still updated").of(SEND),
@@ -244,7 +247,7 @@ pub(super) const OPTIONS: &[Row] = {
         value("skip-compress", "LIST", Field::Unneeded, ""),
         value("checksum-choice", "NAME", Field::Unneeded, ""),
         value("B block-size", "SIZE", Field::Unneeded, ""),
-        value("partial-dir", "DIR", Field::Unneeded, ""),
+        value("partial-dir", "DIR", Field::PartialDir, ""),
         value("outbuf", "MODE", Field::Unneeded, ""),
         sets("y fuzzy", &[], ""),
         sets("s secluded-args", &[], ""),

@@ -1,5 +1,6 @@
 //! `dwcp sync`, which has rsync's command line, defaults, output and exit codes, and its relatives `ls` and `check`.
 //! They create ordinary transfers, at the configured node or at a pair of temporary nodes.
+mod far_paths;
 mod follow;
 mod inspect;
 mod items;

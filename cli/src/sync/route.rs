@@ -2,16 +2,18 @@
 //! otherwise a pair of temporary nodes.
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::Path;
 
 use dwcp_api::client::ClientError;
 use dwcp_api::{Direction, PathText, SOURCES_MAX, SafeguardedRequest, TransferOptions, TransferRequest};
 
+use super::far_paths::{self, Arrival};
 use super::places::{Host, Operands, Origin, Selections, split_at_marker};
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::remote_path::local;
 use crate::rsync_options::{Field, Resolved, Settings, Switch};
-use crate::temporary::{Access, Login, Pair};
+use crate::temporary::{Access, Login, Pair, has_wildcard, protecting_rules};
 use crate::view::DataplaneView;
 
 /// The node at which transfers are created.
@@ -69,11 +71,23 @@ pub(super) struct Plan<'a> {
     pub(super) options: TransferOptions,
 }
 
+/// Running temporary nodes, and the paths as the near node needs them.
+struct Endpoints {
+    pair: Pair,
+    sources: Vec<PathText>,
+    destination: PathText,
+}
+
 impl Plan<'_> {
     /// Starts temporary nodes if they are needed, and returns the request as the near node needs it.
     pub(super) async fn open(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
         let Some(peer) = self.peer.take() else { return self.open_temporary(context).await };
         let is_pull = self.operands.is_pull;
+        let in_home = receiver_directories(&mut self.resolved).find(|directory| starts_with_tilde(directory));
+        if let Some(directory) = in_home.filter(|_| !is_pull) {
+            return Err(CliError::usage(format!("{directory}: the peer {peer} has no home directories"))
+                .with_hint("name a directory in the export; write ./~ for a directory that is named ~"));
+        }
         let sources = select(
             &mut self.resolved,
             self.operands.sources.clone(),
@@ -99,59 +113,100 @@ impl Plan<'_> {
     }
 
     async fn open_temporary(mut self, context: &Context) -> Result<(Route, SafeguardedRequest), CliError> {
+        self.resolved.sync.rules.splice(..0, protecting_rules());
         // After an ssh login, the working directory is the home directory.
         let typed = |path: &[u8]| if path.is_empty() { b".".to_vec() } else { path.to_vec() };
-        let mut sources: Vec<_> = self.operands.sources.iter().map(|path| typed(path)).collect();
-        let (destination, is_pull) = (typed(&self.operands.destination), self.operands.is_pull);
-        let expands_first = is_pull && self.resolved.is_relative && self.resolved.listed.is_none();
-        let mut directories = Vec::new();
-        if expands_first {
-            (sources, directories) = sources.iter().map(|source| marked(source)).unzip();
-            if directories.iter().flatten().any(|byte| b"*?[".contains(byte)) {
-                return Err(CliError::usage(
-                    "--relative does not support a wildcard before /./ in a remote source",
-                )
-                .with_hint("name each directory as a separate source"));
-            }
-        } else {
-            sources = select(&mut self.resolved, sources, Origin::FileSystem)?;
-        }
-        let removes_sources = self.settings.has(Switch::RemoveSourceFiles);
-        let mut access = Access { removes_sources, ..Access::default() };
-        if is_pull {
-            access.read = sources.iter().chain(&directories).cloned().map(OsString::from_vec).collect();
-        } else {
-            let others = self.resolved.safeguards.backup_dir.iter().chain(&self.resolved.sync.link_dest);
-            let others = others.map(|other| {
-                std::path::Path::new(OsStr::from_bytes(&destination)).join(other.as_path()).into()
-            });
-            access.write = std::iter::once(OsString::from_vec(destination.clone())).chain(others).collect();
-        }
-        let pair = match self.operands.host.clone() {
-            None => Pair::local(context, &access).await?,
-            Some(Host { user, name }) => {
-                let [shell, program] = [Field::Shell, Field::Program]
-                    .map(|field| self.settings.value(field).map(OsString::from));
-                Pair::over_ssh(context, &Login { user, host: name, shell, program }, &access).await?
-            }
-        };
-        let (sources, destination) = if is_pull {
-            let found = pair.read_paths();
-            let mut sources = found[..found.len().saturating_sub(directories.len())].to_vec();
-            if expands_first {
-                let expanded = sources.iter().map(|source| source.as_bytes().to_vec()).collect();
-                sources = absolute_all(&select(&mut self.resolved, expanded, Origin::FileSystem)?)?;
-            }
-            (sources, absolute(&destination)?)
-        } else {
-            let destination = pair
-                .write_paths()
-                .first()
-                .ok_or_else(|| CliError::general("the far end named no destination"))?;
-            (absolute_all(&sources)?, destination.clone())
+        let sources = self.operands.sources.iter().map(|path| typed(path)).collect();
+        let destination = typed(&self.operands.destination);
+        let Endpoints { pair, sources, destination } = match self.operands.is_pull {
+            true => self.start_pull(context, sources, &destination).await?,
+            false => self.start_push(context, sources, &destination).await?,
         };
         let request = self.request(pair.peer().to_owned(), sources, destination)?;
         Ok((Route::Temporary(pair), request))
+    }
+
+    async fn start_pull(
+        &mut self,
+        context: &Context,
+        sources: Vec<Vec<u8>>,
+        destination: &[u8],
+    ) -> Result<Endpoints, CliError> {
+        // `--relative` keeps the paths that wildcards match, so the far end must expand them before they are split.
+        let expands_first = self.resolved.is_relative && self.resolved.listed.is_none();
+        let (sources, directories): (Vec<_>, Vec<_>) = match expands_first {
+            true => sources.iter().map(|source| marked(source)).unzip(),
+            false => (select(&mut self.resolved, sources, Origin::FileSystem)?, Vec::new()),
+        };
+        if directories.iter().any(|directory| has_wildcard(directory)) {
+            return Err(CliError::usage(
+                "--relative does not support a wildcard before /./ in a remote source",
+            )
+            .with_hint("name each directory as a separate source"));
+        }
+        let read = sources.iter().chain(&directories).cloned().map(OsString::from_vec).collect();
+        let pair = self.start_pair(context, Access { read, ..Access::default() }).await?;
+        let answered = pair.read_paths();
+        let mut expanded = answered[..answered.len().saturating_sub(directories.len())].to_vec();
+        let arrival = if expands_first { Arrival::KeptPath } else { Arrival::LastComponent };
+        far_paths::check_sources(&sources, &expanded, arrival)?;
+        if expands_first {
+            let paths = expanded.iter().map(|source| source.as_bytes().to_vec()).collect();
+            expanded = absolute_all(&select(&mut self.resolved, paths, Origin::FileSystem)?)?;
+        }
+        Ok(Endpoints { pair, sources: expanded, destination: absolute(destination)? })
+    }
+
+    /// Starts the nodes for a remote destination, or for two local paths.
+    async fn start_push(
+        &mut self,
+        context: &Context,
+        sources: Vec<Vec<u8>>,
+        destination: &[u8],
+    ) -> Result<Endpoints, CliError> {
+        let sources = select(&mut self.resolved, sources, Origin::FileSystem)?;
+        let is_remote = self.operands.host.is_some();
+        let is_in_home = |directory: &PathText| is_remote && starts_with_tilde(directory);
+        let base = Path::new(OsStr::from_bytes(destination));
+        let mut access = Access { write: vec![base.into()], ..Access::default() };
+        for directory in receiver_directories(&mut self.resolved) {
+            let path = if is_in_home(directory) {
+                directory.as_path().into()
+            } else {
+                base.join(directory.as_path())
+            };
+            access.write.push(path.into());
+        }
+        // A far end of any version lists the matches of a path that it is asked to read.
+        let is_pattern = is_remote && has_wildcard(destination);
+        access.read.extend(is_pattern.then(|| base.into()));
+        let named_count = access.write.len();
+        let pair = self.start_pair(context, access).await?;
+        let answered = Some(pair.write_paths()).filter(|paths| paths.len() == named_count);
+        let Some([far_destination, far_directories @ ..]) = answered else {
+            return Err(CliError::general("the far end did not resolve the paths of the destination"));
+        };
+        if is_pattern {
+            far_paths::check_destination(destination, far_destination, pair.read_paths())?;
+        }
+        for (directory, far_directory) in receiver_directories(&mut self.resolved).zip(far_directories) {
+            if is_in_home(directory) {
+                far_paths::check_home(directory, far_directory)?;
+                directory.clone_from(far_directory);
+            }
+        }
+        let destination = far_destination.clone();
+        Ok(Endpoints { pair, sources: absolute_all(&sources)?, destination })
+    }
+
+    async fn start_pair(&self, context: &Context, access: Access) -> Result<Pair, CliError> {
+        let access = Access { removes_sources: self.settings.has(Switch::RemoveSourceFiles), ..access };
+        let Some(Host { user, name }) = self.operands.host.clone() else {
+            return Pair::local(context, &access).await;
+        };
+        let shell = self.settings.value(Field::Shell).map(OsString::from);
+        let program = self.settings.value(Field::Program).map(OsString::from);
+        Pair::over_ssh(context, &Login { user, host: name, shell, program }, &access).await
     }
 
     fn request(
@@ -192,6 +247,15 @@ pub(crate) fn select(
     };
     resolved.sync.paths = paths;
     Ok(directories)
+}
+
+/// The values of `--backup-dir` and `--link-dest`, which are paths at the receiver.
+fn receiver_directories(resolved: &mut Resolved) -> impl Iterator<Item = &mut PathText> {
+    resolved.safeguards.backup_dir.iter_mut().chain(&mut resolved.sync.link_dest)
+}
+
+fn starts_with_tilde(path: &PathText) -> bool {
+    path.as_bytes().starts_with(b"~")
 }
 
 /// Returns a remote source of `--relative` in a form that shows where the kept part begins even after the far end has

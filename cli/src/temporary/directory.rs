@@ -2,9 +2,10 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use dwcp_api::{PathText, RuleAction, SyncRule};
 use tempfile::TempDir;
 
 use crate::exit::CliError;
@@ -13,17 +14,21 @@ use crate::exit::CliError;
 pub(super) struct Directory {
     directory: TempDir,
     _lock: File,
+    /// The directory that holds the node's spool, if that is elsewhere.
+    _spool: Option<Box<Self>>,
 }
 
 impl Directory {
     /// Creates it in `$TMPDIR`, or else in the first usable default location.
     pub(super) fn create() -> Result<Self, CliError> {
         let chosen = std::env::var_os("TMPDIR").and_then(|path| std::path::absolute(path).ok());
-        let chosen = chosen.filter(|path| path.as_os_str().len() <= PARENT_BYTES_MAX);
+        let spool_parent = chosen.clone().unwrap_or_else(|| SPOOL_PARENT.into());
+        let usable = chosen.filter(|path| path.as_os_str().len() <= PARENT_BYTES_MAX);
         let mut errors = Vec::new();
-        for parent in chosen.into_iter().chain(PARENTS.map(PathBuf::from)) {
+        for parent in usable.into_iter().chain(PARENTS.map(PathBuf::from)) {
             match Self::create_in(&parent) {
-                Ok(directory) => return Ok(directory),
+                Ok(directory) if parent == spool_parent => return Ok(directory),
+                Ok(directory) => return Ok(directory.spooling_in(&spool_parent)),
                 Err(error) => errors.push(format!("{}: {}", parent.display(), error.kind())),
             }
         }
@@ -34,12 +39,24 @@ impl Directory {
     fn create_in(parent: &Path) -> io::Result<Self> {
         remove_abandoned(parent);
         let private = Permissions::from_mode(0o700);
-        let directory = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
+        let directory = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .rand_bytes(RANDOM_BYTES)
+            .permissions(private)
+            .tempdir_in(parent)?;
         let lock = File::open(directory.path())?;
         // If the file system has no locks, `remove_abandoned` cannot lock the directory either, and leaves it alone.
         drop(lock.lock());
         fs::create_dir(directory.path().join(STATE))?;
-        Ok(Self { directory, _lock: lock })
+        Ok(Self { directory, _lock: lock, _spool: None })
+    }
+
+    /// Moves the spool, in which the dataplane assembles whole files for an object store, to a directory in `parent`.
+    /// If that fails, the spool stays in the state directory, where the dataplane checks the free space too.
+    fn spooling_in(self, parent: &Path) -> Self {
+        let link = self.state().join("spool");
+        let spool = Self::create_in(parent).ok().filter(|spool| symlink(spool.state(), link).is_ok());
+        Self { _spool: spool.map(Box::new), ..self }
     }
 
     pub(super) fn state(&self) -> PathBuf {
@@ -49,6 +66,20 @@ impl Directory {
     pub(super) fn join(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
+}
+
+/// The filter rules that keep a transfer from copying or deleting the directory of any temporary node. They must precede
+/// the user's rules. Unlike an `exclude` rule, they also hold with `--delete-excluded`.
+pub(crate) fn protecting_rules() -> [SyncRule; 2] {
+    let pattern = format!("{PREFIX}{}/", "?".repeat(RANDOM_BYTES));
+    let Ok(pattern) = PathText::new(pattern.as_bytes()) else {
+        unreachable!("the pattern is short and has no NUL")
+    };
+    [RuleAction::Hide, RuleAction::Protect].map(|action| SyncRule {
+        action,
+        pattern: pattern.clone(),
+        negated: false,
+    })
 }
 
 /// Removes this user's directories whose `dwcp temporary-node` was itself killed, or lost in a crash of the host.
@@ -67,7 +98,11 @@ fn remove_abandoned(parent: &Path) {
 }
 
 const PARENTS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+/// `/tmp` is often in memory, so large files belong here (file-hierarchy(7)).
+const SPOOL_PARENT: &str = "/var/tmp";
 const PREFIX: &str = "dwcp-temporary-node.";
+/// The length of the name after [`PREFIX`]. The rules must also match the directory of an older far end.
+const RANDOM_BYTES: usize = 6;
 const STATE: &str = "state";
 /// The path of a Unix socket has at most 107 bytes, and the longest one here adds 46 to the parent's.
 const PARENT_BYTES_MAX: usize = 60;
@@ -89,5 +124,16 @@ mod tests {
         let finished = Directory::create_in(parent.path()).unwrap().state();
         assert!(running.state().exists() && unrelated.exists());
         assert!(!abandoned.exists() && !finished.exists());
+    }
+
+    #[test]
+    fn the_spool_can_be_elsewhere_and_is_removed_with_the_node() {
+        let small = tempfile::tempdir().unwrap();
+        let large = tempfile::tempdir().unwrap();
+        let directory = Directory::create_in(small.path()).unwrap().spooling_in(large.path());
+        let spool = directory.state().join("spool").canonicalize().unwrap();
+        assert!(spool.starts_with(large.path().canonicalize().unwrap()));
+        drop(directory);
+        assert_eq!(fs::read_dir(large.path()).unwrap().count(), 0);
     }
 }

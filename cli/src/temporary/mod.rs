@@ -28,7 +28,9 @@ use tokio::sync::{oneshot, watch};
 
 use crate::context::Context;
 use crate::exit::CliError;
+pub(crate) use directory::protecting_rules;
 pub(crate) use host::run as run_node;
+pub(crate) use paths::has_wildcard;
 use session::{Plan, Started};
 pub(crate) use ssh::Login;
 
@@ -83,7 +85,8 @@ impl Pair {
         &self.started.peer
     }
 
-    /// [`Access::read`] as a request must name it: absolute, with wildcards expanded.
+    /// [`Access::read`] as a request must name it: absolute, with wildcards expanded. The far end chooses these paths,
+    /// so the caller must compare them with what the user typed.
     pub(crate) fn read_paths(&self) -> &[PathText] {
         &self.started.read
     }

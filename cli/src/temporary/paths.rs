@@ -24,9 +24,18 @@ impl NamedPaths {
     pub(super) fn resolve(request: &Prepare) -> Result<Self, CliError> {
         let split = |path| if request.is_remote { split_home(path) } else { split_working_directory(path) };
         let mut named = Self { removes_sources: request.removes_sources, ..Self::default() };
+        let destination = request.write.first().map_or(&[][..], PathText::as_bytes);
+        let matched = if request.is_remote { only_match(destination)? } else { None };
         for path in &request.write {
-            let (base, rest) = split(path.as_bytes())?;
-            named.write.push(text([&base, rest].concat())?);
+            let resolved = match matched.as_ref().zip(part_below(path.as_bytes(), destination)) {
+                // A relative `--backup-dir` or `--link-dest` starts at the directory that the wildcard has matched.
+                Some((matched, below)) => [matched, below].concat(),
+                None => {
+                    let (base, rest) = split(path.as_bytes())?;
+                    [&base, rest].concat()
+                }
+            };
+            named.write.push(text(resolved)?);
         }
         for path in &request.read {
             let (base, rest) = split(path.as_bytes())?;
@@ -47,6 +56,28 @@ impl NamedPaths {
         }
         Ok(named)
     }
+}
+
+/// Whether a path has a character that makes it a pattern.
+pub(crate) fn has_wildcard(path: &[u8]) -> bool {
+    path.iter().any(|byte| b"*?[".contains(byte))
+}
+
+/// The path that a remote destination's wildcards match, if there is exactly one and no entry has the literal name.
+fn only_match(destination: &[u8]) -> Result<Option<Vec<u8>>, CliError> {
+    if !has_wildcard(destination) {
+        return Ok(None);
+    }
+    let (base, rest) = split_home(destination)?;
+    let exists_literally = as_path(&[&base, rest].concat()).symlink_metadata().is_ok();
+    let mut matches = expand(&base, rest);
+    Ok(matches.pop().filter(|_| matches.is_empty() && !exists_literally))
+}
+
+/// The text that follows `directory` in `path`, if `path` is that directory or lies below it.
+fn part_below<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
+    let rest = path.strip_prefix(directory)?;
+    (rest.is_empty() || rest.starts_with(b"/") || directory.ends_with(b"/")).then_some(rest)
 }
 
 /// Splits a path into the directory at which it starts and the typed rest, which are to be concatenated.
@@ -77,14 +108,13 @@ fn split_home(path: &[u8]) -> Result<(Vec<u8>, &[u8]), CliError> {
 
 /// The existing paths that match `pattern` below `base`, in order. Empty if the pattern has no wildcard.
 fn expand(base: &[u8], pattern: &[u8]) -> Vec<Vec<u8>> {
-    let is_wild = |text: &[u8]| text.iter().any(|byte| b"*?[".contains(byte));
-    if !is_wild(pattern) {
+    if !has_wildcard(pattern) {
         return Vec::new();
     }
     let mut paths = vec![base.to_vec()];
     for part in pattern.split_inclusive(|&byte| byte == b'/') {
         let (component, slash) = part.split_at(part.len() - usize::from(part.ends_with(b"/")));
-        if !is_wild(component) {
+        if !has_wildcard(component) {
             paths.iter_mut().for_each(|path| path.extend_from_slice(part));
             continue;
         }

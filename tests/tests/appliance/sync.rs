@@ -42,6 +42,19 @@ fn a_second_run_sends_only_what_changed_in_either_direction() {
 }
 
 #[test]
+fn the_absolute_path_of_an_export_needs_a_slash_to_fill_an_existing_directory() {
+    let pair = Pair::start();
+    pair.must(TREE);
+    export(&pair, &[("src", "read")]);
+    pair.must("dwcp fetch b:$PWD/src copy; diff -r src copy; rm copy/a");
+    pair.fails("dwcp fetch b:$PWD/src copy", "end it with a slash");
+    pair.must(
+        "test ! -e copy/a; dwcp fetch b:$PWD/src/ copy; dwcp fetch b:$PWD/src/a copy; diff -r src copy",
+    );
+    pair.fails("dwcp sync -a '--backup-dir=~/attic' src/ b:incoming/", "has no home directories");
+}
+
+#[test]
 fn failures_have_the_exit_codes_of_rsync_and_destroy_nothing() {
     let pair = Pair::start();
     pair.must(TREE);

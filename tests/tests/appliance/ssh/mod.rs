@@ -1,4 +1,7 @@
 //! `dwcp sync` with temporary nodes: through a real sshd, and between two local paths.
+mod environment;
+mod local;
+mod paths;
 mod rig;
 
 use std::ffi::OsStr;

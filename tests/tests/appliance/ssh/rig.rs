@@ -78,14 +78,7 @@ impl Rig {
 
     /// The command lines of the processes that the commands have started at either end, by process ID.
     pub(super) fn processes(&self) -> Vec<(i32, String)> {
-        let marker = format!("TMPDIR={}\0", self.path("tmp").display());
-        let of = |entry: fs::DirEntry| {
-            let read =
-                |name| Some(String::from_utf8_lossy(&fs::read(entry.path().join(name)).ok()?).into_owned());
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            read("environ")?.contains(&marker).then_some((pid, read("cmdline")?))
-        };
-        fs::read_dir("/proc").unwrap().flatten().filter_map(of).collect()
+        processes_with("TMPDIR", &self.path("tmp"))
     }
 
     pub(super) fn await_nothing_left(&self) {
@@ -99,6 +92,18 @@ impl Drop for Rig {
         drop(self.server.kill());
         drop(self.server.wait());
     }
+}
+
+/// The IDs and command lines of the processes whose environment has this variable and value.
+pub(super) fn processes_with(variable: &str, value: &Path) -> Vec<(i32, String)> {
+    let marker = format!("{variable}={}\0", value.display());
+    let of = |entry: fs::DirEntry| {
+        let read =
+            |name| Some(String::from_utf8_lossy(&fs::read(entry.path().join(name)).ok()?).into_owned());
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        read("environ")?.contains(&marker).then_some((pid, read("cmdline")?))
+    };
+    fs::read_dir("/proc").unwrap().flatten().filter_map(of).collect()
 }
 
 /// The path of the `dwcp` under test.

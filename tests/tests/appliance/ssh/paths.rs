@@ -1,0 +1,57 @@
+//! The paths that a run with temporary nodes may write and delete. The remote shell runs the far end on this host.
+use super::local::Host;
+
+#[test]
+fn a_pull_fails_if_the_far_end_answers_with_another_source() {
+    let host = Host::new();
+    host.must("mkdir -p far/.ssh home/.ssh; echo theirs > far/.ssh/keys; echo mine > home/.ssh/keys");
+    // The far end turns `~` into a directory's contents, and then into a hidden name.
+    for home in ["far/", "far/.ssh"] {
+        let errors = host.fail(&format!("dwcp sync -aI --dwcp-path \"HOME=$PWD/{home} dwcp\" 'far:~' home/"));
+        assert!(errors.contains("which was not requested"), "{errors}");
+    }
+    host.must("grep -qx mine home/.ssh/keys");
+}
+
+#[test]
+fn a_tilde_in_an_option_is_the_far_home_directory() {
+    let host = Host::new();
+    host.must(
+        "mkdir source mirror; echo a > source/a; cp -a source previous; echo old > mirror/old
+         dwcp sync -ab --delete '--backup-dir=~/attic' '--link-dest=~/previous' source/ far:mirror/
+         test -f attic/old; test mirror/a -ef previous/a; test \"$(ls mirror)\" = a",
+    );
+    let errors = host.fail("dwcp sync -a '--backup-dir=~no-such-user/attic' source/ far:mirror/");
+    assert!(errors.contains("no such home directory"), "{errors}");
+}
+
+#[test]
+fn a_wildcard_in_the_destination_must_have_one_match() {
+    let host = Host::new();
+    host.must(
+        "mkdir source app-1; echo new > source/a; echo older > app-1/a
+         dwcp sync -a --backup-dir=attic source/ 'far:app-*/'
+         grep -qx new app-1/a; grep -qx older app-1/attic/a; mkdir app-2",
+    );
+    let errors = host.fail("dwcp sync -a source/ 'far:app-*/'");
+    assert!(errors.contains("matches 2 paths"), "{errors}");
+    host.must("test ! -e 'app-*'; test ! -e app-2/a");
+}
+
+#[test]
+fn a_relative_partial_dir_is_neither_copied_nor_deleted() {
+    Host::new().must(
+        "mkdir -p source/.partial copy/.partial; touch source/.partial/a copy/.partial/b copy/extra
+         dwcp sync -a --delete --partial-dir=./.partial/ source/ copy/
+         test \"$(ls -A copy)\" = .partial; test \"$(ls copy/.partial)\" = b",
+    );
+}
+
+#[test]
+fn the_directories_of_the_nodes_are_neither_copied_nor_deleted() {
+    Host::new().must(
+        "mkdir -p s/t d/t; touch d/t/extra
+         TMPDIR=$PWD/s/t dwcp sync -ai --delete-excluded --dwcp-path \"TMPDIR=$PWD/d/t dwcp\" s/ far:d/ > changes
+         if grep temporary-node changes; then exit 1; fi; test -z \"$(ls -A d/t)\"",
+    );
+}
