@@ -2,23 +2,13 @@
 //! and lanes. A seed determines the whole run, so it replays exactly.
 //!
 //! Sockets, real files and threads are not simulated; the dataplane's tests cover them.
-mod check;
-mod comparison;
-mod control;
-mod disk;
-mod hostile;
 mod mutate;
-mod network;
 mod node;
 mod op;
 mod partial;
-mod perform;
 mod rng;
-mod scanner;
 mod scenario;
 mod source;
-mod tree;
-mod worker;
 mod world;
 
 pub use mutate::mutate;

@@ -8,9 +8,9 @@ use dwcp_engine::{
     WorkerMessage,
 };
 
-use super::op::Completion;
-use super::partial::Partial;
-use super::scenario::{SECOND, Scenario};
+use crate::op::Completion;
+use crate::partial::Partial;
+use crate::scenario::{SECOND, Scenario};
 
 /// One node of a run.
 pub(super) struct Node {

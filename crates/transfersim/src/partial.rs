@@ -2,7 +2,7 @@
 use dwcp_abi::wire::CHUNK_BYTES;
 use dwcp_engine::RangeSet;
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 /// An incomplete object at the receiver.
 #[derive(Debug)]

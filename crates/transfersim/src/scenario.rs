@@ -3,7 +3,7 @@ use std::ops::Range;
 
 use dwcp_engine::Time;
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 /// One millisecond of virtual time.
 pub(super) const MS: Time = 1_000_000;

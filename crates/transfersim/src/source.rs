@@ -3,8 +3,8 @@ use std::rc::Rc;
 
 use dwcp_abi::wire::{CHUNK_BYTES, PIECE_BYTES};
 
-use super::rng::Rng;
-use super::scenario::ObjectFaults;
+use crate::rng::Rng;
+use crate::scenario::ObjectFaults;
 
 /// Largest entry that travels in a pack.
 pub(super) const SMALL_MAX: usize = 4000;

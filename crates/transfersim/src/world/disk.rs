@@ -5,10 +5,10 @@ use dwcp_abi::wire::{BaselineRef, ContentId, EARLY_PACKS_MAX, ErrorCode, PACK_HE
 use dwcp_engine::{Hash, Source, Time, ZERO_CHUNK, ZEROS};
 
 use super::comparison::leaf;
-use super::node::File;
-use super::op::{Completion, Op, Piece};
-use super::scenario::MS;
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::node::File;
+use crate::op::{Completion, Op, Piece};
+use crate::scenario::MS;
 
 /// Record kinds of a simulated pack. A record is the kind, the entry's index, and fields that depend on the kind.
 pub(super) const SMALL: u8 = 1;

@@ -3,7 +3,7 @@ use std::fmt::Write;
 
 use dwcp_abi::ipc::{Counts, Outcome};
 
-use super::world::World;
+use super::World;
 
 /// Upper bound on an engine's tasks in a run of this size.
 pub(super) const TASKS_MAX: usize = 4000;
@@ -98,7 +98,7 @@ impl World {
                 Outcome::Partial => {
                     assert!(!text.is_empty(), "job {index} is partial without an error message");
                     assert!(counts.failures > 0, "job {index} is partial without failures");
-                    let without_faults = job.entries.iter().all(super::source::Entry::is_fault_free);
+                    let without_faults = job.entries.iter().all(crate::source::Entry::is_fault_free);
                     assert!(
                         !without_faults || job.scan_failures > 0,
                         "job {index} is partial without a reason: {text}"

@@ -8,12 +8,12 @@ use dwcp_engine::{FileId, Files, Hash, JobKey, OpenedObject, PartialFilePolicy, 
 
 use super::comparison::sparse_digest;
 use super::disk::{DIR_METADATA, FAILED, LARGE, OFFERED, SMALL, baseline, job_of};
-use super::node::{File, TreeObject};
-use super::op::Completion;
-use super::partial::Partial;
-use super::scenario::MS;
-use super::source::SMALL_MAX;
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::node::{File, TreeObject};
+use crate::op::Completion;
+use crate::partial::Partial;
+use crate::scenario::MS;
+use crate::source::SMALL_MAX;
 
 /// Probability that the existing file must be read before the object is open.
 const READ_PER_MILLE: u64 = 300;

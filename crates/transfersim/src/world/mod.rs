@@ -1,18 +1,29 @@
 //! Virtual time: the event queue and the loop that runs it.
+mod check;
+mod comparison;
+mod control;
+mod disk;
+mod hostile;
+mod network;
+mod perform;
+mod scanner;
+mod tree;
+mod worker;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
 use dwcp_engine::{Hash, JobKey, Time};
 
-use super::Summary;
-use super::control::Job;
-use super::hostile::Hostile;
-use super::network::Connection;
-use super::node::Node;
-use super::op::{Completion, Op};
-use super::rng::Rng;
-use super::scenario::{MS, SECOND, Scenario};
+use self::control::Job;
+use self::hostile::Hostile;
+use self::network::Connection;
+use crate::Summary;
+use crate::node::Node;
+use crate::op::{Completion, Op};
+use crate::rng::Rng;
+use crate::scenario::{MS, SECOND, Scenario};
 
 /// The complete state of a run.
 pub(super) struct World {
@@ -20,9 +31,9 @@ pub(super) struct World {
     pub(super) rng: Rng,
     pub(super) scenario: Scenario,
     pub(super) nodes: Vec<Node>,
-    pub(super) connections: Vec<Connection>,
-    pub(super) jobs: Vec<Job>,
-    pub(super) hostile: Hostile,
+    connections: Vec<Connection>,
+    jobs: Vec<Job>,
+    hostile: Hostile,
     /// Digests that senders announced, by job, attempt and object.
     pub(super) digests: BTreeMap<(usize, u32, u64), Hash>,
     /// Objects that resumed from a partial file.

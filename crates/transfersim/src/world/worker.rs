@@ -7,10 +7,10 @@ use dwcp_abi::wire::{
 };
 use dwcp_engine::{BufferId, Input, JobKey, LaneId, MissingInput, Output, Owner, PeerId};
 
-use super::node::{Encoding, File};
-use super::op::Completion;
-use super::scenario::MS;
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::node::{Encoding, File};
+use crate::op::Completion;
+use crate::scenario::MS;
 
 /// Probabilities that a chunk with a baseline is sent as a delta, and that the receiver fails to decode a delta.
 const DELTA_PER_MILLE: u64 = 700;

@@ -10,10 +10,10 @@ use dwcp_abi::wire::{
 use dwcp_engine::{LaneId, PeerId};
 
 use super::disk::{DIR_METADATA, FAILED, LARGE, SMALL, path_of};
-use super::op::Completion;
-use super::scenario::MS;
 use super::worker::{FrameMeta, task_frame};
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::op::Completion;
+use crate::scenario::MS;
 
 /// State of the hostile node.
 #[derive(Debug, Default)]

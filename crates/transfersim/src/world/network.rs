@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use dwcp_engine::{LaneEnd, LaneId, PeerId, Time};
 
-use super::node::Lane;
-use super::op::Completion;
-use super::scenario::MS;
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::node::Lane;
+use crate::op::Completion;
+use crate::scenario::MS;
 
 /// The network's state of a lane.
 #[derive(Debug)]

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use dwcp_abi::wire::{BaselineRef, ErrorCode, TASK_PAYLOAD_MAX};
 use dwcp_engine::{FileId, FinalCheck, FoundObject, JobKey, Offers, PackId};
 
+use super::World;
 use super::disk::{DIR_METADATA, FAILED, LARGE, OFFERED, SMALL, baseline, job_of};
-use super::node::{Encoding, File};
-use super::op::{Completion, Op};
-use super::source::SMALL_MAX;
-use super::world::World;
+use crate::node::{Encoding, File};
+use crate::op::{Completion, Op};
+use crate::source::SMALL_MAX;
 
 /// Probability that the sender has the receiver's baseline.
 const FOUND_PER_MILLE: u64 = 800;

@@ -4,10 +4,10 @@ use dwcp_abi::wire::{JobShare, TreeOptions};
 use dwcp_engine::{JobKey, Owner, PeerId};
 
 use super::disk::path_of;
-use super::op::Completion;
-use super::scenario::{MS, SECOND};
-use super::source::Entry;
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::op::Completion;
+use crate::scenario::{MS, SECOND};
+use crate::source::Entry;
 
 /// A job as seen by the control of the node that started it.
 #[derive(Debug)]

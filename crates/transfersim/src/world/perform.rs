@@ -3,10 +3,10 @@ use dwcp_abi::codec::Encoded as _;
 use dwcp_abi::wire::{Signature, TreeOptions};
 use dwcp_engine::{BufferId, FileId, JobKey, LaneId, Output, Time};
 
-use super::node::{Encoding, File, Scanner, Tree};
-use super::op::{Completion, Op, Piece};
 use super::worker::NO_BUFFER;
-use super::world::{Event, World};
+use super::{Event, World};
+use crate::node::{Encoding, File, Scanner, Tree};
+use crate::op::{Completion, Op, Piece};
 
 /// How many times a speculative pack checks whether its tree is open.
 const EARLY_POLLS: u32 = 40;

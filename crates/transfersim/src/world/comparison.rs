@@ -5,9 +5,9 @@ use dwcp_engine::{
     ComparedSegment, Digest, Hash, JobKey, SegmentHashes, SegmentRange, SegmentTag, SubtreeDigests,
 };
 
-use super::node::File;
-use super::op::Completion;
-use super::world::World;
+use super::World;
+use crate::node::File;
+use crate::op::Completion;
 
 impl World {
     pub(super) fn hash_segments(
